@@ -7,6 +7,9 @@
 //!
 //! No write needs it while a majority of the voters is connected and has everything that is committed. The leader
 //! checks this with each heartbeat. When one of that majority dies, the follower gets the rest at full speed.
+//!
+//! The throttle only protects other traffic. Whether there is any, in this group or another one, only the driver knows:
+//! it may [suspend the throttle](Raft::suspend_throttle).
 
 use std::time::Duration;
 
@@ -35,6 +38,20 @@ const MADE_UP_FOR: Duration = Duration::from_millis(10);
 const LAPSES_AFTER: Duration = Duration::from_millis(100);
 
 impl Raft {
+    /// Suspends [`Config::catch_up_bytes_per_second`](crate::Config::catch_up_bytes_per_second), or puts it in force
+    /// again. For drivers that know when no client can be disturbed.
+    ///
+    /// It holds until this server stops leading, and has no effect on other servers.
+    #[inline]
+    pub fn suspend_throttle(&mut self, suspended: bool) {
+        if let RoleState::Leader(leader) = &mut self.role
+            && leader.throttle_suspended != suspended
+        {
+            leader.throttle_suspended = suspended;
+            self.stirred = true;
+        }
+    }
+
     /// With each heartbeat: notes whether a majority has all that is committed, so that followers which lack entries
     /// can be throttled.
     pub(crate) fn note_majority(&mut self) {
@@ -53,7 +70,7 @@ impl Raft {
     fn can_wait(leader: &Leader, progress: &Progress) -> bool {
         // A transfer of leadership waits for the next leader's log, and a removed member has little time to learn of
         // its removal.
-        leader.others_suffice && leader.transfer.is_none() && progress.leaves_at.is_none()
+        leader.others_suffice && !leader.throttle_suspended && leader.transfer.is_none() && progress.leaves_at.is_none()
     }
 
     /// Whether this follower is throttled and must not get another append yet.

@@ -64,7 +64,7 @@ pub struct Config {
     ///
     /// It applies to a follower that lacks more than a quarter of `max_cached_bytes`, while a majority does without
     /// that follower, and leaves the rest of the network to all others. The actual rate is at least four times the rate
-    /// at which entries are committed.
+    /// at which entries are committed. A driver may [suspend](crate::Raft::suspend_throttle) the limit.
     pub catch_up_bytes_per_second: usize,
     /// Most term runs in one rejection. One round trip finds the match of two logs that differ in fewer terms.
     pub max_reject_runs: usize,

@@ -273,6 +273,11 @@ impl<P, R> Driver<P, R> {
         self.core.set_priority(now, priority);
     }
 
+    /// See [`Raft::suspend_throttle`].
+    pub fn suspend_throttle(&mut self, suspended: bool) {
+        self.core.suspend_throttle(suspended);
+    }
+
     /// Takes in a linearizable read, on the leader or on a follower. All reads that come in before the next turn share
     /// one request.
     pub fn read(&mut self, reader: R) {

@@ -27,6 +27,7 @@ impl Raft {
             reads,
             others_suffice: false,
             held_until: Instant::NEVER,
+            throttle_suspended: false,
             transfer,
             lease_void,
             news_at,

@@ -41,6 +41,8 @@ pub(crate) struct Leader {
     pub(crate) others_suffice: bool,
     /// When the first throttled follower gets more entries; [`Instant::NEVER`] if none is throttled.
     pub(crate) held_until: Instant,
+    /// No follower is throttled; see [`Raft::suspend_throttle`](crate::Raft::suspend_throttle).
+    pub(crate) throttle_suspended: bool,
     /// The leadership transfer in progress.
     pub(crate) transfer: Option<Transfer>,
     /// `TimeoutNow` was sent in this term, whatever came of it. Then the followers' promises not to vote no longer

@@ -17,6 +17,7 @@ use crate::farewell::Farewell;
 use crate::handle::{Consistency, Raft, ReadRequest, Request, Stopped};
 use crate::handover::Handover;
 use crate::inbox::{Fatal, Inbox, Internal, Life};
+use crate::open::CATCH_UP_RATE;
 use crate::ports::{Desk, GroupState, Outlets};
 use crate::reply::Responder;
 use crate::snapshot::manager::Task;
@@ -248,6 +249,9 @@ impl Group {
             // If nobody can take over now, somebody may be able to before the time limit.
             let _ = self.driver.transfer_leadership(now, None);
         }
+        // A rate below the default is taken as a limit in its own right: the link may have other users.
+        let is_limited = self.driver.core().config().catch_up_bytes_per_second < CATCH_UP_RATE;
+        self.driver.suspend_throttle(node.activity.is_idle(now) && !is_limited);
         self.probe.look(self.driver.core(), false);
         // Some outputs make room for others: entries read back, for the next to be read.
         while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}

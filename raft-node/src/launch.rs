@@ -18,6 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinError;
 
+use crate::activity::Activity;
 use crate::builder::StartError;
 use crate::clock::Clock;
 use crate::doorkeeper::Doorkeeper;
@@ -476,8 +477,9 @@ fn wire<S: Storage, T: Transport, H>(
     let roster = Roster::new(configured, (id, info), doorkeeper);
     let flusher = Flusher::default();
     let log = writer.scribe;
-    let commits = metrics.commits.clone();
-    let outlets = Outlets { transport, roster, log, reader, incoming, lost: None, flusher, timings, pace, commits };
+    let (commits, activity) = (metrics.commits.clone(), Activity::default());
+    let outlets =
+        Outlets { transport, roster, log, reader, incoming, lost: None, flusher, timings, pace, commits, activity };
     let inlets = Inlets { internal, network, requests: asked };
     let mut host = Host::new(inlets, outlets, tools, reception, metrics.strays);
     match begin(&mut host, ends) {

@@ -96,6 +96,7 @@
 //! configuration file.
 #![forbid(unsafe_code)]
 
+mod activity;
 mod alarms;
 mod applier;
 mod background;

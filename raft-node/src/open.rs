@@ -167,9 +167,9 @@ const APPEND_BYTES: usize = 256 << 10;
 
 /// Bytes of entries a second for a follower that is far behind, while a majority does without it.
 ///
-/// That is about the rate of a snapshot. Snapshots adapt their rate (see [`Pace`]); here it is fixed, since catching up
-/// lasts for seconds only.
-const CATCH_UP_RATE: usize = 16_000_000;
+/// That leaves a third of a link of 200 Mbit/s to others. It is fixed, because to find out what a link can spare one has
+/// to fill it now and then.
+pub(crate) const CATCH_UP_RATE: usize = 16_000_000;
 
 /// The core's default settings, with the delays and limits that suit a node.
 pub(crate) fn suited(id: NodeId, seed: u64) -> Config {

@@ -7,6 +7,7 @@ use raft_core::driver::{Ports, RequestError};
 use raft_core::{Envelope, Event, Fetch, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Write};
 use raft_net::Transport;
 
+use crate::activity::Activity;
 use crate::applier::Job;
 use crate::durations::Durations;
 use crate::handle::ReadRequest;
@@ -36,6 +37,7 @@ pub(crate) struct Outlets<T> {
     pub(crate) pace: Arc<Pace>,
     /// How long entries take to commit that were proposed on this node.
     pub(crate) commits: Arc<Durations>,
+    pub(crate) activity: Activity,
 }
 
 /// The parts of one group.
@@ -81,6 +83,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
         if let Some(timings) = &self.node.timings {
             self.own.pulse.sent(timings, messages);
         }
+        self.node.activity.sends(messages);
         self.node.transport.send(self.own.life.group, messages);
     }
 
@@ -88,6 +91,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
         if let Some(timings) = &self.node.timings {
             timings.ordered();
         }
+        self.node.activity.writes(&write);
         if !(self.node.log)(self.own.life, write) {
             self.node.lost = Some("writer");
         }
@@ -99,6 +103,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
     }
 
     fn apply(&mut self, job: Job) {
+        self.node.activity.applies(&job);
         if let Job::Apply { entries, .. } = &job
             && let Some(last) = entries.last_index()
         {

@@ -37,6 +37,7 @@ impl Raft {
                 // Matters only where followers are throttled.
                 others_suffice,
                 held_until,
+                throttle_suspended: _,
                 transfer,
                 lease_void: _,
                 news_at,

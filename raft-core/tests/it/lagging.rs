@@ -146,6 +146,23 @@ fn a_timer_that_is_very_late_is_made_up_for_by_several_appends() {
 }
 
 #[test]
+fn a_follower_gets_all_at_once_for_as_long_as_the_throttle_is_suspended() {
+    let (mut leader, sent) = with_a_follower_that_lags(60_000);
+    assert_eq!(got(&next(&mut leader, &sent)), []);
+    leader.raft.suspend_throttle(true);
+    assert!(leader.raft.has_output());
+    let mut sent = leader.settle();
+    assert_eq!(got(&sent), [3], "the present wait ends, too");
+    for index in 4..=10 {
+        sent = next(&mut leader, &sent);
+        assert_eq!(got(&sent), [index]);
+    }
+    leader.raft.suspend_throttle(false);
+    assert_eq!(got(&next(&mut leader, &sent)), []);
+    assert_eq!(got(&leader.pass(50)), [11]);
+}
+
+#[test]
 fn a_follower_that_others_wait_for_gets_all_at_once() {
     let (mut leader, mut sent) = with_a_follower_that_lags(60_000);
     // Server 2 no longer answers, so commits need server 3.

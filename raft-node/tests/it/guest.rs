@@ -11,7 +11,7 @@ use raft_node::{Consistency, Raft, Replies, RequestError, StateMachine, Work};
 use raft_storage::{MemoryReader, MemoryStorage, RecoveredLog, Storage, StorageError};
 use tokio::sync::mpsc;
 
-const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+pub(crate) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
 /// The threads that have written to a log, and those that have applied entries.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +26,7 @@ fn note(threads: &Mutex<Vec<ThreadId>>) {
 
 /// Counts commands.
 #[derive(Default)]
-struct Counter {
+pub(crate) struct Counter {
     applied: LogIndex,
     count: u8,
     seen: Seen,

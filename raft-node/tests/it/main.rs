@@ -1,5 +1,6 @@
 //! Tests with real `raft-node` processes.
 
+mod catch_up;
 mod certificates;
 mod clients;
 mod cluster;

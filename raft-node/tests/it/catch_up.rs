@@ -1,0 +1,104 @@
+//! When a follower that lacks many entries is throttled. That shows in the size of its appends, so nothing is timed.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use raft_core::{Config, Message, NodeId};
+use raft_net::Inbound;
+use raft_net::memory::MemoryNetwork;
+use raft_node::{Consistency, Raft};
+use raft_storage::MemoryStorage;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use crate::guest::{Counter, NODES};
+
+const PATIENCE: Duration = Duration::from_mins(1);
+/// Time after which a node is idle, and a little more.
+const REST: Duration = Duration::from_millis(2500);
+/// Most bytes of entries in an append to a throttled follower.
+const THROTTLED: usize = 64_000;
+
+/// Bytes of entries in each append that has arrived, with its receiver.
+type Appends = Arc<Mutex<Vec<(NodeId, usize)>>>;
+
+async fn start(id: NodeId, network: &MemoryNetwork, appends: Appends, tune: fn(&mut Config)) -> Raft {
+    let ((tapped, mut tap), (inbound, inbox)) = (mpsc::channel(4096), mpsc::channel(4096));
+    tokio::spawn(async move {
+        while let Some(event) = tap.recv().await {
+            if let Inbound::Messages { messages, .. } = &event {
+                let sizes = messages.iter().filter_map(|message| match &message.body {
+                    Message::AppendEntries(append) => Some((id, append.entries.byte_len())),
+                    _ => None,
+                });
+                appends.lock().expect("nobody panics").extend(sizes);
+            }
+            // The node may have stopped.
+            let _ = inbound.send(event).await;
+        }
+    });
+    let peers = NODES.map(|id| (id, format!("memory:{id}")));
+    let builder = Raft::builder(Counter::default()).identity(id, "catch-up").peers(peers).tune(move |config| {
+        // A follower that lacks a quarter of this is far behind.
+        config.max_cached_bytes = 1 << 20;
+        config.election_timeout = Duration::from_secs(2);
+        tune(config);
+    });
+    builder.start_here(MemoryStorage::new(), network.endpoint(id, tapped), inbox).await.expect("it starts")
+}
+
+/// Cuts a follower off while 4 MB are written, and lets it come back after a rest. `reading`: a client reads all the
+/// while. Returns whether the follower got most of the entries in small appends.
+async fn is_throttled(reading: bool, tune: fn(&mut Config)) -> bool {
+    let (network, appends, mut rafts) = (MemoryNetwork::new(), Appends::default(), Vec::new());
+    for id in NODES {
+        rafts.push(start(id, &network, appends.clone(), tune).await);
+    }
+    let elected = *rafts[0].leader().wait_for(Option::is_some).await.expect("it runs");
+    let leader = rafts.iter().find(|raft| Some(raft.id()) == elected).expect("it is one of them");
+    let away = rafts.iter().find(|raft| raft.id() != leader.id()).expect("there are three");
+    network.isolate(away.id());
+    for _ in 0..200 {
+        leader.propose(vec![7; 20_000]).await.expect("two are a majority");
+    }
+    let last = leader.status().await.expect("it runs").commit_index;
+    let comes_back = async {
+        sleep(REST).await;
+        network.heal_all();
+        while away.applied().await.expect("it runs") < last {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let reads = async {
+        loop {
+            leader.read("", Consistency::Stale).await.expect("it runs");
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        caught_up = timeout(PATIENCE, comes_back) => caught_up.expect("it catches up"),
+        () = reads, if reading => {}
+    }
+    for raft in &rafts {
+        raft.shutdown();
+        raft.stopped().await.expect("nothing has failed");
+    }
+    let appends = appends.lock().expect("nobody panics");
+    let sizes = appends.iter().filter(|(to, _)| *to == away.id()).map(|(_, bytes)| *bytes);
+    sizes.clone().filter(|bytes| *bytes <= THROTTLED).sum::<usize>() > sizes.sum::<usize>() / 2
+}
+
+#[tokio::test]
+async fn a_follower_is_not_throttled_while_no_client_could_notice() {
+    assert!(!is_throttled(false, |_| {}).await);
+}
+
+#[tokio::test]
+async fn a_follower_is_throttled_while_clients_read() {
+    assert!(is_throttled(true, |_| {}).await);
+}
+
+#[tokio::test]
+async fn a_rate_below_the_default_holds_without_clients_too() {
+    assert!(is_throttled(false, |config| config.catch_up_bytes_per_second -= 1).await);
+}
