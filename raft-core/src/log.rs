@@ -7,8 +7,8 @@ use crate::ledger::Ledger;
 use crate::room::Level;
 use crate::types::{LogId, LogIndex, Term};
 
-/// Most segments dropped from memory with one output after a compaction. Dropping half a million at once took a tenth
-/// of a second.
+/// Most segments dropped from memory with one output, once they are compacted or spare. Dropping half a million at once
+/// took a tenth of a second.
 const FORGOTTEN_AT_A_TIME: usize = 256;
 
 /// The log.
@@ -333,6 +333,21 @@ impl Log {
         }
     }
 
+    /// Drops spare segments from memory beyond `max_bytes`, `all` of them or some: those up to `spare`, which must be
+    /// durable, if they are applied. The newest segment stays, for the estimate of [`bytes_after`](Self::bytes_after).
+    #[inline]
+    pub(crate) fn drop_spare(&mut self, spare: LogIndex, max_bytes: usize, all: bool) {
+        let mut left = if all { usize::MAX } else { FORGOTTEN_AT_A_TIME };
+        let up_to = spare.min(self.applied).min(self.last.prev());
+        while self.cache.footprint() > max_bytes
+            && left > 0
+            && self.cache.front().is_some_and(|front| front.last_index() <= up_to)
+        {
+            self.cache.pop_front();
+            left -= 1;
+        }
+    }
+
     /// Drops the oldest segments from memory beyond `max_bytes`: those that are durable and applied; and, when even
     /// `max_bytes + extra` is exceeded, those that are merely durable. They can be fetched.
     #[inline]
@@ -536,6 +551,21 @@ mod tests {
             many + 1 - log.cached_from().unwrap().0
         });
         assert_eq!(held, [many * 2 / 3, many / 3, 1, 1]);
+    }
+
+    #[test]
+    fn what_is_spare_leaves_memory_little_by_little_once_it_is_applied() {
+        let some = FORGOTTEN_AT_A_TIME as u64;
+        let last = LogIndex(4 * some);
+        let mut log = log(&vec![(1, 1); last.0 as usize]);
+        log.commit_to(last);
+        let mut held_from = |applied: u64, all| {
+            (log.applying, log.applied) = (LogIndex(applied), LogIndex(applied));
+            log.drop_spare(last, 0, all);
+            log.check(last);
+            log.cached_from().unwrap().0
+        };
+        assert_eq!([held_from(5, true), held_from(last.0, false), held_from(last.0, true)], [6, 6 + some, last.0]);
     }
 
     #[test]

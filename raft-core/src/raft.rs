@@ -27,6 +27,10 @@ use crate::snapshot::Restoring;
 use crate::transfer::Yielded;
 use crate::types::{HardState, Instant, LogIndex, NodeId, Term, WriteSeq};
 
+/// Entries that all members have take no more than one part in this many of [`Config::max_cached_bytes`]. They only tell
+/// how large entries are. If they filled all of it, a thousand groups would take gigabytes.
+const SPARE_PART: usize = 512;
+
 /// One server of a Raft cluster, as a deterministic state machine. See the [crate]'s documentation for the order of calls.
 ///
 /// Invariants, checked by [`Raft::check_invariants`] and in simulation after every step:
@@ -277,15 +281,22 @@ impl Raft {
         if output.restore.is_some() || !self.restoring.is_empty() {
             output.restore = self.hand_out_restore();
         }
-        let durable = self.durability.durable();
-        // Old entries leave memory little by little; all at once before a sleep, because no output follows for a while.
-        self.log.drop_old(self.quiesced);
-        self.log.evict(durable, self.config.max_cached_bytes, self.config.max_unapplied_bytes);
+        self.free_memory();
         self.out.hand_over(output);
         debug_assert!(expected || output.is_empty(), "was quiet, and has output: {self:?} {output:?}");
         // There may be more to apply than fits into one output. If entries are held back, the input that ends this asks
         // for output anyway.
         self.stirred |= self.may_apply() && !self.holds_back_entries();
+    }
+
+    /// Drops entries from memory: those that are compacted, those that all members have, and those beyond the limit.
+    #[inline]
+    fn free_memory(&mut self) {
+        let (durable, most) = (self.durability.durable(), self.config.max_cached_bytes);
+        // Little by little; but all at once before a sleep, because no output follows for a while.
+        self.log.drop_old(self.quiesced);
+        self.log.drop_spare(self.needed_after.min(durable), most / SPARE_PART, self.quiesced);
+        self.log.evict(durable, most, self.config.max_unapplied_bytes);
     }
 
     /// Sends the messages that have waited for the disk. Out of line, because it is rarely needed and would slow the

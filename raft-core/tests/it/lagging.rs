@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{Config, Envelope, Input, Message};
+use raft_core::{Config, Envelope, Input, MembershipChange, Message, NodeId};
 
 use crate::hand::{Server, ack, appends, beat_reply, config, to};
 
@@ -160,6 +160,25 @@ fn a_follower_gets_all_at_once_for_as_long_as_the_throttle_is_suspended() {
     leader.raft.suspend_throttle(false);
     assert_eq!(got(&next(&mut leader, &sent)), []);
     assert_eq!(got(&leader.pass(50)), [11]);
+}
+
+#[test]
+fn entries_leave_memory_when_the_last_follower_has_them() {
+    let in_memory = |leader: &mut Server| {
+        // The size of what a new learner lacks is exact only if all of it is in memory.
+        let mut probe = leader.raft.clone();
+        let change =
+            MembershipChange { learners: vec![NodeId(4)], info: vec![(NodeId(4), "x".into())], ..Default::default() };
+        probe.change_membership(leader.now, &change).expect("it leads");
+        probe.status().followers.iter().any(|follower| follower.id == NodeId(4) && follower.missing_is_exact)
+    };
+    let (mut leader, mut sent) = with_a_follower_that_lags(1 << 20);
+    assert!(in_memory(&mut leader), "server 3 has next to nothing");
+    while !got(&sent).is_empty() {
+        sent = next(&mut leader, &sent);
+    }
+    beat(&mut leader, &[2, 3]);
+    assert!(!in_memory(&mut leader));
 }
 
 #[test]
