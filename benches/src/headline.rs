@@ -147,9 +147,7 @@ impl Aim {
             )],
             Aim::Memory => {
                 let cached = (raft_core::Config::new(NodeId(1), 0).max_cached_bytes * NODES) as f64 / 1e6;
-                vec![format!(
-                    "up to {cached:.0} MB of it are the newest entries, which each node keeps for those behind"
-                )]
+                vec![format!("up to {cached:.0} MB of it can be the newest entries, while a follower lacks them")]
             }
         };
         (!why.is_empty()).then(|| why.join("; ") + &others(scenario))

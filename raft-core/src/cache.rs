@@ -9,6 +9,9 @@ use crate::types::LogIndex;
 ///
 /// Measured with 40-byte entries in segments of their own, where the entries are a fifth of the memory in use.
 const BESIDE_ENTRIES: usize = 200;
+/// Entries that all members have take no more than one part in this many of the cache's limit. If they filled all of
+/// it, a thousand groups would take gigabytes.
+const SPARE_PART: usize = 512;
 
 /// The newest entries of the log, as contiguous segments, the oldest first.
 ///
@@ -21,6 +24,10 @@ const BESIDE_ENTRIES: usize = 200;
 pub(crate) struct Cache {
     held: VecDeque<Held>,
     bytes: usize,
+    /// Size and number of the entries that were dropped lately because all members have them. The few that stay would
+    /// say little about the usual size of an entry.
+    spare_bytes: usize,
+    spare_entries: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -31,11 +38,12 @@ struct Held {
     end: u64,
 }
 
-/// Leaves out [`Held::end`]: only differences between these totals matter.
+/// Leaves out [`Held::end`]: only differences between these totals matter. Also leaves out what only serves to
+/// [guess](Cache::guess_bytes).
 #[cfg(feature = "sim")]
 impl std::hash::Hash for Cache {
     fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
-        let Cache { held, bytes } = self;
+        let Cache { held, bytes, spare_bytes: _, spare_entries: _ } = self;
         bytes.hash(state);
         held.iter().for_each(|Held { segment, end: _ }| segment.hash(state));
     }
@@ -80,6 +88,33 @@ impl Cache {
         let Held { segment, .. } = self.held.pop_front()?;
         self.bytes -= segment.byte_len();
         Some(segment)
+    }
+
+    /// Drops `most` segments at most that end at or before `spare`, while more than a small part of `max_bytes` is in use.
+    #[inline]
+    pub(crate) fn drop_spare(&mut self, spare: LogIndex, max_bytes: usize, most: usize) {
+        for _ in 0..most {
+            if self.footprint() <= max_bytes / SPARE_PART || self.front().is_none_or(|front| front.last_index() > spare)
+            {
+                return;
+            }
+            let Some(segment) = self.pop_front() else { return };
+            // About as many count as the cache could have held.
+            if self.spare_bytes > max_bytes {
+                (self.spare_bytes, self.spare_entries) = (self.spare_bytes / 2, self.spare_entries / 2);
+            }
+            self.spare_bytes = self.spare_bytes.saturating_add(segment.byte_len());
+            self.spare_entries = self.spare_entries.saturating_add(segment.len());
+        }
+    }
+
+    /// Bytes of so many entries of the average size of those that are here, or were dropped as spare. 0 without any.
+    pub(crate) fn guess_bytes(&self, entries: u64) -> usize {
+        let here =
+            self.front().zip(self.back()).map_or(0, |(front, back)| back.last_index().next() - front.first_index());
+        let (bytes, of) =
+            (self.bytes as u128 + self.spare_bytes as u128, u128::from(here) + self.spare_entries as u128);
+        usize::try_from(u128::from(entries).saturating_mul(bytes) / of.max(1)).unwrap_or(usize::MAX)
     }
 
     /// Drops the entry at `from` and all entries after it.

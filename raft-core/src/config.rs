@@ -57,7 +57,7 @@ pub struct Config {
     /// Bytes of memory for the newest entries, which are kept for followers.
     ///
     /// Entries that are not yet durable are kept beyond this limit. So are entries that are not yet applied, up to
-    /// `max_unapplied_bytes` more. Entries that all members have, as of the last heartbeat, take a 512th of it at most.
+    /// `max_unapplied_bytes` more. Entries that all members have are dropped little by little, down to a 512th of it.
     pub max_cached_bytes: usize,
     /// Catch-up rate, in bytes of entries a second, for each follower that lacks many. [`usize::MAX`], the default, is
     /// no limit.

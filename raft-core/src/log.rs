@@ -228,8 +228,8 @@ impl Log {
 
     /// Bytes of the entries after `index`, and whether the number is exact.
     ///
-    /// Entries that are not in memory are estimated by the average size of those that are. If there are none, they
-    /// count as 0.
+    /// Entries that are not in memory are estimated by the average size of those that are, or were lately. If there are
+    /// none, they count as 0.
     pub(crate) fn bytes_after(&self, index: LogIndex) -> (usize, bool) {
         let next = index.next();
         let first = self.cached_from().unwrap_or(self.last.next());
@@ -237,9 +237,7 @@ impl Log {
         if index >= self.last || first <= next {
             return (held, true);
         }
-        let (unknown, known) = (first.0 - next.0, self.last.next().0 - first.0);
-        let guess = u128::from(unknown) * held as u128 / u128::from(known.max(1));
-        (held.saturating_add(usize::try_from(guess).unwrap_or(usize::MAX)), false)
+        (held.saturating_add(self.cache.guess_bytes(first.0 - next.0)), false)
     }
 
     /// First index in memory, if any is.
@@ -333,19 +331,11 @@ impl Log {
         }
     }
 
-    /// Drops spare segments from memory beyond `max_bytes`, `all` of them or some: those up to `spare`, which must be
-    /// durable, if they are applied. The newest segment stays, for the estimate of [`bytes_after`](Self::bytes_after).
+    /// Drops some of the segments from memory that all members have, up to `spare`, and that are applied here.
+    /// `max_bytes` is the limit for all segments.
     #[inline]
-    pub(crate) fn drop_spare(&mut self, spare: LogIndex, max_bytes: usize, all: bool) {
-        let mut left = if all { usize::MAX } else { FORGOTTEN_AT_A_TIME };
-        let up_to = spare.min(self.applied).min(self.last.prev());
-        while self.cache.footprint() > max_bytes
-            && left > 0
-            && self.cache.front().is_some_and(|front| front.last_index() <= up_to)
-        {
-            self.cache.pop_front();
-            left -= 1;
-        }
+    pub(crate) fn drop_spare(&mut self, spare: LogIndex, max_bytes: usize) {
+        self.cache.drop_spare(spare.min(self.applied), max_bytes, FORGOTTEN_AT_A_TIME);
     }
 
     /// Drops the oldest segments from memory beyond `max_bytes`: those that are durable and applied; and, when even
@@ -556,16 +546,16 @@ mod tests {
     #[test]
     fn what_is_spare_leaves_memory_little_by_little_once_it_is_applied() {
         let some = FORGOTTEN_AT_A_TIME as u64;
-        let last = LogIndex(4 * some);
+        let last = LogIndex(2 * some);
         let mut log = log(&vec![(1, 1); last.0 as usize]);
         log.commit_to(last);
-        let mut held_from = |applied: u64, all| {
+        let held_from = [5, last.0, last.0].map(|applied| {
             (log.applying, log.applied) = (LogIndex(applied), LogIndex(applied));
-            log.drop_spare(last, 0, all);
+            log.drop_spare(last, 0);
             log.check(last);
-            log.cached_from().unwrap().0
-        };
-        assert_eq!([held_from(5, true), held_from(last.0, false), held_from(last.0, true)], [6, 6 + some, last.0]);
+            log.cached_from().map(|first| first.0)
+        });
+        assert_eq!(held_from, [Some(6), Some(6 + some), None]);
     }
 
     #[test]

@@ -27,10 +27,6 @@ use crate::snapshot::Restoring;
 use crate::transfer::Yielded;
 use crate::types::{HardState, Instant, LogIndex, NodeId, Term, WriteSeq};
 
-/// Entries that all members have take no more than one part in this many of [`Config::max_cached_bytes`]. They only tell
-/// how large entries are. If they filled all of it, a thousand groups would take gigabytes.
-const SPARE_PART: usize = 512;
-
 /// One server of a Raft cluster, as a deterministic state machine. See the [crate]'s documentation for the order of calls.
 ///
 /// Invariants, checked by [`Raft::check_invariants`] and in simulation after every step:
@@ -293,9 +289,9 @@ impl Raft {
     #[inline]
     fn free_memory(&mut self) {
         let (durable, most) = (self.durability.durable(), self.config.max_cached_bytes);
-        // Little by little; but all at once before a sleep, because no output follows for a while.
+        // Compacted entries leave little by little; all at once before a sleep, because no output follows for a while.
         self.log.drop_old(self.quiesced);
-        self.log.drop_spare(self.needed_after.min(durable), most / SPARE_PART, self.quiesced);
+        self.log.drop_spare(self.needed_after, most);
         self.log.evict(durable, most, self.config.max_unapplied_bytes);
     }
 

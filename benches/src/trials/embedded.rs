@@ -176,7 +176,7 @@ fn aim(outcome: &mut Outcome, found: &Found, floors: &Floors) {
                 let resident = one.taken.map_or(f64::NAN, |taken| taken.resident);
                 let cached = (raft_core::Config::new(raft_core::NodeId(1), 0).max_cached_bytes * NODES) as f64 / 1e6;
                 outcome.at_most(what("memory of all nodes"), "MB", resident / 1e6, limit).because(format!(
-                    "up to {cached:.0} MB of it are the newest entries, which each node keeps for those behind; the clients' is in it"
+                    "up to {cached:.0} MB of it can be the newest entries, while a follower lacks them; the clients' is in it"
                 ));
             }
             Aim::Syncs => {

@@ -91,7 +91,8 @@ impl Raft {
             verified,
             owed_ack,
             told_match,
-            // Reported to the outside; the core decides nothing by them.
+            // Reported to the outside. The core only drops entries from memory by them, and those of explorations are
+            // too few for that.
             needed_after: _,
             inherited_need: _,
             // Affects only timing.

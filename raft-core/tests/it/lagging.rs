@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use raft_core::{Config, Envelope, Input, MembershipChange, Message, NodeId};
+use raft_core::{Config, Envelope, Heartbeat, Input, LogId, LogIndex, MembershipChange, Message, NodeId};
 
-use crate::hand::{Server, ack, appends, beat_reply, config, to};
+use crate::hand::{Server, ack, append, appends, beat_reply, config, to, vote};
 
 /// A leader of three that has committed forty entries with server 2. Server 3 was sent the first of them, and
 /// acknowledges it only now. Also returns what the leader sends because of that.
@@ -162,23 +162,42 @@ fn a_follower_gets_all_at_once_for_as_long_as_the_throttle_is_suspended() {
     assert_eq!(got(&leader.pass(50)), [11]);
 }
 
+/// What a new learner of this leader would lack: bytes, and whether all of them are in memory.
+fn a_learner_lacks(leader: &Server) -> (usize, bool) {
+    let (mut raft, id) = (leader.raft.clone(), NodeId(4));
+    let change = MembershipChange { learners: vec![id], info: vec![(id, "x".into())], ..Default::default() };
+    raft.change_membership(leader.now, &change).expect("it leads");
+    drop(raft.take_output());
+    let learner = raft.status().followers.into_iter().find(|follower| follower.id == id).expect("it was added");
+    (learner.missing_bytes, learner.missing_is_exact)
+}
+
+/// Their size is still known well enough. Otherwise a learner that lacks gigabytes in a few entries would be promoted.
 #[test]
 fn entries_leave_memory_when_the_last_follower_has_them() {
-    let in_memory = |leader: &mut Server| {
-        // The size of what a new learner lacks is exact only if all of it is in memory.
-        let mut probe = leader.raft.clone();
-        let change =
-            MembershipChange { learners: vec![NodeId(4)], info: vec![(NodeId(4), "x".into())], ..Default::default() };
-        probe.change_membership(leader.now, &change).expect("it leads");
-        probe.status().followers.iter().any(|follower| follower.id == NodeId(4) && follower.missing_is_exact)
-    };
-    let (mut leader, mut sent) = with_a_follower_that_lags(1 << 20);
-    assert!(in_memory(&mut leader), "server 3 has next to nothing");
+    let (mut leader, mut sent) = with_a_follower_that_lags(1 << 18);
+    let (bytes, in_memory) = a_learner_lacks(&leader);
+    assert!(in_memory, "server 3 has next to nothing");
     while !got(&sent).is_empty() {
         sent = next(&mut leader, &sent);
     }
     beat(&mut leader, &[2, 3]);
-    assert!(!in_memory(&mut leader));
+    let (guess, in_memory) = a_learner_lacks(&leader);
+    assert!(!in_memory && guess.abs_diff(bytes) < bytes / 10, "{guess} of {bytes}");
+}
+
+#[test]
+fn a_follower_keeps_in_memory_what_it_would_have_to_send_as_the_next_leader() {
+    let has_all = |needed_after| {
+        let mut server = Server::with(Config { max_cached_bytes: 10_000, ..config() }, 3);
+        server.receive(2, 1, append(1, LogId::ZERO, &[1; 6], 6));
+        let beat = Heartbeat { epoch: 1, commit: LogIndex(6), round: None, needed_after: LogIndex(needed_after) };
+        server.receive(2, 1, Message::Heartbeat(beat));
+        server.stand();
+        server.receive(2, 2, vote(2, true));
+        server.raft.status().followers[0].missing_is_exact
+    };
+    assert_eq!([0, 6].map(has_all), [true, false]);
 }
 
 #[test]

@@ -385,8 +385,8 @@ impl JournalStorage {
         }
     }
 
-    /// Appends some of the entries in `moving` to a body, if it has room. Leaves out groups from whose logs `batch` removes entries: the index has these until the batch is
-    /// durable.
+    /// Appends some of the entries in `moving` to a body, if it has room. Leaves out groups from whose logs `batch`
+    /// removes entries: the index has these until the batch is durable.
     fn put_moved(
         &mut self,
         body: &mut Parts,
