@@ -261,9 +261,12 @@ impl Recorder {
         })
     }
 
-    /// The phase of catching up in which writes took longest.
+    /// The phase of catching up in which writes took longest, of those that have [`ENOUGH`] writes if there are any.
     pub(super) fn slowest(&self) -> String {
-        let slowest = self.of_catching_up().map(|phase| (latency(&phase.latencies).p99 / 1e3, phase.step));
+        let counts = |phase: &Phase| phase.latencies.len() >= ENOUGH;
+        let any_counts = self.of_catching_up().any(counts);
+        let phases = self.of_catching_up().filter(|phase| counts(phase) || !any_counts);
+        let slowest = phases.map(|phase| (latency(&phase.latencies).p99 / 1e3, phase.step));
         let slowest = slowest.max_by(|one, other| one.0.total_cmp(&other.0));
         slowest.map_or(String::new(), |(p99, step)| {
             format!("writes took longest in the phase `{}`, {} ms (p99)", step.name(), short(p99))
@@ -362,5 +365,6 @@ mod tests {
         }
         let (quiet, worst) = (recorder.quiet_p99_ms().unwrap(), recorder.p99_ms_of_catching_up().unwrap());
         assert!((quiet / 4.0 - 1.0).abs() < 0.01 && (worst / 20.0 - 1.0).abs() < 0.01, "{quiet}, {worst}");
+        assert!(recorder.slowest().contains("`transfer`"), "the reason names the phase that was judged");
     }
 }
