@@ -22,6 +22,14 @@ const THROTTLED: usize = 64_000;
 /// Bytes of entries in each append that has arrived, with its receiver.
 type Appends = Arc<Mutex<Vec<(NodeId, usize)>>>;
 
+/// What a client does while the follower is away and catches up.
+#[derive(Clone, Copy)]
+enum Client {
+    Rests,
+    Reads,
+    Writes,
+}
+
 async fn start(id: NodeId, network: &MemoryNetwork, appends: Appends, tune: fn(&mut Config)) -> Raft {
     let ((tapped, mut tap), (inbound, inbox)) = (mpsc::channel(4096), mpsc::channel(4096));
     tokio::spawn(async move {
@@ -47,9 +55,9 @@ async fn start(id: NodeId, network: &MemoryNetwork, appends: Appends, tune: fn(&
     builder.start_here(MemoryStorage::new(), network.endpoint(id, tapped), inbox).await.expect("it starts")
 }
 
-/// Cuts a follower off while 4 MB are written, and lets it come back after a rest. `reading`: a client reads all the
-/// while. Returns whether the follower got most of the entries in small appends.
-async fn is_throttled(reading: bool, tune: fn(&mut Config)) -> bool {
+/// Cuts a follower off while 4 MB are written, and lets it come back after a rest. Returns whether the follower got
+/// most of the entries in small appends.
+async fn is_throttled(client: Client, tune: fn(&mut Config)) -> bool {
     let (network, appends, mut rafts) = (MemoryNetwork::new(), Appends::default(), Vec::new());
     for id in NODES {
         rafts.push(start(id, &network, appends.clone(), tune).await);
@@ -69,15 +77,19 @@ async fn is_throttled(reading: bool, tune: fn(&mut Config)) -> bool {
             sleep(Duration::from_millis(10)).await;
         }
     };
-    let reads = async {
+    let asks = async {
         loop {
-            leader.read("", Consistency::Stale).await.expect("it runs");
+            match client {
+                Client::Rests => {}
+                Client::Reads => drop(leader.read("", Consistency::Stale).await.expect("it runs")),
+                Client::Writes => drop(leader.propose("x").await.expect("two are a majority")),
+            }
             sleep(Duration::from_millis(10)).await;
         }
     };
     tokio::select! {
         caught_up = timeout(PATIENCE, comes_back) => caught_up.expect("it catches up"),
-        () = reads, if reading => {}
+        () = asks => {}
     }
     for raft in &rafts {
         raft.shutdown();
@@ -90,15 +102,20 @@ async fn is_throttled(reading: bool, tune: fn(&mut Config)) -> bool {
 
 #[tokio::test]
 async fn a_follower_is_not_throttled_while_no_client_could_notice() {
-    assert!(!is_throttled(false, |_| {}).await);
+    assert!(!is_throttled(Client::Rests, |_| {}).await);
 }
 
 #[tokio::test]
 async fn a_follower_is_throttled_while_clients_read() {
-    assert!(is_throttled(true, |_| {}).await);
+    assert!(is_throttled(Client::Reads, |_| {}).await);
+}
+
+#[tokio::test]
+async fn a_follower_is_throttled_while_clients_write() {
+    assert!(is_throttled(Client::Writes, |_| {}).await);
 }
 
 #[tokio::test]
 async fn a_rate_below_the_default_holds_without_clients_too() {
-    assert!(is_throttled(false, |config| config.catch_up_bytes_per_second -= 1).await);
+    assert!(is_throttled(Client::Rests, |config| config.catch_up_bytes_per_second -= 1).await);
 }

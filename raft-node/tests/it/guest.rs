@@ -43,7 +43,7 @@ impl StateMachine for Counter {
         note(&self.seen.applying);
         for entry in entries.iter() {
             if entry.kind == EntryKind::Command {
-                self.count += 1;
+                self.count = self.count.wrapping_add(1);
                 replies.push(&[self.count]);
             }
             self.applied = entry.index;
