@@ -3,7 +3,7 @@ use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
 use raft_core::{Entries, EntryKind, NodeId, Segment};
-use rocksdb::IteratorMode;
+use rocksdb::{IteratorMode, WaitForCompactOptions};
 
 use super::super::{Answer, Command, KvOptions, Query, Reply};
 use super::*;
@@ -278,4 +278,22 @@ fn a_cut_that_nobody_wants_or_that_cannot_be_written_is_no_harm() {
     assert_eq!(cut(&mut store).write_to(&mut Full).unwrap_err().kind(), io::ErrorKind::StorageFull);
     assert!(store.can_cut().is_ok());
     bytes(cut(&mut store));
+}
+
+#[test]
+fn the_end_of_a_cut_rewrites_no_file() {
+    let files = |store: &KvStore| -> Vec<String> {
+        store.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+        store.db.live_files().unwrap().into_iter().map(|file| file.name).collect()
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    apply(&mut store, &[put("a", "1"), put("b", "1")]);
+    store.flush().unwrap();
+    // RocksDB only rewrites files that are older than its latest write.
+    apply(&mut store, &[put("c", "1")]);
+    store.flush().unwrap();
+    let before = files(&store);
+    bytes(cut(&mut store));
+    assert_eq!(files(&store), before);
 }
