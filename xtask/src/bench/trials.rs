@@ -237,16 +237,16 @@ impl Trial {
             Trial::Stall { stalls: if quick { 2 } else { 5 }, common: Common::with("") },
             Trial::Overload { common: Common::with("") },
             Trial::Log { common: Common::with(if quick { "--turns 20" } else { "" }) },
+            Trial::Embedded { common: Common::with(if quick { "--seconds 1" } else { "" }) },
+        ];
+        all.extend(Trial::curves(quick));
+        all.extend([
             Trial::Keys {
                 clients: vec![256],
                 seconds: if quick { 5.0 } else { 20.0 },
                 repetitions: if quick { 1 } else { 2 },
                 common: Common::with(if quick { "--keys 10000,1000000" } else { "" }),
             },
-            Trial::Embedded { common: Common::with(if quick { "--seconds 1" } else { "" }) },
-        ];
-        all.extend(Trial::curves(quick));
-        all.extend([
             catchup("wiped", None, ""),
             // The target is half the rate of the link. With this one, that is less than what a follower may get beside
             // writes.
@@ -547,12 +547,12 @@ mod tests {
             "stall",
             "overload",
             "log",
-            "keys",
             "embedded",
             "payload",
             "nodes",
             "groups",
             "restart, 100000x16,1000000x16,10000000x16,270000x4096 --times 2",
+            "keys",
             "catchup, wiped",
             "catchup, behind, 200 Mbit/s",
             "catchup, wiped, 200 Mbit/s",
