@@ -35,6 +35,7 @@ mod relay;
 mod report;
 mod run;
 mod scenario;
+mod steal;
 mod stream;
 mod suite;
 mod table;

@@ -11,9 +11,7 @@ use crate::meter::Latency;
 use crate::ratio::Ratio;
 use crate::report::{Report, Scenario};
 use crate::scenario::{Load, Repetition};
-
-/// Foreign CPU time above which figures are doubtful, as a share of the machine.
-const DISTURBED: f64 = 0.05;
+use crate::steal::DISTURBED;
 
 /// The whole report as text.
 pub(crate) fn render(report: &Report) -> String {

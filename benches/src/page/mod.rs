@@ -18,6 +18,7 @@ use self::origin::Origin;
 use crate::goal::Goal;
 use crate::machine::Machine;
 use crate::report::Report;
+use crate::steal::Steal;
 use crate::trials::Timeline;
 use crate::{headline, plot, table, versus};
 
@@ -205,6 +206,9 @@ struct Trial {
     started: String,
     commit: String,
     machine: Machine,
+    /// Absent in older files, and in those of the benchmarks that run in one process.
+    #[serde(default)]
+    stolen_percent: Option<Steal>,
     #[serde(default)]
     settings: BTreeMap<String, String>,
     header: Vec<String>,
@@ -285,6 +289,9 @@ impl Trial {
         if let Some(origin) = self.origin().unless(head) {
             let _ = writeln!(text, "{origin}\n");
         }
+        if let Some(steal) = self.stolen_percent.filter(|steal| steal.disturbs()) {
+            let _ = writeln!(text, "**Disturbed**: {steal}.\n");
+        }
         let settings: Vec<String> = self.settings.iter().map(|(name, value)| format!("{name} {value}")).collect();
         if !settings.is_empty() {
             let _ = writeln!(text, "Settings: {}.\n", settings.join(", "));
@@ -297,6 +304,9 @@ impl Trial {
         }
         for note in &self.notes {
             let _ = writeln!(text, "- {note}");
+        }
+        if let Some(steal) = self.stolen_percent.filter(|steal| !steal.disturbs()) {
+            let _ = writeln!(text, "- {steal}");
         }
         text
     }
@@ -418,7 +428,7 @@ mod tests {
         let timeline = serde_json::json!({"title": "t", "begin": 0, "step": 1, "mean": [1, 2], "median": [2, 1]});
         let target = serde_json::json!({"what": "p50", "unit": "ms", "found": 5, "limit": 4, "at_least": false});
         let trial = serde_json::json!({"commit": "def", "machine": machine, "header": ["timeouts"], "rows": [["lan"]],
-            "timelines": [timeline], "targets": [target]});
+            "timelines": [timeline], "targets": [target], "stolen_percent": 31.0});
         fs::write(dir.path().join("20260101T000000Z-failover.json"), trial.to_string()).unwrap();
         let args = |from: &Path| Args { from: from.to_owned(), docs: docs.path().to_owned(), readme: None };
         let page = || fs::read_to_string(docs.path().join(PAGE)).unwrap();
@@ -431,6 +441,7 @@ mod tests {
             "| lan",
             "- MISSED: p50: 5 ms, should be at most 4 ms: not explained",
             "(plots/failover.svg)",
+            "\n**Disturbed**: the host took 31.0 % of",
             "fsync on 2 of 3",
             "with commit abc on 0 cores",
             "\n**Measured on an unknown day with commit def.**\n",

@@ -50,6 +50,7 @@ use crate::machine;
 use crate::probe;
 use crate::run::Bench;
 use crate::scenario::{Load, Repetition, Settings, Traffic};
+use crate::steal::Stolen;
 
 const GIB: f64 = (1u64 << 30) as f64;
 /// Time limit for a cluster to have a leader that all nodes follow, and whose log they have. A busy machine needs time.
@@ -148,6 +149,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
     // The folder must be empty: everything that is in it later may then be removed.
     ensure!(is_vacant(&stage.dir)?, "{} is not empty", stage.dir.display());
     let (began, engines) = (time::OffsetDateTime::now_utc(), engine::Watch::begin(&stage.dir)?);
+    let stolen = Stolen::read();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("no runtime")?;
     let end = tokio::task::LocalSet::new().block_on(&runtime, async {
         let trial = async {
@@ -178,7 +180,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
         }
     });
     runtime.shutdown_timeout(Duration::from_secs(1));
-    let engines = engines.end();
+    let (engines, steal) = (engines.end(), stolen.and_then(Stolen::until_now));
     let is_failure = matches!(end, End::Failed(_));
     if stage.keep {
         eprintln!("data and logs are in {}", stage.dir.display());
@@ -193,6 +195,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
         End::Interrupted => bail!("interrupted"),
     };
     outcome.began(began);
+    outcome.lost_to_host(steal);
     if let Some(engines) = engines {
         outcome.setting("engine", engines);
     }

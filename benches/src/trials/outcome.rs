@@ -18,6 +18,7 @@ pub(crate) use crate::goal::short;
 use crate::machine::{self, Machine, timestamp};
 use crate::plot::{self, Axis, Chart, Series};
 use crate::scenario::Repetition;
+use crate::steal::Steal;
 use crate::table::table;
 
 /// Version of the JSON file's format.
@@ -35,6 +36,9 @@ pub(crate) struct Outcome {
     started: String,
     commit: String,
     machine: Machine,
+    /// What the host of a virtual machine took from it during the trial.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stolen_percent: Option<Steal>,
     /// How it was made.
     settings: BTreeMap<&'static str, String>,
     header: Vec<&'static str>,
@@ -67,6 +71,7 @@ impl Outcome {
             started: machine::now(),
             commit: machine::commit(),
             machine: Machine::find_out(dir),
+            stolen_percent: None,
             settings: BTreeMap::new(),
             header: header.to_vec(),
             rows: Vec::new(),
@@ -83,6 +88,11 @@ impl Outcome {
     /// Sets when the trial began: most trials only create the outcome in the end.
     pub(super) fn began(&mut self, at: time::OffsetDateTime) {
         self.started = timestamp(at);
+    }
+
+    /// Sets what the host took from the machine during the trial.
+    pub(super) fn lost_to_host(&mut self, steal: Option<Steal>) {
+        self.stolen_percent = steal;
     }
 
     /// Adds a setting with which the trial was made.
@@ -194,6 +204,9 @@ impl Outcome {
         for target in &self.targets {
             let _ = writeln!(text, "{target}");
         }
+        if let Some(steal) = self.stolen_percent {
+            let _ = writeln!(text, "{}{steal}", if steal.disturbs() { "warning: " } else { "" });
+        }
         if let Some(warning) = machine::warning() {
             let _ = writeln!(text, "{warning}");
         }
@@ -303,6 +316,8 @@ mod tests {
         let text = outcome.render();
         assert!(text.contains("MISSED: pause p99: 12 ms, should be at most 10 ms"), "{text}");
         assert!(text.contains("met: share: 81 %") && text.contains("clients 64"), "{text}");
+        outcome.lost_to_host(Some(Steal(30.0)));
+        assert!(outcome.render().contains("\nwarning: the host took 30.0 % of"), "{}", outcome.render());
         outcome.never("elections", 2);
         assert!(outcome.verdict().unwrap_err().to_string().contains("elections"));
         outcome.began(time::OffsetDateTime::UNIX_EPOCH);
@@ -310,5 +325,6 @@ mod tests {
         assert!(path.ends_with("out/19700101T000000Z-transfer.json"), "{}", path.display());
         let json: serde_json::Value = serde_json::from_str(&fs::read_to_string(path).unwrap()).unwrap();
         assert_eq!((&json["trial"], &json["samples"]["pause_ms"][0]), (&"transfer".into(), &12.0.into()));
+        assert_eq!(json["stolen_percent"], 30.0);
     }
 }

@@ -14,7 +14,7 @@ use super::{Arena, Stage};
 use crate::floors::Echoes;
 use crate::lines::Loop;
 use crate::meter::{Latency, Meter};
-use crate::probe::{Memory, Stolen};
+use crate::probe::Memory;
 use crate::run::Bench;
 use crate::workload::Workload;
 
@@ -54,8 +54,6 @@ struct Found {
     unanswered: u64,
     /// Number of round trips of a bare datagram, and their latency.
     echoes: (u64, Latency),
-    /// Processor time that the host gave to others, in percent.
-    stolen: Option<f64>,
     /// Status in the end of the node that led in the beginning.
     leader: NodeStatus,
     /// Memory of all nodes in bytes, after each [`LINE`].
@@ -76,7 +74,7 @@ async fn measure(args: &Args) -> Result<Found> {
     let (begin, end) = (Instant::now(), Instant::now() + Duration::from_secs_f64(args.minutes * 60.0));
     lanes.all.iter().cycle().take(args.clients as usize).for_each(|lane| lane.issue(begin, false));
     meter.set_measuring(true);
-    let (echoes, clock) = (Echoes::begin(PAUSE)?, Stolen::read());
+    let echoes = Echoes::begin(PAUSE)?;
     let mut resident = Vec::new();
     let loaded = async {
         while Instant::now() < end {
@@ -94,7 +92,7 @@ async fn measure(args: &Args) -> Result<Found> {
     };
     meter.set_measuring(false);
     let (seconds, done) = (begin.elapsed().as_secs_f64(), meter.done());
-    let (echoes, stolen) = (echoes.end()?, Stolen::read().zip(clock).map(|(now, then)| now.percent_since(&then)));
+    let echoes = echoes.end()?;
     let unanswered = lanes.drain(&meter).await;
     drop(lanes);
     let elections = arena.elections_since(before, lost.is_some()).await?;
@@ -102,7 +100,7 @@ async fn measure(args: &Args) -> Result<Found> {
     bench.close().await;
     arena.close().await;
     let (latency, errors) = (meter.latency(), meter.errors());
-    Ok(Found { seconds, lost, elections, done, latency, errors, unanswered, echoes, stolen, leader, resident })
+    Ok(Found { seconds, lost, elections, done, latency, errors, unanswered, echoes, leader, resident })
 }
 
 fn report(args: &Args, found: &Found) -> Outcome {
@@ -120,9 +118,6 @@ fn report(args: &Args, found: &Found) -> Outcome {
     let rate = *done as f64 / seconds;
     outcome.note(format!("{rate:.0} writes a second; {} counted as busy, and sent again", busy(&found.errors)));
     outcome.note("bare datagram: between two threads of the load generator that do nothing else, under the same load: as fast as two threads get a processor");
-    if let Some(percent) = found.stolen {
-        outcome.note(format!("the machine's host gave {percent:.1} % of its processors' time to others meanwhile"));
-    }
     if let ([first, ..], [.., last]) = (&found.resident[..], &found.resident[..]) {
         let most = found.resident.iter().copied().fold(0.0, f64::max);
         let [first, last, most] = [*first, *last, most].map(|bytes| bytes / 1e6);
@@ -195,21 +190,9 @@ mod tests {
         let mut leader = NodeStatus::default();
         leader.metrics.insert(format!("timings.{}.p99_ns", Part::Heartbeat.name()), 12_000_000);
         let (errors, latency) = (BTreeMap::new(), Latency::default());
-        let (echoes, stolen) = ((9, Latency { p99: 7000.0, ..latency }), None);
+        let echoes = (9, Latency { p99: 7000.0, ..latency });
         let resident = vec![1e8, 3e8, 2e8];
-        Found {
-            seconds: 2.0,
-            lost,
-            elections,
-            done: 100,
-            latency,
-            errors,
-            unanswered: 8,
-            echoes,
-            stolen,
-            leader,
-            resident,
-        }
+        Found { seconds: 2.0, lost, elections, done: 100, latency, errors, unanswered: 8, echoes, leader, resident }
     }
 
     #[test]
