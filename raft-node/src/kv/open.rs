@@ -278,14 +278,6 @@ const BUFFERS_AT_ONCE: i32 = 12;
 /// files of 64 MiB, RocksDB's default, and 10 ms for 16 MiB, as measured.
 const FIRST_LEVEL_FILE_BYTES: u64 = 8 << 20;
 
-/// Keeps RocksDB from rewriting its oldest files when a [cut](super::snapshot::KvCut) ends.
-///
-/// Whenever one of its snapshots is released, it compacts each file with nothing below it whose keys still have sequence
-/// numbers, if the file is older than this many seconds. That can be most of the state, rewritten at full speed on the
-/// leader just when a follower needs the log after the snapshot. Values that were replaced during a cut now stay until an
-/// ordinary compaction reaches them. The Rust binding has no setter for this option.
-const NO_REWRITE_AFTER_CUTS: &str = "bottommost_file_compaction_delay=4294967295";
-
 pub(super) fn database_options(options: &KvOptions) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(&Cache::new_lru_cache(options.block_cache_bytes));
@@ -294,8 +286,7 @@ pub(super) fn database_options(options: &KvOptions) -> Options {
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_format_version(5);
-    // Before all other options: the copy that this makes would not own the cache.
-    let mut db = Options::default().get_options_from_string(NO_REWRITE_AFTER_CUTS).expect("a constant, valid option");
+    let mut db = Options::default();
     db.create_if_missing(true);
     db.set_block_based_table_factory(&blocks);
     db.set_max_open_files(max_open_files());
