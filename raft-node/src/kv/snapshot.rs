@@ -14,7 +14,7 @@ use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread::{Builder, JoinHandle};
 
 use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
-use rocksdb::{DB, ReadOptions, Snapshot, WriteBatch};
+use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
 use super::buffer::{Buffer, Change};
 use super::open::{self, KvError, KvIdentity, KvOptions, encode_identity, identity_key};
@@ -36,10 +36,27 @@ const END: u8 = 0;
 /// replies it may keep.
 const MAX_STORED: usize = MAX_VALUE_BYTES + (1 << 20);
 
-/// The state at one point in time: a snapshot of the database, and the buffer that was on its way there.
+/// The database as it was when this was made: an iterator sees no later write, and keeps the files that it needs.
 ///
-/// A snapshot of the database cannot leave the thread that made it, so each cut has a thread. It waits until the cut is
-/// to be written.
+/// It is not one of RocksDB's snapshots. When such a one is released, RocksDB rewrites each file with nothing below it
+/// whose keys still have sequence numbers: on the leader, at full speed, just when a follower needs the log.
+///
+/// The two iterators are made one after the other. The only write that can come between them is that of the cut's
+/// buffer, which counts before the database in either case.
+struct View<'a> {
+    data: DBRawIterator<'a>,
+    sessions: DBRawIterator<'a>,
+}
+
+impl<'a> View<'a> {
+    fn of(db: &'a DB, space: GroupId) -> Self {
+        View { data: db.raw_iterator_opt(range(space, DATA)), sessions: db.raw_iterator_opt(range(space, SESSION)) }
+    }
+}
+
+/// The state at one point in time: a [`View`] of the database, and the buffer that was on its way there.
+///
+/// A view borrows the database, so each cut has a thread that owns both. It waits until the cut is to be written.
 pub(super) struct KvCut {
     /// Tells the thread to write, and where to. `None` once the cut is being dropped.
     go: Option<Sender<SyncSender<io::Result<Vec<u8>>>>>,
@@ -56,19 +73,19 @@ impl Drop for KvCut {
 }
 
 impl KvCut {
-    /// Returns when the snapshot of the database has been made.
+    /// Returns when the view of the database has been made.
     pub(super) fn begin(db: Arc<DB>, space: GroupId, buffer: Option<Arc<Buffer>>) -> io::Result<Self> {
         let (go, gone) = channel::<SyncSender<io::Result<Vec<u8>>>>();
         let (fixed, is_fixed) = channel();
         let thread = Builder::new().name("kv-cut".into()).spawn(move || {
-            let view = db.snapshot();
+            let view = View::of(&db, space);
             let _ = fixed.send(());
             // The cut was urgent; what follows is not.
             crate::background::yield_to_others();
             // The cut was dropped, so nobody wants it any more.
             let Ok(out) = gone.recv() else { return };
             let mut stream = Stream { out, batch: Vec::with_capacity(BATCH), items: 0 };
-            if let Err(error) = stream.write_all(&view, space, buffer.as_deref()) {
+            if let Err(error) = stream.write_all(view, space, buffer.as_deref()) {
                 let _ = stream.out.send(Err(error));
             }
         })?;
@@ -109,9 +126,9 @@ struct Stream {
 }
 
 impl Stream {
-    fn write_all(&mut self, view: &Snapshot<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
-        self.write_data(view, space, buffer)?;
-        self.write_sessions(view, space, buffer)?;
+    fn write_all(&mut self, view: View<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
+        self.write_data(view.data, space, buffer)?;
+        self.write_sessions(view.sessions, space, buffer)?;
         self.batch.push(END);
         self.batch.extend_from_slice(&self.items.to_be_bytes());
         self.flush()?;
@@ -119,8 +136,7 @@ impl Stream {
         self.flush()
     }
 
-    fn write_data(&mut self, view: &Snapshot<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
-        let mut stored = view.raw_iterator_opt(range(space, DATA));
+    fn write_data(&mut self, mut stored: DBRawIterator<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
         stored.seek(group_key(space, DATA));
         let changes = buffer.into_iter().flat_map(Buffer::in_order);
         let none: Option<std::iter::Empty<(&[u8], &Change)>> = None;
@@ -131,10 +147,14 @@ impl Stream {
         merged.status().map_err(io::Error::other)
     }
 
-    fn write_sessions(&mut self, view: &Snapshot<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
+    fn write_sessions(
+        &mut self,
+        mut stored: DBRawIterator<'_>,
+        space: GroupId,
+        buffer: Option<&Buffer>,
+    ) -> io::Result<()> {
         let changed = buffer.map(Buffer::sessions).unwrap_or_default();
         let mut sessions: std::collections::BTreeMap<Vec<u8>, Vec<u8>> = std::collections::BTreeMap::new();
-        let mut stored = view.raw_iterator_opt(range(space, SESSION));
         stored.seek(group_key(space, SESSION));
         while let Some((key, value)) = stored.item() {
             sessions.insert(key.get(PREFIX..).unwrap_or_default().to_vec(), value.to_vec());
@@ -304,8 +324,6 @@ pub(super) fn clear_other_spaces(db: &DB, space: GroupId) -> Result<(), rocksdb:
 }
 
 /// Removes the files that hold only data of spaces that do not count. Otherwise they would stay until a compaction.
-///
-/// Only to be called while the database has no snapshots, which may still need these files.
 pub(super) fn drop_files_of_other_spaces(db: &DB, space: GroupId) -> Result<(), rocksdb::Error> {
     db.delete_file_in_range(1u64.to_be_bytes(), space.0.to_be_bytes())?;
     match space.0.checked_add(1) {

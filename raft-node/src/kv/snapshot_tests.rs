@@ -95,6 +95,7 @@ fn a_cut_is_of_one_point_in_time_wherever_the_state_is() {
     let applied = store.applied();
     let first = cut(&mut store);
     apply(&mut store, &[put("a", "later"), delete("b"), put("e", "later")]);
+    apply(&mut store, &[Command::EndSession { session: 1 }.encode()]);
     store.flush().unwrap();
     let second = cut(&mut store);
     let expected_second = all(&mut store);
@@ -290,10 +291,30 @@ fn the_end_of_a_cut_rewrites_no_file() {
     let mut store = open(dir.path());
     apply(&mut store, &[put("a", "1"), put("b", "1")]);
     store.flush().unwrap();
-    // RocksDB only rewrites files that are older than its latest write.
+    // After one of its own snapshots, RocksDB would rewrite only files that are older than its latest write.
     apply(&mut store, &[put("c", "1")]);
     store.flush().unwrap();
     let before = files(&store);
     bytes(cut(&mut store));
     assert_eq!(files(&store), before);
+}
+
+#[test]
+fn a_cut_outlives_a_restore_and_leaves_nothing_of_the_old_state() {
+    let (dir, mut store, snapshot) = bench();
+    let puts: Vec<Bytes> = (0..1000).map(|number| put(&format!("key {number}"), "old")).collect();
+    apply(&mut store, &puts);
+    store.flush().unwrap();
+    let expected = bytes(cut(&mut store));
+    let open = cut(&mut store);
+    store.restore(&meta(5000), &mut &snapshot[..]).unwrap();
+    store.db.compact_range(None::<&[u8]>, None::<&[u8]>);
+    assert_eq!(bytes(open), expected);
+    // Nobody writes to the old space again, so no later compaction would come by.
+    store.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+    let live = store.db.live_files().unwrap();
+    let stored: u64 = live.iter().map(|file| file.num_entries).sum();
+    assert!(stored < 100, "{stored}");
+    let paths = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
+    assert_eq!(paths.filter(|path| path.extension().is_some_and(|ending| ending == "sst")).count(), live.len());
 }
