@@ -36,13 +36,13 @@ pub(crate) struct Cpu {
 impl Cpu {
     /// Reads the CPU time of the processes `pids`, of this process, and of the machine.
     pub(crate) fn read(pids: &[u32]) -> Self {
-        let machine = fs::read_to_string("/proc/stat").ok().and_then(|text| parse_machine(&text));
+        let machine = Ticks::read();
         Cpu {
             nodes: pids.iter().map(|pid| process(&pid.to_string())).sum(),
             waiting: 0.0,
             loader: process("self"),
-            machine: machine.map(|(busy, _)| busy),
-            stolen: machine.map(|(_, stolen)| stolen),
+            machine: machine.map(|ticks| ticks.busy as f64 * tick()),
+            stolen: machine.map(|ticks| ticks.stolen as f64 * tick()),
         }
     }
 
@@ -94,15 +94,31 @@ fn parse_process(stat: &str) -> Option<f64> {
     Some((next()? + next()?) as f64 * tick())
 }
 
-/// Busy and stolen time in microseconds, from the first line of `/proc/stat`: user, nice, system, idle, iowait, irq,
-/// softirq, steal.
-fn parse_machine(stat: &str) -> Option<(f64, f64)> {
-    let line = stat.lines().next()?.strip_prefix("cpu ")?;
-    let fields: Vec<u64> = line.split_whitespace().map_while(|field| field.parse().ok()).collect();
-    let busy = [0, 1, 2, 5, 6].into_iter().map(|at| fields.get(at)).sum::<Option<u64>>()?;
-    // A machine that is not virtual may not have it.
-    let stolen = fields.get(7).copied().unwrap_or(0);
-    Some((busy as f64 * tick(), stolen as f64 * tick()))
+/// Time of all processors of the machine since it started, in clock ticks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ticks {
+    pub(crate) busy: u64,
+    /// What the host of a virtual machine gave to others.
+    pub(crate) stolen: u64,
+    /// Busy, stolen and idle.
+    pub(crate) all: u64,
+}
+
+impl Ticks {
+    /// Reads them from `/proc/stat`; `None` where there is none.
+    pub(crate) fn read() -> Option<Self> {
+        Self::parse(&fs::read_to_string("/proc/stat").ok()?)
+    }
+
+    /// The first line has user, nice, system, idle, iowait, irq, softirq, steal. Further fields are contained in these.
+    fn parse(stat: &str) -> Option<Self> {
+        let line = stat.lines().next()?.strip_prefix("cpu ")?;
+        let fields: Vec<u64> = line.split_whitespace().take(8).map_while(|field| field.parse().ok()).collect();
+        let busy = [0, 1, 2, 5, 6].into_iter().map(|at| fields.get(at)).sum::<Option<u64>>()?;
+        // A machine that is not virtual may not have it.
+        let stolen = fields.get(7).copied().unwrap_or(0);
+        Some(Ticks { busy, stolen, all: fields.iter().sum() })
+    }
 }
 
 /// Memory of the nodes in bytes.
@@ -200,9 +216,10 @@ mod tests {
 
     #[test]
     fn idle_time_is_not_work() {
-        let stat = "cpu  100 10 50 9999 7777 3 2 55 0 0\ncpu0 1 1 1 1\n";
-        assert_eq!(parse_machine(stat), Some((165.0 * tick(), 55.0 * tick())));
-        assert_eq!(parse_machine("intr 1 2 3\n"), None);
+        let stat = "cpu  100 10 50 9999 7777 3 2 55 70 0\ncpu0 1 1 1 1\n";
+        assert_eq!(Ticks::parse(stat), Some(Ticks { busy: 165, stolen: 55, all: 17_996 }));
+        assert_eq!(Ticks::parse("cpu  1 2 3\n"), None);
+        assert_eq!(Ticks::parse("intr 1 2 3\n"), None);
     }
 
     #[test]

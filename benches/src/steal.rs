@@ -1,51 +1,28 @@
 //! Steal time: for how long the host of a virtual machine ran others while the machine had work to do.
 //!
 //! A trial that is not a comparison cannot tell a slow build from a busy host. So each one records this, and says so
-//! where it was much: with a third of the time gone, writes took three times as long.
+//! where it was much.
 
-use std::{fmt, fs};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::probe::Ticks;
+
 /// Share of the machine that the host and other programs may have before figures are doubtful.
 pub(crate) const DISTURBED: f64 = 0.05;
-
-/// The counters at one moment, in clock ticks since the machine started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stolen {
-    stolen: u64,
-    all: u64,
-}
-
-impl Stolen {
-    /// Reads them from `/proc/stat`; `None` where there are none.
-    pub(crate) fn read() -> Option<Self> {
-        Self::parse(&fs::read_to_string("/proc/stat").ok()?)
-    }
-
-    /// What was stolen since these counters were read.
-    pub(crate) fn until_now(self) -> Option<Steal> {
-        Some(self.until(Self::read()?))
-    }
-
-    fn until(self, later: Stolen) -> Steal {
-        let (stolen, all) = (later.stolen.saturating_sub(self.stolen), later.all.saturating_sub(self.all));
-        Steal(100.0 * stolen as f64 / all.max(1) as f64)
-    }
-
-    fn parse(stat: &str) -> Option<Self> {
-        let line = stat.lines().next()?.strip_prefix("cpu ")?;
-        // The fields after these eight are contained in them.
-        let fields: Vec<u64> = line.split_whitespace().take(8).map_while(|field| field.parse().ok()).collect();
-        Some(Stolen { stolen: *fields.get(7)?, all: fields.iter().sum() })
-    }
-}
 
 /// Stolen time in percent of the time of all processors.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Steal(pub(crate) f64);
 
 impl Steal {
+    /// What was stolen between two readings.
+    pub(crate) fn between(earlier: Ticks, later: Ticks) -> Self {
+        let (stolen, all) = (later.stolen.saturating_sub(earlier.stolen), later.all.saturating_sub(earlier.all));
+        Steal(100.0 * stolen as f64 / all.max(1) as f64)
+    }
+
     /// Whether figures that were measured meanwhile are doubtful.
     pub(crate) fn disturbs(self) -> bool {
         self.0 > DISTURBED * 100.0
@@ -68,11 +45,8 @@ mod tests {
 
     #[test]
     fn stolen_time_is_a_share_of_all_time() {
-        // The last two fields are the time of guests, which the first two contain.
-        let before = Stolen::parse("cpu  100 0 50 800 20 0 10 20 70 0\ncpu0 1\n").unwrap();
-        let after = Stolen::parse("cpu  200 0 70 850 20 0 10 50 90 0\ncpu0 1\n").unwrap();
-        assert_eq!((before.until(after), after.until(after)), (Steal(15.0), Steal(0.0)));
-        assert_eq!(Stolen::parse("cpu  1 2 3\n"), None);
+        let (before, after) = (Ticks { busy: 160, stolen: 20, all: 1000 }, Ticks { busy: 280, stolen: 50, all: 1200 });
+        assert_eq!((Steal::between(before, after), Steal::between(after, after)), (Steal(15.0), Steal(0.0)));
     }
 
     #[test]

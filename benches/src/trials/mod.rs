@@ -50,7 +50,7 @@ use crate::machine;
 use crate::probe;
 use crate::run::Bench;
 use crate::scenario::{Load, Repetition, Settings, Traffic};
-use crate::steal::Stolen;
+use crate::steal::Steal;
 
 const GIB: f64 = (1u64 << 30) as f64;
 /// Time limit for a cluster to have a leader that all nodes follow, and whose log they have. A busy machine needs time.
@@ -149,7 +149,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
     // The folder must be empty: everything that is in it later may then be removed.
     ensure!(is_vacant(&stage.dir)?, "{} is not empty", stage.dir.display());
     let (began, engines) = (time::OffsetDateTime::now_utc(), engine::Watch::begin(&stage.dir)?);
-    let stolen = Stolen::read();
+    let ticks = probe::Ticks::read();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("no runtime")?;
     let end = tokio::task::LocalSet::new().block_on(&runtime, async {
         let trial = async {
@@ -180,7 +180,8 @@ pub(crate) fn run(command: &Command) -> Result<()> {
         }
     });
     runtime.shutdown_timeout(Duration::from_secs(1));
-    let (engines, steal) = (engines.end(), stolen.and_then(Stolen::until_now));
+    let steal = ticks.zip(probe::Ticks::read()).map(|(earlier, later)| Steal::between(earlier, later));
+    let engines = engines.end();
     let is_failure = matches!(end, End::Failed(_));
     if stage.keep {
         eprintln!("data and logs are in {}", stage.dir.display());
