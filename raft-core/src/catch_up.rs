@@ -26,8 +26,9 @@ const OUTGROWS: u64 = 4;
 const GOOD_PART: usize = 4;
 /// Throttling ends when a follower lacks less than one part in this many of `max_cached_bytes`.
 ///
-/// If it ended at [`GOOD_PART`], the rest, sent at once, would still fill a slow link for a third of a second.
-const SMALL_PART: usize = 64;
+/// The rest is sent at once. With the default it has 64 KiB, as a throttled append has: half a MiB would fill a link of
+/// 200 Mbit/s for 20 ms.
+const SMALL_PART: usize = 512;
 /// Lowest number of appends a second to a throttled follower. Other traffic on the link has to wait behind each append,
 /// so none may be large.
 const APPENDS_A_SECOND: usize = 250;
@@ -83,10 +84,31 @@ impl Raft {
     #[inline]
     pub(crate) fn append_limit(&self, progress: &Progress) -> usize {
         let most = self.config.max_append_bytes;
-        if self.now.since(progress.held_until) >= LAPSES_AFTER {
-            return most;
+        // The first append to a follower that will have to wait is as small as the others.
+        let will_wait = || progress.next_index <= self.log.commit && self.must_wait(progress);
+        if self.has_waited(progress) || will_wait() {
+            return most.min(self.config.catch_up_bytes_per_second / APPENDS_A_SECOND).max(1);
         }
-        most.min(self.config.catch_up_bytes_per_second / APPENDS_A_SECOND).max(1)
+        most
+    }
+
+    /// Whether this follower has been throttled lately.
+    #[inline]
+    fn has_waited(&self, progress: &Progress) -> bool {
+        self.now.since(progress.held_until) < LAPSES_AFTER
+    }
+
+    /// Whether this follower lacks so much that it is throttled, and nothing waits for it.
+    #[cold]
+    fn must_wait(&self, progress: &Progress) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        if self.config.catch_up_bytes_per_second == usize::MAX || !Self::can_wait(leader, progress) {
+            return false;
+        }
+        let (uncommitted, _) = self.log.backlog();
+        let (lacks, _) = self.log.bytes_after(progress.next_index.prev());
+        let part = if self.has_waited(progress) { SMALL_PART } else { GOOD_PART };
+        lacks.saturating_sub(uncommitted) > self.config.max_cached_bytes / part
     }
 
     /// Notes when the first throttled follower may get its next append. To be called when all followers have been sent
@@ -105,18 +127,12 @@ impl Raft {
     #[cold]
     pub(crate) fn hold_back(&self, progress: &mut Progress, bytes: usize) {
         let RoleState::Leader(leader) = &self.role else { return };
-        let most = self.config.catch_up_bytes_per_second;
-        if most == usize::MAX || !Self::can_wait(leader, progress) {
-            return;
-        }
-        let (uncommitted, _) = self.log.backlog();
-        let (lacks, _) = self.log.bytes_after(progress.next_index.prev());
-        let had_to_wait = self.now.since(progress.held_until) < LAPSES_AFTER;
-        let part = if had_to_wait { SMALL_PART } else { GOOD_PART };
-        if lacks.saturating_sub(uncommitted) > self.config.max_cached_bytes / part {
-            let rate = (most as u64).max(self.commit_rate(leader).saturating_mul(OUTGROWS));
+        if self.must_wait(progress) {
+            let most = self.config.catch_up_bytes_per_second as u64;
+            let rate = most.max(self.commit_rate(leader).saturating_mul(OUTGROWS));
             let nanos = (bytes as u128 * 1_000_000_000 / u128::from(rate)).min(u128::from(u64::MAX));
-            let late = if had_to_wait { self.now.since(progress.held_until).min(MADE_UP_FOR) } else { Duration::ZERO };
+            let overdue = self.now.since(progress.held_until);
+            let late = if self.has_waited(progress) { overdue.min(MADE_UP_FOR) } else { Duration::ZERO };
             // Counted from when this append was due. If it was later than the whole wait, the next one leaves at once.
             let due = Instant(self.now.0.saturating_sub(late.as_nanos() as u64));
             progress.held_until = due + Duration::from_nanos(nanos as u64);

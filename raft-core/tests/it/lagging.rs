@@ -90,7 +90,8 @@ fn a_follower_that_lacks_much_gets_it_little_by_little() {
 /// A throttled follower gets the rest at a limited rate, too. At once, it would still fill a slow link for a while.
 #[test]
 fn who_had_to_wait_gets_the_rest_little_by_little_too() {
-    let (mut leader, mut sent) = with_a_follower_that_lags(60_000);
+    // The last entry is less than a hundredth of that.
+    let (mut leader, mut sent) = with_a_follower_that_lags(140_000);
     for index in 3..=40 {
         assert_eq!(got(&next(&mut leader, &sent)), [], "{index}");
         let mut moments = (0..50).map(|_| pass(&mut leader, 1, &[2, 3]));
@@ -103,10 +104,13 @@ fn who_had_to_wait_gets_the_rest_little_by_little_too() {
 #[test]
 fn a_follower_that_has_to_wait_gets_small_appends() {
     let config = Config { max_cached_bytes: 60_000, max_append_bytes: 10_000, ..config() };
-    let (mut leader, sent) = lagging(&Config { catch_up_bytes_per_second: 500_000, ..config });
-    assert_eq!(got(&sent), [10], "nobody knows yet that it will have to wait");
+    let (mut leader, sent) = lagging(&Config { catch_up_bytes_per_second: 500_000, ..config.clone() });
+    assert_eq!(got(&sent), [2], "2000 bytes from the first one on, and one entry has more than half of that");
     assert_eq!(got(&next(&mut leader, &sent)), []);
-    assert_eq!(got(&leader.pass(50)), [11], "2000 bytes, and one entry has more than half of that");
+    assert_eq!(got(&leader.pass(50)), [3]);
+    // One that lacks too little to be throttled gets large ones.
+    let (_, sent) = lagging(&Config { catch_up_bytes_per_second: 500_000, max_cached_bytes: 1 << 20, ..config });
+    assert_eq!(got(&sent), [10]);
 }
 
 /// If an append is late because of a timer, the wait after it is shorter.
