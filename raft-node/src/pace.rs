@@ -25,9 +25,11 @@
 //!    begun before it: then the rate does not exceed 24 MB/s.
 //! 4. Late time beyond that is added up, window by window. When the sum exceeds 10 ms, and three standard deviations of
 //!    what is late anyway, the rate is lowered: by eight times the share of the time that is too much, but by 20 % at
-//!    least and 30 % at most. Then the sum begins anew, after a window that still suffers from what was begun before.
-//!    When there is no such excess after 400 ms of work or more, and the rate has been made use of, it is raised by a
-//!    seventh; but by 4 % only around the rate that was last too much.
+//!    least and 30 % at most. Late commits do that at once, without waiting for the window's end. The work pauses for
+//!    20 ms, and the sum begins anew after a window that still suffers from what was begun before. When there is no
+//!    such excess after 400 ms of work or more, and the rate has been made use of, it is raised by a seventh; but by 4 %
+//!    only around the rate that was last too much. Each try at that rate makes writes wait, so the rate first stays a
+//!    fifth below it: for 20 s, and the shorter the more may be late.
 //! 5. When nothing was written for half a second, and no sync is in progress, nobody can be disturbed: the rate is
 //!    raised by half in each window, and is soon what the disk and the link can do. That says nothing about a time with
 //!    writes: with the first of them the rate is back at 24 MB/s.

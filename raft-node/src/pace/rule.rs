@@ -52,6 +52,12 @@ const FASTER: f64 = 8.0 / 7.0;
 const LITTLE_FASTER: f64 = 1.04;
 /// What is near the rate that was last too much, as multiples of it: from, and to.
 const NEAR: (f64, f64) = (0.8, 1.2);
+/// Late time that it costs to find out that a rate is too much, in seconds. The rate stays away from that one until as
+/// much late time would have been allowed: 20 s on a calm machine.
+const PROBE_COSTS: f64 = 0.1;
+/// The work pauses for this long when the rate is lowered, so that what has piled up goes away. A full window of a
+/// stream (256 KiB) takes as long on a link of 100 Mbit/s.
+const DRAINS: Duration = Duration::from_millis(20);
 /// Factor by which the rate is raised while nobody writes.
 const MUCH_FASTER: f64 = 1.5;
 /// Weight of the newest window in the average growth of the log.
@@ -147,7 +153,7 @@ impl Watched {
     fn close(&mut self, seconds: f64, worked: bool) {
         let late = std::mem::take(&mut self.late);
         if worked {
-            self.excess += late - MAY_BE_LATE.max(MAY_BE_LATER * self.without) * seconds;
+            self.excess += late - self.allowed() * seconds;
         } else {
             self.without += NEWEST_WITHOUT * (late / seconds - self.without);
             // A long window counts as several usual ones, each of which holds no more late time than its length.
@@ -156,10 +162,27 @@ impl Watched {
         }
     }
 
+    /// Share of the time that may be late while the work goes on.
+    fn allowed(&self) -> f64 {
+        MAY_BE_LATE.max(MAY_BE_LATER * self.without)
+    }
+
+    /// Excess in `seconds` of work above which the rate must be lowered.
+    fn tolerated(&self, seconds: f64) -> f64 {
+        let windows = seconds / WINDOW.as_secs_f64();
+        EXCESS.max(BEYOND_CHANCE * (self.spread * windows).sqrt())
+    }
+
     /// Whether the excess in `seconds` of work is so large that the rate must be lowered.
     fn is_too_much(&self, seconds: f64) -> bool {
-        let windows = seconds / WINDOW.as_secs_f64();
-        self.excess > EXCESS.max(BEYOND_CHANCE * (self.spread * windows).sqrt())
+        self.excess > self.tolerated(seconds)
+    }
+
+    /// Whether it will be too much at the end of this window, even if nothing more is late. `seconds`: the work before
+    /// this window.
+    fn will_be_too_much(&self, seconds: f64) -> bool {
+        let window = WINDOW.as_secs_f64();
+        self.late > 0.0 && self.excess + self.late - self.allowed() * window > self.tolerated(seconds + window)
     }
 }
 
@@ -172,7 +195,7 @@ enum Window {
     Rest,
     /// The work goes on.
     Work,
-    /// The work goes on at a rate that was just lowered. What was begun before still causes latencies, so they do not
+    /// The work pauses, and then goes on at a rate that was just lowered. What was begun before still causes latencies, so they do not
     /// count.
     Aftermath,
 }
@@ -207,6 +230,8 @@ pub(super) struct Rule {
     done: [u64; LANES],
     /// The rate that was last too much, or 0.
     wall: f64,
+    /// What is left of [`PROBE_COSTS`], in seconds. While there is some, the rate is not raised to near `wall`.
+    owed: f64,
     /// Bytes a second, before the lower limits: see [`rate`](Self::rate).
     rate: f64,
     /// When the rate allows more work, by lane.
@@ -233,6 +258,7 @@ impl Rule {
             seconds: 0.0,
             done: [0; LANES],
             wall: 0.0,
+            owed: 0.0,
             rate: FIRST,
             next: [Duration::ZERO; LANES],
             beside: FASTEST_BESIDE,
@@ -247,7 +273,12 @@ impl Rule {
     }
 
     pub(super) fn rate(&self) -> f64 {
-        self.rate.max(self.growth * OUTGROWS).clamp(SLOWEST, FASTEST)
+        self.rate.max(self.floor())
+    }
+
+    /// Lowest rate, in bytes a second.
+    fn floor(&self) -> f64 {
+        (self.growth * OUTGROWS).clamp(SLOWEST, FASTEST)
     }
 
     fn is_quiet(&self, now: Duration) -> bool {
@@ -279,7 +310,7 @@ impl Rule {
         if self.window == Window::Quiet {
             // The rate found for other work, some time ago, is no more than a hint.
             self.rate = self.rate.min(FIRST);
-            self.windows = 1;
+            (self.windows, self.owed) = (1, 0.0);
             self.forget();
             self.begin(now, Window::Work);
             self.next = [now; LANES];
@@ -291,7 +322,11 @@ impl Rule {
         let end = self.since + WINDOW;
         // More work is due after a window of rest at the earliest. The rest is not made up for: the rate is that of the
         // other windows.
-        let from = if self.window == Window::Rest { end } else { now };
+        let from = match self.window {
+            Window::Rest => end,
+            Window::Aftermath => now.max(self.since + DRAINS),
+            Window::Quiet | Window::Work => now,
+        };
         // The time that the work itself took is part of `takes`. Work that is ahead of the rate by more than `LONGEST`
         // is forgiven the difference.
         let mut next = (self.next[lane as usize] + takes).max(from).min(from + LONGEST);
@@ -310,10 +345,15 @@ impl Rule {
             || (self.window == Window::Work && self.windows.saturating_add(1) >= RESTS_EVERY)
     }
 
-    /// Closes the window if its time is over, and begins the next one.
+    /// Whether the rate will be lowered at the end of this window, whatever happens until then.
+    fn must_give_way(&self) -> bool {
+        self.window == Window::Work && self.rate > self.floor() && self.committed.will_be_too_much(self.seconds)
+    }
+
+    /// Closes the window if its time is over or its result is certain, and begins the next one.
     fn look(&mut self, now: Duration) {
         let length = now.saturating_sub(self.since);
-        if length < WINDOW {
+        if length < WINDOW && (length.is_zero() || !self.must_give_way()) {
             return;
         }
         let seconds = length.as_secs_f64();
@@ -373,6 +413,7 @@ impl Rule {
         }
         self.closed(seconds, true);
         self.seconds += seconds;
+        self.owed = (self.owed - self.sign().allowed() * seconds).max(0.0);
         let is_used = self.done.into_iter().max().unwrap_or_default() as f64 >= USED * self.rate() * self.seconds;
         let faster = match () {
             () if self.alone >= ALONE && is_used => MUCH_FASTER,
@@ -381,9 +422,22 @@ impl Rule {
             () if (NEAR.0 * self.wall..NEAR.1 * self.wall).contains(&self.rate) => LITTLE_FASTER,
             () => FASTER,
         };
-        let fastest = if self.alone < ALONE { self.beside } else { FASTEST };
-        self.rate = (self.rate * faster).clamp(SLOWEST, fastest);
+        self.rate = (self.rate * faster).min(self.ceiling()).max(SLOWEST);
         self.forget();
+    }
+
+    /// Highest rate to which it may be raised, in bytes a second.
+    fn ceiling(&self) -> f64 {
+        match () {
+            () if self.alone >= ALONE => FASTEST,
+            () if self.owed > 0.0 => self.beside.min(NEAR.0 * self.wall),
+            () => self.beside,
+        }
+    }
+
+    /// The latency that counts in this window.
+    fn sign(&self) -> &Watched {
+        if self.commits { &self.committed } else { &self.synced }
     }
 
     fn excess(&self) -> f64 {
@@ -395,9 +449,19 @@ impl Rule {
         let before = self.rate();
         let too_much = self.excess() / self.seconds;
         let [synced, committed] = [&self.synced, &self.committed].map(|sign| (sign.usual, sign.without, sign.excess));
-        tracing::debug!(rate = self.rate, seconds = self.seconds, ?synced, ?committed, "others wait: slower");
+        tracing::debug!(
+            rate = self.rate,
+            seconds = self.seconds,
+            owed = self.owed,
+            ?synced,
+            ?committed,
+            "others wait: slower"
+        );
         // The lowest rate cannot be too much: it need not be approached slowly.
         self.wall = if self.rate > SLOWEST { self.rate } else { 0.0 };
+        // If a rate was too much although it kept its distance from the last such one, then that was no wall, but
+        // chance. To stay below each of them would lead down to the lowest rate.
+        self.owed = if self.wall > 0.0 && self.owed <= 0.0 { PROBE_COSTS } else { 0.0 };
         let slower = (1.0 - GIVES_WAY * too_much).clamp(AT_MOST, AT_LEAST);
         self.rate = (self.rate * slower).clamp(SLOWEST, FASTEST);
         self.forget();

@@ -306,3 +306,42 @@ fn a_stall_counts_once_however_many_groups_wait_for_it() {
     watched.note(0.02, 0.09, false);
     assert!(watched.late > 2.0 * chance, "{}", watched.late);
 }
+
+/// Sends a snapshot for a minute over a link that has `spare` bytes a second for it, and lets bursts of 128 KiB pass.
+/// Returns the rate, and the share of the time in which others wait on the link for more than half a millisecond.
+fn over_a_link(spare: f64) -> (f64, f64) {
+    const STEP: Duration = Duration::from_micros(100);
+    const CHUNK: u64 = 64 << 10;
+    let (burst, in_flight) = (f64::from(128 << 10), f64::from(256 << 10));
+    let (begin, end) = (Duration::from_secs(10), Duration::from_secs(70));
+    let (mut rule, mut now, mut next) = (Rule::new(), Duration::ZERO, begin);
+    let (mut queued, mut sent, mut waited) = (-burst, 0, Duration::ZERO);
+    // When the entry that is followed was proposed, and how long its commit takes.
+    let (mut proposed, mut takes) = (now, MILLI);
+    while now < end {
+        now += STEP;
+        queued = (queued - spare * STEP.as_secs_f64()).max(-burst);
+        if now >= next && queued + CHUNK as f64 <= in_flight {
+            next = now + rule.work(now, Lane::Link, CHUNK);
+            (queued, sent) = (queued + CHUNK as f64, sent + CHUNK);
+        }
+        let wait = Duration::from_secs_f64(queued.max(0.0) / spare);
+        waited += if wait > MILLI / 2 { STEP } else { Duration::ZERO };
+        if now >= proposed + takes {
+            rule.note(now, Sign::Committed, takes);
+            (proposed, takes) = (now, MILLI * 7 / 10 + wait * 2);
+        }
+    }
+    let time = end.saturating_sub(begin);
+    (sent as f64 / time.as_secs_f64(), waited.div_duration_f64(time))
+}
+
+/// A link delays nobody until it is full, and then everybody. A rule that tried that rate again every three seconds,
+/// and took a window to notice, made writes wait for 2 to 3 % of the time.
+#[test]
+fn a_link_is_used_but_seldom_filled() {
+    for spare in [14e6, 17e6, 21e6, 25e6, 30e6, 36e6] {
+        let (rate, waited) = over_a_link(spare);
+        assert!(rate > 0.7 * spare && waited < 0.005, "{rate} of {spare}: others waited for {waited} of the time");
+    }
+}
