@@ -195,8 +195,8 @@ enum Window {
     Rest,
     /// The work goes on.
     Work,
-    /// The work pauses, and then goes on at a rate that was just lowered. What was begun before still causes latencies, so they do not
-    /// count.
+    /// The work pauses, and then goes on at a rate that was just lowered. What was begun before still causes
+    /// latencies, so they do not count.
     Aftermath,
 }
 
@@ -366,14 +366,17 @@ impl Rule {
             self.seen = true;
         }
         let over = self.is_quiet(now);
+        let works = self.window == Window::Work && !over;
+        let writes_again = works && self.seen && self.alone >= ALONE;
         match self.window {
-            Window::Work if !over => self.judge(seconds),
+            Window::Work if writes_again => self.make_room(),
+            Window::Work if works => self.judge(seconds),
             Window::Quiet | Window::Rest => self.closed(seconds, false),
             // Does not count: the work has ended in this window, or was begun at a higher rate.
             Window::Work | Window::Aftermath => {}
         }
         let rests = self.rests_next();
-        let slower = self.window == Window::Work && !over && self.is_too_much() && self.give_way();
+        let slower = writes_again || (works && self.is_too_much() && self.give_way());
         self.windows = self.windows.saturating_add(1);
         self.begin(
             now,
@@ -400,16 +403,19 @@ impl Rule {
         self.synced.is_too_much(self.seconds) || self.committed.is_too_much(self.seconds)
     }
 
+    /// Goes back to the initial rate, for the first writes after a time without any. They may have waited behind work
+    /// at a far higher rate, which says nothing about this one.
+    fn make_room(&mut self) {
+        (self.rate, self.alone, self.owed) = (self.rate.min(FIRST), 0, 0.0);
+        self.forget();
+    }
+
     /// Evaluates a window of work. Raises the rate if there is no excess.
     fn judge(&mut self, seconds: f64) {
-        let was_alone = self.alone >= ALONE;
         self.alone = if self.seen { 0 } else { self.alone.saturating_add(1) };
         let is_blind = self.synced.without.max(self.committed.without) > BLIND;
-        if self.alone == 0 && was_alone {
-            self.forget();
-        }
         if self.alone == 0 {
-            self.rate = self.rate.min(if was_alone || is_blind { FIRST } else { self.beside });
+            self.rate = self.rate.min(if is_blind { FIRST } else { self.beside });
         }
         self.closed(seconds, true);
         self.seconds += seconds;
@@ -457,11 +463,14 @@ impl Rule {
             ?committed,
             "others wait: slower"
         );
-        // The lowest rate cannot be too much: it need not be approached slowly.
-        self.wall = if self.rate > SLOWEST { self.rate } else { 0.0 };
-        // If a rate was too much although it kept its distance from the last such one, then that was no wall, but
-        // chance. To stay below each of them would lead down to the lowest rate.
-        self.owed = if self.wall > 0.0 && self.owed <= 0.0 { PROBE_COSTS } else { 0.0 };
+        if self.owed > 0.0 {
+            // The rate kept its distance from the wall, and was too much all the same: both may be chance. To take each
+            // such rate for a wall, and to stay below it, would lead down to the lowest rate.
+            (self.wall, self.owed) = (0.0, 0.0);
+        } else {
+            // The lowest rate cannot be too much: it need not be approached slowly.
+            (self.wall, self.owed) = if self.rate > SLOWEST { (self.rate, PROBE_COSTS) } else { (0.0, 0.0) };
+        }
         let slower = (1.0 - GIVES_WAY * too_much).clamp(AT_MOST, AT_LEAST);
         self.rate = (self.rate * slower).clamp(SLOWEST, FASTEST);
         self.forget();

@@ -311,7 +311,7 @@ fn a_stall_counts_once_however_many_groups_wait_for_it() {
 /// Returns the rate, and the share of the time in which others wait on the link for more than half a millisecond.
 fn over_a_link(spare: f64) -> (f64, f64) {
     const STEP: Duration = Duration::from_micros(100);
-    const CHUNK: u64 = 64 << 10;
+    const CHUNK: u64 = 16 << 10;
     let (burst, in_flight) = (f64::from(128 << 10), f64::from(256 << 10));
     let (begin, end) = (Duration::from_secs(10), Duration::from_secs(70));
     let (mut rule, mut now, mut next) = (Rule::new(), Duration::ZERO, begin);
@@ -344,4 +344,48 @@ fn a_link_is_used_but_seldom_filled() {
         let (rate, waited) = over_a_link(spare);
         assert!(rate > 0.7 * spare && waited < 0.005, "{rate} of {spare}: others waited for {waited} of the time");
     }
+}
+
+/// Works for `millis` milliseconds from `now` on, beside commits of a millisecond. With `stalls`, they take 11 ms for
+/// the last 33 ms of every so many. Returns the rate.
+fn beside_commits(rule: &mut Rule, now: &mut Duration, millis: u32, stalls: Option<u32>) -> f64 {
+    let (mut next, mut sent) = (*now, 0);
+    for at in 1..=millis {
+        *now += MILLI;
+        match stalls.map(|every| every - at % every) {
+            Some(1 | 12 | 23) => rule.note(*now, Sign::Committed, MILLI * 11),
+            Some(..=33) => {}
+            _ => rule.note(*now, Sign::Committed, MILLI),
+        }
+        if *now >= next {
+            next = *now + rule.work(*now, Lane::Link, PIECE);
+            sent += PIECE;
+        }
+    }
+    sent as f64 / f64::from(millis) * 1e3
+}
+
+/// Each stall looks like a rate that was too much. A rule that stayed below each such rate ended at the lowest one.
+#[test]
+fn stalls_every_few_seconds_do_not_lead_down_to_the_lowest_rate() {
+    for every in [2370, 3370, 4370, 5370, 10_370, 25_370] {
+        let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
+        beside_commits(&mut rule, &mut now, 60_000, Some(every));
+        let rate = beside_commits(&mut rule, &mut now, 120_000, Some(every));
+        assert!(rate > 22e6, "{rate} with a stall every {every} ms");
+    }
+}
+
+#[test]
+fn writes_that_waited_behind_unlimited_work_do_not_hold_the_rate_down() {
+    let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
+    while rule.rate() < 200e6 {
+        now += rule.work(now, Lane::Link, PIECE);
+    }
+    for _ in 0..4 {
+        now += MILLI * 15;
+        rule.note(now, Sign::Committed, MILLI * 15);
+    }
+    beside_commits(&mut rule, &mut now, 4000, None);
+    assert!(rule.rate() > 35e6, "{}", rule.rate());
 }
