@@ -23,7 +23,7 @@ use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term
 
 use crate::frame::{FRAME_HEADER, FrameError, FrameSink, LENGTH_BYTES};
 
-/// Bytes that are read and sent in one go.
+/// Most bytes that are read and sent in one go.
 pub const SNAPSHOT_CHUNK: usize = 64 << 10;
 /// Bytes that a [`SnapshotSink`] is given in one go, while the next ones arrive. It syncs each chunk, which costs a
 /// disk hardly more than syncing a quarter of it.
@@ -89,8 +89,11 @@ pub enum SnapshotError {
 
 /// The bytes of a snapshot to be sent. Called on threads that may block.
 pub trait SnapshotSource: Send {
-    /// Reads from `offset` on into `buf`, as much as there is and fits, and returns the number of bytes; 0 at the end.
-    /// If the snapshot is [growing](SnapshotHeader::is_growing), waits for the next bytes.
+    /// Reads from `offset` on into `buf`, and returns the number of bytes; 0 at the end. If the snapshot is
+    /// [growing](SnapshotHeader::is_growing), waits for the next bytes.
+    ///
+    /// What one call returns is sent at once, and other traffic on the link waits behind it. So a source that limits its
+    /// rate should return little at a time; any other should fill `buf`.
     ///
     /// # Errors
     /// The bytes cannot be read, or will never be there: the transfer ends.

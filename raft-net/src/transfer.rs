@@ -162,10 +162,7 @@ impl Sending<'_> {
     ) -> Result<(), SnapshotError> {
         let mut due = Instant::now();
         let (rate, stall) = (self.shared.limits.snapshot_bytes_per_second, self.shared.limits.snapshot_stall);
-        // Chunks are so small that the next one is due after half of `stall`: the receiver gives up when nothing
-        // arrives for that long.
-        let most = if rate > 0 { (rate as f64 * stall.as_secs_f64() / 2.0) as usize } else { SNAPSHOT_CHUNK };
-        let most = most.clamp(1, SNAPSHOT_CHUNK);
+        let most = chunk_bytes(rate, stall);
         let mut chunk = vec![0; most];
         while offset < self.header.end() {
             let wanted = usize::try_from(self.header.end() - offset).unwrap_or(usize::MAX).min(most);
@@ -174,15 +171,14 @@ impl Sending<'_> {
             (chunk, read) = self.place.hold_during(self.source.read(offset, chunk, wanted)).await?;
             // Time that was lost by waiting for the source or the network is made up for only up to `MADE_UP_FOR`.
             due = due.max(Instant::now().checked_sub(MADE_UP_FOR).unwrap_or(due));
-            if read < wanted && !self.header.is_growing {
-                return Err(SnapshotError::Source(io::ErrorKind::UnexpectedEof.into()));
+            match read {
+                0 if self.header.is_growing => break,
+                0 => return Err(SnapshotError::Source(io::ErrorKind::UnexpectedEof.into())),
+                _ => {}
             }
             within(stall, stream.write_all(&chunk[..read])).await?;
             offset += read as u64;
             progress.reach(offset);
-            if read < wanted {
-                break;
-            }
             if rate > 0 {
                 due += Duration::from_secs_f64(read as f64 / rate as f64);
                 tokio::time::sleep_until(due.into()).await;
@@ -193,8 +189,19 @@ impl Sending<'_> {
     }
 }
 
+/// Most bytes that are sent at once with a limit of `rate` bytes a second (0: none).
+fn chunk_bytes(rate: u64, stall: Duration) -> usize {
+    if rate == 0 {
+        return SNAPSHOT_CHUNK;
+    }
+    // Those of a millisecond, since other traffic waits behind them; but not so few that reading them costs much.
+    let burst = (rate as f64 / 1e3).max(8192.0);
+    // The next chunk is due after half of `stall` at the latest: the receiver gives up when nothing arrives for that long.
+    (burst.min(rate as f64 * stall.as_secs_f64() / 2.0) as usize).clamp(1, SNAPSHOT_CHUNK)
+}
+
 impl Reading {
-    /// Reads `wanted` bytes, or fewer at the end, on a thread that may wait for the disk. Says how many.
+    /// Reads up to `wanted` bytes, on a thread that may wait for the disk. Says how many: 0 at the end.
     async fn read(
         &mut self,
         offset: u64,
@@ -205,13 +212,7 @@ impl Reading {
             return Err(SnapshotError::Source(io::Error::other("gone")));
         };
         let read = spawn_blocking(move || {
-            let mut done = 0;
-            while done < wanted {
-                match source.read_at(offset + done as u64, &mut chunk[done..wanted])? {
-                    0 => break,
-                    n => done += n,
-                }
-            }
+            let done = source.read_at(offset, &mut chunk[..wanted])?.min(wanted);
             Ok((source, chunk, done))
         });
         let (source, chunk, done) = read.await.map_err(io::Error::other).flatten().map_err(SnapshotError::Source)?;
@@ -407,5 +408,16 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Refusal> +
     match spawn_blocking(work).await {
         Ok(done) => done.map_err(Trouble::Refused),
         Err(panic) => Err(Trouble::Refused(panic.into())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limited_rate_makes_small_chunks() {
+        let chunks = [0, 1 << 30, 14_000_000, 1_000_000, 100].map(|rate| chunk_bytes(rate, Duration::from_secs(10)));
+        assert_eq!(chunks, [SNAPSHOT_CHUNK, SNAPSHOT_CHUNK, 14_000, 8192, 500]);
     }
 }

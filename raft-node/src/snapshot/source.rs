@@ -21,6 +21,12 @@ use crate::pace::{Lane, Pace};
 /// Why a snapshot was given up: the state machine panicked.
 pub(super) const PANICKED: &str = "the state machine panicked while its state was written";
 
+/// The bytes of this much time are sent at once.
+///
+/// They leave at the speed of the network card and queue at the narrowest link, where the clients' writes wait behind
+/// them: 64 KiB take 2.6 ms at 200 Mbit/s. The pace would see that at any rate, and fall to the lowest.
+const BURST: Duration = Duration::from_millis(1);
+
 /// A snapshot file, and how many of its bytes can be read. Shared by the thread that makes or receives the file and by
 /// all its readers.
 ///
@@ -192,19 +198,31 @@ pub(crate) struct Source {
     file: Option<File>,
     /// How fast it may be sent.
     pace: Arc<Pace>,
+    /// When the pace allowed the next read.
+    due: Option<Instant>,
 }
 
 impl Source {
     pub(super) fn new(growth: Arc<Growth>, pace: Arc<Pace>) -> Self {
-        Source { growth, file: None, pace }
+        Source { growth, file: None, pace, due: None }
+    }
+
+    /// Bytes to send at once: what the pace allows in a [`BURST`]. A read that comes later than that, because the
+    /// transport or the machine is busy, gets more: so the rate is kept.
+    fn burst(&self) -> usize {
+        let time = self.due.map_or(BURST, |at| at.elapsed().max(BURST));
+        (self.pace.rate() as f64 * time.as_secs_f64()) as usize
     }
 }
 
 impl SnapshotSource for Source {
     fn read_at(&mut self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        let read = self.growth.read_at(offset, buf, &mut self.file)?;
+        let most = self.burst().min(buf.len());
+        let read = self.growth.read_at(offset, &mut buf[..most], &mut self.file)?;
         // Delaying the read limits the rate at which the snapshot is sent.
-        std::thread::sleep(self.pace.rest(Lane::Link, read as u64));
+        let rest = self.pace.rest(Lane::Link, read as u64);
+        self.due = Some(Instant::now() + rest);
+        std::thread::sleep(rest);
         Ok(read)
     }
 
@@ -273,6 +291,18 @@ mod tests {
         File::options().write(true).open(&stored.path).unwrap().set_len(1000).unwrap();
         let error = read_all(Source::new(Growth::of(stored), Pace::new())).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof, "that is not its end");
+    }
+
+    #[test]
+    fn no_more_is_sent_at_once_than_the_pace_allows_in_a_millisecond() {
+        let (_dir, directory, meta) = directory();
+        let stored = directory.make(meta, |file| file.write_all(&vec![7; 100_000])).unwrap();
+        let pace = Pace::new();
+        let rate = pace.rate();
+        let (mut source, mut buf) = (Source::new(Growth::of(stored), pace), vec![0; 64 << 10]);
+        assert_eq!(source.read_at(0, &mut buf).unwrap() as u64, rate / 1000);
+        std::thread::sleep(BURST * 10);
+        assert_eq!(source.read_at(0, &mut buf).unwrap(), buf.len(), "a transport that comes late gets more");
     }
 
     #[test]
