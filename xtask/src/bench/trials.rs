@@ -188,6 +188,9 @@ pub(super) enum Trial {
         /// (Linux; needs `tc` and `unshare`)
         #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..=100_000))]
         link: Option<u32>,
+        /// KiB that pass that link at once after a pause. A wire lets none pass, so less is more like one [default: 128]
+        #[arg(long, value_name = "KIB", requires = "link", value_parser = clap::value_parser!(u32).range(4..=65_536))]
+        burst: Option<u32>,
         #[command(flatten)]
         common: Common,
     },
@@ -224,6 +227,7 @@ impl Trial {
             mode: mode.to_owned(),
             rate: 2000,
             link,
+            burst: None,
             common: Common::with(rest),
         };
         let mut all = vec![
@@ -325,9 +329,9 @@ impl Trial {
         match self {
             Trial::Flame { .. } => needs::ensure_perf(),
             Trial::Stall { .. } => needs::ensure_strace(),
-            Trial::Catchup { link: Some(mbit), .. } => {
+            Trial::Catchup { link: Some(mbit), burst, .. } => {
                 needs::ensure_iproute()?;
-                let mut attempt = behind_link(*mbit, Path::new("true"));
+                let mut attempt = behind_link(*mbit, *burst, Path::new("true"));
                 workspace::read(attempt.stdin(Stdio::null())).map(drop).with_context(needs::no_network)
             }
             _ => Ok(()),
@@ -398,17 +402,18 @@ impl Trial {
                 ("amplification", common, vec![("--minutes", minutes.to_string())])
             }
             Trial::Restart { logs, common } => ("restart", common, vec![("--logs", logs.clone())]),
-            Trial::Catchup { gib, mode, rate, link, common } => {
+            Trial::Catchup { gib, mode, rate, link, burst, common } => {
                 let mut flags =
                     vec![("--gib", gib.to_string()), ("--mode", mode.clone()), ("--rate", rate.to_string())];
-                flags.extend(link.map(|mbit| ("--link", format!("{mbit} Mbit/s"))));
+                let bursts = burst.map(|kib| format!(" with bursts of {kib} KiB")).unwrap_or_default();
+                flags.extend(link.map(|mbit| ("--link", format!("{mbit} Mbit/s{bursts}"))));
                 ("catchup", common, flags)
             }
         };
         let (binaries, output) = (workspace::target_dir().join("release"), workspace::target_dir().join("bench"));
         let program = binaries.join("raft-load");
         let mut command = match self {
-            Trial::Catchup { link: Some(mbit), .. } => behind_link(*mbit, &program),
+            Trial::Catchup { link: Some(mbit), burst, .. } => behind_link(*mbit, *burst, &program),
             _ => Command::new(program),
         };
         command.current_dir(workspace::root()).arg(name).arg("--program").arg(binaries.join("raft-node"));
@@ -440,11 +445,12 @@ impl Trial {
 /// Runs the program in a network of its own, whose loopback device carries `mbit` Mbit/s at most.
 ///
 /// All nodes share it, in both directions. The network is gone when the program ends.
-fn behind_link(mbit: u32, program: &Path) -> Command {
+fn behind_link(mbit: u32, burst_kib: Option<u32>, program: &Path) -> Command {
+    let burst = burst_kib.unwrap_or(128);
     // `mtu`: packets as large as on an Ethernet. `burst`: bytes that may be sent at once. `latency`: a packet that
     // would wait for longer is lost.
     let link = format!(
-        "PATH=$PATH:{} && ip link set lo mtu 1500 up && tc qdisc add dev lo root tbf rate {mbit}mbit burst 128kb latency 20ms && exec \"$@\"",
+        "PATH=$PATH:{} && ip link set lo mtu 1500 up && tc qdisc add dev lo root tbf rate {mbit}mbit burst {burst}kb latency 20ms && exec \"$@\"",
         workspace::SYSTEM_PROGRAMS
     );
     let mut command = Command::new("unshare");
@@ -509,7 +515,9 @@ mod tests {
         assert!(line.contains("release/raft-load catchup --program "), "{line}");
         assert!(line.ends_with("/bench --gib 0.5 --mode behind --rate 2000 --keep --quiet 3"), "{line}");
         let line = shown(&["catchup", "--link", "1000"]);
-        assert!(line.starts_with("unshare --net ") && line.contains(" tbf rate 1000mbit "), "{line}");
+        assert!(line.starts_with("unshare --net ") && line.contains(" tbf rate 1000mbit burst 128kb "), "{line}");
+        let wire = shown(&["catchup", "--link", "200", "--burst", "16"]);
+        assert!(wire.contains(" burst 16kb ") && wire.ends_with("--link 200 Mbit/s with bursts of 16 KiB"), "{wire}");
         assert!(line.contains("PATH=$PATH:/usr/sbin:/sbin && ip "), "{line}");
         assert!(line.contains("release/raft-load catchup ") && line.contains(" --link "), "{line}");
         assert!(shown(&["failover", "--kills", "7"]).ends_with(" --kills 7 --mode kill"));
