@@ -20,12 +20,20 @@ pub(crate) struct Machine {
     pub(crate) kernel: String,
     /// File system under the nodes' data, with its device.
     pub(crate) filesystem: String,
+    /// For how many microseconds an idle processor of a virtual machine polls for work before it halts, at most. 0 if it
+    /// does not, or if that is not known.
+    #[serde(default)]
+    pub(crate) halt_poll_us: u64,
 }
+
+/// The kernel's setting for [`Machine::halt_poll_us`], in nanoseconds.
+const HALT_POLL_NS: &str = "/sys/module/haltpoll/parameters/guest_halt_poll_ns";
+/// Names the rule for idle processors that is in force.
+const IDLE_GOVERNOR: &str = "/sys/devices/system/cpu/cpuidle/current_governor";
 
 impl Machine {
     /// Collects the description from the system. What cannot be found out is "unknown", or 0.
     pub(crate) fn find_out(data_dir: &Path) -> Self {
-        let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
         let (cpuinfo, meminfo) = (read("/proc/cpuinfo"), read("/proc/meminfo"));
         let release = read("/proc/sys/kernel/osrelease");
         let real = data_dir.canonicalize().unwrap_or_else(|_| data_dir.to_owned());
@@ -38,6 +46,7 @@ impl Machine {
                 * 1024,
             kernel: format!("{} {}", std::env::consts::OS, release.trim()).trim_end().to_owned(),
             filesystem: filesystem(&read("/proc/self/mountinfo"), &real).unwrap_or_else(unknown),
+            halt_poll_us: halt_poll_us(&read(IDLE_GOVERNOR), &read(HALT_POLL_NS)).unwrap_or(0),
         }
     }
 }
@@ -47,8 +56,34 @@ impl std::fmt::Display for Machine {
         let Machine { cpu, cores, memory, kernel, filesystem, .. } = self;
         let kind = if self.is_virtual { "virtual " } else { "" };
         let gib = *memory as f64 / (1u64 << 30) as f64;
-        write!(f, "{cores} {kind}cores of {cpu}, {gib:.1} GiB, {kernel}, {filesystem}")
+        write!(f, "{cores} {kind}cores of {cpu}, {gib:.1} GiB, {kernel}, {filesystem}")?;
+        match self.halt_poll_us {
+            0 => Ok(()),
+            micros => write!(f, ", idle cores poll for {micros} us"),
+        }
     }
+}
+
+/// The text of a file of the system; empty if it cannot be read.
+fn read(path: &str) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+/// Guest halt polling in microseconds, from the contents of [`IDLE_GOVERNOR`] and [`HALT_POLL_NS`]. `None` if the kernel
+/// does not use it: the setting exists then, too, and has no effect.
+fn halt_poll_us(governor: &str, nanos: &str) -> Option<u64> {
+    let nanos: u64 = nanos.trim().parse().ok()?;
+    (governor.trim() == "haltpoll").then_some(nanos.div_ceil(1000))
+}
+
+/// Advice to print beside latencies, on a virtual machine whose halt polling is turned off.
+pub(crate) fn advice() -> Option<String> {
+    (halt_poll_us(&read(IDLE_GOVERNOR), &read(HALT_POLL_NS)) == Some(0)).then(|| {
+        format!(
+            "note: idle cores of this virtual machine halt at once, so waking a thread is slow. Latencies may be much \
+             lower after `echo 200000 > {HALT_POLL_NS}`: see \"On a virtual machine\" in docs/benchmarks.md"
+        )
+    })
 }
 
 /// The value of `key : value`.
@@ -140,6 +175,23 @@ mod tests {
         let cpuinfo = "model\t\t: 1\nmodel name\t: A CPU @ 3: GHz\nflags\t: fpu hypervisor\n";
         assert_eq!(field(cpuinfo, "model name").as_deref(), Some("A CPU @ 3: GHz"));
         assert_eq!(field(cpuinfo, "name"), None);
+    }
+
+    #[test]
+    fn halt_polling_counts_only_where_it_is_in_force() {
+        assert_eq!(halt_poll_us("haltpoll\n", "200000\n"), Some(200));
+        assert_eq!(halt_poll_us("haltpoll\n", "0\n"), Some(0));
+        assert_eq!(halt_poll_us("menu\n", "200000\n"), None);
+        assert_eq!(halt_poll_us("haltpoll\n", ""), None);
+    }
+
+    #[test]
+    fn a_machine_that_polls_says_so_and_an_older_result_is_one_that_does_not() {
+        let polls = Machine { halt_poll_us: 200, ..Machine::default() };
+        assert_eq!(polls.to_string(), format!("{}, idle cores poll for 200 us", Machine::default()));
+        let mut older = serde_json::to_value(polls).unwrap();
+        older.as_object_mut().unwrap().remove("halt_poll_us").unwrap();
+        assert_eq!(serde_json::from_value::<Machine>(older).unwrap(), Machine::default());
     }
 
     #[test]

@@ -123,6 +123,7 @@ fn measure(args: &Args) -> Result<()> {
 fn present(report: &Report, baseline: Option<&Report>, out: &Path) -> Result<()> {
     println!("{}", table::render(report));
     machine::warning().iter().for_each(|warning| println!("{warning}"));
+    machine::advice().iter().for_each(|advice| println!("{advice}"));
     headline::goals(report, |_| None).iter().for_each(|goal| println!("{goal}"));
     if !report.others.is_empty() {
         println!("{}", versus::render(report));

@@ -70,7 +70,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
     let of_run_goals = report.as_ref().map(|run| headline::goals(run, |clients| profile?.largest_parts(clients)));
     let of_run_goals = of_run_goals.unwrap_or_default();
-    let all_goals = trials.iter().map(|(name, trial)| (*name, &trial.targets[..])).chain([(RUN, &of_run_goals[..])]);
+    let of_trials = trials.iter().map(|(section, trial)| trial.in_overview(section));
+    let all_goals = of_trials.chain([overview::Entry { section: RUN, goals: &of_run_goals, is_disturbed: false }]);
     let mut sections = BTreeMap::from([(HEAD, Section::from([("origin", head.to_string())]))]);
     sections.entry(HEAD).or_default().extend(overview::overview(TEMPLATE, all_goals).map(|shown| ("overview", shown)));
     if let Some(report) = &report {
@@ -241,6 +242,14 @@ impl Trial {
 
     fn origin(&self) -> Origin {
         Origin::new(&self.started, &self.commit, &self.machine)
+    }
+
+    fn in_overview<'a>(&'a self, section: &'a str) -> overview::Entry<'a> {
+        overview::Entry {
+            section,
+            goals: &self.targets,
+            is_disturbed: self.stolen_percent.is_some_and(Steal::disturbs),
+        }
     }
 
     /// The rows of a profile that are about parts: for each node and number of clients, the largest first.

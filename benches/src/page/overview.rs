@@ -6,21 +6,30 @@ use super::opening;
 use crate::goal::Goal;
 use crate::table;
 
+/// What the overview says of a section.
+pub(super) struct Entry<'a> {
+    pub(super) section: &'a str,
+    pub(super) goals: &'a [Goal],
+    /// The host took so much from the machine that the figures say little.
+    pub(super) is_disturbed: bool,
+}
+
 /// A table of the parts in the order of `template`, from the targets of each section. `None` if there are none.
-pub(super) fn overview<'a>(template: &str, goals: impl IntoIterator<Item = (&'a str, &'a [Goal])>) -> Option<String> {
+pub(super) fn overview<'a>(template: &str, entries: impl IntoIterator<Item = Entry<'a>>) -> Option<String> {
     // Keyed by the position of the heading, since some sections share one.
-    let mut parts: BTreeMap<usize, (&str, [usize; 3])> = BTreeMap::new();
-    for (name, goals) in goals.into_iter().filter(|(_, goals)| !goals.is_empty()) {
-        let (at, title) = heading(template, name)?;
-        let (_, counts) = parts.entry(at).or_insert((title, [0; 3]));
+    let mut parts: BTreeMap<usize, (&str, [usize; 3], bool)> = BTreeMap::new();
+    for Entry { section, goals, is_disturbed } in entries.into_iter().filter(|entry| !entry.goals.is_empty()) {
+        let (at, title) = heading(template, section)?;
+        let (_, counts, any_is_disturbed) = parts.entry(at).or_insert((title, [0; 3], false));
+        *any_is_disturbed |= is_disturbed;
         for goal in goals {
             let column = if goal.doubt().is_some() { 2 } else { usize::from(!goal.is_met()) };
             counts[column] += 1;
         }
     }
     let mut shown = table::table(&["part", "met", "not met", "not certain"]);
-    for (title, counts) in parts.values() {
-        let link = format!("[{title}](#{})", anchor(title));
+    for (title, counts, is_disturbed) in parts.values() {
+        let link = format!("[{title}](#{}){}", anchor(title), if *is_disturbed { " (disturbed)" } else { "" });
         shown.add_row([link].into_iter().chain(counts.map(|count| count.to_string())));
     }
     (!parts.is_empty()).then(|| shown.to_string())
@@ -53,9 +62,11 @@ mod tests {
         let (mut a, b, more) = (goals(&[1.0, 4.0, 6.0]), goals(&[6.0, 1.0]), goals(&[7.0]));
         // Whether its limit was met or missed, it lies in the interval.
         a[1..].iter_mut().for_each(|goal| _ = goal.within(3.0, 7.0));
-        let shown = overview(template, [("a", &a[..]), ("b", &b[..]), ("b-more", &more[..]), ("none", &[])]).unwrap();
+        let entries = [("a", &a[..], false), ("b", &b[..], true), ("b-more", &more[..], false), ("none", &[], true)];
+        let entries = entries.map(|(section, goals, is_disturbed)| Entry { section, goals, is_disturbed });
+        let shown = overview(template, entries).unwrap();
         let rows: Vec<Vec<&str>> = shown.lines().skip(2).map(|line| line.split('|').map(str::trim).collect()).collect();
-        assert_eq!(rows[0][1..5], ["[The leader's end, twice](#the-leaders-end-twice)", "2", "1", "0"]);
+        assert_eq!(rows[0][1..5], ["[The leader's end, twice](#the-leaders-end-twice) (disturbed)", "2", "1", "0"]);
         assert_eq!(rows[1][1..5], ["[Small](#small)", "0", "1", "2"]);
         assert_eq!(rows.len(), 2);
         assert_eq!(overview(template, []), None);

@@ -9,6 +9,7 @@ use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::figures::Summary;
+use crate::machine::Machine;
 use crate::ratio::Ratio;
 use crate::table::{shown, table};
 
@@ -42,6 +43,7 @@ pub(crate) struct Baseline {
     trial: String,
     started: String,
     commit: String,
+    machine: Machine,
     settings: BTreeMap<String, String>,
     /// JSON has `null` for what is no number.
     samples: BTreeMap<String, Vec<Option<f64>>>,
@@ -58,6 +60,7 @@ impl Baseline {
     pub(super) fn compare(
         &self,
         trial: &str,
+        machine: &Machine,
         settings: &BTreeMap<&str, String>,
         samples: &BTreeMap<String, Samples>,
     ) -> String {
@@ -65,6 +68,9 @@ impl Baseline {
         let mut text = format!("\ncompared with {} of {started} (commit {commit})\n", self.trial);
         if self.trial != trial {
             text += "warning: that is another trial\n";
+        }
+        if self.machine != *machine {
+            let _ = writeln!(text, "warning: another machine then: {}", self.machine);
         }
         for (name, value) in settings {
             let then = self.settings.get(*name).map_or("unknown", String::as_str);
@@ -162,6 +168,9 @@ mod tests {
         assert!(text.lines().any(|line| line.contains("syncs") && line.contains("the same")), "{text}");
         let other = Outcome::new("reads", dir.path(), &["requests"]).beside(&earlier);
         assert!(other.contains("that is another trial"), "{other}");
+        assert!(!text.contains("another machine"), "{text}");
+        let elsewhere = Baseline { machine: Machine::default(), ..earlier };
+        assert!(run("2", [1.0; 3]).beside(&elsewhere).contains("warning: another machine then: 0 cores"));
         assert!(Baseline::load(dir.path()).is_err());
     }
 }

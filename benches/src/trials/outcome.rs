@@ -215,7 +215,7 @@ impl Outcome {
 
     /// The figures of an earlier run beside those of this one, as text.
     pub(crate) fn beside(&self, earlier: &Baseline) -> String {
-        earlier.compare(self.trial, &self.settings, &self.samples)
+        earlier.compare(self.trial, &self.machine, &self.settings, &self.samples)
     }
 
     /// Writes it into `dir`, whole or not at all, as `<when it began>-<name>.json`.
