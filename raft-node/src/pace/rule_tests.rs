@@ -389,3 +389,15 @@ fn writes_that_waited_behind_unlimited_work_do_not_hold_the_rate_down() {
     beside_commits(&mut rule, &mut now, 4000, None);
     assert!(rule.rate() > 35e6, "{}", rule.rate());
 }
+
+/// If windows ended early although the rate cannot fall, rests would come more often, and take from the lowest rate.
+#[test]
+fn late_commits_do_not_shorten_the_windows_at_the_lowest_rate() {
+    let mut rule = Rule { rate: SLOWEST, ..Rule::new() };
+    rule.work(Duration::ZERO, Lane::Link, PIECE);
+    for commit in 1..=6 {
+        rule.note(MILLI * 15 * commit, Sign::Committed, MILLI * 15);
+    }
+    assert!(rule.committed.will_be_too_much(rule.seconds));
+    assert_eq!((rule.window, rule.since), (Window::Work, Duration::ZERO));
+}
