@@ -8,11 +8,14 @@
 //! No write needs it while a majority of the voters is connected and has everything that is committed. The leader
 //! checks this with each heartbeat. When one of that majority dies, the follower gets the rest at full speed.
 //!
+//! The rate is the configured one, or less if the way to the follower [does not carry it](crate::congestion).
+//!
 //! The throttle only protects other traffic. Whether there is any, in this group or another one, only the driver knows:
 //! it may [suspend the throttle](Raft::suspend_throttle).
 
 use std::time::Duration;
 
+use crate::congestion::{Congestion, Limits};
 use crate::progress::Progress;
 use crate::raft::Raft;
 use crate::role::{Leader, RoleState};
@@ -21,6 +24,8 @@ use crate::types::Instant;
 /// Lowest catch-up rate, as a multiple of the rate at which new entries are committed. A slower follower might never
 /// catch up.
 const OUTGROWS: u64 = 4;
+/// Nor is it lower than one part in this many of the configured rate.
+const SLOWEST_PART: u64 = 256;
 /// Throttling begins when a follower lacks more than one part in this many of
 /// [`max_cached_bytes`](crate::Config::max_cached_bytes).
 const GOOD_PART: usize = 4;
@@ -32,6 +37,8 @@ const SMALL_PART: usize = 512;
 /// Lowest number of appends a second to a throttled follower. Other traffic on the link has to wait behind each append,
 /// so none may be large.
 const APPENDS_A_SECOND: usize = 250;
+/// Congestion makes appends smaller, but not smaller than this many bytes: each one costs the follower a sync.
+const SMALL_APPEND: usize = 4096;
 /// Longest delay that is made up for. If an append leaves late, because of a timer or because entries had to be
 /// fetched, the waits after it are shorter by that delay in total.
 const MADE_UP_FOR: Duration = Duration::from_millis(10);
@@ -87,7 +94,9 @@ impl Raft {
         // The first append to a follower that will have to wait is as small as the others.
         let will_wait = || progress.next_index <= self.log.commit && self.must_wait(progress);
         if self.has_waited(progress) || will_wait() {
-            return most.min(self.config.catch_up_bytes_per_second / APPENDS_A_SECOND).max(1);
+            let carried = progress.congestion.as_ref().map_or(u64::MAX, |congestion| congestion.rate());
+            let suits_link = (usize::try_from(carried).unwrap_or(usize::MAX) / APPENDS_A_SECOND).max(SMALL_APPEND);
+            return most.min(suits_link).min(self.config.catch_up_bytes_per_second / APPENDS_A_SECOND).max(1);
         }
         most
     }
@@ -95,7 +104,8 @@ impl Raft {
     /// Whether this follower has been throttled lately.
     #[inline]
     fn has_waited(&self, progress: &Progress) -> bool {
-        self.now.since(progress.held_until) < LAPSES_AFTER
+        // While a slow link drains, nothing is sent for longer than that.
+        progress.congestion.is_some() || self.now.since(progress.held_until) < LAPSES_AFTER
     }
 
     /// Whether this follower lacks so much that it is throttled, and nothing waits for it.
@@ -127,15 +137,20 @@ impl Raft {
     #[cold]
     pub(crate) fn hold_back(&self, progress: &mut Progress, bytes: usize) {
         let RoleState::Leader(leader) = &self.role else { return };
-        if self.must_wait(progress) {
-            let most = self.config.catch_up_bytes_per_second as u64;
-            let rate = most.max(self.commit_rate(leader).saturating_mul(OUTGROWS));
-            let nanos = (bytes as u128 * 1_000_000_000 / u128::from(rate)).min(u128::from(u64::MAX));
-            let overdue = self.now.since(progress.held_until);
-            let late = if self.has_waited(progress) { overdue.min(MADE_UP_FOR) } else { Duration::ZERO };
-            // Counted from when this append was due. If it was later than the whole wait, the next one leaves at once.
-            let due = Instant(self.now.0.saturating_sub(late.as_nanos() as u64));
-            progress.held_until = due + Duration::from_nanos(nanos as u64);
+        if !self.must_wait(progress) {
+            progress.congestion = None;
+            return;
         }
+        let most = self.config.catch_up_bytes_per_second as u64;
+        let least = self.commit_rate(leader).saturating_mul(OUTGROWS).max(most / SLOWEST_PART);
+        let overdue = self.now.since(progress.held_until);
+        let late = if overdue < LAPSES_AFTER { overdue.min(MADE_UP_FOR) } else { Duration::ZERO };
+        let alone = progress.in_flight().0 == 1;
+        let congestion = progress.congestion.get_or_insert_with(|| Box::new(Congestion::new(Limits { least, most })));
+        congestion.sent(alone, least);
+        let nanos = (bytes as u128 * 1_000_000_000 / u128::from(congestion.rate())).min(u128::from(u64::MAX));
+        // Counted from when this append was due. If it was later than the whole wait, the next one leaves at once.
+        let due = Instant(self.now.0.saturating_sub(late.as_nanos() as u64));
+        progress.held_until = due + Duration::from_nanos(nanos as u64);
     }
 }

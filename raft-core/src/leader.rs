@@ -196,6 +196,8 @@ impl Raft {
         let seq = progress.sent(last, entries.byte_len(), self.now);
         if last < self.log.last_index() {
             self.hold_back(progress, entries.byte_len());
+        } else {
+            progress.congestion = None;
         }
         progress.told_commit = progress.told_commit.max(self.log.commit.min(last));
         let append = AppendEntries {

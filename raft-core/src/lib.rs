@@ -103,6 +103,7 @@ mod cache;
 mod catch_up;
 mod change;
 mod config;
+mod congestion;
 pub mod driver;
 mod durability;
 mod election;

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::congestion::Congestion;
 use crate::io::FetchId;
 use crate::types::{Instant, LogIndex};
 
@@ -74,6 +75,8 @@ pub(crate) struct Progress {
     /// Throttle of a follower that lags far behind: it gets no more entries before this time, if others suffice for a
     /// majority (`catch_up.rs`).
     pub(crate) held_until: Instant,
+    /// The rate that the way to the follower carries, while it is throttled. Boxed, since that is rare.
+    pub(crate) congestion: Option<Box<Congestion>>,
     /// The read from disk that must finish before anything more can be sent.
     pub(crate) fetch: Option<FetchId>,
     /// The snapshot that is being sent, or is to be sent again after a failure. As long as the follower needs compacted
@@ -157,6 +160,7 @@ impl Progress {
             is_behind: true,
             vigil: None,
             held_until: Instant(0),
+            congestion: None,
             fetch: None,
             snapshot: None,
             delivered: LogIndex::ZERO,
@@ -268,7 +272,8 @@ impl Progress {
     /// Whether an append may be sent now.
     pub(crate) fn has_room(&self, max_appends: usize, max_bytes: usize) -> bool {
         let max_appends = self.window.map_or(max_appends, |window| window.min(max_appends));
-        let limit = if self.probing { 1 } else { max_appends };
+        let drains = self.congestion.as_ref().is_some_and(|congestion| congestion.drains());
+        let limit = if self.probing || drains { 1 } else { max_appends };
         self.fetch.is_none() && self.inflight.len() < limit && self.inflight_bytes < max_bytes
     }
 
@@ -302,6 +307,9 @@ impl Progress {
     pub(crate) fn acked(&mut self, index: LogIndex, now: Instant, patience: Duration, max_appends: usize) {
         let sent = self.inflight.len();
         if index > self.match_index {
+            if self.congestion.is_some() {
+                self.note_delay(index, now);
+            }
             if let Some(oldest) = self.inflight.front() {
                 self.acked_after = now.since(oldest.sent_at);
             }
@@ -331,6 +339,15 @@ impl Progress {
         if let Some(window) = self.window {
             let window = window + (sent - self.inflight.len());
             self.window = Some(window).filter(|window| *window < max_appends);
+        }
+    }
+
+    /// Tells congestion control of the appends that an acknowledgement of `index` covers.
+    #[cold]
+    fn note_delay(&mut self, index: LogIndex, now: Instant) {
+        let covered = || self.inflight.iter().take_while(|sent| sent.last <= index);
+        if let (Some(congestion), Some(newest)) = (&mut self.congestion, covered().last()) {
+            congestion.acked(now, newest.sent_at, covered().map(|sent| sent.bytes).sum());
         }
     }
 
@@ -448,6 +465,7 @@ impl Progress {
             is_behind: _,
             vigil: _,
             held_until,
+            congestion,
             fetch: _,
             snapshot,
             delivered: _,
@@ -466,7 +484,7 @@ impl Progress {
         *acked_round_at = now;
         // Irrelevant in exploration, where leases are off.
         *promised_until = Instant(0);
-        *held_until = Instant(0);
+        (*held_until, *congestion) = (Instant(0), None);
         if let Some(at) = leaves_at.as_mut().filter(|at| at.0 < u64::MAX) {
             *at = now;
         }

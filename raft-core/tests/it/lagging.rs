@@ -1,5 +1,6 @@
 //! Throttled catch-up: how fast a follower that lacks many entries gets them.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_core::{Config, Envelope, Heartbeat, Input, LogId, LogIndex, MembershipChange, Message, NodeId};
@@ -226,4 +227,49 @@ fn a_follower_gets_all_at_once_when_a_disk_hangs_elsewhere() {
         sent = next(&mut leader, &sent);
         assert_eq!(got(&sent), [index]);
     }
+}
+
+/// A follower catches up over a link that carries `capacity` bytes a second, while its leader may send it 500 000.
+/// Returns, for the last five of ten seconds, the bytes a second that it got, and the longest wait on the link.
+fn over_a_link(capacity: u64) -> (u64, Duration) {
+    let config = Config { catch_up_bytes_per_second: 500_000, max_cached_bytes: 12 << 20, ..config() };
+    let (mut leader, asked) = Server::leading_with(Config { max_inflight_bytes: 200_000, ..config }, 3);
+    (2..=3).for_each(|from| drop(leader.receive(from, 1, ack(&appends(&asked, from)[0]))));
+    let mut early = Vec::new();
+    for _ in 0..200 {
+        let (_, mut sent) = leader.propose(&["x".repeat(500).as_str(); 60]);
+        early.extend(appends(&sent, 3));
+        while let Some(append) = appends(&sent, 2).pop() {
+            sent = leader.receive(2, 1, ack(&append));
+        }
+    }
+    // Until the commits are no longer recent: the follower would get four times their rate.
+    (0..3).for_each(|_| beat(&mut leader, &[2]));
+    let mut sent = leader.receive(3, 1, ack(&early.pop().expect("it was sent something")));
+    let (mut link, mut busy_until) = (VecDeque::new(), leader.now);
+    let (mut bytes, mut longest) = (0, Duration::ZERO);
+    for milli in 0..10_000 {
+        for append in appends(&sent, 3) {
+            let size = append.entries.byte_len() as u64;
+            if milli >= 5000 {
+                (bytes, longest) = (bytes + size, longest.max(busy_until.since(leader.now)));
+            }
+            busy_until = busy_until.max(leader.now) + Duration::from_micros(size * 1_000_000 / capacity);
+            link.push_back((busy_until, append));
+        }
+        sent = pass(&mut leader, 1, &[2]);
+        while let Some((_, append)) = link.pop_front_if(|(arrives, _)| *arrives <= leader.now) {
+            sent.extend(leader.receive(3, 1, ack(&append)));
+        }
+    }
+    (bytes / 5, longest)
+}
+
+/// Otherwise the window of appends would wait on the link, and the clients' writes behind it: here for a second.
+#[test]
+fn a_follower_gets_less_than_the_configured_rate_if_that_would_fill_the_link() {
+    let (rate, wait) = over_a_link(200_000);
+    assert!((140_000..190_000).contains(&rate) && wait < Duration::from_millis(5), "{rate}, {wait:?}");
+    let (rate, wait) = over_a_link(600_000);
+    assert!((490_000..510_000).contains(&rate) && wait < Duration::from_millis(5), "{rate}, {wait:?}");
 }

@@ -1,0 +1,159 @@
+//! Finds out whether the way to a throttled follower carries the configured catch-up rate, and if not, which rate it
+//! does carry.
+//!
+//! A rate above what the narrowest link carries builds a queue there, in which all other traffic waits, too: with 16
+//! MB/s on a link of 100 Mbit/s, half of the writes took 52 ms instead of 0.6. A queue delays *every* acknowledgement,
+//! whereas a busy disk or processor delays some. So the sign is the shortest delay in a period, as in CoDel (RFC 8289).
+//!
+//! 1. The rate begins at the configured one.
+//! 2. If the shortest delay of a period exceeds that of the empty link by much, there is a queue. The rate falls to
+//!    four fifths of what arrived in that period. Nothing is sent until the queue is gone, and then the delay of the
+//!    empty link is measured anew: the route may have changed.
+//! 3. The rate rises again at once, little by little: the delay may have had a passing cause.
+//! 4. If a queue builds up again when about as much arrives, that is the link's capacity. The lower rate then stays for
+//!    half a minute, since each try at a higher one makes others wait; and twice as long after each try that finds the
+//!    same capacity, up to two minutes.
+//!
+//! All followers and groups that share a link see the same queue. So they all give way, and need not know of each other.
+
+use std::time::Duration;
+
+use crate::types::Instant;
+
+/// Shortest period.
+const PERIOD: Duration = Duration::from_millis(50);
+/// Fewest acknowledgements in a period. Among fewer, the quickest one may be late by chance.
+const LEAST_ACKS: u32 = 8;
+/// Delay beyond that of the empty link which shows a queue; or half of that delay, if it is more.
+const QUEUE: Duration = Duration::from_millis(5);
+/// The rate falls to this many percent of what arrives.
+const LOWERED_TO: u64 = 80;
+/// After a period without a queue, the rate rises by this many percent.
+const RAISED_BY: u64 = 5;
+/// It also rises by one part in this many of the highest rate. That evens out the rates of those who share a link.
+const STEPS: u64 = 1000;
+/// Two measurements of the link's capacity agree if they differ by no more than this many percent.
+const AGREE_WITHIN: u64 = 15;
+/// A measured capacity is forgotten when this time passes without a queue, while the rate is free to rise.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(1);
+/// How long the rate stays below a capacity that was measured twice, and at most if it was measured more often.
+const STEADY_FOR: (Duration, Duration) = (Duration::from_secs(30), Duration::from_mins(2));
+
+/// The limits of a catch-up rate, in bytes a second. If `least` is the higher one, it holds.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(feature = "sim", derive(Hash))]
+pub(crate) struct Limits {
+    pub(crate) least: u64,
+    pub(crate) most: u64,
+}
+
+/// Congestion control for one follower, for as long as it is throttled.
+///
+/// Invariant: `rate <= limits.most`.
+#[derive(Clone, Debug)]
+#[cfg_attr(feature = "sim", derive(Hash))]
+pub(crate) struct Congestion {
+    limits: Limits,
+    /// Bytes a second, before the lower limit: see [`rate`](Self::rate).
+    rate: u64,
+    /// Nothing may be sent until all appends are acknowledged.
+    drains: bool,
+    /// Shortest delay since the link was last drained. [`Duration::MAX`] until a period has ended.
+    base: Duration,
+    period: Option<Period>,
+    /// Bytes a second that arrived when there was last a queue, or 0.
+    capacity: u64,
+    /// When there was last a queue.
+    queued_at: Instant,
+    /// How long after that the rate does not rise.
+    steady_for: Duration,
+}
+
+/// The acknowledgements after the one at `since`.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(feature = "sim", derive(Hash))]
+struct Period {
+    since: Instant,
+    acks: u32,
+    bytes: u64,
+    shortest: Duration,
+}
+
+fn percent(of: u64, percent: u64) -> u64 {
+    u64::try_from(u128::from(of) * u128::from(percent) / 100).unwrap_or(u64::MAX)
+}
+
+impl Congestion {
+    /// It begins by draining the link: what was sent before the throttle began may have filled it.
+    pub(crate) fn new(limits: Limits) -> Self {
+        let (base, queued_at, steady_for) = (Duration::MAX, Instant(0), Duration::ZERO);
+        Congestion { limits, rate: limits.most, drains: true, base, period: None, capacity: 0, queued_at, steady_for }
+    }
+
+    /// Bytes a second that the follower may be sent.
+    pub(crate) fn rate(&self) -> u64 {
+        self.rate.max(self.limits.least).max(1)
+    }
+
+    /// Whether the next append has to wait until none is in flight.
+    pub(crate) fn drains(&self) -> bool {
+        self.drains
+    }
+
+    /// Notes that an append was sent, and the lowest rate from now on. `alone`: no other append is in flight.
+    pub(crate) fn sent(&mut self, alone: bool, least: u64) {
+        self.limits.least = least;
+        self.drains &= !alone;
+    }
+
+    /// Notes an acknowledgement of `bytes` of entries, of which the newest were sent at `sent_at`.
+    pub(crate) fn acked(&mut self, now: Instant, sent_at: Instant, bytes: usize) {
+        // The answer to an append without entries does not wait for the follower's disk, as all others do.
+        if self.drains || bytes == 0 {
+            return;
+        }
+        let delay = now.since(sent_at);
+        let Some(period) = &mut self.period else {
+            self.period = Some(Period { since: now, acks: 0, bytes: 0, shortest: delay });
+            return;
+        };
+        period.acks = period.acks.saturating_add(1);
+        period.bytes = period.bytes.saturating_add(bytes as u64);
+        period.shortest = period.shortest.min(delay);
+        // A single stall delays all appends in flight. So a period includes one that was sent after it had begun.
+        if period.acks >= LEAST_ACKS && now.since(period.since) >= PERIOD && sent_at > period.since {
+            let ended = std::mem::replace(period, Period { since: now, acks: 0, bytes: 0, shortest: Duration::MAX });
+            self.judge(now, ended);
+        }
+    }
+
+    fn judge(&mut self, now: Instant, period: Period) {
+        self.base = self.base.min(period.shortest);
+        if period.shortest.saturating_sub(self.base) > QUEUE.max(self.base / 2) {
+            let arrived = u128::from(period.bytes) * 1_000_000_000 / now.since(period.since).as_nanos();
+            self.give_way(now, u64::try_from(arrived).unwrap_or(u64::MAX));
+        } else if now.since(self.queued_at) >= self.steady_for {
+            let step = self.limits.most.div_ceil(STEPS);
+            self.rate = percent(self.rate(), 100 + RAISED_BY).saturating_add(step).min(self.limits.most);
+        }
+    }
+
+    /// Handles a queue. `arrived`: bytes a second that got through it.
+    fn give_way(&mut self, now: Instant, arrived: u64) {
+        let before = self.rate();
+        self.rate = self.rate.min(percent(arrived, LOWERED_TO));
+        let is_confirmed = now.since(self.queued_at) < self.steady_for + FORGOTTEN_AFTER
+            && arrived.abs_diff(self.capacity) <= percent(self.capacity, AGREE_WITHIN);
+        (self.capacity, self.queued_at) = (arrived, now);
+        self.steady_for =
+            if is_confirmed { (self.steady_for * 2).clamp(STEADY_FOR.0, STEADY_FOR.1) } else { Duration::ZERO };
+        // At the lowest rate the queue would come back at once, and the pause would only take from that rate.
+        if self.rate() > self.limits.least || before > self.limits.least {
+            (self.drains, self.base, self.period) = (true, Duration::MAX, None);
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "congestion_tests.rs"]
+mod tests;

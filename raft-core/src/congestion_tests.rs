@@ -1,0 +1,197 @@
+use std::collections::VecDeque;
+
+use super::*;
+
+const MILLI: Duration = Duration::from_millis(1);
+const MOST: u64 = 16_000_000;
+const WINDOW: usize = 1 << 20;
+
+/// A leader's side of one catch-up.
+struct Flow {
+    congestion: Congestion,
+    next: Instant,
+    /// Appends in flight: when each was sent, when it is acknowledged, and its bytes.
+    inflight: VecDeque<(Instant, Instant, usize)>,
+}
+
+/// Catch-ups over one link with a queue of any length.
+struct Link {
+    now: Instant,
+    flows: Vec<Flow>,
+    least: u64,
+    /// Bytes a second.
+    capacity: f64,
+    /// When the queue will be empty.
+    busy_until: Instant,
+    /// Time from leaving the queue to the acknowledgement, given the present time and a random number below 1.
+    delay: fn(Duration, f64) -> Duration,
+    dice: u64,
+}
+
+/// What a run has shown.
+#[derive(Debug)]
+struct Seen {
+    /// Bytes a second, of all flows together.
+    rate: f64,
+    /// Share of the time in which the queue was longer than 8 ms. A single append of each flow takes 4 at most.
+    jammed: f64,
+}
+
+impl Link {
+    fn new(capacity: f64, delay: fn(Duration, f64) -> Duration) -> Self {
+        let now = Instant(0);
+        Link { now, flows: Vec::new(), least: 0, capacity, busy_until: now, delay, dice: 1 }.with(1)
+    }
+
+    fn with(mut self, more_flows: usize) -> Self {
+        let flow = || Flow {
+            congestion: Congestion::new(Limits { least: 0, most: MOST }),
+            next: self.now,
+            inflight: VecDeque::new(),
+        };
+        self.flows.extend(std::iter::repeat_with(flow).take(more_flows));
+        self
+    }
+
+    fn run(&mut self, seconds: u32) -> Seen {
+        const STEP: Duration = Duration::from_micros(250);
+        let (steps, mut bytes, mut jammed) = (seconds * 4000, 0, 0);
+        for _ in 0..steps {
+            self.now = self.now + STEP;
+            bytes += (0..self.flows.len()).map(|flow| self.serve(flow)).sum::<usize>();
+            jammed += u32::from(self.busy_until.since(self.now) > MILLI * 8);
+        }
+        Seen { rate: bytes as f64 / f64::from(seconds), jammed: f64::from(jammed) / f64::from(steps) }
+    }
+
+    /// Takes in the acknowledgements of a flow that are due, all as one, and sends its next append if that is due.
+    /// Returns the acknowledged bytes.
+    fn serve(&mut self, flow: usize) -> usize {
+        let (now, flow) = (self.now, &mut self.flows[flow]);
+        let due = flow.inflight.iter().take_while(|(_, acked_at, _)| *acked_at <= now).count();
+        let (newest, acked) = flow.inflight.drain(..due).fold((now, 0), |(_, sum), (at, _, bytes)| (at, sum + bytes));
+        flow.congestion.acked(now, newest, acked);
+        let window = if flow.congestion.drains() { 1 } else { WINDOW };
+        if now >= flow.next && flow.inflight.iter().map(|(.., bytes)| bytes).sum::<usize>() < window {
+            let bytes = flow.congestion.rate() as usize / 250 + 1;
+            self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let delay = (self.delay)(now.since(Instant(0)), (self.dice >> 32) as f64 / (1u64 << 32) as f64);
+            self.busy_until = self.busy_until.max(now) + Duration::from_secs_f64(bytes as f64 / self.capacity);
+            flow.inflight.push_back((now, self.busy_until + delay, bytes));
+            flow.congestion.sent(flow.inflight.len() == 1, self.least);
+            flow.next = now + MILLI * 4;
+        }
+        acked
+    }
+}
+
+/// A follower that is near, and has a quick disk.
+fn near(_: Duration, chance: f64) -> Duration {
+    MILLI.mul_f64(0.5 + chance)
+}
+
+#[test]
+fn a_link_that_carries_the_configured_rate_gets_it() {
+    for capacity in [17e6, 22e6, 1e9] {
+        let seen = Link::new(capacity, near).run(20);
+        assert!(seen.rate > 15.9e6 && seen.rate < 16.1e6 && seen.jammed < 1e-9, "{capacity}: {seen:?}");
+    }
+}
+
+#[test]
+fn a_slower_link_is_used_but_seldom_filled() {
+    let far = |_, chance| MILLI.mul_f64(10.0 + chance);
+    for delay in [near, far] {
+        for capacity in [1e6, 2.5e6, 5e6, 9.5e6, 13e6, 15e6] {
+            let mut link = Link::new(capacity, delay);
+            link.run(5);
+            let seen = link.run(90);
+            assert!(seen.rate > 0.7 * capacity && seen.jammed < 0.01, "{capacity}: {seen:?}");
+        }
+    }
+}
+
+/// Each of them alone would leave room on this link.
+#[test]
+fn groups_that_share_a_link_give_way_together() {
+    for (first, later) in [(2, 0), (10, 0), (1, 3), (5, 5)] {
+        let mut link = Link::new(24e6, near).with(first - 1);
+        link.run(5);
+        let mut link = link.with(later);
+        link.run(5);
+        let seen = link.run(60);
+        assert!(seen.rate > 0.7 * 24e6 && seen.jammed < 0.02, "{first} and {later}: {seen:?}");
+        let slowest = link.flows.iter().map(|flow| flow.congestion.rate()).min().unwrap();
+        assert!(slowest as f64 > seen.rate / (first + later) as f64 / 10.0, "{first} and {later}: {slowest}");
+    }
+}
+
+#[test]
+fn the_rate_follows_when_the_link_carries_less_and_when_it_carries_more_again() {
+    let mut link = Link::new(10e6, near);
+    link.run(5);
+    link.capacity = 4e6;
+    link.run(3);
+    let less = link.run(10);
+    assert!(less.rate > 2.8e6 && less.jammed < 0.01, "{less:?}");
+    link.capacity = 100e6;
+    link.run(22);
+    let more = link.run(5);
+    assert!(more.rate > 15.9e6, "{more:?}");
+}
+
+/// Nothing of this is a queue that a lower rate would shorten.
+#[test]
+fn delays_with_other_causes_cost_little() {
+    type Delay = fn(Duration, f64) -> Duration;
+    let causes: [(&str, Delay); 5] = [
+        ("a disk that takes 1 to 15 ms", |_, chance| MILLI.mul_f64(1.0 + 14.0 * chance)),
+        ("a stall of 300 ms every 3 s", |now, _| {
+            MILLI + (MILLI * 300).saturating_sub(MILLI * (now.as_millis() % 3000) as u32)
+        }),
+        ("a slow fifth of a second every 2 s", |now, _| if now.as_millis() % 2000 < 200 { MILLI * 20 } else { MILLI }),
+        ("a route that gets longer", |now, _| if now.as_secs() < 5 { MILLI } else { MILLI * 40 }),
+        ("a follower on another continent", |_, chance| MILLI.mul_f64(50.0 + 10.0 * chance)),
+    ];
+    for (cause, delay) in causes {
+        let seen = Link::new(1e9, delay).run(60);
+        assert!(seen.rate > 13.5e6, "{cause}: {seen:?}");
+    }
+}
+
+/// The lowest rate is what a follower needs to catch up at all.
+#[test]
+fn the_lowest_rate_holds_even_if_it_fills_the_link() {
+    let mut link = Link { least: 6_000_000, ..Link::new(5e6, |_, _| MILLI * 40) };
+    link.run(5);
+    let seen = link.run(20);
+    assert!(seen.rate > 4.9e6, "{seen:?}");
+    let seen = Link { least: 30_000_000, ..Link::new(1e9, near) }.run(5);
+    assert!(seen.rate > 29e6, "{seen:?}");
+}
+
+/// When the leader itself stalls, many acknowledgements seem late at once.
+#[test]
+fn a_period_of_appends_that_all_suffered_from_one_stall_shows_no_queue() {
+    let at = |millis: u64| Instant(millis * 1_000_000);
+    let mut congestion = Congestion::new(Limits { least: 0, most: MOST });
+    congestion.sent(true, 0);
+    // The 14th acknowledgement ends the first period.
+    (0..14).for_each(|append| congestion.acked(at(append * 4 + 20), at(append * 4), 64_000));
+    (14..19).for_each(|append| congestion.acked(at(200), at(append * 4), 64_000));
+    (0..4).for_each(|_| congestion.acked(at(200), at(72), 64_000));
+    congestion.acked(at(220), at(200), 64_000);
+    assert_eq!((congestion.rate(), congestion.drains()), (MOST, false));
+}
+
+#[test]
+fn a_capacity_that_stays_the_same_is_tried_less_and_less_often() {
+    let mut link = Link::new(9.5e6, near);
+    link.run(5);
+    let tries: Vec<u32> = (5..400).filter(|_| link.run(1).jammed > 0.0).collect();
+    let mut pauses = tries.windows(2).map(|pair| pair[1] - pair[0]).filter(|pause| *pause > 1);
+    assert!(
+        [60, 120, 120].iter().all(|long| pauses.next().is_some_and(|pause| pause.abs_diff(*long) <= 2)),
+        "{tries:?}"
+    );
+}
