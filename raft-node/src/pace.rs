@@ -39,10 +39,14 @@
 //!    spare, and replaces this one.
 //! 7. Each [`Lane`] has the whole rate for itself: a snapshot is made and sent at the same time, and so it is written
 //!    and staged where it arrives.
-//! 8. The rate is never lower than 10 MB/s, nor than five times the rate at which the log grows (with the rests: 9
-//!    MB/s, and four and a half times). A snapshot must arrive before the log has grown by so much that another one is
-//!    needed.
+//! 8. The rate is never lower than five times the rate at which the log grows (with the rests: four and a half times).
+//!    A snapshot must arrive before the log has grown by so much that another one is needed.
+//! 9. Late time does not lower the rate below 10 MB/s (with the rests: 9 MB/s): on some disks any work at all makes
+//!    some syncs late. Only a [jam] does, down to 1 MB/s: a row of late commits while a snapshot is sent, none much
+//!    quicker than the one before. That is a link's queue. The work then pauses for two windows. If commits are still
+//!    late after that, they have another cause, and no row counts until they are in time again.
 
+mod jam;
 mod rule;
 
 use std::sync::atomic::{AtomicU64, Ordering};

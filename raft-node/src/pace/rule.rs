@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-/// Lowest rate, in bytes a second, whatever the latencies. The work rests in one window of ten, so that 9 MB/s remain.
+use super::jam::Jam;
+
+/// Lowest rate, in bytes a second, unless a link is jammed. The work rests in one window of ten, so that 9 MB/s remain.
 const SLOWEST: f64 = 10e6;
+/// Lowest rate for a link that is jammed, in bytes a second.
+const SLOWEST_LINK: f64 = 1e6;
 /// Initial rate, in bytes a second.
 const FIRST: f64 = 24e6;
 /// Highest rate while clients write, in bytes a second, unless [`Rule::allow`] has set a higher one.
@@ -55,8 +59,10 @@ const NEAR: (f64, f64) = (0.8, 1.2);
 /// Late time that it costs to find out that a rate is too much, in seconds. The rate stays away from that one until as
 /// much late time would have been allowed: 20 s on a calm machine.
 const PROBE_COSTS: f64 = 0.1;
+/// The same below [`SLOWEST`], where it takes a jam to find that out.
+const JAM_COSTS: f64 = 0.25;
 /// The work pauses for this long when the rate is lowered, so that what has piled up goes away. A full window of a
-/// stream (256 KiB) takes as long on a link of 100 Mbit/s.
+/// stream (256 KiB) takes as long on a link of 100 Mbit/s. After a jam, or a commit that took longer, it pauses for the whole window.
 const DRAINS: Duration = Duration::from_millis(20);
 /// Factor by which the rate is raised while nobody writes.
 const MUCH_FASTER: f64 = 1.5;
@@ -138,7 +144,7 @@ impl Watched {
         // they would count for too little otherwise.
         let most = if self.was_late { uncounted } else { uncounted.min(AT_MOST_LATE * self.usual) };
         self.late += beyond.clamp(0.0, most);
-        self.was_late = beyond > 0.0;
+        self.was_late = self.is_late(took);
         if self.was_late {
             self.counted = age;
         }
@@ -147,6 +153,10 @@ impl Watched {
             let step = if took > self.usual { 1.0 - Self::EXCEEDED } else { -Self::EXCEEDED };
             self.usual = (self.usual * (1.0 + Self::STEP * step)).clamp(Self::RANGE.0, Self::RANGE.1);
         }
+    }
+
+    fn is_late(&self, took: f64) -> bool {
+        took > LATE * self.usual
     }
 
     /// Closes a window of `seconds`. `worked`: the background work went on in it.
@@ -191,13 +201,13 @@ impl Watched {
 enum Window {
     /// There is no background work.
     Quiet,
-    /// The work rests, so that latencies without it are seen.
-    Rest,
+    /// The work rests, so that latencies without it are seen. `after_pause`: it did none in the window before either.
+    Rest { after_pause: bool },
     /// The work goes on.
     Work,
     /// The work pauses, and then goes on at a rate that was just lowered. What was begun before still causes
     /// latencies, so they do not count.
-    Aftermath,
+    Aftermath { pause: Duration },
 }
 
 /// The rule, without a clock: times are durations since a common origin.
@@ -205,6 +215,7 @@ enum Window {
 pub(super) struct Rule {
     synced: Watched,
     committed: Watched,
+    jam: Jam,
     /// When this window began.
     since: Duration,
     window: Window,
@@ -245,6 +256,7 @@ impl Rule {
         Rule {
             synced: Watched::new(),
             committed: Watched::new(),
+            jam: Jam::default(),
             since: Duration::ZERO,
             window: Window::Quiet,
             seen: false,
@@ -273,12 +285,22 @@ impl Rule {
     }
 
     pub(super) fn rate(&self) -> f64 {
-        self.rate.max(self.floor())
+        self.rate.max(self.needed())
     }
 
-    /// Lowest rate, in bytes a second.
+    /// Rate at which a snapshot outruns the log, in bytes a second.
+    fn needed(&self) -> f64 {
+        (self.growth * OUTGROWS).min(FASTEST)
+    }
+
+    /// Lowest rate to which it may be lowered now, in bytes a second.
     fn floor(&self) -> f64 {
-        (self.growth * OUTGROWS).clamp(SLOWEST, FASTEST)
+        if self.is_jammed() { SLOWEST_LINK } else { SLOWEST.min(self.rate) }
+    }
+
+    /// Whether the snapshot that is being sent fills a link that commits need, too.
+    fn is_jammed(&self) -> bool {
+        self.done[Lane::Link as usize] > 0 && self.jam.may_be_ours()
     }
 
     fn is_quiet(&self, now: Duration) -> bool {
@@ -298,6 +320,7 @@ impl Rule {
             Sign::Synced => &mut self.synced,
             Sign::Committed => {
                 self.commits = true;
+                self.jam.note(now, took, self.committed.is_late(took.as_secs_f64()));
                 &mut self.committed
             }
         };
@@ -309,7 +332,7 @@ impl Rule {
         self.look(now);
         if self.window == Window::Quiet {
             // The rate found for other work, some time ago, is no more than a hint.
-            self.rate = self.rate.min(FIRST);
+            self.rate = self.rate.clamp(SLOWEST, FIRST);
             (self.windows, self.owed) = (1, 0.0);
             self.forget();
             self.begin(now, Window::Work);
@@ -323,8 +346,8 @@ impl Rule {
         // More work is due after a window of rest at the earliest. The rest is not made up for: the rate is that of the
         // other windows.
         let from = match self.window {
-            Window::Rest => end,
-            Window::Aftermath => now.max(self.since + DRAINS),
+            Window::Rest { .. } => end,
+            Window::Aftermath { pause } => now.max(self.since + pause),
             Window::Quiet | Window::Work => now,
         };
         // The time that the work itself took is part of `takes`. Work that is ahead of the rate by more than `LONGEST`
@@ -341,13 +364,15 @@ impl Rule {
 
     /// Whether the window after this one is one of rest, unless something changes.
     fn rests_next(&self) -> bool {
-        self.window == Window::Aftermath
+        matches!(self.window, Window::Aftermath { .. })
             || (self.window == Window::Work && self.windows.saturating_add(1) >= RESTS_EVERY)
     }
 
     /// Whether the rate will be lowered at the end of this window, whatever happens until then.
     fn must_give_way(&self) -> bool {
-        self.window == Window::Work && self.rate > self.floor() && self.committed.will_be_too_much(self.seconds)
+        self.window == Window::Work
+            && self.rate > self.floor().max(self.needed())
+            && (self.committed.will_be_too_much(self.seconds) || self.is_jammed())
     }
 
     /// Closes the window if its time is over or its result is certain, and begins the next one.
@@ -371,20 +396,24 @@ impl Rule {
         match self.window {
             Window::Work if writes_again => self.make_room(),
             Window::Work if works => self.judge(seconds),
-            Window::Quiet | Window::Rest => self.closed(seconds, false),
+            Window::Quiet | Window::Rest { .. } => {
+                self.closed(seconds, false);
+                self.jam.rested(self.window != Window::Rest { after_pause: false });
+            }
             // Does not count: the work has ended in this window, or was begun at a higher rate.
-            Window::Work | Window::Aftermath => {}
+            Window::Work | Window::Aftermath { .. } => {}
         }
         let rests = self.rests_next();
+        let pause = if self.is_jammed() || self.jam.delay() > DRAINS { WINDOW } else { DRAINS };
         let slower = writes_again || (works && self.is_too_much() && self.give_way());
         self.windows = self.windows.saturating_add(1);
         self.begin(
             now,
             match () {
                 () if over => Window::Quiet,
-                () if slower => Window::Aftermath,
+                () if slower => Window::Aftermath { pause },
                 // Also after an `Aftermath`: the rest shows whether giving way was of any use.
-                () if rests => Window::Rest,
+                () if rests => Window::Rest { after_pause: self.window == Window::Aftermath { pause: WINDOW } },
                 () => Window::Work,
             },
         );
@@ -400,7 +429,7 @@ impl Rule {
     }
 
     fn is_too_much(&self) -> bool {
-        self.synced.is_too_much(self.seconds) || self.committed.is_too_much(self.seconds)
+        self.synced.is_too_much(self.seconds) || self.committed.is_too_much(self.seconds) || self.is_jammed()
     }
 
     /// Goes back to the initial rate, for the first writes after a time without any. They may have waited behind work
@@ -428,7 +457,7 @@ impl Rule {
             () if (NEAR.0 * self.wall..NEAR.1 * self.wall).contains(&self.rate) => LITTLE_FASTER,
             () => FASTER,
         };
-        self.rate = (self.rate * faster).min(self.ceiling()).max(SLOWEST);
+        self.rate = (self.rate * faster).min(self.ceiling()).max(SLOWEST.min(self.rate));
         self.forget();
     }
 
@@ -452,13 +481,14 @@ impl Rule {
 
     /// Lowers the rate. Returns false if it cannot become lower.
     fn give_way(&mut self) -> bool {
-        let before = self.rate();
+        let (before, floor) = (self.rate(), self.floor());
         let too_much = self.excess() / self.seconds;
         let [synced, committed] = [&self.synced, &self.committed].map(|sign| (sign.usual, sign.without, sign.excess));
         tracing::debug!(
             rate = self.rate,
             seconds = self.seconds,
             owed = self.owed,
+            jammed = self.is_jammed(),
             ?synced,
             ?committed,
             "others wait: slower"
@@ -469,10 +499,11 @@ impl Rule {
             (self.wall, self.owed) = (0.0, 0.0);
         } else {
             // The lowest rate cannot be too much: it need not be approached slowly.
-            (self.wall, self.owed) = if self.rate > SLOWEST { (self.rate, PROBE_COSTS) } else { (0.0, 0.0) };
+            let costs = if self.rate > SLOWEST { PROBE_COSTS } else { JAM_COSTS };
+            (self.wall, self.owed) = if self.rate > floor { (self.rate, costs) } else { (0.0, 0.0) };
         }
         let slower = (1.0 - GIVES_WAY * too_much).clamp(AT_MOST, AT_LEAST);
-        self.rate = (self.rate * slower).clamp(SLOWEST, FASTEST);
+        self.rate = (self.rate * slower).clamp(floor, FASTEST);
         self.forget();
         self.rate() < before
     }
@@ -485,7 +516,7 @@ impl Rule {
 
     fn begin(&mut self, now: Duration, window: Window) {
         (self.since, self.window) = (now, window);
-        if window == Window::Rest {
+        if matches!(window, Window::Rest { .. }) {
             self.windows = 0;
         }
         (self.seen, self.commits, self.bytes) = (false, false, 0);

@@ -67,7 +67,7 @@ impl Machine {
             self.done = 0;
             while works && self.now >= self.rest_until {
                 self.rule.look(self.now);
-                self.restless += u32::from(self.rule.window == Window::Rest);
+                self.restless += u32::from(matches!(self.rule.window, Window::Rest { .. }));
                 let rest = self.rule.work(self.now, Lane::Disk, PIECE);
                 self.rest_until = self.now + rest;
                 self.done += PIECE;
@@ -254,7 +254,7 @@ fn syncs_count_only_where_nothing_is_committed() {
         for works in [false, true] {
             for _ in 0..20_000 {
                 now += MILLI;
-                let is_slowed = works && rule.window != Window::Rest;
+                let is_slowed = works && !matches!(rule.window, Window::Rest { .. });
                 rule.note(now, Sign::Synced, if is_slowed { MILLI * 2 } else { MILLI / 2 });
                 if commits {
                     rule.note(now, Sign::Committed, MILLI * 3);
@@ -343,6 +343,56 @@ fn a_link_is_used_but_seldom_filled() {
     for spare in [14e6, 17e6, 21e6, 25e6, 30e6, 36e6] {
         let (rate, waited) = over_a_link(spare);
         assert!(rate > 0.7 * spare && waited < 0.005, "{rate} of {spare}: others waited for {waited} of the time");
+    }
+}
+
+/// At the lowest rate for other work, the queue of such a link was full nearly all the time.
+#[test]
+fn a_link_that_carries_less_than_the_lowest_rate_is_seldom_filled_either() {
+    for spare in [2.5e6, 3e6, 4e6, 5e6, 6e6, 8e6, 9.5e6, 11e6] {
+        let (rate, waited) = over_a_link(spare);
+        // That includes the first seconds, in which the rate comes down from the initial one.
+        let most = if spare < 5e6 { 0.03 } else { 0.01 };
+        assert!(rate > 0.7 * spare && waited < most, "{rate} of {spare}: others waited for {waited} of the time");
+    }
+}
+
+/// Sends a snapshot for a minute. From its fifth second on, `takes` gives the time of each commit from the present time
+/// and a random number below 1, whatever the work does. Returns the lowest rate that was allowed, and the average one.
+fn beside_late_commits(takes: fn(Duration, f64) -> Duration) -> (f64, f64) {
+    let (mut rule, mut now, mut next, mut dice) = (Rule::new(), Duration::ZERO, Duration::from_secs(5), 1u64);
+    let (mut proposed, mut took, mut lowest, mut sent) = (now, MILLI, FASTEST, 0);
+    while now.as_secs() < 65 {
+        now += MILLI / 4;
+        if now >= next {
+            next = now + rule.work(now, Lane::Link, 16 << 10);
+            (sent, lowest) = (sent + (16 << 10), lowest.min(rule.rate()));
+        }
+        if now >= proposed + took {
+            rule.note(now, Sign::Committed, took);
+            dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            let chance = (dice >> 32) as f64 / (1u64 << 32) as f64;
+            (proposed, took) = (now, if now.as_secs() < 10 { MILLI } else { takes(now, chance) });
+        }
+    }
+    (lowest, f64::from(sent) / 60.0)
+}
+
+#[test]
+fn commits_that_are_late_for_other_reasons_are_not_taken_for_a_jam() {
+    type Takes = fn(Duration, f64) -> Duration;
+    let causes: [(&str, Takes); 5] = [
+        ("a majority needs a distant follower", |_, _| MILLI * 30),
+        ("there is more load", |_, chance| MILLI.mul_f64(3.0 + chance)),
+        ("the host is busy", |_, chance| MILLI.mul_f64(0.5 - 4.0 * chance.ln_1p() * (1.0 - chance).ln())),
+        ("it is busy now and then", |now, chance| {
+            MILLI.mul_f64(if now.as_millis() % 2370 < 700 { 1.0 + 12.0 * chance * chance } else { 1.0 })
+        }),
+        ("a disk is slow now and then", |now, _| if now.as_millis() % 3370 < 400 { MILLI * 8 } else { MILLI }),
+    ];
+    for (cause, takes) in causes {
+        let (lowest, rate) = beside_late_commits(takes);
+        assert!(lowest >= AT_MOST * SLOWEST && rate > 18e6, "{cause}: {lowest} at least, {rate} on average");
     }
 }
 
