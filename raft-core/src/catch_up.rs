@@ -24,8 +24,8 @@ use crate::types::Instant;
 /// Lowest catch-up rate, as a multiple of the rate at which new entries are committed. A slower follower might never
 /// catch up.
 const OUTGROWS: u64 = 4;
-/// Nor is it lower than one part in this many of the configured rate.
-const SLOWEST_PART: u64 = 256;
+/// Nor does congestion lower it below this many bytes a second.
+const SLOWEST: u64 = 64_000;
 /// Throttling begins when a follower lacks more than one part in this many of
 /// [`max_cached_bytes`](crate::Config::max_cached_bytes).
 const GOOD_PART: usize = 4;
@@ -142,7 +142,7 @@ impl Raft {
             return;
         }
         let most = self.config.catch_up_bytes_per_second as u64;
-        let least = self.commit_rate(leader).saturating_mul(OUTGROWS).max(most / SLOWEST_PART);
+        let least = self.commit_rate(leader).saturating_mul(OUTGROWS).max(most.min(SLOWEST));
         let overdue = self.now.since(progress.held_until);
         let late = if overdue < LAPSES_AFTER { overdue.min(MADE_UP_FOR) } else { Duration::ZERO };
         let alone = progress.in_flight().0 == 1;

@@ -63,8 +63,10 @@ pub struct Config {
     /// no limit.
     ///
     /// It applies to a follower that lacks more than a quarter of `max_cached_bytes`, while a majority does without
-    /// that follower, and leaves the rest of the network to all others. The actual rate is at least four times the rate
-    /// at which entries are committed. A driver may [suspend](crate::Raft::suspend_throttle) the limit.
+    /// that follower, and leaves the rest of the network to all others. The actual rate is lower if this one would fill a
+    /// link on the way, but at least four times the rate at which entries are committed.
+    ///
+    /// A driver may [suspend](crate::Raft::suspend_throttle) the limit.
     pub catch_up_bytes_per_second: usize,
     /// Most term runs in one rejection. One round trip finds the match of two logs that differ in fewer terms.
     pub max_reject_runs: usize,

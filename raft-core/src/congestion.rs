@@ -7,7 +7,7 @@
 //!
 //! 1. The rate begins at the configured one.
 //! 2. If the shortest delay of a period exceeds that of the empty link by much, there is a queue. The rate falls to
-//!    four fifths of what arrived in that period. Nothing is sent until the queue is gone, and then the delay of the
+//!    four fifths of what arrived in that period. Nothing is sent until all appends are acknowledged, and then the delay of the
 //!    empty link is measured anew: the route may have changed.
 //! 3. The rate rises again at once, little by little: the delay may have had a passing cause.
 //! 4. If a queue builds up again when about as much arrives, that is the link's capacity. The lower rate then stays for
@@ -15,6 +15,8 @@
 //!    same capacity, up to two minutes.
 //!
 //! All followers and groups that share a link see the same queue. So they all give way, and need not know of each other.
+//! The price: when some of them are done, the others only notice at their next try. And the more they are, the more often
+//! one of them tries: with a hundred there is a queue for a third of the time.
 
 use std::time::Duration;
 
@@ -28,14 +30,16 @@ const LEAST_ACKS: u32 = 8;
 const QUEUE: Duration = Duration::from_millis(5);
 /// The rate falls to this many percent of what arrives.
 const LOWERED_TO: u64 = 80;
+/// But not to less than one part in this many of what it was: the period may have included a stall.
+const LOWERED_AT_MOST: u64 = 8;
 /// After a period without a queue, the rate rises by this many percent.
 const RAISED_BY: u64 = 5;
-/// It also rises by one part in this many of the highest rate. That evens out the rates of those who share a link.
-const STEPS: u64 = 1000;
 /// Two measurements of the link's capacity agree if they differ by no more than this many percent.
 const AGREE_WITHIN: u64 = 15;
-/// A measured capacity is forgotten when this time passes without a queue, while the rate is free to rise.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(1);
+/// Periods after which a measured capacity is forgotten, if the rate was free to rise in them and met no queue.
+const FORGOTTEN_AFTER: u32 = 20;
+/// Periods after which the link is drained although the rate is the lowest, to see whether the queue is still one.
+const DRAINED_AFTER: u32 = 64;
 /// How long the rate stays below a capacity that was measured twice, and at most if it was measured more often.
 const STEADY_FOR: (Duration, Duration) = (Duration::from_secs(30), Duration::from_mins(2));
 
@@ -61,10 +65,12 @@ pub(crate) struct Congestion {
     /// Shortest delay since the link was last drained. [`Duration::MAX`] until a period has ended.
     base: Duration,
     period: Option<Period>,
+    /// Periods since the link was last drained, except those in which the rate was kept steady.
+    periods: u32,
     /// Bytes a second that arrived when there was last a queue, or 0.
     capacity: u64,
-    /// When there was last a queue.
-    queued_at: Instant,
+    /// When the rate was last lowered.
+    lowered_at: Instant,
     /// How long after that the rate does not rise.
     steady_for: Duration,
 }
@@ -86,8 +92,18 @@ fn percent(of: u64, percent: u64) -> u64 {
 impl Congestion {
     /// It begins by draining the link: what was sent before the throttle began may have filled it.
     pub(crate) fn new(limits: Limits) -> Self {
-        let (base, queued_at, steady_for) = (Duration::MAX, Instant(0), Duration::ZERO);
-        Congestion { limits, rate: limits.most, drains: true, base, period: None, capacity: 0, queued_at, steady_for }
+        let (base, lowered_at, steady_for) = (Duration::MAX, Instant(0), Duration::ZERO);
+        Congestion {
+            limits,
+            rate: limits.most,
+            drains: true,
+            base,
+            period: None,
+            periods: 0,
+            capacity: 0,
+            lowered_at,
+            steady_for,
+        }
     }
 
     /// Bytes a second that the follower may be sent.
@@ -120,37 +136,47 @@ impl Congestion {
         period.acks = period.acks.saturating_add(1);
         period.bytes = period.bytes.saturating_add(bytes as u64);
         period.shortest = period.shortest.min(delay);
-        // A single stall delays all appends in flight. So a period includes one that was sent after it had begun.
+        // A stall of the leader delays all appends in flight. So a period includes one that was sent after it began.
         if period.acks >= LEAST_ACKS && now.since(period.since) >= PERIOD && sent_at > period.since {
             let ended = std::mem::replace(period, Period { since: now, acks: 0, bytes: 0, shortest: Duration::MAX });
             self.judge(now, ended);
         }
     }
 
+    /// Has the delay of the empty link measured anew, when nothing is in flight any more.
+    pub(crate) fn drain(&mut self) {
+        (self.drains, self.base, self.period, self.periods) = (true, Duration::MAX, None, 0);
+    }
+
     fn judge(&mut self, now: Instant, period: Period) {
         self.base = self.base.min(period.shortest);
-        if period.shortest.saturating_sub(self.base) > QUEUE.max(self.base / 2) {
+        let is_queued = period.shortest.saturating_sub(self.base) > QUEUE.max(self.base / 2);
+        if is_queued && self.rate > self.limits.least {
             let arrived = u128::from(period.bytes) * 1_000_000_000 / now.since(period.since).as_nanos();
             self.give_way(now, u64::try_from(arrived).unwrap_or(u64::MAX));
-        } else if now.since(self.queued_at) >= self.steady_for {
-            let step = self.limits.most.div_ceil(STEPS);
-            self.rate = percent(self.rate(), 100 + RAISED_BY).saturating_add(step).min(self.limits.most);
+        } else if is_queued {
+            // The rate cannot fall. The queue would be back at once, and each pause would take from that rate. The
+            // lowest rate is high while clients write much, so what arrives now says nothing about later times.
+            (self.periods, self.capacity) = (self.periods.saturating_add(1), 0);
+            if self.periods >= DRAINED_AFTER {
+                self.drain();
+            }
+        } else if now.since(self.lowered_at) >= self.steady_for {
+            self.periods = self.periods.saturating_add(1);
+            let rise = percent(self.rate, RAISED_BY).max(1);
+            self.rate = self.rate.saturating_add(rise).min(self.limits.most);
         }
     }
 
     /// Handles a queue. `arrived`: bytes a second that got through it.
     fn give_way(&mut self, now: Instant, arrived: u64) {
-        let before = self.rate();
-        self.rate = self.rate.min(percent(arrived, LOWERED_TO));
-        let is_confirmed = now.since(self.queued_at) < self.steady_for + FORGOTTEN_AFTER
-            && arrived.abs_diff(self.capacity) <= percent(self.capacity, AGREE_WITHIN);
-        (self.capacity, self.queued_at) = (arrived, now);
+        self.rate = percent(arrived, LOWERED_TO).clamp(self.rate / LOWERED_AT_MOST, self.rate);
+        let is_confirmed =
+            self.periods < FORGOTTEN_AFTER && arrived.abs_diff(self.capacity) <= percent(self.capacity, AGREE_WITHIN);
+        (self.capacity, self.lowered_at) = (arrived, now);
         self.steady_for =
             if is_confirmed { (self.steady_for * 2).clamp(STEADY_FOR.0, STEADY_FOR.1) } else { Duration::ZERO };
-        // At the lowest rate the queue would come back at once, and the pause would only take from that rate.
-        if self.rate() > self.limits.least || before > self.limits.least {
-            (self.drains, self.base, self.period) = (true, Duration::MAX, None);
-        }
+        self.drain();
     }
 }
 

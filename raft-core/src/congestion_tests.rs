@@ -19,6 +19,8 @@ struct Link {
     now: Instant,
     flows: Vec<Flow>,
     least: u64,
+    /// Bytes of the smallest append.
+    smallest: usize,
     /// Bytes a second.
     capacity: f64,
     /// When the queue will be empty.
@@ -40,7 +42,8 @@ struct Seen {
 impl Link {
     fn new(capacity: f64, delay: fn(Duration, f64) -> Duration) -> Self {
         let now = Instant(0);
-        Link { now, flows: Vec::new(), least: 0, capacity, busy_until: now, delay, dice: 1 }.with(1)
+        Link { now, flows: Vec::new(), least: 62_500, smallest: 4096, capacity, busy_until: now, delay, dice: 1 }
+            .with(1)
     }
 
     fn with(mut self, more_flows: usize) -> Self {
@@ -73,13 +76,15 @@ impl Link {
         flow.congestion.acked(now, newest, acked);
         let window = if flow.congestion.drains() { 1 } else { WINDOW };
         if now >= flow.next && flow.inflight.iter().map(|(.., bytes)| bytes).sum::<usize>() < window {
-            let bytes = flow.congestion.rate() as usize / 250 + 1;
+            let bytes = (flow.congestion.rate() as usize / 250).max(self.smallest);
             self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let delay = (self.delay)(now.since(Instant(0)), (self.dice >> 32) as f64 / (1u64 << 32) as f64);
             self.busy_until = self.busy_until.max(now) + Duration::from_secs_f64(bytes as f64 / self.capacity);
             flow.inflight.push_back((now, self.busy_until + delay, bytes));
             flow.congestion.sent(flow.inflight.len() == 1, self.least);
-            flow.next = now + MILLI * 4;
+            let wait = Duration::from_secs_f64(bytes as f64 / flow.congestion.rate() as f64);
+            // As in the core, an append that is a little late shortens the wait.
+            flow.next = if now.since(flow.next) < MILLI { flow.next } else { now } + wait;
         }
         acked
     }
@@ -114,13 +119,13 @@ fn a_slower_link_is_used_but_seldom_filled() {
 /// Each of them alone would leave room on this link.
 #[test]
 fn groups_that_share_a_link_give_way_together() {
-    for (first, later) in [(2, 0), (10, 0), (1, 3), (5, 5)] {
+    for (first, later, most) in [(2, 0, 0.01), (10, 0, 0.01), (1, 3, 0.01), (5, 5, 0.01), (30, 0, 0.1), (100, 0, 0.4)] {
         let mut link = Link::new(24e6, near).with(first - 1);
         link.run(5);
         let mut link = link.with(later);
         link.run(5);
         let seen = link.run(60);
-        assert!(seen.rate > 0.7 * 24e6 && seen.jammed < 0.02, "{first} and {later}: {seen:?}");
+        assert!(seen.rate > 0.7 * 24e6 && seen.jammed < most, "{first} and {later}: {seen:?}");
         let slowest = link.flows.iter().map(|flow| flow.congestion.rate()).min().unwrap();
         assert!(slowest as f64 > seen.rate / (first + later) as f64 / 10.0, "{first} and {later}: {slowest}");
     }
@@ -140,11 +145,36 @@ fn the_rate_follows_when_the_link_carries_less_and_when_it_carries_more_again() 
     assert!(more.rate > 15.9e6, "{more:?}");
 }
 
+/// The lowest rate rises with the writes of clients. The queue that it causes then says nothing about later times.
+#[test]
+fn a_burst_of_writes_does_not_hold_the_rate_down() {
+    let mut link = Link::new(20e6, near);
+    link.run(5);
+    (link.least, link.capacity) = (8_000_000, 4e6);
+    link.run(2);
+    (link.least, link.capacity) = (62_500, 20e6);
+    link.run(3);
+    let seen = link.run(5);
+    assert!(seen.rate > 15.9e6, "{seen:?}");
+}
+
+#[test]
+fn a_route_that_gets_longer_at_the_lowest_rate_is_not_taken_for_a_queue_for_good() {
+    let delay = |now: Duration, _| if now.as_secs() < 2 { MILLI } else { MILLI * 20 };
+    let mut link = Link { least: 6_000_000, ..Link::new(5e6, delay) };
+    link.run(3);
+    link.capacity = 1e9;
+    link.run(10);
+    let seen = link.run(5);
+    assert!(seen.rate > 15.9e6, "{seen:?}");
+}
+
 /// Nothing of this is a queue that a lower rate would shorten.
 #[test]
 fn delays_with_other_causes_cost_little() {
     type Delay = fn(Duration, f64) -> Duration;
-    let causes: [(&str, Delay); 5] = [
+    let causes: [(&str, Delay); 6] = [
+        ("a long route whose delay wanders", |now, _| MILLI.mul_f64(45.0 + 7.0 * (now.as_secs_f64() * 9.0).sin())),
         ("a disk that takes 1 to 15 ms", |_, chance| MILLI.mul_f64(1.0 + 14.0 * chance)),
         ("a stall of 300 ms every 3 s", |now, _| {
             MILLI + (MILLI * 300).saturating_sub(MILLI * (now.as_millis() % 3000) as u32)
@@ -194,4 +224,19 @@ fn a_capacity_that_stays_the_same_is_tried_less_and_less_often() {
         [60, 120, 120].iter().all(|long| pauses.next().is_some_and(|pause| pause.abs_diff(*long) <= 2)),
         "{tries:?}"
     );
+}
+
+/// Next to nothing arrives in a period in which the follower hangs. To rise from there would take long.
+#[test]
+fn one_period_lowers_the_rate_to_an_eighth_at_most() {
+    let mut congestion = Congestion::new(Limits { least: 0, most: MOST });
+    congestion.give_way(Instant(0), 1000);
+    assert_eq!(congestion.rate(), MOST / 8);
+}
+
+/// Each time as much arrives as before, which must not be taken for a capacity that was measured twice.
+#[test]
+fn delays_that_are_seconds_apart_do_not_confirm_each_other() {
+    let seen = Link::new(1e9, |now, _| if now.as_millis() % 5000 < 1000 { MILLI * 7 } else { MILLI }).run(60);
+    assert!(seen.rate > 15.5e6, "{seen:?}");
 }

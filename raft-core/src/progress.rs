@@ -395,6 +395,10 @@ impl Progress {
         self.inflight_bytes = 0;
         self.fetch = None;
         self.told_commit = LogIndex::ZERO;
+        if let Some(congestion) = &mut self.congestion {
+            // What was measured may span an outage, or belong to another route.
+            congestion.drain();
+        }
     }
 
     /// Notes how far the follower has received the log, durable or not, and detects lost appends.
