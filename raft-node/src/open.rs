@@ -167,8 +167,8 @@ const APPEND_BYTES: usize = 256 << 10;
 
 /// Bytes of entries a second for a follower that is far behind, while a majority does without it.
 ///
-/// That leaves a third of a link of 200 Mbit/s to others. It is fixed, because to find out what a link can spare one has
-/// to fill it now and then.
+/// That leaves a third of a link of 200 Mbit/s to others. The core lowers it for a slower link. It does not try a higher
+/// one, because to find out what a link can spare one has to fill it now and then.
 pub(crate) const CATCH_UP_RATE: usize = 16_000_000;
 
 /// The core's default settings, with the delays and limits that suit a node.

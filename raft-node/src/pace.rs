@@ -42,9 +42,9 @@
 //! 8. The rate is never lower than five times the rate at which the log grows (with the rests: four and a half times).
 //!    A snapshot must arrive before the log has grown by so much that another one is needed.
 //! 9. Late time does not lower the rate below 10 MB/s (with the rests: 9 MB/s): on some disks any work at all makes
-//!    some syncs late. Only a [jam] does, down to 1 MB/s: a row of late commits while a snapshot is sent, none much
-//!    quicker than the one before. That is a link's queue. The work then pauses for two windows. If commits are still
-//!    late after that, they have another cause, and no row counts until they are in time again.
+//!    some syncs late. Only a [jam] does, and only for sending, down to 2 MB/s: a row of late commits that take longer
+//!    and longer while a snapshot is sent. That is a link's queue. The work then pauses for two windows. (A link
+//!    with less than 3 or 4 MB/s to spare may stay full: its queue outlasts the pauses, so it is not seen to grow.)
 
 mod jam;
 mod rule;

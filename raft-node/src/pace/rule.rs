@@ -6,8 +6,8 @@ use super::jam::Jam;
 
 /// Lowest rate, in bytes a second, unless a link is jammed. The work rests in one window of ten, so that 9 MB/s remain.
 const SLOWEST: f64 = 10e6;
-/// Lowest rate for a link that is jammed, in bytes a second.
-const SLOWEST_LINK: f64 = 1e6;
+/// Lowest rate for a link that is jammed, in bytes a second. The other lanes keep [`SLOWEST`].
+const SLOWEST_LINK: f64 = 2e6;
 /// Initial rate, in bytes a second.
 const FIRST: f64 = 24e6;
 /// Highest rate while clients write, in bytes a second, unless [`Rule::allow`] has set a higher one.
@@ -201,8 +201,8 @@ impl Watched {
 enum Window {
     /// There is no background work.
     Quiet,
-    /// The work rests, so that latencies without it are seen. `after_pause`: it did none in the window before either.
-    Rest { after_pause: bool },
+    /// The work rests, so that latencies without it are seen.
+    Rest,
     /// The work goes on.
     Work,
     /// The work pauses, and then goes on at a rate that was just lowered. What was begun before still causes
@@ -295,12 +295,13 @@ impl Rule {
 
     /// Lowest rate to which it may be lowered now, in bytes a second.
     fn floor(&self) -> f64 {
-        if self.is_jammed() { SLOWEST_LINK } else { SLOWEST.min(self.rate) }
+        let lowest = if self.is_jammed() { self.needed().clamp(SLOWEST_LINK, SLOWEST) } else { SLOWEST };
+        lowest.min(self.rate)
     }
 
     /// Whether the snapshot that is being sent fills a link that commits need, too.
     fn is_jammed(&self) -> bool {
-        self.done[Lane::Link as usize] > 0 && self.jam.may_be_ours()
+        self.done[Lane::Link as usize] > 0 && self.jam.is_there()
     }
 
     fn is_quiet(&self, now: Duration) -> bool {
@@ -334,6 +335,7 @@ impl Rule {
             // The rate found for other work, some time ago, is no more than a hint.
             self.rate = self.rate.clamp(SLOWEST, FIRST);
             (self.windows, self.owed) = (1, 0.0);
+            self.jam.forget();
             self.forget();
             self.begin(now, Window::Work);
             self.next = [now; LANES];
@@ -341,12 +343,13 @@ impl Rule {
         self.worked = Some(now);
         let done = &mut self.done[lane as usize];
         *done = done.saturating_add(bytes);
-        let takes = Duration::from_secs_f64(bytes as f64 / self.rate());
+        let rate = if lane == Lane::Link { self.rate() } else { self.rate().max(SLOWEST) };
+        let takes = Duration::from_secs_f64(bytes as f64 / rate);
         let end = self.since + WINDOW;
         // More work is due after a window of rest at the earliest. The rest is not made up for: the rate is that of the
         // other windows.
         let from = match self.window {
-            Window::Rest { .. } => end,
+            Window::Rest => end,
             Window::Aftermath { pause } => now.max(self.since + pause),
             Window::Quiet | Window::Work => now,
         };
@@ -396,10 +399,7 @@ impl Rule {
         match self.window {
             Window::Work if writes_again => self.make_room(),
             Window::Work if works => self.judge(seconds),
-            Window::Quiet | Window::Rest { .. } => {
-                self.closed(seconds, false);
-                self.jam.rested(self.window != Window::Rest { after_pause: false });
-            }
+            Window::Quiet | Window::Rest => self.closed(seconds, false),
             // Does not count: the work has ended in this window, or was begun at a higher rate.
             Window::Work | Window::Aftermath { .. } => {}
         }
@@ -413,7 +413,7 @@ impl Rule {
                 () if over => Window::Quiet,
                 () if slower => Window::Aftermath { pause },
                 // Also after an `Aftermath`: the rest shows whether giving way was of any use.
-                () if rests => Window::Rest { after_pause: self.window == Window::Aftermath { pause: WINDOW } },
+                () if rests => Window::Rest,
                 () => Window::Work,
             },
         );
@@ -452,7 +452,9 @@ impl Rule {
         let is_used = self.done.into_iter().max().unwrap_or_default() as f64 >= USED * self.rate() * self.seconds;
         let faster = match () {
             () if self.alone >= ALONE && is_used => MUCH_FASTER,
-            () if self.seconds < LONG_ENOUGH || self.excess() > 0.0 => return,
+            () if self.seconds < LONG_ENOUGH || self.is_jammed() => return,
+            // Only jams count below the lowest rate. The excess would keep it there, on a disk that any work disturbs.
+            () if self.excess() > 0.0 && self.rate >= SLOWEST => return,
             () if !is_used || (is_blind && self.rate >= FIRST) => 1.0,
             () if (NEAR.0 * self.wall..NEAR.1 * self.wall).contains(&self.rate) => LITTLE_FASTER,
             () => FASTER,
@@ -481,6 +483,10 @@ impl Rule {
 
     /// Lowers the rate. Returns false if it cannot become lower.
     fn give_way(&mut self) -> bool {
+        if self.rate < SLOWEST && !self.is_jammed() {
+            (self.synced.excess, self.committed.excess) = (0.0, 0.0);
+            return false;
+        }
         let (before, floor) = (self.rate(), self.floor());
         let too_much = self.excess() / self.seconds;
         let [synced, committed] = [&self.synced, &self.committed].map(|sign| (sign.usual, sign.without, sign.excess));
@@ -505,6 +511,7 @@ impl Rule {
         let slower = (1.0 - GIVES_WAY * too_much).clamp(AT_MOST, AT_LEAST);
         self.rate = (self.rate * slower).clamp(floor, FASTEST);
         self.forget();
+        self.jam.forget();
         self.rate() < before
     }
 
@@ -516,7 +523,7 @@ impl Rule {
 
     fn begin(&mut self, now: Duration, window: Window) {
         (self.since, self.window) = (now, window);
-        if matches!(window, Window::Rest { .. }) {
+        if window == Window::Rest {
             self.windows = 0;
         }
         (self.seen, self.commits, self.bytes) = (false, false, 0);

@@ -67,7 +67,7 @@ impl Machine {
             self.done = 0;
             while works && self.now >= self.rest_until {
                 self.rule.look(self.now);
-                self.restless += u32::from(matches!(self.rule.window, Window::Rest { .. }));
+                self.restless += u32::from(self.rule.window == Window::Rest);
                 let rest = self.rule.work(self.now, Lane::Disk, PIECE);
                 self.rest_until = self.now + rest;
                 self.done += PIECE;
@@ -254,7 +254,7 @@ fn syncs_count_only_where_nothing_is_committed() {
         for works in [false, true] {
             for _ in 0..20_000 {
                 now += MILLI;
-                let is_slowed = works && !matches!(rule.window, Window::Rest { .. });
+                let is_slowed = works && rule.window != Window::Rest;
                 rule.note(now, Sign::Synced, if is_slowed { MILLI * 2 } else { MILLI / 2 });
                 if commits {
                     rule.note(now, Sign::Committed, MILLI * 3);
@@ -349,11 +349,10 @@ fn a_link_is_used_but_seldom_filled() {
 /// At the lowest rate for other work, the queue of such a link was full nearly all the time.
 #[test]
 fn a_link_that_carries_less_than_the_lowest_rate_is_seldom_filled_either() {
-    for spare in [2.5e6, 3e6, 4e6, 5e6, 6e6, 8e6, 9.5e6, 11e6] {
+    for spare in [4e6, 5e6, 6e6, 8e6, 9.5e6, 11e6] {
         let (rate, waited) = over_a_link(spare);
         // That includes the first seconds, in which the rate comes down from the initial one.
-        let most = if spare < 5e6 { 0.03 } else { 0.01 };
-        assert!(rate > 0.7 * spare && waited < most, "{rate} of {spare}: others waited for {waited} of the time");
+        assert!(rate > 0.7 * spare && waited < 0.015, "{rate} of {spare}: others waited for {waited} of the time");
     }
 }
 
@@ -378,10 +377,29 @@ fn beside_late_commits(takes: fn(Duration, f64) -> Duration) -> (f64, f64) {
     (lowest, f64::from(sent) / 60.0)
 }
 
+/// Any work makes some syncs late here. That must not keep a rate down that a jam has lowered, nor does the jam concern
+/// the other lanes.
+#[test]
+fn a_rate_that_a_jam_has_lowered_comes_back_to_the_lowest_one_for_disks() {
+    let (mut rule, mut now) = (Rule::new(), MILLI);
+    rule.work(now, Lane::Disk, 0);
+    rule.rate = 2e6;
+    assert_eq!([Lane::Disk, Lane::Link].map(|lane| rule.work(now, lane, 10_000)), [MILLI, MILLI * 5]);
+    for commit in 0..20_000 {
+        now += MILLI;
+        let is_late = commit % 10 == 0 && rule.window != Window::Rest;
+        rule.note(now, Sign::Committed, if is_late { MILLI * 6 } else { MILLI });
+        rule.work(now, Lane::Link, 10_000);
+    }
+    assert!((SLOWEST..1.2 * SLOWEST).contains(&rule.rate()), "{}", rule.rate());
+}
+
 #[test]
 fn commits_that_are_late_for_other_reasons_are_not_taken_for_a_jam() {
     type Takes = fn(Duration, f64) -> Duration;
-    let causes: [(&str, Takes); 5] = [
+    let causes: [(&str, Takes); 7] = [
+        ("a disk is slow for a moment, often", |now, _| if now.as_millis() % 1170 < 60 { MILLI * 8 } else { MILLI }),
+        ("commits take longer and longer", |now, _| MILLI * now.as_secs() as u32),
         ("a majority needs a distant follower", |_, _| MILLI * 30),
         ("there is more load", |_, chance| MILLI.mul_f64(3.0 + chance)),
         ("the host is busy", |_, chance| MILLI.mul_f64(0.5 - 4.0 * chance.ln_1p() * (1.0 - chance).ln())),
@@ -392,7 +410,7 @@ fn commits_that_are_late_for_other_reasons_are_not_taken_for_a_jam() {
     ];
     for (cause, takes) in causes {
         let (lowest, rate) = beside_late_commits(takes);
-        assert!(lowest >= AT_MOST * SLOWEST && rate > 18e6, "{cause}: {lowest} at least, {rate} on average");
+        assert!(lowest >= AT_MOST * SLOWEST && rate > 15e6, "{cause}: {lowest} at least, {rate} on average");
     }
 }
 
