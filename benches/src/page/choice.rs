@@ -15,6 +15,8 @@ use crate::report::ETCD;
 /// Least size of a complete run: `SCENARIOS` scenarios with this many repetitions each.
 const REPETITIONS: usize = 5;
 const SCENARIOS: usize = 4;
+/// The limited link of the catch-up trials on the page.
+const LINK: &str = "200 Mbit/s";
 /// Name in [`WHOLE`] for the number of rows in the table, which is no setting.
 const ROWS: &str = "rows";
 /// Least size of a complete trial: prefix of the trial's name, name of a setting, and least value. All numbers in the
@@ -139,12 +141,15 @@ fn rank_of_run(file: &Value) -> Rank {
     }
 }
 
-/// Size of a trial as a share of a complete one. 0 if it was made with another number of nodes or another size of
-/// values than usual.
+/// Size of a trial as a share of a complete one. 0 if it was made with another number of nodes, another size of values
+/// or another link than the page's text says.
 fn part(kind: &str, file: &Value) -> f64 {
     let setting = |name: &str| file["settings"][name].as_str();
     let is_usual = |name: &str, usual: usize| setting(name).is_none_or(|value| value == usual.to_string());
-    if !is_usual("nodes", NODES) || !is_usual("value bytes", VALUE_SIZE) {
+    if !is_usual("nodes", NODES)
+        || !is_usual("value bytes", VALUE_SIZE)
+        || setting("link").is_some_and(|link| link != LINK)
+    {
         return 0.0;
     }
     let known = WHOLE.iter().find(|(begin, ..)| kind.starts_with(begin));
@@ -221,6 +226,13 @@ mod tests {
         let files = [("1T.json", run(3, 5, "old")), ("2T.json", run(5, 5, "old")), ("3T.json", run(3, 3, "old"))];
         assert_eq!(chosen(&files), ["1T.json"], "neither five nodes nor a quick run replace it");
         assert_eq!(chosen(&files[1..]), ["3T.json"]);
+    }
+
+    #[test]
+    fn catching_up_over_another_link_does_not_replace_the_one_that_the_page_describes() {
+        let over = |link: &str| json!({"settings": {"state GiB": "1", "link": link}});
+        let files = [("1T-catchup-link.json", over("200 Mbit/s")), ("2T-catchup-link.json", over("100 Mbit/s"))];
+        assert_eq!(chosen(&files), ["1T-catchup-link.json"]);
     }
 
     #[test]
