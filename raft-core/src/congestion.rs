@@ -5,7 +5,7 @@
 //! MB/s on a link of 100 Mbit/s, half of the writes took 52 ms instead of 0.6. A queue delays *every* acknowledgement,
 //! whereas a busy disk or processor delays some. So the sign is the shortest delay in a period, as in CoDel (RFC 8289).
 //!
-//! 1. The rate begins at the configured one.
+//! 1. The rate begins at one that suits a link of 100 Mbit/s, and rises to the configured one.
 //! 2. If the shortest delay of a period exceeds that of the empty link by much, there is a queue. The rate falls to
 //!    four fifths of what arrived in that period. Nothing is sent until all appends are acknowledged, and then the delay of the
 //!    empty link is measured anew: the route may have changed.
@@ -22,6 +22,9 @@ use std::time::Duration;
 
 use crate::types::Instant;
 
+/// Initial rate, in bytes a second. At twice as much, writes waited for 60 ms on a link of 100 Mbit/s before the first
+/// period was over.
+const FIRST: u64 = 8_000_000;
 /// Shortest period.
 const PERIOD: Duration = Duration::from_millis(50);
 /// Fewest acknowledgements in a period. Among fewer, the quickest one may be late by chance.
@@ -95,7 +98,7 @@ impl Congestion {
         let (base, lowered_at, steady_for) = (Duration::MAX, Instant(0), Duration::ZERO);
         Congestion {
             limits,
-            rate: limits.most,
+            rate: limits.most.min(FIRST),
             drains: true,
             base,
             period: None,

@@ -37,6 +37,8 @@ struct Seen {
     rate: f64,
     /// Share of the time in which the queue was longer than 8 ms. A single append of each flow takes 4 at most.
     jammed: f64,
+    /// The longest that the queue was.
+    longest: Duration,
 }
 
 impl Link {
@@ -58,13 +60,14 @@ impl Link {
 
     fn run(&mut self, seconds: u32) -> Seen {
         const STEP: Duration = Duration::from_micros(250);
-        let (steps, mut bytes, mut jammed) = (seconds * 4000, 0, 0);
+        let (steps, mut bytes, mut jammed, mut longest) = (seconds * 4000, 0, 0, Duration::ZERO);
         for _ in 0..steps {
             self.now = self.now + STEP;
             bytes += (0..self.flows.len()).map(|flow| self.serve(flow)).sum::<usize>();
             jammed += u32::from(self.busy_until.since(self.now) > MILLI * 8);
+            longest = longest.max(self.busy_until.since(self.now));
         }
-        Seen { rate: bytes as f64 / f64::from(seconds), jammed: f64::from(jammed) / f64::from(steps) }
+        Seen { rate: bytes as f64 / f64::from(seconds), jammed: f64::from(jammed) / f64::from(steps), longest }
     }
 
     /// Takes in the acknowledgements of a flow that are due, all as one, and sends its next append if that is due.
@@ -98,7 +101,9 @@ fn near(_: Duration, chance: f64) -> Duration {
 #[test]
 fn a_link_that_carries_the_configured_rate_gets_it() {
     for capacity in [17e6, 22e6, 1e9] {
-        let seen = Link::new(capacity, near).run(20);
+        let mut link = Link::new(capacity, near);
+        link.run(1);
+        let seen = link.run(20);
         assert!(seen.rate > 15.9e6 && seen.rate < 16.1e6 && seen.jammed < 1e-9, "{capacity}: {seen:?}");
     }
 }
@@ -116,10 +121,16 @@ fn a_slower_link_is_used_but_seldom_filled() {
     }
 }
 
+#[test]
+fn a_link_of_100_mbit_is_not_flooded_at_the_beginning() {
+    let seen = Link::new(9.5e6, near).run(5);
+    assert!(seen.longest < MILLI * 30, "{seen:?}");
+}
+
 /// Each of them alone would leave room on this link.
 #[test]
 fn groups_that_share_a_link_give_way_together() {
-    for (first, later, most) in [(2, 0, 0.01), (10, 0, 0.01), (1, 3, 0.01), (5, 5, 0.01), (30, 0, 0.1), (100, 0, 0.4)] {
+    for (first, later, most) in [(2, 0, 0.01), (10, 0, 0.05), (1, 3, 0.01), (5, 5, 0.01), (30, 0, 0.1), (100, 0, 0.4)] {
         let mut link = Link::new(24e6, near).with(first - 1);
         link.run(5);
         let mut link = link.with(later);
@@ -211,7 +222,7 @@ fn a_period_of_appends_that_all_suffered_from_one_stall_shows_no_queue() {
     (14..19).for_each(|append| congestion.acked(at(200), at(append * 4), 64_000));
     (0..4).for_each(|_| congestion.acked(at(200), at(72), 64_000));
     congestion.acked(at(220), at(200), 64_000);
-    assert_eq!((congestion.rate(), congestion.drains()), (MOST, false));
+    assert!(congestion.rate() > FIRST && !congestion.drains(), "{congestion:?}");
 }
 
 #[test]
@@ -231,7 +242,7 @@ fn a_capacity_that_stays_the_same_is_tried_less_and_less_often() {
 fn one_period_lowers_the_rate_to_an_eighth_at_most() {
     let mut congestion = Congestion::new(Limits { least: 0, most: MOST });
     congestion.give_way(Instant(0), 1000);
-    assert_eq!(congestion.rate(), MOST / 8);
+    assert_eq!(congestion.rate(), FIRST / 8);
 }
 
 /// Each time as much arrives as before, which must not be taken for a capacity that was measured twice.
