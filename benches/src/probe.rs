@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::LazyLock;
-use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
@@ -29,8 +27,7 @@ pub(crate) struct Cpu {
     pub(crate) waiting: f64,
     /// This process.
     pub(crate) loader: Option<f64>,
-    /// Time in which the machine was not idle. That includes what the host took in the midst of work. Only differences
-    /// have a meaning.
+    /// All that the machine did, idle time left out.
     pub(crate) machine: Option<f64>,
     /// What the host of a virtual machine gave to others though there was something to do ("steal").
     pub(crate) stolen: Option<f64>,
@@ -44,7 +41,7 @@ impl Cpu {
             nodes: pids.iter().map(|pid| process(&pid.to_string())).sum(),
             waiting: 0.0,
             loader: process("self"),
-            machine: machine.map(|ticks| (ticks.all as f64 - ticks.idle as f64) * tick()),
+            machine: machine.map(|ticks| ticks.busy as f64 * tick()),
             stolen: machine.map(|ticks| ticks.stolen as f64 * tick()),
         }
     }
@@ -69,8 +66,7 @@ impl Cpu {
     /// CPU time of other programs and of the host: neither that of this process nor of a node of any cluster in the
     /// run.
     pub(crate) fn others(&self) -> Option<f64> {
-        // Not their sum: a part of the stolen time is in `machine`, and nothing tells which.
-        Some((self.machine? - self.nodes? - self.waiting - self.loader?).max(self.stolen?).max(0.0))
+        Some((self.machine? - self.nodes? - self.waiting - self.loader?).max(0.0) + self.stolen?.max(0.0))
     }
 }
 
@@ -98,38 +94,30 @@ fn parse_process(stat: &str) -> Option<f64> {
     Some((next()? + next()?) as f64 * tick())
 }
 
-/// Time of all processors of the machine, in clock ticks. Only differences have a meaning.
-///
-/// The kernel's figures for busy time are not used. It looks at each tick whether a processor is busy, so work that
-/// follows a timer is seen always or never: the machine seemed to use 2 % of a processor while one process used 33.
-/// Idle time is measured with a clock.
+/// Time of all processors of the machine since it started, in clock ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ticks {
-    /// Idle, or waiting for a disk.
-    pub(crate) idle: u64,
+    pub(crate) busy: u64,
     /// What the host of a virtual machine gave to others.
     pub(crate) stolen: u64,
-    /// The time that has passed, times the number of processors.
+    /// Busy, stolen and idle.
     pub(crate) all: u64,
 }
 
 impl Ticks {
     /// Reads them from `/proc/stat`; `None` where there is none.
     pub(crate) fn read() -> Option<Self> {
-        static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-        Self::parse(&fs::read_to_string("/proc/stat").ok()?, ORIGIN.elapsed())
+        Self::parse(&fs::read_to_string("/proc/stat").ok()?)
     }
 
-    /// The first line has user, nice, system, idle, iowait, irq, softirq, steal. A line for each processor follows.
-    fn parse(stat: &str, passed: Duration) -> Option<Self> {
-        let mut lines = stat.lines();
-        let line = lines.next()?.strip_prefix("cpu ")?;
+    /// The first line has user, nice, system, idle, iowait, irq, softirq, steal. Further fields are contained in these.
+    fn parse(stat: &str) -> Option<Self> {
+        let line = stat.lines().next()?.strip_prefix("cpu ")?;
         let fields: Vec<u64> = line.split_whitespace().take(8).map_while(|field| field.parse().ok()).collect();
-        let processors = lines.take_while(|line| line.starts_with("cpu")).count();
+        let busy = [0, 1, 2, 5, 6].into_iter().map(|at| fields.get(at)).sum::<Option<u64>>()?;
         // A machine that is not virtual may not have it.
         let stolen = fields.get(7).copied().unwrap_or(0);
-        let all = (passed.as_secs_f64() * 1e6 / tick() * processors as f64) as u64;
-        Some(Ticks { idle: fields.get(3)? + fields.get(4)?, stolen, all })
+        Some(Ticks { busy, stolen, all: fields.iter().sum() })
     }
 }
 
@@ -227,12 +215,11 @@ mod tests {
     }
 
     #[test]
-    fn all_time_is_that_of_the_clock_for_each_processor() {
-        let stat = "cpu  100 10 50 9999 7777 3 2 55 70 0\ncpu0 1 1 1 1\ncpu1 1 1 1 1\nintr 1\n";
-        let passed = Duration::from_secs_f64(300.0 * tick() / 1e6);
-        assert_eq!(Ticks::parse(stat, passed), Some(Ticks { idle: 17_776, stolen: 55, all: 600 }));
-        assert_eq!(Ticks::parse("cpu  1 2 3\n", passed), None);
-        assert_eq!(Ticks::parse("intr 1 2 3\n", passed), None);
+    fn idle_time_is_not_work() {
+        let stat = "cpu  100 10 50 9999 7777 3 2 55 70 0\ncpu0 1 1 1 1\n";
+        assert_eq!(Ticks::parse(stat), Some(Ticks { busy: 165, stolen: 55, all: 17_996 }));
+        assert_eq!(Ticks::parse("cpu  1 2 3\n"), None);
+        assert_eq!(Ticks::parse("intr 1 2 3\n"), None);
     }
 
     #[test]
@@ -240,10 +227,9 @@ mod tests {
         let before = Cpu { nodes: Some(5.0), waiting: 7.0, loader: Some(1.0), machine: Some(20.0), stolen: Some(0.0) };
         let after =
             Cpu { nodes: Some(35.0), waiting: 47.0, loader: Some(21.0), machine: Some(120.0), stolen: Some(2.0) };
-        assert_eq!(after.since(&before).others(), Some(10.0));
-        assert_eq!(Cpu { stolen: Some(15.0), ..after }.since(&before).others(), Some(15.0));
+        assert_eq!(after.since(&before).others(), Some(12.0));
         // The processes of the waiting cluster have ended.
-        assert_eq!(Cpu { waiting: 0.0, ..after }.since(&before).others(), Some(50.0));
+        assert_eq!(Cpu { waiting: 0.0, ..after }.since(&before).others(), Some(52.0));
     }
 
     #[test]
@@ -256,7 +242,7 @@ mod tests {
     #[test]
     fn this_process_can_be_looked_at() {
         let own = std::process::id();
-        let (before, begin, mut turns) = (Cpu::read(&[own]), Instant::now(), 0u64);
+        let (before, begin, mut turns) = (Cpu::read(&[own]), std::time::Instant::now(), 0u64);
         // On a shared machine this may take a while.
         let used = loop {
             (0..1_000_000).for_each(|_| turns += std::hint::black_box(1));

@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn stolen_time_is_a_share_of_all_time() {
-        let (before, after) = (Ticks { idle: 160, stolen: 20, all: 1000 }, Ticks { idle: 280, stolen: 50, all: 1200 });
+        let (before, after) = (Ticks { busy: 160, stolen: 20, all: 1000 }, Ticks { busy: 280, stolen: 50, all: 1200 });
         assert_eq!((Steal::between(before, after), Steal::between(after, after)), (Steal(15.0), Steal(0.0)));
     }
 

@@ -395,8 +395,8 @@ fn settings(args: &Args, size: u64) -> String {
 }
 
 /// Columns of the table of phases.
-const HEADER: [&str; 10] =
-    ["phase", "s", "op/s", "p50 ms", "p99 ms", "max ms", "leader CPU %", "follower CPU %", "all CPU %", "stolen CPU %"];
+const HEADER: [&str; 9] =
+    ["phase", "s", "op/s", "p50 ms", "p99 ms", "max ms", "leader CPU %", "follower CPU %", "stolen CPU %"];
 
 fn report(args: &Args, recorder: &Recorder, found: &Found, bulk: f64) -> Result<Outcome> {
     let mut outcome = Outcome::new("catchup", &args.stage.dir, &HEADER);
@@ -437,7 +437,7 @@ fn report(args: &Args, recorder: &Recorder, found: &Found, bulk: f64) -> Result<
         whole / 1e6,
         bulk / 1e6,
     ));
-    outcome.note("CPU: in percent of one core; all: the whole machine, with whatever else runs on it; stolen: what the host took from it meanwhile");
+    outcome.note("CPU: in percent of one core; stolen: what the host took from the machine meanwhile");
     let latency_goal = outcome.at_most(
         "p99 of writes in the worst phase of catching up, as a multiple of that in the quietest phase without it",
         "x",

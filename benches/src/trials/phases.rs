@@ -78,8 +78,8 @@ struct Phase {
     step: Step,
     seconds: f64,
     latencies: Histogram<u64>,
-    /// CPU time of the leader, of the follower and of the machine, and what the host gave to others, in microseconds.
-    cpu: [Option<f64>; 4],
+    /// CPU time of the leader and of the follower, and what the host gave to others, in microseconds.
+    cpu: [Option<f64>; 3],
 }
 
 /// A second of a phase, or what was left of it.
@@ -96,7 +96,7 @@ struct Moment {
 struct Now {
     step: Step,
     begin: Instant,
-    cpu: [Option<f64>; 4],
+    cpu: [Option<f64>; 3],
     /// Latencies of the moments that are over.
     latencies: Histogram<u64>,
     /// When the current moment began, and the stolen CPU time until then in microseconds.
@@ -142,7 +142,7 @@ impl Recorder {
         }
         let (begin, cpu) = (Instant::now(), self.cpu());
         self.first.get_or_insert(begin);
-        self.now = Some(Now { step, begin, cpu, latencies: histogram()?, moment: begin, stolen: cpu[3] });
+        self.now = Some(Now { step, begin, cpu, latencies: histogram()?, moment: begin, stolen: cpu[2] });
         Ok(())
     }
 
@@ -201,10 +201,10 @@ impl Recorder {
         Ok(())
     }
 
-    fn cpu(&self) -> [Option<f64>; 4] {
+    fn cpu(&self) -> [Option<f64>; 3] {
         let of = |pids: &[u32]| Cpu::read(pids).nodes.filter(|_| !pids.is_empty());
-        let Cpu { machine, stolen, .. } = Cpu::read(&[]);
-        [of(&self.leader), of(&self.follower), machine, stolen]
+        // Not the time of the whole machine: the kernel samples that at its ticks, and an open loop runs in step with them.
+        [of(&self.leader), of(&self.follower), Cpu::read(&[]).stolen]
     }
 
     /// A line of the table for each phase, and one for all of catching up.
@@ -241,7 +241,7 @@ impl Recorder {
     /// CPU time that the host gave to others while the follower caught up, and while nothing happened with all nodes
     /// there, in percent of one core.
     pub(super) fn stolen(&self) -> Result<Option<(f64, f64)>> {
-        let percent = |phase: Phase| Some(phase.cpu[3]? / 1e4 / phase.seconds.max(1e-9));
+        let percent = |phase: Phase| Some(phase.cpu[2]? / 1e4 / phase.seconds.max(1e-9));
         let quiet = self.together(|step| matches!(step, Step::QuietAll | Step::QuietAgain))?;
         Ok(percent(self.catching_up()?).zip(percent(quiet)))
     }
@@ -283,7 +283,7 @@ impl Recorder {
     }
 
     fn together(&self, which: impl Fn(Step) -> bool) -> Result<Phase> {
-        let mut all = Phase { step: Step::Done, seconds: 0.0, latencies: histogram()?, cpu: [Some(0.0); 4] };
+        let mut all = Phase { step: Step::Done, seconds: 0.0, latencies: histogram()?, cpu: [Some(0.0); 3] };
         for phase in self.phases.iter().filter(|phase| which(phase.step)) {
             all.latencies.add(&phase.latencies)?;
             all.seconds += phase.seconds;
@@ -343,7 +343,7 @@ mod tests {
         for (step, seconds) in
             [(Step::QuietAll, 30.0), (Step::Transfer, 5.0), (Step::Restoring, 12.0), (Step::QuietAgain, 30.0)]
         {
-            recorder.phases.push(Phase { step, seconds, latencies: histogram().unwrap(), cpu: [None; 4] });
+            recorder.phases.push(Phase { step, seconds, latencies: histogram().unwrap(), cpu: [None; 3] });
         }
         assert_eq!(recorder.longest(), "the phase `restoring` took longest, 12.0 of 17.0 s");
     }
@@ -361,7 +361,7 @@ mod tests {
         for (step, millis, writes) in phases {
             let mut latencies = histogram().unwrap();
             latencies.record_n(millis * 1_000_000, writes).unwrap();
-            recorder.phases.push(Phase { step, seconds: 1.0, latencies, cpu: [None; 4] });
+            recorder.phases.push(Phase { step, seconds: 1.0, latencies, cpu: [None; 3] });
         }
         let (quiet, worst) = (recorder.quiet_p99_ms().unwrap(), recorder.p99_ms_of_catching_up().unwrap());
         assert!((quiet / 4.0 - 1.0).abs() < 0.01 && (worst / 20.0 - 1.0).abs() < 0.01, "{quiet}, {worst}");
