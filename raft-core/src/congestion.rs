@@ -3,12 +3,13 @@
 //!
 //! A rate above what the narrowest link carries builds a queue there, in which all other traffic waits, too: with 16
 //! MB/s on a link of 100 Mbit/s, half of the writes took 52 ms instead of 0.6. A queue delays *every* acknowledgement,
-//! whereas a busy disk or processor delays some. So the sign is the shortest delay in a period, as in CoDel (RFC 8289).
+//! whereas a busy disk or processor delays some. So the sign is the shortest delay in a period, as in RFC 8289.
 //!
 //! 1. The rate begins at one that suits a link of 100 Mbit/s, and rises to the configured one.
-//! 2. If the shortest delay of a period exceeds that of the empty link by much, there is a queue. The rate falls to
-//!    four fifths of what arrived in that period. Nothing is sent until all appends are acknowledged, and then the delay of the
-//!    empty link is measured anew: the route may have changed.
+//! 2. There is a queue if the shortest delay of a period exceeds that of the empty link by much, and has grown twice in
+//!    a row, or cannot grow because the window is full. (A disk that is slow for a while raises it once.) The rate falls
+//!    to four fifths of what arrived in that period. Nothing is sent until all appends are acknowledged, and then the
+//!    delay of the empty link is measured anew: the route may have changed.
 //! 3. The rate rises again at once, little by little: the delay may have had a passing cause.
 //! 4. If a queue builds up again when about as much arrives, that is the link's capacity. The lower rate then stays for
 //!    half a minute, since each try at a higher one makes others wait; and twice as long after each try that finds the
@@ -16,7 +17,7 @@
 //!
 //! All followers and groups that share a link see the same queue. So they all give way, and need not know of each other.
 //! The price: when some of them are done, the others only notice at their next try. And the more they are, the more often
-//! one of them tries: with a hundred there is a queue for a third of the time.
+//! one of them tries: with a hundred there is a queue for half of the time.
 
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ const PERIOD: Duration = Duration::from_millis(50);
 const LEAST_ACKS: u32 = 8;
 /// Delay beyond that of the empty link which shows a queue; or half of that delay, if it is more.
 const QUEUE: Duration = Duration::from_millis(5);
+/// Least rise of the shortest delay from one period to the next that counts as growth.
+const GROWTH: Duration = Duration::from_micros(500);
 /// The rate falls to this many percent of what arrives.
 const LOWERED_TO: u64 = 80;
 /// But not to less than one part in this many of what it was: the period may have included a stall.
@@ -41,7 +44,8 @@ const RAISED_BY: u64 = 5;
 const AGREE_WITHIN: u64 = 15;
 /// Periods after which a measured capacity is forgotten, if the rate was free to rise in them and met no queue.
 const FORGOTTEN_AFTER: u32 = 20;
-/// Periods after which the link is drained although the rate is the lowest, to see whether the queue is still one.
+/// Periods in a row with a long delay after which the link is drained, although the rate has not been lowered: the delay
+/// may be that of a new route, or of a queue that grows very slowly.
 const DRAINED_AFTER: u32 = 64;
 /// How long the rate stays below a capacity that was measured twice, and at most if it was measured more often.
 const STEADY_FOR: (Duration, Duration) = (Duration::from_secs(30), Duration::from_mins(2));
@@ -68,7 +72,11 @@ pub(crate) struct Congestion {
     /// Shortest delay since the link was last drained. [`Duration::MAX`] until a period has ended.
     base: Duration,
     period: Option<Period>,
-    /// Periods since the link was last drained, except those in which the rate was kept steady.
+    /// Shortest delays of the last two periods, the newer one last; [`Duration::MAX`] for those before a drain.
+    recent: [Duration; 2],
+    /// Periods in a row whose shortest delay was long.
+    delayed: u32,
+    /// Periods since the link was last drained, in which the rate was free to rise.
     periods: u32,
     /// Bytes a second that arrived when there was last a queue, or 0.
     capacity: u64,
@@ -95,17 +103,18 @@ fn percent(of: u64, percent: u64) -> u64 {
 impl Congestion {
     /// It begins by draining the link: what was sent before the throttle began may have filled it.
     pub(crate) fn new(limits: Limits) -> Self {
-        let (base, lowered_at, steady_for) = (Duration::MAX, Instant(0), Duration::ZERO);
         Congestion {
             limits,
             rate: limits.most.min(FIRST),
             drains: true,
-            base,
+            base: Duration::MAX,
             period: None,
+            recent: [Duration::MAX; 2],
+            delayed: 0,
             periods: 0,
             capacity: 0,
-            lowered_at,
-            steady_for,
+            lowered_at: Instant(0),
+            steady_for: Duration::ZERO,
         }
     }
 
@@ -148,26 +157,33 @@ impl Congestion {
 
     /// Has the delay of the empty link measured anew, when nothing is in flight any more.
     pub(crate) fn drain(&mut self) {
-        (self.drains, self.base, self.period, self.periods) = (true, Duration::MAX, None, 0);
+        (self.drains, self.base, self.recent) = (true, Duration::MAX, [Duration::MAX; 2]);
+        (self.period, self.periods, self.delayed) = (None, 0, 0);
     }
 
     fn judge(&mut self, now: Instant, period: Period) {
-        self.base = self.base.min(period.shortest);
-        let is_queued = period.shortest.saturating_sub(self.base) > QUEUE.max(self.base / 2);
+        let ([older, newer], shortest) = (self.recent, period.shortest);
+        (self.base, self.recent) = (self.base.min(shortest), [newer, shortest]);
+        let is_delayed = shortest.saturating_sub(self.base) > QUEUE.max(self.base / 2);
+        self.delayed = if is_delayed { self.delayed + 1 } else { 0 };
+        let arrived = u128::from(period.bytes) * 1_000_000_000 / now.since(period.since).as_nanos();
+        let arrived = u64::try_from(arrived).unwrap_or(u64::MAX);
+        let grows = newer.saturating_sub(older) >= GROWTH && shortest.saturating_sub(newer) >= GROWTH;
+        let is_full = self.delayed > 1 && arrived < percent(self.rate(), 100 - RAISED_BY);
+        let is_queued = is_delayed && (grows || is_full);
         if is_queued && self.rate > self.limits.least {
-            let arrived = u128::from(period.bytes) * 1_000_000_000 / now.since(period.since).as_nanos();
-            self.give_way(now, u64::try_from(arrived).unwrap_or(u64::MAX));
-        } else if is_queued {
+            return self.give_way(now, arrived);
+        }
+        if is_queued {
             // The rate cannot fall. The queue would be back at once, and each pause would take from that rate. The
             // lowest rate is high while clients write much, so what arrives now says nothing about later times.
-            (self.periods, self.capacity) = (self.periods.saturating_add(1), 0);
-            if self.periods >= DRAINED_AFTER {
-                self.drain();
-            }
+            self.capacity = 0;
         } else if now.since(self.lowered_at) >= self.steady_for {
             self.periods = self.periods.saturating_add(1);
-            let rise = percent(self.rate, RAISED_BY).max(1);
-            self.rate = self.rate.saturating_add(rise).min(self.limits.most);
+            self.rate = self.rate.saturating_add(percent(self.rate, RAISED_BY).max(1)).min(self.limits.most);
+        }
+        if self.delayed >= DRAINED_AFTER {
+            self.drain();
         }
     }
 

@@ -112,7 +112,7 @@ fn a_link_that_carries_the_configured_rate_gets_it() {
 fn a_slower_link_is_used_but_seldom_filled() {
     let far = |_, chance| MILLI.mul_f64(10.0 + chance);
     for delay in [near, far] {
-        for capacity in [1e6, 2.5e6, 5e6, 9.5e6, 13e6, 15e6] {
+        for capacity in [1e6, 2.5e6, 5e6, 9.5e6, 13e6, 15e6, 15.6e6] {
             let mut link = Link::new(capacity, delay);
             link.run(5);
             let seen = link.run(90);
@@ -130,7 +130,7 @@ fn a_link_of_100_mbit_is_not_flooded_at_the_beginning() {
 /// Each of them alone would leave room on this link.
 #[test]
 fn groups_that_share_a_link_give_way_together() {
-    for (first, later, most) in [(2, 0, 0.01), (10, 0, 0.05), (1, 3, 0.01), (5, 5, 0.01), (30, 0, 0.1), (100, 0, 0.4)] {
+    for (first, later, most) in [(2, 0, 0.01), (10, 0, 0.05), (1, 3, 0.01), (5, 5, 0.01), (30, 0, 0.1), (100, 0, 0.6)] {
         let mut link = Link::new(24e6, near).with(first - 1);
         link.run(5);
         let mut link = link.with(later);
@@ -184,7 +184,16 @@ fn a_route_that_gets_longer_at_the_lowest_rate_is_not_taken_for_a_queue_for_good
 #[test]
 fn delays_with_other_causes_cost_little() {
     type Delay = fn(Duration, f64) -> Duration;
-    let causes: [(&str, Delay); 6] = [
+    let causes: [(&str, Delay); 9] = [
+        ("8 ms for half of the time", |now, chance| {
+            MILLI.mul_f64(chance + if now.as_millis() % 250 < 120 { 8.0 } else { 0.5 })
+        }),
+        ("10 ms for half of the time", |now, chance| {
+            MILLI.mul_f64(chance + if now.as_millis() % 300 < 150 { 10.0 } else { 0.5 })
+        }),
+        ("20 ms for half of the time", |now, chance| {
+            MILLI.mul_f64(chance + if now.as_millis() % 400 < 200 { 20.0 } else { 0.5 })
+        }),
         ("a long route whose delay wanders", |now, _| MILLI.mul_f64(45.0 + 7.0 * (now.as_secs_f64() * 9.0).sin())),
         ("a disk that takes 1 to 15 ms", |_, chance| MILLI.mul_f64(1.0 + 14.0 * chance)),
         ("a stall of 300 ms every 3 s", |now, _| {
