@@ -17,12 +17,14 @@ const GROWS: u32 = 2;
 /// Watches commits for a jam.
 #[derive(Debug, Default)]
 pub(super) struct Jam {
-    /// Late commits in the present row.
-    row: u32,
-    /// How long the first and the last of them took.
+    /// Late commits in the present row. `None` if commits were late without the work, too, and none has been in time
+    /// since: among commits that are all late, some always take longer and longer by chance.
+    row: Option<u32>,
+    /// How long the first commit of the row took.
     first: Duration,
+    /// How long the last commit took, if it was late; otherwise zero.
     last: Duration,
-    /// When the last of them ended.
+    /// When the last late commit ended.
     ended: Duration,
 }
 
@@ -30,29 +32,31 @@ impl Jam {
     /// Notes a commit that ends `now`.
     pub(super) fn note(&mut self, now: Duration, took: Duration, is_late: bool) {
         if !is_late {
-            self.row = 0;
+            (self.row, self.last) = (Some(0), Duration::ZERO);
         } else if now.saturating_sub(took / 2) >= self.ended {
             // One stall delays the commits of all groups: those that overlap for the most part count once.
-            if self.row == 0 || took < self.last.mul_f64(NO_QUICKER) {
-                (self.row, self.first) = (0, took);
+            let begins = self.row == Some(0) || took < self.last.mul_f64(NO_QUICKER);
+            if begins {
+                self.first = took;
             }
-            (self.row, self.last, self.ended) = (self.row.saturating_add(1), took, now);
+            self.row = self.row.map(|row| if begins { 1 } else { row.saturating_add(1) });
+            (self.last, self.ended) = (took, now);
         }
     }
 
-    /// Ends the row: it has been answered, or says nothing about the work that follows.
-    pub(super) fn forget(&mut self) {
-        self.row = 0;
+    /// Notes the end of a time without the work, which cannot be the cause of commits that are still late.
+    pub(super) fn rested(&mut self) {
+        self.row = self.row.filter(|row| *row == 0);
     }
 
-    /// How long the last commit took, if it was late.
+    /// How long the last commit took, if it was late; otherwise zero.
     pub(super) fn delay(&self) -> Duration {
-        if self.row > 0 { self.last } else { Duration::ZERO }
+        self.last
     }
 
     /// Whether the row is a jam.
     pub(super) fn is_there(&self) -> bool {
         let needed = if self.last >= LONG { IN_A_ROW / 2 } else { IN_A_ROW };
-        self.row >= needed && self.last >= self.first.saturating_mul(GROWS)
+        self.row.is_some_and(|row| row >= needed) && self.last >= self.first.saturating_mul(GROWS)
     }
 }

@@ -243,6 +243,8 @@ pub(super) struct Rule {
     wall: f64,
     /// What is left of [`PROBE_COSTS`], in seconds. While there is some, the rate is not raised to near `wall`.
     owed: f64,
+    /// Whether the rate was free to rise since it was last lowered.
+    has_risen: bool,
     /// Bytes a second, before the lower limits: see [`rate`](Self::rate).
     rate: f64,
     /// When the rate allows more work, by lane.
@@ -271,6 +273,7 @@ impl Rule {
             done: [0; LANES],
             wall: 0.0,
             owed: 0.0,
+            has_risen: false,
             rate: FIRST,
             next: [Duration::ZERO; LANES],
             beside: FASTEST_BESIDE,
@@ -335,7 +338,6 @@ impl Rule {
             // The rate found for other work, some time ago, is no more than a hint.
             self.rate = self.rate.clamp(SLOWEST, FIRST);
             (self.windows, self.owed) = (1, 0.0);
-            self.jam.forget();
             self.forget();
             self.begin(now, Window::Work);
             self.next = [now; LANES];
@@ -460,6 +462,7 @@ impl Rule {
             () => FASTER,
         };
         self.rate = (self.rate * faster).min(self.ceiling()).max(SLOWEST.min(self.rate));
+        self.has_risen = true;
         self.forget();
     }
 
@@ -505,13 +508,18 @@ impl Rule {
             (self.wall, self.owed) = (0.0, 0.0);
         } else {
             // The lowest rate cannot be too much: it need not be approached slowly.
-            let costs = if self.rate > SLOWEST { PROBE_COSTS } else { JAM_COSTS };
+            let costs = match () {
+                () if self.rate > SLOWEST => PROBE_COSTS,
+                () if self.has_risen => JAM_COSTS,
+                // Still on the way down: the jam may be somebody else's, and soon over.
+                () => 0.0,
+            };
             (self.wall, self.owed) = if self.rate > floor { (self.rate, costs) } else { (0.0, 0.0) };
         }
         let slower = (1.0 - GIVES_WAY * too_much).clamp(AT_MOST, AT_LEAST);
         self.rate = (self.rate * slower).clamp(floor, FASTEST);
         self.forget();
-        self.jam.forget();
+        self.has_risen = false;
         self.rate() < before
     }
 
@@ -522,6 +530,9 @@ impl Rule {
     }
 
     fn begin(&mut self, now: Duration, window: Window) {
+        if self.window != Window::Work {
+            self.jam.rested();
+        }
         (self.since, self.window) = (now, window);
         if window == Window::Rest {
             self.windows = 0;

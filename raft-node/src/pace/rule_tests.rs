@@ -394,10 +394,26 @@ fn a_rate_that_a_jam_has_lowered_comes_back_to_the_lowest_one_for_disks() {
     assert!((SLOWEST..1.2 * SLOWEST).contains(&rule.rate()), "{}", rule.rate());
 }
 
+/// For some seconds somebody else fills the link again and again.
+#[test]
+fn jams_that_pass_do_not_hold_the_rate_down() {
+    fn takes<const UNTIL: u128>(now: Duration, _: f64) -> Duration {
+        let queue = if now.as_millis() < UNTIL { (now.as_millis() % 300).saturating_sub(220) / 8 } else { 0 };
+        MILLI * (1 + queue as u32)
+    }
+    for takes in [takes::<11_800>, takes::<12_100>, takes::<12_400>, takes::<12_700>] {
+        let (lowest, rate) = beside_late_commits(takes);
+        assert!(lowest < 6e6 && rate > 20e6, "{lowest} at least, {rate} on average");
+    }
+}
+
 #[test]
 fn commits_that_are_late_for_other_reasons_are_not_taken_for_a_jam() {
     type Takes = fn(Duration, f64) -> Duration;
-    let causes: [(&str, Takes); 7] = [
+    let causes: [(&str, Takes); 10] = [
+        ("all take 10 to 40 ms", |_, chance| MILLI.mul_f64(10.0 + 30.0 * chance)),
+        ("all take 5 to 30 ms", |_, chance| MILLI.mul_f64(5.0 + 25.0 * chance)),
+        ("all take 3 to 12 ms", |_, chance| MILLI.mul_f64(3.0 + 9.0 * chance)),
         ("a disk is slow for a moment, often", |now, _| if now.as_millis() % 1170 < 60 { MILLI * 8 } else { MILLI }),
         ("commits take longer and longer", |now, _| MILLI * now.as_secs() as u32),
         ("a majority needs a distant follower", |_, _| MILLI * 30),
