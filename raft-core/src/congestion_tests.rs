@@ -130,7 +130,7 @@ fn a_link_of_100_mbit_is_not_flooded_at_the_beginning() {
 /// Each of them alone would leave room on this link.
 #[test]
 fn groups_that_share_a_link_give_way_together() {
-    for (first, later, most) in [(2, 0, 0.01), (10, 0, 0.05), (1, 3, 0.01), (5, 5, 0.01), (30, 0, 0.1), (100, 0, 0.6)] {
+    for (first, later, most) in [(2, 0, 0.01), (10, 0, 0.01), (1, 3, 0.01), (5, 5, 0.01), (30, 0, 0.1), (100, 0, 0.6)] {
         let mut link = Link::new(24e6, near).with(first - 1);
         link.run(5);
         let mut link = link.with(later);
