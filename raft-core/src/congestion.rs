@@ -161,6 +161,11 @@ impl Congestion {
         (self.period, self.periods, self.delayed) = (None, 0, 0);
     }
 
+    /// Panics when the invariant is broken.
+    pub(crate) fn check(&self) {
+        assert!(self.rate <= self.limits.most, "{self:?}");
+    }
+
     fn judge(&mut self, now: Instant, period: Period) {
         let ([older, newer], shortest) = (self.recent, period.shortest);
         (self.base, self.recent) = (self.base.min(shortest), [newer, shortest]);

@@ -505,6 +505,9 @@ impl Progress {
         assert!(self.match_index < self.next_index, "{self:?}");
         assert!(!self.probing || self.inflight.len() <= 1, "{self:?}");
         assert!(self.probing || !self.unheeded, "{self:?}");
+        if let Some(congestion) = &self.congestion {
+            congestion.check();
+        }
         assert_eq!(self.inflight_bytes, self.inflight.iter().map(|sent| sent.bytes).sum::<usize>(), "{self:?}");
         assert!(self.inflight.iter().zip(self.inflight.iter().skip(1)).all(|(a, b)| a.seq < b.seq), "{self:?}");
     }
