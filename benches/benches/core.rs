@@ -90,7 +90,10 @@ fn read(c: &mut Criterion) {
             });
         });
         let messages = (cluster.messages - before) as f64;
-        eprintln!("core/read_index/{count}: {:.1} messages a round", messages / f64::from(rounds.max(1)));
+        // There are no rounds if a filter has left this benchmark out.
+        if rounds > 0 {
+            eprintln!("core/read_index/{count}: {:.1} messages a round", messages / f64::from(rounds));
+        }
     }
     group.finish();
 }
