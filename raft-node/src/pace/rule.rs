@@ -62,7 +62,8 @@ const PROBE_COSTS: f64 = 0.1;
 /// The same below [`SLOWEST`], where it takes a jam to find that out.
 const JAM_COSTS: f64 = 0.25;
 /// The work pauses for this long when the rate is lowered, so that what has piled up goes away. A full window of a
-/// stream (256 KiB) takes as long on a link of 100 Mbit/s. After a jam, or a commit that took longer, it pauses for the whole window.
+/// stream (256 KiB) takes as long on a link of 100 Mbit/s. After a jam, or a commit that took longer, it pauses for
+/// the whole window.
 const DRAINS: Duration = Duration::from_millis(20);
 /// Factor by which the rate is raised while nobody writes.
 const MUCH_FASTER: f64 = 1.5;
