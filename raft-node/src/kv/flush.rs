@@ -1,16 +1,17 @@
 //! Writing full buffers to the database, on a thread of its own.
 
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
+use std::time::Instant;
 
 use raft_core::{GroupId, LogId};
 use rocksdb::{DB, WriteBatch};
 
 use super::buffer::Buffer;
+use super::layout::{applied_entry, data_key, session_key, stored_value, write_options};
 use super::open::KvError;
-use super::store::{applied_entry, data_key, session_key, stored_value, write_options};
 use crate::background::{self, BIT};
 
 /// A buffer that takes no more changes, and the last entry that it contains.
@@ -18,6 +19,32 @@ pub(super) struct Full {
     pub(super) space: GroupId,
     pub(super) buffer: Arc<Buffer>,
     pub(super) applied: LogId,
+}
+
+/// How long a batch waits for the flush that is under way.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Brake {
+    Off,
+    /// For this share of the time that the flush has taken so far, at most.
+    Share(f64),
+    /// Until the flush is done.
+    Full,
+}
+
+/// The brake for a batch that has filled the next buffer from `before` to `after`, where 1 is full and 2 the most.
+///
+/// Beyond 1, a batch waits for the share that it has taken of the room that was left. So each half of that room lasts
+/// about as long as the flush has taken so far, however slow the disk is. Many writes wait a little, where otherwise
+/// those that find no room would wait for all the rest of the flush.
+pub(super) fn brake(before: f64, after: f64) -> Brake {
+    let before = before.max(1.0);
+    if after >= 2.0 {
+        Brake::Full
+    } else if after > before {
+        Brake::Share((after - before) / (2.0 - before))
+    } else {
+        Brake::Off
+    }
 }
 
 enum Task {
@@ -36,6 +63,8 @@ pub(super) struct Flusher {
     done: Receiver<Result<(), KvError>>,
     /// Why the thread has ended. The first call after that gets the error itself, all later ones get this.
     failure: Arc<OnceLock<String>>,
+    /// When the last flush was begun.
+    began: Instant,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -59,10 +88,11 @@ impl Flusher {
                 }
             }
         })?;
-        Ok(Flusher { dir, queue: Some(queue), done, failure, thread: Some(thread) })
+        Ok(Flusher { dir, queue: Some(queue), done, failure, began: Instant::now(), thread: Some(thread) })
     }
 
-    pub(super) fn begin(&self, full: Full) {
+    pub(super) fn begin(&mut self, full: Full) {
+        self.began = Instant::now();
         // If the thread is gone, `poll` and `wait` say so.
         let _ = self.queue.as_ref().map(|queue| queue.send(Task::Write(full)));
     }
@@ -78,6 +108,15 @@ impl Flusher {
             Ok(result) => Some(result),
             Err(TryRecvError::Empty) => None,
             Err(TryRecvError::Disconnected) => Some(Err(self.gone())),
+        }
+    }
+
+    /// Like [`poll`](Self::poll), but waits up to `share` (0 to 1) of the time that the flush has taken so far.
+    pub(super) fn wait_a_while(&self, share: f64) -> Option<Result<(), KvError>> {
+        match self.done.recv_timeout(self.began.elapsed().mul_f64(share)) {
+            Ok(result) => Some(result),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => Some(Err(self.gone())),
         }
     }
 
@@ -132,4 +171,44 @@ fn write(db: &DB, full: &Full) -> Result<(), rocksdb::Error> {
     batch.put(key, value);
     db.write_opt(batch, &write_options())?;
     db.flush()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Batches fill a buffer in 32 steps of 10 ms, beside a flush that takes `flush_ms`. Returns the longest wait, and
+    /// when the next flush can begin.
+    fn longest_wait(flush_ms: f64) -> (f64, f64) {
+        let (mut now, mut longest, mut fill) = (0.0, 0.0f64, 0.0);
+        while now < flush_ms || fill < 1.0 {
+            now += 10.0;
+            let left = (flush_ms - now).max(0.0);
+            let wait = match brake(fill, fill + 1.0 / 32.0) {
+                Brake::Off => 0.0,
+                Brake::Share(share) => (share * now).min(left),
+                Brake::Full => left,
+            };
+            (now, longest, fill) = (now + wait, longest.max(wait), fill + 1.0 / 32.0);
+        }
+        (longest, now)
+    }
+
+    #[test]
+    fn a_slow_flush_delays_many_batches_a_little_and_the_next_flush_not_at_all() {
+        assert_eq!(longest_wait(300.0), (0.0, 320.0), "a flush that keeps up");
+        for flush_ms in [1000.0, 2000.0, 3000.0] {
+            // Without the brake, one batch would wait for all but 640 ms.
+            let (longest, next) = longest_wait(flush_ms);
+            assert!(longest < (flush_ms - 640.0) / 4.0, "{longest} of {flush_ms}");
+            assert!(next <= flush_ms + 10.0, "{next} after {flush_ms}");
+        }
+    }
+
+    #[test]
+    fn the_buffer_never_grows_beyond_twice_its_limit() {
+        assert_eq!([brake(0.0, 2.0), brake(1.9, 2.0), brake(3.0, 3.0)], [Brake::Full; 3]);
+        assert_eq!([brake(0.0, 1.0), brake(1.5, 1.5), brake(1.5, 1.2)], [Brake::Off; 3]);
+        assert_eq!(brake(0.0, 1.5), Brake::Share(0.5));
+    }
 }

@@ -4,8 +4,9 @@ use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 
 use super::Command;
 use super::buffer::Change;
+use super::layout::data_key;
 use super::open::KvError;
-use super::store::{KvStore, data_key};
+use super::store::KvStore;
 
 /// Where a key is looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

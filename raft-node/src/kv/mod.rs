@@ -17,10 +17,12 @@
 //! command. A node may refuse more at its edge (see [`Command::check`]), before a command gets into the log.
 
 mod buffer;
+mod collector;
 mod command;
 mod flush;
 #[cfg(test)]
 mod golden;
+mod layout;
 mod lookup;
 mod open;
 mod recent;

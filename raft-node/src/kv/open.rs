@@ -10,7 +10,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, DB, DBCompressionType, ErrorKind, IteratorMode, LogLevel, Options, WriteBatch,
 };
 
-use super::store::{PREFIX, group_key, write_options};
+use super::layout::{PREFIX, group_key, write_options};
 
 /// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2.
 const FORMAT: u32 = 2;
@@ -278,15 +278,44 @@ const BUFFERS_AT_ONCE: i32 = 12;
 /// files of 64 MiB, RocksDB's default, and 10 ms for 16 MiB, as measured.
 const FIRST_LEVEL_FILE_BYTES: u64 = 8 << 20;
 
+/// Bytes that a flush or a compaction hands to the disk at a time.
+const PIECE_BYTES: u64 = 256 << 10;
+
+/// Options with which flushes and compactions write a piece only when the one before is on the disk.
+///
+/// Otherwise they fill the disk's queue, and a sync of the log waits behind all of that.
+fn writing_in_pieces() -> Options {
+    // This option has no setter. A test checks that RocksDB knows it.
+    let mut db = Options::default().get_options_from_string("strict_bytes_per_sync=true").unwrap_or_default();
+    db.set_bytes_per_sync(PIECE_BYTES);
+    db.set_writable_file_max_buffer_size(PIECE_BYTES);
+    db
+}
+
+/// Size from which a value is stored in a blob file, apart from its key, in bytes. It would have a block to itself
+/// anyway.
+pub(super) const LARGE_VALUE_BYTES: usize = 4 << 10;
+
+/// Makes compactions leave large values where they are. The [`Collector`](super::collector::Collector) removes the
+/// obsolete ones.
+fn separate_large_values(db: &mut Options, cache: &Cache) {
+    db.set_enable_blob_files(true);
+    db.set_min_blob_size(LARGE_VALUE_BYTES as u64);
+    db.set_blob_file_size(2 * FIRST_LEVEL_FILE_BYTES);
+    db.set_blob_compression_type(DBCompressionType::Lz4);
+    db.set_blob_cache(cache);
+}
+
 pub(super) fn database_options(options: &KvOptions) -> Options {
+    let cache = Cache::new_lru_cache(options.block_cache_bytes);
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&Cache::new_lru_cache(options.block_cache_bytes));
+    blocks.set_block_cache(&cache);
     // Compare-and-swap and get of absent keys need not touch the files.
     blocks.set_bloom_filter(10.0, false);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_format_version(5);
-    let mut db = Options::default();
+    let mut db = writing_in_pieces();
     db.create_if_missing(true);
     db.set_block_based_table_factory(&blocks);
     db.set_max_open_files(max_open_files());
@@ -300,8 +329,8 @@ pub(super) fn database_options(options: &KvOptions) -> Options {
     db.set_target_file_size_base(FIRST_LEVEL_FILE_BYTES);
     db.set_target_file_size_multiplier(2);
     db.set_compression_type(DBCompressionType::Lz4);
+    separate_large_values(&mut db, &cache);
     db.set_max_background_jobs(2);
-    db.set_bytes_per_sync(1 << 20);
     // One thread writes, so concurrent inserts would cost and bring nothing.
     db.set_allow_concurrent_memtable_write(false);
     db.set_enable_write_thread_adaptive_yield(false);
@@ -310,4 +339,18 @@ pub(super) fn database_options(options: &KvOptions) -> Options {
     db.set_stats_dump_period_sec(0);
     db.set_stats_persist_period_sec(0);
     db
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn background_work_waits_for_each_piece() {
+        let dir = tempfile::tempdir().unwrap();
+        let _db = open_database(dir.path(), &KvOptions::default()).unwrap();
+        let mut paths = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
+        let saved = paths.find(|path| path.to_string_lossy().contains("/OPTIONS-")).unwrap();
+        assert!(fs::read_to_string(saved).unwrap().contains("strict_bytes_per_sync=true"));
+    }
 }

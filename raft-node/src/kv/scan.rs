@@ -5,7 +5,7 @@ use std::iter::Peekable;
 use rocksdb::{DB, DBRawIteratorWithThreadMode};
 
 use super::buffer::Change;
-use super::store::stored_value;
+use super::layout::stored_value;
 
 /// The newest change of every key, from newest source to oldest: the active buffer, the one that is being flushed, the database.
 /// Deleted keys are left out.

@@ -17,12 +17,13 @@ use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
 use super::buffer::{Buffer, Change};
+use super::layout::{DATA, PREFIX, SESSION, applied_entry, group_key, write_options};
 use super::open::{self, KvError, KvIdentity, KvOptions, encode_identity, identity_key};
 use super::scan::Merged;
-use super::store::{DATA, KvStore, PREFIX, SESSION, applied_entry, group_key, write_options};
+use super::store::KvStore;
 use super::tables::{FILE_BYTES, Files, TableError, Tables};
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
-use crate::background::{BIT, PIECE, offer};
+use crate::background::{BIT, offer};
 use crate::state_machine::{Cut, RestoreError};
 
 /// Key of the record that says which space counts, and which snapshot the state came from.
@@ -213,10 +214,8 @@ pub(super) fn read(
     space: GroupId,
     data: &mut dyn Read,
 ) -> Result<Files, RestoreError<KvError>> {
-    let mut options = open::database_options(options);
-    // Written and synced in small pieces, so that nothing else on the disk waits for long.
-    options.set_bytes_per_sync(PIECE as u64);
-    options.set_writable_file_max_buffer_size(PIECE as u64);
+    // These files go to the disk a MiB at a time, whatever the options say: the bindings do not pass that part on.
+    let options = open::database_options(options);
     let directory = |source| RestoreError::Machine(KvError::Directory { dir: dir.to_owned(), source });
     let mut tables = Tables::create(&options, dir, FILE_BYTES).map_err(directory)?;
     let failed = |error| match error {

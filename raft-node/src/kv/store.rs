@@ -1,23 +1,5 @@
 //! The store itself: the newest changes in memory, everything else in a RocksDB, where the mutations of many batches and the
 //! applied index become visible together.
-//!
-//! # Layout
-//!
-//! One column family, written by one batch for each full buffer: what a crash leaves is always a prefix of the commands,
-//! together with the applied index of exactly that prefix. There is no write-ahead log; the Raft log replays the rest.
-//!
-//! ```text
-//! key                              value
-//! 0 u64 BE     | 'i'               format u32 BE | node u64 BE | cluster
-//! 0 u64 BE     | 'r'               space u64 BE | term u64 BE | index u64 BE | membership
-//! space u64 BE | 'a'               applied term u64 BE | applied index u64 BE
-//! space u64 BE | 'd' | user's key  revision u64 BE | user's value
-//! space u64 BE | 's' | session u64 BE  what is remembered of it (postcard)
-//! ```
-//!
-//! The *space* is the group's number, until the store is first restored from a snapshot. A restore fills another space.
-//! Then one batch switches to it: it has the applied index, and the value under 'r', which says which space counts and
-//! what it came from. Every other space is garbage.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -26,11 +8,13 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use raft_core::{Entries, EntryKind, EntryRef, GroupId, LogId, LogIndex, SnapshotMeta, Term};
 use raft_storage::head_start;
-use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions, WriteOptions};
+use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 
 use super::buffer::Buffer;
+use super::collector::{Collector, Usage};
 use super::command::check_key;
-use super::flush::{Flusher, Full};
+use super::flush::{Brake, Flusher, Full, brake};
+use super::layout::{APPLIED, DATA, PREFIX, SESSION, group_key};
 use super::lookup::{self, Reach};
 use super::open::{self, KvError, KvIdentity, KvOptions};
 use super::recent::Recent;
@@ -44,11 +28,6 @@ use super::{
 };
 use crate::sessions::{SessionLimits, Sessions, Ticket};
 use crate::state_machine::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
-
-pub(super) const DATA: u8 = b'd';
-const APPLIED: u8 = b'a';
-pub(super) const SESSION: u8 = b's';
-pub(super) const PREFIX: usize = 9;
 
 /// The key-value store as a [`StateMachine`].
 ///
@@ -72,6 +51,8 @@ pub struct KvStore {
     /// Is being written to the database.
     pub(super) flushing: Option<Arc<Buffer>>,
     flusher: Flusher,
+    /// Is dropped after `flusher`, which could not flush without it.
+    collector: Collector,
     pub(super) recent: Recent,
     /// A snapshot is to be cut as soon as no buffer is being written: see `can_cut`.
     cut_is_wanted: bool,
@@ -100,8 +81,9 @@ impl KvStore {
         let db = Arc::new(open::open(dir, identity, options)?);
         // Only now: the open database locks the directory.
         tables::clear_away(dir);
-        let flusher = Flusher::start(db.clone(), dir.to_owned())
-            .map_err(|source| KvError::Directory { dir: dir.to_owned(), source })?;
+        let no_thread = |source| KvError::Directory { dir: dir.to_owned(), source };
+        let flusher = Flusher::start(db.clone(), dir.to_owned()).map_err(no_thread)?;
+        let collector = Collector::start(db.clone(), options).map_err(no_thread)?;
         let mut store = KvStore {
             db,
             dir: dir.to_owned(),
@@ -115,6 +97,7 @@ impl KvStore {
             active: Buffer::default(),
             flushing: None,
             flusher,
+            collector,
             recent: Recent::new(options.value_cache_bytes),
             cut_is_wanted: false,
             sessions: Sessions::new(SessionLimits {
@@ -198,14 +181,30 @@ impl KvStore {
         Ok(())
     }
 
-    /// Begins to write out the active buffer when it is large, or when a crash would cost a long replay. Waits only if
-    /// the buffer before is still not written when this one has reached twice its limit.
-    fn flush_if_due(&mut self) -> Result<(), KvError> {
-        self.poll_flush()?;
-        let (buffer, replay) = (self.options.write_buffer_bytes, self.options.max_replay_bytes);
-        if self.active.bytes() >= buffer.saturating_mul(2) || self.replay_bytes >= replay.saturating_mul(2) {
-            self.finish_flush()?;
+    /// How full the active buffer is: 1 at the first of its limits.
+    fn fill(&self) -> f64 {
+        let share = |bytes: usize, limit: usize| bytes as f64 / limit.max(1) as f64;
+        let KvOptions { write_buffer_bytes, max_replay_bytes, .. } = self.options;
+        share(self.active.bytes(), write_buffer_bytes).max(share(self.replay_bytes, max_replay_bytes))
+    }
+
+    /// Slows writes down if the active buffer is full while the one before is still being written. `before` is the
+    /// [`fill`](Self::fill) before the last batch.
+    fn keep_step(&mut self, before: f64) -> Result<(), KvError> {
+        if self.flushing.is_none() {
+            return Ok(());
         }
+        let outcome = match brake(before, self.fill()) {
+            Brake::Off => self.flusher.poll(),
+            Brake::Share(share) => self.flusher.wait_a_while(share),
+            Brake::Full => Some(self.flusher.wait()),
+        };
+        outcome.map_or(Ok(()), |result| result.map(|()| self.flush_done()))
+    }
+
+    /// Begins to write out the active buffer when it is large, or when a crash would cost a long replay.
+    fn flush_if_due(&mut self) {
+        let (buffer, replay) = (self.options.write_buffer_bytes, self.options.max_replay_bytes);
         let due = |limit: usize| limit - (limit as f64 * self.ahead) as usize;
         // The buffer is held back for `cut`, which writes it out. If `cut` is not called, the buffer is written out
         // here once it has reached four times its limits.
@@ -218,7 +217,6 @@ impl KvStore {
         {
             self.begin_flush();
         }
-        Ok(())
     }
 
     /// Replaces the state by a snapshot that was made into files.
@@ -237,6 +235,7 @@ impl KvStore {
         // Only when the tombstones are in a file does RocksDB give back the room of the old state, which the next
         // snapshot may need.
         let cleared = snapshot::clear_other_spaces(&self.db, space).and_then(|()| self.db.flush());
+        self.collector.state_was_replaced();
         cleared.map_err(|e| self.database("clearing away", e))
     }
 
@@ -409,6 +408,7 @@ impl StateMachine for KvStore {
         if first != self.applied.index.next() {
             return Err(KvError::Gap { first, applied: self.applied.index });
         }
+        let before = self.fill();
         self.torn = true;
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
             let reply = self.apply_command(&entry)?;
@@ -417,7 +417,9 @@ impl StateMachine for KvStore {
         self.applied = LogId::new(term, index);
         self.torn = false;
         self.replay_bytes += entries.byte_len();
-        self.flush_if_due()
+        self.keep_step(before)?;
+        self.flush_if_due();
+        Ok(())
     }
 
     /// A put only touches memory, unless it has to wait for a buffer that is being written out; a delete and a
@@ -464,7 +466,8 @@ impl StateMachine for KvStore {
     /// The size of the state's files: compressed, and with some garbage.
     fn approximate_size(&self) -> Option<u64> {
         let (from, to) = (group_key(self.space, 0), group_key(self.space, u8::MAX));
-        self.db.get_approximate_sizes(&[Range::new(&from, &to)]).first().copied()
+        let tables = *self.db.get_approximate_sizes(&[Range::new(&from, &to)]).first()?;
+        Some(tables + Usage::of(&self.db).ok()?.large_values())
     }
 
     /// Not while a buffer is being written: the changes since then could not be put aside without a copy.
@@ -540,43 +543,6 @@ impl Drop for KvStore {
             tracing::warn!(%error, "not flushed");
         }
     }
-}
-
-/// No write-ahead log, hence nothing to sync.
-pub(super) fn write_options() -> WriteOptions {
-    let mut options = WriteOptions::default();
-    options.disable_wal(true);
-    options
-}
-
-pub(super) fn group_key(group: GroupId, tag: u8) -> [u8; PREFIX] {
-    let mut key = [tag; PREFIX];
-    key[..8].copy_from_slice(&group.0.to_be_bytes());
-    key
-}
-
-/// The database's key for a user's key.
-pub(super) fn data_key(group: GroupId, name: &[u8], key: &mut Vec<u8>) {
-    key.clear();
-    key.extend_from_slice(&group_key(group, DATA));
-    key.extend_from_slice(name);
-}
-
-/// The database's key for a session.
-pub(super) fn session_key(group: GroupId, session: u64) -> Vec<u8> {
-    [&group_key(group, SESSION)[..], &session.to_be_bytes()].concat()
-}
-
-/// The database's value for a user's value.
-pub(super) fn stored_value(revision: u64, bytes: &[u8], value: &mut Vec<u8>) {
-    value.clear();
-    value.extend_from_slice(&revision.to_be_bytes());
-    value.extend_from_slice(bytes);
-}
-
-/// Key and value of the applied index.
-pub(super) fn applied_entry(group: GroupId, applied: LogId) -> ([u8; PREFIX], Vec<u8>) {
-    (group_key(group, APPLIED), [applied.term.0.to_be_bytes(), applied.index.0.to_be_bytes()].concat())
 }
 
 #[cfg(test)]

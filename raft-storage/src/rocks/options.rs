@@ -29,8 +29,8 @@ pub struct Options {
     pub max_wal_bytes: u64,
     /// Size of the sorted files, in bytes. Default: 64 MiB.
     pub file_bytes: u64,
-    /// Background flushes and compactions tell the kernel to begin writing after this many bytes, so that a sync never
-    /// has to wait for a large backlog of dirty pages. Zero: never. Default: 1 MiB.
+    /// Background flushes and compactions hand this many bytes to the disk at a time, each piece when the one before is
+    /// written. So a sync does not have to wait behind much. Zero: each file at once. Default: 256 KiB.
     pub bytes_per_sync: u64,
     /// Threads for flushes and compactions. Default: 2.
     pub background_jobs: u32,
@@ -52,7 +52,7 @@ impl Default for Options {
             max_write_buffers: 4,
             max_wal_bytes: 256 << 20,
             file_bytes: 64 << 20,
-            bytes_per_sync: 1 << 20,
+            bytes_per_sync: 256 << 10,
             background_jobs: 2,
             level0_slowdown_files: 40,
             level0_stop_files: 60,
@@ -69,7 +69,9 @@ impl Options {
     }
 
     pub(crate) fn database(&self) -> rocksdb::Options {
-        let mut db = rocksdb::Options::default();
+        // This option has no setter. A test checks that RocksDB knows it.
+        let strict = rocksdb::Options::default().get_options_from_string("strict_bytes_per_sync=true");
+        let mut db = strict.unwrap_or_default();
         db.create_if_missing(true);
         db.create_missing_column_families(true);
         db.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
@@ -77,6 +79,10 @@ impl Options {
         db.set_track_and_verify_wals_in_manifest(true);
         db.set_max_total_wal_size(self.max_wal_bytes);
         db.set_bytes_per_sync(self.bytes_per_sync);
+        if self.bytes_per_sync > 0 {
+            // No piece is smaller than the buffer.
+            db.set_writable_file_max_buffer_size(self.bytes_per_sync.clamp(64 << 10, 1 << 20));
+        }
         db.set_max_background_jobs(int(self.background_jobs));
         // Nearly all writes come from one thread: support for several at once would only cost time.
         db.set_allow_concurrent_memtable_write(false);
@@ -109,4 +115,20 @@ impl Options {
 
 fn int(n: u32) -> c_int {
     c_int::try_from(n).unwrap_or(c_int::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn background_work_waits_for_each_piece() {
+        let dir = tempfile::tempdir().unwrap();
+        let _db = rocksdb::DB::open(&Options::default().database(), dir.path()).unwrap();
+        let files = fs::read_dir(dir.path()).unwrap().map(Result::unwrap);
+        let mut saved = files.filter(|file| file.file_name().to_string_lossy().starts_with("OPTIONS-"));
+        assert!(fs::read_to_string(saved.next().unwrap().path()).unwrap().contains("strict_bytes_per_sync=true"));
+    }
 }

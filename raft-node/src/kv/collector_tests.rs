@@ -1,0 +1,224 @@
+use std::collections::BTreeSet;
+use std::fs;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use bytes::{Bytes, BytesMut};
+use raft_core::{EntryKind, LogId, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
+use rand::rngs::SmallRng;
+use rand::{RngCore, SeedableRng};
+
+use super::super::open::LARGE_VALUE_BYTES;
+use super::super::{Answer, Command, KvIdentity, KvStore, Query};
+use super::*;
+use crate::state_machine::{Replies, StateMachine};
+
+const MIB: u64 = 1 << 20;
+const VALUE: u64 = 4 * LARGE_VALUE_BYTES as u64;
+
+fn schedule() -> (Schedule, Instant) {
+    let now = Instant::now();
+    (Schedule::new(&KvOptions::default(), now), now)
+}
+
+fn usage(tables: u64, blobs: u64, garbage: u64) -> Usage {
+    Usage { tables: tables * MIB, blobs: blobs * MIB, garbage: garbage * MIB, blob_files: blobs.div_ceil(16) }
+}
+
+#[test]
+fn keys_are_swept_once_after_a_write_and_less_often_if_they_are_many() {
+    let ((mut schedule, begin), usage) = (schedule(), usage(100, 1000, 0));
+    let mut at = |sequence, seconds| schedule.next(&usage, sequence, false, begin + Duration::from_secs(seconds));
+    assert_eq!([at(7, 99), at(7, 100)], [None, Some(Job::Sweep)], "what was written before the start counts");
+    assert_eq!([at(8, 199), at(8, 200), at(8, 9999)], [None, Some(Job::Sweep), None]);
+}
+
+#[test]
+fn few_large_values_are_not_worth_a_compaction_of_many_small_ones() {
+    let (mut schedule, begin) = schedule();
+    let later = begin + Duration::from_hours(24);
+    for few in [usage(1000, 0, 0), usage(1000, 600, 590), usage(0, 30, 29)] {
+        assert_eq!(schedule.next(&few, 7, false, later), None, "{few:?}");
+    }
+    assert_eq!(schedule.next(&usage(1000, 0, 0), 7, true, begin), None);
+    assert_eq!(schedule.next(&usage(1000, 600, 0), 7, true, begin), Some(Job::Sweep), "a replaced state is");
+}
+
+#[test]
+fn a_relocation_takes_a_bounded_number_of_the_oldest_files() {
+    let files = |usage: Usage| match schedule().0.next(&usage, 7, false, Instant::now()) {
+        Some(Job::Relocate { cutoff }) => (cutoff * usage.blob_files as f64) as u64,
+        _ => 0,
+    };
+    assert_eq!([files(usage(1, 1600, 600)), files(usage(1, 1600, 640))], [0, 2]);
+    assert_eq!(files(usage(1, 1600, 800)), 12, "the 185 MiB that are too much");
+    assert_eq!(files(usage(1, 1600, 1500)), 25, "a quarter");
+    assert_eq!(files(usage(256, 16_384, 6500)), 128, "eight times the keys");
+    assert_eq!([files(usage(0, 64, 60)), files(Usage { blob_files: 1, ..usage(0, 64, 60) })], [2, 1]);
+}
+
+/// A store that collects garbage from a MiB on.
+fn open(dir: &Path) -> KvStore {
+    let options = KvOptions { write_buffer_bytes: 1 << 20, ..KvOptions::default() };
+    KvStore::open(dir, &KvIdentity { cluster: "test".into(), node: NodeId(1) }, &options).unwrap()
+}
+
+/// It cannot be compressed.
+fn value(key: u64, version: u64) -> Vec<u8> {
+    let mut value = vec![0; VALUE as usize];
+    SmallRng::seed_from_u64(key << 16 | version).fill_bytes(&mut value);
+    value
+}
+
+/// Applies the commands as one batch, which becomes one file of keys.
+fn write(store: &mut KvStore, commands: impl Iterator<Item = Bytes>) {
+    let commands: Vec<_> = commands.collect();
+    let entries = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &commands).unwrap();
+    store.apply(&entries.into(), &mut Replies::new(false)).unwrap();
+    store.flush().unwrap();
+}
+
+fn put(store: &mut KvStore, keys: impl Iterator<Item = u64>, version: u64) {
+    write(store, keys.map(|key| Command::Put { key: &key.to_be_bytes(), value: &value(key, version) }.encode()));
+}
+
+fn get(key: u64) -> Bytes {
+    Query::Get { key: &key.to_be_bytes() }.encode()
+}
+
+fn assert_values(store: &mut KvStore, keys: Range<u64>, version: impl Fn(u64) -> u64) {
+    for key in keys {
+        let mut answer = BytesMut::new();
+        store.query(&get(key), &mut answer).unwrap();
+        let is_right = |found: &[u8]| found == value(key, version(key));
+        assert!(matches!(Answer::decode(&answer), Ok(Answer::Value { value, .. }) if is_right(value)), "{key}");
+    }
+}
+
+fn blob_files(dir: &Path) -> BTreeSet<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|ext| ext == "blob")).collect()
+}
+
+/// By the file system, not by RocksDB's accounts.
+fn blob_bytes(dir: &Path) -> u64 {
+    blob_files(dir).iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
+}
+
+fn wait_until(what: &str, is_so: impl Fn() -> bool) {
+    let begin = Instant::now();
+    while !is_so() {
+        assert!(begin.elapsed() < Duration::from_mins(1), "never: {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn snapshot(cut: Box<dyn crate::state_machine::Cut>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    cut.write_to(&mut bytes).unwrap();
+    bytes
+}
+
+fn restore(store: &mut KvStore, snapshot: &[u8]) {
+    let (last, membership) = (LogId::new(Term(1), LogIndex(1 << 20)), Membership::of_voters([NodeId(1)]));
+    store.restore(&SnapshotMeta { last, membership }, &mut &snapshot[..]).unwrap();
+}
+
+/// Each file keeps one value that is needed, and there are too few buffers for RocksDB to compact them.
+#[test]
+fn replaced_values_give_their_room_back_and_a_cut_still_has_them() {
+    let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let mut store = open(dir.path());
+    put(&mut store, 0..200, 0);
+    let cut = store.cut().unwrap().unwrap();
+    (1..8).for_each(|version| put(&mut store, version..200, version));
+    wait_until("relocated", || Usage::of(&store.db).unwrap().blobs < 200 * VALUE * 5 / 3);
+    let mut restored = open(other.path());
+    restore(&mut restored, &snapshot(cut));
+    assert_values(&mut restored, 0..200, |_| 0);
+    wait_until("removed", || blob_bytes(dir.path()) < 200 * VALUE * 5 / 3);
+    drop(store);
+    assert_values(&mut open(dir.path()), 0..200, |key| key.min(7));
+}
+
+#[test]
+fn deleted_values_give_their_room_back_also_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    put(&mut store, 0..400, 0);
+    assert!(store.approximate_size().unwrap() > 400 * VALUE);
+    write(&mut store, (10..400u64).map(|key| Command::Delete { key: &key.to_be_bytes() }.encode()));
+    drop(store);
+    let mut store = open(dir.path());
+    wait_until("removed", || blob_bytes(dir.path()) < 11 * VALUE);
+    assert!(store.approximate_size().unwrap() < 12 * VALUE);
+    assert_values(&mut store, 0..10, |_| 0);
+}
+
+/// The old state is too small for a sweep of its own accord.
+#[test]
+fn a_restore_gives_the_room_of_the_old_state_back() {
+    let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (mut store, mut source) = (open(dir.path()), open(other.path()));
+    put(&mut store, 0..30, 0);
+    put(&mut source, 0..400, 1);
+    let old = blob_files(dir.path());
+    assert!(!old.is_empty());
+    restore(&mut store, &snapshot(source.cut().unwrap().unwrap()));
+    wait_until("removed", || blob_files(dir.path()).is_disjoint(&old));
+    assert_values(&mut store, 0..400, |_| 1);
+}
+
+#[test]
+fn values_that_are_all_needed_are_never_rewritten_even_after_a_relocation() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    Job::Relocate { cutoff: 1.0 }.run(&store.db).unwrap();
+    let mut written = BTreeSet::new();
+    for first in 0..20 {
+        put(&mut store, (first..2000).step_by(20), 0);
+        written.extend(blob_files(dir.path()));
+    }
+    let (mut schedule, begin) = schedule();
+    schedule.least = MIB;
+    schedule.step(&store.db, false, begin + INTERVAL).unwrap();
+    assert_eq!(store.db.property_int_value("rocksdb.num-files-at-level0").unwrap(), Some(0));
+    assert_eq!((written.len(), blob_files(dir.path())), (20, written));
+}
+
+#[test]
+fn tiny_files_are_merged() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    (0..40).for_each(|key| put(&mut store, key..key + 1, 0));
+    wait_until("merged", || blob_files(dir.path()).len() < 4);
+    assert_values(&mut store, 0..40, |_| 0);
+}
+
+/// The node's loop must not wait for the disk, although it finds the key in memory.
+#[test]
+fn a_large_value_on_the_disk_is_not_read_promptly() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    put(&mut store, 0..2, 0);
+    assert_values(&mut store, 0..1, |_| 0);
+    let mut is_prompt = |key| store.query_promptly(&get(key), &mut BytesMut::new()).unwrap();
+    assert_eq!([is_prompt(0), is_prompt(1)], [true, false]);
+}
+
+#[test]
+fn a_damaged_large_value_is_an_error_for_reads_scans_and_snapshots() {
+    let dir = tempfile::tempdir().unwrap();
+    put(&mut open(dir.path()), 0..3, 0);
+    let path = blob_files(dir.path()).pop_first().unwrap();
+    let mut bytes = fs::read(&path).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&path, bytes).unwrap();
+    let mut store = open(dir.path());
+    for query in [get(1), Query::Scan { start: b"", end: None, limit: 10 }.encode()] {
+        let error = store.query(&query, &mut BytesMut::new()).unwrap_err().to_string();
+        assert!(error.contains("Corruption"), "{error}");
+    }
+    assert!(store.cut().unwrap().unwrap().write_to(&mut Vec::new()).is_err());
+}

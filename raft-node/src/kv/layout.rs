@@ -1,0 +1,62 @@
+//! The keys and values of the store's database.
+//!
+//! One column family, written by one batch for each full buffer: what a crash leaves is always a prefix of the commands,
+//! together with the applied index of exactly that prefix. There is no write-ahead log; the Raft log replays the rest.
+//!
+//! ```text
+//! key                              value
+//! 0 u64 BE     | 'i'               format u32 BE | node u64 BE | cluster
+//! 0 u64 BE     | 'r'               space u64 BE | term u64 BE | index u64 BE | membership
+//! space u64 BE | 'a'               applied term u64 BE | applied index u64 BE
+//! space u64 BE | 'd' | user's key  revision u64 BE | user's value
+//! space u64 BE | 's' | session u64 BE  what is remembered of it (postcard)
+//! ```
+//!
+//! The *space* is the group's number, until the store is first restored from a snapshot. A restore fills another space.
+//! Then one batch switches to it: it has the applied index, and the value under 'r', which says which space counts and
+//! what it came from. Every other space is garbage.
+
+use raft_core::{GroupId, LogId};
+use rocksdb::WriteOptions;
+
+pub(super) const DATA: u8 = b'd';
+pub(super) const APPLIED: u8 = b'a';
+pub(super) const SESSION: u8 = b's';
+pub(super) const PREFIX: usize = 9;
+
+/// No write-ahead log, hence nothing to sync.
+pub(super) fn write_options() -> WriteOptions {
+    let mut options = WriteOptions::default();
+    options.disable_wal(true);
+    options
+}
+
+pub(super) fn group_key(group: GroupId, tag: u8) -> [u8; PREFIX] {
+    let mut key = [tag; PREFIX];
+    key[..8].copy_from_slice(&group.0.to_be_bytes());
+    key
+}
+
+/// The database's key for a user's key.
+pub(super) fn data_key(group: GroupId, name: &[u8], key: &mut Vec<u8>) {
+    key.clear();
+    key.extend_from_slice(&group_key(group, DATA));
+    key.extend_from_slice(name);
+}
+
+/// The database's key for a session.
+pub(super) fn session_key(group: GroupId, session: u64) -> Vec<u8> {
+    [&group_key(group, SESSION)[..], &session.to_be_bytes()].concat()
+}
+
+/// The database's value for a user's value.
+pub(super) fn stored_value(revision: u64, bytes: &[u8], value: &mut Vec<u8>) {
+    value.clear();
+    value.extend_from_slice(&revision.to_be_bytes());
+    value.extend_from_slice(bytes);
+}
+
+/// Key and value of the applied index.
+pub(super) fn applied_entry(group: GroupId, applied: LogId) -> ([u8; PREFIX], Vec<u8>) {
+    (group_key(group, APPLIED), [applied.term.0.to_be_bytes(), applied.index.0.to_be_bytes()].concat())
+}
