@@ -66,6 +66,8 @@ const LOG_OVERHEAD: u64 = 64;
 const ASSUMED_RATE: u64 = 50_000;
 /// Like [`ASSUMED_RATE`], for etcd. It keeps all versions of a value, and each twice: in its log and in its database.
 const ASSUMED_RATE_OF_ETCD: u64 = 10_000;
+/// With large values it makes fewer: assumed bytes of values a second.
+const ASSUMED_BYTES_OF_ETCD: u64 = 100 << 20;
 
 /// Loads Raft clusters and measures them.
 #[derive(Parser)]
@@ -205,7 +207,7 @@ fn room_of_node(seconds: u64, value: u64, state: u64) -> u64 {
 
 /// Most bytes that a member of etcd needs on disk for `seconds` of writes. It keeps all of them.
 fn room_of_member(seconds: u64, value: u64) -> u64 {
-    2 * seconds * ASSUMED_RATE_OF_ETCD * (value + LOG_OVERHEAD)
+    2 * seconds * (ASSUMED_RATE_OF_ETCD * (value + LOG_OVERHEAD)).min(ASSUMED_BYTES_OF_ETCD)
 }
 
 #[cfg(test)]
@@ -223,6 +225,7 @@ mod tests {
         assert!(long < 1 << 30, "{long}");
         assert!(room_of_node(3600, 1 << 20, 10_000 << 20) > 10 << 30, "large values are a large state");
         assert!(3 * (long + room_of_member(200, 256)) < 6 << 30, "beside etcd");
+        assert!(3 * room_of_member(30, 64 << 10) < 20 << 30, "beside etcd, with large values");
     }
 
     #[test]
