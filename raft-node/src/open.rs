@@ -158,10 +158,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 /// Most bytes of entries in flight to one follower.
 ///
-/// Enough for a network and a disk that are near. It is small so that a follower that catches up from the log keeps its
-/// own disk and the leader's loop busy for a few milliseconds at a time only. A stream of the transport has a smaller
-/// window anyway.
-pub(crate) const INFLIGHT_BYTES: usize = 1 << 20;
+/// A follower takes so many in the time of two syncs, which is long on a busy disk: with 1 MiB, clients that wrote large
+/// values made a fifth fewer writes. No more than the window of a stream, which is smaller, is in the network.
+pub(crate) const INFLIGHT_BYTES: usize = 4 << 20;
 /// Most bytes of entries in one message to a follower.
 const APPEND_BYTES: usize = 256 << 10;
 

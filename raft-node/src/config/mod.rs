@@ -12,7 +12,7 @@
 //! - `[tls]`: `ca`, `cert`, `key`.
 //!
 //! The others are optional. Their defaults are those of [`raft_core::Config`] (but `max_append_bytes` 256 KiB,
-//! `max_inflight_bytes` 1 MiB and `catch_up_bytes_per_second` 16 000 000) and
+//! `max_inflight_bytes` 4 MiB and `catch_up_bytes_per_second` 16 000 000) and
 //! [`ServiceLimits`](crate::client::ServiceLimits):
 //!
 //! - `[raft]`: `election_timeout_ms`, `heartbeat_interval_ms`, `max_write_stall_ms` (how long a write to the leader's
