@@ -1,4 +1,4 @@
-//! Disk space that snapshots leave free for the log.
+//! Disk space that snapshots, and other work that can wait, leave free for the log.
 //!
 //! A node whose log finds no space stops, and cannot start again without some. A snapshot can be made or sent again
 //! later.
@@ -30,20 +30,29 @@ impl Reserve {
         Ok(Reserve(full.min(disk.f_bavail.saturating_mul(disk.f_frsize) / 2)))
     }
 
+    /// Bytes that may be written to the disk of `path` without taking from the reserve.
+    pub(crate) fn room(self, path: &Path) -> io::Result<u64> {
+        Ok(free_bytes(path)?.saturating_sub(self.0))
+    }
+
     /// Checks that `bytes` more may be written to the disk of `path`, a file or directory that exists.
     ///
     /// # Errors
     /// [`StorageFull`](io::ErrorKind::StorageFull) if they would take from the reserve, or an error of the operating
     /// system.
     pub(crate) fn check(self, path: &Path, bytes: u64) -> io::Result<()> {
-        let (Reserve(reserve), disk) = (self, rustix::fs::statvfs(path)?);
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        // Some in-memory file systems do not report their size.
-        if disk.f_blocks == 0 || free >= bytes.saturating_add(reserve) {
+        let (Reserve(reserve), free) = (self, free_bytes(path)?);
+        if free >= bytes.saturating_add(reserve) {
             return Ok(());
         }
         Err(no_room(free, bytes, reserve))
     }
+}
+
+fn free_bytes(path: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(path)?;
+    // Some in-memory file systems do not report their size.
+    Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
 }
 
 fn no_room(free: u64, bytes: u64, reserve: u64) -> io::Error {

@@ -5,22 +5,28 @@
 //!
 //! - It learns that a value is obsolete only from a compaction of the keys, and starts these by the size of the keys'
 //!   files. So this module starts one now and then: a *sweep*.
-//! - Its own collection rewrites the oldest files in every compaction, also if they have no garbage at all. So it is on
-//!   only for one compaction at a time, when there is much garbage: a *relocation*.
+//! - Its own collection rewrites the oldest files in every compaction, also if they have no garbage at all. So it is off,
+//!   except while this module has the keys compacted because there is much garbage: a *relocation*.
 //!
 //! Neither changes what the database holds, so a crash at any moment is harmless.
 
+use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
+use raft_core::GroupId;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
-use super::open::KvOptions;
+use super::open::{BLOB_FILE_BYTES, KvOptions};
+use crate::disk::Reserve;
 
 /// Time between two looks at the database while there is nothing to do.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Time until the next look after a failure.
+const AFTER_A_FAILURE: Duration = Duration::from_mins(1);
 /// Share of waste in all files, in percent, from which values are relocated. If keys are written at random, two fifths
 /// mean that half a byte is relocated for each byte that is written.
 const MOST_WASTE_PERCENT: u64 = 40;
@@ -31,30 +37,39 @@ const WASTE_OF_A_FILE: u64 = 256 << 10;
 ///
 /// A step is no larger than it must be for that. Other compactions wait for it, it needs room for what it copies, and
 /// with the mount option `discard` all syncs wait while its files are removed: 25 ms for 32 MiB.
-const EMPTIED_PER_TABLE_BYTE: u64 = 8;
+const EMPTIED_PER_TABLE_BYTE: u64 = 4;
+/// If relocations fall behind the writes they become larger, up to this many bytes.
+const HURRIED_STEP_BYTES: u64 = 256 << 20;
+/// Room for new files of keys that a compaction needs at most, in bytes: RocksDB makes a large one in parts.
+const ROOM_FOR_TABLES: u64 = 1 << 30;
 /// Bytes of the keys' files that sweeps rewrite in a second, at most, on average.
 const SWEPT_BYTES_PER_SECOND: u64 = 1 << 20;
+/// RocksDB's option that makes compactions relocate values.
+const RELOCATE: &str = "enable_blob_garbage_collection";
 
 /// The files of a database. Sizes are in bytes.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Usage {
     /// Size of the files with the keys and the small values.
     tables: u64,
     /// Size of the blob files.
-    blobs: u64,
+    pub(super) blobs: u64,
     /// The part of `blobs` that RocksDB knows to be obsolete.
     garbage: u64,
-    blob_files: u64,
+    pub(super) blob_files: u64,
+}
+
+fn property(db: &DB, name: &str) -> Result<u64, rocksdb::Error> {
+    db.property_int_value(name).map(Option::unwrap_or_default)
 }
 
 impl Usage {
     pub(super) fn of(db: &DB) -> Result<Self, rocksdb::Error> {
-        let number = |name: &str| db.property_int_value(name).map(Option::unwrap_or_default);
         Ok(Usage {
-            tables: number("rocksdb.live-sst-files-size")?,
-            blobs: number("rocksdb.live-blob-file-size")?,
-            garbage: number("rocksdb.live-blob-file-garbage-size")?,
-            blob_files: number("rocksdb.num-blob-files")?,
+            tables: property(db, "rocksdb.live-sst-files-size")?,
+            blobs: property(db, "rocksdb.live-blob-file-size")?,
+            garbage: property(db, "rocksdb.live-blob-file-garbage-size")?,
+            blob_files: property(db, "rocksdb.num-blob-files")?,
         })
     }
 
@@ -63,12 +78,8 @@ impl Usage {
         self.blobs.saturating_sub(self.garbage)
     }
 
-    /// Whether so many bytes would be worth a compaction of all keys.
-    fn is_much(&self, bytes: u64, least: u64) -> bool {
-        bytes >= least.max(self.most_waste())
-    }
-
-    fn most_waste(&self) -> u64 {
+    /// Bytes that are worth a compaction of all keys.
+    fn much(&self) -> u64 {
         (self.tables + self.blobs) / 100 * MOST_WASTE_PERCENT
     }
 
@@ -76,60 +87,91 @@ impl Usage {
         self.garbage + self.blob_files * WASTE_OF_A_FILE
     }
 
-    /// Share of the blob files that a relocation empties, oldest first, as RocksDB's `age_cutoff`.
+    /// Number of blob files that a relocation empties, oldest first, if it may write `room` bytes. `None`: there is not
+    /// enough room.
     ///
-    /// It is a quarter at most, but at least two files: with one, their number would not fall.
-    fn cutoff(&self) -> f64 {
-        // If relocations fall behind the writes, they become larger.
-        let bytes = (EMPTIED_PER_TABLE_BYTE * self.tables).max(self.waste().saturating_sub(self.most_waste()));
-        let share = (bytes as f64 / self.blobs.max(1) as f64).min(0.25);
-        let files = self.blob_files.max(1) as f64;
-        // RocksDB rounds down.
-        (((share * files).ceil().max(2.0) + 0.5) / files).min(1.0)
+    /// It is a quarter of them at most, but at least two: with one, their number would not fall.
+    fn files_to_empty(&self, room: u64) -> Option<u64> {
+        let behind = self.waste().saturating_sub(self.much()).min(HURRIED_STEP_BYTES);
+        let wanted = (EMPTIED_PER_TABLE_BYTE * self.tables).max(behind).div_ceil(BLOB_FILE_BYTES);
+        let room = room.saturating_sub(self.tables.min(ROOM_FOR_TABLES));
+        // The oldest files may be full of values that are needed.
+        let fit = if room >= self.large_values() { u64::MAX } else { room / BLOB_FILE_BYTES };
+        (fit >= 2).then(|| wanted.min(self.blob_files.div_ceil(4)).clamp(2, fit))
     }
 
     fn time_between_sweeps(&self) -> Duration {
-        Duration::from_secs(self.tables / SWEPT_BYTES_PER_SECOND)
+        Duration::from_secs(self.tables / SWEPT_BYTES_PER_SECOND).max(INTERVAL)
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+/// Why garbage was not collected.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Database(#[from] rocksdb::Error),
+    #[error("the free space is unknown: {0}")]
+    Disk(#[from] io::Error),
+    #[error("a compaction has failed; the file LOG in the state machine's directory says why")]
+    Compaction,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Job {
     Sweep,
-    Relocate { cutoff: f64 },
+    /// A sweep of the spaces before this one, which hold states that were replaced.
+    SweepBefore(GroupId),
+    /// Empties the oldest `files` of `all` blob files.
+    Relocate {
+        files: u64,
+        all: u64,
+    },
 }
 
 impl Job {
-    /// Returns when the compaction has ended. If that fails, RocksDB refuses the next write, which ends the store.
-    fn run(self, db: &DB) -> Result<(), rocksdb::Error> {
-        let compact = |last_level| {
-            let mut options = CompactOptions::default();
-            options.set_bottommost_level_compaction(last_level);
-            db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &options);
-        };
-        let Job::Relocate { cutoff } = self else {
-            compact(BottommostLevelCompaction::Skip);
-            return Ok(());
-        };
-        let on = db.set_options(&[(COLLECT, "true"), ("blob_garbage_collection_age_cutoff", &cutoff.to_string())]);
-        if on.is_ok() {
-            compact(BottommostLevelCompaction::ForceOptimized);
+    /// Returns when the compaction has ended.
+    fn run(self, db: &DB) -> Result<(), Failure> {
+        match self {
+            Job::Sweep => compact(db, None, BottommostLevelCompaction::Skip).map(drop),
+            Job::SweepBefore(space) => compact(db, Some(space), BottommostLevelCompaction::Skip).map(drop),
+            Job::Relocate { files, all } => {
+                // RocksDB rounds down.
+                let share = ((files as f64 + 0.5) / all as f64).min(1.0).to_string();
+                let on = db.set_options(&[(RELOCATE, "true"), ("blob_garbage_collection_age_cutoff", &share)]);
+                let changed = on
+                    .map_err(Failure::from)
+                    .and_then(|()| compact(db, None, BottommostLevelCompaction::ForceOptimized));
+                // Also after an error: options that could not be written to their file are in force nevertheless.
+                db.set_options(&[(RELOCATE, "false")])?;
+                if changed? { Ok(()) } else { Err(Failure::Compaction) }
+            }
         }
-        // Also after an error: options that could not be written to their file are in force nevertheless.
-        on.and(db.set_options(&[(COLLECT, "false")]))
     }
 }
 
-const COLLECT: &str = "enable_blob_garbage_collection";
+/// Compacts all keys, or those of the spaces `before` one. Returns whether the database's files have changed meanwhile.
+fn compact(db: &DB, before: Option<GroupId>, last_level: BottommostLevelCompaction) -> Result<bool, Failure> {
+    let mut options = CompactOptions::default();
+    options.set_bottommost_level_compaction(last_level);
+    // The bindings do not return the outcome.
+    let counts = || -> Result<_, rocksdb::Error> {
+        Ok((property(db, "rocksdb.background-errors")?, property(db, "rocksdb.current-super-version-number")?))
+    };
+    let (errors, version) = counts()?;
+    // Space 0 is no space.
+    db.compact_range_opt(before.map(|_| 1u64.to_be_bytes()), before.map(|space| space.0.to_be_bytes()), &options);
+    let (errors_now, version_now) = counts()?;
+    if errors_now > errors { Err(Failure::Compaction) } else { Ok(version_now != version) }
+}
 
 /// Decides what to do next.
 #[derive(Debug)]
 struct Schedule {
     /// Bytes below which nothing is worth a compaction.
     least: u64,
-    /// When the last job began, or the store was opened.
+    /// When the last compaction of all keys began, or the store was opened.
     last: Instant,
-    /// The database's sequence number when the last job began. `None`: there was none yet.
+    /// The database's sequence number at that time. `None`: there was no such compaction yet.
     swept: Option<u64>,
 }
 
@@ -139,30 +181,35 @@ impl Schedule {
         Schedule { least, last: now, swept: None }
     }
 
-    /// `sequence` is the number of the database's last write. `was_replaced`: all large values are obsolete.
-    fn next(&mut self, usage: &Usage, sequence: u64, was_replaced: bool, now: Instant) -> Option<Job> {
-        let may_hide_much = self.swept != Some(sequence) && usage.is_much(usage.blobs, self.least);
-        let job = if was_replaced && usage.blobs > 0 {
-            Job::Sweep
-        } else if usage.is_much(usage.waste(), self.least) {
-            Job::Relocate { cutoff: usage.cutoff() }
-        } else if may_hide_much && now >= self.last + usage.time_between_sweeps().max(INTERVAL) {
-            Job::Sweep
-        } else {
-            return None;
+    /// `sequence` is the number of the database's last write, and `room` the bytes that a job may take on the disk.
+    fn next(&mut self, usage: &Usage, sequence: u64, room: u64, now: Instant) -> Option<Job> {
+        let much = usage.much().max(self.least);
+        let may_hide_much = self.swept != Some(sequence) && usage.blobs >= much;
+        let job = match usage.files_to_empty(room) {
+            Some(files) if usage.waste() >= much => Job::Relocate { files, all: usage.blob_files },
+            _ if may_hide_much && now >= self.last + usage.time_between_sweeps() => Job::Sweep,
+            _ => return None,
         };
         (self.last, self.swept) = (now, Some(sequence));
         Some(job)
     }
 
-    /// Does the next job, if one is due. Returns the time until the next look.
-    fn step(&mut self, db: &DB, was_replaced: bool, now: Instant) -> Result<Duration, rocksdb::Error> {
+    /// Does the next job, if one is due. `restored`: the space of a state that has replaced others. Returns the time
+    /// until the next look.
+    fn step(&mut self, db: &DB, restored: Option<GroupId>, now: Instant) -> Result<Duration, Failure> {
         let before = Usage::of(db)?;
-        let Some(job) = self.next(&before, db.latest_sequence_number(), was_replaced, now) else { return Ok(INTERVAL) };
+        if before.blob_files == 0 {
+            return Ok(INTERVAL);
+        }
+        let job = match restored {
+            Some(space) => Some(Job::SweepBefore(space)),
+            None => self.next(&before, db.latest_sequence_number(), Reserve::fair(db.path())?.room(db.path())?, now),
+        };
+        let Some(job) = job else { return Ok(INTERVAL) };
         job.run(db)?;
         let (after, took) = (Usage::of(db)?, now.elapsed());
         tracing::debug!(?job, ?before, ?after, ?took, "large values were collected");
-        // Others get the disk for as long as the job had it.
+        // After a short job, others get the disk for as long as it had it.
         Ok(took.clamp(INTERVAL / 20, INTERVAL))
     }
 }
@@ -171,41 +218,48 @@ impl Schedule {
 pub(super) struct Collector {
     db: Arc<DB>,
     /// `None` once it is being stopped.
-    replaced: Option<Sender<()>>,
+    restored: Option<Sender<GroupId>>,
+    stopping: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Collector {
-    pub(super) fn start(db: Arc<DB>, options: &KvOptions) -> std::io::Result<Self> {
-        let (replaced, news) = channel();
-        let (shared, mut schedule) = (db.clone(), Schedule::new(options, Instant::now()));
+    pub(super) fn start(db: Arc<DB>, options: &KvOptions) -> io::Result<Self> {
+        let ((restored, news), stopping) = (channel(), Arc::new(AtomicBool::new(false)));
+        let (shared, is_stopping) = (db.clone(), stopping.clone());
+        let mut schedule = Schedule::new(options, Instant::now());
         let thread = Builder::new().name("kv-collector".into()).spawn(move || {
             let mut pause = INTERVAL;
             loop {
-                let was_replaced = match news.recv_timeout(pause) {
-                    Ok(()) => true,
-                    Err(RecvTimeoutError::Timeout) => false,
+                let restored = match news.recv_timeout(pause) {
+                    Ok(space) => Some(space),
+                    Err(RecvTimeoutError::Timeout) => None,
                     Err(RecvTimeoutError::Disconnected) => return,
                 };
-                pause = schedule.step(&shared, was_replaced, Instant::now()).unwrap_or_else(|error| {
-                    tracing::warn!(%error, "obsolete large values stay on the disk for now");
-                    60 * INTERVAL
-                });
+                pause = match schedule.step(&shared, restored, Instant::now()) {
+                    Ok(pause) => pause,
+                    Err(_) if is_stopping.load(Ordering::Acquire) => return,
+                    Err(error) => {
+                        tracing::warn!(%error, "obsolete large values stay on the disk for now");
+                        AFTER_A_FAILURE
+                    }
+                };
             }
         })?;
-        Ok(Collector { db, replaced: Some(replaced), thread: Some(thread) })
+        Ok(Collector { db, restored: Some(restored), stopping, thread: Some(thread) })
     }
 
-    /// The whole state was replaced, and the old one deleted. Its room is needed soon: for the next snapshot.
-    pub(super) fn state_was_replaced(&self) {
+    /// The state in `space` has replaced others, which are deleted. Their room is needed soon: for the next snapshot.
+    pub(super) fn sweep_before(&self, space: GroupId) {
         // If the thread has panicked, that has been printed.
-        let _ = self.replaced.as_ref().map(|replaced| replaced.send(()));
+        let _ = self.restored.as_ref().map(|restored| restored.send(space));
     }
 }
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        self.replaced = None;
+        self.restored = None;
+        self.stopping.store(true, Ordering::Release);
         // A job may take minutes, and there is no other way to end it.
         self.db.cancel_all_background_work(false);
         let _ = self.thread.take().map(JoinHandle::join);

@@ -9,11 +9,12 @@ use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 
 use super::super::open::LARGE_VALUE_BYTES;
-use super::super::{Answer, Command, KvIdentity, KvStore, Query};
+use super::super::{Answer, Command, KvError, KvIdentity, KvStore, Query};
 use super::*;
 use crate::state_machine::{Replies, StateMachine};
 
 const MIB: u64 = 1 << 20;
+const ROOMY: u64 = u64::MAX;
 const VALUE: u64 = 4 * LARGE_VALUE_BYTES as u64;
 
 fn schedule() -> (Schedule, Instant) {
@@ -28,7 +29,7 @@ fn usage(tables: u64, blobs: u64, garbage: u64) -> Usage {
 #[test]
 fn keys_are_swept_once_after_a_write_and_less_often_if_they_are_many() {
     let ((mut schedule, begin), usage) = (schedule(), usage(100, 1000, 0));
-    let mut at = |sequence, seconds| schedule.next(&usage, sequence, false, begin + Duration::from_secs(seconds));
+    let mut at = |sequence, seconds| schedule.next(&usage, sequence, ROOMY, begin + Duration::from_secs(seconds));
     assert_eq!([at(7, 99), at(7, 100)], [None, Some(Job::Sweep)], "what was written before the start counts");
     assert_eq!([at(8, 199), at(8, 200), at(8, 9999)], [None, Some(Job::Sweep), None]);
 }
@@ -38,29 +39,46 @@ fn few_large_values_are_not_worth_a_compaction_of_many_small_ones() {
     let (mut schedule, begin) = schedule();
     let later = begin + Duration::from_hours(24);
     for few in [usage(1000, 0, 0), usage(1000, 600, 590), usage(0, 30, 29)] {
-        assert_eq!(schedule.next(&few, 7, false, later), None, "{few:?}");
+        assert_eq!(schedule.next(&few, 7, ROOMY, later), None, "{few:?}");
     }
-    assert_eq!(schedule.next(&usage(1000, 0, 0), 7, true, begin), None);
-    assert_eq!(schedule.next(&usage(1000, 600, 0), 7, true, begin), Some(Job::Sweep), "a replaced state is");
+}
+
+fn emptied(usage: Usage, room: u64) -> u64 {
+    match schedule().0.next(&usage, 7, room, Instant::now()) {
+        Some(Job::Relocate { files, .. }) => files,
+        _ => 0,
+    }
 }
 
 #[test]
 fn a_relocation_takes_a_bounded_number_of_the_oldest_files() {
-    let files = |usage: Usage| match schedule().0.next(&usage, 7, false, Instant::now()) {
-        Some(Job::Relocate { cutoff }) => (cutoff * usage.blob_files as f64) as u64,
-        _ => 0,
-    };
+    let files = |usage| emptied(usage, ROOMY);
     assert_eq!([files(usage(1, 1600, 600)), files(usage(1, 1600, 640))], [0, 2]);
     assert_eq!(files(usage(1, 1600, 800)), 12, "the 185 MiB that are too much");
-    assert_eq!(files(usage(1, 1600, 1500)), 25, "a quarter");
-    assert_eq!(files(usage(256, 16_384, 6500)), 128, "eight times the keys");
-    assert_eq!([files(usage(0, 64, 60)), files(Usage { blob_files: 1, ..usage(0, 64, 60) })], [2, 1]);
+    assert_eq!(files(usage(1, 100_000, 90_000)), 16, "but no more than 256 MiB");
+    assert_eq!(files(usage(256, 16_384, 6500)), 64, "four times the keys");
+    assert_eq!(files(usage(256, 1600, 1500)), 25, "but no more than a quarter");
+    assert_eq!(files(Usage { blob_files: 2700, ..usage(16, 1600, 0) }), 4, "the oldest may be full, if most are tiny");
+}
+
+#[test]
+fn a_relocation_takes_no_more_room_than_there_is() {
+    let files = |garbage, room| emptied(usage(10, 16_000, garbage), room * MIB);
+    assert_eq!([files(9000, 1000), files(9000, 100), files(9000, 42), files(9000, 41)], [16, 5, 2, 0]);
+    assert_eq!(files(15_990, 20), 16, "what is needed of all files fits");
+    let (mut schedule, begin) = schedule();
+    let job = schedule.next(&usage(10, 16_000, 9000), 7, 0, begin + 10 * INTERVAL);
+    assert_eq!(job, Some(Job::Sweep), "that may still free whole files");
 }
 
 /// A store that collects garbage from a MiB on.
-fn open(dir: &Path) -> KvStore {
+fn try_open(dir: &Path) -> Result<KvStore, KvError> {
     let options = KvOptions { write_buffer_bytes: 1 << 20, ..KvOptions::default() };
-    KvStore::open(dir, &KvIdentity { cluster: "test".into(), node: NodeId(1) }, &options).unwrap()
+    KvStore::open(dir, &KvIdentity { cluster: "test".into(), node: NodeId(1) }, &options)
+}
+
+fn open(dir: &Path) -> KvStore {
+    try_open(dir).unwrap()
 }
 
 /// It cannot be compressed.
@@ -157,23 +175,35 @@ fn deleted_values_give_their_room_back_also_after_a_restart() {
 
 /// The old state is too small for a sweep of its own accord.
 #[test]
-fn a_restore_gives_the_room_of_the_old_state_back() {
-    let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let (mut store, mut source) = (open(dir.path()), open(other.path()));
-    put(&mut store, 0..30, 0);
+fn a_restore_gives_the_room_of_the_old_state_back_even_if_the_node_stops() {
+    let other = tempfile::tempdir().unwrap();
+    let mut source = open(other.path());
     put(&mut source, 0..400, 1);
-    let old = blob_files(dir.path());
-    assert!(!old.is_empty());
-    restore(&mut store, &snapshot(source.cut().unwrap().unwrap()));
-    wait_until("removed", || blob_files(dir.path()).is_disjoint(&old));
-    assert_values(&mut store, 0..400, |_| 1);
+    let snapshot = snapshot(source.cut().unwrap().unwrap());
+    for stops in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = open(dir.path());
+        put(&mut store, 0..30, 0);
+        let old = blob_files(dir.path());
+        assert!(!old.is_empty());
+        if stops {
+            store.collector.restored = None;
+        }
+        restore(&mut store, &snapshot);
+        if stops {
+            drop(store);
+            store = open(dir.path());
+        }
+        wait_until("removed", || blob_files(dir.path()).is_disjoint(&old));
+        assert_values(&mut store, 0..400, |_| 1);
+    }
 }
 
 #[test]
 fn values_that_are_all_needed_are_never_rewritten_even_after_a_relocation() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
-    Job::Relocate { cutoff: 1.0 }.run(&store.db).unwrap();
+    Job::Relocate { files: 1, all: 1 }.run(&store.db).unwrap();
     let mut written = BTreeSet::new();
     for first in 0..20 {
         put(&mut store, (first..2000).step_by(20), 0);
@@ -181,7 +211,7 @@ fn values_that_are_all_needed_are_never_rewritten_even_after_a_relocation() {
     }
     let (mut schedule, begin) = schedule();
     schedule.least = MIB;
-    schedule.step(&store.db, false, begin + INTERVAL).unwrap();
+    schedule.step(&store.db, None, begin + INTERVAL).unwrap();
     assert_eq!(store.db.property_int_value("rocksdb.num-files-at-level0").unwrap(), Some(0));
     assert_eq!((written.len(), blob_files(dir.path())), (20, written));
 }
@@ -221,4 +251,31 @@ fn a_damaged_large_value_is_an_error_for_reads_scans_and_snapshots() {
         assert!(error.contains("Corruption"), "{error}");
     }
     assert!(store.cut().unwrap().unwrap().write_to(&mut Vec::new()).is_err());
+}
+
+/// The second time RocksDB does not even try.
+#[test]
+fn a_relocation_that_fails_is_known_to_have_failed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    put(&mut store, 0..3, 0);
+    fs::remove_file(blob_files(dir.path()).pop_first().unwrap()).unwrap();
+    for _ in 0..2 {
+        assert!(matches!(Job::Relocate { files: 2, all: 1 }.run(&store.db), Err(Failure::Compaction)));
+    }
+}
+
+#[test]
+fn a_store_without_all_its_large_values_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    put(&mut open(dir.path()), 0..3, 0);
+    let path = blob_files(dir.path()).pop_first().unwrap();
+    let bytes = fs::read(&path).unwrap();
+    let is_refused = || matches!(try_open(dir.path()), Err(KvError::Damaged { .. }));
+    fs::write(&path, &bytes[1..]).unwrap();
+    assert!(is_refused());
+    fs::remove_file(&path).unwrap();
+    assert!(is_refused());
+    fs::write(&path, bytes).unwrap();
+    assert_values(&mut open(dir.path()), 0..3, |_| 0);
 }

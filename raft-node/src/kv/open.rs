@@ -10,6 +10,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, DB, DBCompressionType, ErrorKind, IteratorMode, LogLevel, Options, WriteBatch,
 };
 
+use super::collector::Usage;
 use super::layout::{PREFIX, group_key, write_options};
 
 /// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2.
@@ -149,6 +150,7 @@ pub(super) fn open(dir: &Path, identity: &KvIdentity, options: &KvOptions) -> Re
         opened => opened,
     }?;
     check_identity(&db, dir, identity)?;
+    check_blob_files(&db, dir)?;
     Ok(db)
 }
 
@@ -183,6 +185,32 @@ fn check_frames(dir: &Path) -> Result<(), KvError> {
         FramingError::Unreadable { path, source } => KvError::Directory { dir: path, source },
         damaged => KvError::Damaged { dir: dir.to_owned(), what: damaged.to_string() },
     })
+}
+
+/// Refuses a database with a blob file that is missing or too short. RocksDB would only notice when a value is read.
+fn check_blob_files(db: &DB, dir: &Path) -> Result<(), KvError> {
+    let doing = "counting its files";
+    let usage = || Usage::of(db).map_err(|source| KvError::Database { dir: dir.to_owned(), doing, source });
+    loop {
+        let expected = usage()?;
+        let (mut files, mut bytes) = (0, 0);
+        for file in fs::read_dir(dir).map_err(|source| KvError::Directory { dir: dir.to_owned(), source })?.flatten() {
+            if file.path().extension().is_some_and(|ext| ext == "blob") {
+                files += 1;
+                bytes += fs::metadata(file.path()).map_or(0, |file| file.len());
+            }
+        }
+        if files >= expected.blob_files && bytes >= expected.blobs {
+            return Ok(());
+        }
+        // Otherwise a compaction has removed files meanwhile.
+        if usage()? == expected {
+            let Usage { blob_files, blobs, .. } = expected;
+            let what =
+                format!("{files} files `*.blob` have {bytes} bytes, but there must be {blob_files} with {blobs}");
+            return Err(KvError::Damaged { dir: dir.to_owned(), what });
+        }
+    }
 }
 
 /// Refuses a directory without a database that contains files of others. A crash while RocksDB makes a new database
@@ -251,8 +279,9 @@ fn encode(format: u32, identity: &KvIdentity) -> Vec<u8> {
 /// Most files that RocksDB may keep open; -1: no limit. Without one it could not even open a store of more files than
 /// the process may have.
 fn max_open_files() -> i32 {
-    /// A process that may open so many files needs no limit for RocksDB: with files of 16 MiB, they hold a terabyte.
-    const PLENTY: u64 = 1 << 16;
+    /// A process that may open so many files needs no limit for RocksDB: they hold hundreds of gigabytes even if
+    /// most are tiny blob files.
+    const PLENTY: u64 = 1 << 19;
     match rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
         // The rest is for connections and the log.
         Some(limit) if limit < PLENTY => i32::try_from(limit / 2).unwrap_or(i32::MAX),
@@ -283,7 +312,8 @@ const PIECE_BYTES: u64 = 256 << 10;
 
 /// Options with which flushes and compactions write a piece only when the one before is on the disk.
 ///
-/// Otherwise they fill the disk's queue, and a sync of the log waits behind all of that.
+/// Otherwise they fill the disk's queue, and a sync of the log waits behind all of that. (The last MiB of a file is
+/// still written at once.)
 fn writing_in_pieces() -> Options {
     // This option has no setter. A test checks that RocksDB knows it.
     let mut db = Options::default().get_options_from_string("strict_bytes_per_sync=true").unwrap_or_default();
@@ -295,13 +325,15 @@ fn writing_in_pieces() -> Options {
 /// Size from which a value is stored in a blob file, apart from its key, in bytes. It would have a block to itself
 /// anyway.
 pub(super) const LARGE_VALUE_BYTES: usize = 4 << 10;
+/// Size at which a blob file is complete, in bytes.
+pub(super) const BLOB_FILE_BYTES: u64 = 2 * FIRST_LEVEL_FILE_BYTES;
 
 /// Makes compactions leave large values where they are. The [`Collector`](super::collector::Collector) removes the
 /// obsolete ones.
 fn separate_large_values(db: &mut Options, cache: &Cache) {
     db.set_enable_blob_files(true);
     db.set_min_blob_size(LARGE_VALUE_BYTES as u64);
-    db.set_blob_file_size(2 * FIRST_LEVEL_FILE_BYTES);
+    db.set_blob_file_size(BLOB_FILE_BYTES);
     db.set_blob_compression_type(DBCompressionType::Lz4);
     db.set_blob_cache(cache);
 }

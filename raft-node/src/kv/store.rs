@@ -10,7 +10,7 @@ use raft_core::{Entries, EntryKind, EntryRef, GroupId, LogId, LogIndex, Snapshot
 use raft_storage::head_start;
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 
-use super::buffer::Buffer;
+use super::buffer::{Buffer, OVERHEAD};
 use super::collector::{Collector, Usage};
 use super::command::check_key;
 use super::flush::{Brake, Flusher, Full, brake};
@@ -52,7 +52,7 @@ pub struct KvStore {
     pub(super) flushing: Option<Arc<Buffer>>,
     flusher: Flusher,
     /// Is dropped after `flusher`, which could not flush without it.
-    collector: Collector,
+    pub(super) collector: Collector,
     pub(super) recent: Recent,
     /// A snapshot is to be cut as soon as no buffer is being written: see `can_cut`.
     cut_is_wanted: bool,
@@ -122,6 +122,10 @@ impl KvStore {
         snapshot::drop_files_of_other_spaces(&store.db, store.space)
             .and_then(|()| snapshot::clear_other_spaces(&store.db, store.space))
             .map_err(|e| store.database("clearing away", e))?;
+        if store.restored.is_some() {
+            // The node may have stopped before that was done.
+            store.collector.sweep_before(store.space);
+        }
         Ok(store)
     }
 
@@ -235,7 +239,7 @@ impl KvStore {
         // Only when the tombstones are in a file does RocksDB give back the room of the old state, which the next
         // snapshot may need.
         let cleared = snapshot::clear_other_spaces(&self.db, space).and_then(|()| self.db.flush());
-        self.collector.state_was_replaced();
+        self.collector.sweep_before(space);
         cleared.map_err(|e| self.database("clearing away", e))
     }
 
@@ -428,7 +432,8 @@ impl StateMachine for KvStore {
     fn is_prompt(&self, work: Work<'_>) -> bool {
         match work {
             Work::Apply(entries) => {
-                let room = |used: usize, limit: usize| used.saturating_add(2 * entries.byte_len()) < limit;
+                let growth = entries.byte_len() + entries.len() * OVERHEAD;
+                let room = |used: usize, limit: usize| used.saturating_add(growth) < limit;
                 let waits = self.flushing.is_some()
                     && !(room(self.active.bytes(), self.options.write_buffer_bytes)
                         && room(self.replay_bytes, self.options.max_replay_bytes));

@@ -449,6 +449,25 @@ fn a_cut_finds_its_moment_however_much_is_written() {
     assert!(store.flushing.is_some(), "nobody cuts, and there is no end to it");
 }
 
+/// The flush in this test never ends.
+#[test]
+fn writes_slow_down_beside_a_slow_flush_and_not_on_the_thread_of_the_loop() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = KvOptions { write_buffer_bytes: 10_000, ..KvOptions::default() };
+    let mut store = KvStore::open(dir.path(), &identity(), &options).unwrap();
+    store.flushing = Some(Arc::default());
+    let flush_has_taken = std::time::Duration::from_millis(100);
+    std::thread::sleep(flush_has_taken);
+    let tiny: Vec<_> = (0..120u8).map(|key| put(&[key], b"")).collect();
+    let is_prompt = [10, 120].map(|count| store.is_prompt(Work::Apply(&entries(1, 1, &tiny[..count]))));
+    let begin = std::time::Instant::now();
+    apply(&mut store, &tiny);
+    let waited = begin.elapsed();
+    store.flushing = None;
+    assert_eq!(is_prompt, [true, false]);
+    assert!(waited >= flush_has_taken / 2, "they take half of the room beyond the limit: {waited:?}");
+}
+
 /// A later buffer must not be written when an earlier one is missing: the applied index would tell of changes that are not there.
 #[test]
 fn after_a_failed_flush_nothing_is_written_and_nobody_waits() {
