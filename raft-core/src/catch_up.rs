@@ -151,7 +151,7 @@ impl Raft {
         let (appends, in_flight) = progress.in_flight();
         let congestion = progress.congestion.get_or_insert_with(|| Box::new(Congestion::new(Limits { least, most })));
         congestion.sent(appends == 1, least);
-        if in_flight >= self.config.max_inflight_bytes {
+        if in_flight >= congestion.window(self.config.max_inflight_bytes) {
             congestion.filled_window();
         }
         let nanos = (bytes as u128 * 1_000_000_000 / u128::from(congestion.rate())).min(u128::from(u64::MAX));

@@ -49,6 +49,8 @@ const FORGOTTEN_AFTER: u32 = 20;
 const DRAINED_AFTER: u32 = 64;
 /// How long the rate stays below a capacity that was measured twice, and at most if it was measured more often.
 const STEADY_FOR: (Duration, Duration) = (Duration::from_secs(30), Duration::from_mins(2));
+/// A window of up to this many bytes is not made smaller.
+const SMALL_WINDOW: usize = 1 << 20;
 
 /// The limits of a catch-up rate, in bytes a second. If `least` is the higher one, it holds.
 #[derive(Clone, Copy, Debug)]
@@ -129,6 +131,15 @@ impl Congestion {
     /// Bytes a second that the follower may be sent.
     pub(crate) fn rate(&self) -> u64 {
         self.rate.max(self.limits.least).max(1)
+    }
+
+    /// Bytes that may be in flight, if the configured limit is `most`: a quarter of that, or what the lowest rate sends
+    /// in a period, so that the follower keeps up with clients that write much.
+    ///
+    /// On a very slow link the whole window waits in a queue until that has been noticed.
+    pub(crate) fn window(&self, most: usize) -> usize {
+        let needed = u128::from(self.limits.least) * PERIOD.as_nanos() / 1_000_000_000;
+        usize::try_from(needed).unwrap_or(usize::MAX).max(most / 4).max(SMALL_WINDOW).min(most)
     }
 
     /// Whether the next append has to wait until none is in flight.

@@ -48,7 +48,7 @@ struct Seen {
 impl Link {
     fn new(capacity: f64, delay: fn(Duration, f64) -> Duration) -> Self {
         let (now, flows, fetch) = (Instant(0), Vec::new(), |_| Duration::ZERO);
-        let (appends, window) = (256, 1 << 20);
+        let (appends, window) = (256, 4 << 20);
         Link { now, flows, least: 62_500, capacity, busy_until: now, delay, fetch, appends, window, dice: 1 }.with(1)
     }
 
@@ -84,14 +84,15 @@ impl Link {
         flow.congestion.acked(now, newest, acked);
         let appends = if flow.congestion.drains() { 1 } else { self.appends };
         let inflight: usize = flow.inflight.iter().map(|(.., bytes)| bytes).sum();
-        if now >= flow.next.max(flow.fetched) && inflight < self.window && flow.inflight.len() < appends {
+        let window = flow.congestion.window(self.window);
+        if now >= flow.next.max(flow.fetched) && inflight < window && flow.inflight.len() < appends {
             let bytes = (flow.congestion.rate() as usize / 250).max(4096);
             self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
             let delay = (self.delay)(now.since(Instant(0)), (self.dice >> 32) as f64 / (1u64 << 32) as f64);
             self.busy_until = self.busy_until.max(now) + Duration::from_secs_f64(bytes as f64 / self.capacity);
             flow.inflight.push_back((now, self.busy_until + delay, bytes));
             flow.congestion.sent(flow.inflight.len() == 1, self.least);
-            if inflight + bytes >= self.window {
+            if inflight + bytes >= window {
                 flow.congestion.filled_window();
             }
             flow.fetched = now + (self.fetch)(now.since(Instant(0)));
@@ -300,4 +301,11 @@ fn one_period_lowers_the_rate_to_an_eighth_at_most() {
 fn delays_that_are_seconds_apart_do_not_confirm_each_other() {
     let seen = Link::new(1e9, |now, _| if now.as_millis() % 5000 < 1000 { MILLI * 7 } else { MILLI }).run(60);
     assert!(seen.rate > 15.5e6, "{seen:?}");
+}
+
+#[test]
+fn a_follower_that_must_keep_up_with_many_writes_gets_the_whole_window() {
+    let window = |least, most| Congestion::new(Limits { least, most: MOST }).window(most);
+    assert_eq!([0, 40_000_000, u64::MAX].map(|least| window(least, 4 << 20)), [1 << 20, 2_000_000, 4 << 20]);
+    assert_eq!([1000, 2 << 20, 16 << 20].map(|most| window(0, most)), [1000, 1 << 20, 4 << 20]);
 }

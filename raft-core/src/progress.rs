@@ -272,7 +272,8 @@ impl Progress {
     /// Whether an append may be sent now.
     pub(crate) fn has_room(&self, max_appends: usize, max_bytes: usize) -> bool {
         let max_appends = self.window.map_or(max_appends, |window| window.min(max_appends));
-        let drains = self.congestion.as_ref().is_some_and(|congestion| congestion.drains());
+        let throttled = self.congestion.as_ref().map(|congestion| (congestion.drains(), congestion.window(max_bytes)));
+        let (drains, max_bytes) = throttled.unwrap_or((false, max_bytes));
         let limit = if self.probing || drains { 1 } else { max_appends };
         self.fetch.is_none() && self.inflight.len() < limit && self.inflight_bytes < max_bytes
     }

@@ -234,19 +234,7 @@ fn a_follower_gets_all_at_once_when_a_disk_hangs_elsewhere() {
 /// longest wait on the link.
 fn over_a_link(capacity: u64, window: usize) -> (u64, Duration) {
     let config = Config { catch_up_bytes_per_second: 500_000, max_cached_bytes: 12 << 20, ..config() };
-    let (mut leader, asked) = Server::leading_with(Config { max_inflight_bytes: window, ..config }, 3);
-    (2..=3).for_each(|from| drop(leader.receive(from, 1, ack(&appends(&asked, from)[0]))));
-    let mut early = Vec::new();
-    for _ in 0..200 {
-        let (_, mut sent) = leader.propose(&["x".repeat(500).as_str(); 60]);
-        early.extend(appends(&sent, 3));
-        while let Some(append) = appends(&sent, 2).pop() {
-            sent = leader.receive(2, 1, ack(&append));
-        }
-    }
-    // Until the commits are no longer recent: the follower would get four times their rate.
-    (0..3).for_each(|_| beat(&mut leader, &[2]));
-    let mut sent = leader.receive(3, 1, ack(&early.pop().expect("it was sent something")));
+    let (mut leader, mut sent) = far_ahead(Config { max_inflight_bytes: window, ..config }, 200);
     let (mut link, mut busy_until) = (VecDeque::new(), leader.now);
     let (mut bytes, mut longest) = (0, Duration::ZERO);
     for milli in 0..10_000 {
@@ -297,4 +285,32 @@ fn a_follower_catches_up_with_clients_that_write_more_than_the_configured_rate()
     }
     let lacks = leader.commit() - leader.progress(3).0;
     assert!(lacks < 10, "{lacks}");
+}
+
+/// A leader that has committed `batches` of 30 KB with server 2, and what it sends when server 3 is back.
+fn far_ahead(config: Config, batches: usize) -> (Server, Vec<Envelope>) {
+    let (mut leader, asked) = Server::leading_with(config, 3);
+    (2..=3).for_each(|from| drop(leader.receive(from, 1, ack(&appends(&asked, from)[0]))));
+    let mut early = Vec::new();
+    for _ in 0..batches {
+        let (_, mut sent) = leader.propose(&["x".repeat(500).as_str(); 60]);
+        early.extend(appends(&sent, 3));
+        while let Some(append) = appends(&sent, 2).pop() {
+            sent = leader.receive(2, 1, ack(&append));
+        }
+    }
+    // Until the commits are no longer recent: the follower would get four times their rate.
+    (0..3).for_each(|_| beat(&mut leader, &[2]));
+    let sent = leader.receive(3, 1, ack(&early.pop().expect("it was sent something")));
+    (leader, sent)
+}
+
+/// On a link that is far slower than the first rate, all of it waits in a queue before that can be noticed.
+#[test]
+fn a_throttled_follower_gets_a_quarter_of_the_window() {
+    let config = Config { catch_up_bytes_per_second: 8_000_000, max_cached_bytes: 16 << 20, ..config() };
+    let (mut leader, mut sent) = far_ahead(Config { max_inflight_bytes: 4 << 20, ..config }, 500);
+    (0..300).for_each(|_| sent.extend(pass(&mut leader, 1, &[2])));
+    let bytes: usize = appends(&sent, 3).iter().map(|append| append.entries.byte_len()).sum();
+    assert!((1 << 20..(1 << 20) + 40_000).contains(&bytes), "{bytes}");
 }
