@@ -220,7 +220,7 @@ fn values_that_are_all_needed_are_never_rewritten_even_after_a_relocation() {
 fn tiny_files_are_merged() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
-    (0..40).for_each(|key| put(&mut store, key..key + 1, 0));
+    (0..40).for_each(|key| put(&mut store, key..=key, 0));
     wait_until("merged", || blob_files(dir.path()).len() < 4);
     assert_values(&mut store, 0..40, |_| 0);
 }
