@@ -65,7 +65,7 @@ pub struct Config {
     /// It applies to a follower that lacks more than a quarter of `max_cached_bytes`, while a majority does without
     /// that follower, and leaves the rest of the network to all others. The actual rate is lower if this one would fill a
     /// link on the way, but at least four times the rate at which entries are committed. Such a follower has only a
-    /// quarter of `max_inflight_bytes` in flight, unless that is less than 1 MiB, or too little for this lowest rate.
+    /// quarter of `max_inflight_bytes` in flight, unless that is less than 1 MiB, or than a second's commits.
     ///
     /// A driver may [suspend](crate::Raft::suspend_throttle) the limit.
     pub catch_up_bytes_per_second: usize,

@@ -134,12 +134,11 @@ impl Congestion {
     }
 
     /// Bytes that may be in flight, if the configured limit is `most`: a quarter of that, or what the lowest rate sends
-    /// in a period, so that the follower keeps up with clients that write much.
+    /// in a quarter of a second. That is what clients write in a second, so a slow or distant follower keeps up.
     ///
     /// On a very slow link the whole window waits in a queue until that has been noticed.
     pub(crate) fn window(&self, most: usize) -> usize {
-        let needed = u128::from(self.limits.least) * PERIOD.as_nanos() / 1_000_000_000;
-        usize::try_from(needed).unwrap_or(usize::MAX).max(most / 4).max(SMALL_WINDOW).min(most)
+        usize::try_from(self.limits.least / 4).unwrap_or(usize::MAX).max(most / 4).max(SMALL_WINDOW).min(most)
     }
 
     /// Whether the next append has to wait until none is in flight.

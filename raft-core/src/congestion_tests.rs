@@ -306,6 +306,15 @@ fn delays_that_are_seconds_apart_do_not_confirm_each_other() {
 #[test]
 fn a_follower_that_must_keep_up_with_many_writes_gets_the_whole_window() {
     let window = |least, most| Congestion::new(Limits { least, most: MOST }).window(most);
-    assert_eq!([0, 40_000_000, u64::MAX].map(|least| window(least, 4 << 20)), [1 << 20, 2_000_000, 4 << 20]);
+    assert_eq!([0, 8_000_000, u64::MAX].map(|least| window(least, 4 << 20)), [1 << 20, 2_000_000, 4 << 20]);
     assert_eq!([1000, 2 << 20, 16 << 20].map(|most| window(0, most)), [1000, 1 << 20, 4 << 20]);
+}
+
+/// Clients write 5 MB a second. With a quarter of the window it would get 3.5.
+#[test]
+fn a_distant_follower_outruns_clients_that_write_much() {
+    let mut link = Link { least: 20_000_000, ..Link::new(1e9, |_, _| MILLI * 300) };
+    link.run(5);
+    let seen = link.run(10);
+    assert!(seen.rate > 10e6, "{seen:?}");
 }
