@@ -33,16 +33,17 @@ const MOST_WASTE_PERCENT: u64 = 40;
 /// Waste that a blob file counts as, in bytes. So tiny files are merged before there are millions of them: each buffer
 /// with a single large value leaves one.
 const WASTE_OF_A_FILE: u64 = 256 << 10;
-/// Bytes of blob files that one relocation empties for each byte of the keys' files, all of which it rewrites.
+/// Bytes of blob files that one relocation empties for each byte of the keys' files, all of which it rewrites; if the
+/// blob files are full.
 ///
 /// A step is no larger than it must be for that. Other compactions wait for it, it needs room for what it copies, and
 /// with the mount option `discard` all syncs wait while its files are removed: 25 ms for 32 MiB.
 const EMPTIED_PER_TABLE_BYTE: u64 = 4;
 /// If relocations fall behind the writes they become larger, up to this many bytes.
 const HURRIED_STEP_BYTES: u64 = 256 << 20;
-/// Room for new files of keys that a compaction needs at most, in bytes: RocksDB makes a large one in parts.
+/// Room for new files of keys that a compaction is taken to need at most, in bytes: RocksDB makes a large one in parts.
 const ROOM_FOR_TABLES: u64 = 1 << 30;
-/// Bytes of the keys' files that sweeps rewrite in a second, at most, on average.
+/// Bytes of the keys' files that may be rewritten in a second, on average, by jobs that may free little.
 const SWEPT_BYTES_PER_SECOND: u64 = 1 << 20;
 /// RocksDB's option that makes compactions relocate values.
 const RELOCATE: &str = "enable_blob_garbage_collection";
@@ -87,16 +88,16 @@ impl Usage {
         self.garbage + self.blob_files * WASTE_OF_A_FILE
     }
 
-    /// Number of blob files that a relocation empties, oldest first, if it may write `room` bytes. `None`: there is not
+    /// Number of blob files that a relocation empties, oldest first, if it may write `room` bytes of values. `None`: there is not
     /// enough room.
     ///
     /// It is a quarter of them at most, but at least two: with one, their number would not fall.
     fn files_to_empty(&self, room: u64) -> Option<u64> {
         let behind = self.waste().saturating_sub(self.much()).min(HURRIED_STEP_BYTES);
         let wanted = (EMPTIED_PER_TABLE_BYTE * self.tables).max(behind).div_ceil(BLOB_FILE_BYTES);
-        let room = room.saturating_sub(self.tables.min(ROOM_FOR_TABLES));
-        // The oldest files may be full of values that are needed.
-        let fit = if room >= self.large_values() { u64::MAX } else { room / BLOB_FILE_BYTES };
+        // The oldest files may be full of values that are needed. And RocksDB takes a share of the files, so it takes
+        // more of them when new ones are made meanwhile.
+        let fit = if room >= self.large_values() { u64::MAX } else { room / 2 / BLOB_FILE_BYTES };
         (fit >= 2).then(|| wanted.min(self.blob_files.div_ceil(4)).clamp(2, fit))
     }
 
@@ -173,24 +174,32 @@ struct Schedule {
     last: Instant,
     /// The database's sequence number at that time. `None`: there was no such compaction yet.
     swept: Option<u64>,
+    /// The least size of the blob files that was seen since then, in bytes.
+    fewest_blobs: u64,
 }
 
 impl Schedule {
     fn new(options: &KvOptions, now: Instant) -> Self {
         let least = (options.write_buffer_bytes as u64).clamp(4 * WASTE_OF_A_FILE, 64 << 20);
-        Schedule { least, last: now, swept: None }
+        Schedule { least, last: now, swept: None, fewest_blobs: u64::MAX }
     }
 
     /// `sequence` is the number of the database's last write, and `room` the bytes that a job may take on the disk.
     fn next(&mut self, usage: &Usage, sequence: u64, room: u64, now: Instant) -> Option<Job> {
-        let much = usage.much().max(self.least);
+        let room = room.checked_sub(usage.tables.min(ROOM_FOR_TABLES))?;
+        let (much, is_time) = (usage.much().max(self.least), now >= self.last + usage.time_between_sweeps());
+        self.fewest_blobs = self.fewest_blobs.min(usage.blobs);
         let may_hide_much = self.swept != Some(sequence) && usage.blobs >= much;
+        // After a restore, large values are in the files of the keys, so it is seldom time.
+        let has_grown_much = usage.blobs - self.fewest_blobs >= much;
         let job = match usage.files_to_empty(room) {
-            Some(files) if usage.waste() >= much => Job::Relocate { files, all: usage.blob_files },
-            _ if may_hide_much && now >= self.last + usage.time_between_sweeps() => Job::Sweep,
+            Some(files) if usage.waste() >= much && (is_time || files * BLOB_FILE_BYTES >= usage.tables / 8) => {
+                Job::Relocate { files, all: usage.blob_files }
+            }
+            _ if may_hide_much && (is_time || has_grown_much) => Job::Sweep,
             _ => return None,
         };
-        (self.last, self.swept) = (now, Some(sequence));
+        (self.last, self.swept, self.fewest_blobs) = (now, Some(sequence), u64::MAX);
         Some(job)
     }
 
@@ -203,10 +212,12 @@ impl Schedule {
         }
         let job = match restored {
             Some(space) => Some(Job::SweepBefore(space)),
+            // A cut keeps files that were emptied: more copies would only take more room.
+            None if property(db, "rocksdb.total-blob-file-size")? > before.blobs => None,
             None => self.next(&before, db.latest_sequence_number(), Reserve::fair(db.path())?.room(db.path())?, now),
         };
         let Some(job) = job else { return Ok(INTERVAL) };
-        job.run(db)?;
+        job.run(db).inspect_err(|_| self.swept = None)?;
         let (after, took) = (Usage::of(db)?, now.elapsed());
         tracing::debug!(?job, ?before, ?after, ?took, "large values were collected");
         // After a short job, others get the disk for as long as it had it.

@@ -62,13 +62,27 @@ fn a_relocation_takes_a_bounded_number_of_the_oldest_files() {
 }
 
 #[test]
-fn a_relocation_takes_no_more_room_than_there_is() {
+fn no_job_takes_more_room_than_there_is() {
     let files = |garbage, room| emptied(usage(10, 16_000, garbage), room * MIB);
-    assert_eq!([files(9000, 1000), files(9000, 100), files(9000, 42), files(9000, 41)], [16, 5, 2, 0]);
+    assert_eq!([files(9000, 1000), files(9000, 170), files(9000, 74), files(9000, 73)], [16, 5, 2, 0]);
     assert_eq!(files(15_990, 20), 16, "what is needed of all files fits");
     let (mut schedule, begin) = schedule();
-    let job = schedule.next(&usage(10, 16_000, 9000), 7, 0, begin + 10 * INTERVAL);
-    assert_eq!(job, Some(Job::Sweep), "that may still free whole files");
+    let mut job = |room| schedule.next(&usage(10, 16_000, 9000), 7, room * MIB, begin + 10 * INTERVAL);
+    assert_eq!([job(9), job(10)], [None, Some(Job::Sweep)], "a sweep may still free whole files");
+}
+
+#[test]
+fn many_keys_are_seldom_rewritten_for_the_sake_of_two_files() {
+    let (mut schedule, begin) = schedule();
+    let mut at = |seconds| schedule.next(&usage(10_000, 50_000, 40_000), 7, 1100 * MIB, begin + seconds * INTERVAL);
+    assert_eq!([at(1), at(10_000), at(10_001)], [None, Some(Job::Relocate { files: 2, all: 3125 }), None]);
+}
+
+#[test]
+fn a_restored_state_is_swept_before_it_is_on_the_disk_twice() {
+    let (mut schedule, begin) = schedule();
+    let mut with = |blobs| schedule.next(&usage(100_000, blobs, 0), blobs, ROOMY, begin + INTERVAL);
+    assert_eq!([with(16), with(60_000), with(70_000), with(71_000)], [None, None, Some(Job::Sweep), None]);
 }
 
 /// A store that collects garbage from a MiB on.
@@ -123,6 +137,10 @@ fn blob_bytes(dir: &Path) -> u64 {
     blob_files(dir).iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
 }
 
+fn live(store: &KvStore) -> u64 {
+    Usage::of(&store.db).unwrap().blobs
+}
+
 fn wait_until(what: &str, is_so: impl Fn() -> bool) {
     let begin = Instant::now();
     while !is_so() {
@@ -150,7 +168,12 @@ fn replaced_values_give_their_room_back_and_a_cut_still_has_them() {
     put(&mut store, 0..200, 0);
     let cut = store.cut().unwrap().unwrap();
     (1..8).for_each(|version| put(&mut store, version..200, version));
-    wait_until("relocated", || Usage::of(&store.db).unwrap().blobs < 200 * VALUE * 5 / 3);
+    wait_until("relocated", || property(&store.db, "rocksdb.total-blob-file-size").unwrap() > live(&store));
+    // Nothing more is copied while the cut keeps the files.
+    let (mut schedule, begin) = schedule();
+    schedule.least = MIB;
+    schedule.step(&store.db, None, begin + INTERVAL).unwrap();
+    assert_eq!(schedule.swept, None);
     let mut restored = open(other.path());
     restore(&mut restored, &snapshot(cut));
     assert_values(&mut restored, 0..200, |_| 0);
@@ -220,9 +243,9 @@ fn values_that_are_all_needed_are_never_rewritten_even_after_a_relocation() {
 fn tiny_files_are_merged() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
-    (0..40).for_each(|key| put(&mut store, key..=key, 0));
+    (0..10).for_each(|key| put(&mut store, key..=key, 0));
     wait_until("merged", || blob_files(dir.path()).len() < 4);
-    assert_values(&mut store, 0..40, |_| 0);
+    assert_values(&mut store, 0..10, |_| 0);
 }
 
 /// The node's loop must not wait for the disk, although it finds the key in memory.

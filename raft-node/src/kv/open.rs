@@ -193,13 +193,7 @@ fn check_blob_files(db: &DB, dir: &Path) -> Result<(), KvError> {
     let usage = || Usage::of(db).map_err(|source| KvError::Database { dir: dir.to_owned(), doing, source });
     loop {
         let expected = usage()?;
-        let (mut files, mut bytes) = (0, 0);
-        for file in fs::read_dir(dir).map_err(|source| KvError::Directory { dir: dir.to_owned(), source })?.flatten() {
-            if file.path().extension().is_some_and(|ext| ext == "blob") {
-                files += 1;
-                bytes += fs::metadata(file.path()).map_or(0, |file| file.len());
-            }
-        }
+        let (files, bytes) = blob_files(dir).map_err(|source| KvError::Directory { dir: dir.to_owned(), source })?;
         if files >= expected.blob_files && bytes >= expected.blobs {
             return Ok(());
         }
@@ -211,6 +205,22 @@ fn check_blob_files(db: &DB, dir: &Path) -> Result<(), KvError> {
             return Err(KvError::Damaged { dir: dir.to_owned(), what });
         }
     }
+}
+
+/// Number and bytes of the blob files in `dir`.
+fn blob_files(dir: &Path) -> io::Result<(u64, u64)> {
+    let (mut files, mut bytes) = (0, 0);
+    for file in fs::read_dir(dir)? {
+        let path = file?.path();
+        if path.extension().is_some_and(|ext| ext == "blob") {
+            match fs::metadata(path) {
+                Ok(file) => (files, bytes) = (files + 1, bytes + file.len()),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok((files, bytes))
 }
 
 /// Refuses a directory without a database that contains files of others. A crash while RocksDB makes a new database
