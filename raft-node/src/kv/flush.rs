@@ -197,10 +197,11 @@ mod tests {
     #[test]
     fn a_slow_flush_delays_many_batches_a_little_and_the_next_flush_not_at_all() {
         assert_eq!(longest_wait(300.0), (0.0, 320.0), "a flush that keeps up");
-        for flush_ms in [1000.0, 2000.0, 3000.0] {
-            // Without the brake, one batch would wait for all but 640 ms.
+        // Without the brake, one batch would wait for all but 640 ms. The brake helps least with a flush that is only
+        // just too slow, where it also delays batches that would have found room, and with one that outlasts all room.
+        for (flush_ms, most_ms) in [(700.0, 31.0), (1000.0, 63.0), (2000.0, 220.0), (3000.0, 381.0), (6000.0, 1343.0)] {
             let (longest, next) = longest_wait(flush_ms);
-            assert!(longest < (flush_ms - 640.0) / 4.0, "{longest} of {flush_ms}");
+            assert!(longest <= most_ms && most_ms < flush_ms - 640.0, "{longest} of {flush_ms}");
             assert!(next <= flush_ms + 10.0, "{next} after {flush_ms}");
         }
     }
