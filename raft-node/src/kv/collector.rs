@@ -39,6 +39,9 @@ const WASTE_OF_A_FILE: u64 = 256 << 10;
 /// A step is no larger than it must be for that. Other compactions wait for it, it needs room for what it copies, and
 /// with the mount option `discard` all syncs wait while its files are removed: 25 ms for 32 MiB.
 const EMPTIED_PER_TABLE_BYTE: u64 = 4;
+/// A relocation that rewrites more bytes of keys than this for each byte of blob files that it empties frees little. It
+/// is done as seldom as a sweep.
+const MOST_TABLE_BYTES_PER_EMPTIED: u64 = 8;
 /// If relocations fall behind the writes they become larger, up to this many bytes.
 const HURRIED_STEP_BYTES: u64 = 256 << 20;
 /// Room for new files of keys that a compaction is taken to need at most, in bytes: RocksDB makes a large one in parts.
@@ -176,12 +179,14 @@ struct Schedule {
     swept: Option<u64>,
     /// The least size of the blob files that was seen since then, in bytes.
     fewest_blobs: u64,
+    /// The space of a state that has replaced others, until these have been swept.
+    restored: Option<GroupId>,
 }
 
 impl Schedule {
     fn new(options: &KvOptions, now: Instant) -> Self {
         let least = (options.write_buffer_bytes as u64).clamp(4 * WASTE_OF_A_FILE, 64 << 20);
-        Schedule { least, last: now, swept: None, fewest_blobs: u64::MAX }
+        Schedule { least, last: now, swept: None, fewest_blobs: u64::MAX, restored: None }
     }
 
     /// `sequence` is the number of the database's last write, and `room` the bytes that a job may take on the disk.
@@ -192,8 +197,9 @@ impl Schedule {
         let may_hide_much = self.swept != Some(sequence) && usage.blobs >= much;
         // After a restore, large values are in the files of the keys, so it is seldom time.
         let has_grown_much = usage.blobs - self.fewest_blobs >= much;
+        let frees_much = |files| files * BLOB_FILE_BYTES >= usage.tables / MOST_TABLE_BYTES_PER_EMPTIED;
         let job = match usage.files_to_empty(room) {
-            Some(files) if usage.waste() >= much && (is_time || files * BLOB_FILE_BYTES >= usage.tables / 8) => {
+            Some(files) if usage.waste() >= much && (is_time || frees_much(files)) => {
                 Job::Relocate { files, all: usage.blob_files }
             }
             _ if may_hide_much && (is_time || has_grown_much) => Job::Sweep,
@@ -203,14 +209,14 @@ impl Schedule {
         Some(job)
     }
 
-    /// Does the next job, if one is due. `restored`: the space of a state that has replaced others. Returns the time
-    /// until the next look.
-    fn step(&mut self, db: &DB, restored: Option<GroupId>, now: Instant) -> Result<Duration, Failure> {
+    /// Does the next job, if one is due. Returns the time until the next look.
+    fn step(&mut self, db: &DB, now: Instant) -> Result<Duration, Failure> {
         let before = Usage::of(db)?;
         if before.blob_files == 0 {
+            self.restored = None;
             return Ok(INTERVAL);
         }
-        let job = match restored {
+        let job = match self.restored {
             Some(space) => Some(Job::SweepBefore(space)),
             // A cut keeps files that were emptied: more copies would only take more room.
             None if property(db, "rocksdb.total-blob-file-size")? > before.blobs => None,
@@ -218,6 +224,7 @@ impl Schedule {
         };
         let Some(job) = job else { return Ok(INTERVAL) };
         job.run(db).inspect_err(|_| self.swept = None)?;
+        self.restored = None;
         let (after, took) = (Usage::of(db)?, now.elapsed());
         tracing::debug!(?job, ?before, ?after, ?took, "large values were collected");
         // After a short job, others get the disk for as long as it had it.
@@ -242,12 +249,12 @@ impl Collector {
         let thread = Builder::new().name("kv-collector".into()).spawn(move || {
             let mut pause = INTERVAL;
             loop {
-                let restored = match news.recv_timeout(pause) {
-                    Ok(space) => Some(space),
-                    Err(RecvTimeoutError::Timeout) => None,
+                match news.recv_timeout(pause) {
+                    Ok(space) => schedule.restored = Some(space),
+                    Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
-                };
-                pause = match schedule.step(&shared, restored, Instant::now()) {
+                }
+                pause = match schedule.step(&shared, Instant::now()) {
                     Ok(pause) => pause,
                     Err(_) if is_stopping.load(Ordering::Acquire) => return,
                     Err(error) => {

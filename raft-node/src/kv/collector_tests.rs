@@ -172,7 +172,7 @@ fn replaced_values_give_their_room_back_and_a_cut_still_has_them() {
     // Nothing more is copied while the cut keeps the files.
     let (mut schedule, begin) = schedule();
     schedule.least = MIB;
-    schedule.step(&store.db, None, begin + INTERVAL).unwrap();
+    schedule.step(&store.db, begin + INTERVAL).unwrap();
     assert_eq!(schedule.swept, None);
     let mut restored = open(other.path());
     restore(&mut restored, &snapshot(cut));
@@ -234,7 +234,7 @@ fn values_that_are_all_needed_are_never_rewritten_even_after_a_relocation() {
     }
     let (mut schedule, begin) = schedule();
     schedule.least = MIB;
-    schedule.step(&store.db, None, begin + INTERVAL).unwrap();
+    schedule.step(&store.db, begin + INTERVAL).unwrap();
     assert_eq!(store.db.property_int_value("rocksdb.num-files-at-level0").unwrap(), Some(0));
     assert_eq!((written.len(), blob_files(dir.path())), (20, written));
 }
@@ -301,4 +301,26 @@ fn a_store_without_all_its_large_values_is_refused() {
     assert!(is_refused());
     fs::write(&path, bytes).unwrap();
     assert_values(&mut open(dir.path()), 0..3, |_| 0);
+}
+
+#[test]
+fn the_sweep_after_a_restore_is_due_until_it_has_succeeded() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    (0..2).for_each(|version| put(&mut store, 0..3, version));
+    let (mut schedule, begin) = schedule();
+    schedule.restored = Some(GroupId(2));
+    let tables = store.db.live_files().unwrap();
+    let path = dir.path().join(tables.iter().max_by_key(|file| &file.name).unwrap().name.trim_start_matches('/'));
+    let mut bytes = fs::read(&path).unwrap();
+    bytes[0] ^= 1;
+    fs::write(&path, bytes).unwrap();
+    assert!(matches!(schedule.step(&store.db, begin), Err(Failure::Compaction)));
+    assert_eq!(schedule.restored, Some(GroupId(2)));
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    put(&mut store, 0..3, 0);
+    schedule.step(&store.db, begin).unwrap();
+    assert_eq!(schedule.restored, None);
 }
