@@ -346,6 +346,9 @@ fn separate_large_values(db: &mut Options, cache: &Cache) {
     db.set_blob_file_size(BLOB_FILE_BYTES);
     db.set_blob_compression_type(DBCompressionType::Lz4);
     db.set_blob_cache(cache);
+    // RocksDB reads each value by itself, so only the kernel can read ahead for a snapshot, a scan or a relocation. It
+    // does that where reads follow each other, unless it is told that they are random.
+    db.set_advise_random_on_open(false);
 }
 
 pub(super) fn database_options(options: &KvOptions) -> Options {
