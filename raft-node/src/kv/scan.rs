@@ -1,67 +1,143 @@
 //! Going through buffers and database together, in the order of keys.
 
-use std::iter::Peekable;
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
 
-use rocksdb::{DB, DBRawIteratorWithThreadMode};
+use bytes::BytesMut;
+use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::buffer::Change;
-use super::layout::stored_value;
+use super::layout::{DATA, PREFIX, data_key, group_key};
+use super::open::KvError;
+use super::store::KvStore;
+use super::{Answer, Item, MAX_SCAN_BYTES, MAX_SCAN_ITEMS};
 
-/// The newest change of every key, from newest source to oldest: the active buffer, the one that is being flushed, the database.
-/// Deleted keys are left out.
-pub(super) struct Merged<'a, A: Iterator<Item = (&'a [u8], &'a Change)>, F: Iterator<Item = (&'a [u8], &'a Change)>> {
-    active: Peekable<A>,
-    flushing: Option<Peekable<F>>,
-    stored: DBRawIteratorWithThreadMode<'a, DB>,
+/// A key of a buffer, and its newest change there.
+type Changed<'a> = (&'a [u8], &'a Change);
+
+/// A value as the database stores it, in two parts: the revision, and the user's value. In a damaged database the first
+/// part may be too short.
+pub(super) type Stored<'a> = [&'a [u8]; 2];
+
+/// Merges the changes of two buffers, both in the order of their keys. Of a key that is in both, the `newer` one counts.
+fn newest<'a>(
+    newer: impl Iterator<Item = Changed<'a>>,
+    older: impl Iterator<Item = Changed<'a>>,
+) -> impl Iterator<Item = Changed<'a>> {
+    let (mut newer, mut older) = (newer.peekable(), older.peekable());
+    std::iter::from_fn(move || {
+        let Some(&(key, _)) = newer.peek() else { return older.next() };
+        older.next_if(|(old, _)| *old < key).or_else(|| {
+            older.next_if(|(old, _)| *old == key);
+            newer.next()
+        })
+    })
 }
 
-impl<'a, A, F> Merged<'a, A, F>
-where
-    A: Iterator<Item = (&'a [u8], &'a Change)>,
-    F: Iterator<Item = (&'a [u8], &'a Change)>,
-{
-    /// All three must stand at the same starting point.
-    pub(super) fn new(active: A, flushing: Option<F>, stored: DBRawIteratorWithThreadMode<'a, DB>) -> Self {
-        Merged { active: active.peekable(), flushing: flushing.map(Iterator::peekable), stored }
-    }
-
-    /// The next key, without the `prefix` bytes that only the database knows, and its value as the database stores it.
-    pub(super) fn next_item(&mut self, prefix: usize) -> Option<(Vec<u8>, Vec<u8>)> {
-        loop {
-            let active = self.active.peek().copied();
-            let flushing = self.flushing.as_mut().and_then(|flushing| flushing.peek().copied());
-            let stored = self.stored.key().map(|key| key.get(prefix..).unwrap_or_default());
-            let newest = [active.map(|(key, _)| key), flushing.map(|(key, _)| key), stored];
-            let key = newest.into_iter().flatten().min()?.to_vec();
-            let of_key = |change: Option<(&'a [u8], &'a Change)>| change.filter(|(k, _)| *k == key).map(|(_, c)| c);
-            let (in_active, in_flushing) = (of_key(active), of_key(flushing));
-            let in_stored = stored == Some(&key[..]);
-            let change = in_active.or(in_flushing);
-            let value = match change {
-                Some(Change { revision, value }) => value.as_ref().map(|bytes| {
-                    let mut value = Vec::with_capacity(bytes.len() + 8);
-                    stored_value(*revision, bytes, &mut value);
-                    value
-                }),
-                None => self.stored.value().map(<[u8]>::to_vec),
-            };
-            if in_active.is_some() {
-                self.active.next();
-            }
-            if in_flushing.is_some() {
-                self.flushing.as_mut().and_then(Iterator::next);
-            }
-            if in_stored {
-                self.stored.next();
-            }
-            if let Some(value) = value {
-                return Some((key, value));
-            }
+/// Shows `visit` each key and its value, in order and without a copy, until it breaks off; returns what it said then.
+///
+/// `changes` and `stored` must stand at the same starting point, and end at the same key. A change counts before what
+/// is stored, and deleted keys are left out.
+pub(super) fn walk<'a, B>(
+    changes: impl Iterator<Item = Changed<'a>>,
+    stored: &mut DBRawIterator<'_>,
+    mut visit: impl FnMut(&[u8], Stored<'_>) -> ControlFlow<B>,
+) -> Result<Option<B>, rocksdb::Error> {
+    let mut changes = changes.peekable();
+    loop {
+        let old = stored.item().map(|(key, value)| (key.get(PREFIX..).unwrap_or_default(), value));
+        if old.is_none() {
+            // An iterator that fails looks like one that is at its end.
+            stored.status()?;
+        }
+        let mut order = Ordering::Greater;
+        let change = changes.next_if(|(key, _)| {
+            order = old.map_or(Ordering::Less, |(old, _)| (*key).cmp(old));
+            order.is_le()
+        });
+        let flow = match (change, old) {
+            (Some((key, Change { revision, value: Some(value) })), _) => visit(key, [&revision.to_be_bytes(), value]),
+            (Some(_), _) => ControlFlow::Continue(()),
+            (None, Some((key, value))) => visit(key, value.split_at(value.len().min(size_of::<u64>())).into()),
+            (None, None) => return Ok(None),
+        };
+        if let ControlFlow::Break(why) = flow {
+            return Ok(Some(why));
+        }
+        if order.is_ge() {
+            stored.next();
         }
     }
+}
 
-    /// An iterator of the database that fails looks like one that is at its end: this tells them apart.
-    pub(super) fn status(&self) -> Result<(), rocksdb::Error> {
-        self.stored.status()
+/// What a scan has found so far.
+#[derive(Default)]
+struct Page {
+    /// Key, revision and value of each item.
+    bytes: Vec<u8>,
+    /// For each item: the lengths of its key, and of its revision and value.
+    lengths: Vec<(usize, usize)>,
+}
+
+impl Page {
+    /// Breaks off, without adding it, if the page has `limit` items or enough bytes.
+    fn add(&mut self, key: &[u8], [revision, value]: Stored<'_>, limit: usize) -> ControlFlow<()> {
+        if self.lengths.len() == limit || self.bytes.len() >= MAX_SCAN_BYTES {
+            return ControlFlow::Break(());
+        }
+        for part in [key, revision, value] {
+            self.bytes.extend_from_slice(part);
+        }
+        self.lengths.push((key.len(), revision.len() + value.len()));
+        ControlFlow::Continue(())
+    }
+
+    /// The keys, and their values as the database stores them.
+    fn items(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        let mut rest = &self.bytes[..];
+        self.lengths.iter().map(move |&(key, stored)| {
+            let item;
+            (item, rest) = rest.split_at(key + stored);
+            item.split_at(key)
+        })
     }
 }
+
+impl KvStore {
+    /// Answers a [`Query::Scan`](super::Query::Scan).
+    pub(super) fn scan(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        limit: u32,
+        answer: &mut BytesMut,
+    ) -> Result<(), KvError> {
+        // Each source ends where the scan does. Otherwise the search for one more key would go through all deleted keys
+        // behind the end.
+        let mut bound = group_key(self.space, DATA + 1).to_vec();
+        if let Some(end) = end {
+            data_key(self.space, end, &mut bound);
+        }
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(bound);
+        let mut stored = self.db.raw_iterator_opt(options);
+        stored.seek([&group_key(self.space, DATA)[..], start].concat());
+        let changes = newest(self.active.from(start), self.flushing.iter().flat_map(|buffer| buffer.from(start)))
+            .take_while(|(key, _)| end.is_none_or(|end| *key < end));
+
+        let (mut page, limit) = (Page::default(), limit.min(MAX_SCAN_ITEMS) as usize);
+        let ended = walk(changes, &mut stored, |key, value| page.add(key, value, limit));
+        let more = ended.map_err(|error| self.database("scanning", error))?.is_some();
+        let mut items = Vec::with_capacity(page.lengths.len());
+        for (key, stored) in page.items() {
+            let (revision, value) = self.split(stored)?;
+            items.push(Item { key, revision, value });
+        }
+        Answer::Items { more, items }.encode_to(answer);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+#[path = "scan_tests.rs"]
+mod tests;

@@ -8,6 +8,7 @@
 //! Keys and values are those of the database, without the space; keys ascend within a tag. Numbers are big-endian.
 
 use std::io::{self, Read, Write};
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -16,10 +17,10 @@ use std::thread::{Builder, JoinHandle};
 use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
-use super::buffer::{Buffer, Change};
+use super::buffer::Buffer;
 use super::layout::{DATA, PREFIX, SESSION, applied_entry, group_key, write_options};
 use super::open::{self, KvError, KvIdentity, KvOptions, encode_identity, identity_key};
-use super::scan::Merged;
+use super::scan::walk;
 use super::store::KvStore;
 use super::tables::{FILE_BYTES, Files, TableError, Tables};
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
@@ -140,12 +141,11 @@ impl Stream {
     fn write_data(&mut self, mut stored: DBRawIterator<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
         stored.seek(group_key(space, DATA));
         let changes = buffer.into_iter().flat_map(Buffer::in_order);
-        let none: Option<std::iter::Empty<(&[u8], &Change)>> = None;
-        let mut merged = Merged::new(changes, none, stored);
-        while let Some((key, value)) = merged.next_item(PREFIX) {
-            self.item(DATA, &key, &value)?;
-        }
-        merged.status().map_err(io::Error::other)
+        let failed = walk(changes, &mut stored, |key, value| match self.item(DATA, key, &value) {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(error) => ControlFlow::Break(error),
+        });
+        failed.map_err(io::Error::other)?.map_or(Ok(()), Err)
     }
 
     fn write_sessions(
@@ -169,17 +169,20 @@ impl Stream {
                 None => drop(sessions.remove(&key)),
             }
         }
-        sessions.iter().try_for_each(|(key, value)| self.item(SESSION, key, value))
+        sessions.iter().try_for_each(|(key, value)| self.item(SESSION, key, &[value]))
     }
 
-    fn item(&mut self, tag: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
+    /// `value` comes in parts.
+    fn item(&mut self, tag: u8, key: &[u8], value: &[&[u8]]) -> io::Result<()> {
         let before = self.batch.len();
         self.items += 1;
         self.batch.push(tag);
         self.batch.extend_from_slice(&(key.len() as u32).to_be_bytes());
-        self.batch.extend_from_slice(&(value.len() as u32).to_be_bytes());
+        self.batch.extend_from_slice(&(value.iter().map(|part| part.len()).sum::<usize>() as u32).to_be_bytes());
         self.batch.extend_from_slice(key);
-        self.batch.extend_from_slice(value);
+        for part in value {
+            self.batch.extend_from_slice(part);
+        }
         if self.batch.len() / BIT > before / BIT {
             offer();
         }

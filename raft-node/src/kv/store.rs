@@ -14,18 +14,14 @@ use super::buffer::{Buffer, OVERHEAD};
 use super::collector::{Collector, Usage};
 use super::command::check_key;
 use super::flush::{Brake, Flusher, Full, brake};
-use super::layout::{APPLIED, DATA, PREFIX, SESSION, group_key};
+use super::layout::{APPLIED, PREFIX, SESSION, group_key};
 use super::lookup::{self, Reach};
 use super::open::{self, KvError, KvIdentity, KvOptions};
 use super::recent::Recent;
-use super::scan::Merged;
 use super::snapshot::{self, KvCut, NoCut};
 use super::staging::{Content, Staging};
 use super::tables;
-use super::{
-    Answer, Command, Item, MAX_SCAN_BYTES, MAX_SCAN_ITEMS, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query,
-    Refusal, Reply,
-};
+use super::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
 use crate::sessions::{SessionLimits, Sessions, Ticket};
 use crate::state_machine::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
 
@@ -352,35 +348,6 @@ impl KvStore {
             Some((revision, value)) => Answer::Value { revision, value }.encode_to(answer),
         });
         Ok(answered?.is_some())
-    }
-
-    fn scan(&self, start: &[u8], end: Option<&[u8]>, limit: u32, answer: &mut BytesMut) -> Result<(), KvError> {
-        let limit = limit.min(MAX_SCAN_ITEMS) as usize;
-        let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(group_key(self.space, DATA + 1));
-        let mut stored = self.db.raw_iterator_opt(options);
-        stored.seek([&group_key(self.space, DATA)[..], start].concat());
-        let mut merged = Merged::new(self.active.from(start), self.flushing.as_deref().map(|b| b.from(start)), stored);
-        let (mut found, mut bytes, mut more) = (Vec::new(), 0, false);
-        while let Some((key, value)) = merged.next_item(PREFIX) {
-            if end.is_some_and(|end| key.as_slice() >= end) {
-                break;
-            }
-            if found.len() == limit || bytes >= MAX_SCAN_BYTES {
-                more = true;
-                break;
-            }
-            bytes += key.len() + value.len();
-            found.push((key, value));
-        }
-        merged.status().map_err(|e| self.database("scanning", e))?;
-        let mut items = Vec::with_capacity(found.len());
-        for (key, stored) in &found {
-            let (revision, value) = self.split(stored)?;
-            items.push(Item { key, revision, value });
-        }
-        Answer::Items { more, items }.encode_to(answer);
-        Ok(())
     }
 
     pub(super) fn split<'v>(&self, stored: &'v [u8]) -> Result<(u64, &'v [u8]), KvError> {

@@ -3,6 +3,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use raft_core::{NodeId, Segment};
 
+use super::super::MAX_SCAN_BYTES;
 use super::super::layout::{data_key, write_options};
 use super::*;
 
