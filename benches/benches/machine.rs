@@ -1,11 +1,14 @@
 //! The key-value store alone: snapshots (the cut, for which writes wait, and the writing, for which they do not), scans,
 //! and reading what is not in memory.
 //!
-//! The files lie below the target folder, on a real file system.
+//! The files lie below the target folder, on a real file system. Stores for scans and cold reads are only filled if the
+//! filter asks for them.
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "criterion's macros make undocumented items")]
 
+use std::cell::LazyCell;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -23,11 +26,11 @@ const CHANGED: u64 = 10_000;
 /// Commands of a batch.
 const BATCH: usize = 1000;
 
-fn open() -> (TempDir, KvStore) {
+/// The fields of a tuple are dropped in order: the store before its directory.
+fn new_store(options: &KvOptions) -> (KvStore, TempDir) {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory");
     let identity = KvIdentity { cluster: "bench".into(), node: NodeId(1) };
-    let store = KvStore::open(dir.path(), &identity, &KvOptions::default()).expect("the store opens");
-    (dir, store)
+    (KvStore::open(dir.path(), &identity, options).expect("the store opens"), dir)
 }
 
 fn key(number: u64) -> Vec<u8> {
@@ -84,11 +87,11 @@ fn write_snapshot(store: &mut KvStore) -> Duration {
 }
 
 fn snapshot(c: &mut Criterion) {
-    let (_dir, mut store) = open();
-    put(&mut store, 0, KEYS);
+    let (store, _dir) = &mut new_store(&KvOptions::default());
+    put(store, 0, KEYS);
     assert_eq!(store.applied(), LogIndex(KEYS));
     let mut written = Counter(0);
-    cut(&mut store).0.write_to(&mut written).expect("written");
+    cut(store).0.write_to(&mut written).expect("written");
 
     let mut group = c.benchmark_group("machine/snapshot");
     group.sampling_mode(SamplingMode::Flat).sample_size(10);
@@ -97,111 +100,162 @@ fn snapshot(c: &mut Criterion) {
         b.iter_custom(|iterations| {
             (0..iterations)
                 .map(|_| {
-                    put(&mut store, next, CHANGED);
+                    put(store, next, CHANGED);
                     next += CHANGED;
-                    cut(&mut store).1
+                    cut(store).1
                 })
                 .sum()
         });
     });
     group.throughput(Throughput::Bytes(written.0));
     group.bench_function(BenchmarkId::new("write, keys", KEYS), |b| {
-        b.iter_custom(|iterations| (0..iterations).map(|_| write_snapshot(&mut store)).sum());
+        b.iter_custom(|iterations| (0..iterations).map(|_| write_snapshot(store)).sum());
     });
     group.finish();
 }
 
+/// Scans `keys`, of which `found` must exist. Returns how long that took.
+fn scan_once(store: &mut KvStore, keys: &Range<u64>, found: usize) -> Duration {
+    let end = key(keys.end);
+    let query = Query::Scan { start: &key(keys.start), end: Some(end[..].into()), limit: found as u32 }.encode();
+    let (mut answer, begin) = (BytesMut::new(), Instant::now());
+    store.query(&query, &mut answer).expect("answered");
+    let took = begin.elapsed();
+    assert!(matches!(Answer::decode(&answer), Ok(Answer::Items { items, .. }) if items.len() == found));
+    took
+}
+
 /// Writes wait while a scan runs.
 fn scan(c: &mut Criterion) {
-    let (_dir, mut store) = open();
-    put(&mut store, 0, KEYS / 2);
-    let deleted = 100_000..200_000;
-    apply(&mut store, deleted.clone().map(|n| Command::Delete { key: &key(n) }.encode()));
-    store.flush().expect("flushed");
+    const DELETED: Range<u64> = 100_000..200_000;
+    let mut filled = LazyCell::new(|| {
+        let (mut store, dir) = new_store(&KvOptions::default());
+        put(&mut store, 0, KEYS / 2);
+        apply(&mut store, DELETED.map(|n| Command::Delete { key: &key(n) }.encode()));
+        store.flush().expect("flushed");
+        (store, dir)
+    });
     let mut group = c.benchmark_group("machine/scan");
     for (name, keys, found) in [
         ("1000 keys", 0..1000, 1000),
-        ("10 keys, just before 100000 deleted ones", deleted.start - 10..deleted.start, 10),
-        ("10 keys and 100000 deleted ones", deleted.start..deleted.end + 10, 10),
+        ("10 keys, just before 100000 deleted ones", DELETED.start - 10..DELETED.start, 10),
+        ("10 keys and 100000 deleted ones", DELETED.start..DELETED.end + 10, 10),
     ] {
-        let end = key(keys.end);
-        let query = Query::Scan { start: &key(keys.start), end: Some(end[..].into()), limit: u32::MAX }.encode();
-        let mut answer = BytesMut::new();
-        store.query(&query, &mut answer).expect("answered");
-        assert!(matches!(Answer::decode(&answer), Ok(Answer::Items { items, .. }) if items.len() == found));
         group.bench_function(name, |b| {
-            b.iter(|| {
-                answer.clear();
-                store.query(&query, &mut answer).expect("answered");
-            });
+            let (store, _) = &mut *filled;
+            b.iter_custom(|iterations| (0..iterations).map(|_| scan_once(store, &keys, found)).sum());
         });
+    }
+    group.finish();
+}
+
+/// The first scans of a buffer, whose keys are not sorted.
+fn scan_of_buffer(c: &mut Criterion) {
+    const BUFFERED: u64 = 100_000;
+    let mut group = c.benchmark_group("machine/scan, 100000 keys in the buffer");
+    // Filling a buffer takes far longer than what is measured.
+    group.sampling_mode(SamplingMode::Flat).sample_size(20);
+    group.warm_up_time(Duration::from_millis(1)).measurement_time(Duration::from_millis(1));
+    for (name, keys, scans) in
+        [("first of 10 keys", 0..10, 1), ("first, open range", 0..KEYS, 1), ("first 100", 0..10, 100)]
+    {
+        let once = |_| {
+            let (store, _dir) = &mut new_store(&KvOptions { write_buffer_bytes: 1 << 30, ..KvOptions::default() });
+            put(store, 0, BUFFERED);
+            (0..scans).map(|_| scan_once(store, &keys, 10)).sum::<Duration>()
+        };
+        group.bench_function(name, |b| b.iter_custom(|iterations| (0..iterations).map(once).sum()));
     }
     group.finish();
 }
 
 /// With files that the kernel does not have in memory, as in a state that is larger than that.
 #[cfg(target_os = "linux")]
-fn cold(c: &mut Criterion) {
+mod cold {
+    use std::fs::{self, File};
+    use std::path::Path;
+
     use rand::rngs::SmallRng;
     use rand::seq::SliceRandom;
     use rand::{Rng, RngCore, SeedableRng};
 
+    use super::*;
+
     const STATE: usize = 256 << 20;
     const GETS: u64 = 1000;
 
-    let mut group = c.benchmark_group("machine/cold");
-    group.sampling_mode(SamplingMode::Flat).sample_size(10);
-    let mut random = SmallRng::seed_from_u64(1);
-    // Values in the files of the keys, and the smallest ones that are not.
-    for size in [1 << 10, 4 << 10] {
-        let ((dir, mut store), keys) = (open(), (STATE / size) as u64);
+    /// A store with values of `size` bytes. Its caches hold the indexes, and few values.
+    fn filled(size: usize) -> (KvStore, TempDir) {
+        let options = KvOptions { block_cache_bytes: 8 << 20, value_cache_bytes: 1, ..KvOptions::default() };
+        let ((mut store, dir), keys) = (new_store(&options), (STATE / size) as u64);
+        let (mut random, mut value) = (SmallRng::seed_from_u64(1), vec![0; size]);
         // Half of the keys are written twice, so the files have obsolete values between the others.
         let mut numbers: Vec<_> = (0..keys).chain((0..keys).step_by(2)).collect();
         numbers.shuffle(&mut random);
-        let mut value = vec![0; size];
         let commands = numbers.into_iter().map(|n| {
             random.fill_bytes(&mut value);
             Command::Put { key: &key(n), value: &value }.encode()
         });
         apply(&mut store, commands);
         store.flush().expect("flushed");
-        let mut measure = |name, amount, work: &mut dyn FnMut() -> Duration| {
-            let mut once = || {
-                evict(dir.path());
-                work()
-            };
-            group.throughput(amount).bench_function(BenchmarkId::new(name, size), |b| {
-                b.iter_custom(|iterations| (0..iterations).map(|_| once()).sum());
-            });
-        };
-        measure("snapshot, value bytes", Throughput::Bytes(STATE as u64), &mut || write_snapshot(&mut store));
-        measure("1000 gets, value bytes", Throughput::Elements(GETS), &mut || {
-            let begin = Instant::now();
-            for _ in 0..GETS {
-                let query = Query::Get { key: &key(random.random_range(0..keys)) }.encode();
-                store.query(&query, &mut BytesMut::new()).expect("answered");
-            }
-            begin.elapsed()
-        });
+        // Compactions must be over.
+        let bytes = || files(dir.path()).flat_map(|file| file.metadata()).map(|file| file.len()).sum::<u64>();
+        let mut before = 0;
+        while std::mem::replace(&mut before, bytes()) != before {
+            std::thread::sleep(Duration::from_secs(2));
+        }
+        (store, dir)
     }
-    group.finish();
+
+    fn files(dir: &Path) -> impl Iterator<Item = File> {
+        fs::read_dir(dir).expect("listed").flatten().flat_map(|file| File::open(file.path()))
+    }
+
+    /// Makes the kernel forget the contents of the store's files.
+    fn evicted((store, dir): &mut (KvStore, TempDir)) -> &mut KvStore {
+        for file in files(dir.path()) {
+            rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).expect("evicted");
+        }
+        store
+    }
+
+    fn gets(store: &mut KvStore, keys: u64, random: &mut SmallRng) -> Duration {
+        let begin = Instant::now();
+        for _ in 0..GETS {
+            let query = Query::Get { key: &key(random.random_range(0..keys)) }.encode();
+            store.query(&query, &mut BytesMut::new()).expect("answered");
+        }
+        begin.elapsed()
+    }
+
+    pub(super) fn reads(c: &mut Criterion) {
+        let mut group = c.benchmark_group("machine/cold");
+        group.sampling_mode(SamplingMode::Flat).sample_size(10);
+        let mut random = SmallRng::seed_from_u64(2);
+        // Values in the files of the keys, and the smallest ones that are not.
+        for size in [1 << 10, 4 << 10] {
+            let (mut store, keys) = (LazyCell::new(|| filled(size)), (STATE / size) as u64);
+            group.throughput(Throughput::Bytes(STATE as u64));
+            group.bench_function(BenchmarkId::new("snapshot, value bytes", size), |b| {
+                b.iter_custom(|iterations| (0..iterations).map(|_| write_snapshot(evicted(&mut store))).sum());
+            });
+            group.throughput(Throughput::Elements(GETS));
+            group.bench_function(BenchmarkId::new("1000 gets, value bytes", size), |b| {
+                b.iter_custom(|iterations| (0..iterations).map(|_| gets(evicted(&mut store), keys, &mut random)).sum());
+            });
+        }
+        group.finish();
+    }
 }
 
 #[cfg(not(target_os = "linux"))]
-fn cold(_: &mut Criterion) {}
-
-/// Makes the kernel forget the contents of the files in `dir`.
-#[cfg(target_os = "linux")]
-fn evict(dir: &std::path::Path) {
-    // A compaction may remove files meanwhile.
-    for file in std::fs::read_dir(dir).expect("listed").flatten().flat_map(|file| std::fs::File::open(file.path())) {
-        rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed).expect("evicted");
-    }
+mod cold {
+    pub(super) fn reads(_: &mut criterion::Criterion) {}
 }
 
 criterion_group! {
     name = benches;
     config = Criterion::default().warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(3));
-    targets = snapshot, scan, cold
+    targets = snapshot, scan, scan_of_buffer, cold::reads
 }
 criterion_main!(benches);
