@@ -4,10 +4,11 @@
 //! written a thousand times between two flushes reaches RocksDB once, in order, off the path of the writes. (Measured: inserting
 //! every change into RocksDB's own memtable took half of a node's CPU time under load.)
 
-use std::cmp::Ordering;
-use std::collections::{BTreeSet, HashMap};
+use std::cmp::{Ordering, Reverse};
+use std::collections::{BTreeSet, BinaryHeap, HashMap};
 use std::hash::{Hash, Hasher};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use foldhash::fast::RandomState;
 
@@ -18,6 +19,8 @@ pub(super) const OVERHEAD: usize = 128;
 const SMALL: usize = 512;
 /// Bytes of a key that are stored in the map itself, and not behind a pointer.
 const INLINE: usize = 24;
+/// Scans that go through all keys of a buffer before these are sorted. Together they take about as long as that.
+const UNSORTED_SCANS: usize = 8;
 
 /// A key, with its first [`INLINE`] bytes in place. Most keys are short: comparing or copying them touches no other
 /// memory.
@@ -48,6 +51,12 @@ impl Key {
     #[inline]
     fn word(&self, at: usize) -> u64 {
         self.head[8 * at..].first_chunk().map_or(0, |word| u64::from_be_bytes(*word))
+    }
+
+    /// Compares as the key does. With a copy of the head, most comparisons need no look into the map, which is larger
+    /// than a processor's cache.
+    fn with_head(&self) -> ([u64; INLINE / 8], &Key) {
+        (std::array::from_fn(|at| self.word(at)), self)
     }
 }
 
@@ -105,13 +114,14 @@ pub(super) struct Change {
 /// of a follower's CPU time under load.) `foldhash` is seeded, but does not protect against somebody who studies the
 /// process: keys come from clients that may do everything anyway.
 ///
-/// Only scans need the order of the keys. It is made for the first scan, and kept up to date from then on.
+/// Only scans need the order of the keys. It is made when there have been several, and kept up to date from then on.
 ///
 /// Invariant: `order`, once it is there, holds the keys of `changes`.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
     changes: HashMap<Key, Change, RandomState>,
     order: OnceLock<BTreeSet<Key>>,
+    scans: AtomicUsize,
     bytes: usize,
     /// Sessions that have changed, encoded (`None`: ended); set when the buffer takes no more changes.
     sessions: Vec<(u64, Option<Vec<u8>>)>,
@@ -168,20 +178,28 @@ impl Buffer {
         self.changes.get(&Key::new(key))
     }
 
-    /// Changes of keys from `start` on, in order.
-    pub(super) fn from(&self, start: &[u8]) -> impl Iterator<Item = (&[u8], &Change)> {
-        let order = self.order.get_or_init(|| self.changes.keys().cloned().collect());
-        order.range(Key::new(start)..).filter_map(|key| Some((key.bytes(), self.changes.get(key)?)))
+    /// Changes of the keys from `start` on and before `end`, in order.
+    pub(super) fn range(&self, start: &[u8], end: Option<&[u8]>) -> impl Iterator<Item = (&[u8], &Change)> {
+        let (start, end) = (Key::new(start), end.map(Key::new));
+        let is_before_end = move |key: &&Key| end.as_ref().is_none_or(|end| *key < end);
+        let keys: Box<dyn Iterator<Item = &Key>> = if self.scans.fetch_add(1, Relaxed) < UNSORTED_SCANS {
+            let in_range = self.changes.keys().filter(|key| **key >= start).filter(is_before_end);
+            // Only as many are sorted as are asked for.
+            let mut heap: BinaryHeap<_> = in_range.map(|key| Reverse(key.with_head())).collect();
+            Box::new(std::iter::from_fn(move || heap.pop().map(|Reverse((_, key))| key)))
+        } else {
+            let order = self.order.get_or_init(|| self.changes.keys().cloned().collect());
+            Box::new(order.range(start..).take_while(is_before_end))
+        };
+        keys.filter_map(|key| Some((key.bytes(), self.changes.get(key)?)))
     }
 
-    /// All changes, in the order of their keys. Unlike [`from`](Self::from), it does not keep that order for the next
+    /// All changes, in the order of their keys. Unlike [`range`](Self::range), it never keeps that order for the next
     /// time.
     pub(super) fn in_order(&self) -> impl Iterator<Item = (&[u8], &Change)> {
-        // With copies of the heads, most comparisons need no look into the map, which is larger than a processor's cache.
-        let with_head = |(key, change)| ([0, 1, 2].map(|at| Key::word(key, at)), key, change);
-        let mut changes: Vec<_> = self.changes.iter().map(with_head).collect();
-        changes.sort_unstable_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
-        changes.into_iter().map(|(_, key, change)| (key.bytes(), change))
+        let mut changes: Vec<_> = self.changes.iter().map(|(key, change)| (key.with_head(), change)).collect();
+        changes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        changes.into_iter().map(|((_, key), change)| (key.bytes(), change))
     }
 
     /// Sets the sessions that are written together with the changes, as they are after the last change.
@@ -257,8 +275,12 @@ mod tests {
         buffer.put(b"a", 5, b"one");
         buffer.delete(b"c", 6);
         assert_eq!(buffer.bytes(), both + 1 + OVERHEAD);
-        let keys = |buffer: &Buffer| buffer.from(b"b").map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
-        assert_eq!(keys(&buffer), [b"b", b"c"]);
+        let keys = |buffer: &Buffer| buffer.range(b"b", None).map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
+        for _ in 0..=UNSORTED_SCANS {
+            assert!(buffer.order.get().is_none(), "a few scans are not worth it");
+            assert_eq!(keys(&buffer), [b"b", b"c"]);
+        }
+        assert!(buffer.order.get().is_some());
         buffer.put(b"bb", 7, b"");
         buffer.delete(b"b", 8);
         assert_eq!(keys(&buffer), [&b"b"[..], b"bb", b"c"], "also what came after somebody had asked for the order");

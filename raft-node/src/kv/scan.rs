@@ -122,8 +122,8 @@ impl KvStore {
         options.set_iterate_upper_bound(bound);
         let mut stored = self.db.raw_iterator_opt(options);
         stored.seek([&group_key(self.space, DATA)[..], start].concat());
-        let changes = newest(self.active.from(start), self.flushing.iter().flat_map(|buffer| buffer.from(start)))
-            .take_while(|(key, _)| end.is_none_or(|end| *key < end));
+        let older = self.flushing.iter().flat_map(|buffer| buffer.range(start, end));
+        let changes = newest(self.active.range(start, end), older);
 
         let (mut page, limit) = (Page::default(), limit.min(MAX_SCAN_ITEMS) as usize);
         let ended = walk(changes, &mut stored, |key, value| page.add(key, value, limit));

@@ -59,6 +59,23 @@ fn deleted_keys_behind_the_end_are_not_looked_at() {
     assert_eq!([skipped(None), skipped(Some(&[11])), skipped(Some(&[1]))], [100, 10, 0]);
 }
 
+/// A store with a buffer whose flush does not get anywhere.
+struct Stuck<'a>(&'a mut KvStore);
+
+impl<'a> Stuck<'a> {
+    fn new(store: &'a mut KvStore) -> Self {
+        store.flushing = Some(Arc::new(std::mem::take(&mut store.active)));
+        Stuck(store)
+    }
+}
+
+/// The store would wait for that flush when it is dropped, also after a panic.
+impl Drop for Stuck<'_> {
+    fn drop(&mut self) {
+        self.0.flushing = None;
+    }
+}
+
 /// Few keys, so that the same ones come again; some begin with others.
 fn bytes(shortest: usize) -> impl Strategy<Value = Vec<u8>> {
     vec(prop_oneof![Just(0), Just(1), Just(255)], shortest..3)
@@ -85,13 +102,11 @@ proptest! {
         apply(&mut store, &layers[0]);
         store.flush().unwrap();
         apply(&mut store, &layers[1]);
-        // A buffer whose flush does not get anywhere.
-        store.flushing = Some(Arc::new(std::mem::take(&mut store.active)));
-        apply(&mut store, &layers[2]);
-        let answers: Vec<_> = scans.iter().map(|(start, end, limit)| scan(&store, start, end.as_deref(), *limit)).collect();
-        store.flushing = None;
+        let stuck = Stuck::new(&mut store);
+        apply(stuck.0, &layers[2]);
 
-        for ((start, end, limit), answer) in scans.into_iter().zip(answers) {
+        for (start, end, limit) in scans {
+            let answer = scan(stuck.0, &start, end.as_deref(), limit);
             let in_range = model.range(start..).take_while(|(key, _)| end.as_ref().is_none_or(|end| *key < end));
             let mut all = in_range.filter_map(|(key, (revision, value))| Some((key.clone(), *revision, value.clone()?)));
             prop_assert_eq!(answer, (all.by_ref().take(limit as usize).collect(), all.next().is_some()));
