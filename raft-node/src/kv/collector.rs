@@ -11,9 +11,9 @@
 //! Neither changes what the database holds, so a crash at any moment is harmless.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -44,9 +44,11 @@ const EMPTIED_PER_TABLE_BYTE: u64 = 4;
 const MOST_TABLE_BYTES_PER_EMPTIED: u64 = 8;
 /// If relocations fall behind the writes they become larger, up to this many bytes.
 const HURRIED_STEP_BYTES: u64 = 256 << 20;
-/// Room for new files of keys that a compaction is taken to need at most, in bytes: RocksDB makes a large one in parts.
+/// Room for new files of keys that a compaction is taken to need at most, in bytes: RocksDB makes a large one in parts,
+/// and removes the old files of each, unless a cut keeps them.
 const ROOM_FOR_TABLES: u64 = 1 << 30;
-/// Bytes of the keys' files that may be rewritten in a second, on average, by jobs that may free little.
+/// Bytes of the keys' files that may be rewritten in a second, on average, by jobs that may free little. More
+/// only when the blob files grow fast.
 const SWEPT_BYTES_PER_SECOND: u64 = 1 << 20;
 /// RocksDB's option that makes compactions relocate values.
 const RELOCATE: &str = "enable_blob_garbage_collection";
@@ -179,26 +181,34 @@ struct Schedule {
     swept: Option<u64>,
     /// The least size of the blob files that was seen since then, in bytes.
     fewest_blobs: u64,
-    /// The space of a state that has replaced others, until these have been swept.
+    /// The space of a state that has replaced others, until these have been swept. That may succeed later after a full
+    /// disk; after other errors RocksDB compacts nothing until the store is opened again.
     restored: Option<GroupId>,
+    /// Each [`Hold`] is a weak reference to this.
+    holds: Arc<()>,
 }
+
+/// Tells the collector, as long as it lives, that a cut keeps the database's present files on the disk.
+pub(super) struct Hold(#[expect(dead_code, reason = "it is counted")] Weak<()>);
 
 impl Schedule {
     fn new(options: &KvOptions, now: Instant) -> Self {
         let least = (options.write_buffer_bytes as u64).clamp(4 * WASTE_OF_A_FILE, 64 << 20);
-        Schedule { least, last: now, swept: None, fewest_blobs: u64::MAX, restored: None }
+        Schedule { least, last: now, swept: None, fewest_blobs: u64::MAX, restored: None, holds: Arc::default() }
     }
 
     /// `sequence` is the number of the database's last write, and `room` the bytes that a job may take on the disk.
     fn next(&mut self, usage: &Usage, sequence: u64, room: u64, now: Instant) -> Option<Job> {
-        let room = room.checked_sub(usage.tables.min(ROOM_FOR_TABLES))?;
+        let is_held = Arc::weak_count(&self.holds) > 0;
+        let room = room.checked_sub(if is_held { usage.tables } else { usage.tables.min(ROOM_FOR_TABLES) })?;
         let (much, is_time) = (usage.much().max(self.least), now >= self.last + usage.time_between_sweeps());
         self.fewest_blobs = self.fewest_blobs.min(usage.blobs);
         let may_hide_much = self.swept != Some(sequence) && usage.blobs >= much;
         // After a restore, large values are in the files of the keys, so it is seldom time.
         let has_grown_much = usage.blobs - self.fewest_blobs >= much;
         let frees_much = |files| files * BLOB_FILE_BYTES >= usage.tables / MOST_TABLE_BYTES_PER_EMPTIED;
-        let job = match usage.files_to_empty(room) {
+        // A cut keeps the oldest files, so copies would only take more room. A sweep still frees newer ones.
+        let job = match usage.files_to_empty(room).filter(|_| !is_held) {
             Some(files) if usage.waste() >= much && (is_time || frees_much(files)) => {
                 Job::Relocate { files, all: usage.blob_files }
             }
@@ -218,8 +228,6 @@ impl Schedule {
         }
         let job = match self.restored {
             Some(space) => Some(Job::SweepBefore(space)),
-            // A cut keeps files that were emptied: more copies would only take more room.
-            None if property(db, "rocksdb.total-blob-file-size")? > before.blobs => None,
             None => self.next(&before, db.latest_sequence_number(), Reserve::fair(db.path())?.room(db.path())?, now),
         };
         let Some(job) = job else { return Ok(INTERVAL) };
@@ -238,6 +246,7 @@ pub(super) struct Collector {
     /// `None` once it is being stopped.
     restored: Option<Sender<GroupId>>,
     stopping: Arc<AtomicBool>,
+    holds: Arc<()>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -246,6 +255,7 @@ impl Collector {
         let ((restored, news), stopping) = (channel(), Arc::new(AtomicBool::new(false)));
         let (shared, is_stopping) = (db.clone(), stopping.clone());
         let mut schedule = Schedule::new(options, Instant::now());
+        let holds = schedule.holds.clone();
         let thread = Builder::new().name("kv-collector".into()).spawn(move || {
             let mut pause = INTERVAL;
             loop {
@@ -264,7 +274,12 @@ impl Collector {
                 };
             }
         })?;
-        Ok(Collector { db, restored: Some(restored), stopping, thread: Some(thread) })
+        Ok(Collector { db, restored: Some(restored), stopping, holds, thread: Some(thread) })
+    }
+
+    /// For a cut that is about to be made. A job that has begun is not affected.
+    pub(super) fn hold(&self) -> Hold {
+        Hold(Arc::downgrade(&self.holds))
     }
 
     /// The state in `space` has replaced others, which are deleted. Their room is needed soon: for the next snapshot.

@@ -85,6 +85,16 @@ fn a_restored_state_is_swept_before_it_is_on_the_disk_twice() {
     assert_eq!([with(16), with(60_000), with(70_000), with(71_000)], [None, None, Some(Job::Sweep), None]);
 }
 
+#[test]
+fn while_a_cut_keeps_the_files_there_are_only_sweeps_and_these_need_room_for_all_keys() {
+    let (mut schedule, begin) = schedule();
+    let hold = Arc::downgrade(&schedule.holds);
+    let mut job = |room| schedule.next(&usage(5000, 50_000, 40_000), 7, room * MIB, begin + 5000 * INTERVAL);
+    assert_eq!([job(4999), job(5000), job(99_999)], [None, Some(Job::Sweep), None]);
+    drop(hold);
+    assert!(matches!(job(4999), Some(Job::Relocate { .. })));
+}
+
 /// A store that collects garbage from a MiB on.
 fn try_open(dir: &Path) -> Result<KvStore, KvError> {
     let options = KvOptions { write_buffer_bytes: 1 << 20, ..KvOptions::default() };
@@ -168,18 +178,28 @@ fn replaced_values_give_their_room_back_and_a_cut_still_has_them() {
     put(&mut store, 0..200, 0);
     let cut = store.cut().unwrap().unwrap();
     (1..8).for_each(|version| put(&mut store, version..200, version));
-    wait_until("relocated", || property(&store.db, "rocksdb.total-blob-file-size").unwrap() > live(&store));
-    // Nothing more is copied while the cut keeps the files.
-    let (mut schedule, begin) = schedule();
-    schedule.least = MIB;
-    schedule.step(&store.db, begin + INTERVAL).unwrap();
-    assert_eq!(schedule.swept, None);
+    assert_eq!(Arc::weak_count(&store.collector.holds), 1);
+    // As if it had begun just before the cut.
+    Job::Relocate { files: 1, all: 1 }.run(&store.db).unwrap();
+    assert!(blob_bytes(dir.path()) > live(&store));
     let mut restored = open(other.path());
     restore(&mut restored, &snapshot(cut));
     assert_values(&mut restored, 0..200, |_| 0);
     wait_until("removed", || blob_bytes(dir.path()) < 200 * VALUE * 5 / 3);
     drop(store);
     assert_values(&mut open(dir.path()), 0..200, |key| key.min(7));
+}
+
+#[test]
+fn values_that_are_written_during_a_cut_give_their_room_back_before_it_ends() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    put(&mut store, 0..100, 0);
+    let _cut = store.cut().unwrap().unwrap();
+    for version in 1..4 {
+        put(&mut store, 0..100, version);
+        wait_until("swept", || live(&store) < 101 * VALUE && blob_bytes(dir.path()) < 202 * VALUE);
+    }
 }
 
 #[test]
@@ -318,9 +338,11 @@ fn the_sweep_after_a_restore_is_due_until_it_has_succeeded() {
     assert!(matches!(schedule.step(&store.db, begin), Err(Failure::Compaction)));
     assert_eq!(schedule.restored, Some(GroupId(2)));
 
+    // That database does not recover, so another one stands for it.
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
-    put(&mut store, 0..3, 0);
+    (0..2).for_each(|version| put(&mut store, 0..3, version));
+    assert_eq!(blob_files(dir.path()).len(), 2);
     schedule.step(&store.db, begin).unwrap();
-    assert_eq!(schedule.restored, None);
+    assert_eq!((schedule.restored, Usage::of(&store.db).unwrap().blob_files), (None, 1));
 }

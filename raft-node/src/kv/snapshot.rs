@@ -18,6 +18,7 @@ use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
 use super::buffer::Buffer;
+use super::collector::Hold;
 use super::layout::{DATA, PREFIX, SESSION, applied_entry, group_key, write_options};
 use super::open::{self, KvError, KvIdentity, KvOptions, encode_identity, identity_key};
 use super::scan::walk;
@@ -63,6 +64,7 @@ pub(super) struct KvCut {
     /// Tells the thread to write, and where to. `None` once the cut is being dropped.
     go: Option<Sender<SyncSender<io::Result<Vec<u8>>>>>,
     thread: Option<JoinHandle<()>>,
+    _hold: Hold,
 }
 
 /// Waits for the thread, which holds the database: as long as it lives, nobody else can open that.
@@ -76,7 +78,7 @@ impl Drop for KvCut {
 
 impl KvCut {
     /// Returns when the view of the database has been made.
-    pub(super) fn begin(db: Arc<DB>, space: GroupId, buffer: Option<Arc<Buffer>>) -> io::Result<Self> {
+    pub(super) fn begin(db: Arc<DB>, space: GroupId, buffer: Option<Arc<Buffer>>, hold: Hold) -> io::Result<Self> {
         let (go, gone) = channel::<SyncSender<io::Result<Vec<u8>>>>();
         let (fixed, is_fixed) = channel();
         let thread = Builder::new().name("kv-cut".into()).spawn(move || {
@@ -92,7 +94,7 @@ impl KvCut {
             }
         })?;
         is_fixed.recv().map_err(|_| io::Error::other("the thread of the cut is gone"))?;
-        Ok(KvCut { go: Some(go), thread: Some(thread) })
+        Ok(KvCut { go: Some(go), thread: Some(thread), _hold: hold })
     }
 }
 

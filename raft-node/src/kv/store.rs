@@ -455,7 +455,7 @@ impl StateMachine for KvStore {
         self.cut_is_wanted = false;
         self.finish_flush()?;
         self.begin_flush();
-        Ok(Some(match KvCut::begin(self.db.clone(), self.space, self.flushing.clone()) {
+        Ok(Some(match KvCut::begin(self.db.clone(), self.space, self.flushing.clone(), self.collector.hold()) {
             Ok(cut) => Box::new(cut),
             Err(error) => Box::new(NoCut(error)),
         }))
