@@ -132,7 +132,10 @@ impl Buffer {
     /// a write waits.
     pub(super) fn next(&self) -> Self {
         let room = self.changes.len().max(self.changes.capacity() / 2);
-        Buffer { changes: HashMap::with_capacity_and_hasher(room, RandomState::default()), ..Buffer::default() }
+        let changes = HashMap::with_capacity_and_hasher(room, RandomState::default());
+        // If it is going to be sorted anyway, then key by key, and not all at once while writes wait.
+        let order = if self.scans.load(Relaxed) > UNSORTED_SCANS { BTreeSet::new().into() } else { OnceLock::new() };
+        Buffer { changes, order, ..Buffer::default() }
     }
 
     /// Sets a key, in place if it is already here.
@@ -182,7 +185,8 @@ impl Buffer {
     pub(super) fn range(&self, start: &[u8], end: Option<&[u8]>) -> impl Iterator<Item = (&[u8], &Change)> {
         let (start, end) = (Key::new(start), end.map(Key::new));
         let is_before_end = move |key: &&Key| end.as_ref().is_none_or(|end| *key < end);
-        let keys: Box<dyn Iterator<Item = &Key>> = if self.scans.fetch_add(1, Relaxed) < UNSORTED_SCANS {
+        let is_seldom = self.scans.fetch_add(1, Relaxed) < UNSORTED_SCANS;
+        let keys: Box<dyn Iterator<Item = &Key>> = if is_seldom && self.order.get().is_none() {
             let in_range = self.changes.keys().filter(|key| **key >= start).filter(is_before_end);
             // Only as many are sorted as are asked for.
             let mut heap: BinaryHeap<_> = in_range.map(|key| Reverse(key.with_head())).collect();
@@ -259,6 +263,17 @@ mod tests {
         assert!(capacity(&buffer) <= 2 * SMALL + 1 && buffer.bytes() < 1000);
         buffer.set_sessions(vec![(1, Some(vec![0; 5000])), (2, None)]);
         assert!(buffer.bytes() > 5000);
+    }
+
+    #[test]
+    fn a_buffer_is_sorted_from_the_start_as_long_as_scans_are_frequent() {
+        let mut buffer = Buffer::default();
+        for (scans, is_next_sorted) in [(UNSORTED_SCANS, false), (100, true), (100, true), (UNSORTED_SCANS, false)] {
+            buffer.put(b"key", 1, b"");
+            (0..scans).for_each(|_| assert_eq!(buffer.range(b"", None).count(), 1));
+            buffer = buffer.next();
+            assert_eq!(buffer.order.get().is_some(), is_next_sorted);
+        }
     }
 
     #[test]
