@@ -84,6 +84,12 @@ impl Usage {
         self.blobs.saturating_sub(self.garbage)
     }
 
+    /// Bytes that must stay free while there is a cut: for all files of keys once more, since it keeps the old ones, and
+    /// for its snapshot.
+    fn room_during_a_cut(&self) -> u64 {
+        self.tables + (self.tables + self.large_values())
+    }
+
     /// Bytes that are worth a compaction of all keys.
     fn much(&self) -> u64 {
         (self.tables + self.blobs) / 100 * MOST_WASTE_PERCENT
@@ -200,15 +206,15 @@ impl Schedule {
     /// `sequence` is the number of the database's last write, and `room` the bytes that a job may take on the disk.
     fn next(&mut self, usage: &Usage, sequence: u64, room: u64, now: Instant) -> Option<Job> {
         let is_held = Arc::weak_count(&self.holds) > 0;
-        let room = room.checked_sub(if is_held { usage.tables } else { usage.tables.min(ROOM_FOR_TABLES) })?;
+        let room =
+            room.checked_sub(if is_held { usage.room_during_a_cut() } else { usage.tables.min(ROOM_FOR_TABLES) })?;
         let (much, is_time) = (usage.much().max(self.least), now >= self.last + usage.time_between_sweeps());
         self.fewest_blobs = self.fewest_blobs.min(usage.blobs);
         let may_hide_much = self.swept != Some(sequence) && usage.blobs >= much;
         // After a restore, large values are in the files of the keys, so it is seldom time.
         let has_grown_much = usage.blobs - self.fewest_blobs >= much;
         let frees_much = |files| files * BLOB_FILE_BYTES >= usage.tables / MOST_TABLE_BYTES_PER_EMPTIED;
-        // A cut keeps the oldest files, so copies would only take more room. A sweep still frees newer ones.
-        let job = match usage.files_to_empty(room).filter(|_| !is_held) {
+        let job = match usage.files_to_empty(room) {
             Some(files) if usage.waste() >= much && (is_time || frees_much(files)) => {
                 Job::Relocate { files, all: usage.blob_files }
             }

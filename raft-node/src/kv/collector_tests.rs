@@ -86,13 +86,15 @@ fn a_restored_state_is_swept_before_it_is_on_the_disk_twice() {
 }
 
 #[test]
-fn while_a_cut_keeps_the_files_there_are_only_sweeps_and_these_need_room_for_all_keys() {
+fn during_a_cut_a_job_needs_room_for_all_keys_and_for_the_snapshot() {
     let (mut schedule, begin) = schedule();
     let hold = Arc::downgrade(&schedule.holds);
     let mut job = |room| schedule.next(&usage(5000, 50_000, 40_000), 7, room * MIB, begin + 5000 * INTERVAL);
-    assert_eq!([job(4999), job(5000), job(99_999)], [None, Some(Job::Sweep), None]);
+    let relocates = |job| matches!(job, Some(Job::Relocate { .. }));
+    assert_eq!([job(19_999), job(20_000), job(20_000)], [None, Some(Job::Sweep), None]);
+    assert!(relocates(job(30_000)), "cuts may follow each other without a gap");
     drop(hold);
-    assert!(matches!(job(4999), Some(Job::Relocate { .. })));
+    assert!(relocates(job(19_999)));
 }
 
 /// A store that collects garbage from a MiB on.
@@ -178,12 +180,12 @@ fn replaced_values_give_their_room_back_and_a_cut_still_has_them() {
     put(&mut store, 0..200, 0);
     let cut = store.cut().unwrap().unwrap();
     (1..8).for_each(|version| put(&mut store, version..200, version));
-    assert_eq!(Arc::weak_count(&store.collector.holds), 1);
-    // As if it had begun just before the cut.
-    Job::Relocate { files: 1, all: 1 }.run(&store.db).unwrap();
-    assert!(blob_bytes(dir.path()) > live(&store));
+    let holds = store.collector.holds.clone();
+    assert_eq!((Arc::strong_count(&holds), Arc::weak_count(&holds)), (3, 1), "the collector's thread knows of the cut");
+    wait_until("relocated", || blob_bytes(dir.path()) > live(&store) && live(&store) < 200 * VALUE * 5 / 3);
     let mut restored = open(other.path());
     restore(&mut restored, &snapshot(cut));
+    assert_eq!(Arc::weak_count(&holds), 0);
     assert_values(&mut restored, 0..200, |_| 0);
     wait_until("removed", || blob_bytes(dir.path()) < 200 * VALUE * 5 / 3);
     drop(store);
