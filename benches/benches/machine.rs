@@ -172,14 +172,21 @@ fn scan_of_buffer(c: &mut Criterion) {
 /// With files that the kernel does not have in memory, as in a state that is larger than that.
 #[cfg(target_os = "linux")]
 mod cold {
+    use std::cell::LazyCell;
     use std::fs::{self, File};
     use std::path::Path;
+    use std::time::{Duration, Instant};
 
+    use bytes::BytesMut;
+    use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput};
+    use raft_node::StateMachine;
+    use raft_node::kv::{Command, KvOptions, KvStore, Query};
     use rand::rngs::SmallRng;
     use rand::seq::SliceRandom;
     use rand::{Rng, RngCore, SeedableRng};
+    use tempfile::TempDir;
 
-    use super::*;
+    use super::{apply, key, new_store, write_snapshot};
 
     const STATE: usize = 256 << 20;
     const GETS: u64 = 1000;
