@@ -390,12 +390,22 @@ pub(super) fn database_options(options: &KvOptions) -> Options {
 mod tests {
     use super::*;
 
-    #[test]
-    fn background_work_waits_for_each_piece() {
+    /// The options that RocksDB has understood, as it saves them. What they bring, only benchmarks show.
+    fn saved_options() -> String {
         let dir = tempfile::tempdir().unwrap();
         let _db = open_database(dir.path(), &KvOptions::default()).unwrap();
         let mut paths = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
         let saved = paths.find(|path| path.to_string_lossy().contains("/OPTIONS-")).unwrap();
-        assert!(fs::read_to_string(saved).unwrap().contains("strict_bytes_per_sync=true"));
+        fs::read_to_string(saved).unwrap()
+    }
+
+    #[test]
+    fn background_work_waits_for_each_piece() {
+        assert!(saved_options().contains("strict_bytes_per_sync=true"));
+    }
+
+    #[test]
+    fn the_kernel_may_read_ahead() {
+        assert!(saved_options().contains("advise_random_on_open=false"));
     }
 }
