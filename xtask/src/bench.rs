@@ -36,7 +36,7 @@ pub(crate) struct Args {
 
 #[derive(clap::Subcommand)]
 enum Kind {
-    /// Runs the criterion benchmarks of core, storage and transport (a few minutes)
+    /// Runs the criterion benchmarks of core, storage, transport and state machine (a few minutes)
     Criterion {
         /// Only benchmarks whose name contains this
         filter: Option<String>,
