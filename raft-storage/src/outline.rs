@@ -136,16 +136,8 @@ impl Misfit {
 
 /// Extends the outline by `segment`. Also used by recovery.
 pub(crate) fn append(outline: &mut Outline, segment: &Segment) -> Result<(), Misfit> {
-    if segment.last_term() > outline.hard_state.current_term {
-        return Err(Misfit::NewerTerm);
-    }
-    if segment.first_index() != outline.last_index.next() {
-        return Err(Misfit::Gap);
-    }
+    check_fit(outline, LogId::new(segment.first_term(), segment.first_index()), segment.last_term())?;
     let mut term = outline.last().term;
-    if segment.first_term() < term {
-        return Err(Misfit::LowerTerm);
-    }
     // Usually the segment continues the last term, and there is no new run to look for.
     if segment.last_term() != term || outline.runs.is_empty() {
         for entry in segment.iter() {
@@ -160,6 +152,32 @@ pub(crate) fn append(outline: &mut Outline, segment: &Segment) -> Result<(), Mis
         outline.changes.push((entry.index, membership));
     }
     outline.last_index = segment.last_index();
+    Ok(())
+}
+
+/// Extends the outline by the entries from `first` to `last`, which all have the same term, and of which none is a
+/// membership.
+pub(crate) fn append_span(outline: &mut Outline, first: LogIndex, last: LogId) -> Result<(), Misfit> {
+    let first = LogId::new(last.term, first);
+    check_fit(outline, first, last.term)?;
+    if last.term != outline.last().term || outline.runs.is_empty() {
+        outline.runs.push(first);
+    }
+    outline.last_index = last.index;
+    Ok(())
+}
+
+/// Checks that entries can be appended that begin with `first`, and end in `last_term`.
+fn check_fit(outline: &Outline, first: LogId, last_term: Term) -> Result<(), Misfit> {
+    if last_term > outline.hard_state.current_term {
+        return Err(Misfit::NewerTerm);
+    }
+    if first.index != outline.last_index.next() {
+        return Err(Misfit::Gap);
+    }
+    if first.term < outline.last().term {
+        return Err(Misfit::LowerTerm);
+    }
     Ok(())
 }
 

@@ -253,6 +253,18 @@ impl SegmentFile {
         self.file.sync_data()
     }
 
+    /// Reads the whole file, into the memory of `buffer` if that is large enough: new memory costs more than reading.
+    pub(super) fn read_whole(&self, mut buffer: Vec<u8>) -> io::Result<Vec<u8>> {
+        let length = self.capacity as usize;
+        if buffer.capacity() < length {
+            drop(buffer);
+            return self.read(0, length);
+        }
+        buffer.resize(length, 0);
+        self.file.read_exact_at(&mut buffer, 0)?;
+        Ok(buffer)
+    }
+
     pub(super) fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; length];
         self.file.read_exact_at(&mut bytes, offset)?;

@@ -7,7 +7,8 @@
 //! The mark is a checksum of the journal's random id, the number of the segment, the offset in it, the length, and the
 //! checksum of the frame before. The other checksum covers all that and the body. So nothing that an earlier use of a
 //! recycled file left behind is taken for a frame, and no client can smuggle a frame into an entry. In nearly all cases
-//! the mark alone shows that there is no frame: so a search for frames takes the same time whatever the bytes are.
+//! the mark alone shows that there is no frame: so no bytes make a search for frames take longer than one mark for each
+//! place.
 
 use super::parts::Parts;
 use crate::rot;
@@ -86,11 +87,9 @@ impl Header {
 /// incomplete.
 fn body_of<'a>(header: &[u8; HEADER], rest: &'a [u8], place: Place) -> Option<(&'a [u8], u32)> {
     let Header { mark: found, length, previous, .. } = Header::read(header);
-    if mark(place, previous, length) != found {
-        return None;
-    }
+    // The length first: it is cheaper than the mark, and rules out most of what an earlier use of a file has left.
     let body = rest.get(..length as usize)?;
-    Some((body, crc32c::crc32c_append(seed(found), body)))
+    (mark(place, previous, length) == found).then(|| (body, crc32c::crc32c_append(seed(found), body)))
 }
 
 /// Position of the single bit that must be flipped to make a valid frame of the beginning of `bytes`, if one is enough.
@@ -132,6 +131,8 @@ pub(super) fn was_begun(bytes: &[u8], place: Place, previous: u32) -> bool {
 pub(super) fn find(bytes: &[u8], place: Place, from: usize) -> Option<usize> {
     (from.next_multiple_of(ALIGN)..bytes.len())
         .step_by(ALIGN)
+        // Most of what is searched was never written. Zeros are no frame in any place: see `MAGIC`.
+        .filter(|at| !bytes[*at..].starts_with(&[0; HEADER]))
         .find(|at| parse(&bytes[*at..], Place { offset: *at as u64, ..place }).is_some())
 }
 
@@ -218,6 +219,16 @@ mod tests {
         let inner = frame(b"smuggled", Place { offset: 0, ..PLACE }, 0);
         assert_eq!(find(&inner, PLACE, 0), Some(0));
         assert_eq!(find(&[&[0; 8][..], &inner].concat(), PLACE, 0), None);
+    }
+
+    /// Zeros would be an empty frame whose mark is zero, as that of some place is. But its checksum is not.
+    #[test]
+    fn zeros_are_no_frame_in_any_place_and_hide_none() {
+        assert_ne!(seed(0), 0);
+        for at in [0, 8, 16, 24, 4096] {
+            let bytes = [vec![0; at], frame(b"", Place { offset: at as u64, ..PLACE }, 0)].concat();
+            assert_eq!(find(&bytes, PLACE, 0), Some(at));
+        }
     }
 
     /// A client's bytes may look like headers of large frames everywhere: if the checksums of their bodies were

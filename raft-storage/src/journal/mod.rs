@@ -7,6 +7,7 @@ mod parts;
 mod reader;
 mod record;
 mod replay;
+mod spans;
 mod spares;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -12,6 +12,7 @@ use super::file::{self, FORMAT, PAGE, SegmentFile, Title, Titled};
 use super::frame::{self, Place};
 use super::index::{self, Index, Location};
 use super::record::{self, Piece, Record, Start};
+use super::spans::Spans;
 use crate::error::StorageError;
 use crate::outline::{self, Misfit};
 use crate::rocks::Identity;
@@ -46,7 +47,6 @@ pub(super) struct Replayed {
 struct Group {
     hard_state: HardState,
     start: Start,
-    last: LogIndex,
 }
 
 struct Replay<'a> {
@@ -54,14 +54,27 @@ struct Replay<'a> {
     dir: &'a Path,
     index: Index,
     states: BTreeMap<GroupId, Group>,
+    spans: BTreeMap<GroupId, Spans>,
     deleted: &'a BTreeSet<GroupId>,
 }
+
+/// Segments by their numbers.
+type Files<'a> = BTreeMap<u64, &'a SegmentFile>;
 
 /// The segment that is written to.
 struct Newest {
     file: Arc<SegmentFile>,
-    bytes: Bytes,
-    ends: Ends,
+    /// What the last write has put into it, and at which offset.
+    last_write: Vec<u8>,
+    offset: usize,
+}
+
+impl Newest {
+    fn new(file: Arc<SegmentFile>, bytes: &[u8], ends: Ends) -> Self {
+        // The first frame is written together with the title.
+        let offset = if ends.last == PAGE { 0 } else { ends.last };
+        Newest { file, last_write: bytes[offset..bytes.len().min(ends.end as usize)].to_vec(), offset }
+    }
 }
 
 /// Where the frames of a segment end.
@@ -126,7 +139,8 @@ pub(super) fn replay(
         }
     }
     let run = |from: usize, reached: &mut usize| {
-        let replay = Replay { owner, dir, index: Index::default(), states: BTreeMap::new(), deleted };
+        let (states, spans) = (BTreeMap::new(), BTreeMap::new());
+        let replay = Replay { owner, dir, index: Index::default(), states, spans, deleted };
         replay.run(&begun[from..], &numbers[last + 1..], reached)
     };
     // Each segment begins with a checkpoint of every group. So if all needed entries lie behind the damage, the rest of
@@ -166,20 +180,19 @@ impl Replay<'_> {
     /// `begun` of the segment that was read last, also if that fails.
     fn run(mut self, begun: &[Title], later: &[u64], reached: &mut usize) -> Result<Option<Replayed>, StorageError> {
         let (mut end, mut previous) = (begun[0].previous_end, begun[0].previous);
-        let mut active = None;
-        let mut spare = None;
+        let (mut active, mut spare, mut buffer) = (None, None, Vec::new());
         for (at, title) in begun.iter().enumerate() {
             *reached = at;
             if (title.previous_end, title.previous) != (end, previous) {
                 return Err(damaged(self.dir, title.number - 1, "it does not end where the next one says"));
             }
             let file = self.open(title.number)?;
-            let mut bytes = file.read(0, file.capacity as usize).map_err(read_error)?;
+            let mut bytes = file.read_whole(std::mem::take(&mut buffer)).map_err(read_error)?;
             let is_last = at + 1 == begun.len();
             if is_last {
                 let righted = right_last_bit(title, &mut bytes)
                     .map_err(|at| damaged(self.dir, title.number, &format!("one bit of the frame at {at} is wrong")))?;
-                // Correct the file, too: entries are read from it again below.
+                // Correct the file, too: entries may be read from it again below.
                 let write = |at: usize| file.write(&mut [IoSlice::new(&bytes[at..=at])], at as u64);
                 righted.map_or(Ok(()), write).map_err(|error| StorageError::engine("right the log", error))?;
             }
@@ -193,7 +206,8 @@ impl Replay<'_> {
             self.index.add_segment(file.clone());
             let ends = self.segment(title, &bytes, is_last)?;
             (end, previous) = (ends.end, ends.previous);
-            active = Some(Newest { file, bytes, ends });
+            active = Some(Newest::new(file, &bytes, ends));
+            buffer = bytes.into();
         }
         let journal = begun[0].journal;
         for number in later {
@@ -203,14 +217,14 @@ impl Replay<'_> {
                 return Err(damaged(self.dir, number - 1, "it has been written to, since the next one was prepared"));
             }
             let file = self.open(*number)?;
-            let bytes = file.read(0, file.capacity as usize).map_err(read_error)?;
-            if !self.unused(journal, *number, &bytes)? {
+            buffer = file.read_whole(buffer).map_err(read_error)?;
+            if !self.unused(journal, *number, &buffer)? {
                 return Err(damaged(self.dir, *number, "it does not say which one it is, but holds frames"));
             }
             spare = Some(file);
         }
         let Some(newest) = active else { return Ok(None) };
-        let logs = self.outline()?;
+        let logs = self.outlines()?;
         settle(&newest).map_err(|error| StorageError::engine("write the log", error))?;
         spare.as_ref().map_or(Ok(()), wipe).map_err(|error| StorageError::engine("wipe a segment", error))?;
         Ok(Some(Replayed { journal, index: self.index, logs, active: newest.file, end, previous, spare }))
@@ -260,13 +274,12 @@ impl Replay<'_> {
             }
             let body = bytes.slice_ref(frame.body);
             let records: Option<Vec<Record>> = record::records(&body).collect();
-            let records = records
+            let mut records = records
                 .ok_or_else(|| damaged(self.dir, title.number, &format!("the frame at {at} holds no records")))?;
             // Moved entries come last, because their place in the log depends on the rest of the frame. If this is the
             // first frame there is, the logs are known only from its checkpoints.
-            let (moved, others): (Vec<_>, Vec<_>) =
-                records.into_iter().partition(|record| matches!(record, Record::Moved { .. }));
-            for record in others.into_iter().chain(moved) {
+            records.sort_by_key(|record| matches!(record, Record::Moved { .. }));
+            for record in records {
                 self.record(record, title.number, at + frame::HEADER, &body)?;
             }
             (last, at) = (at, at + frame.size);
@@ -288,28 +301,35 @@ impl Replay<'_> {
                     let index = start.last.index;
                     state.start = start;
                     self.index.begin_after(group, index, replaced)?;
+                    if replaced {
+                        self.spans(group).forget();
+                    }
                 }
                 if let Some(from) = truncate_from {
                     self.index.truncate(group, from)?;
+                    self.spans(group).truncate(from);
                 }
                 for piece in &pieces {
-                    let (location, last) = locate(group, piece, segment, base, body)?;
-                    if !self.index.append(group, location, last) {
+                    let (location, entries) = locate(group, piece, segment, base, body)?;
+                    if !self.index.append(group, location, entries.last_index()) {
                         return Err(self.misplaced(segment, group, piece));
                     }
-                    self.state(group).last = last;
+                    self.spans(group).append(&entries);
                 }
             }
             Record::Checkpoint { group, hard_state, start, last } => {
                 self.index.begin_after(group, start.last.index, false)?;
                 self.index.set_last(group, last)?;
-                self.states.insert(group, Group { hard_state, start, last });
+                self.spans(group).truncate(last.next());
+                self.states.insert(group, Group { hard_state, start });
             }
             Record::Moved { group, piece } => {
                 let (location, _) = locate(group, &piece, segment, base, body)?;
                 if !self.index.moved(group, location) {
                     return Err(self.misplaced(segment, group, &piece));
                 }
+                // Entries move only when logs are short beside the journal, so little has to be read again.
+                self.spans(group).forget();
             }
         }
         Ok(())
@@ -321,37 +341,71 @@ impl Replay<'_> {
 
     fn state(&mut self, group: GroupId) -> &mut Group {
         let start = Start { last: raft_core::LogId::ZERO, membership: None };
-        self.states.entry(group).or_insert(Group { hard_state: HardState::default(), start, last: LogIndex::ZERO })
+        self.states.entry(group).or_insert(Group { hard_state: HardState::default(), start })
     }
 
-    /// Reads the entries that the index refers to in the end, and checks that each log is complete.
-    fn outline(&self) -> Result<BTreeMap<GroupId, RecoveredLog>, StorageError> {
-        let files: BTreeMap<u64, _> = self.index.segments().map(|held| (held.file.number, &held.file)).collect();
-        let mut logs = BTreeMap::new();
+    fn spans(&mut self, group: GroupId) -> &mut Spans {
+        self.spans.entry(group).or_default()
+    }
+
+    /// The outlines of all logs, as the index has them in the end. Debug builds compare each with the one that comes
+    /// from reading all entries again.
+    fn outlines(&self) -> Result<BTreeMap<GroupId, RecoveredLog>, StorageError> {
+        let (mut logs, none) = (BTreeMap::new(), Spans::default());
+        let files: Files = self.index.segments().map(|held| (held.file.number, &*held.file)).collect();
         // Segments with entries of a deleted group may be gone already.
-        for (group, state) in self.states.iter().filter(|(group, _)| !self.deleted.contains(group)) {
-            let group = *group;
-            let mut log = RecoveredLog {
-                hard_state: state.hard_state,
-                log_start: state.start.last,
-                membership: state.start.membership.clone(),
-                last_index: state.start.last.index,
-                ..RecoveredLog::default()
-            };
-            for location in self.index.locations(group) {
-                let Some(file) = files.get(&location.segment) else { continue };
-                let entries = index::read(file, group, location)?;
-                outline::append(&mut log, &entries).map_err(|misfit| self.misfit(group, &log, location, misfit))?;
-                log.bytes += u64::from(location.length);
+        for (&group, state) in self.states.iter().filter(|(group, _)| !self.deleted.contains(group)) {
+            let log = self.outline(group, state, self.spans.get(&group).unwrap_or(&none), &files);
+            if cfg!(debug_assertions) {
+                // This also fails if the disk does, and that is an error like any other.
+                let again = self.outline(group, state, &none, &files);
+                if let (Ok(_), Err(StorageError::Engine { .. })) = (&log, &again) {
+                    again?;
+                } else {
+                    assert_eq!(log.as_ref().ok(), again.as_ref().ok(), "the spans of group {group} are wrong");
+                }
             }
-            let last = self.index.last(group);
-            if log.last_index != last {
-                return Err(StorageError::Gap { group, expected: log.last_index.next(), found: last.next() });
-            }
-            logs.insert(group, log);
+            logs.insert(group, log?);
         }
         tracing::debug!(owner = %self.owner.node, groups = logs.len(), "journal replayed");
         Ok(logs)
+    }
+
+    /// Makes the outline of a log, and checks that the log is complete. Reads the entries that lie in none of `spans`.
+    fn outline(
+        &self,
+        group: GroupId,
+        state: &Group,
+        spans: &Spans,
+        files: &Files,
+    ) -> Result<RecoveredLog, StorageError> {
+        let mut log = RecoveredLog {
+            hard_state: state.hard_state,
+            log_start: state.start.last,
+            membership: state.start.membership.clone(),
+            last_index: state.start.last.index,
+            ..RecoveredLog::default()
+        };
+        let mut end_of_span = LogIndex::ZERO;
+        for location in self.index.locations(group) {
+            let Some(file) = files.get(&location.segment) else { continue };
+            log.bytes += u64::from(location.length);
+            if location.first <= end_of_span {
+                continue;
+            }
+            let appended = if let Some(last) = spans.end_of(location.first) {
+                end_of_span = last.index;
+                outline::append_span(&mut log, location.first, last)
+            } else {
+                outline::append(&mut log, &index::read(file, group, location)?)
+            };
+            appended.map_err(|misfit| self.misfit(group, &log, location, misfit))?;
+        }
+        let last = self.index.last(group);
+        if log.last_index != last {
+            return Err(StorageError::Gap { group, expected: log.last_index.next(), found: last.next() });
+        }
+        Ok(log)
     }
 
     fn misfit(&self, group: GroupId, log: &RecoveredLog, location: Location, misfit: Misfit) -> StorageError {
@@ -436,13 +490,10 @@ fn is_sound(body: &[u8]) -> bool {
 /// The last frame may exist only in the kernel's memory: the process was killed before the sync, or the sync failed and
 /// the kernel marked the pages clean all the same.
 fn settle(newest: &Newest) -> io::Result<()> {
-    let Newest { file, bytes, ends } = newest;
-    // The first frame is written together with the title.
-    let from = if ends.last == PAGE { 0 } else { ends.last };
-    let end = bytes.len().min(ends.end as usize);
-    let zeros = frame::HEADER.min(bytes.len() - end);
-    let parts = [&bytes[from..end], &[0; frame::HEADER][..zeros]];
-    file.write(&mut parts.map(IoSlice::new), from as u64)?;
+    let Newest { file, last_write, offset } = newest;
+    let zeros = frame::HEADER.min(file.capacity as usize - offset - last_write.len());
+    let parts = [last_write, &[0; frame::HEADER][..zeros]];
+    file.write(&mut parts.map(IoSlice::new), *offset as u64)?;
     file.sync()
 }
 
@@ -502,15 +553,15 @@ fn was_titled(page: &[u8], segment: u64) -> bool {
         })
 }
 
-/// Verifies the entries of a piece. Returns their location and the index of the last one. `base` is the offset of the
-/// frame's body in the segment.
+/// Verifies the entries of a piece. Returns them with their location. `base` is the offset of the frame's body in the
+/// segment.
 fn locate(
     group: GroupId,
     piece: &Piece,
     segment: u64,
     base: usize,
     body: &Bytes,
-) -> Result<(Location, LogIndex), StorageError> {
+) -> Result<(Location, Segment), StorageError> {
     let damaged = |what| StorageError::Record { group, first: piece.first, what };
     let entries = Segment::unpack(piece.first, body.slice(piece.bytes.clone()))
         .map_err(|error| damaged(crate::error::RecordDamage::Entry(error)))?
@@ -522,7 +573,7 @@ fn locate(
         offset: (base + piece.bytes.start) as u32,
         length: piece.bytes.len() as u32,
     };
-    Ok((location, entries.last_index()))
+    Ok((location, entries))
 }
 
 fn read_error(error: std::io::Error) -> StorageError {
