@@ -286,8 +286,9 @@ impl Segment {
         self.get(index).map(|entry| self.packed.buf.slice_ref(entry.payload))
     }
 
-    /// The entries of one kind, in order. Looks at one byte of each of the others.
-    pub(crate) fn of_kind(&self, kind: EntryKind) -> impl Iterator<Item = EntryRef<'_>> {
+    /// The entries of one kind, in order. Looks at one byte of each of the others; when asked for memberships, as a rule
+    /// at none.
+    pub fn of_kind(&self, kind: EntryKind) -> impl Iterator<Item = EntryRef<'_>> {
         let some = kind != EntryKind::Membership || self.may_have_memberships();
         let slots = self.lo..if some { self.hi } else { self.lo };
         slots.filter(move |slot| self.packed.buf[self.offset(*slot) + 16] == kind as u8).map(|slot| self.entry(slot))

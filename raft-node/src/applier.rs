@@ -323,7 +323,7 @@ impl<S: StateMachine> Applier<S> {
         self.answer_waiting(entries, waiting);
         self.applied = LogId::new(term, last);
         // Decoding does not fail: the core has decoded each of them before.
-        for change in entries.iter().filter(|entry| entry.kind == EntryKind::Membership) {
+        for change in entries.segments().iter().flat_map(|segment| segment.of_kind(EntryKind::Membership)) {
             self.membership =
                 Membership::decode(change.payload).unwrap_or_else(|_| std::mem::take(&mut self.membership));
         }

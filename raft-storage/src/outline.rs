@@ -147,7 +147,7 @@ pub(crate) fn append(outline: &mut Outline, segment: &Segment) -> Result<(), Mis
             }
         }
     }
-    for entry in segment.iter().filter(|entry| entry.kind == EntryKind::Membership) {
+    for entry in segment.of_kind(EntryKind::Membership) {
         let membership = Membership::decode(entry.payload).map_err(|error| Misfit::Membership(entry.index, error))?;
         outline.changes.push((entry.index, membership));
     }

@@ -24,7 +24,7 @@ impl Spans {
         if self.0.last().is_some_and(|span| span.last.index >= first) {
             self.forget();
         }
-        if entries.first_term() != last.term || entries.iter().any(|entry| entry.kind == EntryKind::Membership) {
+        if entries.first_term() != last.term || entries.of_kind(EntryKind::Membership).next().is_some() {
             return;
         }
         match self.0.last_mut() {
