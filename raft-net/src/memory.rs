@@ -25,19 +25,68 @@ struct State {
     receivers: BTreeMap<NodeId, Arc<dyn SnapshotReceiver>>,
     /// Pairs that cannot talk, the lower id first.
     cut: BTreeSet<(NodeId, NodeId)>,
+    /// One for each transport that exists.
+    outlets: Vec<(NodeId, Arc<Mutex<Outlet>>)>,
+    /// Messages of transports that are gone.
+    counts: Counts,
+}
+
+/// Where one transport's messages can go. Each has its own, so that nodes do not wait for each other when they send.
+#[derive(Debug, Default)]
+struct Outlet {
+    reachable: Vec<(NodeId, mpsc::Sender<Inbound>)>,
+    counts: Counts,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
     delivered: u64,
     dropped: u64,
 }
 
-impl State {
-    fn deliver(&mut self, from: NodeId, to: NodeId, group: GroupId, messages: Vec<Envelope>) {
+impl Counts {
+    fn plus(self, other: Counts) -> Counts {
+        Counts { delivered: self.delivered + other.delivered, dropped: self.dropped + other.dropped }
+    }
+}
+
+impl Outlet {
+    fn deliver(&mut self, to: NodeId, group: GroupId, messages: Vec<Envelope>) {
         let count = messages.len() as u64;
-        let reachable = self.nodes.contains_key(&from) && !self.cut.contains(&pair(from, to));
-        let sent = match self.nodes.get(&to) {
-            Some(inbound) if reachable => inbound.try_send(Inbound::Messages { group, messages }).is_ok(),
-            _ => false,
-        };
-        *(if sent { &mut self.delivered } else { &mut self.dropped }) += count;
+        let inbound = self.reachable.iter().find(|(node, _)| *node == to);
+        let sent = inbound.is_some_and(|(_, inbound)| inbound.try_send(Inbound::Messages { group, messages }).is_ok());
+        *(if sent { &mut self.counts.delivered } else { &mut self.counts.dropped }) += count;
+    }
+}
+
+impl State {
+    fn is_whole(&self, from: NodeId, to: NodeId) -> bool {
+        self.nodes.contains_key(&from) && self.nodes.contains_key(&to) && !self.cut.contains(&pair(from, to))
+    }
+
+    /// Updates all outlets after a change of `nodes` or `cut`, and tells both ends of these links that they were reset.
+    ///
+    /// Nobody sends in between. So each message over a link as it was arrives before the reset, and each later one after
+    /// it.
+    fn rewire(&self, reset: impl IntoIterator<Item = (NodeId, NodeId)>) {
+        let mut outlets: Vec<_> = self.outlets.iter().map(|(from, outlet)| (*from, lock(outlet))).collect();
+        for (from, outlet) in &mut outlets {
+            let reachable = self.nodes.iter().filter(|(to, _)| self.is_whole(*from, **to));
+            outlet.reachable = reachable.map(|(to, inbound)| (*to, inbound.clone())).collect();
+        }
+        for (a, b) in reset {
+            self.reset(a, b);
+            self.reset(b, a);
+        }
+    }
+
+    /// The links of a node to all others.
+    fn links_of(&self, node: NodeId) -> impl Iterator<Item = (NodeId, NodeId)> {
+        self.nodes.keys().filter(move |peer| **peer != node).map(move |peer| (node, *peer))
+    }
+
+    fn counts(&self) -> Counts {
+        self.outlets.iter().map(|(_, outlet)| lock(outlet).counts).fold(self.counts, Counts::plus)
     }
 
     /// Tells `node` that its link to `peer` was reset.
@@ -45,11 +94,6 @@ impl State {
         if let Some(inbound) = self.nodes.get(&node) {
             let _ = inbound.try_send(Inbound::LinkReset { peer });
         }
-    }
-
-    fn reset_both(&self, (a, b): (NodeId, NodeId)) {
-        self.reset(a, b);
-        self.reset(b, a);
     }
 }
 
@@ -64,17 +108,17 @@ impl MemoryNetwork {
     pub fn endpoint(&self, node: NodeId, inbound: mpsc::Sender<Inbound>) -> MemoryTransport {
         let mut state = lock(&self.state);
         state.nodes.insert(node, inbound.clone());
-        for &peer in state.nodes.keys().filter(|&&peer| peer != node) {
-            state.reset_both((node, peer));
-        }
-        MemoryTransport { network: self.clone(), node, inbound }
+        let outlet = Arc::<Mutex<Outlet>>::default();
+        state.outlets.push((node, outlet.clone()));
+        state.rewire(state.links_of(node));
+        MemoryTransport { network: self.clone(), node, inbound, outlet }
     }
 
     /// Cuts the link between two nodes, in both directions.
     pub fn cut(&self, a: NodeId, b: NodeId) {
         let mut state = lock(&self.state);
         if state.cut.insert(pair(a, b)) {
-            state.reset_both((a, b));
+            state.rewire([(a, b)]);
         }
     }
 
@@ -82,7 +126,7 @@ impl MemoryNetwork {
     pub fn heal(&self, a: NodeId, b: NodeId) {
         let mut state = lock(&self.state);
         if state.cut.remove(&pair(a, b)) {
-            state.reset_both((a, b));
+            state.rewire([(a, b)]);
         }
     }
 
@@ -97,19 +141,18 @@ impl MemoryNetwork {
     /// Mends all links.
     pub fn heal_all(&self) {
         let mut state = lock(&self.state);
-        for ends in std::mem::take(&mut state.cut) {
-            state.reset_both(ends);
-        }
+        let cut = std::mem::take(&mut state.cut);
+        state.rewire(cut);
     }
 
     /// Messages delivered to an inbox.
     pub fn delivered(&self) -> u64 {
-        lock(&self.state).delivered
+        lock(&self.state).counts().delivered
     }
 
     /// Messages dropped: link cut, nobody there, or inbox full.
     pub fn dropped(&self) -> u64 {
-        lock(&self.state).dropped
+        lock(&self.state).counts().dropped
     }
 }
 
@@ -123,11 +166,12 @@ pub struct MemoryTransport {
     network: MemoryNetwork,
     node: NodeId,
     inbound: mpsc::Sender<Inbound>,
+    outlet: Arc<Mutex<Outlet>>,
 }
 
 impl Transport for MemoryTransport {
     fn send(&mut self, group: GroupId, messages: &mut Vec<Envelope>) {
-        let mut state = lock(&self.network.state);
+        let mut outlet = lock(&self.outlet);
         let mut messages = messages.drain(..).peekable();
         // Consecutive messages to one receiver arrive as one batch, as they do over a stream.
         while let Some(first) = messages.next() {
@@ -136,7 +180,7 @@ impl Transport for MemoryTransport {
             while let Some(more) = messages.next_if(|next| next.to == to) {
                 batch.push(more);
             }
-            state.deliver(self.node, to, group, batch);
+            outlet.deliver(to, group, batch);
         }
     }
 
@@ -161,9 +205,7 @@ fn carry(network: &MemoryNetwork, from: NodeId, outgoing: &mut OutgoingSnapshot)
     outgoing.begin();
     let OutgoingSnapshot { to, header, source, progress, .. } = outgoing;
     let is_whole = || {
-        let state = lock(&network.state);
-        let whole =
-            state.nodes.contains_key(&from) && state.nodes.contains_key(to) && !state.cut.contains(&pair(from, *to));
+        let whole = lock(&network.state).is_whole(from, *to);
         if whole { Ok(()) } else { Err(SnapshotError::Lost("the link is cut".into())) }
     };
     is_whole()?;
@@ -193,13 +235,13 @@ fn carry(network: &MemoryNetwork, from: NodeId, outgoing: &mut OutgoingSnapshot)
 impl Drop for MemoryTransport {
     fn drop(&mut self) {
         let mut state = lock(&self.network.state);
+        state.outlets.retain(|(_, outlet)| !Arc::ptr_eq(outlet, &self.outlet));
+        state.counts = state.counts.plus(lock(&self.outlet).counts);
         // After a restart the entry is the successor's.
         if state.nodes.get(&self.node).is_some_and(|current| current.same_channel(&self.inbound)) {
             state.nodes.remove(&self.node);
             state.receivers.remove(&self.node);
-            for &peer in state.nodes.keys() {
-                state.reset(peer, self.node);
-            }
+            state.rewire(state.links_of(self.node));
         }
     }
 }
@@ -250,6 +292,23 @@ mod tests {
         assert_eq!(drain(&mut rx1), [Inbound::LinkReset { peer: NodeId(2) }]);
         one.send(GroupId::FIRST, &mut vec![envelope(1, 2, 6)]);
         assert_eq!((network.delivered(), network.dropped()), (3, 3));
+    }
+
+    #[test]
+    fn messages_go_to_the_newest_endpoint_of_a_node_and_stay_counted() {
+        let network = MemoryNetwork::new();
+        let [(tx1, _rx1), (old_tx, mut old_rx), (new_tx, mut new_rx)] = std::array::from_fn(|_| mpsc::channel(16));
+        let mut one = network.endpoint(NodeId(1), tx1);
+        let old = network.endpoint(NodeId(2), old_tx);
+        let _new = network.endpoint(NodeId(2), new_tx);
+        drop(old);
+        one.send(GroupId::FIRST, &mut vec![envelope(1, 2, 1), envelope(1, 3, 1)]);
+        let reset = || Inbound::LinkReset { peer: NodeId(1) };
+        let messages = Inbound::Messages { group: GroupId::FIRST, messages: vec![envelope(1, 2, 1)] };
+        assert_eq!((drain(&mut old_rx), drain(&mut new_rx)), (vec![reset()], vec![reset(), messages]));
+        assert!(old_rx.is_closed(), "nobody keeps the old inbox open");
+        drop(one);
+        assert_eq!((network.delivered(), network.dropped()), (1, 1));
     }
 
     #[test]

@@ -41,7 +41,8 @@ pub struct MemoryStorage {
     live: Arc<Mutex<Image>>,
     /// Outline of each live log, so that a write is checked without a walk through the entries.
     outlines: BTreeMap<GroupId, Outline>,
-    durable: Image,
+    /// `None` as long as it has never differed from the live image: a node that only calls `write` needs no copy.
+    durable: Option<Image>,
     unsynced: Vec<(GroupId, Write)>,
     /// Pinned founders of each group; durable at once.
     founders: BTreeMap<GroupId, Vec<NodeId>>,
@@ -51,9 +52,6 @@ pub struct MemoryStorage {
 }
 
 type Image = BTreeMap<GroupId, GroupImage>;
-
-/// Larger than the index of any entry.
-const NEVER: LogIndex = LogIndex(u64::MAX);
 
 /// A group's log in the simplest possible form, as a reference for other stores.
 #[derive(Clone, Debug, Default)]
@@ -67,9 +65,13 @@ struct GroupImage {
 impl GroupImage {
     fn apply(&mut self, write: &Write) {
         if let Some(SnapshotMeta { last, membership }) = &write.log_start {
-            let holds = |segment: &Segment| segment.term_at(last.index) == Some(last.term);
-            let first = if self.start == *last || self.segments.iter().any(holds) { last.index.next() } else { NEVER };
-            self.segments = self.segments.iter().filter_map(|s| s.slice(first, LogIndex::MAX)).collect();
+            self.segments.drain(..self.segments.partition_point(|segment| segment.last_index() < last.index));
+            let holds = self.segments.first().is_some_and(|segment| segment.term_at(last.index) == Some(last.term));
+            if !holds && self.start != *last {
+                self.segments.clear();
+            }
+            let rest = self.segments.first().and_then(|first| first.slice(last.index.next(), LogIndex::MAX));
+            self.segments.splice(..self.segments.len().min(1), rest);
             (self.start, self.membership) = (*last, Some(membership.clone()));
         }
         if let Some(from) = write.truncate_from {
@@ -113,6 +115,18 @@ impl MemoryStorage {
     /// # Errors
     /// As [`Storage::write`].
     pub fn submit(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
+        self.durable();
+        self.change_live(batch)?;
+        self.unsynced.extend_from_slice(batch);
+        Ok(())
+    }
+
+    /// The durable image, which is kept apart from the live one from now on.
+    fn durable(&mut self) -> &mut Image {
+        self.durable.get_or_insert_with(|| lock(&self.live).clone())
+    }
+
+    fn change_live(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
         self.check_alive()?;
         for (group, write) in batch {
             outline::advance(self.outlines.entry(*group).or_default(), *group, write).map_err(|e| self.poison(e))?;
@@ -121,7 +135,6 @@ impl MemoryStorage {
         for (group, write) in batch {
             live.entry(*group).or_default().apply(write);
         }
-        self.unsynced.extend_from_slice(batch);
         Ok(())
     }
 
@@ -137,14 +150,18 @@ impl MemoryStorage {
         }
         let writes = std::mem::take(&mut self.unsynced);
         for (group, write) in &writes {
-            self.durable.entry(*group).or_default().apply(write);
+            self.durable().entry(*group).or_default().apply(write);
         }
+        self.count_sync(&writes);
+        Ok(())
+    }
+
+    fn count_sync(&self, writes: &[(GroupId, Write)]) {
         if !writes.is_empty() {
             let entries = writes.iter().map(|(_, write)| write.entries.len() as u64).sum();
             let bytes = writes.iter().map(|(_, write)| write.entries.byte_len() as u64).sum();
             self.metrics.count_sync(writes.len() as u64, entries, bytes);
         }
-        Ok(())
     }
 
     /// Number of writes that were submitted and not synced.
@@ -158,10 +175,11 @@ impl MemoryStorage {
     /// live image.
     pub fn crash(&mut self, survivors: usize) {
         for (group, write) in std::mem::take(&mut self.unsynced).iter().take(survivors) {
-            self.durable.entry(*group).or_default().apply(write);
+            self.durable().entry(*group).or_default().apply(write);
         }
-        lock(&self.live).clone_from(&self.durable);
-        self.outlines = self.durable.iter().map(|(group, image)| (*group, image.outline())).collect();
+        let durable = self.durable().clone();
+        self.outlines = durable.iter().map(|(group, image)| (*group, image.outline())).collect();
+        *lock(&self.live) = durable;
         self.poisoned = None;
         self.failing = false;
     }
@@ -206,8 +224,13 @@ impl Storage for MemoryStorage {
     }
 
     fn write(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
-        self.submit(batch)?;
-        self.sync()
+        if self.durable.is_some() || self.failing {
+            self.submit(batch)?;
+            return self.sync();
+        }
+        self.change_live(batch)?;
+        self.count_sync(batch);
+        Ok(())
     }
 
     fn is_prompt(&self) -> bool {
@@ -249,7 +272,9 @@ impl Storage for MemoryStorage {
         self.outlines.insert(group, outline::deleted());
         let image = GroupImage { hard_state: outline::DELETED, ..GroupImage::default() };
         lock(&self.live).insert(group, image.clone());
-        self.durable.insert(group, image);
+        if let Some(durable) = &mut self.durable {
+            durable.insert(group, image);
+        }
         Ok(true)
     }
 }
