@@ -8,7 +8,8 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 pub use raft_core::driver::RequestError;
-use raft_core::{LogIndex, Term};
+use raft_core::{LogId, LogIndex, Term};
+use smallvec::SmallVec;
 use tokio::task::coop;
 
 /// What became of a request.
@@ -61,33 +62,52 @@ fn contain<T>(call: impl FnOnce() -> T) -> Option<T> {
 
 /// Where one request's outcome goes. Dropped without an answer, it answers
 /// [`OutcomeUnknown`](RequestError::OutcomeUnknown): there is never silence.
-pub struct Responder {
-    sink: Option<Arc<dyn ReplySink>>,
-    token: u64,
+pub struct Responder(Recipient);
+
+#[derive(Default)]
+enum Recipient {
+    #[default]
+    Nobody,
+    /// A sink, and the request's token.
+    Sink(Arc<dyn ReplySink>, u64),
+    /// The caller of one of the handle's `async` methods.
+    Caller(Arc<OneShot>),
 }
 
 impl Responder {
     /// The outcome goes to `sink` as `token`.
     pub fn new(sink: Arc<dyn ReplySink>, token: u64) -> Self {
-        Responder { sink: Some(sink), token }
+        Responder(Recipient::Sink(sink, token))
     }
 
     /// The outcome is discarded.
     pub fn ignore() -> Self {
-        Responder { sink: None, token: 0 }
+        Responder(Recipient::Nobody)
     }
 
-    /// Hands over the outcome and returns the sink, which is to be flushed when no more follow.
+    /// Hands over the outcome and returns the sink, if there is one, which is to be flushed when no more follow.
     pub fn reply(mut self, outcome: Outcome<'_>) -> Option<Arc<dyn ReplySink>> {
-        let sink = self.sink.take()?;
-        contain(|| sink.reply(self.token, outcome));
-        Some(sink)
+        match mem::take(&mut self.0) {
+            Recipient::Nobody => None,
+            Recipient::Sink(sink, token) => {
+                contain(|| sink.reply(token, outcome));
+                Some(sink)
+            }
+            Recipient::Caller(caller) => {
+                contain(|| caller.tell(outcome));
+                None
+            }
+        }
     }
 
     /// See [`ReplySink::refuses_answers`]. A sink that panics refuses nothing.
     pub(crate) fn refuses_answer(&self) -> Option<RequestError> {
-        let sink = self.sink.as_ref()?;
-        contain(|| sink.refuses_answers()).flatten()
+        match &self.0 {
+            Recipient::Nobody => None,
+            Recipient::Sink(sink, _) => contain(|| sink.refuses_answers()).flatten(),
+            // The caller has given up waiting, so the error itself does not matter.
+            Recipient::Caller(caller) => matches!(*caller.fate(), Fate::Over).then_some(RequestError::ShuttingDown),
+        }
     }
 
     /// Fails the request and flushes.
@@ -100,16 +120,19 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        if let Some(sink) = self.sink.take() {
-            contain(|| sink.reply(self.token, Outcome::Failed(RequestError::OutcomeUnknown)));
-            contain(|| sink.flush());
+        if !matches!(self.0, Recipient::Nobody) {
+            Responder(mem::take(&mut self.0)).fail(RequestError::OutcomeUnknown);
         }
     }
 }
 
 impl std::fmt::Debug for Responder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Responder({})", self.token)
+        match self.0 {
+            Recipient::Nobody => write!(f, "Responder(nobody)"),
+            Recipient::Sink(_, token) => write!(f, "Responder({token})"),
+            Recipient::Caller(_) => write!(f, "Responder(caller)"),
+        }
     }
 }
 
@@ -147,16 +170,20 @@ pub struct Applied {
     pub reply: Bytes,
 }
 
-/// A sink for a single request, behind the handle's `async` methods.
+/// Keeps the outcome of a single request until the caller of one of the handle's `async` methods takes it.
 ///
-/// It also keeps the outcome until the caller takes it: with a channel, a request would need a second allocation.
+/// Memory that one thread allocates and another one frees costs several times as much, since the allocator's caches
+/// belong to threads. So this is as a rule freed by the caller, who also allocates the memory for a short reply.
 pub(crate) struct OneShot(Mutex<Fate>);
+
+/// The state machine's reply or answer, on its way to the caller.
+type Reply = SmallVec<[u8; 64]>;
 
 /// State of a request.
 enum Fate {
     /// There is no outcome yet. The waker belongs to the task that waits for it, if there is one.
     Open(Option<Waker>),
-    Known(Result<Applied, RequestError>),
+    Known(Result<(LogId, Reply), RequestError>),
     /// The caller has the outcome, or has given up waiting.
     Over,
 }
@@ -164,23 +191,17 @@ enum Fate {
 impl OneShot {
     pub(crate) fn responder() -> (Responder, Awaited) {
         let shared = Arc::new(OneShot(Mutex::new(Fate::Open(None))));
-        (Responder::new(shared.clone(), 0), Awaited(shared))
+        (Responder(Recipient::Caller(shared.clone())), Awaited(shared))
     }
 
     fn fate(&self) -> MutexGuard<'_, Fate> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
 
-impl ReplySink for OneShot {
-    fn reply(&self, _token: u64, outcome: Outcome<'_>) {
+    fn tell(self: Arc<Self>, outcome: Outcome<'_>) {
         let result = match outcome {
-            Outcome::Applied { term, index, reply } => {
-                Ok(Applied { term, index, reply: Bytes::copy_from_slice(reply) })
-            }
-            Outcome::Answered { answer } => {
-                Ok(Applied { term: Term(0), index: LogIndex::ZERO, reply: Bytes::copy_from_slice(answer) })
-            }
+            Outcome::Applied { term, index, reply } => Ok((LogId::new(term, index), Reply::from_slice(reply))),
+            Outcome::Answered { answer } => Ok((LogId::ZERO, Reply::from_slice(answer))),
             Outcome::Failed(error) => Err(error),
         };
         let mut fate = self.fate();
@@ -188,16 +209,11 @@ impl ReplySink for OneShot {
         let waker = waker.take();
         *fate = Fate::Known(result);
         drop(fate);
+        // Before the caller wakes, so that its reference is the last one.
+        drop(self);
         if let Some(waker) = waker {
             waker.wake();
         }
-    }
-
-    fn flush(&self) {}
-
-    fn refuses_answers(&self) -> Option<RequestError> {
-        // The caller has the outcome or has given up waiting, so the error itself does not matter.
-        (!matches!(*self.fate(), Fate::Open(_))).then_some(RequestError::ShuttingDown)
     }
 }
 
@@ -223,8 +239,12 @@ impl Future for Awaited {
         }
         match mem::replace(&mut *fate, Fate::Over) {
             Fate::Known(result) => {
+                drop(fate);
                 coop.made_progress();
-                Poll::Ready(result)
+                Poll::Ready(result.map(|(LogId { term, index }, reply)| {
+                    let reply = if reply.spilled() { reply.into_vec().into() } else { Bytes::copy_from_slice(&reply) };
+                    Applied { term, index, reply }
+                }))
             }
             Fate::Open(_) | Fate::Over => Poll::Pending,
         }
@@ -258,6 +278,16 @@ mod tests {
         let (responder, outcome) = OneShot::responder();
         responder.reply(applied(b"late"));
         assert_eq!(outcome.await.unwrap().reply, "late");
+    }
+
+    #[tokio::test]
+    async fn replies_of_any_length_arrive_with_their_entry() {
+        for length in [0, 1, 64, 65, 100_000] {
+            let reply: Bytes = (0..length).map(|at| at as u8).collect();
+            let (responder, outcome) = OneShot::responder();
+            assert!(responder.reply(applied(&reply)).is_none(), "there is nothing to flush");
+            assert_eq!(outcome.await, Ok(Applied { term: Term(2), index: LogIndex(3), reply }));
+        }
     }
 
     /// Like a sink that sends to a channel whose receiver is gone, and unwraps the error.
