@@ -15,6 +15,12 @@ use crate::reply::{Applied, OneShot, RequestError, Responder};
 use crate::snapshot::SnapshotError;
 use crate::standing::Standing;
 
+/// Size up to which a command's memory is freed by the caller that waits for it, and not by the loop, in bytes.
+///
+/// The allocator keeps blocks of such sizes for the thread that frees them, and the caller is about to need another one. On
+/// the loop's thread each would take the lock of the caller's heap. Larger commands are not kept for that long.
+const FREED_BY_CALLER: usize = 1024;
+
 /// How fresh a read must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Consistency {
@@ -86,7 +92,8 @@ pub(crate) enum Request {
     },
     Read(Batch<ReadRequest>),
     ChangeMembership {
-        change: MembershipChange,
+        /// Boxed, so that the other requests take less room in the queue.
+        change: Box<MembershipChange>,
         responder: Responder,
     },
     Status(oneshot::Sender<Status>),
@@ -216,7 +223,9 @@ impl Raft {
     /// See [`RequestError`]: it says whether the command may have taken effect.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Applied, RequestError> {
         let (responder, outcome) = OneShot::responder();
-        self.propose_all(smallvec![Proposal { command: command.into(), responder }]);
+        let command: Bytes = command.into();
+        let _freed_here = (command.len() <= FREED_BY_CALLER).then(|| command.clone());
+        self.propose_all(smallvec![Proposal { command, responder }]);
         outcome.await
     }
 
@@ -266,7 +275,7 @@ impl Raft {
 
     /// The same as [`change_membership`](Self::change_membership), without waiting: the outcome goes to `responder`.
     pub fn change_membership_with(&self, change: MembershipChange, responder: Responder) {
-        self.send(Request::ChangeMembership { change, responder });
+        self.send(Request::ChangeMembership { change: Box::new(change), responder });
     }
 
     /// Proposes many commands at once; outcomes go to their responders. Never waits: what is too much is answered

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc as queue, watch};
 
 use crate::alarms::Alarms;
 use crate::group::Group;
-use crate::handle::{Asked, Stopped, refuse};
+use crate::handle::{Asked, Request, Stopped, refuse};
 use crate::inbox::{Fatal, Internal, Life, News};
 use crate::member::MemberInfo;
 use crate::node::{Control, GroupError, GroupStatus};
@@ -160,9 +160,13 @@ impl<T: Transport> Host<T> {
                 Some(asked) = self.inlets.requests.recv() => Happened::Request(asked),
                 () = &mut timer => Happened::Time,
             };
-            self.take_in(self.now(), first)?;
-            self.drain()?;
+            let now = self.now();
+            self.take_in(now, first)?;
+            self.drain(now)?;
             self.follow_up().await;
+            while self.hear_of_prompt_writes() {
+                self.follow_up().await;
+            }
             self.outlets.flusher.flush();
             if let Some(thread) = self.outlets.lost {
                 return Err(self.why_lost(thread));
@@ -173,7 +177,20 @@ impl<T: Transport> Host<T> {
             if let Some(result) = self.ended.take() {
                 return Ok(result);
             }
+            self.outlets.courtesy.end_round().await;
         }
+    }
+
+    /// Tells the groups of their writes that were durable at once. Returns whether there were any.
+    fn hear_of_prompt_writes(&mut self) -> bool {
+        if self.outlets.durable.is_empty() {
+            return false;
+        }
+        let now = self.now();
+        while let Some((life, seq)) = self.outlets.durable.pop_front() {
+            self.news(now, life, Internal::Core(Input::Persisted(seq)));
+        }
+        true
     }
 
     /// Gives a turn to each group in which something has happened.
@@ -217,7 +234,7 @@ impl<T: Transport> Host<T> {
     }
 
     /// Takes in what else has come, in the order of urgency.
-    fn drain(&mut self) -> Result<(), Fatal> {
+    fn drain(&mut self, mut now: Instant) -> Result<(), Fatal> {
         for _ in 0..MAX_DRAIN {
             let next = if let Ok(news) = self.inlets.internal.try_recv() {
                 Happened::Internal(news)
@@ -228,7 +245,11 @@ impl<T: Transport> Host<T> {
             } else {
                 return Ok(());
             };
-            self.take_in(self.now(), next)?;
+            // These only join a queue until their group's turn, which has a time of its own.
+            if !matches!(next, Happened::Request(Asked::Group(_, Request::Propose { .. } | Request::Read(_)))) {
+                now = self.now();
+            }
+            self.take_in(now, next)?;
         }
         Ok(())
     }

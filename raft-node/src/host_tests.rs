@@ -78,7 +78,7 @@ async fn a_node_that_is_barred_from_a_group_writes_nothing_when_its_machine_fail
         let written = has_written.clone();
         host.outlets.log = Box::new(move |_, _| {
             written.store(true, Ordering::Relaxed);
-            true
+            crate::writer::Taken::Pending
         });
         assert!(host.reception.refused(NodeId(2), CloseCode::WrongIncarnation, "another disk".into()));
         let opened = open_group(host, Leaving(channel().0));

@@ -1,6 +1,6 @@
 //! Starting and stopping a node: everything opened, checked and wired, on a thread of its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,6 +21,7 @@ use tokio::task::JoinError;
 use crate::activity::Activity;
 use crate::builder::StartError;
 use crate::clock::Clock;
+use crate::courtesy::Courtesy;
 use crate::doorkeeper::Doorkeeper;
 use crate::handle::{Asked, Stopped};
 use crate::host::{Ended, Host, Inlets};
@@ -475,11 +476,21 @@ fn wire<S: Storage, T: Transport, H>(
         metrics: metrics.clone(),
     };
     let roster = Roster::new(configured, (id, info), doorkeeper);
-    let flusher = Flusher::default();
-    let log = writer.scribe;
-    let (commits, activity) = (metrics.commits.clone(), Activity::default());
-    let outlets =
-        Outlets { transport, roster, log, reader, incoming, lost: None, flusher, timings, pace, commits, activity };
+    let outlets = Outlets {
+        transport,
+        roster,
+        log: writer.scribe,
+        durable: VecDeque::new(),
+        reader,
+        incoming,
+        lost: None,
+        flusher: Flusher::default(),
+        timings,
+        pace,
+        commits: metrics.commits.clone(),
+        activity: Activity::default(),
+        courtesy: Courtesy::default(),
+    };
     let inlets = Inlets { internal, network, requests: asked };
     let mut host = Host::new(inlets, outlets, tools, reception, metrics.strays);
     match begin(&mut host, ends) {

@@ -107,6 +107,7 @@ mod clock;
 mod commits;
 pub mod config;
 pub mod conformance;
+mod courtesy;
 mod disk;
 mod doorkeeper;
 mod durations;

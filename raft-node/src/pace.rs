@@ -78,15 +78,15 @@ impl Pace {
     }
 
     /// A sync of the log begins. Reported so that one that hangs counts before it ends.
-    pub(crate) fn syncs(&self) {
-        self.syncing.store((self.origin.elapsed().as_nanos() as u64).max(1), Ordering::Relaxed);
+    pub(crate) fn syncs(&self, now: Instant) {
+        self.syncing.store((now.duration_since(self.origin).as_nanos() as u64).max(1), Ordering::Relaxed);
     }
 
     /// A sync of the log has ended. `bytes`: size of the new entries in it.
-    pub(crate) fn synced(&self, took: Duration, bytes: usize) {
+    pub(crate) fn synced(&self, now: Instant, took: Duration, bytes: usize) {
         // `syncing` is cleared only after this: if this call closes a window, the sync's part in it counts as that of
         // one in progress.
-        self.see(|rule, now| {
+        self.see(now, |rule, now| {
             rule.grown(now, bytes as u64);
             rule.note(now, Sign::Synced, took);
         });
@@ -95,7 +95,7 @@ impl Pace {
 
     /// An entry that was proposed here has been committed. `took`: how long that took.
     pub(crate) fn committed(&self, took: Duration) {
-        self.see(|rule, now| rule.note(now, Sign::Committed, took));
+        self.see(Instant::now(), |rule, now| rule.note(now, Sign::Committed, took));
     }
 
     /// Notes `bytes` of work that are done, or about to be. Returns how long to rest before more work in this lane.
@@ -110,10 +110,10 @@ impl Pace {
 
     /// Reports a latency, unless the rule is locked: then it is left out. The log's writer and the groups must not wait
     /// for background work, whose thread may have been preempted while it held the lock.
-    fn see(&self, f: impl FnOnce(&mut Rule, Duration)) {
+    fn see(&self, now: Instant, f: impl FnOnce(&mut Rule, Duration)) {
         if let Ok(mut rule) = self.rule.try_lock() {
             rule.pending = self.pending();
-            f(&mut rule, self.origin.elapsed());
+            f(&mut rule, now.duration_since(self.origin));
         }
     }
 

@@ -1,14 +1,16 @@
 //! Where the outputs of the groups' cores go: parts that all groups of the node share, and parts of each group.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc;
 
 use raft_core::driver::{Ports, RequestError};
-use raft_core::{Envelope, Event, Fetch, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Write};
+use raft_core::{Envelope, Event, Fetch, Instant, LogId, LogIndex, SendSnapshot, SnapshotId, Write, WriteSeq};
 use raft_net::Transport;
 
 use crate::activity::Activity;
 use crate::applier::Job;
+use crate::courtesy::Courtesy;
 use crate::durations::Durations;
 use crate::handle::ReadRequest;
 use crate::inbox::Life;
@@ -20,13 +22,15 @@ use crate::roster::Roster;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::manager::{Manager, Task};
 use crate::timings::{Pulse, Timings};
-use crate::writer::Scribe;
+use crate::writer::{Scribe, Taken};
 
 /// What all groups share: one log, one connection to each peer.
 pub(crate) struct Outlets<T> {
     pub(crate) transport: T,
     pub(crate) roster: Roster,
     pub(crate) log: Scribe,
+    /// Writes that were durable as soon as they were handed over, and of which their groups have yet to hear.
+    pub(crate) durable: VecDeque<(Life, WriteSeq)>,
     pub(crate) reader: mpsc::Sender<Question>,
     pub(crate) incoming: Arc<Incoming>,
     /// Name of a thread that has ended and does not take its work any more. The node stops then.
@@ -38,6 +42,7 @@ pub(crate) struct Outlets<T> {
     /// How long entries take to commit that were proposed on this node.
     pub(crate) commits: Arc<Durations>,
     pub(crate) activity: Activity,
+    pub(crate) courtesy: Courtesy,
 }
 
 /// The parts of one group.
@@ -92,8 +97,11 @@ impl<T: Transport> Ports for Desk<'_, T> {
             timings.ordered();
         }
         self.node.activity.writes(&write);
-        if !(self.node.log)(self.own.life, write) {
-            self.node.lost = Some("writer");
+        let (life, seq) = (self.own.life, write.seq);
+        match (self.node.log)(life, write) {
+            Taken::Pending => {}
+            Taken::Durable => self.node.durable.push_back((life, seq)),
+            Taken::Lost => self.node.lost = Some("writer"),
         }
     }
 
@@ -104,13 +112,15 @@ impl<T: Transport> Ports for Desk<'_, T> {
 
     fn apply(&mut self, job: Job) {
         self.node.activity.applies(&job);
+        match &job {
+            Job::Apply { waiting, .. } => self.node.courtesy.answers(waiting.len()),
+            Job::Query(reads) => self.node.courtesy.answers(reads.len()),
+            Job::Restore(restore) => self.own.snapshots.restores(restore.id),
+        }
         if let Job::Apply { entries, .. } = &job
             && let Some(last) = entries.last_index()
         {
             self.own.snapshots.ledger.applied(last, entries.byte_len() as u64);
-        }
-        if let Job::Restore(restore) = &job {
-            self.own.snapshots.restores(restore.id);
         }
         // If the state machine has failed, the job is dropped, and its requests are answered with an unknown outcome.
         if !self.own.applier.submit(job) {

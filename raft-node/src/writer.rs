@@ -75,18 +75,30 @@ impl Watch {
     fn write<S: Storage>(&self, storage: &mut S, batch: &[(GroupId, Write)], bytes: usize) -> Result<(), StorageError> {
         let (timings, since) = (self.timings.as_deref(), Instant::now());
         let begun = timings.map(Timings::begun);
-        self.pace.syncs();
+        self.pace.syncs(since);
         storage.write(batch)?;
         let took = since.elapsed();
-        self.pace.synced(took, bytes);
+        self.pace.synced(since + took, took, bytes);
         self.syncs.add(took);
         timings.zip(begun).inspect(|(timings, begun)| timings.synced(*begun));
         Ok(())
     }
 }
 
-/// Takes a write of a group. `false`: the writer is gone.
-pub(crate) type Scribe = Box<dyn FnMut(Life, Write) -> bool + Send>;
+/// Takes a write of a group.
+pub(crate) type Scribe = Box<dyn FnMut(Life, Write) -> Taken + Send>;
+
+/// What has become of a write that the loop has handed over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Taken {
+    /// The loop will hear through its inbox that it is durable, or that it has failed.
+    Pending,
+    /// It is durable already. The inbox is not told: that would wake the loop while it runs, and on a runtime with
+    /// several threads another thread with it.
+    Durable,
+    /// The writer is gone, or this write or an earlier one has failed: the node stops.
+    Lost,
+}
 
 /// Access to the log's storage.
 pub(crate) struct Writer {
@@ -107,13 +119,15 @@ pub(crate) fn spawn<S: Storage>(storage: S, inbox: Inbox, watch: Watch) -> std::
     let (storage, watch) = (Arc::new(Mutex::new(storage)), Arc::new(watch));
     let scribe: Scribe = if is_prompt {
         let (storage, inbox, watch) = (storage.clone(), inbox.clone(), watch.clone());
+        let mut has_failed = false;
         Box::new(move |life, write| {
-            write_at_once(&mut *lock(&storage), &inbox, &watch, life, write);
-            true
+            // A later write that succeeds would vouch for the one that has failed.
+            has_failed = has_failed || !write_at_once(&mut *lock(&storage), &inbox, &watch, life.group, write);
+            if has_failed { Taken::Lost } else { Taken::Durable }
         })
     } else {
         let orders = orders.clone();
-        Box::new(move |life, write| orders.send(Order::Write(life, write)).is_ok())
+        Box::new(move |life, write| orders.send(Order::Write(life, write)).map_or(Taken::Lost, |()| Taken::Pending))
     };
     let thread = Builder::new().name("raft-writer".into()).spawn(move || run(&storage, &queue, &inbox, &watch))?;
     Ok(Writer { scribe, orders, thread })
@@ -124,13 +138,11 @@ fn lock<S>(storage: &Mutex<S>) -> MutexGuard<'_, S> {
     storage.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Writes on the loop's own thread. The loop hears of the result through its inbox, as from the writer.
-fn write_at_once<S: Storage>(storage: &mut S, inbox: &Inbox, watch: &Watch, life: Life, write: Write) {
-    let (seq, bytes) = (write.seq, write.entries.byte_len());
-    inbox.send(match watch.write(storage, &[(life.group, write)], bytes) {
-        Ok(()) => News::Group(life, Internal::Core(Input::Persisted(seq))),
-        Err(error) => News::Fatal(Fatal::Storage(error)),
-    });
+/// Writes on the loop's own thread. Returns whether that has succeeded; if not, the inbox is told why.
+fn write_at_once<S: Storage>(storage: &mut S, inbox: &Inbox, watch: &Watch, group: GroupId, write: Write) -> bool {
+    let bytes = write.entries.byte_len();
+    let written = watch.write(storage, &[(group, write)], bytes);
+    written.map_err(|error| inbox.send(News::Fatal(Fatal::Storage(error)))).is_ok()
 }
 
 fn run<S: Storage>(storage: &Mutex<S>, queue: &Receiver<Order>, inbox: &Inbox, watch: &Watch) {
@@ -241,7 +253,7 @@ fn look<S: Storage>(storage: &mut S, group: GroupId, begin: &Begin) -> Result<Fo
 #[cfg(test)]
 mod tests {
     use raft_core::{Entries, EntryKind, HardState, LogIndex, Segment, Term};
-    use raft_storage::{Identity, MemoryReader, MemoryStorage, Options, RocksStorage, StorageReader};
+    use raft_storage::{Identity, MemoryReader, MemoryStorage, Options, RocksStorage};
     use tokio::sync::mpsc::UnboundedReceiver;
 
     use super::*;
@@ -251,6 +263,7 @@ mod tests {
         storage: MemoryStorage,
         asked: Sender<usize>,
         answer: Receiver<bool>,
+        is_prompt: bool,
     }
 
     impl Storage for Disk {
@@ -266,6 +279,10 @@ mod tests {
                 return self.storage.write(batch);
             }
             Err(StorageError::engine("sync", "a failure was asked for"))
+        }
+
+        fn is_prompt(&self) -> bool {
+            self.is_prompt
         }
 
         fn reader(&self) -> MemoryReader {
@@ -286,6 +303,7 @@ mod tests {
     }
 
     struct Bench {
+        scribe: Option<Scribe>,
         writer: Sender<Order>,
         thread: JoinHandle<()>,
         inbox: UnboundedReceiver<News>,
@@ -298,12 +316,16 @@ mod tests {
     }
 
     fn bench() -> Bench {
+        Bench { scribe: None, ..bench_with(false) }
+    }
+
+    fn bench_with(is_prompt: bool) -> Bench {
         let (asked_sender, asked) = channel();
         let (answer, answer_receiver) = channel();
-        let disk = Disk { storage: MemoryStorage::new(), asked: asked_sender, answer: answer_receiver };
+        let disk = Disk { storage: MemoryStorage::new(), asked: asked_sender, answer: answer_receiver, is_prompt };
         let (sender, inbox) = Inbox::new();
-        let Writer { scribe: _, orders, thread } = spawn(disk, sender, watch()).expect("a thread");
-        Bench { writer: orders, thread, inbox, asked, answer }
+        let Writer { scribe, orders, thread } = spawn(disk, sender, watch()).expect("a thread");
+        Bench { scribe: Some(scribe), writer: orders, thread, inbox, asked, answer }
     }
 
     fn write(seq: u64) -> Order {
@@ -348,26 +370,20 @@ mod tests {
     }
 
     #[test]
-    fn what_is_prompt_is_written_by_the_caller_and_reported_all_the_same() {
-        let mut storage = MemoryStorage::new();
-        let reader = storage.reader();
-        let (sender, mut inbox) = Inbox::new();
-        let start = |storage, inbox| spawn(storage, inbox, watch()).expect("a thread");
-        let Writer { mut scribe, orders, thread } = start(storage, sender.clone());
-        let Order::Write(life, first) = write(1) else { panic!("it is a write") };
-        assert!(scribe(life, first));
-        let found = reader.entries(life.group, LogIndex(1), LogIndex(1), 100).expect("in memory");
-        assert_eq!(found.len(), 1);
-        assert_eq!(persisted(inbox.try_recv().ok().as_ref()), (1, 1));
-        drop((scribe, orders));
-        thread.join().expect("it ends");
-
-        storage = MemoryStorage::new();
-        storage.fail_next_sync();
-        let mut writer = start(storage, sender);
-        let Order::Write(life, write) = write(1) else { panic!("it is a write") };
-        (writer.scribe)(life, write);
-        assert!(matches!(inbox.try_recv(), Ok(News::Fatal(Fatal::Storage(_)))));
+    fn what_is_prompt_is_written_by_the_caller_and_nothing_after_a_failure() {
+        let mut bench = bench_with(true);
+        let mut scribe = bench.scribe.take().expect("it has one");
+        let mut hand_over = |seq, succeeds| {
+            bench.answer.send(succeeds).expect("the disk listens");
+            let Order::Write(life, write) = write(seq) else { panic!("it is a write") };
+            scribe(life, write)
+        };
+        assert_eq!(hand_over(1, true), Taken::Durable);
+        assert!(bench.inbox.is_empty(), "the loop is not woken");
+        assert_eq!(hand_over(2, false), Taken::Lost);
+        assert!(matches!(bench.inbox.try_recv(), Ok(News::Fatal(Fatal::Storage(_)))));
+        assert_eq!(hand_over(2, true), Taken::Lost, "although this disk would take it");
+        assert_eq!(bench.asked.try_iter().count(), 2);
     }
 
     #[test]

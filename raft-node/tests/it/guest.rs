@@ -10,6 +10,7 @@ use raft_net::memory::MemoryNetwork;
 use raft_node::{Consistency, Raft, Replies, RequestError, StateMachine, Work};
 use raft_storage::{MemoryReader, MemoryStorage, RecoveredLog, Storage, StorageError};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 pub(crate) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -127,6 +128,32 @@ async fn a_command_is_written_and_applied_on_the_thread_of_whoever_proposes_it()
         assert!(threads.len() > 100, "{threads:?}");
         assert!(threads.iter().all(|thread| *thread == here), "{threads:?}, and this is {here:?}");
     }
+}
+
+/// Tokio's runtime for several threads runs a task that was just woken first. A loop that is woken by each caller in turn
+/// would make a write of each command. With one worker the order of the tasks does not depend on chance.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn callers_that_wait_for_their_replies_share_writes() {
+    const CALLERS: usize = 32;
+    const ROUNDS: usize = 200;
+    let ((inbound, inbox), seen) = (mpsc::channel(64), Seen::default());
+    let endpoint = MemoryNetwork::new().endpoint(NodeId(1), inbound);
+    let builder = Raft::builder(Counter::default()).identity(NodeId(1), "guest");
+    let raft = builder.start_here(Log(MemoryStorage::new(), seen.clone()), endpoint, inbox).await.expect("started");
+    raft.leader().wait_for(Option::is_some).await.expect("it runs");
+    let mut callers = JoinSet::new();
+    for raft in std::iter::repeat_n(raft.clone(), CALLERS) {
+        callers.spawn(async move {
+            for _ in 0..ROUNDS {
+                raft.propose("x").await.expect("applied");
+            }
+        });
+    }
+    callers.join_all().await;
+    raft.shutdown();
+    raft.stopped().await.expect("it stops");
+    let writes = seen.writing.lock().expect("nobody panics").len();
+    assert!(writes < CALLERS * ROUNDS / 4, "{writes} writes for {} commands", CALLERS * ROUNDS);
 }
 
 /// Applies everything, and forgets to answer some of it.
