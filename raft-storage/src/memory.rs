@@ -41,7 +41,7 @@ pub struct MemoryStorage {
     live: Arc<Mutex<Image>>,
     /// Outline of each live log, so that a write is checked without a walk through the entries.
     outlines: BTreeMap<GroupId, Outline>,
-    /// `None` as long as it has never differed from the live image: a node that only calls `write` needs no copy.
+    /// `None` stands for the live image, until something is submitted or a crash is simulated: a node needs no copy.
     durable: Option<Image>,
     unsynced: Vec<(GroupId, Write)>,
     /// Pinned founders of each group; durable at once.
@@ -72,6 +72,7 @@ impl GroupImage {
             }
             let rest = self.segments.first().and_then(|first| first.slice(last.index.next(), LogIndex::MAX));
             self.segments.splice(..self.segments.len().min(1), rest);
+            self.segments.shrink_to(4 * self.segments.len());
             (self.start, self.membership) = (*last, Some(membership.clone()));
         }
         if let Some(from) = write.truncate_from {

@@ -3,6 +3,7 @@
 mod file;
 mod frame;
 mod index;
+mod newest;
 mod parts;
 mod reader;
 mod record;

@@ -11,6 +11,7 @@ use raft_core::{GroupId, HardState, LogIndex, Segment};
 use super::file::{self, FORMAT, PAGE, SegmentFile, Title, Titled};
 use super::frame::{self, Place};
 use super::index::{self, Index, Location};
+use super::newest::Newest;
 use super::record::{self, Piece, Record, Start};
 use super::spans::Spans;
 use crate::error::StorageError;
@@ -60,22 +61,6 @@ struct Replay<'a> {
 
 /// Segments by their numbers.
 type Files<'a> = BTreeMap<u64, &'a SegmentFile>;
-
-/// The segment that is written to.
-struct Newest {
-    file: Arc<SegmentFile>,
-    /// What the last write has put into it, and at which offset.
-    last_write: Vec<u8>,
-    offset: usize,
-}
-
-impl Newest {
-    fn new(file: Arc<SegmentFile>, bytes: &[u8], ends: Ends) -> Self {
-        // The first frame is written together with the title.
-        let offset = if ends.last == PAGE { 0 } else { ends.last };
-        Newest { file, last_write: bytes[offset..bytes.len().min(ends.end as usize)].to_vec(), offset }
-    }
-}
 
 /// Where the frames of a segment end.
 #[derive(Clone, Copy)]
@@ -206,7 +191,11 @@ impl Replay<'_> {
             self.index.add_segment(file.clone());
             let ends = self.segment(title, &bytes, is_last)?;
             (end, previous) = (ends.end, ends.previous);
-            active = Some(Newest::new(file, &bytes, ends));
+            // The last segment may turn out to be unused, and then the one before it is the newest.
+            if at + 2 >= begun.len() {
+                drop(active);
+                active = Some(Newest::new(file, &bytes, ends.last..ends.end as usize));
+            }
             buffer = bytes.into();
         }
         let journal = begun[0].journal;
@@ -223,9 +212,10 @@ impl Replay<'_> {
             }
             spare = Some(file);
         }
+        drop(buffer);
         let Some(newest) = active else { return Ok(None) };
         let logs = self.outlines()?;
-        settle(&newest).map_err(|error| StorageError::engine("write the log", error))?;
+        newest.settle().map_err(|error| StorageError::engine("write the log", error))?;
         spare.as_ref().map_or(Ok(()), wipe).map_err(|error| StorageError::engine("wipe a segment", error))?;
         Ok(Some(Replayed { journal, index: self.index, logs, active: newest.file, end, previous, spare }))
     }
@@ -357,13 +347,10 @@ impl Replay<'_> {
         for (&group, state) in self.states.iter().filter(|(group, _)| !self.deleted.contains(group)) {
             let log = self.outline(group, state, self.spans.get(&group).unwrap_or(&none), &files);
             if cfg!(debug_assertions) {
-                // This also fails if the disk does, and that is an error like any other.
                 let again = self.outline(group, state, &none, &files);
-                if let (Ok(_), Err(StorageError::Engine { .. })) = (&log, &again) {
-                    again?;
-                } else {
-                    assert_eq!(log.as_ref().ok(), again.as_ref().ok(), "the spans of group {group} are wrong");
-                }
+                let is_unread = |log: &_| matches!(log, Err(StorageError::Engine { .. } | StorageError::Record { .. }));
+                let agree = is_unread(&log) || is_unread(&again) || format!("{log:?}") == format!("{again:?}");
+                assert!(agree, "the spans of group {group} are wrong: {log:?}, and without them {again:?}");
             }
             logs.insert(group, log?);
         }
@@ -483,18 +470,6 @@ fn is_sound(body: &[u8]) -> bool {
         Some(Record::Checkpoint { .. }) => true,
         None => false,
     })
-}
-
-/// Writes and syncs the last frame again, and erases the header of an incomplete frame behind it.
-///
-/// The last frame may exist only in the kernel's memory: the process was killed before the sync, or the sync failed and
-/// the kernel marked the pages clean all the same.
-fn settle(newest: &Newest) -> io::Result<()> {
-    let Newest { file, last_write, offset } = newest;
-    let zeros = frame::HEADER.min(file.capacity as usize - offset - last_write.len());
-    let parts = [last_write, &[0; frame::HEADER][..zeros]];
-    file.write(&mut parts.map(IoSlice::new), *offset as u64)?;
-    file.sync()
 }
 
 /// Erases the title and the first frame's header of a segment that was never begun. Otherwise, remains of the

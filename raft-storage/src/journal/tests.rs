@@ -86,3 +86,50 @@ fn the_next_segment_is_filled_while_frames_are_small_and_there_is_time() {
     let log = open(dir.path(), &options).recover(GroupId::FIRST).unwrap();
     assert_eq!(log.last_index, index);
 }
+
+/// Opens a journal with the entries 1 to 4, in two pieces, behind which `forge` has put a frame that no node would write.
+fn open_forged(forge: impl FnOnce(&mut Parts, &RecoveredLog)) -> Result<RecoveredLog, StorageError> {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = open(dir.path(), &JournalOptions::default());
+    for first in [1, 3] {
+        let (group, write) = append(LogIndex(first));
+        storage.write(&[(group, Write { entries: commands(first, 2, 1).into(), ..write })]).unwrap();
+    }
+    let mut body = Parts::default();
+    forge(&mut body, &storage.recover(GroupId::FIRST).unwrap());
+    storage.commit(&mut body).unwrap();
+    drop(storage);
+    JournalStorage::open(dir.path(), &Identity::new("test", NodeId(1)), &JournalOptions::default())?
+        .recover(GroupId::FIRST)
+}
+
+fn commands(first: u64, count: usize, term: u64) -> Segment {
+    Segment::pack(LogIndex(first), Term(term), EntryKind::Command, &vec![b"x"; count]).unwrap()
+}
+
+/// Entries are not read a second time. That must hide no hole and no overlap, even if all checksums are right.
+#[test]
+fn entries_that_do_not_fit_together_are_refused_although_their_frames_are_whole() {
+    for first in [4, 6] {
+        let write = Write { entries: commands(first, 2, 1).into(), ..append(LogIndex(first)).1 };
+        let opened = open_forged(|body, _| record::put_write(body, GroupId::FIRST, &write, false, &mut Vec::new()));
+        assert!(matches!(opened, Err(StorageError::Gap { expected: LogIndex(5), .. })), "{first}: {opened:?}");
+    }
+    let moved = |entries: Segment| {
+        open_forged(|body, _| _ = record::put_moved(body, GroupId::FIRST, entries.first_index(), entries.bytes()))
+    };
+    assert_eq!(moved(commands(1, 2, 1)).unwrap().last_index, LogIndex(4));
+    assert!(matches!(moved(commands(1, 1, 1)), Err(StorageError::Gap { expected: LogIndex(2), .. })));
+    assert!(matches!(moved(commands(3, 2, 2)), Err(StorageError::Damaged { .. })));
+}
+
+#[test]
+fn a_checkpoint_says_where_the_log_ends() {
+    let ending_with = |last| {
+        open_forged(|body, log| {
+            record::put_checkpoint(body, GroupId::FIRST, &RecoveredLog { last_index: LogIndex(last), ..log.clone() });
+        })
+    };
+    assert_eq!(ending_with(3).unwrap().last_index, LogIndex(3));
+    assert!(matches!(ending_with(5), Err(StorageError::Gap { expected: LogIndex(5), .. })));
+}
