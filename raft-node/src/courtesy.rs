@@ -4,9 +4,14 @@
 //! that sleeps after it has answered many callers is therefore woken by the first of them that asks again, takes in that
 //! one request, sleeps, and is woken by the next: each time on whichever thread the caller runs. If the loop goes to the
 //! back of the queue instead, nobody has to wake it, and it finds all requests at once.
+//!
+//! A runtime with a single thread, such as the node's own, runs its tasks in the order in which they were woken. There the
+//! loop need not step back.
 
 use std::future::poll_fn;
 use std::task::Poll;
+
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Rounds with a single answer after which the loop steps back all the same: callers that it serves one after the other
 /// look like a single one.
@@ -29,7 +34,7 @@ impl Courtesy {
 
     /// Ends a round of the loop, and lets all tasks that are ready go first if several callers may be among them.
     pub(crate) async fn end_round(&mut self) {
-        if self.is_due() {
+        if self.is_due() && Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread {
             step_back().await;
         }
     }

@@ -224,7 +224,7 @@ impl Raft {
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<Applied, RequestError> {
         let (responder, outcome) = OneShot::responder();
         let command: Bytes = command.into();
-        let _freed_here = (command.len() <= FREED_BY_CALLER).then(|| command.clone());
+        let _freed_here = (command.len() <= FREED_BY_CALLER && command.is_unique()).then(|| command.clone());
         self.propose_all(smallvec![Proposal { command, responder }]);
         outcome.await
     }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use raft_core::{GroupId, Input, Instant, NodeId};
 use raft_net::{CloseCode, Inbound, Transport};
 use tokio::sync::{mpsc as queue, watch};
+use tokio::task::coop;
 
 use crate::alarms::Alarms;
 use crate::group::Group;
@@ -50,6 +51,8 @@ enum Happened {
     Internal(News),
     Network(Inbound),
     Request(Asked),
+    /// Writes of the last round were durable at once.
+    Written,
     Time,
 }
 
@@ -153,20 +156,24 @@ impl<T: Transport> Host<T> {
                 set_to = due.min(self.now() + LONGEST_SLEEP);
                 timer.as_mut().reset(self.tools.clock.timer(set_to));
             }
-            let first = tokio::select! {
-                biased;
-                Some(news) = self.inlets.internal.recv() => Happened::Internal(news),
-                Some(inbound) = self.inlets.network.recv() => Happened::Network(inbound),
-                Some(asked) = self.inlets.requests.recv() => Happened::Request(asked),
-                () = &mut timer => Happened::Time,
+            let first = if self.outlets.durable.is_empty() {
+                tokio::select! {
+                    biased;
+                    Some(news) = self.inlets.internal.recv() => Happened::Internal(news),
+                    Some(inbound) = self.inlets.network.recv() => Happened::Network(inbound),
+                    Some(asked) = self.inlets.requests.recv() => Happened::Request(asked),
+                    () = &mut timer => Happened::Time,
+                }
+            } else {
+                // There is no need to wait, but other tasks must get their share. And a whole round follows: without a
+                // look at the network, the time that the writes took would count against the peers.
+                coop::consume_budget().await;
+                Happened::Written
             };
             let now = self.now();
             self.take_in(now, first)?;
             self.drain(now)?;
             self.follow_up().await;
-            while self.hear_of_prompt_writes() {
-                self.follow_up().await;
-            }
             self.outlets.flusher.flush();
             if let Some(thread) = self.outlets.lost {
                 return Err(self.why_lost(thread));
@@ -179,18 +186,6 @@ impl<T: Transport> Host<T> {
             }
             self.outlets.courtesy.end_round().await;
         }
-    }
-
-    /// Tells the groups of their writes that were durable at once. Returns whether there were any.
-    fn hear_of_prompt_writes(&mut self) -> bool {
-        if self.outlets.durable.is_empty() {
-            return false;
-        }
-        let now = self.now();
-        while let Some((life, seq)) = self.outlets.durable.pop_front() {
-            self.news(now, life, Internal::Core(Input::Persisted(seq)));
-        }
-        true
     }
 
     /// Gives a turn to each group in which something has happened.
@@ -245,7 +240,7 @@ impl<T: Transport> Host<T> {
             } else {
                 return Ok(());
             };
-            // These only join a queue until their group's turn, which has a time of its own.
+            // No promise depends on when these have come, and there may be thousands of them.
             if !matches!(next, Happened::Request(Asked::Group(_, Request::Propose { .. } | Request::Read(_)))) {
                 now = self.now();
             }
@@ -316,6 +311,11 @@ impl<T: Transport> Host<T> {
                     }
                 }
                 self.control(now, control);
+            }
+            Happened::Written => {
+                while let Some((life, seq)) = self.outlets.durable.pop_front() {
+                    self.news(now, life, Internal::Core(Input::Persisted(seq)));
+                }
             }
             // `follow_up` finds the groups whose alarms are due.
             Happened::Time => {}

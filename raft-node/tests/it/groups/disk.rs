@@ -23,6 +23,7 @@ struct Fragile {
     broken: Arc<AtomicBool>,
     /// While it is closed, writes wait.
     busy: Gate,
+    is_prompt: bool,
 }
 
 impl Storage for Fragile {
@@ -38,6 +39,10 @@ impl Storage for Fragile {
             return Err(StorageError::engine("sync", "as asked"));
         }
         self.storage.write(batch)
+    }
+
+    fn is_prompt(&self) -> bool {
+        self.is_prompt
     }
 
     fn reader(&self) -> MemoryReader {
@@ -59,10 +64,19 @@ impl Storage for Fragile {
 
 #[tokio::test]
 async fn a_log_that_fails_ends_the_node_with_all_its_groups() {
+    fail_a_write(false).await;
+}
+
+#[tokio::test]
+async fn so_does_a_log_that_the_loop_writes_by_itself() {
+    fail_a_write(true).await;
+}
+
+async fn fail_a_write(is_prompt: bool) {
     let broken = Arc::new(AtomicBool::new(false));
     let (inbound, inbox) = mpsc::channel(64);
     let transport = MemoryNetwork::new().endpoint(NodeId(1), inbound);
-    let storage = Fragile { storage: MemoryStorage::new(), broken: broken.clone(), busy: Gate::default() };
+    let storage = Fragile { storage: MemoryStorage::new(), broken: broken.clone(), busy: Gate::default(), is_prompt };
     let builder = Node::builder().identity(NodeId(1), "groups");
     let node = builder.start_with(storage, transport, inbox).await.expect("started");
     let mut rafts = Vec::new();
@@ -89,7 +103,8 @@ async fn a_node_without_others_finishes_its_writes_before_it_ends() {
     let busy = Gate::default();
     let (inbound, inbox) = mpsc::channel(64);
     let transport = MemoryNetwork::new().endpoint(NodeId(1), inbound);
-    let storage = Fragile { storage: MemoryStorage::new(), broken: Arc::default(), busy: busy.clone() };
+    let storage =
+        Fragile { storage: MemoryStorage::new(), broken: Arc::default(), busy: busy.clone(), is_prompt: false };
     let builder = Node::builder().identity(NodeId(1), "groups");
     let node = builder.start_with(storage, transport, inbox).await.expect("started");
     let raft = node.create_group(GroupId(1), Numbers::default(), GroupOptions::new()).await.expect("opened");
@@ -130,7 +145,7 @@ async fn a_log_that_fails_does_not_leave_followers_asleep() {
         let (inbound, inbox) = mpsc::channel(4096);
         let transport = Lingering(ManuallyDrop::new(network.endpoint(id, inbound)));
         let broken = if id == NodeId(1) { broken.clone() } else { Arc::default() };
-        let storage = Fragile { storage: MemoryStorage::new(), broken, busy: Gate::default() };
+        let storage = Fragile { storage: MemoryStorage::new(), broken, busy: Gate::default(), is_prompt: false };
         let builder = Node::builder().identity(id, "groups").peers(IDS.map(|id| (id, format!("memory:{id}"))));
         nodes.insert(id, builder.start_with(storage, transport, inbox).await.expect("started"));
     }
