@@ -16,15 +16,20 @@ use tempfile::TempDir;
 const PAYLOAD: usize = 256;
 const TERM: Term = Term(1);
 /// Entries in the log that is recovered and read.
-const LOG: u64 = 100_000;
-/// Entries of each record in it: what a busy cluster writes at a time.
-const RECORD: u64 = 64;
+const LOG: u64 = 50_000;
+/// Entries of each record in it: what a busy cluster writes at a time, and a lone client.
+const RECORDS: [u64; 2] = [64, 1];
 
 fn temporary() -> TempDir {
     tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory")
 }
 
-const ENGINES: [Engine; 2] = [Engine::RocksDb, Engine::Journal];
+/// Each engine with each size of records, and the name of that case.
+fn cases() -> impl Iterator<Item = (Engine, u64, BenchmarkId)> {
+    let name = |engine: Engine, record| BenchmarkId::new(engine.to_string(), format!("appends of {record}"));
+    let with = move |engine| RECORDS.map(|record| (engine, record, name(engine, record)));
+    [Engine::RocksDb, Engine::Journal].into_iter().flat_map(with)
+}
 
 fn open(dir: &Path, engine: Engine) -> Store {
     let mut options = StoreOptions::default();
@@ -45,9 +50,9 @@ fn write(first: u64, count: u64) -> Write {
     }
 }
 
-fn fill(storage: &mut Store) {
-    for first in (1..=LOG).step_by(RECORD as usize) {
-        storage.write(&[(GroupId::FIRST, write(first, RECORD.min(LOG + 1 - first)))]).expect("written");
+fn fill(storage: &mut Store, record: u64) {
+    for first in (1..=LOG).step_by(record as usize) {
+        storage.write(&[(GroupId::FIRST, write(first, record.min(LOG + 1 - first)))]).expect("written");
     }
 }
 
@@ -55,11 +60,11 @@ fn recovery(c: &mut Criterion) {
     let mut group = c.benchmark_group("storage/recovery");
     group.sampling_mode(SamplingMode::Flat).sample_size(10);
     group.throughput(Throughput::Elements(LOG));
-    for engine in ENGINES {
+    for (engine, record, name) in cases() {
         let dir = temporary();
         let original = dir.path().join("original");
-        fill(&mut open(&original, engine));
-        group.bench_function(BenchmarkId::new(engine.to_string(), LOG), |b| {
+        fill(&mut open(&original, engine), record);
+        group.bench_function(name, |b| {
             b.iter_custom(|iterations| {
                 let mut took = Duration::ZERO;
                 for _ in 0..iterations {
@@ -95,18 +100,19 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 fn read(c: &mut Criterion) {
-    const CHUNK: u64 = 1024;
+    // About a MiB, as for a follower that catches up.
+    const CHUNK: u64 = 4096;
     let mut group = c.benchmark_group("storage/read");
     group.throughput(Throughput::Bytes(CHUNK * PAYLOAD as u64));
-    for engine in ENGINES {
+    for (engine, record, name) in cases() {
         let dir = temporary();
         let path = dir.path().join("log");
-        fill(&mut open(&path, engine));
+        fill(&mut open(&path, engine), record);
         // Open the log again: its entries are then where a lagging follower's reads find them, and no longer among
         // those just written.
         let storage = open(&path, engine);
         let reader = storage.reader();
-        group.bench_function(BenchmarkId::new(engine.to_string(), CHUNK), |b| {
+        group.bench_function(name, |b| {
             let mut first = 1;
             b.iter(|| {
                 let entries = reader

@@ -10,7 +10,7 @@ use raft_core::{
 use crate::error::StorageError;
 use crate::metrics::StorageMetrics;
 use crate::outline::{self, Outline};
-use crate::storage::{RecoveredLog, Storage, StorageReader};
+use crate::storage::{Found, RecoveredLog, Storage, StorageReader};
 
 /// Logs and hard states in memory, twice: *live*, as the program sees them, and *durable*, as a crash would leave them.
 ///
@@ -294,27 +294,20 @@ impl StorageReader for MemoryReader {
         last: LogIndex,
         max_bytes: usize,
     ) -> Result<Entries, StorageError> {
-        let mut found = Entries::new();
+        let mut found = Found::new(group, first, last, max_bytes);
         let live = lock(&self.live);
         let start = live.get(&group).map(|image| image.start.index).unwrap_or_default();
         if first <= start {
-            return Ok(found);
+            return Ok(found.entries);
         }
         let segments = live.get(&group).map(|image| image.segments.as_slice()).unwrap_or_default();
         let from = segments.partition_point(|segment| segment.last_index() < first);
-        for wanted in segments[from..].iter().map_while(|segment| segment.slice(first, last)) {
-            let free = max_bytes.saturating_sub(found.byte_len());
-            let head = wanted.prefix(free);
-            if !found.is_empty() && head.byte_len() > free {
-                break;
-            }
-            let whole = head.len() == wanted.len();
-            // The writes were checked to be consecutive.
-            if found.push(head).is_err() || !whole {
+        for segment in &segments[from..] {
+            if !found.take(segment)? {
                 break;
             }
         }
-        Ok(found)
+        Ok(found.entries)
     }
 }
 

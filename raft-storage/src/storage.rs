@@ -118,24 +118,35 @@ pub trait StorageReader: Clone + Send + Sync + 'static {
     ) -> Result<Entries, StorageError>;
 }
 
-/// Appends entries of `wanted` to `found` while they fit into `max_bytes`. An empty `found` gets at least one. Returns
-/// whether the reader is to go on with the next segment: there is room left, and `last` is not reached.
-pub(crate) fn take(
-    found: &mut Entries,
-    wanted: &Segment,
+/// The answer to [`StorageReader::entries`], while it is being collected.
+pub(crate) struct Found {
+    pub(crate) entries: Entries,
     group: GroupId,
+    first: LogIndex,
     last: LogIndex,
-    max_bytes: usize,
-) -> Result<bool, StorageError> {
-    let free = max_bytes.saturating_sub(found.byte_len());
-    let head = wanted.prefix(free);
-    if !found.is_empty() && head.byte_len() > free {
-        return Ok(false);
+    /// Bytes that still fit. Kept here, since adding up thousands of segments for each new one would take long.
+    free: usize,
+}
+
+impl Found {
+    pub(crate) fn new(group: GroupId, first: LogIndex, last: LogIndex, max_bytes: usize) -> Self {
+        Found { entries: Entries::new(), group, first, last, free: max_bytes }
     }
-    let more = head.len() == wanted.len() && head.byte_len() < free && head.last_index() < last;
-    let first = head.first_index();
-    found.push(head).map_err(|_| StorageError::Record { group, first, what: RecordDamage::Term })?;
-    Ok(more)
+
+    /// Takes the wanted entries of the log's next segment while they fit, but at least one in all. Returns whether the
+    /// reader is to go on with the segment after it: there is room left, and `last` is not reached.
+    pub(crate) fn take(&mut self, segment: &Segment) -> Result<bool, StorageError> {
+        let Some(wanted) = segment.slice(self.first, self.last) else { return Ok(false) };
+        let head = wanted.prefix(self.free);
+        if !self.entries.is_empty() && head.byte_len() > self.free {
+            return Ok(false);
+        }
+        self.free = self.free.saturating_sub(head.byte_len());
+        let more = head.len() == wanted.len() && self.free > 0 && head.last_index() < self.last;
+        let (group, first) = (self.group, head.first_index());
+        self.entries.push(head).map_err(|_| StorageError::Record { group, first, what: RecordDamage::Term })?;
+        Ok(more)
+    }
 }
 
 /// State of a group's log and its hard state, without the entries: all that the core needs to know when it starts.

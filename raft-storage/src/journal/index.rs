@@ -262,11 +262,18 @@ fn bytes_before(
 
 /// Reads and verifies the entries of a location.
 pub(super) fn read(file: &SegmentFile, group: GroupId, location: Location) -> Result<Segment, StorageError> {
-    let damaged = |what| StorageError::Record { group, first: location.first, what };
-    let bytes = file
-        .read(u64::from(location.offset), location.length as usize)
-        .map_err(|error| StorageError::engine("read the log", error))?;
-    match Segment::unpack(location.first, Bytes::from(bytes)) {
+    let bytes = file.read(u64::from(location.offset), location.length as usize).map_err(read_error)?;
+    verify(group, location.first, bytes.into())
+}
+
+pub(super) fn read_error(error: std::io::Error) -> StorageError {
+    StorageError::engine("read the log", error)
+}
+
+/// Checks the bytes of entries that begin at `first`.
+pub(super) fn verify(group: GroupId, first: LogIndex, bytes: Bytes) -> Result<Segment, StorageError> {
+    let damaged = |what| StorageError::Record { group, first, what };
+    match Segment::unpack(first, bytes) {
         Ok(Some(entries)) => Ok(entries),
         Ok(None) => Err(damaged(RecordDamage::Short(0))),
         Err(error) => Err(damaged(RecordDamage::Entry(error))),

@@ -10,7 +10,7 @@ use raft_core::{GroupId, HardState, LogIndex, Segment};
 
 use super::file::{self, FORMAT, PAGE, SegmentFile, Title, Titled};
 use super::frame::{self, Place};
-use super::index::{self, Index, Location};
+use super::index::{self, Index, Location, read_error};
 use super::newest::Newest;
 use super::record::{self, Piece, Record, Start};
 use super::spans::Spans;
@@ -537,10 +537,7 @@ fn locate(
     base: usize,
     body: &Bytes,
 ) -> Result<(Location, Segment), StorageError> {
-    let damaged = |what| StorageError::Record { group, first: piece.first, what };
-    let entries = Segment::unpack(piece.first, body.slice(piece.bytes.clone()))
-        .map_err(|error| damaged(crate::error::RecordDamage::Entry(error)))?
-        .ok_or_else(|| damaged(crate::error::RecordDamage::Short(0)))?;
+    let entries = index::verify(group, piece.first, body.slice(piece.bytes.clone()))?;
     let location = Location {
         first: piece.first,
         segment,
@@ -549,10 +546,6 @@ fn locate(
         length: piece.bytes.len() as u32,
     };
     Ok((location, entries))
-}
-
-fn read_error(error: std::io::Error) -> StorageError {
-    StorageError::engine("read the log", error)
 }
 
 fn damaged(dir: &Path, segment: u64, what: &str) -> StorageError {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use raft_core::{Entries, EntryKind, HardState, Segment, Term, WriteSeq};
 
 use super::*;
+use crate::storage::StorageReader;
 
 fn open(dir: &Path, options: &JournalOptions) -> JournalStorage {
     JournalStorage::open(dir, &Identity::new("test", NodeId(1)), options).unwrap()
@@ -132,4 +133,42 @@ fn a_checkpoint_says_where_the_log_ends() {
     };
     assert_eq!(ending_with(3).unwrap().last_index, LogIndex(3));
     assert!(matches!(ending_with(5), Err(StorageError::Gap { expected: LogIndex(5), .. })));
+}
+
+/// Small pieces are read many at a time. Others lie between them: large ones, those of another group, and the end of a
+/// segment.
+#[test]
+fn pieces_that_are_read_together_give_the_same_entries() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = open(dir.path(), &JournalOptions { segment_bytes: 64 << 10, ..JournalOptions::default() });
+    let (mut all, mut others) = (Entries::new(), LogIndex::ZERO);
+    for round in 0..12 {
+        let mut batch = Vec::new();
+        for index in (round * 100 + 1..=round * 100 + 100).map(LogIndex) {
+            let (group, write) = append_bytes(index, if index.0 % 500 == 0 { 5000 } else { index.0 as usize % 90 });
+            all.push(write.entries.segments()[0].clone()).unwrap();
+            batch.push((group, write));
+            if index.0 % 70 == 0 {
+                others = others.next();
+                batch.push((GroupId(9), append_bytes(others, if others.0 == 13 { 2000 } else { 10 }).1));
+            }
+        }
+        storage.write(&batch).unwrap();
+    }
+    assert!(storage.held().0 > 1);
+    let reader = storage.reader();
+    let read =
+        |first, last, max_bytes| reader.entries(GroupId::FIRST, LogIndex(first), LogIndex(last), max_bytes).unwrap();
+    let whole = read(1, 1200, usize::MAX);
+    assert_eq!(whole, all);
+    assert!(whole.segments().len() < 12, "{} reads", whole.segments().len());
+    for (first, last, max_bytes) in [(3, 700, usize::MAX), (499, 1200, 6000), (7, 1200, 1), (100, 2000, 20_000)] {
+        let mut bytes = 0;
+        let wanted = all.iter().filter(|entry| (first..=last).contains(&entry.index.0)).take_while(|entry| {
+            bytes += raft_core::ENTRY_HEADER + entry.payload.len();
+            bytes <= max_bytes || entry.index.0 == first
+        });
+        let found = read(first, last, max_bytes);
+        assert_eq!(found.iter().collect::<Vec<_>>(), wanted.collect::<Vec<_>>());
+    }
 }

@@ -10,7 +10,7 @@ use super::record::Record;
 use super::scan::GroupState;
 use super::{LOG, check_iterator, column, iterate, read_error};
 use crate::error::StorageError;
-use crate::storage::{self, StorageReader};
+use crate::storage::{Found, StorageReader};
 
 /// Reader of a [`RocksStorage`](crate::RocksStorage). Each call sees one consistent state of the log.
 #[derive(Clone)]
@@ -80,11 +80,11 @@ impl StorageReader for RocksReader {
         last: LogIndex,
         max_bytes: usize,
     ) -> Result<Entries, StorageError> {
-        let mut found = Entries::new();
+        let mut found = Found::new(group, first, last, max_bytes);
         // Should the start move while we read, we see either what was there before, or a log that begins later.
         let (start, lowest) = self.starts.of(group);
         if first <= start || first > last {
-            return Ok(found);
+            return Ok(found.entries);
         }
         let mut iter = iterate(&self.db, column(&self.db, LOG)?, group, lowest);
         iter.seek_for_prev(super::record::key(group, first));
@@ -95,7 +95,7 @@ impl StorageReader for RocksReader {
                 record.follows(next, link)?;
             }
             before = Some((record.last().next(), record.link));
-            if record.last() >= first && !take(&mut found, &record, group, first, last, max_bytes)? {
+            if record.last() >= first && !found.take(&record.segment()?)? {
                 break;
             }
             // If the log ends before `first`, this is its last record. If there is another one all the same, `follows`
@@ -103,21 +103,8 @@ impl StorageReader for RocksReader {
             iter.next();
         }
         check_iterator(&iter)?;
-        Ok(found)
+        Ok(found.entries)
     }
-}
-
-/// Appends the wanted entries of `record`. Returns whether the next record may hold more of them.
-fn take(
-    found: &mut Entries,
-    record: &Record<'_>,
-    group: GroupId,
-    first: LogIndex,
-    last: LogIndex,
-    max_bytes: usize,
-) -> Result<bool, StorageError> {
-    let Some(wanted) = record.segment()?.slice(first, last) else { return Ok(false) };
-    storage::take(found, &wanted, group, last, max_bytes)
 }
 
 #[cfg(test)]
