@@ -172,8 +172,8 @@ pub struct Applied {
 
 /// Keeps the outcome of a single request until the caller of one of the handle's `async` methods takes it.
 ///
-/// Memory that one thread allocates and another one frees costs several times as much, since the allocator's caches
-/// belong to threads. So this is as a rule freed by the caller, who also allocates the memory for a short reply.
+/// Memory that one thread allocates and another one frees misses the allocator's caches, which belong to
+/// threads. So this is as a rule freed by the caller, who also allocates the memory for a short reply.
 pub(crate) struct OneShot(Mutex<Fate>);
 
 /// The state machine's reply or answer, on its way to the caller.
