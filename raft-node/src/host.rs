@@ -165,8 +165,8 @@ impl<T: Transport> Host<T> {
                     () = &mut timer => Happened::Time,
                 }
             } else {
-                // There is no need to wait, but other tasks must get their share. And a whole round follows: without a
-                // look at the network, the time that the writes took would count against the peers.
+                // There is no need to wait, but other tasks must get their share. And a whole round follows, so that
+                // messages that were queued meanwhile are taken in before an alarm goes off.
                 coop::consume_budget().await;
                 Happened::Written
             };

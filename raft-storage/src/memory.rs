@@ -76,7 +76,9 @@ impl GroupImage {
             (self.start, self.membership) = (*last, Some(membership.clone()));
         }
         if let Some(from) = write.truncate_from {
-            self.segments = self.segments.iter().filter_map(|s| s.slice(LogIndex::ZERO, from.prev())).collect();
+            self.segments.truncate(self.segments.partition_point(|segment| segment.first_index() < from));
+            let last = self.segments.pop().and_then(|last| last.slice(LogIndex::ZERO, from.prev()));
+            self.segments.extend(last);
         }
         self.segments.extend_from_slice(write.entries.segments());
         self.hard_state = write.hard_state.unwrap_or(self.hard_state);

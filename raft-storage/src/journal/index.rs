@@ -30,6 +30,20 @@ pub(super) struct Extent {
     start: LogIndex,
     last: LogIndex,
     locations: VecDeque<Location>,
+    /// Only while a journal is replayed: locations of entries that were moved from a segment that is gone, by their first
+    /// index. They belong among `locations`, but to insert each by itself would take a time quadratic in their number.
+    returned: BTreeMap<LogIndex, Location>,
+}
+
+impl Extent {
+    /// Puts the locations that have returned among the others.
+    fn merged(&mut self) -> &mut Self {
+        if !self.returned.is_empty() {
+            self.locations.extend(std::mem::take(&mut self.returned).into_values());
+            self.locations.make_contiguous().sort_by_key(|location| location.first);
+        }
+        self
+    }
 }
 
 /// A segment with frames in it.
@@ -123,7 +137,7 @@ impl Index {
 
     /// Moves the start of a group's log to `start`. With `replaced`, the log did not hold that entry and is empty now.
     pub(super) fn begin_after(&mut self, group: GroupId, start: LogIndex, replaced: bool) -> Result<(), StorageError> {
-        let extent = self.extents.entry(group).or_default();
+        let extent = self.extents.entry(group).or_default().merged();
         extent.start = start;
         if replaced {
             extent.last = start;
@@ -165,7 +179,7 @@ impl Index {
 
     /// Removes the entries from `from` on.
     pub(super) fn truncate(&mut self, group: GroupId, from: LogIndex) -> Result<(), StorageError> {
-        let extent = self.extents.entry(group).or_default();
+        let extent = self.extents.entry(group).or_default().merged();
         while let Some(back) = extent.locations.pop_back_if(|back| back.first >= from) {
             release(&mut self.segments, back);
         }
@@ -183,7 +197,8 @@ impl Index {
     #[must_use]
     pub(super) fn append(&mut self, group: GroupId, location: Location, last: LogIndex) -> bool {
         let extent = self.extents.entry(group).or_default();
-        if extent.locations.back().is_some_and(|back| back.first >= location.first) || location.first <= extent.start {
+        let mut backs = extent.locations.back().into_iter().chain(extent.returned.values().next_back());
+        if backs.any(|back| back.first >= location.first) || location.first <= extent.start {
             return false;
         }
         extent.last = last;
@@ -200,11 +215,11 @@ impl Index {
             return false;
         }
         retain(&mut self.segments, location);
-        match extent.locations.binary_search_by_key(&location.first, |location| location.first) {
-            Ok(at) => release(&mut self.segments, std::mem::replace(&mut extent.locations[at], location)),
-            // Only while a journal is replayed: the segment that they were moved from is gone.
-            Err(at) => extent.locations.insert(at, location),
-        }
+        let old = match extent.locations.binary_search_by_key(&location.first, |location| location.first) {
+            Ok(at) => Some(std::mem::replace(&mut extent.locations[at], location)),
+            Err(_) => extent.returned.insert(location.first, location),
+        };
+        old.into_iter().for_each(|old| release(&mut self.segments, old));
         true
     }
 
@@ -214,6 +229,13 @@ impl Index {
         self.truncate(group, last.next())?;
         self.extents.entry(group).or_default().last = last;
         Ok(())
+    }
+
+    /// Ends a replay. Until then, entries that were moved may not be found.
+    pub(super) fn complete(&mut self) {
+        for extent in self.extents.values_mut() {
+            extent.merged();
+        }
     }
 
     /// Removes a group with all its locations.
@@ -367,5 +389,19 @@ mod tests {
         assert!(!index.append(GROUP, Location { first: LogIndex(7), ..foreign }, LogIndex(7)));
         index.forget(GROUP);
         assert_eq!((index.locations(GROUP).count(), index.retire(9).len()), (0, 1));
+    }
+
+    /// As in a replay without the segment from which the entries were moved. One of them moves twice.
+    #[test]
+    fn entries_return_to_their_places_in_any_order() {
+        let at = |first, offset| Location { first: LogIndex(first), segment: 1, offset, length: 1 };
+        let mut index = Index::default();
+        index.set_last(GROUP, LogIndex(4)).unwrap();
+        assert!(index.moved(GROUP, at(4, 0)) && index.moved(GROUP, at(2, 0)));
+        assert!(!index.append(GROUP, at(4, 1), LogIndex(4)), "it is there already");
+        assert!(index.append(GROUP, at(5, 0), LogIndex(5)));
+        assert!([at(1, 0), at(3, 0), at(2, 7)].into_iter().all(|location| index.moved(GROUP, location)));
+        index.complete();
+        assert_eq!(index.locations(GROUP).collect::<Vec<_>>(), [at(1, 0), at(2, 7), at(3, 0), at(4, 0), at(5, 0)]);
     }
 }

@@ -1,6 +1,7 @@
 //! Reads entries, while another thread writes.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
 use raft_core::{Entries, GroupId, LogIndex, Segment};
 
@@ -16,6 +17,10 @@ const SMALL: u32 = 4 << 10;
 const GAP: u32 = 1 << 10;
 /// Most pieces that are read together.
 const AT_ONCE: usize = 256;
+/// Most large pieces that are kept because only a part of them was asked for: one for each follower that catches up.
+const KEPT: usize = 4;
+/// Largest piece that is kept, in bytes. A leader packs about half as much at most, unless a single command is larger.
+const LARGEST_KEPT: u32 = 8 << 20;
 
 /// A location, and the file in which it lies.
 type Place = (Location, Arc<SegmentFile>);
@@ -24,13 +29,45 @@ type Place = (Location, Arc<SegmentFile>);
 #[derive(Clone)]
 pub struct JournalReader {
     index: Arc<RwLock<Index>>,
+    /// Large pieces in which a read has ended, the oldest first. A throttled follower asks for some KiB at a time, and a
+    /// piece can only be read as a whole. They never become stale: no place in a segment is written twice, and no number of
+    /// a segment is used twice.
+    begun: Arc<Mutex<VecDeque<(Location, Segment)>>>,
     /// Keeps the directory locked.
     _meta: RocksReader,
 }
 
 impl JournalReader {
     pub(super) fn new(index: Arc<RwLock<Index>>, meta: RocksReader) -> Self {
-        JournalReader { index, _meta: meta }
+        JournalReader { index, begun: Arc::default(), _meta: meta }
+    }
+
+    /// Reads neighbours, and lets `found` take its share. Returns whether it wants more.
+    fn take(&self, places: &[Place], group: GroupId, found: &mut Found) -> Result<bool, StorageError> {
+        let location = places[0].0;
+        if !(SMALL + 1..=LARGEST_KEPT).contains(&location.length) {
+            return found.take(&read(places, group)?);
+        }
+        // A large piece has no neighbours.
+        let kept = {
+            let mut begun = self.begun();
+            begun.iter().position(|(at, _)| *at == location).and_then(|position| begun.remove(position))
+        };
+        let entries = kept.map_or_else(|| read(places, group), |(_, entries)| Ok(entries))?;
+        let wants_more = found.take(&entries)?;
+        if found.entries.last_index() < Some(entries.last_index()) {
+            let mut begun = self.begun();
+            if begun.len() == KEPT {
+                begun.pop_front();
+            }
+            begun.push_back((location, entries));
+        }
+        Ok(wants_more)
+    }
+
+    /// Ignores poisoning: nothing panics while it holds the lock.
+    fn begun(&self) -> MutexGuard<'_, VecDeque<(Location, Segment)>> {
+        self.begun.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -47,7 +84,7 @@ impl StorageReader for JournalReader {
             let mut found = Found::new(group, first, last, max_bytes);
             let mut result = Ok(true);
             for neighbours in places.chunk_by(are_neighbours).flat_map(|all| all.chunks(AT_ONCE)) {
-                result = read(neighbours, group).and_then(|entries| found.take(&entries));
+                result = self.take(neighbours, group, &mut found);
                 if !matches!(result, Ok(true)) {
                     break;
                 }
@@ -78,4 +115,23 @@ fn read(places: &[Place], group: GroupId) -> Result<Segment, StorageError> {
     // Into memory of their own: the entries may be kept for a while, and what lies between them is not counted.
     let piece = |(at, _): &Place| &around[(at.offset - first.offset) as usize..][..at.length as usize];
     index::verify(group, first.first, places.iter().map(piece).collect::<Vec<_>>().concat().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::file::Fill;
+    use super::*;
+
+    #[test]
+    fn neighbours_are_small_and_near_each_other_in_one_segment() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = Arc::new(SegmentFile::create(dir.path(), 1, 4096, |_| Fill::On).unwrap());
+        let at = |segment, offset, length| (Location { first: LogIndex(1), segment, offset, length }, file.clone());
+        let first = at(1, 5000, 100);
+        assert!(are_neighbours(&first, &at(1, 5100, 20)) && are_neighbours(&first, &at(1, 5100 + GAP, SMALL)));
+        for other in [at(2, 5100, 20), at(1, 5101 + GAP, 20), at(1, 5100, SMALL + 1), at(1, 4900, 20)] {
+            assert!(!are_neighbours(&first, &other), "{:?}", other.0);
+        }
+        assert!(!are_neighbours(&at(1, 0, SMALL + 1), &at(1, SMALL + 1, 20)));
+    }
 }

@@ -214,6 +214,7 @@ impl Replay<'_> {
         }
         drop(buffer);
         let Some(newest) = active else { return Ok(None) };
+        self.index.complete();
         let logs = self.outlines()?;
         newest.settle().map_err(|error| StorageError::engine("write the log", error))?;
         spare.as_ref().map_or(Ok(()), wipe).map_err(|error| StorageError::engine("wipe a segment", error))?;
@@ -351,6 +352,7 @@ impl Replay<'_> {
                 let is_unread = |log: &_| matches!(log, Err(StorageError::Engine { .. } | StorageError::Record { .. }));
                 let agree = is_unread(&log) || is_unread(&again) || format!("{log:?}") == format!("{again:?}");
                 assert!(agree, "the spans of group {group} are wrong: {log:?}, and without them {again:?}");
+                again?;
             }
             logs.insert(group, log?);
         }

@@ -135,8 +135,7 @@ fn a_checkpoint_says_where_the_log_ends() {
     assert!(matches!(ending_with(5), Err(StorageError::Gap { expected: LogIndex(5), .. })));
 }
 
-/// Small pieces are read many at a time. Others lie between them: large ones, those of another group, and the end of a
-/// segment.
+/// Small pieces are read many at a time. Others lie between them: large ones, and those of another group.
 #[test]
 fn pieces_that_are_read_together_give_the_same_entries() {
     let dir = tempfile::tempdir().unwrap();
@@ -171,4 +170,25 @@ fn pieces_that_are_read_together_give_the_same_entries() {
         let found = read(first, last, max_bytes);
         assert_eq!(found.iter().collect::<Vec<_>>(), wanted.collect::<Vec<_>>());
     }
+}
+
+/// Otherwise a follower that is throttled to 64 KB at a time would have a piece of 4 MiB read 65 times.
+#[test]
+fn a_large_piece_is_read_once_for_all_its_parts_and_not_kept_beyond_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = open(dir.path(), &JournalOptions::default());
+    let (group, write) = append(LogIndex(1));
+    storage.write(&[(group, Write { entries: commands(1, 1000, 1).into(), ..write.clone() })]).unwrap();
+    let reader = storage.reader();
+    let read = |first| reader.entries(group, LogIndex(first), LogIndex::MAX, 9000).unwrap().segments()[0].clone();
+    let (front, back) = (read(1), read(501));
+    assert_eq!((front.last_index(), back.last_index()), (LogIndex(500), LogIndex(1000)));
+    assert_eq!(front.bytes().as_ptr_range().end, back.bytes().as_ptr(), "both are parts of one buffer");
+    assert_ne!(read(1).bytes().as_ptr(), front.bytes().as_ptr(), "that buffer was given up");
+    // The piece is kept again now, and loses its second half.
+    let hard_state = Some(HardState { current_term: Term(2), voted_for: None });
+    let (truncate_from, entries) = (Some(LogIndex(501)), commands(501, 1, 2).into());
+    storage.write(&[(group, Write { hard_state, truncate_from, entries, ..write })]).unwrap();
+    let rest = reader.entries(group, LogIndex(500), LogIndex::MAX, 9000).unwrap();
+    assert_eq!(rest.iter().map(|entry| entry.term.0).collect::<Vec<_>>(), [1, 2]);
 }
