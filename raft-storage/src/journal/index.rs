@@ -240,8 +240,8 @@ impl Index {
 
     /// Removes a group with all its locations.
     pub(super) fn forget(&mut self, group: GroupId) {
-        let extent = self.extents.remove(&group).unwrap_or_default();
-        extent.locations.into_iter().for_each(|location| release(&mut self.segments, location));
+        let mut extent = self.extents.remove(&group).unwrap_or_default();
+        extent.merged().locations.drain(..).for_each(|location| release(&mut self.segments, location));
     }
 
     /// Removes and returns the oldest segments, up to the first one that holds needed entries or is the `active` one.
@@ -395,7 +395,12 @@ mod tests {
     #[test]
     fn entries_return_to_their_places_in_any_order() {
         let at = |first, offset| Location { first: LogIndex(first), segment: 1, offset, length: 1 };
-        let mut index = Index::default();
+        let (dir, mut index) = (tempfile::tempdir().unwrap(), Index::default());
+        index.add_segment(Arc::new(SegmentFile::create(dir.path(), 1, 4096, |_| Fill::On).unwrap()));
+        index.set_last(GROUP, LogIndex(4)).unwrap();
+        assert!(index.moved(GROUP, at(1, 0)));
+        index.truncate(GROUP, LogIndex(1)).unwrap();
+        assert_eq!(index.segments().map(|held| held.live).sum::<u64>(), 0, "what has returned is truncated, too");
         index.set_last(GROUP, LogIndex(4)).unwrap();
         assert!(index.moved(GROUP, at(4, 0)) && index.moved(GROUP, at(2, 0)));
         assert!(!index.append(GROUP, at(4, 1), LogIndex(4)), "it is there already");
@@ -403,5 +408,7 @@ mod tests {
         assert!([at(1, 0), at(3, 0), at(2, 7)].into_iter().all(|location| index.moved(GROUP, location)));
         index.complete();
         assert_eq!(index.locations(GROUP).collect::<Vec<_>>(), [at(1, 0), at(2, 7), at(3, 0), at(4, 0), at(5, 0)]);
+        index.forget(GROUP);
+        assert_eq!(index.retire(2).len(), 1, "each was counted once");
     }
 }

@@ -17,9 +17,10 @@ const SMALL: u32 = 4 << 10;
 const GAP: u32 = 1 << 10;
 /// Most pieces that are read together.
 const AT_ONCE: usize = 256;
-/// Most large pieces that are kept because only a part of them was asked for: one for each follower that catches up.
+/// Most large pieces that are kept because only a part of them was asked for. Each group needs one for each follower that
+/// catches up; if more take turns, none gains anything.
 const KEPT: usize = 4;
-/// Largest piece that is kept, in bytes. A leader packs about half as much at most, unless a single command is larger.
+/// Largest piece that is kept, in bytes. A leader packs commands of half as many bytes at most, or a single larger one.
 const LARGEST_KEPT: u32 = 8 << 20;
 
 /// A location, and the file in which it lies.

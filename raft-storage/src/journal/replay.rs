@@ -340,7 +340,7 @@ impl Replay<'_> {
     }
 
     /// The outlines of all logs, as the index has them in the end. Debug builds compare each with the one that comes
-    /// from reading all entries again.
+    /// from reading all entries again, and fail if these cannot be read.
     fn outlines(&self) -> Result<BTreeMap<GroupId, RecoveredLog>, StorageError> {
         let (mut logs, none) = (BTreeMap::new(), Spans::default());
         let files: Files = self.index.segments().map(|held| (held.file.number, &*held.file)).collect();

@@ -192,3 +192,22 @@ fn a_large_piece_is_read_once_for_all_its_parts_and_not_kept_beyond_them() {
     let rest = reader.entries(group, LogIndex(500), LogIndex::MAX, 9000).unwrap();
     assert_eq!(rest.iter().map(|entry| entry.term.0).collect::<Vec<_>>(), [1, 2]);
 }
+
+#[test]
+fn only_a_few_pieces_are_kept_and_each_for_its_own_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = open(dir.path(), &JournalOptions::default());
+    for group in 1..=5u8 {
+        let entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &[[group; 3000]; 2]).unwrap().into();
+        storage.write(&[(GroupId(group.into()), Write { entries, ..append(LogIndex(1)).1 })]).unwrap();
+    }
+    let reader = storage.reader();
+    let front = |group: u8| {
+        let entries = reader.entries(GroupId(group.into()), LogIndex(1), LogIndex(1), usize::MAX).unwrap();
+        entries.segments()[0].payload(LogIndex(1)).unwrap()
+    };
+    let fronts = [1, 2, 3, 4, 5].map(front);
+    assert_eq!(fronts.each_ref().map(|payload| payload[0]), [1, 2, 3, 4, 5]);
+    assert_eq!(front(2).as_ptr(), fronts[1].as_ptr());
+    assert_ne!(front(1).as_ptr(), fronts[0].as_ptr());
+}
