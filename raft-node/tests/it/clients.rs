@@ -24,16 +24,19 @@ async fn slow_way_to(node: String, bytes_per_second: f64) -> String {
         let (mut there, mut here, mut client) = (vec![0; 65_536], vec![0; 65_536], None);
         let mut free_at = tokio::time::Instant::now();
         loop {
+            // One look at the clock for both conditions. With two, the link could become free in between: then neither
+            // held, and nothing was forwarded any more.
+            let is_free = free_at <= tokio::time::Instant::now();
             tokio::select! {
                 Ok(length) = back.recv(&mut here) => if let Some(client) = client {
                     let _ = front.send_to(&here[..length], client).await;
                 },
-                Ok((length, from)) = front.recv_from(&mut there), if free_at <= tokio::time::Instant::now() => {
+                Ok((length, from)) = front.recv_from(&mut there), if is_free => {
                     client = Some(from);
                     let _ = back.send(&there[..length]).await;
                     free_at = tokio::time::Instant::now() + Duration::from_secs_f64(length as f64 / bytes_per_second);
                 }
-                () = tokio::time::sleep_until(free_at), if free_at > tokio::time::Instant::now() => {}
+                () = tokio::time::sleep_until(free_at), if !is_free => {}
             }
         }
     });
