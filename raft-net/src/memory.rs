@@ -311,6 +311,34 @@ mod tests {
         assert_eq!((network.delivered(), network.dropped()), (1, 1));
     }
 
+    /// A receiver must hear of a link that is back before it gets a message over it, and get none after it has heard of
+    /// the cut.
+    #[test]
+    fn messages_of_another_thread_arrive_only_between_the_resets_of_a_whole_link() {
+        let network = MemoryNetwork::new();
+        let [(tx1, _rx1), (tx2, mut rx2)] = std::array::from_fn(|_| mpsc::channel(1 << 28));
+        let mut one = network.endpoint(NodeId(1), tx1);
+        let _two = network.endpoint(NodeId(2), tx2);
+        std::thread::scope(|scope| {
+            let cutter = scope.spawn(|| {
+                for _ in 0..2000 {
+                    network.cut(NodeId(1), NodeId(2));
+                    network.heal_all();
+                }
+            });
+            while !cutter.is_finished() {
+                one.send(GroupId::FIRST, &mut vec![envelope(1, 2, 1)]);
+            }
+        });
+        let mut is_whole = false;
+        for inbound in drain(&mut rx2) {
+            match inbound {
+                Inbound::LinkReset { .. } => is_whole = !is_whole,
+                _ => assert!(is_whole, "a message came over a link that was cut"),
+            }
+        }
+    }
+
     #[test]
     fn a_full_inbox_drops() {
         let network = MemoryNetwork::new();

@@ -70,7 +70,25 @@ async fn step_back() {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use tokio::runtime::Builder;
+
     use super::*;
+
+    #[test]
+    fn the_loop_steps_back_only_on_a_runtime_with_several_threads() {
+        let steps_back = |mut runtime: Builder| {
+            let runtime = runtime.build().unwrap();
+            let _inside = runtime.enter();
+            let mut courtesy = Courtesy::default();
+            courtesy.answers(2);
+            pin!(courtesy.end_round()).poll(&mut Context::from_waker(Waker::noop())).is_pending()
+        };
+        assert!(steps_back(Builder::new_multi_thread()));
+        assert!(!steps_back(Builder::new_current_thread()));
+    }
 
     #[test]
     fn the_loop_steps_back_after_several_answers_and_seldom_after_one() {

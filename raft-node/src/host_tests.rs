@@ -1,8 +1,9 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Sender, channel};
+use std::task::{Context, Waker};
 
 use bytes::BytesMut;
-use raft_core::{Entries, LogIndex};
+use raft_core::{Entries, Envelope, Heartbeat, LogIndex, Message, Term, WriteSeq};
 use raft_net::memory::{MemoryNetwork, MemoryTransport};
 use raft_storage::MemoryStorage;
 use tokio::sync::oneshot;
@@ -130,4 +131,34 @@ async fn who_knows_that_a_group_has_ended_can_open_it_again() {
     })
     .await;
     assert!(is_reserved);
+}
+
+/// A round that only passed on prompt writes did not look into the queues. If the round before had taken long, a follower
+/// stood for election although its leader's heartbeat was waiting.
+#[tokio::test]
+async fn what_is_queued_is_taken_in_before_an_alarm_goes_off_also_after_a_prompt_write() {
+    let (term, leader) = with_host(|host| {
+        host.outlets.log = Box::new(|_, _| crate::writer::Taken::Durable);
+        let opened = open_group(host, Leaving(channel().0));
+        let life = opened.group.life();
+        host.install(opened).expect("the node runs");
+        host.groups.get_mut(&GROUP).expect("installed").participation = Participation::Free;
+        let (inbound, network) = queue::channel(1);
+        host.inlets.network = network;
+        let heartbeat = |host: &mut Host<MemoryTransport>| {
+            let beat = Heartbeat { epoch: 0, commit: LogIndex::ZERO, round: None, needed_after: LogIndex::ZERO };
+            let message = Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), body: Message::Heartbeat(beat) };
+            inbound.try_send(Inbound::Messages { group: GROUP, messages: vec![message] }).expect("there is room");
+            assert!(pin!(host.serve()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        };
+        heartbeat(host);
+        let due = host.groups[&GROUP].deadline();
+        std::thread::sleep(due.since(host.now()));
+        host.outlets.durable.push_back((life, WriteSeq(1)));
+        heartbeat(host);
+        let core = host.groups[&GROUP].driver.core();
+        (core.current_term(), core.leader())
+    })
+    .await;
+    assert_eq!((term, leader), (Term(1), Some(NodeId(2))));
 }
