@@ -17,6 +17,7 @@ use std::fmt;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::{Buf, BufMut};
 use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
@@ -92,12 +93,19 @@ pub trait SnapshotSource: Send {
     /// Reads from `offset` on into `buf`, and returns the number of bytes; 0 at the end. If the snapshot is
     /// [growing](SnapshotHeader::is_growing), waits for the next bytes.
     ///
-    /// What one call returns is sent at once, and other traffic on the link waits behind it. So a source that limits its
-    /// rate should return little at a time; any other should fill `buf`.
+    /// A source can limit its rate by waiting here. It should then also say how to [`spread`](Self::spread) the bytes.
     ///
     /// # Errors
     /// The bytes cannot be read, or will never be there: the transfer ends.
     fn read_at(&mut self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
+
+    /// The time over which the bytes of the last [`read_at`](Self::read_at) should leave, in small bursts. By default they
+    /// are sent at once, and other traffic on the link waits behind all of them.
+    ///
+    /// It is a hint, and no limit: the next read may come earlier. QUIC follows it for up to 100 ms.
+    fn spread(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Size in bytes of a snapshot that [was growing](SnapshotHeader::is_growing) and is complete by now. Called when
     /// its transfer begins; must not block.

@@ -28,6 +28,13 @@ const PRIORITY: i32 = -10;
 /// With a rate limit: the longest delay that is made up for by sending faster afterwards. So the source may pause for
 /// as long now and then without lowering the rate.
 const MADE_UP_FOR: Duration = Duration::from_millis(200);
+/// The bytes of this much time are sent at once, if the rate is limited.
+///
+/// They leave at the speed of the network card and queue at the narrowest link, where other traffic waits behind them:
+/// 64 KiB take 2.6 ms at 200 Mbit/s.
+const BURST: Duration = Duration::from_millis(1);
+/// Longest time over which one chunk is [spread](SnapshotSource::spread).
+const LONGEST_SPREAD: Duration = Duration::from_millis(100);
 /// Lowest rate, in bytes a second, that is expected of a receiver that checks and processes a snapshot. It determines
 /// how long the sender waits for the last answer.
 const SLOWEST_CHECK: u64 = 4 << 20;
@@ -166,9 +173,9 @@ impl Sending<'_> {
         let mut chunk = vec![0; most];
         while offset < self.header.end() {
             let wanted = usize::try_from(self.header.end() - offset).unwrap_or(usize::MAX).min(most);
-            let read;
+            let (read, spread);
             // Reading may wait until the next part of the snapshot has been made.
-            (chunk, read) = self.place.hold_during(self.source.read(offset, chunk, wanted)).await?;
+            (chunk, read, spread) = self.place.hold_during(self.source.read(offset, chunk, wanted)).await?;
             // Time that was lost by waiting for the source or the network is made up for only up to `MADE_UP_FOR`.
             due = due.max(Instant::now().checked_sub(MADE_UP_FOR).unwrap_or(due));
             match read {
@@ -176,7 +183,13 @@ impl Sending<'_> {
                 0 => return Err(SnapshotError::Source(io::ErrorKind::UnexpectedEof.into())),
                 _ => {}
             }
-            within(stall, stream.write_all(&chunk[..read])).await?;
+            let begin = Instant::now();
+            for (after, burst) in bursts(&chunk[..read], spread) {
+                if begin.elapsed() < after {
+                    tokio::time::sleep_until((begin + after).into()).await;
+                }
+                within(stall, stream.write_all(burst)).await?;
+            }
             offset += read as u64;
             progress.reach(offset);
             if rate > 0 {
@@ -189,35 +202,45 @@ impl Sending<'_> {
     }
 }
 
+/// Divides `chunk` into bursts that leave evenly over the time `spread`. Each comes with its delay after the first.
+fn bursts(chunk: &[u8], spread: Duration) -> impl Iterator<Item = (Duration, &[u8])> {
+    let spread = spread.min(LONGEST_SPREAD);
+    let count = (spread.div_duration_f64(BURST).round() as u32).max(1);
+    let bytes = chunk.len().div_ceil(count as usize).max(1);
+    (0..count).map(move |number| spread * number / count).zip(chunk.chunks(bytes))
+}
+
 /// Most bytes that are sent at once with a limit of `rate` bytes a second (0: none).
 fn chunk_bytes(rate: u64, stall: Duration) -> usize {
     if rate == 0 {
         return SNAPSHOT_CHUNK;
     }
-    // Those of a millisecond, since other traffic waits behind them; but not so few that reading them costs much.
-    let burst = (rate as f64 / 1e3).max(8192.0);
+    // Not so few that reading them costs much.
+    let burst = (rate as f64 * BURST.as_secs_f64()).max(8192.0);
     // The next chunk is due after half of `stall` at the latest: the receiver gives up when nothing arrives for that long.
     (burst.min(rate as f64 * stall.as_secs_f64() / 2.0) as usize).clamp(1, SNAPSHOT_CHUNK)
 }
 
 impl Reading {
-    /// Reads up to `wanted` bytes, on a thread that may wait for the disk. Says how many: 0 at the end.
+    /// Reads up to `wanted` bytes, on a thread that may wait for the disk. Says how many (0 at the end), and over what
+    /// time to spread them.
     async fn read(
         &mut self,
         offset: u64,
         mut chunk: Vec<u8>,
         wanted: usize,
-    ) -> Result<(Vec<u8>, usize), SnapshotError> {
+    ) -> Result<(Vec<u8>, usize, Duration), SnapshotError> {
         let Some(mut source) = self.0.take() else {
             return Err(SnapshotError::Source(io::Error::other("gone")));
         };
         let read = spawn_blocking(move || {
             let done = source.read_at(offset, &mut chunk[..wanted])?.min(wanted);
-            Ok((source, chunk, done))
+            let spread = source.spread();
+            Ok((source, (chunk, done, spread)))
         });
-        let (source, chunk, done) = read.await.map_err(io::Error::other).flatten().map_err(SnapshotError::Source)?;
+        let (source, read) = read.await.map_err(io::Error::other).flatten().map_err(SnapshotError::Source)?;
         self.0 = Some(source);
-        Ok((chunk, done))
+        Ok(read)
     }
 }
 
@@ -414,6 +437,17 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Refusal> +
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_chunk_is_spread_in_bursts_of_a_millisecond() {
+        let of = |bytes: usize, spread: Duration| -> Vec<_> {
+            bursts(&vec![0; bytes], spread).map(|(after, burst)| (after.as_micros(), burst.len())).collect()
+        };
+        assert_eq!(of(1000, Duration::ZERO), [(0, 1000)]);
+        assert_eq!(of(1000, Duration::from_micros(3300)), [(0, 334), (1100, 334), (2200, 332)]);
+        assert_eq!(of(2, BURST * 4), [(0, 1), (1000, 1)]);
+        assert_eq!(of(1000, Duration::MAX).last(), Some(&(99_000, 10)));
+    }
 
     #[test]
     fn a_limited_rate_makes_small_chunks() {

@@ -8,8 +8,8 @@ use std::time::Duration;
 use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
 use raft_net::memory::MemoryNetwork;
 use raft_net::snapshot::{
-    OutgoingSnapshot, Refusal, SnapshotError, SnapshotHeader, SnapshotProgress, SnapshotReceiver, SnapshotSink,
-    SnapshotSource, encode_snapshot_header,
+    OutgoingSnapshot, Refusal, SNAPSHOT_CHUNK, SnapshotError, SnapshotHeader, SnapshotProgress, SnapshotReceiver,
+    SnapshotSink, SnapshotSource, encode_snapshot_header,
 };
 use raft_net::{ALPN_NODE, FrameSink, Limits, Reject, Transport};
 use tokio::sync::{mpsc, oneshot};
@@ -32,6 +32,7 @@ struct Source {
     pause: Option<(u64, std::sync::mpsc::Receiver<()>)>,
     /// Offset from which on reading fails.
     fails_at: u64,
+    spread: Duration,
 }
 
 impl SnapshotSource for Source {
@@ -47,6 +48,10 @@ impl SnapshotSource for Source {
         let n = rest.len().min(buf.len());
         buf[..n].copy_from_slice(&rest[..n]);
         Ok(n)
+    }
+
+    fn spread(&self) -> Duration {
+        self.spread
     }
 }
 
@@ -124,7 +129,7 @@ async fn limited(n: u64, limit: impl Fn(u64, &mut Limits)) -> Vec<Node> {
 }
 
 fn plain(bytes: &Arc<Vec<u8>>) -> Source {
-    Source { bytes: bytes.clone(), pause: None, fails_at: u64::MAX }
+    Source { bytes: bytes.clone(), pause: None, fails_at: u64::MAX, spread: Duration::ZERO }
 }
 
 #[tokio::test]
@@ -354,6 +359,21 @@ async fn a_low_rate_is_kept_in_small_pieces() {
     drop(resume);
     outcome(sent).await.unwrap();
     assert!(begun.elapsed() > Duration::from_secs(1), "100 kB at 50 kB a second: {:?}", begun.elapsed());
+}
+
+#[tokio::test]
+async fn chunks_are_spread_over_the_time_that_their_source_asks_for() {
+    let mut nodes = cluster(&Pki::new(), 2).await;
+    let receiver = Receiver::default();
+    nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
+    // Four whole chunks, and one with fewer bytes than it has bursts.
+    let data = bytes(4 * SNAPSHOT_CHUNK + 7);
+    let source = Source { spread: Duration::from_millis(100), ..plain(&data) };
+    let begun = std::time::Instant::now();
+    let (sent, _) = send(&mut nodes[0].transport, 2, header(1, data.len()), source);
+    outcome(sent).await.unwrap();
+    assert!(begun.elapsed() > Duration::from_millis(4 * 98), "{:?}", begun.elapsed());
+    assert!(receiver.parts.lock().unwrap()[&1] == *data);
 }
 
 /// Starts node 2, and sends it `bytes` on a stream for snapshots, as node 1.

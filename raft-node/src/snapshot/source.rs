@@ -21,11 +21,10 @@ use crate::pace::{Lane, Pace};
 /// Why a snapshot was given up: the state machine panicked.
 pub(super) const PANICKED: &str = "the state machine panicked while its state was written";
 
-/// The bytes of this much time are sent at once.
+/// The bytes of this much time are read at once, and [spread](SnapshotSource::spread) over it by the transport.
 ///
-/// They leave at the speed of the network card and queue at the narrowest link, where the clients' writes wait behind
-/// them: 64 KiB take 2.6 ms at 200 Mbit/s. The pace would see that at any rate, and fall to the lowest.
-const BURST: Duration = Duration::from_millis(1);
+/// Each read wakes a thread and then the node's loop. But what has been read is sent, even if the pace gives way meanwhile.
+const AHEAD: Duration = Duration::from_millis(5);
 
 /// A snapshot file, and how many of its bytes can be read. Shared by the thread that makes or receives the file and by
 /// all its readers.
@@ -198,32 +197,35 @@ pub(crate) struct Source {
     file: Option<File>,
     /// How fast it may be sent.
     pace: Arc<Pace>,
-    /// When the pace allowed the next read.
-    due: Option<Instant>,
+    /// When the pace allows the next read.
+    due: Instant,
+    /// The time that the pace gives to the bytes of the last read.
+    spread: Duration,
 }
 
 impl Source {
     pub(super) fn new(growth: Arc<Growth>, pace: Arc<Pace>) -> Self {
-        Source { growth, file: None, pace, due: None }
-    }
-
-    /// Bytes to send at once: what the pace allows in a [`BURST`]. A read that comes later than that, because the
-    /// transport or the machine is busy, gets more: so the rate is kept.
-    fn burst(&self) -> usize {
-        let time = self.due.map_or(BURST, |at| at.elapsed().max(BURST));
-        (self.pace.rate() as f64 * time.as_secs_f64()) as usize
+        Source { growth, file: None, pace, due: Instant::now(), spread: Duration::ZERO }
     }
 }
 
 impl SnapshotSource for Source {
     fn read_at(&mut self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        let most = self.burst().min(buf.len());
-        let read = self.growth.read_at(offset, &mut buf[..most], &mut self.file)?;
         // Delaying the read limits the rate at which the snapshot is sent.
+        std::thread::sleep(self.due.saturating_duration_since(Instant::now()));
+        let rate = self.pace.rate() as f64;
+        let most = ((rate * AHEAD.as_secs_f64()) as usize).min(buf.len());
+        let read = self.growth.read_at(offset, &mut buf[..most], &mut self.file)?;
         let rest = self.pace.rest(Lane::Link, read as u64);
-        self.due = Some(Instant::now() + rest);
-        std::thread::sleep(rest);
+        self.due = Instant::now() + rest;
+        // `rest` is shorter if this read came late, which is made up for. It is longer if the work is to pause: then
+        // nothing may be sent.
+        self.spread = rest.min(Duration::from_secs_f64(read as f64 / rate));
         Ok(read)
+    }
+
+    fn spread(&self) -> Duration {
+        self.spread
     }
 
     fn size(&self) -> Option<u64> {
@@ -294,15 +296,17 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_sent_at_once_than_the_pace_allows_in_a_millisecond() {
+    fn what_is_read_is_spread_over_the_time_that_the_pace_gives_it() {
         let (_dir, directory, meta) = directory();
-        let stored = directory.make(meta, |file| file.write_all(&vec![7; 100_000])).unwrap();
+        let stored = directory.make(meta, |file| file.write_all(&vec![7; 300_000])).unwrap();
         let pace = Pace::new();
         let rate = pace.rate();
-        let (mut source, mut buf) = (Source::new(Growth::of(stored), pace), vec![0; 64 << 10]);
-        assert_eq!(source.read_at(0, &mut buf).unwrap() as u64, rate / 1000);
-        std::thread::sleep(BURST * 10);
-        assert_eq!(source.read_at(0, &mut buf).unwrap(), buf.len(), "a transport that comes late gets more");
+        let (mut source, mut buf) = (Source::new(Growth::of(stored), pace), vec![0; 1 << 20]);
+        let begin = Instant::now();
+        assert_eq!(source.read_at(0, &mut buf).unwrap() as u64, rate / 200);
+        assert_eq!(source.spread(), AHEAD);
+        source.read_at(0, &mut buf).unwrap();
+        assert!(begin.elapsed() >= AHEAD, "the rate is kept even if the transport sends all at once");
     }
 
     #[test]
