@@ -14,7 +14,9 @@
 //!    takes more than twice as long is *late*, by the time beyond that. This counts up to four times the usual latency,
 //!    unless the one before was late, too: a few syncs that take a hundred times as long as most say little about the
 //!    work. A sync that is still in progress counts whole. Time in which the commits of several groups are late counts
-//!    once. Syncs count only while no entry that was proposed here is committed: commits show what clients wait for.
+//!    once. A delay that the one before did not have counts only beyond 1.75 times the *usual stall*: the latency
+//!    beyond which a hundredth of the time is spent without background work. Syncs count only while no entry that was
+//!    proposed here is committed: commits show what clients wait for.
 //! 2. Time is divided into windows of 100 ms. The late time in a window, divided by its length, is about the share of
 //!    writes that had to wait for too long.
 //! 3. **In every tenth window the work rests.** Late time in a rest has other causes: a disk may stall by itself, and a

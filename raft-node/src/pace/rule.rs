@@ -35,6 +35,9 @@ const ALONE: u32 = 5;
 const USED: f64 = 0.5;
 /// A sync or commit is late if it takes longer than this many times the usual latency.
 const LATE: f64 = 2.0;
+/// A delay that does not last counts only beyond this many times [`Watched::stall`]. Less than two: the 99th percentile
+/// of writes may at most double, and commits do not show all that they wait for.
+const LONGER_STALL: f64 = 1.75;
 /// Most late time that a single late sync or commit adds once it is over, as a multiple of the usual latency. If the
 /// one before was late, too, there is no such limit.
 const AT_MOST_LATE: f64 = 4.0;
@@ -109,12 +112,15 @@ pub(super) enum Sign {
 struct Watched {
     /// The usual latency, in seconds: nine of ten do not exceed it while there is no background work.
     usual: f64,
+    /// The latency, in seconds, beyond which a hundredth of the time is spent while there is no background work: about
+    /// the 99th percentile for clients that write at any moment, since many of them wait for one stall.
+    stall: f64,
     /// Late time in this window, in seconds.
     late: f64,
     /// When the last late sync or commit of this window ended, in seconds since the window began; 0 if there was none.
     counted: f64,
-    /// Whether the last sync or commit was late.
-    was_late: bool,
+    /// How long the last sync or commit took, in seconds.
+    last: f64,
     /// Share of the time that is late without the work.
     without: f64,
     /// Mean square of the late time in a window without the work, in seconds squared.
@@ -128,32 +134,46 @@ impl Watched {
     const STEP: f64 = 0.05;
     /// Share of the latencies that exceed `usual`.
     const EXCEEDED: f64 = 0.1;
-    /// Limits for `usual`, in seconds. No disk is believed to be outside them.
+    /// How far `stall` moves with each second beyond it, as a share of it. Without stalls it falls by a tenth a second.
+    const STALL_STEP: f64 = 10.0;
+    /// Share of the time that is spent beyond `stall`.
+    const STALLED: f64 = 0.01;
+    /// Limits for `usual` and `stall`, in seconds. No disk is believed to be outside them.
     const RANGE: (f64, f64) = (100e-6, 0.1);
 
     fn new() -> Self {
-        Watched { usual: 1e-3, late: 0.0, counted: 0.0, was_late: false, without: 0.0, spread: 0.0, excess: 0.0 }
+        Watched { usual: 1e-3, stall: 1e-3, late: 0.0, counted: 0.0, last: 0.0, without: 0.0, spread: 0.0, excess: 0.0 }
     }
 
     /// Notes a latency of `took` seconds that ends `age` seconds after the window has begun: only its part in the
     /// window counts. With `quiet`, `usual` learns from it.
     fn note(&mut self, took: f64, age: f64, quiet: bool) {
-        let beyond = took - LATE * self.usual;
+        let before = std::mem::replace(&mut self.last, took);
+        // What two in a row have in common is a queue. The rest may be one of the stalls that there are anyway.
+        let lasting = took.min(before) - LATE * self.usual;
+        let beyond = lasting.max(took - (LATE * self.usual).max(LONGER_STALL * self.stall));
         // One stall of the disk delays the commits of all groups that this node leads. Its time counts once.
         let uncounted = (age - self.counted).max(0.0);
         // If the one before was late, too, that is no chance, and it counts whole. Commits that take long are few, so
         // they would count for too little otherwise.
-        let most = if self.was_late { uncounted } else { uncounted.min(AT_MOST_LATE * self.usual) };
+        let most = if self.is_late(before) { uncounted } else { uncounted.min(AT_MOST_LATE * self.usual) };
         self.late += beyond.clamp(0.0, most);
-        self.was_late = self.is_late(took);
-        if self.was_late {
+        if self.is_late(took) {
             self.counted = age;
         }
         if quiet {
-            // When `usual` is right, one step of ten goes up, nine times as far as the others go down.
-            let step = if took > self.usual { 1.0 - Self::EXCEEDED } else { -Self::EXCEEDED };
-            self.usual = (self.usual * (1.0 + Self::STEP * step)).clamp(Self::RANGE.0, Self::RANGE.1);
+            self.learn(took);
         }
+    }
+
+    fn learn(&mut self, took: f64) {
+        // When `usual` is right, one step of ten goes up, nine times as far as the others go down.
+        let step = if took > self.usual { 1.0 - Self::EXCEEDED } else { -Self::EXCEEDED };
+        self.usual = (self.usual * (1.0 + Self::STEP * step)).clamp(Self::RANGE.0, Self::RANGE.1);
+        // One stall, however long, says little about the next.
+        let took = took.min(self.stall + 0.02);
+        let step = (took - self.stall).max(0.0) - Self::STALLED * took;
+        self.stall = (self.stall * (1.0 + Self::STALL_STEP * step)).clamp(Self::RANGE.0, Self::RANGE.1);
     }
 
     fn is_late(&self, took: f64) -> bool {
@@ -493,7 +513,8 @@ impl Rule {
         }
         let (before, floor) = (self.rate(), self.floor());
         let too_much = self.excess() / self.seconds;
-        let [synced, committed] = [&self.synced, &self.committed].map(|sign| (sign.usual, sign.without, sign.excess));
+        let [synced, committed] =
+            [&self.synced, &self.committed].map(|sign| (sign.usual, sign.stall, sign.without, sign.excess));
         tracing::debug!(
             rate = self.rate,
             seconds = self.seconds,
@@ -544,6 +565,9 @@ impl Rule {
     }
 }
 
+#[cfg(test)]
+#[path = "stall_tests.rs"]
+mod stall_tests;
 #[cfg(test)]
 #[path = "rule_tests.rs"]
 mod tests;
