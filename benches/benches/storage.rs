@@ -127,9 +127,34 @@ fn read(c: &mut Criterion) {
     group.finish();
 }
 
+/// A throttled follower gets the large appends of a busy cluster in small parts.
+fn read_in_parts(c: &mut Criterion) {
+    // Nearly 1 MiB, and 64 KB.
+    const RECORD: u64 = 3700;
+    const PART: u64 = 250;
+    let mut group = c.benchmark_group("storage/read in parts");
+    group.throughput(Throughput::Bytes(PART * PAYLOAD as u64));
+    for engine in [Engine::RocksDb, Engine::Journal] {
+        let dir = temporary();
+        fill(&mut open(dir.path(), engine), RECORD);
+        let storage = open(dir.path(), engine);
+        let reader = storage.reader();
+        group.bench_function(engine.to_string(), |b| {
+            let mut first = LogIndex(1);
+            b.iter(|| {
+                let last = LogIndex(first.0 + PART - 1);
+                let entries = reader.entries(GroupId::FIRST, first, last, usize::MAX).expect("entries are read");
+                assert_eq!(entries.len() as u64, PART);
+                first = LogIndex(last.0 % LOG + 1);
+            });
+        });
+    }
+    group.finish();
+}
+
 criterion_group! {
     name = benches;
     config = Criterion::default().warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(3)).sample_size(20);
-    targets = recovery, read
+    targets = recovery, read, read_in_parts
 }
 criterion_main!(benches);

@@ -1,5 +1,6 @@
 //! The store for production: RocksDB, one database for the logs and hard states of all groups of a node.
 
+mod begun;
 mod changes;
 mod framing;
 #[cfg(feature = "fuzzing")]
@@ -24,6 +25,7 @@ use raft_core::{GroupId, LogIndex, NodeId, Write};
 use rocksdb::properties::num_files_at_level;
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, FlushOptions, ReadOptions, WriteOptions};
 
+use begun::Begun;
 use changes::Changes;
 pub use framing::{FramingError, check_framing};
 pub use meta::Identity;
@@ -59,6 +61,7 @@ pub struct RocksStorage {
     groups: BTreeMap<GroupId, GroupState>,
     /// Where each log begins, for the readers.
     starts: Arc<Starts>,
+    begun: Arc<Begun>,
     purger: Purger,
     synced: WriteOptions,
     /// Bytes left until the first write buffer is flushed, before it is full; `None` once that has happened. It differs
@@ -120,6 +123,7 @@ impl RocksStorage {
             purger: Purger::start(db.clone(), options)
                 .map_err(|error| StorageError::engine("start the thread that purges", error))?,
             starts,
+            begun: Arc::default(),
             db,
             dir: dir.to_owned(),
             incarnation,
@@ -250,9 +254,10 @@ impl RocksStorage {
         let payload: usize = batch.iter().map(|(_, write)| write.entries.byte_len() + 128).sum();
         let (log, meta) = (column(&self.db, LOG)?, column(&self.db, META)?);
         let mut changes = Changes::new(&self.db, log, meta, payload, &mut self.scratch, self.record_limit);
-        let mut moved = Vec::new();
+        let (mut moved, mut cut) = (Vec::new(), Vec::new());
         for (group, (stored_last, effect)) in effects {
             moved.extend(effect.start.is_some().then_some(group));
+            cut.extend((effect.replaced || effect.cut.is_some()).then_some(group));
             // The loop above made the entry.
             let state = self.groups.entry(group).or_default();
             changes.add(group, state, stored_last, effect)?;
@@ -267,6 +272,7 @@ impl RocksStorage {
             .map_err(|error| StorageError::engine("write and sync the log", error))?;
         self.metrics.count_sync(batch.len() as u64, entries, bytes);
         self.take_turns(bytes);
+        cut.into_iter().for_each(|group| self.begun.forget(group));
         for group in moved {
             if let Some(state) = self.groups.get(&group) {
                 self.starts.set(group, state);
@@ -328,7 +334,7 @@ impl Storage for RocksStorage {
     }
 
     fn reader(&self) -> RocksReader {
-        RocksReader::new(self.db.clone(), self.starts.clone())
+        RocksReader::new(self.db.clone(), self.starts.clone(), self.begun.clone())
     }
 
     fn groups(&self) -> Vec<GroupId> {
@@ -353,6 +359,7 @@ impl Storage for RocksStorage {
             .map_err(|error| StorageError::engine("delete a group", error))
             .inspect_err(|error| self.poison.by(error))?;
         *state = GroupState { outline: outline::deleted(), ..GroupState::default() };
+        self.begun.forget(group);
         self.starts.forget(group);
         self.purger.purged(group, LogIndex(u64::MAX), bytes);
         Ok(true)

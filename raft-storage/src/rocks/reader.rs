@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use raft_core::{Entries, GroupId, LogIndex};
+use raft_core::{Entries, GroupId, LogIndex, Segment};
 use rocksdb::DB;
 
+use super::begun::Begun;
 use super::record::Record;
 use super::scan::GroupState;
 use super::{LOG, check_iterator, column, iterate, read_error};
@@ -17,6 +18,7 @@ use crate::storage::{Found, StorageReader};
 pub struct RocksReader {
     db: Arc<DB>,
     starts: Arc<Starts>,
+    begun: Arc<Begun>,
 }
 
 /// Where each compacted log begins: the index of the entry before its first one, and the index under which its first
@@ -52,8 +54,8 @@ pub struct Health {
 }
 
 impl RocksReader {
-    pub(super) fn new(db: Arc<DB>, starts: Arc<Starts>) -> Self {
-        RocksReader { db, starts }
+    pub(super) fn new(db: Arc<DB>, starts: Arc<Starts>, begun: Arc<Begun>) -> Self {
+        RocksReader { db, starts, begun }
     }
 
     /// Asks RocksDB for the state of the database. Takes microseconds; ask every few seconds.
@@ -80,12 +82,29 @@ impl StorageReader for RocksReader {
         last: LogIndex,
         max_bytes: usize,
     ) -> Result<Entries, StorageError> {
-        let mut found = Found::new(group, first, last, max_bytes);
         // Should the start move while we read, we see either what was there before, or a log that begins later.
         let (start, lowest) = self.starts.of(group);
         if first <= start || first > last {
-            return Ok(found.entries);
+            return Ok(Entries::new());
         }
+        let (era, kept) = self.begun.take(group, first);
+        // Says whether more is wanted. A record of which something is left is kept.
+        let take = |found: &mut Found, record: Segment| {
+            let wants_more = found.take(&record)?;
+            if found.entries.last_index() < Some(record.last_index()) {
+                self.begun.keep(era, group, record);
+            }
+            Ok::<_, StorageError>(wants_more)
+        };
+        // A kept record is of use only if it has all that is wanted: together with later ones from the database it might
+        // not be one state of the log.
+        if let Some(record) = kept {
+            let mut found = Found::new(group, first, last, max_bytes);
+            if !take(&mut found, record)? {
+                return Ok(found.entries);
+            }
+        }
+        let mut found = Found::new(group, first, last, max_bytes);
         let mut iter = iterate(&self.db, column(&self.db, LOG)?, group, lowest);
         iter.seek_for_prev(super::record::key(group, first));
         let mut before: Option<(LogIndex, u32)> = None;
@@ -95,7 +114,7 @@ impl StorageReader for RocksReader {
                 record.follows(next, link)?;
             }
             before = Some((record.last().next(), record.link));
-            if record.last() >= first && !found.take(&record.segment()?)? {
+            if record.last() >= first && !take(&mut found, record.segment()?)? {
                 break;
             }
             // If the log ends before `first`, this is its last record. If there is another one all the same, `follows`
@@ -110,11 +129,64 @@ impl StorageReader for RocksReader {
 #[cfg(test)]
 mod tests {
     use crate::error::RecordDamage;
-    use raft_core::{EntryKind, HardState, NodeId, Segment, Term, Write, WriteSeq};
+    use raft_core::{EntryKind, HardState, LogId, Membership, NodeId, SnapshotMeta, Term, Write, WriteSeq};
 
     use super::super::{Identity, Options, RocksStorage, record};
     use super::*;
     use crate::storage::Storage;
+
+    const GROUP: GroupId = GroupId(1);
+
+    /// Appends `count` entries of 18 bytes, headers included.
+    fn append(first: u64, count: usize, term: u64) -> Write {
+        let segment = Segment::pack(LogIndex(first), Term(term), EntryKind::Command, &vec!["x"; count]).unwrap();
+        let hard_state = Some(HardState { current_term: Term(term), voted_for: None });
+        Write { seq: WriteSeq(term), hard_state, log_start: None, truncate_from: None, entries: segment.into() }
+    }
+
+    /// A log with one record of a thousand entries.
+    fn one_record(dir: &std::path::Path) -> RocksStorage {
+        let mut storage = RocksStorage::open(dir, &Identity::new("test", NodeId(1)), &Options::default()).unwrap();
+        storage.write(&[(GROUP, append(1, 1000, 1))]).unwrap();
+        storage
+    }
+
+    /// Otherwise a follower that is throttled to 64 KB at a time would have a record of 1 MiB read 17 times.
+    #[test]
+    fn a_large_record_is_read_once_for_its_parts_and_a_read_goes_on_beyond_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut storage = one_record(dir.path());
+        storage.write(&[(GROUP, append(1001, 1000, 1))]).unwrap();
+        let reader = storage.reader();
+        let parts = [1, 401, 801, 1201].map(|at| reader.entries(GROUP, LogIndex(at), LogIndex::MAX, 7200).unwrap());
+        assert_eq!(parts.each_ref().map(|part| part.last_index().unwrap().0), [400, 800, 1200, 1600]);
+        for [front, back] in [[0, 1], [2, 3]] {
+            let (front, back) = (parts[front].segments().last().unwrap(), &parts[back].segments()[0]);
+            assert_eq!(front.bytes().as_ptr_range().end, back.bytes().as_ptr(), "both are parts of one buffer");
+        }
+    }
+
+    #[test]
+    fn a_record_that_was_read_in_part_is_not_delivered_once_it_has_left_the_log() {
+        let terms_after = |change: &dyn Fn(&mut RocksStorage)| -> Vec<u64> {
+            let dir = tempfile::tempdir().unwrap();
+            let mut storage = one_record(dir.path());
+            let reader = storage.reader();
+            reader.entries(GROUP, LogIndex(1), LogIndex(400), usize::MAX).unwrap();
+            change(&mut storage);
+            let rest = reader.entries(GROUP, LogIndex(500), LogIndex(501), usize::MAX).unwrap();
+            rest.iter().map(|entry| entry.term.0).collect()
+        };
+        let after = |write: Write| terms_after(&|storage| storage.write(&[(GROUP, write.clone())]).unwrap());
+        let start = |term, index| {
+            let last = LogId::new(Term(term), LogIndex(index));
+            Some(SnapshotMeta { last, membership: Membership::of_voters([NodeId(1)]) })
+        };
+        assert_eq!(after(Write { truncate_from: Some(LogIndex(501)), ..append(501, 1, 2) }), [1, 2]);
+        assert_eq!(after(Write { log_start: start(2, 499), ..append(500, 2, 2) }), [2, 2]);
+        assert_eq!(after(Write { log_start: start(1, 500), ..append(1001, 1, 2) }), [0; 0]);
+        assert_eq!(terms_after(&|storage| assert!(storage.delete(GROUP).unwrap())), [0; 0]);
+    }
 
     #[test]
     fn what_breaks_under_a_reader_is_noticed() {
