@@ -422,6 +422,9 @@ fn report(args: &Args, recorder: &Recorder, found: &Found, bulk: f64) -> Result<
     if !is_idle {
         outcome.note("the nodes still wrote to the disk when the quiet phases began");
     }
+    for note in recorder.short_and_slow(NOTICED * quiet) {
+        outcome.note(note);
+    }
     if let Some(why) = &found.refusal {
         outcome.note(format!("with its empty disk the follower was refused at first, and said: \"{why}\""));
     }

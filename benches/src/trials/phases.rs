@@ -292,6 +292,20 @@ impl Recorder {
         })
     }
 
+    /// A note on each phase of catching up that has too few writes to be judged, and a p99 above `limit_ms`.
+    pub(super) fn short_and_slow(&self, limit_ms: f64) -> impl Iterator<Item = String> {
+        self.of_catching_up().filter(|phase| phase.latencies.len() < ENOUGH).filter_map(move |phase| {
+            let (name, writes, p99) = (phase.step.name(), phase.latencies.len(), latency(&phase.latencies).p99 / 1e3);
+            (p99 > limit_ms).then(|| {
+                format!(
+                    "the phase `{name}` has too few writes to be judged by itself ({writes}), but its p99 of {} ms is above the limit of {} ms",
+                    short(p99),
+                    short(limit_ms)
+                )
+            })
+        })
+    }
+
     fn of_catching_up(&self) -> impl Iterator<Item = &Phase> {
         self.phases.iter().filter(|phase| (Step::Starting..Step::Done).contains(&phase.step))
     }
@@ -385,5 +399,8 @@ mod tests {
         let (quiet, worst) = (recorder.quiet_p99_ms().unwrap(), recorder.p99_ms_of_catching_up().unwrap());
         assert!((quiet / 4.0 - 1.0).abs() < 0.01 && (worst / 20.0 - 1.0).abs() < 0.01, "{quiet}, {worst}");
         assert!(recorder.slowest().contains("`transfer`"), "the reason names the phase that was judged");
+        let unjudged: Vec<_> = recorder.short_and_slow(8.0).collect();
+        assert!(matches!(&unjudged[..], [note] if note.contains("`log`") && note.contains("(1)")), "{unjudged:?}");
+        assert_eq!(recorder.short_and_slow(100.0).count(), 0);
     }
 }
