@@ -50,6 +50,7 @@
 
 mod jam;
 mod rule;
+mod watched;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -103,6 +104,11 @@ impl Pace {
     /// Notes `bytes` of work that are done, or about to be. Returns how long to rest before more work in this lane.
     pub(crate) fn rest(&self, lane: Lane, bytes: u64) -> Duration {
         self.with(|rule, now| rule.work(now, lane, bytes)).min(LONGEST)
+    }
+
+    /// How long to wait before work that is about to begin, because all work pauses. Usually zero.
+    pub(crate) fn pause(&self, lane: Lane) -> Duration {
+        self.with(|rule, now| rule.pause(now, lane)).min(LONGEST)
     }
 
     /// The present rate, in bytes a second.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::jam::Jam;
+use super::watched::{LATE, Watched};
 
 /// Lowest rate, in bytes a second, unless a link is jammed. The work rests in one window of ten, so that 9 MB/s remain.
 const SLOWEST: f64 = 10e6;
@@ -17,34 +18,17 @@ const FASTEST: f64 = 4e9;
 /// Lowest rate, as a multiple of the rate at which the log grows. With the rests, four and a half times remain.
 const OUTGROWS: f64 = 5.0;
 /// Length of a window: latencies are watched for this long before the rate may change.
-const WINDOW: Duration = Duration::from_millis(100);
+pub(super) const WINDOW: Duration = Duration::from_millis(100);
 /// Time without background work after which latencies count as usual again.
 const QUIET_AFTER: Duration = Duration::from_millis(500);
 /// The work rests in one window of this many.
 const RESTS_EVERY: u32 = 10;
-/// Share of the time that may be late while the work goes on.
-const MAY_BE_LATE: f64 = 0.005;
-/// Share of the time that may be late while the work goes on, as a multiple of the share without the work. Holds if it
-/// is more than [`MAY_BE_LATE`].
-const MAY_BE_LATER: f64 = 1.5;
 /// Share of the time that is late without the work. Above it, the rate does not exceed [`FIRST`] while clients write.
 const BLIND: f64 = 0.5;
 /// Windows of work in a row without a write, after which nobody is considered to write.
 const ALONE: u32 = 5;
 /// Share of the rate that must have been made use of before it is raised: less says nothing about the rate.
 const USED: f64 = 0.5;
-/// A sync or commit is late if it takes longer than this many times the usual latency.
-const LATE: f64 = 2.0;
-/// A delay that does not last counts only beyond this many times [`Watched::stall`]. Less than two: the 99th percentile
-/// of writes may at most double, and commits do not show all that they wait for.
-const LONGER_STALL: f64 = 1.75;
-/// Most late time that a single late sync or commit adds once it is over, as a multiple of the usual latency. If the
-/// one before was late, too, there is no such limit.
-const AT_MOST_LATE: f64 = 4.0;
-/// Late time beyond what is allowed, in seconds, above which the rate is lowered.
-const EXCESS: f64 = 0.01;
-/// The excess must also be this many standard deviations of what is late anyway: less may be chance.
-const BEYOND_CHANCE: f64 = 3.0;
 /// Seconds of work without excess after which the rate is raised.
 const LONG_ENOUGH: f64 = 0.39;
 /// The rate is lowered by this many times the share of the time that is too much.
@@ -72,10 +56,6 @@ const DRAINS: Duration = Duration::from_millis(20);
 const MUCH_FASTER: f64 = 1.5;
 /// Weight of the newest window in the average growth of the log.
 const NEWEST: f64 = 0.1;
-/// Weight of the newest window without work in [`Watched::without`].
-const NEWEST_WITHOUT: f64 = 0.1;
-/// Weight of the newest window without work in [`Watched::spread`].
-const NEWEST_SPREAD: f64 = 0.05;
 /// Tolerance for late wake-ups: a sleeping thread may overshoot, and a window is only closed at the next call.
 const SLACK: Duration = Duration::from_millis(1);
 /// Longest rest after a piece of work.
@@ -105,116 +85,6 @@ pub(super) enum Sign {
     Synced,
     /// How long it takes until an entry that was proposed here is committed.
     Committed,
-}
-
-/// What is known of one of the latencies.
-#[derive(Debug)]
-struct Watched {
-    /// The usual latency, in seconds: nine of ten do not exceed it while there is no background work.
-    usual: f64,
-    /// The latency, in seconds, beyond which a hundredth of the time is spent while there is no background work: about
-    /// the 99th percentile for clients that write at any moment, since many of them wait for one stall.
-    stall: f64,
-    /// Late time in this window, in seconds.
-    late: f64,
-    /// When the last late sync or commit of this window ended, in seconds since the window began; 0 if there was none.
-    counted: f64,
-    /// How long the last sync or commit took, in seconds.
-    last: f64,
-    /// Share of the time that is late without the work.
-    without: f64,
-    /// Mean square of the late time in a window without the work, in seconds squared.
-    spread: f64,
-    /// Late time with the work beyond what is allowed, in seconds, since the rate was last changed.
-    excess: f64,
-}
-
-impl Watched {
-    /// How far `usual` moves with each latency, as a share of it.
-    const STEP: f64 = 0.05;
-    /// Share of the latencies that exceed `usual`.
-    const EXCEEDED: f64 = 0.1;
-    /// How far `stall` moves with each second beyond it, as a share of it. Without stalls it falls by a tenth a second.
-    const STALL_STEP: f64 = 10.0;
-    /// Share of the time that is spent beyond `stall`.
-    const STALLED: f64 = 0.01;
-    /// Limits for `usual` and `stall`, in seconds. No disk is believed to be outside them.
-    const RANGE: (f64, f64) = (100e-6, 0.1);
-
-    fn new() -> Self {
-        Watched { usual: 1e-3, stall: 1e-3, late: 0.0, counted: 0.0, last: 0.0, without: 0.0, spread: 0.0, excess: 0.0 }
-    }
-
-    /// Notes a latency of `took` seconds that ends `age` seconds after the window has begun: only its part in the
-    /// window counts. With `quiet`, `usual` learns from it.
-    fn note(&mut self, took: f64, age: f64, quiet: bool) {
-        let before = std::mem::replace(&mut self.last, took);
-        // What two in a row have in common is a queue. The rest may be one of the stalls that there are anyway.
-        let lasting = took.min(before) - LATE * self.usual;
-        let beyond = lasting.max(took - (LATE * self.usual).max(LONGER_STALL * self.stall));
-        // One stall of the disk delays the commits of all groups that this node leads. Its time counts once.
-        let uncounted = (age - self.counted).max(0.0);
-        // If the one before was late, too, that is no chance, and it counts whole. Commits that take long are few, so
-        // they would count for too little otherwise.
-        let most = if self.is_late(before) { uncounted } else { uncounted.min(AT_MOST_LATE * self.usual) };
-        self.late += beyond.clamp(0.0, most);
-        if self.is_late(took) {
-            self.counted = age;
-        }
-        if quiet {
-            self.learn(took);
-        }
-    }
-
-    fn learn(&mut self, took: f64) {
-        // When `usual` is right, one step of ten goes up, nine times as far as the others go down.
-        let step = if took > self.usual { 1.0 - Self::EXCEEDED } else { -Self::EXCEEDED };
-        self.usual = (self.usual * (1.0 + Self::STEP * step)).clamp(Self::RANGE.0, Self::RANGE.1);
-        // One stall, however long, says little about the next.
-        let took = took.min(self.stall + 0.02);
-        let step = (took - self.stall).max(0.0) - Self::STALLED * took;
-        self.stall = (self.stall * (1.0 + Self::STALL_STEP * step)).clamp(Self::RANGE.0, Self::RANGE.1);
-    }
-
-    fn is_late(&self, took: f64) -> bool {
-        took > LATE * self.usual
-    }
-
-    /// Closes a window of `seconds`. `worked`: the background work went on in it.
-    fn close(&mut self, seconds: f64, worked: bool) {
-        let late = std::mem::take(&mut self.late);
-        if worked {
-            self.excess += late - self.allowed() * seconds;
-        } else {
-            self.without += NEWEST_WITHOUT * (late / seconds - self.without);
-            // A long window counts as several usual ones, each of which holds no more late time than its length.
-            let window = WINDOW.as_secs_f64();
-            self.spread += NEWEST_SPREAD * (late * late.min(window) * window / seconds - self.spread);
-        }
-    }
-
-    /// Share of the time that may be late while the work goes on.
-    fn allowed(&self) -> f64 {
-        MAY_BE_LATE.max(MAY_BE_LATER * self.without)
-    }
-
-    /// Excess in `seconds` of work above which the rate must be lowered.
-    fn tolerated(&self, seconds: f64) -> f64 {
-        let windows = seconds / WINDOW.as_secs_f64();
-        EXCESS.max(BEYOND_CHANCE * (self.spread * windows).sqrt())
-    }
-
-    /// Whether the excess in `seconds` of work is so large that the rate must be lowered.
-    fn is_too_much(&self, seconds: f64) -> bool {
-        self.excess > self.tolerated(seconds)
-    }
-
-    /// Whether it will be too much at the end of this window, even if nothing more is late. `seconds`: the work before
-    /// this window.
-    fn will_be_too_much(&self, seconds: f64) -> bool {
-        let window = WINDOW.as_secs_f64();
-        self.late > 0.0 && self.excess + self.late - self.allowed() * window > self.tolerated(seconds + window)
-    }
 }
 
 /// What the background work does in a window.
@@ -388,6 +258,16 @@ impl Rule {
         next.saturating_sub(now)
     }
 
+    /// How long work in this lane has to wait for the end of a pause; zero if there is none.
+    pub(super) fn pause(&mut self, now: Duration, lane: Lane) -> Duration {
+        self.look(now);
+        match self.window {
+            Window::Rest => self.work(now, lane, 0),
+            Window::Aftermath { pause } if now < self.since + pause => self.work(now, lane, 0),
+            _ => Duration::ZERO,
+        }
+    }
+
     /// Whether the window after this one is one of rest, unless something changes.
     fn rests_next(&self) -> bool {
         matches!(self.window, Window::Aftermath { .. })
@@ -415,6 +295,10 @@ impl Rule {
             let overdue = begun + Duration::from_secs_f64(LATE * self.synced.usual);
             self.synced.late += now.saturating_sub(overdue.max(self.since)).as_secs_f64();
             self.seen = true;
+        }
+        if self.window == Window::Quiet {
+            self.synced.learn_stall(seconds);
+            self.committed.learn_stall(seconds);
         }
         let over = self.is_quiet(now);
         let works = self.window == Window::Work && !over;
@@ -560,14 +444,11 @@ impl Rule {
             self.windows = 0;
         }
         (self.seen, self.commits, self.bytes) = (false, false, 0);
-        (self.synced.late, self.committed.late) = (0.0, 0.0);
-        (self.synced.counted, self.committed.counted) = (0.0, 0.0);
+        self.synced.begin();
+        self.committed.begin();
     }
 }
 
-#[cfg(test)]
-#[path = "stall_tests.rs"]
-mod stall_tests;
 #[cfg(test)]
 #[path = "rule_tests.rs"]
 mod tests;

@@ -1,3 +1,4 @@
+use super::super::watched::AT_MOST_LATE;
 use super::*;
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -270,7 +271,7 @@ fn syncs_count_only_where_nothing_is_committed() {
 }
 
 /// One sync in a thousand takes sixty times as long as most, as on the disks of virtual machines. Without
-/// [`BEYOND_CHANCE`], each of these is blamed on the work, and a snapshot goes at the lowest rate whatever the disk has
+/// `BEYOND_CHANCE`, each of these is blamed on the work, and a snapshot goes at the lowest rate whatever the disk has
 /// to spare.
 #[test]
 fn syncs_that_are_long_by_chance_do_not_keep_the_work_down() {
@@ -484,4 +485,60 @@ fn late_commits_do_not_shorten_the_windows_at_the_lowest_rate() {
     }
     assert!(rule.committed.will_be_too_much(rule.seconds));
     assert_eq!((rule.window, rule.since), (Window::Work, Duration::ZERO));
+}
+
+/// Sends a snapshot for two minutes on a machine with a quota of processor time, as a container has.
+///
+/// In each period of 100 ms the machine wants 4 to 12 ms more than its quota, and `cost` ms more for each
+/// megabyte that is sent. It stands still for as long at the period's end. Returns the rate, and the 99th percentile of
+/// clients that write all the time, as a multiple of that without the work.
+fn under_a_quota(cost: f64) -> (f64, f64) {
+    const PERIOD: Duration = Duration::from_millis(100);
+    const CHUNK: u64 = 64 << 10;
+    let (mut rule, mut dice) = (Rule::new(), 1u64);
+    let (mut now, mut next, mut sent) = (Duration::ZERO, Duration::from_secs(30), 0);
+    let (mut quiet, mut beside) = (Vec::new(), Vec::new());
+    for period in 1..=1500 {
+        dice = dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        let by_itself = 4.0 + 8.0 * (dice >> 32) as f64 / (1u64 << 32) as f64;
+        let (end, before) = (PERIOD * period, sent);
+        while now + MILLI.mul_f64(by_itself + cost * (sent - before) as f64 / 1e6) < end {
+            now += MILLI;
+            rule.note(now, Sign::Committed, MILLI);
+            if now >= next {
+                next = now + rule.work(now, Lane::Link, CHUNK);
+                sent += CHUNK;
+            }
+        }
+        let took = end.saturating_sub(now);
+        now = end;
+        rule.note(now, Sign::Committed, took);
+        // One write in each millisecond, which waits for the rest of the stall.
+        let waits = (0..100).map(|at| took.saturating_sub(MILLI * at).max(MILLI));
+        if sent == 0 { &mut quiet } else { &mut beside }.extend(waits);
+    }
+    let [quiet, beside] = [quiet, beside].map(|mut waits: Vec<Duration>| {
+        waits.sort_unstable();
+        waits[waits.len() * 99 / 100]
+    });
+    (sent as f64 / 120.0, beside.div_duration_f64(quiet))
+}
+
+/// When each stall counted for the same limited time, nobody saw that they became longer.
+#[test]
+fn stalls_that_are_there_anyway_do_not_grow_to_twice_their_length() {
+    let found = [1.0, 2.0, 4.0, 6.0].map(under_a_quota);
+    assert!(found.iter().all(|(_, times)| *times < 2.0), "{found:?}");
+    assert!(found[0].0 > 25e6 && found[1].0 > 15e6, "work that costs little is not held down: {found:?}");
+}
+
+#[test]
+fn work_that_asks_first_waits_for_the_end_of_a_pause_and_then_has_its_whole_time() {
+    let mut rule = Rule::new();
+    rule.work(Duration::ZERO, Lane::Link, 24_000);
+    assert_eq!(rule.pause(MILLI, Lane::Link), Duration::ZERO);
+    rule.begin(MILLI * 2, Window::Aftermath { pause: DRAINS });
+    assert_eq!(rule.pause(MILLI * 7, Lane::Link), MILLI * 15);
+    assert_eq!(rule.pause(MILLI * 22, Lane::Link), Duration::ZERO);
+    assert_eq!(rule.work(MILLI * 22, Lane::Link, 24_000), MILLI);
 }
