@@ -321,9 +321,12 @@ mod tests {
         let _two = network.endpoint(NodeId(2), tx2);
         std::thread::scope(|scope| {
             let cutter = scope.spawn(|| {
-                for _ in 0..2000 {
+                let mut rounds = 0;
+                // Until the other thread has certainly sent meanwhile.
+                while rounds < 2000 || network.delivered().min(network.dropped()) == 0 {
                     network.cut(NodeId(1), NodeId(2));
                     network.heal_all();
+                    rounds += 1;
                 }
             });
             while !cutter.is_finished() {

@@ -33,6 +33,10 @@ const MADE_UP_FOR: Duration = Duration::from_millis(200);
 /// They leave at the speed of the network card and queue at the narrowest link, where other traffic waits behind them:
 /// 64 KiB take 2.6 ms at 200 Mbit/s.
 const BURST: Duration = Duration::from_millis(1);
+/// Fewest bytes of a burst, if its chunk has as many: those of a packet.
+const LEAST_BURST: usize = 1200;
+/// With a rate limit: the bytes of this much time are read at once, if they fit into a chunk.
+const READ_AHEAD: Duration = Duration::from_millis(5);
 /// Longest time over which one chunk is [spread](SnapshotSource::spread).
 const LONGEST_SPREAD: Duration = Duration::from_millis(100);
 /// Lowest rate, in bytes a second, that is expected of a receiver that checks and processes a snapshot. It determines
@@ -183,8 +187,11 @@ impl Sending<'_> {
                 0 => return Err(SnapshotError::Source(io::ErrorKind::UnexpectedEof.into())),
                 _ => {}
             }
+            if rate > 0 {
+                due += Duration::from_secs_f64(read as f64 / rate as f64);
+            }
             let begin = Instant::now();
-            for (after, burst) in bursts(&chunk[..read], spread) {
+            for (after, burst) in bursts(&chunk[..read], spread.max(due.saturating_duration_since(begin))) {
                 if begin.elapsed() < after {
                     tokio::time::sleep_until((begin + after).into()).await;
                 }
@@ -193,7 +200,6 @@ impl Sending<'_> {
             offset += read as u64;
             progress.reach(offset);
             if rate > 0 {
-                due += Duration::from_secs_f64(read as f64 / rate as f64);
                 tokio::time::sleep_until(due.into()).await;
             }
         }
@@ -205,20 +211,19 @@ impl Sending<'_> {
 /// Divides `chunk` into bursts that leave evenly over the time `spread`. Each comes with its delay after the first.
 fn bursts(chunk: &[u8], spread: Duration) -> impl Iterator<Item = (Duration, &[u8])> {
     let spread = spread.min(LONGEST_SPREAD);
-    let count = (spread.div_duration_f64(BURST).round() as u32).max(1);
+    let count = (spread.div_duration_f64(BURST).round() as u32).min((chunk.len() / LEAST_BURST) as u32).max(1);
     let bytes = chunk.len().div_ceil(count as usize).max(1);
     (0..count).map(move |number| spread * number / count).zip(chunk.chunks(bytes))
 }
 
-/// Most bytes that are sent at once with a limit of `rate` bytes a second (0: none).
+/// Most bytes that are read at once with a limit of `rate` bytes a second (0: none).
 fn chunk_bytes(rate: u64, stall: Duration) -> usize {
     if rate == 0 {
         return SNAPSHOT_CHUNK;
     }
-    // Not so few that reading them costs much.
-    let burst = (rate as f64 * BURST.as_secs_f64()).max(8192.0);
+    let ahead = (rate as f64 * READ_AHEAD.as_secs_f64()).max(8192.0);
     // The next chunk is due after half of `stall` at the latest: the receiver gives up when nothing arrives for that long.
-    (burst.min(rate as f64 * stall.as_secs_f64() / 2.0) as usize).clamp(1, SNAPSHOT_CHUNK)
+    (ahead.min(rate as f64 * stall.as_secs_f64() / 2.0) as usize).clamp(1, SNAPSHOT_CHUNK)
 }
 
 impl Reading {
@@ -444,14 +449,14 @@ mod tests {
             bursts(&vec![0; bytes], spread).map(|(after, burst)| (after.as_micros(), burst.len())).collect()
         };
         assert_eq!(of(1000, Duration::ZERO), [(0, 1000)]);
-        assert_eq!(of(1000, Duration::from_micros(3300)), [(0, 334), (1100, 334), (2200, 332)]);
-        assert_eq!(of(2, BURST * 4), [(0, 1), (1000, 1)]);
-        assert_eq!(of(1000, Duration::MAX).last(), Some(&(99_000, 10)));
+        assert_eq!(of(10_000, Duration::from_micros(3300)), [(0, 3334), (1100, 3334), (2200, 3332)]);
+        assert_eq!(of(3000, BURST * 4), [(0, 1500), (2000, 1500)]);
+        assert_eq!(of(200_000, Duration::MAX).last(), Some(&(99_000, 2000)));
     }
 
     #[test]
     fn a_limited_rate_makes_small_chunks() {
-        let chunks = [0, 1 << 30, 14_000_000, 1_000_000, 100].map(|rate| chunk_bytes(rate, Duration::from_secs(10)));
-        assert_eq!(chunks, [SNAPSHOT_CHUNK, SNAPSHOT_CHUNK, 14_000, 8192, 500]);
+        let chunks = [0, 1 << 30, 4_000_000, 1_000_000, 100].map(|rate| chunk_bytes(rate, Duration::from_secs(10)));
+        assert_eq!(chunks, [SNAPSHOT_CHUNK, SNAPSHOT_CHUNK, 20_000, 8192, 500]);
     }
 }

@@ -366,7 +366,7 @@ async fn chunks_are_spread_over_the_time_that_their_source_asks_for() {
     let mut nodes = cluster(&Pki::new(), 2).await;
     let receiver = Receiver::default();
     nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
-    // Four whole chunks, and one with fewer bytes than it has bursts.
+    // Four whole chunks, and one that is too small to be spread.
     let data = bytes(4 * SNAPSHOT_CHUNK + 7);
     let source = Source { spread: Duration::from_millis(100), ..plain(&data) };
     let begun = std::time::Instant::now();

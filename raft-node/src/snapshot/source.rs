@@ -21,7 +21,7 @@ use crate::pace::{Lane, Pace};
 /// Why a snapshot was given up: the state machine panicked.
 pub(super) const PANICKED: &str = "the state machine panicked while its state was written";
 
-/// The bytes of this much time are read at once, and [spread](SnapshotSource::spread) over it by the transport.
+/// The bytes of at most this much time are read at once, and [spread](SnapshotSource::spread) over it by the transport.
 ///
 /// Each read wakes a thread and then the node's loop. But what has been read is sent, even if the pace gives way meanwhile.
 const AHEAD: Duration = Duration::from_millis(5);
@@ -213,13 +213,15 @@ impl SnapshotSource for Source {
     fn read_at(&mut self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         // Delaying the read limits the rate at which the snapshot is sent.
         std::thread::sleep(self.due.saturating_duration_since(Instant::now()));
+        // The pace may have given way since the last read.
+        std::thread::sleep(self.pace.pause(Lane::Link));
         let rate = self.pace.rate() as f64;
         let most = ((rate * AHEAD.as_secs_f64()) as usize).min(buf.len());
         let read = self.growth.read_at(offset, &mut buf[..most], &mut self.file)?;
         let rest = self.pace.rest(Lane::Link, read as u64);
         self.due = Instant::now() + rest;
-        // `rest` is shorter if this read came late, which is made up for. It is longer if the work is to pause: then
-        // nothing may be sent.
+        // `rest` is shorter if this read came late, which is made up for. It is longer before a pause, and if other
+        // snapshots are sent, too.
         self.spread = rest.min(Duration::from_secs_f64(read as f64 / rate));
         Ok(read)
     }
