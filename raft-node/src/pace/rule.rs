@@ -220,6 +220,9 @@ impl Rule {
             }
         };
         watched.note(took.as_secs_f64(), now.saturating_sub(self.since).as_secs_f64(), quiet);
+        if self.window == Window::Rest {
+            watched.learn_in_rest(took.as_secs_f64());
+        }
     }
 
     /// Notes `bytes` of work. Returns how long to rest before more work in this lane.

@@ -311,6 +311,11 @@ fn a_stall_counts_once_however_many_groups_wait_for_it() {
 /// Sends a snapshot for a minute over a link that has `spare` bytes a second for it, and lets bursts of 128 KiB pass.
 /// Returns the rate, and the share of the time in which others wait on the link for more than half a millisecond.
 fn over_a_link(spare: f64) -> (f64, f64) {
+    over_a_link_after(Duration::ZERO, spare)
+}
+
+/// The same after commits took longer by `busy` until the snapshot began, for another reason.
+fn over_a_link_after(busy: Duration, spare: f64) -> (f64, f64) {
     const STEP: Duration = Duration::from_micros(100);
     const CHUNK: u64 = 16 << 10;
     let (burst, in_flight) = (f64::from(128 << 10), f64::from(256 << 10));
@@ -330,7 +335,7 @@ fn over_a_link(spare: f64) -> (f64, f64) {
         waited += if wait > MILLI / 2 { STEP } else { Duration::ZERO };
         if now >= proposed + takes {
             rule.note(now, Sign::Committed, takes);
-            (proposed, takes) = (now, MILLI * 7 / 10 + wait * 2);
+            (proposed, takes) = (now, MILLI * 7 / 10 + wait * 2 + if now < begin { busy } else { Duration::ZERO });
         }
     }
     let time = end.saturating_sub(begin);
@@ -344,6 +349,15 @@ fn a_link_is_used_but_seldom_filled() {
     for spare in [14e6, 17e6, 21e6, 25e6, 30e6, 36e6] {
         let (rate, waited) = over_a_link(spare);
         assert!(rate > 0.7 * spare && waited < 0.005, "{rate} of {spare}: others waited for {waited} of the time");
+    }
+}
+
+/// What was usual on the busy host held for the whole transfer. A full link seemed usual, too, and stayed full.
+#[test]
+fn a_link_does_not_stay_full_because_the_host_was_busy_before() {
+    for spare in [14e6, 21e6, 30e6] {
+        let (rate, waited) = over_a_link_after(MILLI * 12, spare);
+        assert!(rate > 0.7 * spare && waited < 0.03, "{rate} of {spare}: others waited for {waited} of the time");
     }
 }
 

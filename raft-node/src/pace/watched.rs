@@ -29,6 +29,8 @@ const NEWEST_SPREAD: f64 = 0.05;
 pub(super) struct Watched {
     /// The usual latency, in seconds: nine of ten do not exceed it while there is no background work.
     pub(super) usual: f64,
+    /// What `usual` was when the background work began.
+    usual_before_work: f64,
     /// The latency, in seconds, beyond which a hundredth of the time is spent while there is no background work: about
     /// the 99th percentile for clients that write at any moment, since many of them wait for one stall.
     pub(super) stall: f64,
@@ -67,6 +69,7 @@ impl Watched {
     pub(super) fn new() -> Self {
         Watched {
             usual: 1e-3,
+            usual_before_work: 1e-3,
             stall: 1e-3,
             late: 0.0,
             counted: 0.0,
@@ -99,11 +102,21 @@ impl Watched {
             self.counted_stall = age;
         }
         if quiet {
-            // When `usual` is right, one step of ten goes up, nine times as far as the others go down.
-            let step = if took > self.usual { 1.0 - Self::EXCEEDED } else { -Self::EXCEEDED };
-            self.usual = (self.usual * (1.0 + Self::STEP * step)).clamp(Self::RANGE.0, Self::RANGE.1);
-            self.longest = self.longest.max(took);
+            self.usual = self.usual_after(took);
+            (self.usual_before_work, self.longest) = (self.usual, self.longest.max(took));
         }
+    }
+
+    /// Learns from a latency in a rest, in case that the machine was busy before the work began. `usual` does not grow
+    /// beyond what it was then: the work may still be the cause.
+    pub(super) fn learn_in_rest(&mut self, took: f64) {
+        self.usual = self.usual_after(took).min(self.usual_before_work);
+    }
+
+    fn usual_after(&self, took: f64) -> f64 {
+        // When `usual` is right, one step of ten goes up, nine times as far as the others go down.
+        let step = if took > self.usual { 1.0 - Self::EXCEEDED } else { -Self::EXCEEDED };
+        (self.usual * (1.0 + Self::STEP * step)).clamp(Self::RANGE.0, Self::RANGE.1)
     }
 
     /// Learns `stall` from a window of `seconds` without background work. Only its longest latency counts, so it does not
