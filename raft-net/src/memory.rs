@@ -321,9 +321,10 @@ mod tests {
         let _two = network.endpoint(NodeId(2), tx2);
         std::thread::scope(|scope| {
             let cutter = scope.spawn(|| {
-                let mut rounds = 0;
+                let (mut rounds, begun) = (0, std::time::Instant::now());
                 // Until the other thread has certainly sent meanwhile.
                 while rounds < 2000 || network.delivered().min(network.dropped()) == 0 {
+                    assert!(begun.elapsed().as_secs() < 60, "messages are never delivered, or never dropped");
                     network.cut(NodeId(1), NodeId(2));
                     network.heal_all();
                     rounds += 1;

@@ -17,7 +17,7 @@
 //!    once. A delay that the one before did not have counts only beyond 1.75 times the *usual stall*: the latency
 //!    beyond which a hundredth of the time is spent without background work. Syncs count only while no entry that was
 //!    proposed here is committed: commits show what clients wait for.
-//!    The usual latency may also fall during the work, by what is seen in its rests.
+//!    The usual latency falls during the work if it is more than four times that in its rests.
 //! 2. Time is divided into windows of 100 ms. The late time in a window, divided by its length, is about the share of
 //!    writes that had to wait for too long.
 //! 3. **In every tenth window the work rests.** Late time in a rest has other causes: a disk may stall by itself, and a

@@ -220,7 +220,8 @@ impl Rule {
             }
         };
         watched.note(took.as_secs_f64(), now.saturating_sub(self.since).as_secs_f64(), quiet);
-        if self.window == Window::Rest {
+        // What began early in a rest may still have waited for the work.
+        if self.window == Window::Rest && now.saturating_sub(took) >= self.since + DRAINS {
             watched.learn_in_rest(took.as_secs_f64());
         }
     }

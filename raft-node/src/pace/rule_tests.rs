@@ -361,6 +361,18 @@ fn a_link_does_not_stay_full_because_the_host_was_busy_before() {
     }
 }
 
+/// With few writes, those that waited for the queue at the beginning of a rest outweighed the others.
+#[test]
+fn only_commits_that_begin_when_the_queue_is_gone_tell_what_is_usual() {
+    let mut rule = Rule::new();
+    rule.work(Duration::ZERO, Lane::Link, PIECE);
+    rule.begin(Duration::ZERO, Window::Rest);
+    rule.note(MILLI * 30, Sign::Committed, MILLI / 2);
+    let usual = rule.committed.usual_in_rests;
+    rule.note(MILLI * 35, Sign::Committed, MILLI * 23);
+    assert!(usual < 1e-3 && rule.committed.usual_in_rests <= usual, "{usual}, {:?}", rule.committed);
+}
+
 /// At the lowest rate for other work, the queue of such a link was full nearly all the time.
 #[test]
 fn a_link_that_carries_less_than_the_lowest_rate_is_seldom_filled_either() {

@@ -31,6 +31,8 @@ pub(super) struct Watched {
     pub(super) usual: f64,
     /// What `usual` was when the background work began.
     usual_before_work: f64,
+    /// The 90th percentile in the rests of that work, in seconds; at most `usual_before_work`.
+    pub(super) usual_in_rests: f64,
     /// The latency, in seconds, beyond which a hundredth of the time is spent while there is no background work: about
     /// the 99th percentile for clients that write at any moment, since many of them wait for one stall.
     pub(super) stall: f64,
@@ -55,8 +57,13 @@ pub(super) struct Watched {
 impl Watched {
     /// How far `usual` moves with each latency, as a share of it.
     const STEP: f64 = 0.05;
+    /// The same in rests, which see few latencies.
+    const STEP_IN_RESTS: f64 = 0.2;
     /// Share of the latencies that exceed `usual`.
     const EXCEEDED: f64 = 0.1;
+    /// `usual` is at most this many times what it is in rests. These can be calmer than a time without any work: with
+    /// their own figure, a third of the one before, a transfer stayed at the lowest rate.
+    const CALMER: f64 = 4.0;
     /// How far `stall` moves with each second beyond it, as a share of it. Without stalls it falls by a tenth a second.
     const STALL_STEP: f64 = 10.0;
     /// Most seconds beyond `stall` that count in a window: one stall, however long, says little about the next.
@@ -70,6 +77,7 @@ impl Watched {
         Watched {
             usual: 1e-3,
             usual_before_work: 1e-3,
+            usual_in_rests: 1e-3,
             stall: 1e-3,
             late: 0.0,
             counted: 0.0,
@@ -102,26 +110,31 @@ impl Watched {
             self.counted_stall = age;
         }
         if quiet {
-            self.usual = self.usual_after(took);
-            (self.usual_before_work, self.longest) = (self.usual, self.longest.max(took));
+            self.usual = Self::learned(self.usual, took, Self::STEP);
+            (self.usual_before_work, self.usual_in_rests) = (self.usual, self.usual);
+            self.longest = self.longest.max(took);
         }
     }
 
-    /// Learns from a latency in a rest, in case that the machine was busy before the work began. `usual` does not grow
-    /// beyond what it was then: the work may still be the cause.
+    /// Learns from a latency in a rest, in case that the machine was busy before the work began.
     pub(super) fn learn_in_rest(&mut self, took: f64) {
-        self.usual = self.usual_after(took).min(self.usual_before_work);
+        // It does not grow beyond what it was before: the work may still be the cause.
+        self.usual_in_rests = Self::learned(self.usual_in_rests, took, Self::STEP_IN_RESTS).min(self.usual_before_work);
+        self.usual = self.usual_before_work.min(Self::CALMER * self.usual_in_rests);
     }
 
-    fn usual_after(&self, took: f64) -> f64 {
-        // When `usual` is right, one step of ten goes up, nine times as far as the others go down.
-        let step = if took > self.usual { 1.0 - Self::EXCEEDED } else { -Self::EXCEEDED };
-        (self.usual * (1.0 + Self::STEP * step)).clamp(Self::RANGE.0, Self::RANGE.1)
+    /// Moves an estimate of the 90th percentile by one latency.
+    fn learned(usual: f64, took: f64, by: f64) -> f64 {
+        // When it is right, one step of ten goes up, nine times as far as the others go down.
+        let step = if took > usual { 1.0 - Self::EXCEEDED } else { -Self::EXCEEDED };
+        (usual * (1.0 + by * step)).clamp(Self::RANGE.0, Self::RANGE.1)
     }
 
     /// Learns `stall` from a window of `seconds` without background work. Only its longest latency counts, so it does not
     /// matter how many groups have seen a stall.
     pub(super) fn learn_stall(&mut self, seconds: f64) {
+        // Time without writes says nothing about stalls.
+        let seconds = if self.longest > 0.0 { seconds.min(1.0) } else { 0.0 };
         let beyond = (self.longest - self.stall).clamp(0.0, Self::STALL_AT_MOST);
         let factor = (Self::STALL_STEP * (beyond - Self::STALLED * seconds)).exp();
         self.stall = (self.stall * factor).clamp(Self::RANGE.0, Self::RANGE.1);
@@ -214,10 +227,21 @@ mod tests {
     }
 
     #[test]
+    fn rests_lower_what_is_usual_only_if_they_are_far_calmer() {
+        let usual_after_rests_with = |took: f64| {
+            let mut watched = Watched::new();
+            (0..2000).for_each(|_| watched.learn_in_rest(took));
+            (watched.usual * 1e4).round() as u32
+        };
+        assert_eq!([5e-3, 0.3e-3, 0.1e-3].map(usual_after_rests_with), [10, 10, 4]);
+    }
+
+    #[test]
     fn frequent_stalls_are_learned_and_forgotten_again() {
         let mut watched = Watched::new();
         // Beyond 48 ms are 2 ms of each 200.
         assert!((0.047..0.049).contains(&learned(&mut watched, 1, 0.05, 2)), "{watched:?}");
+        assert!(learned(&mut watched, 0, 0.0, 1) > 0.047, "not while nobody writes: {watched:?}");
         assert!(learned(&mut watched, 1, 1e-3, 1) < 1e-3, "{watched:?}");
     }
 
