@@ -23,7 +23,7 @@ pub(super) struct Location {
 /// Where the entries of one group's log lie.
 ///
 /// Invariants: the first indices of `locations` strictly increase, and lie within `start + 1 ..= last`. Once the index is complete, each location ends where the next
-/// begins, the last one with `last`, and the first one begins with the log.
+/// begins, the last one with `last`, and the first one begins with the log. `bytes` is the sum of the lengths in `locations` and `returned`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Extent {
     /// Index of the entry before the log.
@@ -33,6 +33,8 @@ pub(super) struct Extent {
     /// Only while a journal is replayed: locations of entries that were moved from a segment that is gone, by their first
     /// index. They belong among `locations`, but to insert each by itself would take a time quadratic in their number.
     returned: BTreeMap<LogIndex, Location>,
+    /// Kept up to date, since the writer asks after each compaction, and there may be millions of locations.
+    bytes: u64,
 }
 
 impl Extent {
@@ -83,8 +85,7 @@ impl Index {
 
     /// Size of the group's entries, in bytes.
     pub(super) fn bytes(&self, group: GroupId) -> u64 {
-        let locations = self.extents.get(&group).map(|extent| &extent.locations);
-        locations.into_iter().flatten().map(|location| u64::from(location.length)).sum()
+        self.extents.get(&group).map_or(0, |extent| extent.bytes)
     }
 
     /// The locations in a segment, each as its group and first index.
@@ -141,7 +142,7 @@ impl Index {
         extent.start = start;
         if replaced {
             extent.last = start;
-            extent.locations.drain(..).for_each(|location| release(&mut self.segments, location));
+            extent.locations.drain(..).for_each(|location| release(&mut self.segments, &mut extent.bytes, location));
             return Ok(());
         }
         extent.last = extent.last.max(start);
@@ -154,7 +155,7 @@ impl Index {
                         // Only while a journal is replayed: between this location and the next, entries are missing
                         // that were moved. Their new location follows later.
                         extent.locations.pop_front();
-                        release(&mut self.segments, front);
+                        release(&mut self.segments, &mut extent.bytes, front);
                         break;
                     }
                     let clipped = Location {
@@ -164,11 +165,12 @@ impl Index {
                         ..front
                     };
                     extent.locations[0] = clipped;
+                    extent.bytes -= u64::from(skipped);
                 }
                 break;
             }
             extent.locations.pop_front();
-            release(&mut self.segments, front);
+            release(&mut self.segments, &mut extent.bytes, front);
         }
         // Give memory back: there may be many groups, and this log may never be as long again.
         if extent.locations.len() < extent.locations.capacity() / 4 {
@@ -181,11 +183,12 @@ impl Index {
     pub(super) fn truncate(&mut self, group: GroupId, from: LogIndex) -> Result<(), StorageError> {
         let extent = self.extents.entry(group).or_default().merged();
         while let Some(back) = extent.locations.pop_back_if(|back| back.first >= from) {
-            release(&mut self.segments, back);
+            release(&mut self.segments, &mut extent.bytes, back);
         }
         if from <= extent.last {
             if let Some(back) = extent.locations.back_mut() {
-                back.length = bytes_before(&self.segments, group, *back, from)?;
+                let kept = bytes_before(&self.segments, group, *back, from)?;
+                extent.bytes -= u64::from(std::mem::replace(&mut back.length, kept) - kept);
             }
             extent.last = from.prev();
         }
@@ -203,7 +206,7 @@ impl Index {
         }
         extent.last = last;
         extent.locations.push_back(location);
-        retain(&mut self.segments, location);
+        retain(&mut self.segments, &mut extent.bytes, location);
         true
     }
 
@@ -214,12 +217,12 @@ impl Index {
         if location.first <= extent.start || location.first > extent.last {
             return false;
         }
-        retain(&mut self.segments, location);
+        retain(&mut self.segments, &mut extent.bytes, location);
         let old = match extent.locations.binary_search_by_key(&location.first, |location| location.first) {
             Ok(at) => Some(std::mem::replace(&mut extent.locations[at], location)),
             Err(_) => extent.returned.insert(location.first, location),
         };
-        old.into_iter().for_each(|old| release(&mut self.segments, old));
+        old.into_iter().for_each(|old| release(&mut self.segments, &mut extent.bytes, old));
         true
     }
 
@@ -241,7 +244,8 @@ impl Index {
     /// Removes a group with all its locations.
     pub(super) fn forget(&mut self, group: GroupId) {
         let mut extent = self.extents.remove(&group).unwrap_or_default();
-        extent.merged().locations.drain(..).for_each(|location| release(&mut self.segments, location));
+        extent.merged();
+        extent.locations.drain(..).for_each(|location| release(&mut self.segments, &mut extent.bytes, location));
     }
 
     /// Removes and returns the oldest segments, up to the first one that holds needed entries or is the `active` one.
@@ -257,13 +261,17 @@ impl Index {
     }
 }
 
-fn retain(segments: &mut BTreeMap<u64, Held>, location: Location) {
+/// Counts a location, in its segment and in the `bytes` of its group.
+fn retain(segments: &mut BTreeMap<u64, Held>, bytes: &mut u64, location: Location) {
+    *bytes += u64::from(location.length);
     if let Some(held) = segments.get_mut(&location.segment) {
         held.live += 1;
     }
 }
 
-fn release(segments: &mut BTreeMap<u64, Held>, location: Location) {
+/// Undoes [`retain`].
+fn release(segments: &mut BTreeMap<u64, Held>, bytes: &mut u64, location: Location) {
+    *bytes -= u64::from(location.length);
     if let Some(held) = segments.get_mut(&location.segment) {
         held.live -= 1;
     }
@@ -408,6 +416,7 @@ mod tests {
         assert!([at(1, 0), at(3, 0), at(2, 7)].into_iter().all(|location| index.moved(GROUP, location)));
         index.complete();
         assert_eq!(index.locations(GROUP).collect::<Vec<_>>(), [at(1, 0), at(2, 7), at(3, 0), at(4, 0), at(5, 0)]);
+        assert_eq!(index.bytes(GROUP), 5);
         index.forget(GROUP);
         assert_eq!(index.retire(2).len(), 1, "each was counted once");
     }
