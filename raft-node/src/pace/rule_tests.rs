@@ -568,3 +568,12 @@ fn work_that_asks_first_waits_for_the_end_of_a_pause_and_then_has_its_whole_time
     assert_eq!(rule.pause(MILLI * 22, Lane::Link), Duration::ZERO);
     assert_eq!(rule.work(MILLI * 22, Lane::Link, 24_000), MILLI);
 }
+
+/// A window lasts until the next write. When all its time counted, these writes stood for half a minute without a stall.
+#[test]
+fn few_writes_do_not_make_it_forget_the_usual_stalls() {
+    let mut rule = Rule::new();
+    rule.committed.stall = 0.05;
+    (1..=30).for_each(|second| rule.note(Duration::from_secs(second), Sign::Committed, MILLI));
+    assert!((0.03..0.05).contains(&rule.committed.stall), "{:?}", rule.committed);
+}

@@ -133,8 +133,8 @@ impl Watched {
     /// Learns `stall` from a window of `seconds` without background work. Only its longest latency counts, so it does not
     /// matter how many groups have seen a stall.
     pub(super) fn learn_stall(&mut self, seconds: f64) {
-        // Time without writes says nothing about stalls.
-        let seconds = if self.longest > 0.0 { seconds.min(1.0) } else { 0.0 };
+        // Time without writes says nothing about stalls. It is part of the window with the last write before it.
+        let seconds = if self.longest > 0.0 { seconds.min(WINDOW.as_secs_f64() + self.longest) } else { 0.0 };
         let beyond = (self.longest - self.stall).clamp(0.0, Self::STALL_AT_MOST);
         let factor = (Self::STALL_STEP * (beyond - Self::STALLED * seconds)).exp();
         self.stall = (self.stall * factor).clamp(Self::RANGE.0, Self::RANGE.1);
