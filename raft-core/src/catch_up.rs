@@ -8,7 +8,9 @@
 //! No write needs it while a majority of the voters is connected and has everything that is committed. The leader
 //! checks this with each heartbeat. When one of that majority dies, the follower gets the rest at full speed.
 //!
-//! The rate is the configured one, or less if the way to the follower [does not carry it](crate::congestion).
+//! The rate is the configured one, or less if the way to the follower [does not carry it](crate::congestion). To find
+//! that out makes others wait. So a driver that has just sent a snapshot the same way may
+//! [tell what it found](Raft::limit_catch_up).
 //!
 //! The throttle only protects other traffic. Whether there is any, in this group or another one, only the driver knows:
 //! it may [suspend the throttle](Raft::suspend_throttle).
@@ -19,7 +21,7 @@ use crate::congestion::{Congestion, Limits};
 use crate::progress::Progress;
 use crate::raft::Raft;
 use crate::role::{Leader, RoleState};
-use crate::types::Instant;
+use crate::types::{Instant, NodeId};
 
 /// Lowest catch-up rate, as a multiple of the rate at which new entries are committed. A slower follower might never
 /// catch up.
@@ -45,6 +47,22 @@ const MADE_UP_FOR: Duration = Duration::from_millis(10);
 /// A follower counts as throttled until this long after the end of its last wait (`held_until`).
 const LAPSES_AFTER: Duration = Duration::from_millis(100);
 
+/// See [`Raft::limit_catch_up`]. The default is no limit.
+#[derive(Clone, Copy, Debug, Default)]
+#[cfg_attr(feature = "sim", derive(Hash))]
+pub(crate) struct RateLimit {
+    /// Bytes a second.
+    rate: u64,
+    /// Bytes of entries for which it still holds.
+    bytes: u64,
+}
+
+impl RateLimit {
+    fn rate(self) -> Option<u64> {
+        (self.bytes > 0).then_some(self.rate)
+    }
+}
+
 impl Raft {
     /// Suspends [`Config::catch_up_bytes_per_second`](crate::Config::catch_up_bytes_per_second), or puts it in force
     /// again. For drivers that know when no client can be disturbed.
@@ -58,6 +76,27 @@ impl Raft {
             leader.throttle_suspended = suspended;
             self.stirred = true;
         }
+    }
+
+    /// Lowers [`Config::catch_up_bytes_per_second`](crate::Config::catch_up_bytes_per_second) for one follower, for its
+    /// next `bytes` of entries. Meanwhile it is also throttled if it lacks little.
+    ///
+    /// For drivers that have just sent it a snapshot of so many `bytes` at this rate, and so know that the way carries
+    /// that. If the snapshot was slow for another reason, the limit costs no more time than the snapshot took.
+    ///
+    /// The limit ends earlier when the follower has been sent the whole log, or its link is reset. The follower still
+    /// gets four times the commit rate, and 64 KB a second. There is no effect while the throttle is off or suspended, or
+    /// on a server that does not lead.
+    pub fn limit_catch_up(&mut self, follower: NodeId, bytes_per_second: u64, bytes: u64) {
+        if let Some(progress) = self.progress_mut(follower) {
+            progress.rate_limit = RateLimit { rate: bytes_per_second.max(SLOWEST), bytes };
+        }
+    }
+
+    /// Highest rate for this follower while it is throttled, in bytes a second, unless clients write more.
+    fn highest_rate(&self, progress: &Progress) -> u64 {
+        let configured = self.config.catch_up_bytes_per_second as u64;
+        progress.rate_limit.rate().map_or(configured, |limit| configured.min(limit))
     }
 
     /// With each heartbeat: notes whether a majority has all that is committed, so that followers which lack entries
@@ -96,8 +135,8 @@ impl Raft {
         if self.has_waited(progress) || will_wait() {
             let configured = self.config.catch_up_bytes_per_second;
             // It is above the configured one while clients write much.
-            let rate = progress.congestion.as_ref().map(|congestion| congestion.rate());
-            let rate = rate.map_or(configured, |rate| usize::try_from(rate).unwrap_or(usize::MAX));
+            let rate = progress.congestion.as_ref().map_or(self.highest_rate(progress), |congestion| congestion.rate());
+            let rate = usize::try_from(rate).unwrap_or(usize::MAX);
             let smallest = SMALL_APPEND.min(configured / APPENDS_A_SECOND);
             return (rate / APPENDS_A_SECOND).max(smallest).min(most).max(1);
         }
@@ -120,7 +159,8 @@ impl Raft {
         }
         let (uncommitted, _) = self.log.backlog();
         let (lacks, _) = self.log.bytes_after(progress.next_index.prev());
-        let part = if self.has_waited(progress) { SMALL_PART } else { GOOD_PART };
+        let part =
+            if self.has_waited(progress) || progress.rate_limit.rate().is_some() { SMALL_PART } else { GOOD_PART };
         lacks.saturating_sub(uncommitted) > self.config.max_cached_bytes / part
     }
 
@@ -140,17 +180,18 @@ impl Raft {
     #[cold]
     pub(crate) fn hold_back(&self, progress: &mut Progress, bytes: usize) {
         let RoleState::Leader(leader) = &self.role else { return };
+        progress.rate_limit.bytes = progress.rate_limit.bytes.saturating_sub(bytes as u64);
         if !self.must_wait(progress) {
             progress.congestion = None;
             return;
         }
-        let most = self.config.catch_up_bytes_per_second as u64;
-        let least = self.commit_rate(leader).saturating_mul(OUTGROWS).max(most.min(SLOWEST));
+        let most = self.highest_rate(progress);
+        let limits = Limits { least: self.commit_rate(leader).saturating_mul(OUTGROWS).max(most.min(SLOWEST)), most };
         let overdue = self.now.since(progress.held_until);
         let late = if overdue < LAPSES_AFTER { overdue.min(MADE_UP_FOR) } else { Duration::ZERO };
         let (appends, in_flight) = progress.in_flight();
-        let congestion = progress.congestion.get_or_insert_with(|| Box::new(Congestion::new(Limits { least, most })));
-        congestion.sent(appends == 1, least);
+        let congestion = progress.congestion.get_or_insert_with(|| Box::new(Congestion::new(limits)));
+        congestion.sent(appends == 1, limits);
         if in_flight >= congestion.window(self.config.max_inflight_bytes) {
             congestion.filled_window();
         }

@@ -67,7 +67,8 @@ pub struct Config {
     /// link on the way, but at least four times the rate at which entries are committed. Such a follower has only a
     /// quarter of `max_inflight_bytes` in flight, unless that is less than 1 MiB, or than a second's commits.
     ///
-    /// A driver may [suspend](crate::Raft::suspend_throttle) the limit.
+    /// A driver may [suspend](crate::Raft::suspend_throttle) the limit, or [lower](crate::Raft::limit_catch_up) it for a
+    /// follower that has just got a snapshot.
     pub catch_up_bytes_per_second: usize,
     /// Most term runs in one rejection. One round trip finds the match of two logs that differ in fewer terms.
     pub max_reject_runs: usize,

@@ -146,9 +146,9 @@ impl Congestion {
         self.drains
     }
 
-    /// Notes that an append was sent, and the lowest rate from now on. `alone`: no other append is in flight.
-    pub(crate) fn sent(&mut self, alone: bool, least: u64) {
-        self.limits.least = least;
+    /// Notes that an append was sent, and the limits from now on. `alone`: no other append is in flight.
+    pub(crate) fn sent(&mut self, alone: bool, limits: Limits) {
+        (self.limits, self.rate) = (limits, self.rate.min(limits.most));
         self.drains &= !alone;
     }
 

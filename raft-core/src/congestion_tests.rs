@@ -91,7 +91,7 @@ impl Link {
             let delay = (self.delay)(now.since(Instant(0)), (self.dice >> 32) as f64 / (1u64 << 32) as f64);
             self.busy_until = self.busy_until.max(now) + Duration::from_secs_f64(bytes as f64 / self.capacity);
             flow.inflight.push_back((now, self.busy_until + delay, bytes));
-            flow.congestion.sent(flow.inflight.len() == 1, self.least);
+            flow.congestion.sent(flow.inflight.len() == 1, Limits { least: self.least, most: MOST });
             if inflight + bytes >= window {
                 flow.congestion.filled_window();
             }
@@ -267,7 +267,7 @@ fn the_lowest_rate_holds_even_if_it_fills_the_link() {
 fn a_period_of_appends_that_all_suffered_from_one_stall_shows_no_queue() {
     let at = |millis: u64| Instant(millis * 1_000_000);
     let mut congestion = Congestion::new(Limits { least: 0, most: MOST });
-    congestion.sent(true, 0);
+    congestion.sent(true, Limits { least: 0, most: MOST });
     // The 14th acknowledgement ends the first period.
     (0..14).for_each(|append| congestion.acked(at(append * 4 + 20), at(append * 4), 64_000));
     (14..19).for_each(|append| congestion.acked(at(200), at(append * 4), 64_000));

@@ -278,6 +278,11 @@ impl<P, R> Driver<P, R> {
         self.core.suspend_throttle(suspended);
     }
 
+    /// See [`Raft::limit_catch_up`].
+    pub fn limit_catch_up(&mut self, follower: NodeId, bytes_per_second: u64, bytes: u64) {
+        self.core.limit_catch_up(follower, bytes_per_second, bytes);
+    }
+
     /// Takes in a linearizable read, on the leader or on a follower. All reads that come in before the next turn share
     /// one request.
     pub fn read(&mut self, reader: R) {

@@ -197,7 +197,7 @@ impl Raft {
         if last < self.log.last_index() {
             self.hold_back(progress, entries.byte_len());
         } else {
-            progress.congestion = None;
+            progress.lacks_nothing();
         }
         progress.told_commit = progress.told_commit.max(self.log.commit.min(last));
         let append = AppendEntries {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use crate::catch_up::RateLimit;
 use crate::congestion::Congestion;
 use crate::io::FetchId;
 use crate::types::{Instant, LogIndex};
@@ -77,6 +78,8 @@ pub(crate) struct Progress {
     pub(crate) held_until: Instant,
     /// The rate that the way to the follower carries, while it is throttled. Boxed, since that is rare.
     pub(crate) congestion: Option<Box<Congestion>>,
+    /// The rate that the driver has found for that way.
+    pub(crate) rate_limit: RateLimit,
     /// The read from disk that must finish before anything more can be sent.
     pub(crate) fetch: Option<FetchId>,
     /// The snapshot that is being sent, or is to be sent again after a failure. As long as the follower needs compacted
@@ -161,6 +164,7 @@ impl Progress {
             vigil: None,
             held_until: Instant(0),
             congestion: None,
+            rate_limit: RateLimit::default(),
             fetch: None,
             snapshot: None,
             delivered: LogIndex::ZERO,
@@ -304,6 +308,15 @@ impl Progress {
         seq
     }
 
+    /// Ends the throttle: the follower has been sent the whole log.
+    pub(crate) fn lacks_nothing(&mut self) {
+        self.congestion = None;
+        // A probe stays unanswered while the follower takes over a snapshot, and the log grows meanwhile.
+        if !self.probing {
+            self.rate_limit = RateLimit::default();
+        }
+    }
+
     /// Notes that the follower has everything up to `index` on its disk. Old acknowledgements do no harm.
     pub(crate) fn acked(&mut self, index: LogIndex, now: Instant, patience: Duration, max_appends: usize) {
         let sent = self.inflight.len();
@@ -429,7 +442,7 @@ impl Progress {
 
     /// Handles a reset link: everything in flight counts as lost, and is sent again.
     pub(crate) fn link_reset(&mut self) {
-        (self.is_cut_off, self.is_behind) = (true, true);
+        (self.is_cut_off, self.is_behind, self.rate_limit) = (true, true, RateLimit::default());
         let probed = self.inflight.front().map_or(self.next_index.prev(), |probe| probe.prev);
         self.rewind(if self.probing { probed } else { self.received }, false);
         if let Some(snapshot) = &mut self.snapshot {
@@ -471,6 +484,7 @@ impl Progress {
             vigil: _,
             held_until,
             congestion,
+            rate_limit,
             fetch: _,
             snapshot,
             delivered: _,
@@ -489,7 +503,7 @@ impl Progress {
         *acked_round_at = now;
         // Irrelevant in exploration, where leases are off.
         *promised_until = Instant(0);
-        (*held_until, *congestion) = (Instant(0), None);
+        (*held_until, *congestion, *rate_limit) = (Instant(0), None, RateLimit::default());
         if let Some(at) = leaves_at.as_mut().filter(|at| at.0 < u64::MAX) {
             *at = now;
         }

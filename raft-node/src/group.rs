@@ -83,6 +83,7 @@ impl Group {
                 }
                 self.driver.step(now, input);
             }
+            Internal::SnapshotCarried(to, carried) => self.driver.limit_catch_up(to, carried.rate, carried.bytes),
             Internal::SnapshotBegun(growth) => self.own.snapshots.begun(growth, &mut node.transport),
             Internal::SnapshotMade(made) => {
                 let task = self.own.snapshots.made(made, &mut node.transport);

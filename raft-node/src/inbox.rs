@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use raft_core::{GroupId, Input, LogIndex, SnapshotId};
+use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotId};
 use raft_storage::StorageError;
 use tokio::sync::mpsc as queue;
 
 use crate::snapshot::SnapshotError;
 use crate::snapshot::directory::Stored;
-use crate::snapshot::source::Growth;
+use crate::snapshot::source::{Carried, Growth};
 
 /// Why a node, or one of its groups, cannot go on. It acknowledges nothing any more and stops.
 #[derive(Debug, thiserror::Error)]
@@ -78,6 +78,8 @@ pub(crate) enum Internal {
     SnapshotBegun(Arc<Growth>),
     /// A snapshot file is complete, or could not be made.
     SnapshotMade(Result<Stored, SnapshotError>),
+    /// A follower has got a snapshot, at this rate. The core hears of the transfer's end next.
+    SnapshotCarried(NodeId, Carried),
     /// The state machine's own state is durable up to here. A snapshot of it would have about `size` bytes, if that is known.
     Durable {
         up_to: LogIndex,

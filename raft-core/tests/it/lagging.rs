@@ -1,9 +1,12 @@
 //! Throttled catch-up: how fast a follower that lacks many entries gets them.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Duration;
 
-use raft_core::{Config, Envelope, Heartbeat, Input, LogId, LogIndex, MembershipChange, Message, NodeId};
+use raft_core::{
+    AppendEntries, Config, Envelope, Heartbeat, Input, LogId, LogIndex, MembershipChange, Message, NodeId,
+};
 
 use crate::hand::{Server, ack, append, appends, beat_reply, config, to, vote};
 
@@ -234,24 +237,30 @@ fn a_follower_gets_all_at_once_when_a_disk_hangs_elsewhere() {
 /// longest wait on the link.
 fn over_a_link(capacity: u64, window: usize) -> (u64, Duration) {
     let config = Config { catch_up_bytes_per_second: 500_000, max_cached_bytes: 12 << 20, ..config() };
-    let (mut leader, mut sent) = far_ahead(Config { max_inflight_bytes: window, ..config }, 200);
+    let (mut leader, sent) = far_ahead(Config { max_inflight_bytes: window, ..config }, 200);
+    carry(&mut leader, sent, capacity, 5000..10_000)
+}
+
+/// Carries appends to server 3 at `capacity` bytes a second, beginning with those in `sent`, until the end of `millis`.
+/// Returns the bytes a second that were sent within `millis`, and the longest wait on the link.
+fn carry(leader: &mut Server, mut sent: Vec<Envelope>, capacity: u64, millis: Range<u64>) -> (u64, Duration) {
     let (mut link, mut busy_until) = (VecDeque::new(), leader.now);
     let (mut bytes, mut longest) = (0, Duration::ZERO);
-    for milli in 0..10_000 {
+    for milli in 0..millis.end {
         for append in appends(&sent, 3) {
             let size = append.entries.byte_len() as u64;
-            if milli >= 5000 {
+            if millis.contains(&milli) {
                 (bytes, longest) = (bytes + size, longest.max(busy_until.since(leader.now)));
             }
             busy_until = busy_until.max(leader.now) + Duration::from_micros(size * 1_000_000 / capacity);
             link.push_back((busy_until, append));
         }
-        sent = pass(&mut leader, 1, &[2]);
+        sent = pass(leader, 1, &[2]);
         while let Some((_, append)) = link.pop_front_if(|(arrives, _)| *arrives <= leader.now) {
             sent.extend(leader.receive(3, 1, ack(&append)));
         }
     }
-    (bytes / 5, longest)
+    (bytes * 1000 / (millis.end - millis.start), longest)
 }
 
 /// Otherwise the window of appends would wait on the link, and the clients' writes behind it: here for a second.
@@ -264,6 +273,103 @@ fn a_follower_gets_less_than_the_configured_rate_if_that_would_fill_the_link() {
     }
     let (rate, wait) = over_a_link(600_000, 200_000);
     assert!((490_000..510_000).contains(&rate) && wait < Duration::from_millis(5), "{rate}, {wait:?}");
+}
+
+fn in_small_steps() -> Config {
+    Config { catch_up_bytes_per_second: 500_000, max_inflight_bytes: 60_000, max_append_bytes: 10_000, ..config() }
+}
+
+/// As after a snapshot. Finding the link's capacity makes others wait, and so does a rest that is too short to be throttled.
+#[test]
+fn a_link_whose_capacity_the_driver_knows_is_never_filled() {
+    for (batches, max_cached_bytes) in [(200, 12 << 20), (20, 4 << 20)] {
+        let run = |limit: Option<u64>| {
+            let (mut leader, first) = far_behind(Config { max_cached_bytes, ..in_small_steps() }, batches);
+            limit.into_iter().for_each(|limit| leader.raft.limit_catch_up(NodeId(3), limit, u64::MAX));
+            let sent = leader.receive(3, 1, ack(&first));
+            carry(&mut leader, sent, 200_000, 0..2000)
+        };
+        let (_, wait) = run(None);
+        assert!(wait > Duration::from_millis(100), "{batches}: {wait:?}");
+        let (rate, wait) = run(Some(160_000));
+        assert!((150_000..165_000).contains(&rate) && wait < Duration::from_millis(5), "{batches}: {rate}, {wait:?}");
+    }
+}
+
+#[test]
+fn a_limit_holds_for_a_follower_that_is_throttled_already_and_never_raises_its_rate() {
+    let config = Config { max_cached_bytes: 12 << 20, ..in_small_steps() };
+    for (limit, expected) in [(0, 64_000), (160_000, 160_000), (u64::MAX, 500_000)] {
+        let (mut leader, sent) = far_ahead(config.clone(), 200);
+        leader.raft.limit_catch_up(NodeId(3), limit, u64::MAX);
+        let (rate, _) = carry(&mut leader, sent, 10_000_000, 1000..3000);
+        assert!(rate.abs_diff(expected) < expected / 20, "{rate} with a limit of {limit}");
+    }
+}
+
+#[test]
+fn a_limit_ends_after_its_bytes() {
+    let rate_within = |millis| {
+        let (mut leader, sent) = far_ahead(Config { max_cached_bytes: 12 << 20, ..in_small_steps() }, 200);
+        leader.raft.limit_catch_up(NodeId(3), 100_000, 300_000);
+        carry(&mut leader, sent, 10_000_000, millis).0
+    };
+    let (before, after) = (rate_within(1000..2000), rate_within(7000..8000));
+    assert!(before < 105_000 && after > 490_000, "{before}, {after}");
+}
+
+/// As when nothing follows a snapshot at first, and clients write while the follower takes it over.
+#[test]
+fn a_limit_outlasts_a_probe_with_the_whole_log() {
+    let (mut leader, mut sent) = lagging(&Config { max_append_bytes: 1, ..in_small_steps() });
+    while !got(&sent).is_empty() {
+        sent = next(&mut leader, &sent);
+    }
+    leader.raft.step(leader.now, Input::LinkReset(NodeId(3)));
+    leader.raft.limit_catch_up(NodeId(3), 0, u64::MAX);
+    let probe = leader.settle();
+    commit_with_second(&mut leader, 200);
+    let sent = next(&mut leader, &probe);
+    assert_eq!((got(&sent), got(&next(&mut leader, &sent))), (vec![41], vec![]));
+}
+
+/// Commits entries of 1000 bytes with server 2, and lets the leader notice that. Returns what else it sent first.
+fn commit_with_second(leader: &mut Server, entries: usize) -> Vec<Envelope> {
+    let (_, first) = leader.propose(&vec!["x".repeat(1000).as_str(); entries]);
+    let mut sent = first.clone();
+    while let Some(append) = appends(&sent, 2).pop() {
+        sent = leader.receive(2, 1, ack(&append));
+    }
+    beat(leader, &[2]);
+    first
+}
+
+/// Otherwise the follower would be throttled whenever it falls a little behind, for as long as this server leads.
+#[test]
+fn a_limit_ends_when_the_follower_has_all_or_its_link_is_reset() {
+    let config =
+        Config { catch_up_bytes_per_second: 50_000, max_cached_bytes: 1 << 20, max_append_bytes: 1, ..config() };
+    let (mut leader, sent) = lagging(&config);
+    leader.raft.limit_catch_up(NodeId(3), 0, u64::MAX);
+    let mut sent = next(&mut leader, &sent);
+    assert_eq!(got(&next(&mut leader, &sent)), [], "it is throttled");
+    // Until it has all, and no longer counts as lately throttled.
+    sent = leader.pass(50);
+    carry(&mut leader, sent, 10_000_000, 0..2000);
+    assert_eq!(leader.progress(3).0, 40);
+    let mut sent = commit_with_second(&mut leader, 10);
+    for index in 42..=50 {
+        sent = next(&mut leader, &sent);
+        assert_eq!(got(&sent), [index]);
+    }
+
+    let (mut leader, _) = lagging(&config);
+    leader.raft.limit_catch_up(NodeId(3), 0, u64::MAX);
+    let mut sent = leader.step(Input::LinkReset(NodeId(3)));
+    for index in 3..=40 {
+        sent = next(&mut leader, &sent);
+        assert_eq!(got(&sent), [index]);
+    }
 }
 
 /// Appends of the size that suits the configured rate would carry half of what clients write here.
@@ -289,6 +395,13 @@ fn a_follower_catches_up_with_clients_that_write_more_than_the_configured_rate()
 
 /// A leader that has committed `batches` of 30 KB with server 2, and what it sends when server 3 is back.
 fn far_ahead(config: Config, batches: usize) -> (Server, Vec<Envelope>) {
+    let (mut leader, last) = far_behind(config, batches);
+    let sent = leader.receive(3, 1, ack(&last));
+    (leader, sent)
+}
+
+/// The same before server 3 is back, and the last append that it was sent.
+fn far_behind(config: Config, batches: usize) -> (Server, AppendEntries) {
     let (mut leader, asked) = Server::leading_with(config, 3);
     (2..=3).for_each(|from| drop(leader.receive(from, 1, ack(&appends(&asked, from)[0]))));
     let mut early = Vec::new();
@@ -301,8 +414,7 @@ fn far_ahead(config: Config, batches: usize) -> (Server, Vec<Envelope>) {
     }
     // Until the commits are no longer recent: the follower would get four times their rate.
     (0..3).for_each(|_| beat(&mut leader, &[2]));
-    let sent = leader.receive(3, 1, ack(&early.pop().expect("it was sent something")));
-    (leader, sent)
+    (leader, early.pop().expect("it was sent something"))
 }
 
 /// On a link that is far slower than the first rate, all of it waits in a queue before that can be noticed.

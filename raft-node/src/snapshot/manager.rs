@@ -340,6 +340,7 @@ impl Manager {
         directory.sends(id, to);
         let (sender, pace) = (Arc::downgrade(directory), directory.pace());
         let source = Box::new(Source::new(growth.clone(), pace.clone()));
+        let outset = source.outset();
         let in_vain = Arc::<AtomicBool>::default();
         self.sent.insert(to, Sent { id, in_vain: in_vain.clone() });
         let (is_growing, size) = match growth.size() {
@@ -363,7 +364,9 @@ impl Manager {
                 Ok(()) => {
                     count(&metrics.sent);
                     sender.upgrade().inspect(|directory| directory.has_sent(id, to));
-                    tracing::info!(%to, %last, pace = found.rate(), "snapshot sent");
+                    let carried = outset.carried(ours.get().0, std::time::Instant::now());
+                    tracing::info!(%to, %last, bytes_per_second = carried.rate, pace = found.rate(), "snapshot sent");
+                    inbox.send(Internal::SnapshotCarried(to, carried));
                 }
                 Err(error) => {
                     let is_useless = match &error {

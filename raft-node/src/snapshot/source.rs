@@ -190,6 +190,27 @@ impl Origin for Reading {
     }
 }
 
+/// When and at which offset a [`Source`] was first read. A transfer may wait for its turn, and may be resumed.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Outset(Arc<OnceLock<(Instant, u64)>>);
+
+/// How much a transfer has sent, and how fast.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Carried {
+    pub(crate) bytes: u64,
+    /// Bytes a second.
+    pub(crate) rate: u64,
+}
+
+impl Outset {
+    /// What the transfer has carried, if it has reached `offset` by `now`.
+    pub(super) fn carried(&self, offset: u64, now: Instant) -> Carried {
+        let Some(&(since, first)) = self.0.get() else { return Carried::default() };
+        let bytes = offset.saturating_sub(first);
+        Carried { bytes, rate: (bytes as f64 / now.duration_since(since).as_secs_f64()) as u64 }
+    }
+}
+
 /// The bytes of a snapshot for the transport. Once opened, the file can be read even if it is removed meanwhile.
 pub(crate) struct Source {
     growth: Arc<Growth>,
@@ -201,11 +222,16 @@ pub(crate) struct Source {
     due: Instant,
     /// The time that the pace gives to the bytes of the last read.
     spread: Duration,
+    outset: Outset,
 }
 
 impl Source {
     pub(super) fn new(growth: Arc<Growth>, pace: Arc<Pace>) -> Self {
-        Source { growth, file: None, pace, due: Instant::now(), spread: Duration::ZERO }
+        Source { growth, file: None, pace, due: Instant::now(), spread: Duration::ZERO, outset: Outset::default() }
+    }
+
+    pub(super) fn outset(&self) -> Outset {
+        self.outset.clone()
     }
 }
 
@@ -218,6 +244,7 @@ impl SnapshotSource for Source {
         let rate = self.pace.rate() as f64;
         let most = ((rate * AHEAD.as_secs_f64()) as usize).min(buf.len());
         let read = self.growth.read_at(offset, &mut buf[..most], &mut self.file)?;
+        self.outset.0.get_or_init(|| (Instant::now(), offset));
         let rest = self.pace.rest(Lane::Link, read as u64);
         self.due = Instant::now() + rest;
         // `rest` is shorter if this read came late, which is made up for. It is longer before a pause, and if other
@@ -262,6 +289,21 @@ mod tests {
                 n => all.extend_from_slice(&buf[..n]),
             }
         }
+    }
+
+    #[test]
+    fn the_rate_of_a_transfer_counts_from_its_first_read() {
+        let (_dir, directory, meta) = directory();
+        let stored = directory.make(meta, |file| file.write_all(&[7; 10_000])).unwrap();
+        let mut source = Source::new(Growth::of(stored), Pace::new());
+        let (outset, before) = (source.outset(), Instant::now());
+        assert_eq!(outset.carried(5000, before), Carried::default());
+        for offset in [3000, 4000] {
+            assert_eq!(source.read_at(offset, &mut [0; 1000]).unwrap(), 1000);
+        }
+        let &(since, _) = outset.0.get().unwrap();
+        assert!(since >= before);
+        assert_eq!(outset.carried(5000, since + Duration::from_secs(4)), Carried { bytes: 2000, rate: 500 });
     }
 
     #[test]

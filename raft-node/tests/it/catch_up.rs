@@ -1,12 +1,13 @@
 //! When a follower that lacks many entries is throttled. That shows in the size of its appends, so nothing is timed.
 
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use raft_core::{Config, Message, NodeId};
 use raft_net::Inbound;
 use raft_net::memory::MemoryNetwork;
-use raft_node::{Consistency, Raft};
+use raft_node::{Consistency, Raft, SnapshotPolicy};
 use raft_storage::MemoryStorage;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -30,7 +31,16 @@ enum Client {
     Writes,
 }
 
-async fn start(id: NodeId, network: &MemoryNetwork, appends: Appends, tune: fn(&mut Config)) -> Raft {
+/// What the follower lacks.
+#[derive(Clone, Copy)]
+enum Lack {
+    /// 4 MB of entries.
+    Much,
+    /// A snapshot, and too few entries after it to be throttled by themselves.
+    Snapshot,
+}
+
+async fn start(id: NodeId, dir: &Path, network: &MemoryNetwork, appends: Appends, tune: fn(&mut Config)) -> Raft {
     let ((tapped, mut tap), (inbound, inbox)) = (mpsc::channel(4096), mpsc::channel(4096));
     tokio::spawn(async move {
         while let Some(event) = tap.recv().await {
@@ -52,21 +62,27 @@ async fn start(id: NodeId, network: &MemoryNetwork, appends: Appends, tune: fn(&
         config.election_timeout = Duration::from_secs(2);
         tune(config);
     });
+    let policy = SnapshotPolicy { keep_entries: 0, lag_bytes: 0, ..SnapshotPolicy::default() };
+    let builder = builder.data_dir(dir.join(id.to_string())).snapshot_policy(policy);
     builder.start_here(MemoryStorage::new(), network.endpoint(id, tapped), inbox).await.expect("it starts")
 }
 
-/// Cuts a follower off while 4 MB are written, and lets it come back after a rest. Returns whether the follower got
+/// Cuts a follower off while entries are written, and lets it come back after a rest. Returns whether the follower got
 /// most of the entries in small appends.
-async fn is_throttled(client: Client, tune: fn(&mut Config)) -> bool {
+async fn is_throttled(client: Client, lack: Lack, tune: fn(&mut Config)) -> bool {
+    let dir = tempfile::tempdir().expect("there is room");
     let (network, appends, mut rafts) = (MemoryNetwork::new(), Appends::default(), Vec::new());
     for id in NODES {
-        rafts.push(start(id, &network, appends.clone(), tune).await);
+        rafts.push(start(id, dir.path(), &network, appends.clone(), tune).await);
     }
     let elected = *rafts[0].leader().wait_for(Option::is_some).await.expect("it runs");
     let leader = rafts.iter().find(|raft| Some(raft.id()) == elected).expect("it is one of them");
     let away = rafts.iter().find(|raft| raft.id() != leader.id()).expect("there are three");
     network.isolate(away.id());
-    for _ in 0..200 {
+    for number in 0..200 {
+        if matches!(lack, Lack::Snapshot) && number == 190 {
+            leader.snapshot().await.expect("there is room");
+        }
         leader.propose(vec![7; 20_000]).await.expect("two are a majority");
     }
     let last = leader.status().await.expect("it runs").commit_index;
@@ -102,20 +118,27 @@ async fn is_throttled(client: Client, tune: fn(&mut Config)) -> bool {
 
 #[tokio::test]
 async fn a_follower_is_not_throttled_while_no_client_could_notice() {
-    assert!(!is_throttled(Client::Rests, |_| {}).await);
+    assert!(!is_throttled(Client::Rests, Lack::Much, |_| {}).await);
 }
 
 #[tokio::test]
 async fn a_follower_is_throttled_while_clients_read() {
-    assert!(is_throttled(Client::Reads, |_| {}).await);
+    assert!(is_throttled(Client::Reads, Lack::Much, |_| {}).await);
 }
 
 #[tokio::test]
 async fn a_follower_is_throttled_while_clients_write() {
-    assert!(is_throttled(Client::Writes, |_| {}).await);
+    assert!(is_throttled(Client::Writes, Lack::Much, |_| {}).await);
 }
 
 #[tokio::test]
 async fn a_rate_below_the_default_holds_without_clients_too() {
-    assert!(is_throttled(Client::Rests, |config| config.catch_up_bytes_per_second -= 1).await);
+    assert!(is_throttled(Client::Rests, Lack::Much, |config| config.catch_up_bytes_per_second -= 1).await);
+}
+
+/// The rest would fill the link for which the snapshot has just found a rate.
+#[tokio::test]
+async fn the_entries_after_a_snapshot_are_throttled_even_if_they_are_few() {
+    assert!(is_throttled(Client::Reads, Lack::Snapshot, |_| {}).await);
+    assert!(!is_throttled(Client::Rests, Lack::Snapshot, |_| {}).await);
 }

@@ -1,13 +1,15 @@
 //! Nodes that run on the caller's runtime, and not on threads of their own.
 
 use std::convert::Infallible;
+use std::io;
 use std::sync::{Arc, Mutex};
 use std::thread::{self, ThreadId};
+use std::time::Duration;
 
 use bytes::BytesMut;
-use raft_core::{Entries, EntryKind, GroupId, LogIndex, NodeId, Write};
+use raft_core::{Entries, EntryKind, GroupId, LogIndex, NodeId, SnapshotMeta, Write};
 use raft_net::memory::MemoryNetwork;
-use raft_node::{Consistency, Raft, Replies, RequestError, StateMachine, Work};
+use raft_node::{Consistency, Cut, Raft, Replies, RequestError, RestoreError, StateMachine, Work};
 use raft_storage::{MemoryReader, MemoryStorage, RecoveredLog, Storage, StorageError};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -59,6 +61,28 @@ impl StateMachine for Counter {
     fn query(&mut self, _: &[u8], answer: &mut BytesMut) -> Result<(), Infallible> {
         answer.extend_from_slice(&[self.count]);
         Ok(())
+    }
+
+    fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, Infallible> {
+        Ok(Some(Box::new(Count(self.count))))
+    }
+
+    /// Takes its time, as with a large state: the leader hears of the transfer's end first.
+    fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn io::Read) -> Result<(), RestoreError<Infallible>> {
+        thread::sleep(Duration::from_secs(1));
+        data.read_exact(std::slice::from_mut(&mut self.count))?;
+        io::copy(data, &mut io::sink())?;
+        self.applied = meta.last.index;
+        Ok(())
+    }
+}
+
+/// A snapshot of 1 MiB.
+struct Count(u8);
+
+impl Cut for Count {
+    fn write_to(self: Box<Self>, out: &mut dyn io::Write) -> io::Result<()> {
+        out.write_all(&vec![self.0; 1 << 20])
     }
 }
 

@@ -255,6 +255,10 @@ impl<W: Workload> Server<W> {
 
     pub(super) fn step(&mut self, now: Instant, input: Input) {
         if let Some(driver) = &mut self.driver {
+            if let Input::SnapshotSent { to, last: Some(_), .. } = input {
+                // As a node does, here with the lowest limit that there is.
+                driver.limit_catch_up(to, 0, 2000);
+            }
             driver.step(now, input);
         }
     }
