@@ -6,7 +6,8 @@
 //! write needs that follower, it may take a little longer.
 //!
 //! No write needs it while a majority of the voters is connected and has everything that is committed. The leader
-//! checks this with each heartbeat. When one of that majority dies, the follower gets the rest at full speed.
+//! checks this with each heartbeat. When one of that majority dies, or nothing has been committed for an election
+//! timeout although entries wait, the follower gets the rest at full speed.
 //!
 //! The rate is the configured one, or less if the way to the follower [does not carry it](crate::congestion). To find
 //! that out makes others wait. So a driver that has just sent a snapshot the same way may
@@ -103,11 +104,14 @@ impl Raft {
     /// can be throttled.
     pub(crate) fn note_majority(&mut self) {
         let (own, now, commit, timeout) = (self.config.id, self.now, self.log.commit, self.config.election_timeout);
-        let (uncommitted, _) = self.log.levels();
+        let is_all = commit == self.log.last_index();
         let RoleState::Leader(leader) = &mut self.role else { return };
+        if is_all || commit > leader.committed.0 {
+            leader.committed = (commit, now);
+        }
         // A majority always has what is committed. But if one of them answers heartbeats while its disk hangs, commits
-        // stand still. So what was uncommitted a heartbeat ago must be committed by now.
-        leader.others_suffice = leader.pace.has_committed(uncommitted)
+        // stand still. That they are slow is no reason: catch-up at full speed may be the cause, and would never end.
+        leader.others_suffice = now.since(leader.committed.1) < timeout
             && self.memberships.current().has_quorum(|id| {
                 id == own
                     || leader.progress.get(id).is_some_and(|p| p.is_there(timeout, now) && p.match_index >= commit)

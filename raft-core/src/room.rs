@@ -62,13 +62,6 @@ struct Excess {
 }
 
 impl Pace {
-    /// Whether everything that was uncommitted at the older sample is committed by now.
-    pub(crate) fn has_committed(&self, uncommitted: Level) -> bool {
-        self.older.as_ref().is_some_and(|older| {
-            uncommitted.done.saturating_sub(older.uncommitted.done) >= older.uncommitted.waiting as u64
-        })
-    }
-
     fn excess(&self, now: Instant, bytes: usize, limit: usize, done: u64, level: impl Fn(&Note) -> Level) -> Excess {
         let mut notes = [self.older.as_ref(), self.newer.as_ref()].into_iter().flatten();
         let note = notes.find(|note| level(note).waiting > limit / GOOD_PART);

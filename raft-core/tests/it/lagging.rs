@@ -232,6 +232,28 @@ fn a_follower_gets_all_at_once_when_a_disk_hangs_elsewhere() {
     }
 }
 
+/// Disks stall for a quarter of a second now and then, and a full link delays every commit. If that ended the throttle,
+/// the link would fill, and stay full until the follower has all.
+#[test]
+fn a_follower_is_still_throttled_while_commits_are_slow() {
+    let (mut leader, mut sent) = far_ahead(Config { max_cached_bytes: 12 << 20, ..in_small_steps() }, 200);
+    let (mut slow, mut bytes) = (Vec::new(), 0);
+    for milli in 0..3000 {
+        let arrived = appends(&sent, 3);
+        bytes += arrived.iter().map(|append| append.entries.byte_len()).sum::<usize>();
+        sent = arrived.iter().flat_map(|append| leader.receive(3, 1, ack(append))).collect();
+        sent.extend(pass(&mut leader, 1, &[2]));
+        match milli % 300 {
+            0 => sent.extend(leader.propose(&["y"]).1),
+            250 => sent.extend(slow.drain(..).flat_map(|append| leader.receive(2, 1, ack(&append)))),
+            _ => {}
+        }
+        slow.extend(appends(&sent, 2));
+    }
+    assert_eq!(leader.commit(), 200 * 60 + 10);
+    assert!((1_300_000..1_600_000).contains(&bytes), "{bytes}");
+}
+
 /// A follower catches up over a link that carries `capacity` bytes a second, while its leader may send it 500 000,
 /// with `window` bytes in flight. Returns, for the last five of ten seconds, the bytes a second that it got, and the
 /// longest wait on the link.
