@@ -236,11 +236,10 @@ impl Membership {
         if let Some(id) = change.removed.iter().find(|id| !self.contains(**id)) {
             return Err(ChangeError::Unknown(*id));
         }
-        let introduced = |id: NodeId| {
-            change.identities.iter().any(|(other, _)| *other == id) || change.info.iter().any(|(other, _)| *other == id)
-        };
+        let described = || change.info.iter().map(|(id, _)| *id).chain(change.identities.iter().map(|(id, _)| *id));
+        let introduced: BTreeSet<NodeId> = described().collect();
         let mut stay_or_join = change.voters.iter().chain(&change.learners);
-        if let Some(id) = stay_or_join.find(|id| !self.contains(**id) && !introduced(**id)) {
+        if let Some(id) = stay_or_join.find(|id| !self.contains(**id) && !introduced.contains(id)) {
             return Err(ChangeError::NotIntroduced(*id));
         }
         // Members that the change does not name keep their part.
@@ -253,18 +252,15 @@ impl Membership {
         if voters.is_empty() {
             return Err(ChangeError::NoVoters);
         }
-        if let Some((id, _)) = change.info.iter().find(|(id, _)| !voters.contains(id) && !learners.contains(id)) {
-            return Err(ChangeError::Unknown(*id));
-        }
-        let known = |id: &NodeId| voters.contains(id) || learners.contains(id);
-        if let Some((id, _)) = change.identities.iter().find(|(id, _)| !known(id)) {
-            return Err(ChangeError::Unknown(*id));
+        let mut next = self.with_lists(voters, learners);
+        let stays = |id: &NodeId| [next.voters(), next.learners()].iter().any(|ids| ids.binary_search(id).is_ok());
+        if let Some(id) = described().find(|id| !stays(id)) {
+            return Err(ChangeError::Unknown(id));
         }
         let other = |id: NodeId, identity| self.contains(id) && self.identity(id) != identity;
         if let Some((id, _)) = change.identities.iter().find(|(id, identity)| other(*id, *identity)) {
             return Err(ChangeError::OtherIdentity(*id));
         }
-        let mut next = self.with_lists(voters, learners);
         for (id, identity) in &change.identities {
             next = next.with_identity(*id, *identity);
         }
@@ -294,6 +290,15 @@ mod tests {
 
     fn ids(ids: &[NodeId]) -> Vec<u64> {
         ids.iter().map(|id| id.0).collect()
+    }
+
+    /// The limit on members is checked afterwards. When each id was searched for among all, this took minutes.
+    #[test]
+    fn a_change_may_name_very_many_nodes() {
+        let many = (10..200_010).map(n);
+        let (learners, identities) = (many.clone().collect(), many.map(|id| (id, 7)).collect());
+        let next = three().changed(&MembershipChange { learners, identities, ..MembershipChange::default() }).unwrap();
+        assert_eq!((next.size(), next.identity(n(200_009))), (200_003, 7));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //!          2 read     group u64 LE | u8: 0 linearizable, 1 stale, 2 by a lease | query
 //!          3 status   group u64 LE
 //!          4 transfer group u64 LE | node id u64 LE, 0 for the best
-//!          5 member   group u64 LE | postcard [`MemberChange`]
+//!          5 member   group u64 LE | postcard [`MemberChange`], of 64 KiB at most
 //!          6 snapshot group u64 LE
 //! response 128 done           reply of the state machine, or a postcard [`NodeStatus`]; to a change of the membership, postcard: its index; after a
 //!                             transfer the leader's id u64 LE; after a snapshot the index of its last entry u64 LE
@@ -45,6 +45,9 @@ const ID_AND_KIND: usize = 9;
 const LARGE: usize = 64 << 10;
 /// Largest buffer for a frame, as a multiple of the bytes received so far. These are copied each time it grows.
 const GROWTH: usize = 8;
+/// Longest encoding of a [`MemberChange`], in bytes: enough for hundreds of nodes. It is
+/// decoded on the thread of the node's loop, whoever has sent it, and then takes twenty times the memory.
+const MAX_CHANGE: usize = 64 << 10;
 
 const WRITE: u8 = 1;
 const READ: u8 = 2;
@@ -395,7 +398,7 @@ impl Frame {
     /// Reads it as a request.
     ///
     /// # Errors
-    /// [`FrameError`].
+    /// [`FrameError`]. After [`FrameError::TooLong`] the stream can go on.
     pub fn into_request(self) -> Result<Request, FrameError> {
         let Frame { kind, mut body, .. } = self;
         let too_short = |_| FrameError::TooShort(kind);
@@ -413,6 +416,9 @@ impl Frame {
                     _ => return Err(FrameError::Body(kind)),
                 };
                 Request::Read { group, consistency, query: body }
+            }
+            MEMBER if body.len() > MAX_CHANGE => {
+                return Err(FrameError::TooLong { length: body.len(), limit: MAX_CHANGE });
             }
             MEMBER => {
                 let Ok((change, [])) = postcard::take_from_bytes(&body) else { return Err(FrameError::Body(kind)) };

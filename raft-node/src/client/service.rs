@@ -233,9 +233,9 @@ impl Service {
         let asked: Vec<_> = batch.requests.extract_if(.., is_free).map(|(id, request)| (id, request.group())).collect();
         let mut room = sink.expect(batch.requests.len());
         let (mut orders, mut refused, mut answered) = (BTreeMap::<_, Orders>::new(), Vec::new(), false);
-        for (id, size) in batch.too_long.drain(..) {
-            let limit = self.limits.request_bytes as u64;
-            sink.decline(&[id], &Response::TooLarge { size: size as u64, limit });
+        for (id, size, limit) in batch.too_long.drain(..) {
+            let limit = limit.unwrap_or(self.limits.request_bytes);
+            sink.decline(&[id], &Response::TooLarge { size: size as u64, limit: limit as u64 });
             answered = true;
         }
         for (id, request) in batch.requests.drain(..) {
@@ -454,8 +454,8 @@ const MAX_SKIPPED: usize = 1 << 30;
 #[derive(Default)]
 struct Batch {
     requests: Vec<(u64, Request)>,
-    /// Ids of requests that are too long, and their sizes in bytes.
-    too_long: Vec<(u64, usize)>,
+    /// Ids of requests that are too long, their sizes in bytes, and the limit if their kind has its own.
+    too_long: Vec<(u64, usize, Option<usize>)>,
 }
 
 impl Batch {
@@ -465,12 +465,15 @@ impl Batch {
             match reader.next_frame() {
                 Ok(Some(frame)) => {
                     let Frame { id, .. } = frame;
-                    self.requests.push((id, frame.into_request()?));
+                    match frame.into_request() {
+                        Err(FrameError::TooLong { length, limit }) => self.too_long.push((id, length, Some(limit))),
+                        request => self.requests.push((id, request?)),
+                    }
                 }
                 Ok(None) => break,
                 // The connection goes on: there are other requests on it.
                 Err(FrameError::TooLong { length, .. }) if length <= MAX_SKIPPED => match reader.skip_frame() {
-                    Some(id) => self.too_long.push((id, length)),
+                    Some(id) => self.too_long.push((id, length, None)),
                     None => break,
                 },
                 Err(error) => return Err(error),

@@ -21,6 +21,7 @@ pub fn requests(data: &[u8]) -> bool {
         at += LENGTH + length(&stream[at..]);
         let request = match frame.into_request() {
             Ok(request) => request,
+            Err(FrameError::TooLong { length, limit }) if length > limit => continue,
             Err(error) => {
                 check_kind_error(error);
                 continue;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use raft_core::{Entries, EntryKind, GroupId, LogIndex, NodeId};
 use raft_net::{ClientEndpoint, Limits, TlsIdentity, pki};
-use raft_node::client::protocol::{FrameReader, Request, Response};
+use raft_node::client::protocol::{FrameReader, MemberChange, Request, Response};
 use raft_node::client::{ClientConfig, Error, Missing};
 use raft_node::{
     Consistency, Outcome, Proposal, Raft, ReadRequest, Replies, ReplySink, RequestError, Responder, StateMachine, Work,
@@ -70,6 +70,17 @@ async fn a_value_that_no_frame_may_hold_is_refused_and_disturbs_nobody() {
     client.put(b"k", b"v").await.expect("written");
     let error = client.put(b"k", &vec![0; 20 << 20]).await.expect_err("too long");
     assert!(matches!(error, Error::Refused(_) | Error::TooLarge { .. }), "{error}");
+}
+
+/// It held up the leader's loop for seconds, and the largest for minutes.
+#[tokio::test]
+async fn a_change_that_names_very_many_nodes_is_refused_unread() {
+    let cluster = Cluster::start(1).await;
+    let (client, many) = (cluster.client(), (10..100_000).map(NodeId));
+    let (learners, identities) = (many.clone().collect(), many.map(|id| (id, 7)).collect());
+    let refused = client.change_membership(MemberChange { learners, identities, ..MemberChange::default() }).await;
+    assert!(matches!(refused, Err(Error::TooLarge { limit: 65_536, .. })), "{refused:?}");
+    client.put(b"k", b"v").await.expect("written");
 }
 
 #[tokio::test]
