@@ -1,5 +1,5 @@
-//! The key-value store alone: snapshots (the cut, for which writes wait, and the writing, for which they do not), scans,
-//! and reading what is not in memory.
+//! The key-value store alone: commands, snapshots (the cut, for which writes wait, and the writing, for which they do
+//! not), scans, and reading what is not in memory.
 //!
 //! The files lie below the target folder, on a real file system. Stores for scans and cold reads are only filled if the
 //! filter asks for them.
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 use raft_core::{Entries, EntryKind, LogIndex, NodeId, Segment, Term};
-use raft_node::kv::{Answer, Command, KvIdentity, KvOptions, KvStore, Query};
+use raft_node::kv::{Answer, Command, KvIdentity, KvOptions, KvStore, MAX_SESSIONS, Query};
 use raft_node::{Cut, Replies, StateMachine};
 use tempfile::TempDir;
 
@@ -84,6 +84,44 @@ fn write_snapshot(store: &mut KvStore) -> Duration {
     let begin = Instant::now();
     cut.write_to(&mut Counter(0)).expect("written");
     begin.elapsed()
+}
+
+/// What each node spends on applying a command, with 10 000 keys in the buffer and as many sessions as there may be.
+fn commands(c: &mut Criterion) {
+    fn put(key: &[u8]) -> Bytes {
+        Command::Put { key, value: &[7; 256] }.encode()
+    }
+    /// Sixteen clients, each of which waits for a reply before its next command.
+    fn in_session(number: u64) -> Bytes {
+        let (session, serial, command) = (1 + number % 16, 1 + number / 16, &put(&key(number % CHANGED)));
+        Command::InSession { session, serial, first_unanswered: serial, command }.encode()
+    }
+    type Make = fn(u64) -> Bytes;
+    let cases: [(&str, Make); 4] = [
+        ("put", |number| put(&key(number % CHANGED))),
+        ("put with a key of 36 bytes", |number| put(format!("{:036}", number % CHANGED).as_bytes())),
+        ("put in a session", in_session),
+        ("new session", |_| Command::Register.encode()),
+    ];
+    let mut group = c.benchmark_group("machine/commands");
+    group.throughput(Throughput::Elements(BATCH as u64));
+    for (name, make) in cases {
+        let mut state = LazyCell::new(|| {
+            let (mut store, dir) = new_store(&KvOptions { max_replay_bytes: 1 << 40, ..KvOptions::default() });
+            apply(&mut store, (0..MAX_SESSIONS).map(|_| Command::Register.encode()));
+            (store, dir, 0..)
+        });
+        let mut once = || {
+            let (store, _, numbers) = &mut *state;
+            let batch: Vec<_> = numbers.take(BATCH).map(make).collect();
+            let segment = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &batch).expect("commands");
+            let (entries, begin) = (Entries::from(segment), Instant::now());
+            store.apply(&entries, &mut Replies::new(false)).expect("applied");
+            begin.elapsed()
+        };
+        group.bench_function(name, |b| b.iter_custom(|iterations| (0..iterations).map(|_| once()).sum()));
+    }
+    group.finish();
 }
 
 fn snapshot(c: &mut Criterion) {
@@ -263,6 +301,6 @@ mod cold {
 criterion_group! {
     name = benches;
     config = Criterion::default().warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(3));
-    targets = snapshot, scan, scan_of_buffer, cold::reads
+    targets = commands, snapshot, scan, scan_of_buffer, cold::reads
 }
 criterion_main!(benches);

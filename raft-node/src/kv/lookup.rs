@@ -79,7 +79,7 @@ impl KvStore {
                 Command::decode_inner(command).map_or(true, |command| self.is_at_hand(&command))
             }
             Command::Put { .. } | Command::EndSession { .. } => true,
-            // When the table is full, all sessions are searched for the least recently used one.
+            // When the table is full, all sessions are sorted now and then, to find the least recently used ones.
             Command::Register => false,
         }
     }

@@ -147,6 +147,7 @@ impl<M: StateMachine> StateMachine for Once<M> {
             head.clear();
         }
         self.machine.restore(meta, &mut head.chain(data))?;
+        self.sessions.clear();
         self.sessions.open = sessions;
         Ok(())
     }

@@ -93,7 +93,8 @@ impl Default for SessionLimits {
 /// does the steps of [`apply`](Self::apply) itself: [`admit`](Self::admit), and then [`record`](Self::record).
 ///
 /// Invariants: there are at most [`SessionLimits::sessions`] sessions; of each, at most [`SessionLimits::replies`]
-/// replies are kept, none of them with a serial number below `first_unanswered`.
+/// replies are kept, none of them with a serial number below `first_unanswered`. A session that is not in `oldest`
+/// with its present `last_used` was used later than all that are in there.
 #[derive(Debug)]
 pub struct Sessions<R> {
     pub(super) open: BTreeMap<u64, Remembered<R>>,
@@ -101,6 +102,9 @@ pub struct Sessions<R> {
     pub(crate) limits: SessionLimits,
     /// Ids of the sessions that have changed or ended since the last [`Sessions::take_changed`].
     pub(super) changed: BTreeSet<u64>,
+    /// `last_used` and id of the sessions that give way next, the first of them last, unless they were used or ended
+    /// since. It is made anew when it is empty, so that neither each command nor each new session pays for the order.
+    oldest: Vec<(u64, u64)>,
 }
 
 /// What is known of one session.
@@ -161,6 +165,14 @@ fn place(at: LogId) -> u64 {
     (at.term.0 >> LOWER_BITS) << INDEX_BITS | at.index.0
 }
 
+/// Keeps the invariant of [`Sessions::oldest`] for a session that is used at `place`. That may be no later than before
+/// if one entry holds several commands.
+fn keep_order(oldest: &mut Vec<(u64, u64)>, place: u64) {
+    if oldest.first().is_some_and(|(newest, _)| place <= *newest) {
+        oldest.clear();
+    }
+}
+
 /// A random number from which a client counts the commands of a session.
 ///
 /// When a cluster begins anew, from a backup perhaps, another client may get a session with the same id. If both
@@ -173,27 +185,41 @@ impl<R: Serialize + DeserializeOwned> Sessions<R> {
     /// An empty table.
     pub fn new(limits: SessionLimits) -> Self {
         let limits = SessionLimits { sessions: limits.sessions.max(1), replies: limits.replies.max(1), ..limits };
-        Sessions { open: BTreeMap::new(), limits, changed: BTreeSet::new() }
+        Sessions { open: BTreeMap::new(), limits, changed: BTreeSet::new(), oldest: Vec::new() }
     }
 
     /// Forgets all sessions, because the state machine is restored from another state.
     pub fn clear(&mut self) {
         self.open.clear();
         self.changed.clear();
+        self.oldest.clear();
     }
 
     /// Opens a session for the command at this log position, and returns its id, which no other session of the cluster
     /// ever has. If there are too many sessions, the least recently used one ends.
     pub fn register(&mut self, at: LogId) -> u64 {
         if self.open.len() >= self.limits.sessions
-            && let Some(oldest) = self.open.iter().min_by_key(|(_, session)| session.last_used).map(|(&id, _)| id)
+            && let Some(oldest) = self.least_recently_used()
         {
             self.end(oldest);
         }
         let id = place(at);
         self.open.insert(id, Remembered { last_used: id, first_unanswered: 1, replies: BTreeMap::new() });
         self.changed.insert(id);
+        keep_order(&mut self.oldest, id);
         id
+    }
+
+    /// Of sessions that were last used at the same position, the one with the lowest id.
+    fn least_recently_used(&mut self) -> Option<u64> {
+        while let Some((last_used, id)) = self.oldest.pop() {
+            if self.open.get(&id).is_some_and(|session| session.last_used == last_used) {
+                return Some(id);
+            }
+        }
+        self.oldest.extend(self.open.iter().map(|(id, session)| (session.last_used, *id)));
+        self.oldest.sort_unstable_by(|a, b| b.cmp(a));
+        self.oldest.pop().map(|(_, id)| id)
     }
 
     /// Ends the session with this id, if there is one.
@@ -212,9 +238,12 @@ impl<R: Serialize + DeserializeOwned> Sessions<R> {
         let Some(session) = self.open.get_mut(&ticket.session) else { return Err(Refused::SessionExpired) };
         self.changed.insert(ticket.session);
         session.last_used = place(at);
+        keep_order(&mut self.oldest, session.last_used);
         if ticket.first_unanswered > session.first_unanswered {
             session.first_unanswered = ticket.first_unanswered;
-            session.replies = session.replies.split_off(&ticket.first_unanswered);
+            while let Some(reply) = session.replies.first_entry().filter(|it| *it.key() < ticket.first_unanswered) {
+                reply.remove();
+            }
         }
         if ticket.serial < session.first_unanswered {
             return Err(Refused::AlreadyAnswered);
@@ -244,6 +273,7 @@ impl<R: Serialize + DeserializeOwned> Sessions<R> {
     pub fn load(&mut self, id: u64, bytes: &[u8]) -> bool {
         let Ok(session) = postcard::from_bytes(bytes) else { return false };
         self.open.insert(id, session);
+        self.oldest.clear();
         true
     }
 }
@@ -296,6 +326,51 @@ mod tests {
         let next = REPLIES as u64 + 1;
         assert_eq!(sessions.admit(ticket(1, next, 1), at(3_000_000)), Err(Refused::TooManyUnanswered));
         assert_eq!(sessions.admit(ticket(1, next, 2), at(3_000_001)), Ok(None));
+    }
+
+    proptest::proptest! {
+        /// Nodes that were restarted or restored in between must come to the same verdicts as the others.
+        #[test]
+        fn the_one_that_gives_way_depends_on_the_sessions_alone(
+            steps in proptest::collection::vec((0..8u8, 0..5usize, 0..3u64), 0..200),
+        ) {
+            let mut sessions: Sessions<u64> = Sessions::new(SessionLimits { sessions: 5, ..SessionLimits::default() });
+            let (mut index, mut saved) = (1, Vec::new());
+            for (step, which, later) in steps {
+                index += later;
+                let some = sessions.open.keys().nth(which).copied().unwrap_or(0);
+                match step {
+                    0..=2 => {
+                        let oldest = sessions.open.iter().map(|(id, session)| (session.last_used, *id)).min();
+                        let mut stay: BTreeSet<_> = sessions.open.keys().copied().collect();
+                        stay.retain(|id| sessions.open.len() < 5 || Some(*id) != oldest.map(|(_, id)| id));
+                        stay.insert(sessions.register(at(index)));
+                        assert!(sessions.open.keys().eq(&stay));
+                    }
+                    3..=5 => drop(sessions.admit(ticket(some, 1, 1), at(index))),
+                    6 => sessions.end(some),
+                    _ => {
+                        // An earlier state of the sessions that are still open.
+                        for (id, bytes) in std::mem::replace(&mut saved, sessions.take_changed()) {
+                            if let Some(bytes) = bytes.filter(|_| sessions.open.contains_key(&id)) {
+                                assert!(sessions.load(id, &bytes));
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_full_table_is_searched_once_for_many_new_sessions() {
+        let mut sessions: Sessions<u64> = Sessions::new(SessionLimits { sessions: 100, ..SessionLimits::default() });
+        (1..=100).for_each(|index| assert_eq!(sessions.register(at(index)), index));
+        for number in 1..=100 {
+            let id = sessions.register(at(100 + 2 * number));
+            assert_eq!(sessions.admit(ticket(id, 1, 1), at(id + 1)), Ok(None));
+            assert_eq!(sessions.oldest.len() as u64, 100 - number);
+        }
     }
 
     /// The cluster begins again from one node: entries 5 to 7 are lost, and other entries get their indices.
