@@ -295,9 +295,11 @@ impl<P, R> Driver<P, R> {
     }
 
     /// Takes in reads of whatever this server has applied, which may be stale. They are answered in the next turn,
-    /// after the jobs that were handed out before.
+    /// as one job, after those that were handed out before.
     pub fn read_stale(&mut self, readers: Vec<R>) {
-        if !readers.is_empty() {
+        if let Some(earlier) = self.unapplied.front_mut().filter(|earlier| earlier.since == Instant::NEVER) {
+            earlier.readers.extend(readers);
+        } else if !readers.is_empty() {
             self.unapplied.push_front(Confirmed { index: LogIndex::ZERO, since: Instant::NEVER, readers });
         }
     }

@@ -35,6 +35,8 @@ const QUERIES_AT_ONCE: usize = 16;
 /// Time after which the loop's thread leaves the remaining queries to an applier thread. (Measured with 64 clients: answering more than the first 16 here, while that is quick,
 /// gives a quarter more lease reads a second, and a tenth more by ReadIndex.)
 const MAX_INLINE_TIME: Duration = Duration::from_micros(100);
+/// Bytes of answers after which it does so, too, without a look at the clock: sixteen answers can have 16 MiB.
+const MAX_INLINE_ANSWER_BYTES: usize = 256 << 10;
 
 /// Time slice for queries on an applier thread, after which other jobs get their turn.
 pub(crate) const QUERIES_WITHIN: Duration = Duration::from_millis(1);
@@ -167,16 +169,20 @@ impl<S: StateMachine> Applier<S> {
     fn query_briefly(&mut self, reads: Vec<ReadRequest>) -> Result<Option<Job>, S::Error> {
         // A small job is done before the clock would be read for the first time.
         let begin = (reads.len() > QUERIES_AT_ONCE).then(Instant::now);
-        let (mut reads, mut answered) = (reads.into_iter(), 0);
+        let (mut reads, mut answered, mut bytes) = (reads.into_iter(), 0, 0);
         while let Some(read) = reads.as_slice().first() {
             let looks = answered > 0 && answered % QUERIES_AT_ONCE == 0;
             let is_late = looks && begin.is_some_and(|begin| begin.elapsed() >= MAX_INLINE_TIME);
             self.answer.clear();
-            if is_late || !self.machine.query_promptly(&read.query, &mut self.answer)? {
+            if is_late
+                || bytes >= MAX_INLINE_ANSWER_BYTES
+                || !self.machine.query_promptly(&read.query, &mut self.answer)?
+            {
                 return Ok(Some(Job::Query(reads.collect())));
             }
             reads.next().into_iter().for_each(|read| self.give_answer(read.responder));
             answered += 1;
+            bytes += self.answer.len();
         }
         Ok(None)
     }

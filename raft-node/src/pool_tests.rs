@@ -11,8 +11,8 @@ use crate::inbox::Inbox;
 use crate::reply::{Outcome, ReplySink, Responder};
 use crate::state_machine::{Replies, Work};
 
-/// A machine that claims to be prompt, but takes a while for each query.
-struct Slow;
+/// A machine that claims to be prompt, but takes a while for each query, and answers with so many bytes.
+struct Slow(usize);
 
 impl StateMachine for Slow {
     type Error = std::convert::Infallible;
@@ -25,8 +25,9 @@ impl StateMachine for Slow {
         Ok(())
     }
 
-    fn query(&mut self, _: &[u8], _: &mut BytesMut) -> Result<(), Self::Error> {
+    fn query(&mut self, _: &[u8], answer: &mut BytesMut) -> Result<(), Self::Error> {
         thread::sleep(Duration::from_micros(50));
+        answer.resize(self.0, 7);
         Ok(())
     }
 
@@ -189,8 +190,18 @@ fn whoever_asks_as_a_group_ends_is_answered() {
 /// Otherwise a batch of reads that are not in memory would delay heartbeats: the loop hands the rest to the thread.
 #[test]
 fn queries_that_are_slow_against_expectation_do_not_hold_up_the_loop() {
+    assert_eq!(answered_by_the_loop(Slow(0)), 16);
+}
+
+#[test]
+fn large_answers_do_not_hold_up_the_loop() {
+    assert_eq!([64 << 10, 1 << 20].map(Slow).map(answered_by_the_loop), [4, 1]);
+}
+
+/// How many of a hundred queries are answered by the thread that submits them.
+fn answered_by_the_loop(machine: Slow) -> usize {
     let (inbox, _news) = Inbox::new();
-    let applier = Applier::new(Start::bare(Slow, &inbox));
+    let applier = Applier::new(Start::bare(machine, &inbox));
     let (pool, threads) = Pool::spawn(1).expect("a thread");
     let mut submitter = pool.admit(GroupId::FIRST, applier);
     let (sink, answers) = channel();
@@ -200,7 +211,7 @@ fn queries_that_are_slow_against_expectation_do_not_hold_up_the_loop() {
     let answered: Vec<_> = (0..100).map(answer).collect();
     assert!(answered.iter().map(|(token, _)| *token).eq(0..100), "each once, in order: {answered:?}");
     let here = answered.iter().filter(|(_, thread)| *thread == thread::current().id()).count();
-    assert_eq!(here, 16);
     drop((submitter, pool));
     threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
+    here
 }

@@ -202,19 +202,22 @@ impl KvStore {
         outcome.map_or(Ok(()), |result| result.map(|()| self.flush_done()))
     }
 
-    /// Begins to write out the active buffer when it is large, or when a crash would cost a long replay.
+    /// Whether the active buffer is large, or a crash would cost a long replay, once both have grown by `bytes`.
+    fn is_due(&self, bytes: usize) -> bool {
+        let reaches = |used: usize, limit: usize| used + bytes >= limit - (limit as f64 * self.ahead) as usize;
+        reaches(self.active.bytes(), self.options.write_buffer_bytes)
+            || reaches(self.replay_bytes, self.options.max_replay_bytes)
+    }
+
+    /// Begins to write out the active buffer when that [is due](Self::is_due).
     fn flush_if_due(&mut self) {
         let (buffer, replay) = (self.options.write_buffer_bytes, self.options.max_replay_bytes);
-        let due = |limit: usize| limit - (limit as f64 * self.ahead) as usize;
         // The buffer is held back for `cut`, which writes it out. If `cut` is not called, the buffer is written out
         // here once it has reached four times its limits.
         let is_spoken_for = self.cut_is_wanted
             && self.active.bytes() < buffer.saturating_mul(4)
             && self.replay_bytes < replay.saturating_mul(4);
-        if self.flushing.is_none()
-            && !is_spoken_for
-            && (self.active.bytes() >= due(buffer) || self.replay_bytes >= due(replay))
-        {
+        if self.flushing.is_none() && !is_spoken_for && self.is_due(0) {
             self.begin_flush();
         }
     }
@@ -393,19 +396,16 @@ impl StateMachine for KvStore {
         Ok(())
     }
 
-    /// A put only touches memory, unless it has to wait for a buffer that is being written out; a delete and a
-    /// compare-and-swap may have to look at the disk, and a new session may take a look at all others. For queries only
-    /// the attempt tells: see [`query_promptly`](Self::query_promptly).
+    /// A put only touches memory, unless it fills the buffer: then it waits for the one that is being written out, or
+    /// encodes all sessions that have changed. A delete and a compare-and-swap may have to look at the disk, and a new
+    /// session may take a look at all others. For queries only the attempt tells: see
+    /// [`query_promptly`](Self::query_promptly).
     fn is_prompt(&self, work: Work<'_>) -> bool {
         match work {
             Work::Apply(entries) => {
-                let growth = entries.byte_len() + entries.len() * OVERHEAD;
-                let room = |used: usize, limit: usize| used.saturating_add(growth) < limit;
-                let waits = self.flushing.is_some()
-                    && !(room(self.active.bytes(), self.options.write_buffer_bytes)
-                        && room(self.replay_bytes, self.options.max_replay_bytes));
+                let fills = self.is_due(entries.byte_len() + entries.len() * OVERHEAD);
                 let mut commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
-                !waits && commands.all(|entry| Command::decode(entry.payload).map_or(true, |it| self.is_at_hand(&it)))
+                !fills && commands.all(|entry| Command::decode(entry.payload).map_or(true, |it| self.is_at_hand(&it)))
             }
             Work::Query(_) => false,
         }

@@ -422,8 +422,8 @@ fn what_is_only_on_the_disk_is_not_prompt() {
     assert!(!store.query_promptly(&Query::Scan { start: b"", end: None, limit: 1 }.encode(), &mut answer).unwrap());
 }
 
-/// Up to 128 commands are applied at once on the thread of the node's loop. With 10 000 sessions, each new one searches
-/// them all for the one that gives way, and heartbeats would wait.
+/// Up to 128 commands are applied at once on the thread of the node's loop. With 10 000 sessions, a new one may sort
+/// them all to find the one that gives way, and heartbeats would wait.
 #[test]
 fn to_open_a_session_is_not_prompt() {
     let dir = tempfile::tempdir().unwrap();
@@ -432,6 +432,21 @@ fn to_open_a_session_is_not_prompt() {
     apply(&mut store, &[Command::Register.encode()]);
     let is_prompt = |command: Command<'_>| store.is_prompt(Work::Apply(&entries(2, 1, &[command.encode()])));
     assert!(!is_prompt(Command::Register) && is_prompt(Command::EndSession { session: 1 }));
+}
+
+/// It encodes up to 10 000 sessions with 1024 replies each.
+#[test]
+fn a_write_that_begins_a_flush_is_not_prompt() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = KvOptions { write_buffer_bytes: 100_000, ..KvOptions::default() };
+    let mut store = KvStore::open(dir.path(), &identity(), &options).unwrap();
+    let mut prompt = Vec::new();
+    while store.flushing.is_none() {
+        let command = [put(&prompt.len().to_be_bytes(), &[7; 1000])];
+        prompt.push(store.is_prompt(Work::Apply(&entries(1, 1, &command))));
+        apply(&mut store, &command);
+    }
+    assert!(matches!(prompt[..], [true, .., true, _, false]), "{prompt:?}");
 }
 
 /// Otherwise a follower that needs a snapshot would get none for as long as there are writes.
