@@ -4,6 +4,7 @@
 //! written a thousand times between two flushes reaches RocksDB once, in order, off the path of the writes. (Measured: inserting
 //! every change into RocksDB's own memtable took half of a node's CPU time under load.)
 
+use std::borrow::Borrow;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeSet, BinaryHeap, HashMap};
 use std::hash::{Hash, Hasher};
@@ -93,6 +94,13 @@ impl PartialEq for Key {
 
 impl Eq for Key {}
 
+/// So a long key can be looked for without a copy of it. Keys compare and hash as their bytes.
+impl Borrow<[u8]> for Key {
+    fn borrow(&self) -> &[u8] {
+        self.bytes()
+    }
+}
+
 impl Hash for Key {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.bytes().hash(state);
@@ -140,8 +148,7 @@ impl Buffer {
 
     /// Sets a key, in place if it is already here.
     pub(super) fn put(&mut self, key: &[u8], revision: u64, value: &[u8]) {
-        let key = Key::new(key);
-        if let Some(change) = self.changes.get_mut(&key) {
+        if let Some(change) = self.changes.get_mut(key) {
             change.revision = revision;
             let old = change.value.get_or_insert_default();
             self.bytes = self.bytes - old.len() + value.len();
@@ -153,18 +160,18 @@ impl Buffer {
                 old.extend_from_slice(value);
             }
         } else {
-            self.insert(key, Change { revision, value: Some(value.to_vec()) });
+            self.insert(Key::new(key), Change { revision, value: Some(value.to_vec()) });
         }
     }
 
     /// Notes that a key is gone.
     pub(super) fn delete(&mut self, key: &[u8], revision: u64) {
-        let (key, gone) = (Key::new(key), Change { revision, value: None });
-        if let Some(change) = self.changes.get_mut(&key) {
+        let gone = Change { revision, value: None };
+        if let Some(change) = self.changes.get_mut(key) {
             let old = std::mem::replace(change, gone);
             self.bytes -= old.value.map_or(0, |value| value.len());
         } else {
-            self.insert(key, gone);
+            self.insert(Key::new(key), gone);
         }
     }
 
@@ -178,7 +185,7 @@ impl Buffer {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Change> {
-        self.changes.get(&Key::new(key))
+        self.changes.get(key)
     }
 
     /// Changes of the keys from `start` on and before `end`, in order.

@@ -60,7 +60,7 @@ impl Recent {
 
     /// What is known of a key; `None` if the database has to be asked.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Found> {
-        self.cache.get(&Key::new(key)).filter(|found| found.epoch == self.epoch)
+        self.cache.get(key).filter(|found| found.epoch == self.epoch)
     }
 
     /// Notes what the database has just said about a key.
