@@ -1,6 +1,7 @@
 //! Where the replies of one connection are collected: the raft loop and the applier's thread put them in, the
 //! connection's writer takes them out, a batch at a time.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,7 @@ use raft_core::NodeId;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::allowance::Allowance;
-use super::protocol::{Response, encode_done};
+use super::protocol::{FRAME_HEADER, Response, encode_done};
 use crate::reply::{Outcome, ReplySink, RequestError};
 
 /// When to repeat a query whose answer was dropped, because the client has too many replies to take. How quickly it
@@ -27,6 +28,9 @@ pub(super) const SHARE: usize = 64 << 10;
 /// Longest reply to a write, in bytes, that is sent however many others wait. Longer ones are limited: there may be
 /// thousands.
 const SMALL: usize = 1 << 10;
+
+/// Bytes of replies from which on their buffer does not grow any more, which would copy them. Another one is begun.
+const BLOCK: usize = 32 << 10;
 
 /// Tells where a node can be reached, for the hint in [`Response::NotLeader`].
 pub(super) type Addresses = Arc<dyn Fn(NodeId) -> Option<String> + Send + Sync>;
@@ -56,14 +60,17 @@ impl Drop for Closing {
 
 #[derive(Default)]
 struct State {
+    /// Replies that come before those in `out`, and the sum of their lengths.
+    blocks: VecDeque<Bytes>,
+    in_blocks: usize,
     out: BytesMut,
-    /// Bytes that the writer has taken out of `out`, and the transport has not taken yet.
+    /// Bytes that the writer has taken, and the transport has not taken yet.
     sending: usize,
-    /// Bytes in `out` and `sending` when the allowance was last told: it is told again before [`SHARE`] more have come.
+    /// [`untaken`](Self::untaken) when the allowance was last told: it is told again before [`SHARE`] more have come.
     noted: usize,
     in_flight: usize,
     reader_waits: bool,
-    /// The client has finished: once `out` is empty, the writer is done.
+    /// The client has finished: once all replies are taken, the writer is done.
     finishing: bool,
     /// The connection is gone: nobody will take replies any more.
     closed: bool,
@@ -83,7 +90,7 @@ impl ConnectionSink {
                 if state.closed {
                     return false;
                 }
-                if state.out.len() < self.room_for_answers() {
+                if state.queued() < self.room_for_answers() {
                     return true;
                 }
                 state.reader_waits = true;
@@ -145,14 +152,12 @@ impl ConnectionSink {
         self.settle(state);
     }
 
-    /// What is to be sent now; waits for it. `None` when there will be no more.
+    /// What is to be sent next; waits for it. `None` when there will be no more.
     pub(super) async fn take(&self) -> Option<Bytes> {
         loop {
             {
                 let mut state = self.lock();
-                // So many bytes at once are rare: their memory is not kept for the next replies.
-                let out = if state.out.len() > SHARE { std::mem::take(&mut state.out) } else { state.out.split() };
-                let bytes = out.freeze();
+                let bytes = state.take();
                 // What was taken before has been sent.
                 state.sending = bytes.len();
                 self.note(&mut state);
@@ -180,7 +185,7 @@ impl ConnectionSink {
     pub(super) fn close(&self) {
         let mut state = self.lock();
         state.closed = true;
-        (state.out, state.sending) = (BytesMut::new(), 0);
+        (state.blocks, state.in_blocks, state.out, state.sending) = Default::default();
         self.note(&mut state);
         self.replies.notify_one();
         // The reader may wait for room that nobody will make.
@@ -232,8 +237,35 @@ impl ConnectionSink {
 }
 
 impl State {
+    /// Bytes of replies that the writer has not taken.
+    fn queued(&self) -> usize {
+        self.in_blocks + self.out.len()
+    }
+
+    /// Bytes of replies that the transport has not taken.
     fn untaken(&self) -> usize {
-        self.out.len() + self.sending
+        self.queued() + self.sending
+    }
+
+    /// Adds a [`Response::Done`].
+    fn done(&mut self, id: u64, body: &[u8]) {
+        let length = FRAME_HEADER + body.len();
+        if self.out.len() >= BLOCK && self.out.capacity() - self.out.len() < length {
+            let full = std::mem::replace(&mut self.out, BytesMut::with_capacity(length.max(2 * BLOCK)));
+            self.in_blocks += full.len();
+            self.blocks.push_back(full.freeze());
+        }
+        encode_done(id, body, &mut self.out);
+    }
+
+    /// The oldest replies; empty if there are none.
+    fn take(&mut self) -> Bytes {
+        if let Some(block) = self.blocks.pop_front() {
+            self.in_blocks -= block.len();
+            return block;
+        }
+        // So many bytes at once are rare: their memory is not kept for the next replies.
+        if self.out.len() > SHARE { std::mem::take(&mut self.out) } else { self.out.split() }.freeze()
     }
 }
 
@@ -256,14 +288,12 @@ impl ReplySink for ConnectionSink {
                 Outcome::Applied { reply, .. } if state.untaken() >= self.room_for_outcome(reply.len()) => {
                     Response::Unknown.encode_to(token, &mut state.out);
                 }
-                Outcome::Applied { reply, .. } => encode_done(token, reply, &mut state.out),
+                Outcome::Applied { reply, .. } => state.done(token, reply),
                 // Answers can be large. A client that asks faster than it takes them has to ask again.
                 Outcome::Answered { .. } if state.untaken() >= self.room_for_answers() => {
                     Response::Busy { retry_after: UNTAKEN }.encode_to(token, &mut state.out);
                 }
-                Outcome::Answered { answer } => {
-                    encode_done(token, answer, &mut state.out);
-                }
+                Outcome::Answered { answer } => state.done(token, answer),
                 Outcome::Failed(error) => {
                     Response::from_error(&error, &*self.addresses).encode_to(token, &mut state.out);
                 }
@@ -316,6 +346,28 @@ mod tests {
         turns.pop();
         drop(next.await);
         assert!(waits);
+    }
+
+    /// In one buffer that grows, all of them would be copied again and again, under the lock.
+    #[tokio::test]
+    async fn many_answers_leave_in_order_in_blocks_and_all_count_until_then() {
+        for (size, count) in [(300, 2000), (40_000, 15), (100_000, 6)] {
+            let sink = sink(2000, 600_000);
+            sink.expect(count);
+            let answer = |id| Bytes::from(vec![id as u8; size]);
+            (0..count as u64).for_each(|id| sink.reply(id, Outcome::Answered { answer: &answer(id) }));
+            assert!(sink.refuses_answers().is_some());
+            sink.finish();
+            let mut got = Vec::new();
+            while let Some(block) = sink.take().await {
+                assert!(block.len() <= 4 * BLOCK, "{} bytes", block.len());
+                got.extend(responses(&block));
+            }
+            assert!(sink.refuses_answers().is_none());
+            let done = got.iter().take_while(|(id, response)| *response == Response::Done(answer(*id))).count();
+            assert_eq!(done, 600_000_usize.div_ceil(size + FRAME_HEADER));
+            assert!(got.iter().map(|(id, _)| *id).eq(0..count as u64));
+        }
     }
 
     #[tokio::test]
