@@ -2,8 +2,8 @@
 //!
 //! A leader copies the payloads of one batch of proposals into one contiguous [`Segment`]. From there on the same bytes are
 //! the record that is written to disk, the tail of every AppendEntries frame, the record that the follower writes, and what
-//! the state machine reads. Nothing is encoded again, and only small segments are copied again, where disk and network put
-//! small pieces together. Cloning and slicing a segment costs one reference count, however many entries it holds.
+//! the state machine reads. Nothing is encoded again, and a segment is only copied where disk and network put pieces
+//! together. Cloning and slicing a segment costs one reference count, however many entries it holds.
 //!
 //! # Layout of an entry
 //!

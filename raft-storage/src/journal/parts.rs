@@ -1,5 +1,5 @@
-//! A buffer of several parts that are written together. Entries are not copied into it: they stay in the memory that
-//! the network and the state machine use, too.
+//! A buffer of several parts that are written together. Entries are not copied into it, unless they are few: they stay in
+//! the memory that the network and the state machine use, too.
 
 use std::io::IoSlice;
 
