@@ -113,6 +113,10 @@ fn commands(c: &mut Criterion) {
         });
         let mut once = || {
             let (store, _, numbers) = &mut *state;
+            if name == "new session" && numbers.start % 100_000 == 0 {
+                // Until then the store remembers each session that has ended.
+                store.flush().expect("flushed");
+            }
             let batch: Vec<_> = numbers.take(BATCH).map(make).collect();
             let segment = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &batch).expect("commands");
             let (entries, begin) = (Entries::from(segment), Instant::now());

@@ -62,6 +62,13 @@ impl RateLimit {
     fn rate(self) -> Option<u64> {
         (self.bytes > 0).then_some(self.rate)
     }
+
+    /// Notes that `bytes` of entries were sent. Returns whether they were the last ones under the limit.
+    fn ends_with(&mut self, bytes: usize) -> bool {
+        let before = self.bytes;
+        self.bytes = before.saturating_sub(bytes as u64);
+        before > 0 && self.bytes == 0
+    }
 }
 
 impl Raft {
@@ -184,7 +191,10 @@ impl Raft {
     #[cold]
     pub(crate) fn hold_back(&self, progress: &mut Progress, bytes: usize) {
         let RoleState::Leader(leader) = &self.role else { return };
-        progress.rate_limit.bytes = progress.rate_limit.bytes.saturating_sub(bytes as u64);
+        if progress.rate_limit.ends_with(bytes) {
+            // Start afresh: from a low limit, the rate would take minutes to rise.
+            progress.congestion = None;
+        }
         if !self.must_wait(progress) {
             progress.congestion = None;
             return;

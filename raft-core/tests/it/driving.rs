@@ -406,9 +406,12 @@ fn turns_go_on_until_nothing_follows() {
 
 /// A node gives each job some time on its loop. With a job for each connection, that time had no limit.
 #[test]
-fn stale_reads_of_a_turn_are_one_job_in_their_order() {
+fn few_stale_reads_share_a_job() {
     let (mut driver, mut told, now) = driving();
     [vec![1, 2], vec![], vec![3]].into_iter().for_each(|readers| driver.read_stale(readers));
     turns(&mut driver, &mut told, now);
-    assert_eq!((told.read, told.queries), (vec![1, 2, 3], 1));
+    assert_eq!((&told.read[..], told.queries), (&[1, 2, 3][..], 1));
+    [vec![4; 16], vec![5]].into_iter().for_each(|readers| driver.read_stale(readers));
+    turns(&mut driver, &mut told, now);
+    assert_eq!((told.read.len(), told.queries), (20, 3));
 }

@@ -336,7 +336,7 @@ fn a_limit_ends_after_its_bytes() {
         leader.raft.limit_catch_up(NodeId(3), 100_000, 300_000);
         carry(&mut leader, sent, 10_000_000, millis).0
     };
-    let (before, after) = (rate_within(1000..2000), rate_within(7000..8000));
+    let (before, after) = (rate_within(1000..2000), rate_within(3200..4200));
     assert!(before < 105_000 && after > 490_000, "{before}, {after}");
 }
 
