@@ -111,14 +111,10 @@ impl Raft {
     /// can be throttled.
     pub(crate) fn note_majority(&mut self) {
         let (own, now, commit, timeout) = (self.config.id, self.now, self.log.commit, self.config.election_timeout);
-        let is_all = commit == self.log.last_index();
         let RoleState::Leader(leader) = &mut self.role else { return };
-        if is_all || commit > leader.committed.0 {
-            leader.committed = (commit, now);
-        }
         // A majority always has what is committed. But if one of them answers heartbeats while its disk hangs, commits
         // stand still. That they are slow is no reason: catch-up at full speed may be the cause, and would never end.
-        leader.others_suffice = now.since(leader.committed.1) < timeout
+        leader.others_suffice = leader.pace.stands_still_for(now, commit, self.log.last_index()) < timeout
             && self.memberships.current().has_quorum(|id| {
                 id == own
                     || leader.progress.get(id).is_some_and(|p| p.is_there(timeout, now) && p.match_index >= commit)

@@ -26,7 +26,6 @@ impl Raft {
             heartbeat_at,
             reads,
             others_suffice: false,
-            committed: (self.log.commit, self.now),
             held_until: Instant::NEVER,
             throttle_suspended: false,
             transfer,

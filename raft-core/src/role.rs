@@ -39,8 +39,6 @@ pub(crate) struct Leader {
     /// As of the last heartbeat: a reachable majority has every committed entry, and commits go on. Then followers that
     /// lag far behind can be throttled (`catch_up.rs`).
     pub(crate) others_suffice: bool,
-    /// The commit index as of the last heartbeat, and the last heartbeat at which it had grown or no entry waited.
-    pub(crate) committed: (LogIndex, Instant),
     /// When the first throttled follower gets more entries; [`Instant::NEVER`] if none is throttled.
     pub(crate) held_until: Instant,
     /// No follower is throttled; see [`Raft::suspend_throttle`](crate::Raft::suspend_throttle).

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::raft::Raft;
 use crate::role::{Leader, RoleState};
-use crate::types::Instant;
+use crate::types::{Instant, LogIndex};
 
 /// Shortest hint: in less time, hardly any disk gets anything done.
 const SHORTEST: Duration = Duration::from_millis(1);
@@ -50,6 +50,8 @@ struct Note {
 pub(crate) struct Pace {
     older: Option<Note>,
     newer: Option<Note>,
+    /// The commit index as of the last heartbeat, and the last heartbeat at which it had grown or no entry waited.
+    committed: (LogIndex, Instant),
 }
 
 /// The bytes over a limit, and the recent progress in working them off.
@@ -62,6 +64,15 @@ struct Excess {
 }
 
 impl Pace {
+    /// With each heartbeat: notes the `commit` index and the `last` one of the log. Returns for how long entries have
+    /// waited without any commit.
+    pub(crate) fn stands_still_for(&mut self, now: Instant, commit: LogIndex, last: LogIndex) -> Duration {
+        if commit == last || commit > self.committed.0 {
+            self.committed = (commit, now);
+        }
+        now.since(self.committed.1)
+    }
+
     fn excess(&self, now: Instant, bytes: usize, limit: usize, done: u64, level: impl Fn(&Note) -> Level) -> Excess {
         let mut notes = [self.older.as_ref(), self.newer.as_ref()].into_iter().flatten();
         let note = notes.find(|note| level(note).waiting > limit / GOOD_PART);
@@ -158,7 +169,7 @@ mod tests {
     /// The hint in milliseconds, at 1000 ms with 1000 bytes done, when the limit is 400 bytes and 50 are over it. The
     /// heartbeat interval is 100 ms, the election timeout 400 ms.
     fn said(older: Option<Note>, newer: Option<Note>) -> u128 {
-        let pace = Pace { older, newer };
+        let pace = Pace { older, newer, ..Pace::default() };
         let excess = pace.excess(Instant::from_millis(1000), 50, 400, 1000, |note| note.uncommitted);
         hint(excess.lasts(100 * MS, 400 * MS)).as_millis()
     }

@@ -36,7 +36,6 @@ impl Raft {
                 reads,
                 // Matters only where followers are throttled.
                 others_suffice,
-                committed,
                 held_until,
                 throttle_suspended: _,
                 transfer,
@@ -51,7 +50,6 @@ impl Raft {
             (*busy_at, *yield_at) = (now, now);
             **pace = crate::room::Pace::default();
             (*others_suffice, *held_until) = (false, Instant::NEVER);
-            *committed = (crate::types::LogIndex::ZERO, now);
             reads.begun.clear();
             reads.all_asked_at = Instant::NEVER;
             if let Some(crate::transfer::Transfer { to: _, until, told_at }) = transfer {
