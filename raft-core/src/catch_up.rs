@@ -187,13 +187,13 @@ impl Raft {
     #[cold]
     pub(crate) fn hold_back(&self, progress: &mut Progress, bytes: usize) {
         let RoleState::Leader(leader) = &self.role else { return };
-        if progress.rate_limit.ends_with(bytes) {
-            // Start afresh: from a low limit, the rate would take minutes to rise.
-            progress.congestion = None;
-        }
         if !self.must_wait(progress) {
             progress.congestion = None;
             return;
+        }
+        if progress.rate_limit.ends_with(bytes) {
+            // Start afresh: from a low limit, the rate would take minutes to rise.
+            progress.congestion = None;
         }
         let most = self.highest_rate(progress);
         let limits = Limits { least: self.commit_rate(leader).saturating_mul(OUTGROWS).max(most.min(SLOWEST)), most };

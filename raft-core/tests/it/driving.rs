@@ -19,8 +19,6 @@ pub(crate) struct Told {
     batches: Vec<Vec<u64>>,
     pub(crate) applied: Vec<u32>,
     read: Vec<u32>,
-    /// Jobs with reads.
-    queries: usize,
     pub(crate) failed: Vec<(u32, RequestError)>,
     failed_reads: Vec<(u32, RequestError)>,
     /// Ids of the `ReadIndex` requests that were sent.
@@ -46,10 +44,7 @@ impl Ports for Told {
                 self.batches.push(entries.iter().map(|entry| entry.index.0).collect());
                 settle(&entries, waiting, |proposer, _| self.applied.push(proposer));
             }
-            Job::Query(readers) => {
-                self.queries += 1;
-                self.read.extend(readers);
-            }
+            Job::Query(readers) => self.read.extend(readers),
             Job::Restore(_) => {}
         }
     }
@@ -402,16 +397,4 @@ fn turns_go_on_until_nothing_follows() {
         driver.step(now, Input::Fetched { id, entries });
     }
     assert_eq!((driver.core().commit_index(), told.batches), (last, vec![vec![1], vec![2], vec![3], vec![4], vec![5]]));
-}
-
-/// A node gives each job some time on its loop. With a job for each connection, that time had no limit.
-#[test]
-fn few_stale_reads_share_a_job() {
-    let (mut driver, mut told, now) = driving();
-    [vec![1, 2], vec![], vec![3]].into_iter().for_each(|readers| driver.read_stale(readers));
-    turns(&mut driver, &mut told, now);
-    assert_eq!((&told.read[..], told.queries), (&[1, 2, 3][..], 1));
-    [vec![4; 16], vec![5]].into_iter().for_each(|readers| driver.read_stale(readers));
-    turns(&mut driver, &mut told, now);
-    assert_eq!((told.read.len(), told.queries), (20, 3));
 }

@@ -340,6 +340,19 @@ fn a_limit_ends_after_its_bytes() {
     assert!(before < 105_000 && after > 490_000, "{before}, {after}");
 }
 
+/// The follower lacks too little for a throttle to begin, and its acknowledgements take longer than one lapses.
+#[test]
+fn the_throttle_outlasts_a_limit() {
+    let config = Config { max_cached_bytes: 4 << 20, max_inflight_appends: 1, ..in_small_steps() };
+    let (mut leader, first) = far_behind(config, 20);
+    // It ends with the second append, which waits for the first one's acknowledgement.
+    leader.raft.limit_catch_up(NodeId(3), 100_000, 600);
+    let sent = leader.receive(3, 1, ack(&first));
+    assert_eq!((got(&sent).len(), got(&pass(&mut leader, 120, &[2])).len()), (1, 0));
+    let sent = next(&mut leader, &sent);
+    assert_eq!(got(&next(&mut leader, &sent)), []);
+}
+
 /// As when nothing follows a snapshot at first, and clients write while the follower takes it over.
 #[test]
 fn a_limit_outlasts_a_probe_with_the_whole_log() {
