@@ -78,9 +78,6 @@ pub use ports::{Job, Ports, RequestError, Settled, Waiting, settle};
 const MAX_BATCH_BYTES: usize = 4 << 20;
 /// Most commands that wait while leadership is being handed over; their bytes are limited as those of a batch.
 const MAX_HELD: usize = 1 << 16;
-/// Stale reads join those before them if these are fewer. So there are not many small jobs, each of which a node would
-/// answer on its loop, nor do one client's reads wait for very many of another.
-const FEW_READS: usize = 16;
 
 /// A [`Raft`] core together with the requests that wait for it.
 ///
@@ -298,12 +295,9 @@ impl<P, R> Driver<P, R> {
     }
 
     /// Takes in reads of whatever this server has applied, which may be stale. They are answered in the next turn,
-    /// after the jobs that were handed out before. They share a job with a few others at most.
+    /// after the jobs that were handed out before.
     pub fn read_stale(&mut self, readers: Vec<R>) {
-        let are_few = |stale: &Confirmed<R>| stale.since == Instant::NEVER && stale.readers.len() < FEW_READS;
-        if let Some(earlier) = self.unapplied.front_mut().filter(|earlier| are_few(earlier)) {
-            earlier.readers.extend(readers);
-        } else if !readers.is_empty() {
+        if !readers.is_empty() {
             self.unapplied.push_front(Confirmed { index: LogIndex::ZERO, since: Instant::NEVER, readers });
         }
     }

@@ -32,7 +32,7 @@ const MAX_INLINE_ENTRIES_IN_MEMORY: usize = 1024;
 const MAX_INLINE_BYTES: usize = 512 << 10;
 /// Queries that the loop's thread answers between two looks at the clock.
 const QUERIES_AT_ONCE: usize = 16;
-/// Time after which the loop's thread leaves the remaining queries to an applier thread. (Measured with 64 clients: answering more than the first 16 here, while that is quick,
+/// Time in a turn of the group after which the loop's thread leaves the remaining queries to an applier thread. (Measured with 64 clients: answering more than the first 16 here, while that is quick,
 /// gives a quarter more lease reads a second, and a tenth more by ReadIndex.)
 const MAX_INLINE_TIME: Duration = Duration::from_micros(100);
 /// Bytes of answers after which it does so, too, without a look at the clock: sixteen answers can have 16 MiB.
@@ -50,6 +50,24 @@ pub(crate) type Job = driver::Job<Responder, ReadRequest>;
 
 /// Index up to which the state machine has applied, for the loop to look at.
 pub(crate) type Progress = Arc<AtomicU64>;
+
+/// What the loop's thread has spent on a group's queries in one turn, in however many jobs they came.
+#[derive(Default)]
+pub(crate) struct Spent {
+    queries: usize,
+    /// Of answers.
+    bytes: usize,
+    /// When the first job began with which there are more than [`QUERIES_AT_ONCE`] queries. Fewer need no clock.
+    since: Option<Instant>,
+}
+
+impl Spent {
+    fn is_enough(&self) -> bool {
+        let looks = self.queries > 0 && self.queries.is_multiple_of(QUERIES_AT_ONCE);
+        self.bytes >= MAX_INLINE_ANSWER_BYTES
+            || looks && self.since.is_some_and(|since| since.elapsed() >= MAX_INLINE_TIME)
+    }
+}
 
 /// What an applier starts with.
 pub(crate) struct Start<S> {
@@ -153,7 +171,7 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Does a job on the loop's thread as far as that is quick. Returns what is left for an applier thread.
-    pub(crate) fn work_briefly(&mut self, job: Job) -> Result<Option<Job>, Failed> {
+    pub(crate) fn work_briefly(&mut self, job: Job, spent: &mut Spent) -> Result<Option<Job>, Failed> {
         match job {
             Job::Apply { ref entries, .. }
                 if is_small(&job, self.max_inline_entries, MAX_INLINE_BYTES)
@@ -161,28 +179,24 @@ impl<S: StateMachine> Applier<S> {
             {
                 self.work(job)
             }
-            Job::Query(reads) => self.query_briefly(reads).map_err(|error| self.fail(error.into())),
+            Job::Query(reads) => self.query_briefly(reads, spent).map_err(|error| self.fail(error.into())),
             job => Ok(Some(job)),
         }
     }
 
-    fn query_briefly(&mut self, reads: Vec<ReadRequest>) -> Result<Option<Job>, S::Error> {
-        // A small job is done before the clock would be read for the first time.
-        let begin = (reads.len() > QUERIES_AT_ONCE).then(Instant::now);
-        let (mut reads, mut answered, mut bytes) = (reads.into_iter(), 0, 0);
+    fn query_briefly(&mut self, reads: Vec<ReadRequest>, spent: &mut Spent) -> Result<Option<Job>, S::Error> {
+        if spent.queries + reads.len() > QUERIES_AT_ONCE {
+            spent.since.get_or_insert_with(Instant::now);
+        }
+        let mut reads = reads.into_iter();
         while let Some(read) = reads.as_slice().first() {
-            let looks = answered > 0 && answered % QUERIES_AT_ONCE == 0;
-            let is_late = looks && begin.is_some_and(|begin| begin.elapsed() >= MAX_INLINE_TIME);
             self.answer.clear();
-            if is_late
-                || bytes >= MAX_INLINE_ANSWER_BYTES
-                || !self.machine.query_promptly(&read.query, &mut self.answer)?
-            {
+            if spent.is_enough() || !self.machine.query_promptly(&read.query, &mut self.answer)? {
                 return Ok(Some(Job::Query(reads.collect())));
             }
             reads.next().into_iter().for_each(|read| self.give_answer(read.responder));
-            answered += 1;
-            bytes += self.answer.len();
+            spent.queries += 1;
+            spent.bytes += self.answer.len();
         }
         Ok(None)
     }

@@ -254,6 +254,7 @@ impl Group {
         let is_limited = self.driver.core().config().catch_up_bytes_per_second < CATCH_UP_RATE;
         self.driver.suspend_throttle(node.activity.is_idle(now) && !is_limited);
         self.probe.look(self.driver.core(), false);
+        self.own.applier.begin_turn();
         // Some outputs make room for others: entries read back, for the next to be read.
         while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
         if !self.own.arrived.is_empty() && !self.driver.core().status().is_restoring {

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::GroupId;
 
-use crate::applier::{Applier, Failed, Job, QUERIES_WITHIN, is_small};
+use crate::applier::{Applier, Failed, Job, QUERIES_WITHIN, Spent, is_small};
 use crate::farewell::Farewell;
 use crate::reply::RequestError;
 use crate::snapshot::call_off::CallOff;
@@ -86,12 +86,15 @@ impl Pool {
         let call_off = applier.call_off();
         let place =
             Arc::new(Place { applier: Mutex::new(applier), pending: AtomicUsize::new(0), reads: AtomicUsize::new(0) });
-        Box::new(Submitter { place, queue, call_off })
+        Box::new(Submitter { place, queue, call_off, spent: Spent::default() })
     }
 }
 
 /// The loop's access to a group's state machine.
 pub(crate) trait Submit: Send {
+    /// A turn of the group begins. In each, the loop has only so much time for queries.
+    fn begin_turn(&mut self);
+
     /// Does the job, or queues it. `false` when the thread is gone.
     fn submit(&mut self, job: Job) -> bool;
 
@@ -121,15 +124,20 @@ struct Submitter<S> {
     queue: Sender<Item>,
     /// Breaks off a restore of the machine.
     call_off: CallOff,
+    spent: Spent,
 }
 
 impl<S: StateMachine> Submit for Submitter<S> {
+    fn begin_turn(&mut self) {
+        self.spent = Spent::default();
+    }
+
     fn submit(&mut self, mut job: Job) -> bool {
         let Place { applier, pending, reads } = &*self.place;
         if pending.load(Ordering::Acquire) == 0
             && let Ok(mut applier) = applier.try_lock()
         {
-            let left = guard(&mut applier, |applier| applier.work_briefly(job));
+            let left = guard(&mut applier, |applier| applier.work_briefly(job, &mut self.spent));
             applier.flush();
             let Some(Some(rest)) = left else { return true };
             job = rest;

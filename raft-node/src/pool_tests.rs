@@ -215,3 +215,28 @@ fn answered_by_the_loop(machine: Slow) -> usize {
     threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
     here
 }
+
+/// The stale reads of each connection are a job of their own.
+#[test]
+fn the_jobs_of_a_turn_share_what_the_loop_may_spend() {
+    // The time counts from the job that makes the queries more than sixteen.
+    for (bytes, new_turns, expected) in [(0, false, 32), (100 << 10, false, 3), (100 << 10, true, 100)] {
+        let (inbox, _news) = Inbox::new();
+        let (pool, threads) = Pool::spawn(1).expect("a thread");
+        let mut submitter = pool.admit(GroupId::FIRST, Applier::new(Start::bare(Slow(bytes), &inbox)));
+        let (sink, answers) = channel();
+        let sink = Arc::new(Answers(sink));
+        for token in 0..100 {
+            if new_turns {
+                submitter.begin_turn();
+            }
+            assert!(submitter.submit(Job::Query(vec![read(&sink, token)])));
+        }
+        let answered = (0..100).map(|_| answers.recv_timeout(Duration::from_secs(10)).expect("an answer"));
+        let here = answered.filter(|(_, thread)| *thread == thread::current().id()).count();
+        // A thread that is preempted may have used up its time at the first look.
+        assert!(here == expected || (bytes, here) == (0, 16), "{here} with {bytes} bytes");
+        drop((submitter, pool));
+        threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
+    }
+}
