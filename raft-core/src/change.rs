@@ -292,8 +292,8 @@ mod tests {
         ids.iter().map(|id| id.0).collect()
     }
 
-    /// The limit on members is checked afterwards. Nothing is timed: a search for each id among all shows as a test that
-    /// takes minutes.
+    /// The limit on members is checked afterwards. Nothing is timed: a search for each id among all only shows as a very
+    /// slow test.
     #[test]
     fn a_change_may_name_very_many_nodes() {
         let many = (10..200_010).map(n);

@@ -45,8 +45,8 @@ const ID_AND_KIND: usize = 9;
 const LARGE: usize = 64 << 10;
 /// Largest buffer for a frame, as a multiple of the bytes received so far. These are copied each time it grows.
 const GROWTH: usize = 8;
-/// Longest encoding of a [`MemberChange`], in bytes: enough for hundreds of nodes. It is
-/// decoded on the thread of the node's loop, whoever has sent it, and then takes twenty times the memory.
+/// Longest encoding of a [`MemberChange`], in bytes: enough for hundreds of nodes. It is decoded on the thread of the
+/// node's loop, whoever has sent it, and then takes many times the memory.
 const MAX_CHANGE: usize = 64 << 10;
 
 const WRITE: u8 = 1;

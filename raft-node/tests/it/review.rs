@@ -72,7 +72,7 @@ async fn a_value_that_no_frame_may_hold_is_refused_and_disturbs_nobody() {
     assert!(matches!(error, Error::Refused(_) | Error::TooLarge { .. }), "{error}");
 }
 
-/// It held up the leader's loop for seconds, and the largest for minutes.
+/// It would be decoded and checked on the leader's loop.
 #[tokio::test]
 async fn a_change_that_names_very_many_nodes_is_refused_unread() {
     let cluster = Cluster::start(1).await;
