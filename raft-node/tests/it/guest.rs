@@ -16,11 +16,12 @@ use tokio::task::JoinSet;
 
 pub(crate) const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-/// The threads that have written to a log, and those that have applied entries.
+/// The threads that have written to a log, those that have applied entries, and those that have answered queries.
 #[derive(Clone, Debug, Default)]
 struct Seen {
     writing: Arc<Mutex<Vec<ThreadId>>>,
     applying: Arc<Mutex<Vec<ThreadId>>>,
+    answering: Arc<Mutex<Vec<ThreadId>>>,
 }
 
 fn note(threads: &Mutex<Vec<ThreadId>>) {
@@ -59,6 +60,7 @@ impl StateMachine for Counter {
     }
 
     fn query(&mut self, _: &[u8], answer: &mut BytesMut) -> Result<(), Infallible> {
+        note(&self.seen.answering);
         answer.extend_from_slice(&[self.count]);
         Ok(())
     }
@@ -122,8 +124,8 @@ impl Storage for Log {
     }
 }
 
-/// Commands are written and applied on the caller's thread. The runtime has only this one, and any other thread would
-/// cost context switches.
+/// Commands are written and applied on the caller's thread, and reads answered. The runtime has only this one, and any
+/// other thread would cost context switches.
 #[tokio::test]
 async fn a_command_is_written_and_applied_on_the_thread_of_whoever_proposes_it() {
     let (network, seen) = (MemoryNetwork::new(), Seen::default());
@@ -141,13 +143,16 @@ async fn a_command_is_written_and_applied_on_the_thread_of_whoever_proposes_it()
     for count in 1..=100 {
         assert_eq!(leader.propose("x").await.expect("applied").reply[..], [count]);
     }
-    assert_eq!(leader.read("", Consistency::Linearizable).await.expect("answered")[..], [100]);
+    // Together these take longer than the loop may spend on queries in one turn.
+    for _ in 0..200 {
+        assert_eq!(leader.read("", Consistency::Linearizable).await.expect("answered")[..], [100]);
+    }
     for raft in &rafts {
         raft.shutdown();
         raft.stopped().await.expect("it stops");
     }
     let here = thread::current().id();
-    for threads in [seen.writing, seen.applying] {
+    for threads in [seen.writing, seen.applying, seen.answering] {
         let threads = threads.lock().expect("nobody panics");
         assert!(threads.len() > 100, "{threads:?}");
         assert!(threads.iter().all(|thread| *thread == here), "{threads:?}, and this is {here:?}");
