@@ -90,6 +90,11 @@ impl Description {
         TlsIdentity::load(ca, cert, key).context("the client's certificate cannot be used")
     }
 
+    /// Where the nodes listen, for a client.
+    pub(crate) fn addresses(&self) -> BTreeMap<NodeId, String> {
+        self.nodes.iter().map(|node| (NodeId(node.id), node.listen.to_string())).collect()
+    }
+
     /// Where a node listens.
     pub(crate) fn address(&self, id: NodeId) -> Result<SocketAddr> {
         let node = self.nodes.iter().find(|node| node.id == id.0);
@@ -125,8 +130,7 @@ pub(crate) struct Observer {
 impl Observer {
     /// Does not connect yet. Must be called within a tokio runtime.
     pub(crate) fn new(description: &Description, tls: TlsIdentity) -> Result<Self> {
-        let nodes = description.nodes.iter().map(|node| (NodeId(node.id), node.listen.to_string())).collect();
-        let client = Client::new(ClientConfig::new(nodes, tls)).context("no client")?;
+        let client = Client::new(ClientConfig::new(description.addresses(), tls)).context("no client")?;
         let program = description.program.clone().zip(description.client.config.clone());
         Ok(Observer { client, program, is_foreign: Cell::new(false) })
     }

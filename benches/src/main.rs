@@ -12,6 +12,7 @@
 #![forbid(unsafe_code)]
 
 mod args;
+mod caller;
 mod cluster;
 mod engine;
 mod figures;

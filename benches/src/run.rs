@@ -87,7 +87,7 @@ impl Bench {
             let seed = settings.seed.wrapping_add(number << 16).wrapping_add(u64::from(lane));
             let puts = self.target.workload(settings.keys, settings.value_size, seed)?;
             match traffic {
-                Traffic::Writes => Ok(puts),
+                Traffic::Writes | Traffic::Calls(_) => Ok(puts),
                 Traffic::Reads { percent, consistency, .. } => puts.reading(percent, consistency),
             }
         };
@@ -96,8 +96,12 @@ impl Bench {
             _ => vec![leadership.leader],
         };
         ensure!(!nodes.is_empty(), "there is nobody to ask");
-        let mut lanes =
-            self.target.connect(&nodes, kind, settings.connections.min(most).max(1), &meter, workload).await?;
+        let count = settings.connections.min(most).max(1);
+        let mut lanes = match (traffic, kind) {
+            (Traffic::Calls(call), Loop::Closed) => self.target.callers(call, count, &meter, workload).await?,
+            (Traffic::Calls(_), Loop::Open) => bail!("the client is only called in a closed loop"),
+            _ => self.target.connect(&nodes, kind, count, &meter, workload).await?,
+        };
         let outcome = self.measure(&mut lanes, leadership, load, settings, &meter).await;
         drop(lanes);
         tokio::time::sleep(REST).await;

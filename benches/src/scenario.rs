@@ -49,6 +49,19 @@ pub(crate) enum Traffic {
         /// Which nodes get the requests.
         at: Place,
     },
+    /// Calls of the library's client. Only in a closed loop.
+    Calls(Call),
+}
+
+/// A call of the library's client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Call {
+    /// A put within a session, as by default.
+    Put,
+    /// A put that the client does not repeat if its outcome is unknown.
+    PutWithoutSession,
+    /// A linearizable get.
+    Get,
 }
 
 /// Nodes that get the requests.

@@ -5,8 +5,10 @@ use std::rc::Rc;
 use anyhow::{Context, Result};
 use raft_core::NodeId;
 use raft_net::{ClientEndpoint, Limits, TlsIdentity};
+use raft_node::client::{Client, ClientConfig};
 use tokio::task::JoinSet;
 
+use crate::caller::Caller;
 use crate::cluster::{Description, Leadership, Observer, agreed};
 use crate::lane::Lane;
 use crate::lines::{Lanes, Line, Loop};
@@ -14,6 +16,7 @@ use crate::meter::Meter;
 #[cfg(feature = "etcd")]
 use crate::peers::etcd::Etcd;
 use crate::probe::Counters;
+use crate::scenario::Call;
 use crate::workload::Workload;
 
 /// A running cluster.
@@ -110,6 +113,28 @@ impl Target {
         Ok(lanes)
     }
 
+    /// Makes `count` clients of the library, the n-th of which makes calls with what `workload(n)` draws.
+    pub(crate) async fn callers(
+        &self,
+        call: Call,
+        count: u32,
+        meter: &Rc<Meter>,
+        workload: impl Fn(u32) -> Result<Workload>,
+    ) -> Result<Lanes> {
+        let mut lanes = Lanes { all: Vec::new(), tasks: JoinSet::new() };
+        for number in 0..count {
+            let client = match self {
+                Target::Raft(cluster) => cluster.client(call != Call::PutWithoutSession)?,
+                #[cfg(feature = "etcd")]
+                Target::Etcd(_) => anyhow::bail!("our client cannot speak to etcd"),
+            };
+            let caller = Caller::open(client, call, meter.clone(), workload(number)?).await?;
+            lanes.tasks.spawn_local(caller.clone().run());
+            lanes.all.push(caller);
+        }
+        Ok(lanes)
+    }
+
     /// Ends all connections.
     pub(crate) async fn close(&self) {
         match self {
@@ -124,6 +149,7 @@ impl Target {
 pub(crate) struct RaftCluster {
     description: Description,
     pids: Vec<u32>,
+    tls: TlsIdentity,
     endpoint: ClientEndpoint,
     observer: Observer,
 }
@@ -134,7 +160,7 @@ impl RaftCluster {
         let observer = Observer::new(&description, tls.clone())?;
         let endpoint = ClientEndpoint::new(tls, Limits::default()).context("no UDP socket")?;
         let pids = description.nodes.iter().filter_map(|node| node.pid).collect();
-        Ok(RaftCluster { description, pids, endpoint, observer })
+        Ok(RaftCluster { description, pids, tls: tls.clone(), endpoint, observer })
     }
 
     async fn look(&self) -> Result<Moment> {
@@ -145,6 +171,11 @@ impl RaftCluster {
     async fn connect(&self, node: NodeId) -> Result<quinn::Connection> {
         let address = self.description.address(node)?.to_string();
         self.endpoint.connect(node, &address).await.with_context(|| format!("cannot connect to node {node}"))
+    }
+
+    fn client(&self, sessions: bool) -> Result<Client> {
+        let config = ClientConfig::new(self.description.addresses(), self.tls.clone());
+        Client::new(ClientConfig { sessions, ..config }).context("no client")
     }
 
     async fn close(&self) {

@@ -9,6 +9,8 @@ use raft_node::kv::{Command, Query};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
 
+/// Beginning of each key; its number follows.
+const PREFIX: &str = "bench/";
 /// Digits in a key.
 const DIGITS: usize = 12;
 /// Random bytes from which values are cut. Longer than the window of any fast compressor.
@@ -24,7 +26,7 @@ pub(crate) struct Workload {
     get: Option<(Template, u32)>,
     value_size: usize,
     keys: Keys,
-    pool: Vec<u8>,
+    pool: Bytes,
     rng: SmallRng,
 }
 
@@ -72,7 +74,7 @@ struct Template {
 impl Template {
     /// Makes a template of the frame that `encode` returns for a key and `value`.
     fn new(encode: impl Fn(&[u8], &[u8]) -> Result<Vec<u8>>, value: &[u8]) -> Result<Self> {
-        let key = format!("bench/{:0DIGITS$}", 0);
+        let key = format!("{PREFIX}{:0DIGITS$}", 0);
         let mut bytes = encode(key.as_bytes(), value)?;
         let key_at = bytes.windows(key.len()).position(|window| window == key.as_bytes());
         let key_at = key_at.context("keys are not sent as they are")? + key.len() - DIGITS;
@@ -82,17 +84,21 @@ impl Template {
     }
 
     /// Appends a copy with this request id and key, but without the value.
-    fn append(&self, id: u64, mut key: u64, out: &mut BytesMut) {
+    fn append(&self, id: u64, key: u64, out: &mut BytesMut) {
         let start = out.len();
         out.extend_from_slice(&self.bytes);
         let frame = &mut out[start..];
         if self.has_id {
             frame[ID_AT..ID_AT + 8].copy_from_slice(&id.to_le_bytes());
         }
-        for digit in frame[self.key_at..self.key_at + DIGITS].iter_mut().rev() {
-            *digit = b'0' + (key % 10) as u8;
-            key /= 10;
-        }
+        write_digits(key, &mut frame[self.key_at..self.key_at + DIGITS]);
+    }
+}
+
+fn write_digits(mut number: u64, digits: &mut [u8]) {
+    for digit in digits.iter_mut().rev() {
+        *digit = b'0' + (number % 10) as u8;
+        number /= 10;
     }
 }
 
@@ -117,7 +123,7 @@ impl Workload {
 
     /// Length in bytes of an encoded put: key, value, and a few bytes around them.
     pub(crate) fn command_bytes(value_size: usize) -> Result<u64> {
-        let (key, value) = (format!("bench/{:0DIGITS$}", 0), vec![0; value_size]);
+        let (key, value) = (format!("{PREFIX}{:0DIGITS$}", 0), vec![0; value_size]);
         Ok(u64::try_from(Command::Put { key: key.as_bytes(), value: &value }.encode().len())?)
     }
 
@@ -135,7 +141,7 @@ impl Workload {
         let mut pool = vec![0; POOL + value_size];
         rng.fill_bytes(&mut pool);
         let put = Template::new(encode, &pool[..value_size])?;
-        Ok(Workload { put, get: None, value_size, keys, pool, rng })
+        Ok(Workload { put, get: None, value_size, keys, pool: pool.into(), rng })
     }
 
     fn with_ids(mut self) -> Self {
@@ -143,12 +149,26 @@ impl Workload {
         self
     }
 
-    /// Appends a request, and returns its kind.
-    pub(crate) fn append(&mut self, id: u64, out: &mut BytesMut) -> Asked {
-        let key = match &mut self.keys {
+    fn next_key(&mut self) -> u64 {
+        match &mut self.keys {
             Keys::Random(keys) => self.rng.random_range(0..*keys),
             Keys::Ascending { next, step } => std::mem::replace(next, *next + *step),
-        };
+        }
+    }
+
+    /// The next key and a value, for a client that encodes its requests itself.
+    pub(crate) fn draw(&mut self) -> ([u8; PREFIX.len() + DIGITS], Bytes) {
+        let mut key = [0; PREFIX.len() + DIGITS];
+        let (prefix, digits) = key.split_at_mut(PREFIX.len());
+        prefix.copy_from_slice(PREFIX.as_bytes());
+        write_digits(self.next_key(), digits);
+        let offset = self.rng.random_range(0..POOL);
+        (key, self.pool.slice(offset..offset + self.value_size))
+    }
+
+    /// Appends a request, and returns its kind.
+    pub(crate) fn append(&mut self, id: u64, out: &mut BytesMut) -> Asked {
+        let key = self.next_key();
         if let Some((get, percent)) = &self.get
             && self.rng.random_range(0..100) < *percent
         {
@@ -192,6 +212,15 @@ mod tests {
             }
             assert_eq!(reader.next_frame().unwrap(), None);
         }
+    }
+
+    #[test]
+    fn a_client_draws_what_frames_would_hold() {
+        let [mut framed, mut drawn] = [(); 2].map(|()| Workload::new(1000, 16, 1).unwrap());
+        let mut out = BytesMut::new();
+        framed.append(0, &mut out);
+        let (key, value) = drawn.draw();
+        assert_eq!(out, encode(&key, &value).unwrap());
     }
 
     #[test]

@@ -21,9 +21,10 @@ const LINK: &str = "200 Mbit/s";
 const ROWS: &str = "rows";
 /// Least size of a complete trial: prefix of the trial's name, name of a setting, and least value. All numbers in the
 /// setting are multiplied (`5 of 2 s` is 10). The first matching prefix counts; a trial without one is always complete.
-const WHOLE: [(&str, &str, f64); 18] = [
+const WHOLE: [(&str, &str, f64); 19] = [
     ("amplification", "minutes", 60.0),
     ("catchup", "state GiB", 1.0),
+    ("client", ROWS, 23.0),
     ("core", ROWS, 3.0),
     ("embedded", "seconds", 15.0),
     ("failover-pause", "times", 20.0),

@@ -6,6 +6,7 @@
 mod amplification;
 mod baseline;
 mod catchup;
+mod client;
 mod embedded;
 mod failover;
 mod flame;
@@ -79,6 +80,7 @@ pub(crate) enum Command {
     Restart(restart::Args),
     Saturation(saturation::Args),
     Reads(reads::Args),
+    Client(client::Args),
     Stages(stages::Args),
     Payload(payload::Args),
     Keys(keys::Args),
@@ -133,6 +135,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
         Command::Restart(args) => &args.stage,
         Command::Saturation(args) => &args.stage,
         Command::Reads(args) => &args.stage,
+        Command::Client(args) => &args.stage,
         Command::Stages(args) => &args.stage,
         Command::Payload(args) => &args.stage,
         Command::Keys(args) => &args.stage,
@@ -163,6 +166,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
                 Command::Restart(args) => restart::run(args).await,
                 Command::Saturation(args) => saturation::run(args).await,
                 Command::Reads(args) => reads::run(args).await,
+                Command::Client(args) => client::run(args).await,
                 Command::Stages(args) => stages::run(args).await,
                 Command::Payload(args) => payload::run(args).await,
                 Command::Keys(args) => keys::run(args).await,

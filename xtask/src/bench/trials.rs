@@ -106,6 +106,11 @@ pub(super) enum Trial {
         #[command(flatten)]
         common: Common,
     },
+    /// The client that programs use, with 1 to 4096 tasks, beside the load generator's own requests (3 minutes)
+    Client {
+        #[command(flatten)]
+        common: Common,
+    },
     /// How long each stage of a write takes at the leader and at a follower, with 1 and 64 clients (half a minute)
     Stages {
         #[command(flatten)]
@@ -233,6 +238,7 @@ impl Trial {
         let mut all = vec![
             Trial::Stages { common: Common::with("") },
             Trial::Reads { clients, common: Common::with("") },
+            Trial::Client { common: Common::with(if quick { "--repetitions 2" } else { "" }) },
             flame(false),
             flame(true),
             failover(if quick { 10 } else { 100 }, "kill"),
@@ -281,7 +287,7 @@ impl Trial {
             }
             Trial::Stages { .. } | Trial::Log { .. } => 0.3,
             Trial::Groups { repetitions, .. } => f64::from(*repetitions) * 0.6,
-            Trial::Embedded { .. } => 2.7,
+            Trial::Embedded { .. } | Trial::Client { .. } => 2.7,
             // Four numbers of keys are measured, and writing the keys takes as long as two of these measurements.
             Trial::Keys { seconds, repetitions, .. } => seconds * 6.0 / 60.0 * f64::from(*repetitions),
             Trial::Payload { .. } => 1.7,
@@ -300,6 +306,7 @@ impl Trial {
         let with_rest = |name: String, common: &Common| [vec![name], common.rest.clone()].concat().join(" ");
         match self {
             Trial::Reads { .. } => "reads".to_owned(),
+            Trial::Client { .. } => "client".to_owned(),
             Trial::Stages { .. } => "stages".to_owned(),
             Trial::Failover { mode, .. } => format!("failover, {mode}"),
             Trial::Flame { library: false, .. } => "flame".to_owned(),
@@ -378,6 +385,7 @@ impl Trial {
             Trial::Failover { kills, mode, common } => {
                 ("failover", common, vec![("--kills", kills.to_string()), ("--mode", mode.clone())])
             }
+            Trial::Client { common } => ("client", common, Vec::new()),
             Trial::Stages { common } => ("stages", common, Vec::new()),
             Trial::Transfer { transfers, common } => ("transfer", common, vec![("--transfers", transfers.to_string())]),
             Trial::Reads { clients, common } => ("reads", common, vec![("--clients", numbers(clients))]),
@@ -547,6 +555,7 @@ mod tests {
         let expected = [
             "stages",
             "reads",
+            "client",
             "flame",
             "flame of the library and of openraft",
             "failover, kill",
