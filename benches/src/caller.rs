@@ -3,114 +3,116 @@
 //! Unlike a [`Lane`](crate::lane::Lane), the client repeats requests, finds the leader, and keeps the time. What that
 //! costs is measured with these.
 
-use std::cell::{Cell, RefCell};
-use std::rc::{Rc, Weak};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use raft_node::Consistency;
 use raft_node::client::{Client, Error};
-use tokio::sync::Notify;
+use tokio::sync::mpsc;
 
 use crate::lines::Line;
 use crate::meter::Meter;
 use crate::scenario::Call;
 use crate::workload::Workload;
 
+/// A call that has returned.
+pub(crate) struct Returned {
+    begin: Instant,
+    end: Instant,
+    /// `false`: a get has found no value.
+    outcome: Result<bool, Box<Error>>,
+}
+
+/// Enters the calls of any number of [`Caller`]s into `meter`, until one of them fails.
+pub(crate) async fn count(mut calls: mpsc::UnboundedReceiver<Returned>, meter: Rc<Meter>) -> Result<()> {
+    let mut batch = Vec::new();
+    while calls.recv_many(&mut batch, 4096).await > 0 {
+        for Returned { begin, end, outcome } in batch.drain(..) {
+            match outcome.map_err(|error| *error) {
+                Ok(true) => meter.count(),
+                Ok(false) => bail!("a value was not found"),
+                // Its latency counts, too: otherwise a client that lets some calls starve would look good.
+                Err(Error::Timeout { .. }) => meter.error("timeout", 1),
+                Err(error) => return Err(error.into()),
+            }
+            if meter.is_measuring() {
+                meter.record(begin, end);
+            }
+        }
+    }
+    Ok(())
+}
+
 /// A client, and the tasks that share it. Each task makes its next call when the last one has returned.
-pub(crate) struct Caller {
-    this: Weak<Caller>,
+pub(crate) struct Caller(Arc<Shared>);
+
+/// Each task holds a reference.
+struct Shared {
     client: Client,
     call: Call,
-    meter: Rc<Meter>,
-    workload: RefCell<Workload>,
-    stopping: Cell<bool>,
-    tasks: Cell<usize>,
-    /// The first error of a task, which spoils the measurement.
-    failure: RefCell<Option<anyhow::Error>>,
-    /// Wakes [`run`](Self::run).
-    failed: Notify,
+    workload: Mutex<Workload>,
+    stopping: AtomicBool,
+    returned: mpsc::UnboundedSender<Returned>,
 }
 
 impl Caller {
     /// Makes a first call, so that the client has its connection to the leader, and its session.
-    pub(crate) async fn open(client: Client, call: Call, meter: Rc<Meter>, mut workload: Workload) -> Result<Rc<Self>> {
+    pub(crate) async fn open(
+        client: Client,
+        call: Call,
+        mut workload: Workload,
+        returned: mpsc::UnboundedSender<Returned>,
+    ) -> Result<Self> {
         let (key, value) = workload.draw();
         // A put also before gets: only its answer shows who leads.
         client.put(&key, &value).await.context("the first put of a client")?;
-        Ok(Rc::new_cyclic(|this| Caller {
-            this: this.clone(),
-            client,
-            call,
-            meter,
-            workload: RefCell::new(workload),
-            stopping: Cell::new(false),
-            tasks: Cell::new(0),
-            failure: RefCell::new(None),
-            failed: Notify::new(),
-        }))
+        let (workload, stopping) = (Mutex::new(workload), AtomicBool::new(false));
+        Ok(Caller(Arc::new(Shared { client, call, workload, stopping, returned })))
     }
+}
 
-    /// Waits for the first error of a task: never returns `Ok`.
-    pub(crate) async fn run(self: Rc<Self>) -> Result<()> {
-        loop {
-            self.failed.notified().await;
-            self.failure.take().map_or(Ok(()), Err)?;
-        }
-    }
-
-    async fn keep_calling(&self, mut begin: Instant) -> Result<()> {
-        while !self.stopping.get() {
-            let (key, value) = self.workload.borrow_mut().draw();
-            let found = match self.call {
+impl Shared {
+    async fn keep_calling(self: Arc<Self>, mut begin: Instant) {
+        while !self.stopping.load(Ordering::Relaxed) {
+            let (key, value) = self.workload.lock().unwrap_or_else(PoisonError::into_inner).draw();
+            let outcome = match self.call {
                 Call::Put | Call::PutWithoutSession => self.client.put(&key, &value).await.map(|_| true),
                 Call::Get => self.client.get(&key, Consistency::Linearizable).await.map(|value| value.is_some()),
             };
-            let now = Instant::now();
-            match found {
-                Ok(true) => self.meter.count(),
-                Ok(false) => bail!("a value was not found"),
-                // Its latency counts, too: otherwise a client that lets some calls starve would look good.
-                Err(Error::Timeout { .. }) => self.meter.error("timeout", 1),
-                Err(error) => return Err(error.into()),
+            let end = Instant::now();
+            if self.returned.send(Returned { begin, end, outcome: outcome.map_err(Box::new) }).is_err() {
+                return;
             }
-            if self.meter.is_measuring() {
-                self.meter.record(begin, now);
-            }
-            begin = now;
+            begin = end;
         }
-        Ok(())
     }
 }
 
 impl Line for Caller {
     /// Starts a task. There is no open loop.
     fn issue(&self, begin: Instant, _: bool) {
-        let Some(this) = self.this.upgrade() else { return };
-        self.tasks.set(self.tasks.get() + 1);
-        tokio::task::spawn_local(async move {
-            if let Err(error) = this.keep_calling(begin).await {
-                this.failure.borrow_mut().get_or_insert(error);
-                this.failed.notify_one();
-            }
-            this.tasks.set(this.tasks.get() - 1);
-        });
+        // Not a local task: those take turns with the client's own tasks, which would make its batches smaller than in
+        // a program.
+        tokio::spawn(self.0.clone().keep_calling(begin));
     }
 
     fn stop(&self) {
-        self.stopping.set(true);
+        self.0.stopping.store(true, Ordering::Relaxed);
     }
 
     fn is_stopped(&self) -> bool {
-        self.stopping.get()
+        self.0.stopping.load(Ordering::Relaxed)
     }
 
     fn in_progress(&self) -> usize {
-        self.tasks.get()
+        Arc::strong_count(&self.0) - 1
     }
 
     fn give_up(&self, _: Instant) -> u64 {
-        self.tasks.get() as u64
+        self.in_progress() as u64
     }
 
     /// The client does not tell.
@@ -120,7 +122,7 @@ impl Line for Caller {
 
     fn close(&self) {
         self.stop();
-        let client = self.client.clone();
+        let client = self.0.client.clone();
         tokio::spawn(async move { client.close().await });
     }
 }

@@ -6,9 +6,10 @@ use anyhow::{Context, Result};
 use raft_core::NodeId;
 use raft_net::{ClientEndpoint, Limits, TlsIdentity};
 use raft_node::client::{Client, ClientConfig};
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::caller::Caller;
+use crate::caller::{self, Caller};
 use crate::cluster::{Description, Leadership, Observer, agreed};
 use crate::lane::Lane;
 use crate::lines::{Lanes, Line, Loop};
@@ -122,15 +123,15 @@ impl Target {
         workload: impl Fn(u32) -> Result<Workload>,
     ) -> Result<Lanes> {
         let mut lanes = Lanes { all: Vec::new(), tasks: JoinSet::new() };
+        let (returned, calls) = mpsc::unbounded_channel();
+        lanes.tasks.spawn_local(caller::count(calls, meter.clone()));
         for number in 0..count {
             let client = match self {
                 Target::Raft(cluster) => cluster.client(call != Call::PutWithoutSession)?,
                 #[cfg(feature = "etcd")]
                 Target::Etcd(_) => anyhow::bail!("our client cannot speak to etcd"),
             };
-            let caller = Caller::open(client, call, meter.clone(), workload(number)?).await?;
-            lanes.tasks.spawn_local(caller.clone().run());
-            lanes.all.push(caller);
+            lanes.all.push(Rc::new(Caller::open(client, call, workload(number)?, returned.clone()).await?));
         }
         Ok(lanes)
     }
