@@ -88,15 +88,14 @@ impl Client {
 
     /// Has a command carried out: within the session, and therefore once, unless sessions are off.
     async fn execute(&self, command: Command<'_>) -> Result<Reply, Error> {
-        let command = checked(command)?;
+        command.check(MAX_VALUE_BYTES)?;
         let Some(session) = &self.inner.session else {
-            return Ok(Reply::decode(&self.write(command).await?)?);
+            return Ok(Reply::decode(&self.write(command.encode()).await?)?);
         };
         let span = self.span();
         loop {
             let ticket = session.ticket(self, span).await?;
-            let stamped = ticket.stamp(&command).encode();
-            let (reply, maybe_done) = self.run_write(stamped, Copies::AreRecognised, span).await?;
+            let (reply, maybe_done) = self.run_write(ticket.stamp(&command), Copies::AreRecognised, span).await?;
             match Reply::decode(&reply)? {
                 // `AlreadyAnswered` cannot come from this client's own session, since it still waits for this reply. So
                 // the cluster has begun anew (from one node, or a backup), and another client's session has the same
@@ -156,12 +155,6 @@ impl Client {
             Answer::Absent | Answer::Value { .. } => Err(Error::BadAnswer("a value for a range".into())),
         }
     }
-}
-
-/// Encodes a command, unless it is one that no node would accept.
-fn checked(command: Command<'_>) -> Result<Bytes, Error> {
-    command.check(MAX_VALUE_BYTES)?;
-    Ok(command.encode())
 }
 
 fn unexpected(reply: Reply) -> Error {

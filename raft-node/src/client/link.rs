@@ -1,11 +1,11 @@
 //! One connection to one node, shared by all of the program's requests to it.
 
-use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use foldhash::HashMap;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use raft_core::GroupId;
 use tokio::sync::{Notify, oneshot};
@@ -98,6 +98,12 @@ impl Link {
         }
     }
 
+    /// Whether the link is open, and has [`room`](Self::room).
+    pub(super) fn is_ready(&self) -> bool {
+        let state = self.lock();
+        state.closed.is_none() && state.out.len() < MAX_UNSENT_BYTES
+    }
+
     /// Whether a response to any of the requests is arriving: the others wait behind it.
     pub(super) fn is_receiving(&self) -> bool {
         self.lock().receiving
@@ -106,7 +112,7 @@ impl Link {
     /// Sends a request and waits for its response. Dropping the future abandons the request, which may be carried out all the same.
     pub(super) async fn call(&self, request: &Request) -> Result<Response, LinkError> {
         let (waiter, response) = oneshot::channel();
-        let id = {
+        let (id, is_first) = {
             let mut state = self.lock();
             if let Some(why) = &state.closed {
                 return Err(LinkError::NotSent(why.clone()));
@@ -122,11 +128,17 @@ impl Link {
             // If no request was waiting, the node had nothing to say: its silence does not count.
             state.heard |= state.waiting.is_empty();
             state.waiting.insert(id, waiter);
-            id
+            (id, before == 0)
         };
-        self.work.notify_one();
-        let _abandon = Abandon { link: self, id };
-        response.await.unwrap_or_else(|_| Err(LinkError::MaybeSent("the connection was dropped".into())))
+        // Otherwise the writer has been woken for what is before it.
+        if is_first {
+            self.work.notify_one();
+        }
+        let abandon = Abandon { link: self, id };
+        let response = response.await;
+        // Whoever has answered has taken the request out of `waiting`.
+        std::mem::forget(abandon);
+        response.unwrap_or_else(|_| Err(LinkError::MaybeSent("the connection was dropped".into())))
     }
 
     /// Whether the link is closed.

@@ -60,7 +60,7 @@ pub use service::{Admission, Metrics, Service, ServiceLimits};
 use crate::handle::Consistency;
 use crate::kv::Command;
 use crate::sessions::{Route, has_expired};
-use link::LinkError;
+use link::{Link, LinkError};
 use nodes::Nodes;
 use patience::Span;
 use protocol::{MemberChange, NodeStatus, Request, Response};
@@ -440,8 +440,10 @@ impl Client {
     /// `copies` is [`Copies::AreRecognised`] and an earlier copy may have taken effect, the second value says why.
     async fn run(&self, request: &Request, copies: Copies, span: Span) -> Result<(Bytes, Option<String>), Error> {
         let mut search = Search::new(request, copies, span);
-        // If no node can be reached, the attempts below find out why, for each of them.
-        let _ = tokio::time::timeout_at(span.end, self.first_contact()).await;
+        if !self.knows_somebody() {
+            // If no node can be reached, the attempts below find out why, for each of them.
+            let _ = tokio::time::timeout_at(span.end, self.first_contact()).await;
+        }
         loop {
             let node = search.next_node(self);
             let attempt = self.attempt(node, request, search.attempt_deadline(self), span.end).await;
@@ -471,14 +473,14 @@ impl Client {
     /// Sends a request to a node once, and waits for the response until `deadline`. While a response is arriving,
     /// perhaps a large one over a slow link, the deadline is extended, up to `end`.
     async fn attempt(&self, node: NodeId, request: &Request, mut deadline: Instant, end: Instant) -> Attempt {
-        let link = match tokio::time::timeout_at(deadline, self.inner.nodes.link(node)).await {
-            Ok(Ok(link)) => link,
-            Ok(Err(why)) => return Attempt::NotSent(why),
-            Err(_) => return Attempt::NotSent("cannot be reached in time".into()),
+        let link = match self.inner.nodes.ready_link(node) {
+            Some(link) => link,
+            // Boxed: the future is large and rarely needed.
+            None => match Box::pin(self.wait_for_link(node, deadline)).await {
+                Ok(link) => link,
+                Err(why) => return Attempt::NotSent(why),
+            },
         };
-        if tokio::time::timeout_at(deadline, link.room()).await.is_err() {
-            return Attempt::NotSent("takes what is sent too slowly".into());
-        }
         let mut call = pin!(link.call(request));
         loop {
             return match tokio::time::timeout_at(deadline, call.as_mut()).await {
@@ -493,6 +495,14 @@ impl Client {
                 Err(_) => Attempt::MaybeSent("no reply in time".into()),
             };
         }
+    }
+
+    /// Waits until there is a link to the node, with room for a request.
+    async fn wait_for_link(&self, node: NodeId, deadline: Instant) -> Result<Arc<Link>, String> {
+        let link = tokio::time::timeout_at(deadline, self.inner.nodes.link(node)).await;
+        let link = link.map_err(|_| "cannot be reached in time")??;
+        tokio::time::timeout_at(deadline, link.room()).await.map_err(|_| "takes what is sent too slowly")?;
+        Ok(link)
     }
 
     /// Stops preferring `node`, which was asked in vain.

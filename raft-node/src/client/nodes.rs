@@ -180,6 +180,12 @@ impl Nodes {
         }
     }
 
+    /// The link to a node, if it takes a request now.
+    pub(super) fn ready_link(&self, node: NodeId) -> Option<Arc<Link>> {
+        let link = self.lock().get(&node)?.reached().as_ref()?.link.clone();
+        link.is_ready().then_some(link)
+    }
+
     /// The link to a node, made if need be.
     pub(super) async fn link(&self, node: NodeId) -> Result<Arc<Link>, String> {
         let Some(slot) = self.lock().get(&node).cloned() else { return Err("its address is not known".into()) };

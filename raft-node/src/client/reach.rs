@@ -1,6 +1,5 @@
 //! Connecting to any node, when some of them may be down.
 
-use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,12 +14,10 @@ use super::{Client, Inner};
 const ALONE: Duration = Duration::from_millis(50);
 
 impl Client {
-    /// Connects to any node, if there is neither a leader nor a contact to ask. Attempts overlap: a node that is down
+    /// Connects to any node, for want of a leader or a contact to ask. Attempts overlap: a node that is down
     /// does not answer at all, so waiting for each in turn would take a whole attempt.
     pub(super) async fn first_contact(&self) {
-        if !self.knows_somebody() {
-            self.contact_any(self.inner.nodes.in_turn(None)).await;
-        }
+        self.contact_any(self.inner.nodes.in_turn(None)).await;
     }
 
     /// Chooses the node to ask next, unless there is a leader or a contact to ask. Returns `false` if there is none
@@ -29,7 +26,7 @@ impl Client {
     /// Nodes with a connection come first. When all of these were asked, the client connects to the others in the
     /// background, but does not wait for them: some may be gone for good, and the connected ones will soon hear of an
     /// election. It waits only if there is no connection at all.
-    pub(super) async fn next_contact(&self, asked: &BTreeSet<NodeId>) -> bool {
+    pub(super) async fn next_contact(&self, asked: &[NodeId]) -> bool {
         if self.knows_somebody() {
             return true;
         }
@@ -65,7 +62,8 @@ impl Client {
         });
     }
 
-    fn knows_somebody(&self) -> bool {
+    /// Whether there is a leader or a contact to ask.
+    pub(super) fn knows_somebody(&self) -> bool {
         self.inner.leader.get().is_some() || self.inner.contact.get().is_some()
     }
 

@@ -1,11 +1,12 @@
 //! The search for the leader: one request on its way from node to node.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::NodeId;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::patience::{Patience, Span};
@@ -71,7 +72,7 @@ pub(super) struct Search {
     denials: BTreeMap<NodeId, u32>,
     /// Attempts since the last pause, and the nodes that were asked.
     tries: usize,
-    pub(super) asked: BTreeSet<NodeId>,
+    pub(super) asked: SmallVec<[NodeId; 2]>,
     last: Option<NodeId>,
     /// When the last attempt began.
     asked_at: Instant,
@@ -95,7 +96,7 @@ impl Search {
             saw_connection: false,
             denials: BTreeMap::new(),
             tries: 0,
-            asked: BTreeSet::new(),
+            asked: SmallVec::new(),
             last: None,
             asked_at: span.start,
             patience: Patience::new(),
@@ -109,14 +110,17 @@ impl Search {
         let node = client.leader().or_else(|| client.inner.contact.get()).unwrap_or_else(next);
         (self.last, self.asked_at) = (Some(node), Instant::now());
         self.tries += 1;
-        self.asked.insert(node);
+        if !self.asked.contains(&node) {
+            self.asked.push(node);
+        }
         node
     }
 
     pub(super) fn attempt_deadline(&self, client: &Client) -> Instant {
         // To give up a write that is in the log gains nothing. The link finds out whether the node is alive.
         let end = self.span.end;
-        if self.is_patient { end } else { end.min(Span::from_now(client.inner.attempt_timeout).end) }
+        let own = self.asked_at.checked_add(client.inner.attempt_timeout).filter(|_| !self.is_patient);
+        own.map_or(end, |own| own.min(end))
     }
 
     pub(super) fn judge(&mut self, client: &Client, node: NodeId, attempt: Attempt) -> Verdict {
@@ -279,7 +283,7 @@ impl Search {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use raft_core::GroupId;
     use raft_net::TlsIdentity;
     use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
@@ -291,7 +295,7 @@ mod tests {
     const NODE: NodeId = NodeId(1);
 
     /// A client of a node that does not exist.
-    fn client(attempt_timeout: Duration) -> Client {
+    pub(in crate::client) fn client(attempt_timeout: Duration) -> Client {
         let ca = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
         let own = ca.issue_client("test", "client", DEFAULT_VALIDITY).unwrap();
         let tls = TlsIdentity::from_pem(&ca.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap();

@@ -3,40 +3,42 @@
 //! What a session promises is described at [`Command::InSession`]. One session serves a client and all its clones, with any number of requests
 //! under way, as long as their serial numbers are not too far apart for the nodes to remember all replies.
 
-use std::collections::BTreeSet;
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use bytes::Bytes;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::errand::Errand;
 use super::patience::Span;
 use super::search::Copies;
 use super::{Client, Complaints, Error, Missing};
 use crate::kv::{Command, MAX_SESSION_REPLIES, Reply};
-use crate::sessions::first_serial;
+use crate::sessions::{self, first_serial};
 
 /// How much longer than its own time a request waits for a session: to hear why there is none.
 const GRACE: Duration = Duration::from_millis(100);
 
 /// A session, opened when it is first needed, and again when it has expired.
-#[derive(Default)]
 pub(super) struct Session {
     state: Mutex<State>,
-    /// Wakes requests that wait for a serial number: a [`Ticket`] was dropped, or the session has expired.
-    room: Notify,
+    /// A permit for each serial number that [`State::window`] has room for. Requests get them in the order in which
+    /// they asked: otherwise a task that has just got its reply would take the room again, and others would starve.
+    room: Semaphore,
     /// The task that opens a session. Locked by the request that waits for it; the other requests wait for the lock.
     opening: tokio::sync::Mutex<Errand<Result<u64, Error>>>,
 }
 
-/// Invariant: the serial numbers in `waiting` are of the present session, below `next_serial`, and at most
-/// [`MAX_SESSION_REPLIES`] below it.
+/// Invariant: `window` begins with `true`, unless it is empty, and stands for as many permits of [`Session::room`] as
+/// it is long: at most [`MAX_SESSION_REPLIES`].
 #[derive(Default)]
 struct State {
     id: Option<u64>,
-    next_serial: u64,
-    /// Serial numbers of the commands whose replies are still waited for.
-    waiting: BTreeSet<u64>,
+    /// Lowest serial number whose reply is still waited for; the next one, if there is none.
+    first_unanswered: u64,
+    /// For each serial number from there on that was given out: whether its reply is still waited for.
+    window: VecDeque<bool>,
     /// Why the last attempt to open a session failed, if it did.
     failure: Option<Error>,
 }
@@ -45,50 +47,53 @@ struct State {
 /// more.
 pub(super) struct Ticket<'a> {
     session: &'a Session,
-    id: u64,
-    serial: u64,
-    first_unanswered: u64,
+    stamp: sessions::Ticket,
+}
+
+impl Default for Session {
+    fn default() -> Self {
+        let room = Semaphore::new(MAX_SESSION_REPLIES);
+        Session { state: Mutex::default(), room, opening: tokio::sync::Mutex::default() }
+    }
 }
 
 impl Session {
     /// The next serial number, in a session that is opened if there is none. If this fails, no command has been sent.
     pub(super) async fn ticket(&self, client: &Client, span: Span) -> Result<Ticket<'_>, Error> {
         loop {
-            // Listen before looking: a wake-up in between must not be missed.
-            let mut room = std::pin::pin!(self.room.notified());
-            room.as_mut().enable();
-            match self.next() {
-                Next::Ticket(ticket) => return Ok(ticket),
-                Next::Full => tokio::time::timeout_at(span.end, room).await.map_err(|_| {
-                    let (waited, nodes) = (span.start.elapsed(), Complaints::default());
-                    Error::Timeout { waited, reason: Missing::Answer, nodes }
-                })?,
-                Next::Closed => self.open(client, span).await?,
+            let room = match self.room.try_acquire() {
+                Ok(room) => room,
+                Err(_) => self.wait_for_room(span).await?,
+            };
+            match self.next(room) {
+                Some(ticket) => return Ok(ticket),
+                // Boxed: the future is large and rarely needed.
+                None => Box::pin(self.open(client, span)).await?,
             }
         }
     }
 
-    fn next(&self) -> Next<'_> {
+    async fn wait_for_room(&self, span: Span) -> Result<SemaphorePermit<'_>, Error> {
+        // Nobody closes the semaphore.
+        let room = tokio::time::timeout_at(span.end, self.room.acquire()).await;
+        room.ok().and_then(Result::ok).ok_or_else(|| no_answer(span))
+    }
+
+    /// `None` if there is no session.
+    fn next(&self, room: SemaphorePermit<'_>) -> Option<Ticket<'_>> {
         let mut state = self.lock();
-        let Some(id) = state.id else { return Next::Closed };
-        let serial = state.next_serial;
-        let first_unanswered = state.waiting.first().copied().unwrap_or(serial);
-        if serial - first_unanswered >= MAX_SESSION_REPLIES as u64 {
-            return Next::Full;
-        }
-        state.next_serial += 1;
-        state.waiting.insert(serial);
-        Next::Ticket(Ticket { session: self, id, serial, first_unanswered })
+        let (session, first_unanswered) = (state.id?, state.first_unanswered);
+        let serial = first_unanswered + state.window.len() as u64;
+        state.window.push_back(true);
+        room.forget();
+        Some(Ticket { session: self, stamp: sessions::Ticket { session, serial, first_unanswered } })
     }
 
     async fn open(&self, client: &Client, span: Span) -> Result<(), Error> {
         match tokio::time::timeout_at(span.end + GRACE, self.opened(client, span)).await {
             Ok(outcome) => outcome,
             // Another request may have heard why there is no session.
-            Err(_) => Err(self.lock().failure.clone().unwrap_or_else(|| {
-                let (waited, nodes) = (span.start.elapsed(), Complaints::default());
-                Error::Timeout { waited, reason: Missing::Answer, nodes }
-            })),
+            Err(_) => Err(self.lock().failure.clone().unwrap_or_else(|| no_answer(span))),
         }
     }
 
@@ -107,7 +112,7 @@ impl Session {
             let (begun, outcome) = opening.run(register).await;
             match outcome.unwrap_or_else(|| Err(Error::BadAnswer("no session: the task that opens it is gone".into())))
             {
-                Ok(id) => *self.lock() = State { id: Some(id), next_serial: first_serial(), ..State::default() },
+                Ok(id) => *self.lock() = State { id: Some(id), first_unanswered: first_serial(), ..State::default() },
                 Err(error) => {
                     self.lock().failure = Some(error.clone());
                     // An attempt that began before this request says nothing about now: try again.
@@ -122,17 +127,22 @@ impl Session {
 
     /// The session of this id has expired.
     pub(super) fn expired(&self, id: u64) {
-        let mut state = self.lock();
+        let state = self.lock();
         if state.id == Some(id) {
-            *state = State::default();
+            self.end(state);
         }
-        drop(state);
-        self.room.notify_waiters();
     }
 
     /// Returns the present session's id, and does not use it any more.
     pub(super) fn take(&self) -> Option<u64> {
-        std::mem::take(&mut *self.lock()).id
+        self.end(self.lock())
+    }
+
+    fn end(&self, mut state: MutexGuard<'_, State>) -> Option<u64> {
+        let State { id, window, .. } = std::mem::take(&mut *state);
+        drop(state);
+        self.room.add_permits(window.len());
+        id
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -150,52 +160,65 @@ async fn register(client: &Client, span: Span) -> Result<u64, Error> {
     }
 }
 
-enum Next<'a> {
-    Ticket(Ticket<'a>),
-    /// Too many replies are waited for.
-    Full,
-    Closed,
+fn no_answer(span: Span) -> Error {
+    Error::Timeout { waited: span.start.elapsed(), reason: Missing::Answer, nodes: Complaints::default() }
+}
+
+impl State {
+    /// Nobody waits for this reply any more. Returns how many serial numbers have left the window.
+    fn answered(&mut self, serial: u64) -> usize {
+        let at = serial.checked_sub(self.first_unanswered).and_then(|at| usize::try_from(at).ok());
+        if let Some(is_awaited) = at.and_then(|at| self.window.get_mut(at)) {
+            *is_awaited = false;
+        }
+        let left = self.window.iter().take_while(|is_awaited| !**is_awaited).count();
+        self.window.drain(..left);
+        self.first_unanswered += left as u64;
+        left
+    }
 }
 
 impl Ticket<'_> {
     /// The session that it belongs to.
     pub(super) fn session(&self) -> u64 {
-        self.id
+        self.stamp.session
     }
 
-    /// The command to send: `command`, with the session and this serial number.
-    pub(super) fn stamp<'c>(&self, command: &'c [u8]) -> Command<'c> {
-        let Ticket { id, serial, first_unanswered, .. } = *self;
-        Command::InSession { session: id, serial, first_unanswered, command }
+    /// The bytes to send: `command`, with the session and this serial number.
+    pub(super) fn stamp(&self, command: &Command<'_>) -> Bytes {
+        command.encode_in_session(self.stamp)
     }
 }
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
         let mut state = self.session.lock();
-        if state.id == Some(self.id) {
-            state.waiting.remove(&self.serial);
-        }
+        let left = if state.id == Some(self.stamp.session) { state.answered(self.stamp.serial) } else { 0 };
         drop(state);
-        self.session.room.notify_waiters();
+        self.session.room.add_permits(left);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::pin::{Pin, pin};
+    use std::task::{Context, Waker};
+
+    use super::super::search::tests::client;
     use super::*;
+
+    fn open(session: &Session, id: u64) {
+        *session.lock() = State { id: Some(id), first_unanswered: 1, ..State::default() };
+    }
 
     fn opened() -> Session {
         let session = Session::default();
-        *session.lock() = State { id: Some(7), next_serial: 1, ..State::default() };
+        open(&session, 7);
         session
     }
 
     fn ticket(session: &Session) -> Option<Ticket<'_>> {
-        match session.next() {
-            Next::Ticket(ticket) => Some(ticket),
-            Next::Full | Next::Closed => None,
-        }
+        session.next(session.room.try_acquire().ok()?)
     }
 
     #[test]
@@ -204,10 +227,11 @@ mod tests {
         let (first, second) = (ticket(&session).unwrap(), ticket(&session).unwrap());
         drop(second);
         let third = ticket(&session).unwrap();
-        assert_eq!((third.serial, third.first_unanswered), (3, 1));
         drop(first);
-        assert_eq!(ticket(&session).unwrap().first_unanswered, 3);
-        assert!(matches!(third.stamp(b"c"), Command::InSession { session: 7, serial: 3, first_unanswered: 1, .. }));
+        assert_eq!(ticket(&session).unwrap().stamp.first_unanswered, 3);
+        let sent = third.stamp(&Command::Delete { key: b"k" });
+        let sent = Command::decode(&sent).unwrap();
+        assert!(matches!(sent, Command::InSession { session: 7, serial: 3, first_unanswered: 1, .. }), "{sent:?}");
     }
 
     #[test]
@@ -217,9 +241,26 @@ mod tests {
         for _ in 1..MAX_SESSION_REPLIES {
             drop(ticket(&session).unwrap());
         }
-        assert!(matches!(session.next(), Next::Full));
+        assert!(ticket(&session).is_none());
         drop(first);
-        assert!(ticket(&session).is_some());
+        assert_eq!(session.room.available_permits(), MAX_SESSION_REPLIES);
+    }
+
+    /// With 4096 tasks, those that had a reply took the room again, and the others ran out of time.
+    #[tokio::test]
+    async fn who_has_waited_for_room_goes_first() {
+        fn has_ended(future: Pin<&mut impl Future>) -> bool {
+            future.poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        }
+        let (session, client, span) = (opened(), client(Duration::MAX), Span::from_now(Duration::MAX));
+        let mut all: Vec<_> = std::iter::from_fn(|| ticket(&session)).collect();
+        let (mut early, mut late) = (pin!(session.ticket(&client, span)), pin!(session.ticket(&client, span)));
+        assert!(!has_ended(early.as_mut()));
+        all.remove(0);
+        assert!(!has_ended(late.as_mut()));
+        assert!(has_ended(early));
+        all.remove(0);
+        assert!(has_ended(late));
     }
 
     #[test]
@@ -227,12 +268,15 @@ mod tests {
         let session = opened();
         let old = ticket(&session).unwrap();
         session.expired(7);
-        assert!(matches!(session.next(), Next::Closed));
-        *session.lock() = State { id: Some(9), next_serial: 1, ..State::default() };
+        assert!(ticket(&session).is_none());
+        open(&session, 9);
         let new = ticket(&session).unwrap();
         drop(old);
-        assert_eq!((new.session(), ticket(&session).unwrap().first_unanswered), (9, 1));
+        assert_eq!((new.session(), ticket(&session).unwrap().stamp.first_unanswered), (9, 1));
         session.expired(7);
         assert!(ticket(&session).is_some(), "another one has expired");
+        assert_eq!(session.take(), Some(9));
+        drop(new);
+        assert_eq!(session.room.available_permits(), MAX_SESSION_REPLIES, "none is lost, and none is given twice");
     }
 }

@@ -4,11 +4,11 @@
 //! Variants are only ever appended, never reordered: these bytes lie in logs on disk.
 
 use bytes::{Bytes, BytesMut};
-use postcard::ser_flavors::Flavor;
+use postcard::ser_flavors::{Flavor, Size};
 use serde::{Deserialize, Serialize};
 
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
-use crate::sessions::Refused;
+use crate::sessions::{Refused, Ticket};
 
 /// A change to the store, borrowed from the log entry that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -217,9 +217,14 @@ impl<'a> Command<'a> {
 
     /// The bytes to propose.
     pub fn encode(&self) -> Bytes {
-        let mut buf = BytesMut::with_capacity(self.payload_bytes() + 24);
-        encode(self, &mut buf);
-        buf.freeze()
+        encoded(self)
+    }
+
+    /// The bytes of a [`Command::InSession`] around this command, which is not encoded by itself first.
+    pub(crate) fn encode_in_session(&self, Ticket { session, serial, first_unanswered }: Ticket) -> Bytes {
+        /// Number of the variant.
+        const IN_SESSION: u32 = 4;
+        encoded(&(IN_SESSION, session, serial, first_unanswered, length(self), self))
     }
 
     /// The key that it concerns, and the value that it writes (empty for a delete). `None` for commands about sessions.
@@ -257,13 +262,6 @@ impl<'a> Command<'a> {
         }
         Ok(())
     }
-
-    fn payload_bytes(&self) -> usize {
-        match self {
-            Command::InSession { command, .. } => command.len() + 24,
-            other => other.key_and_value().map_or(0, |(key, value)| key.len() + value.len()),
-        }
-    }
 }
 
 impl Reply {
@@ -292,9 +290,7 @@ impl<'a> Query<'a> {
 
     /// The bytes to send.
     pub fn encode(&self) -> Bytes {
-        let mut buf = BytesMut::new();
-        encode(self, &mut buf);
-        buf.freeze()
+        encoded(self)
     }
 }
 
@@ -330,8 +326,24 @@ fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &'static str) -> Result
 }
 
 fn encode<T: Serialize>(value: &T, buf: &mut BytesMut) {
-    postcard::serialize_with_flavor(value, Append(buf))
-        .expect("writing to memory cannot fail, and these types serialize without an error of their own");
+    serialize(value, Append(buf));
+}
+
+/// A buffer without spare room becomes [`Bytes`] without a second allocation.
+fn encoded<T: Serialize>(value: &T) -> Bytes {
+    let mut buf = BytesMut::with_capacity(length(value));
+    encode(value, &mut buf);
+    buf.freeze()
+}
+
+/// Bytes of the encoding.
+fn length<T: Serialize>(value: &T) -> usize {
+    serialize(value, Size::default())
+}
+
+fn serialize<T: Serialize, F: Flavor>(value: &T, to: F) -> F::Output {
+    postcard::serialize_with_flavor(value, to)
+        .expect("writing to memory cannot fail, and these types serialize without an error of their own")
 }
 
 /// Lets postcard append to a buffer in whole slices.
@@ -358,6 +370,16 @@ impl Flavor for Append<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_command_is_put_into_a_session_in_one_go() {
+        for (size, number) in [(0, 1), (100, 128), (200, 1 << 40), (70_000, u64::MAX)] {
+            let put = Command::Put { key: b"key", value: &vec![7; size] };
+            let (session, serial, first_unanswered) = (number, number - 1, number / 2);
+            let whole = Command::InSession { session, serial, first_unanswered, command: &put.encode() }.encode();
+            assert_eq!(put.encode_in_session(Ticket { session, serial, first_unanswered }), whole);
+        }
+    }
 
     /// Logs on disk hold these bytes: a change here is a change of format.
     #[test]
