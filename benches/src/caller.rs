@@ -28,17 +28,21 @@ pub(crate) struct Returned {
 
 /// Enters the calls of any number of [`Caller`]s into `meter`, until one of them fails.
 pub(crate) async fn count(mut calls: mpsc::UnboundedReceiver<Returned>, meter: Rc<Meter>) -> Result<()> {
-    let mut batch = Vec::new();
+    let (mut batch, mut measured_until) = (Vec::new(), None);
     while calls.recv_many(&mut batch, 4096).await > 0 {
         for Returned { begin, end, outcome } in batch.drain(..) {
             match outcome.map_err(|error| *error) {
                 Ok(true) => meter.count(),
                 Ok(false) => bail!("a value was not found"),
-                // Its latency counts, too: otherwise a client that lets some calls starve would look good.
                 Err(Error::Timeout { .. }) => meter.error("timeout", 1),
                 Err(error) => return Err(error.into()),
             }
             if meter.is_measuring() {
+                measured_until = Some(end);
+            }
+            // Also calls that time out, or return only when the others have stopped: otherwise a client that lets some
+            // of them starve would look good.
+            if measured_until.is_some_and(|until| begin <= until) {
                 meter.record(begin, end);
             }
         }
@@ -124,5 +128,31 @@ impl Line for Caller {
         self.stop();
         let client = self.0.client.clone();
         tokio::spawn(async move { client.close().await });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_call_that_outlasts_the_measurement_counts() {
+        let (meter, start) = (Rc::new(Meter::new().unwrap()), Instant::now());
+        let (returned, calls) = mpsc::unbounded_channel();
+        let make_calls = async {
+            let at = |millis| start + Duration::from_millis(millis);
+            for (is_measuring, begin, end) in
+                [(false, 0, 900), (true, 900, 901), (false, 500, 1000), (false, 950, 5000)]
+            {
+                meter.set_measuring(is_measuring);
+                assert!(returned.send(Returned { begin: at(begin), end: at(end), outcome: Ok(true) }).is_ok());
+                tokio::task::yield_now().await;
+            }
+            drop(returned);
+        };
+        tokio::join!(biased; make_calls, count(calls, meter.clone())).1.unwrap();
+        assert!((499_000.0..501_000.0).contains(&meter.latency().max), "{:?}", meter.latency());
     }
 }

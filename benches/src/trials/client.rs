@@ -1,4 +1,4 @@
-//! The client that programs use, beside the load generator's own requests, which all other trials measure.
+//! The client that programs use, beside the load generator's own requests, with which throughput is measured elsewhere.
 
 use anyhow::{Result, ensure};
 use raft_node::Consistency;
