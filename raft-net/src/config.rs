@@ -284,7 +284,7 @@ impl Limits {
 
     /// QUIC parameters for every connection. Bidirectional streams are allowed only later, when the client or the peer
     /// has been admitted.
-    pub(crate) fn transport(&self) -> TransportConfig {
+    pub(crate) fn transport(&self) -> Arc<TransportConfig> {
         let mut cubic = CubicConfig::default();
         // On a LAN, begin with the window that slow start would reach after a few round trips.
         cubic.initial_window(256 << 10);
@@ -309,18 +309,7 @@ impl Limits {
             .congestion_controller_factory(Arc::new(cubic))
             .ack_frequency_config(Some(ack))
             .mtu_discovery_config(Some(mtu));
-        transport
-    }
-
-    /// QUIC parameters for a client's connection, which decide how the node acknowledges requests: as is usual in QUIC,
-    /// after 25 ms or with every second packet (RFC 9000, section 13.2).
-    ///
-    /// The reply to a request then carries its acknowledgement. After the 2 ms of peers, a busy node would send one
-    /// packet more for each request, and get busier. The price: a lone request that is lost is sent again after 26 ms.
-    pub(crate) fn client_transport(&self) -> TransportConfig {
-        let mut transport = self.transport();
-        transport.ack_frequency_config(None);
-        transport
+        Arc::new(transport)
     }
 }
 

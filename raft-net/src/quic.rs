@@ -326,14 +326,13 @@ impl Transport for QuicTransport {
 fn accepting(tls: &TlsIdentity, limits: &Limits) -> Result<ServerConfig, NetError> {
     let mut config = ServerConfig::with_crypto(Arc::new(tls.server_config()?));
     // Nodes do not roam: their address does not change in the middle of a connection.
-    config.migration(false).max_incoming(64).transport_config(Arc::new(limits.transport()));
+    config.migration(false).max_incoming(64).transport_config(limits.transport());
     Ok(config)
 }
 
 pub(crate) fn dialling(tls: &TlsIdentity, limits: &Limits, alpn: &[u8]) -> Result<ClientConfig, NetError> {
     let mut config = ClientConfig::new(Arc::new(tls.client_config(alpn)?));
-    let transport = if alpn == ALPN_CLIENT { limits.client_transport() } else { limits.transport() };
-    config.transport_config(Arc::new(transport));
+    config.transport_config(limits.transport());
     Ok(config)
 }
 

@@ -29,7 +29,6 @@ async fn a_client_is_handed_over_by_name_and_served() {
     };
     let ((), answer) = soon("exchange", async { tokio::join!(server, client) }).await;
     assert_eq!(answer, b"hello indeed");
-    assert_eq!(accepted.connection.stats().frame_rx.ack_frequency, 0, "a client asks for no early acknowledgements");
 
     let traffic = node.stats().udp_bytes_sent;
     assert!(traffic > 0);

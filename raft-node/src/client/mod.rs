@@ -413,7 +413,7 @@ impl Client {
         self.inner.repeated.load(Ordering::Relaxed)
     }
 
-    /// Ends the session, closes all connections, and tells the nodes so. The connections are shared
+    /// Ends the session, closes all connections, and waits until the nodes have been told. The connections are shared
     /// with every clone and with the clients of [other groups](Self::group).
     pub async fn close(&self) {
         if let Some(session) = self.inner.session.as_ref().and_then(Session::take) {

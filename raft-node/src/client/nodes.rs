@@ -29,9 +29,8 @@ const SUSPICION: Duration = Duration::from_secs(1);
 const FIRST_TRY: Duration = Duration::from_millis(50);
 /// Shortest pause between two such tries.
 const BETWEEN_TRIES: Duration = Duration::from_millis(25);
-/// How long [`Nodes::close`] waits at most for the packets that close the connections to leave. They do so at once, but
-/// QUIC would linger for three probe timeouts, 75 ms or more, with each command of the command line.
-const FAREWELL: Duration = Duration::from_millis(10);
+/// How long [`Nodes::close`] waits until the nodes know that the connections are closed.
+const FAREWELL: Duration = Duration::from_millis(200);
 
 pub(super) struct Nodes {
     dialler: Dialler,
