@@ -2,7 +2,8 @@
 //!
 //! A [`Client`] keeps one connection to each node that it has needed so far, and sends any number of requests over it without
 //! waiting for replies in between; clones share the connections, so that many tasks can use one client at a time. It finds
-//! the leader by itself.
+//! the leader by itself. Share one client among the tasks of a program: requests on one connection share packets, so a
+//! cluster serves more of them than if each had its own.
 //!
 //! What it repeats, and what not:
 //!
