@@ -21,7 +21,7 @@ const LINK: &str = "200 Mbit/s";
 const ROWS: &str = "rows";
 /// Least size of a complete trial: prefix of the trial's name, name of a setting, and least value. All numbers in the
 /// setting are multiplied (`5 of 2 s` is 10). The first matching prefix counts; a trial without one is always complete.
-const WHOLE: [(&str, &str, f64); 19] = [
+const WHOLE: [(&str, &str, f64); 20] = [
     ("amplification", "minutes", 60.0),
     ("catchup", "state GiB", 1.0),
     ("client", ROWS, 23.0),
@@ -30,6 +30,7 @@ const WHOLE: [(&str, &str, f64); 19] = [
     ("failover-pause", "times", 20.0),
     ("failover", "times", 100.0),
     ("flame", "seconds", 10.0),
+    ("fleet", "repetitions", 5.0),
     ("groups", "seconds", 4.0),
     ("keys", "repetitions", 30.0),
     ("library", "repetitions", 5.0),

@@ -10,6 +10,7 @@ mod client;
 mod embedded;
 mod failover;
 mod flame;
+mod fleet;
 mod groups;
 mod interrupt;
 mod keys;
@@ -81,6 +82,7 @@ pub(crate) enum Command {
     Saturation(saturation::Args),
     Reads(reads::Args),
     Client(client::Args),
+    Fleet(fleet::Args),
     Stages(stages::Args),
     Payload(payload::Args),
     Keys(keys::Args),
@@ -136,6 +138,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
         Command::Saturation(args) => &args.stage,
         Command::Reads(args) => &args.stage,
         Command::Client(args) => &args.stage,
+        Command::Fleet(args) => &args.stage,
         Command::Stages(args) => &args.stage,
         Command::Payload(args) => &args.stage,
         Command::Keys(args) => &args.stage,
@@ -167,6 +170,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
                 Command::Saturation(args) => saturation::run(args).await,
                 Command::Reads(args) => reads::run(args).await,
                 Command::Client(args) => client::run(args).await,
+                Command::Fleet(args) => fleet::run(args).await,
                 Command::Stages(args) => stages::run(args).await,
                 Command::Payload(args) => payload::run(args).await,
                 Command::Keys(args) => keys::run(args).await,

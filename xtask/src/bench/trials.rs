@@ -111,6 +111,11 @@ pub(super) enum Trial {
         #[command(flatten)]
         common: Common,
     },
+    /// 100 and 800 clients with connections of their own start at once, are idle, and lose their leader (2 minutes)
+    Fleet {
+        #[command(flatten)]
+        common: Common,
+    },
     /// How long each stage of a write takes at the leader and at a follower, with 1 and 64 clients (half a minute)
     Stages {
         #[command(flatten)]
@@ -239,6 +244,7 @@ impl Trial {
             Trial::Stages { common: Common::with("") },
             Trial::Reads { clients, common: Common::with("") },
             Trial::Client { common: Common::with(if quick { "--repetitions 2" } else { "" }) },
+            Trial::Fleet { common: Common::with(if quick { "--repetitions 1" } else { "" }) },
             flame(false),
             flame(true),
             failover(if quick { 10 } else { 100 }, "kill"),
@@ -290,7 +296,7 @@ impl Trial {
             Trial::Embedded { .. } | Trial::Client { .. } => 2.7,
             // Four numbers of keys are measured, and writing the keys takes as long as two of these measurements.
             Trial::Keys { seconds, repetitions, .. } => seconds * 6.0 / 60.0 * f64::from(*repetitions),
-            Trial::Payload { .. } => 1.7,
+            Trial::Payload { .. } | Trial::Fleet { .. } => 1.7,
             Trial::Nodes { .. } | Trial::Overload { .. } => 1.0,
             Trial::Amplification { minutes, .. } | Trial::Saturation { minutes, .. } => minutes + 0.5,
             Trial::Failover { kills, .. } => f64::from(*kills) * 0.04,
@@ -307,6 +313,7 @@ impl Trial {
         match self {
             Trial::Reads { .. } => "reads".to_owned(),
             Trial::Client { .. } => "client".to_owned(),
+            Trial::Fleet { .. } => "fleet".to_owned(),
             Trial::Stages { .. } => "stages".to_owned(),
             Trial::Failover { mode, .. } => format!("failover, {mode}"),
             Trial::Flame { library: false, .. } => "flame".to_owned(),
@@ -386,6 +393,7 @@ impl Trial {
                 ("failover", common, vec![("--kills", kills.to_string()), ("--mode", mode.clone())])
             }
             Trial::Client { common } => ("client", common, Vec::new()),
+            Trial::Fleet { common } => ("fleet", common, Vec::new()),
             Trial::Stages { common } => ("stages", common, Vec::new()),
             Trial::Transfer { transfers, common } => ("transfer", common, vec![("--transfers", transfers.to_string())]),
             Trial::Reads { clients, common } => ("reads", common, vec![("--clients", numbers(clients))]),
@@ -556,6 +564,7 @@ mod tests {
             "stages",
             "reads",
             "client",
+            "fleet",
             "flame",
             "flame of the library and of openraft",
             "failover, kill",
