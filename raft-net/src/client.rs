@@ -1,6 +1,7 @@
 //! The client's end: dials nodes, with a client's certificate.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 
 use quinn::{ClientConfig, Connection, Endpoint, VarInt};
 use raft_core::NodeId;
@@ -10,8 +11,8 @@ use crate::config::Limits;
 use crate::dial::{self, Dial};
 use crate::error::{CloseCode, DialError, NetError};
 use crate::quic::dialling;
-use crate::socket;
 use crate::tls::{ALPN_CLIENT, TlsIdentity};
+use crate::{mtu, socket};
 
 /// Flow control window of a stream with replies, in bytes.
 const STREAM_WINDOW: usize = 1 << 20;
@@ -36,8 +37,9 @@ impl ClientEndpoint {
         Handle::try_current().map_err(|_| NetError::NoRuntime)?;
         // The stream carries only replies, and no heartbeat waits behind them. With a large window, it has to be
         // extended less often.
-        let wide = limits.clone().with_stream_window(STREAM_WINDOW.max(limits.stream_receive_window as usize));
-        let config = dialling(tls, &wide, ALPN_CLIENT)?;
+        let window = STREAM_WINDOW.max(limits.stream_receive_window as usize);
+        let limits = limits.with_stream_window(window);
+        let config = dialling(tls, &limits, ALPN_CLIENT)?;
         let endpoint_config = socket::endpoint_config(None, limits.max_udp_payload)?;
         // IPv6 and IPv4, if the machine has both.
         let everywhere = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
@@ -79,9 +81,13 @@ impl ClientEndpoint {
         address: &str,
         found: Vec<SocketAddr>,
     ) -> Result<Connection, DialError> {
+        let payload = found.iter().copied().map(mtu::of_route).fold(self.limits.max_udp_payload, u16::min);
+        let mut config = self.config.clone();
+        config.transport_config(Arc::new(self.limits.transport_of_client(payload)));
+        config.initial_dst_cid_provider(Arc::new(move || mtu::tell(payload)));
         let dial = Dial {
             endpoint: self.endpoint.clone(),
-            config: self.config.clone(),
+            config,
             node,
             cluster: self.cluster.clone(),
             addresses: vec![address.to_owned()],

@@ -12,6 +12,7 @@ use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig
 use raft_core::{GroupId, LogIndex, NodeId};
 use serde::{Deserialize, Serialize};
 
+use crate::mtu;
 use crate::tls::TlsIdentity;
 
 /// Settings of one node. [`NetConfig::new`] gives the defaults; change the fields you care about.
@@ -163,11 +164,13 @@ pub struct Limits {
     pub send_window: u32,
     /// Send and receive buffer asked from the kernel for the socket, in bytes.
     pub socket_buffer: usize,
-    /// Largest UDP payload that path MTU discovery tries, in bytes. Ten of them must fit into 64 KiB.
+    /// Largest UDP payload that path MTU discovery tries, in bytes. Ten of them must fit into 64 KiB. A client tries
+    /// only this, or what its route carries: give it no more than its nodes have.
     pub max_udp_payload: u16,
     /// A connection on which no packet arrives for this long is given up.
     pub idle_timeout: Duration,
-    /// Interval of the packets that keep an idle connection alive.
+    /// Interval of the packets that keep an idle connection alive. To a client, a node sends them only after half of
+    /// `idle_timeout`, if that is longer.
     pub keep_alive: Duration,
     /// Round-trip time to assume before the first measurement.
     pub initial_rtt: Duration,
@@ -261,7 +264,7 @@ impl Limits {
         if self.max_append_frame > u32_max || self.max_control_frame > u32_max {
             return Err(("max_append_frame, max_control_frame", "the length field has 32 bits"));
         }
-        if !(1200..=6553).contains(&self.max_udp_payload) {
+        if !(mtu::SMALLEST..=6553).contains(&self.max_udp_payload) {
             return Err(("max_udp_payload", "must be between 1200 and 6553 bytes"));
         }
         if IdleTimeout::try_from(self.idle_timeout).is_err() || self.idle_timeout.is_zero() {
@@ -282,17 +285,31 @@ impl Limits {
         Ok(())
     }
 
-    /// QUIC parameters for every connection. Bidirectional streams are allowed only later, when the client or the peer
-    /// has been admitted.
-    pub(crate) fn transport(&self) -> Arc<TransportConfig> {
+    /// QUIC parameters for a client's end of a connection, on which packets with `payload` bytes are tried.
+    pub(crate) fn transport_of_client(&self, payload: u16) -> TransportConfig {
+        let mut transport = self.transport();
+        transport.mtu_discovery_config(Some(mtu::try_first(payload.min(self.max_udp_payload))));
+        transport
+    }
+
+    /// The same for the node's end. It leaves keeping the connection alive to the client, as long as it can.
+    pub(crate) fn transport_to_client(&self, payload: u16) -> TransportConfig {
+        let mut transport = self.transport_of_client(payload);
+        transport.keep_alive_interval(Some(self.keep_alive.max(self.idle_timeout / 2)));
+        transport
+    }
+
+    /// QUIC parameters for a connection between nodes, and the basis of the others. Bidirectional streams are allowed
+    /// only later, when the client or the peer has been admitted.
+    pub(crate) fn transport(&self) -> TransportConfig {
         let mut cubic = CubicConfig::default();
         // On a LAN, begin with the window that slow start would reach after a few round trips.
         cubic.initial_window(256 << 10);
         let mut ack = AckFrequencyConfig::default();
         // Brings the recovery of a lost last packet from 26 ms to about 4 ms, and saves acknowledgements.
         ack.ack_eliciting_threshold(VarInt::from_u32(10)).max_ack_delay(Some(Duration::from_millis(2)));
-        let mut mtu = MtuDiscoveryConfig::default();
-        mtu.upper_bound(self.max_udp_payload);
+        let mut search = MtuDiscoveryConfig::default();
+        search.upper_bound(self.max_udp_payload);
 
         let (receive_window, send_window) = self.connection_windows();
         let mut transport = TransportConfig::default();
@@ -308,8 +325,8 @@ impl Limits {
             .datagram_receive_buffer_size(None)
             .congestion_controller_factory(Arc::new(cubic))
             .ack_frequency_config(Some(ack))
-            .mtu_discovery_config(Some(mtu));
-        Arc::new(transport)
+            .mtu_discovery_config(Some(search));
+        transport
     }
 }
 

@@ -96,6 +96,7 @@ mod identity;
 mod link;
 pub mod memory;
 mod metrics;
+mod mtu;
 pub mod pki;
 mod quic;
 mod refusal;

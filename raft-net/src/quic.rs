@@ -25,7 +25,7 @@ use crate::metrics::{NetMetrics, Reject, bump};
 use crate::refusal::{Refusal, Seldom, TurnedAway, harmless};
 use crate::snapshot::{OutgoingSnapshot, SnapshotError, SnapshotReceiver};
 use crate::tls::{ALPN_CLIENT, ALPN_NODE, TlsIdentity};
-use crate::{Inbound, Transport, session, socket, transfer};
+use crate::{Inbound, Transport, mtu, session, socket, transfer};
 
 /// How long [`QuicTransport::close`] waits for peers to confirm.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,6 +53,7 @@ pub(crate) struct Shared {
     pub(crate) endpoint: Endpoint,
     pub(crate) inbound: mpsc::Sender<Inbound>,
     pub(crate) dialling: Mutex<ClientConfig>,
+    accepting: Mutex<ServerConfig>,
     clients: mpsc::Sender<ClientConnection>,
     links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     handshakes: AtomicUsize,
@@ -155,7 +156,8 @@ impl Certificates {
         let Some(shared) = self.0.upgrade() else { return Ok(()) };
         tls.expect_node(&shared.cluster, shared.node)?;
         let (server, client) = (accepting(tls, &shared.limits)?, dialling(tls, &shared.limits, ALPN_NODE)?);
-        shared.endpoint.set_server_config(Some(server));
+        shared.endpoint.set_server_config(Some(server.clone()));
+        *lock(&shared.accepting) = server;
         *lock(&shared.dialling) = client;
         Ok(())
     }
@@ -196,7 +198,8 @@ impl QuicTransport {
         let runtime = Handle::try_current().map_err(|_| NetError::NoRuntime)?;
         let endpoint_config = socket::endpoint_config(data_dir.as_deref(), limits.max_udp_payload)?;
         let socket = socket::bind(listen, limits.socket_buffer, socket::Role::Node)?;
-        let endpoint = socket::endpoint(endpoint_config, Some(accepting(&tls, &limits)?), socket)?;
+        let server = accepting(&tls, &limits)?;
+        let endpoint = socket::endpoint(endpoint_config, Some(server.clone()), socket)?;
         let shared = Arc::new(Shared {
             node,
             cluster,
@@ -205,6 +208,7 @@ impl QuicTransport {
             about,
             elsewhere,
             dialling: Mutex::new(dialling(&tls, &limits, ALPN_NODE)?),
+            accepting: Mutex::new(server),
             sending: Semaphore::new(limits.max_snapshots),
             receiving: Semaphore::new(limits.max_snapshots),
             receiver: Mutex::new(None),
@@ -326,13 +330,13 @@ impl Transport for QuicTransport {
 fn accepting(tls: &TlsIdentity, limits: &Limits) -> Result<ServerConfig, NetError> {
     let mut config = ServerConfig::with_crypto(Arc::new(tls.server_config()?));
     // Nodes do not roam: their address does not change in the middle of a connection.
-    config.migration(false).max_incoming(64).transport_config(limits.transport());
+    config.migration(false).max_incoming(64).transport_config(Arc::new(limits.transport()));
     Ok(config)
 }
 
 pub(crate) fn dialling(tls: &TlsIdentity, limits: &Limits, alpn: &[u8]) -> Result<ClientConfig, NetError> {
     let mut config = ClientConfig::new(Arc::new(tls.client_config(alpn)?));
-    config.transport_config(limits.transport());
+    config.transport_config(Arc::new(limits.transport()));
     Ok(config)
 }
 
@@ -406,7 +410,7 @@ fn network(source: IpAddr) -> IpAddr {
 
 async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
     let address = incoming.remote_address();
-    let connection = match tokio::time::timeout(shared.limits.handshake_timeout, incoming.into_future()).await {
+    let connection = match tokio::time::timeout(shared.limits.handshake_timeout, shake_hands(&shared, incoming)).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(ConnectionError::LocallyClosed)) => return,
         Ok(Err(error)) => {
@@ -437,6 +441,13 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
             _ => shared.reject_client(&connection, reason, code, &detail),
         },
     }
+}
+
+async fn shake_hands(shared: &Shared, incoming: Incoming) -> Result<Connection, ConnectionError> {
+    let Some(payload) = mtu::told(&incoming.orig_dst_cid()) else { return incoming.await };
+    let mut config = lock(&shared.accepting).clone();
+    config.transport_config(Arc::new(shared.limits.transport_to_client(payload)));
+    incoming.accept_with(Arc::new(config))?.await
 }
 
 fn handshake_reject(error: &ConnectionError) -> Reject {

@@ -42,7 +42,7 @@ pub(crate) fn endpoint(
     server: Option<ServerConfig>,
     socket: UdpSocket,
 ) -> Result<Endpoint, NetError> {
-    let socket = QuicSocket::new(socket).map_err(NetError::Endpoint)?;
+    let socket = QuicSocket::new(socket, config.get_max_udp_payload_size() as usize).map_err(NetError::Endpoint)?;
     Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime)).map_err(NetError::Endpoint)
 }
 

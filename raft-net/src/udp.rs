@@ -23,6 +23,8 @@ use tokio::net::UdpSocket;
 const READS_ALL: bool = cfg!(target_os = "linux");
 /// Receive errors in a row that are ignored. With one more, the socket has failed.
 const TOLERATED: u32 = 16;
+/// Most bytes of datagrams that the kernel joins into one message.
+const JOINED: usize = 64 << 10;
 
 /// A socket on the current tokio runtime.
 #[derive(Debug)]
@@ -32,14 +34,16 @@ pub(crate) struct QuicSocket {
     /// Most datagrams in one send call. The value in `state` falls to 1 for good after a send to or from an invalid
     /// address, and a stranger can cause one.
     segments: AtomicUsize,
+    /// Largest UDP payload that QUIC accepts, in bytes.
+    payload: usize,
 }
 
 impl QuicSocket {
     /// Must be called within a tokio runtime.
-    pub(crate) fn new(socket: std::net::UdpSocket) -> io::Result<Arc<Self>> {
+    pub(crate) fn new(socket: std::net::UdpSocket, payload: usize) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
         let segments = AtomicUsize::new(state.max_gso_segments());
-        Ok(Arc::new(QuicSocket { socket: UdpSocket::from_std(socket)?, state, segments }))
+        Ok(Arc::new(QuicSocket { socket: UdpSocket::from_std(socket)?, state, segments, payload }))
     }
 
     /// Errors other than a full socket lose what was to be sent, as the network does.
@@ -112,8 +116,9 @@ impl AsyncUdpSocket for QuicSocket {
         self.segments.load(Ordering::Relaxed)
     }
 
+    /// quinn makes room for 32 times this many of the largest datagrams.
     fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments()
+        self.state.gro_segments().min(JOINED.div_ceil(self.payload))
     }
 
     fn may_fragment(&self) -> bool {
@@ -166,7 +171,7 @@ mod tests {
     /// not turn off sending several datagrams at once for all.
     #[tokio::test]
     async fn an_invalid_address_does_not_slow_down_everybody_else() {
-        let socket = QuicSocket::new(std::net::UdpSocket::bind("0.0.0.0:0").unwrap()).unwrap();
+        let socket = QuicSocket::new(std::net::UdpSocket::bind("0.0.0.0:0").unwrap(), 1200).unwrap();
         socket.socket.writable().await.unwrap();
         let receiver = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let to =
@@ -181,9 +186,19 @@ mod tests {
         assert_eq!((receiver.recv(&mut buffer).unwrap(), buffer[0]), (100, 2), "only that was lost");
     }
 
+    /// There was room for six times as much: 13 MB for each client.
+    #[tokio::test]
+    async fn there_is_room_for_what_the_kernel_joins_and_little_more() {
+        for payload in [1200, 1472, 6500] {
+            let socket = QuicSocket::new(std::net::UdpSocket::bind("127.0.0.1:0").unwrap(), payload).unwrap();
+            let (room, joins) = (socket.max_receive_segments() * payload, socket.state.gro_segments() > 1);
+            assert!(room < JOINED + payload && (room >= JOINED || !joins), "{room} for {payload}");
+        }
+    }
+
     #[tokio::test]
     async fn nothing_is_overlooked_whether_a_read_empties_the_socket_or_not() {
-        let socket = QuicSocket::new(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
+        let socket = QuicSocket::new(std::net::UdpSocket::bind("127.0.0.1:0").unwrap(), 1200).unwrap();
         socket.socket.writable().await.unwrap();
         let sender = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let to = socket.local_addr().unwrap();

@@ -40,6 +40,49 @@ async fn a_client_is_handed_over_by_name_and_served() {
     assert!(node.stats().udp_bytes_sent >= traffic, "what has been sent stays counted");
 }
 
+/// Waits until the connection uses packets of `payload` bytes. Returns how many probes that took.
+async fn probes_until(connection: &quinn::Connection, payload: u16) -> u64 {
+    let found = async {
+        while connection.stats().path.current_mtu != payload {
+            tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+        }
+    };
+    soon("large packets", found).await;
+    let path = connection.stats().path;
+    path.sent_plpmtud_probes - path.lost_plpmtud_probes
+}
+
+/// With nine probes in each direction, 800 clients that started at once were not served within five seconds.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_client_and_its_node_find_the_size_of_their_packets_with_one_probe_each() {
+    let pki = Pki::new();
+    let mut node = Node::start(pki.config(1));
+    for max_udp_payload in [6500, 1473, 1472, 1200] {
+        let limits = Limits { max_udp_payload, ..Limits::default() };
+        let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), limits).unwrap();
+        let dialled = endpoint.connect(NodeId(1), &node.address.to_string()).await.unwrap();
+        let accepted = soon("client", node.clients.recv()).await.unwrap();
+        for end in [&dialled, &accepted.connection] {
+            assert!(probes_until(end, max_udp_payload).await <= 1, "{max_udp_payload}: {:?}", end.stats().path);
+        }
+    }
+}
+
+/// The shorter of the two idle timeouts counts, and the client does not know the node's.
+#[tokio::test]
+async fn a_node_keeps_a_connection_alive_if_the_client_does_not() {
+    let pki = Pki::new();
+    let mut node = Node::start(pki.config(1));
+    let hour = std::time::Duration::from_hours(1);
+    let limits = Limits { keep_alive: hour, idle_timeout: 2 * hour, ..Limits::default() };
+    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), limits).unwrap();
+    let dialled = endpoint.connect(NodeId(1), &node.address.to_string()).await.unwrap();
+    let _accepted = soon("client", node.clients.recv()).await.unwrap();
+    let closed = tokio::time::timeout(Limits::default().idle_timeout * 3 / 2, dialled.closed()).await;
+    assert!(closed.is_err(), "{closed:?}");
+}
+
 #[tokio::test]
 async fn one_client_too_many_is_turned_away() {
     let pki = Pki::new();

@@ -261,6 +261,8 @@ impl NodeConfig {
     pub fn net_limits(&self) -> raft_net::Limits {
         let limits = raft_net::Limits {
             max_clients: self.limits.service.connections,
+            // The service uses one, and closes the connection if there is a second. QUIC keeps memory for each.
+            max_client_streams: 2,
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
             ..raft_net::Limits::default()
         };
