@@ -51,6 +51,8 @@ pub(super) struct Link {
     work: Notify,
     /// Wakes the requests that wait for room in `out`.
     room: Notify,
+    /// Wakes the watchdog.
+    alarm: Notify,
 }
 
 #[derive(Default)]
@@ -67,6 +69,8 @@ struct State {
     receiving: bool,
     /// Something arrived since the last turn of the watchdog.
     heard: bool,
+    /// The watchdog makes no turns until the next request.
+    dozes: bool,
     closed: Option<String>,
 }
 
@@ -74,7 +78,8 @@ impl Link {
     /// Opens the stream on a fresh connection. The link is given up when requests wait and nothing at all arrives for `silence`.
     pub(super) async fn open(connection: Connection, silence: Duration) -> Result<Arc<Link>, String> {
         let (send, recv) = connection.open_bi().await.map_err(|e| e.to_string())?;
-        let link = Arc::new(Link { connection, state: Mutex::default(), work: Notify::new(), room: Notify::new() });
+        let (work, room, alarm) = Default::default();
+        let link = Arc::new(Link { connection, state: Mutex::default(), work, room, alarm });
         let writer = tokio::spawn(link.clone().write(send));
         let reading = link.clone();
         tokio::spawn(async move {
@@ -128,6 +133,9 @@ impl Link {
             // If no request was waiting, the node had nothing to say: its silence does not count.
             state.heard |= state.waiting.is_empty();
             state.waiting.insert(id, waiter);
+            if std::mem::take(&mut state.dozes) {
+                self.alarm.notify_one();
+            }
             (id, before == 0)
         };
         // Otherwise the writer has been woken for what is before it.
@@ -192,7 +200,7 @@ impl Link {
         let mut chunks = [const { Bytes::new() }; 32];
         let mut turn = tokio::time::interval((silence / SILENT_TURNS).max(Duration::from_millis(1)));
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut silent_turns, mut datagrams) = (0, 0);
+        let (mut silent_turns, mut datagrams, mut dozes) = (0, 0, false);
         loop {
             tokio::select! {
                 biased;
@@ -206,7 +214,8 @@ impl Link {
                     Ok(None) => return "the node closed the stream".into(),
                     Err(error) => return self.lost(&error),
                 },
-                _ = turn.tick() => {
+                () = self.alarm.notified(), if dozes => dozes = false,
+                _ = turn.tick(), if !dozes => {
                     // The node cannot answer a long request before it has all of it, nor the request for a sign of life
                     // behind it.
                     let before = std::mem::replace(&mut datagrams, self.connection.stats().udp_rx.datagrams);
@@ -215,6 +224,7 @@ impl Link {
                     if silent_turns >= SILENT_TURNS {
                         return format!("the node has been silent for {} ms", silence.as_millis());
                     }
+                    dozes = self.dozes_off();
                 }
             }
         }
@@ -244,6 +254,13 @@ impl Link {
         drop(state);
         self.work.notify_one();
         true
+    }
+
+    /// Whether there is nothing to watch. Then the next request wakes the watchdog.
+    fn dozes_off(&self) -> bool {
+        let mut state = self.lock();
+        state.dozes = state.waiting.is_empty();
+        state.dozes
     }
 
     fn deliver(&self, reader: &mut FrameReader) -> Result<(), String> {

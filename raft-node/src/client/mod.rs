@@ -22,13 +22,15 @@
 //! There, a second copy of a write has no effect of its own, so everything is repeated until [`ClientConfig::timeout`].
 //! For your own state machine see [`sessions`](crate::sessions).
 //!
-//! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `nodes` all of them, `lookups` resolves
-//! host names, `search` looks for the leader and decides what is repeated, `session` numbers the writes, `kv` has the
-//! methods of the key-value store. [`Service`] is the other end, in the node.
+//! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `nodes` all of them, `failure` says
+//! when to dial again, `lookups` resolves host names, `search` looks for the leader and decides what is repeated,
+//! `session` numbers the writes, `kv` has the methods of the key-value store. [`Service`] is the other end, in the
+//! node.
 
 mod allowance;
 mod errand;
 mod error;
+mod failure;
 mod kv;
 mod link;
 mod lookups;
@@ -441,9 +443,9 @@ impl Client {
     /// `copies` is [`Copies::AreRecognised`] and an earlier copy may have taken effect, the second value says why.
     async fn run(&self, request: &Request, copies: Copies, span: Span) -> Result<(Bytes, Option<String>), Error> {
         let mut search = Search::new(request, copies, span);
-        if !self.knows_somebody() {
+        if !self.is_in_touch() {
             // If no node can be reached, the attempts below find out why, for each of them.
-            let _ = tokio::time::timeout_at(span.end, self.first_contact()).await;
+            let _ = tokio::time::timeout_at(span.end, self.get_in_touch()).await;
         }
         loop {
             let node = search.next_node(self);

@@ -11,24 +11,22 @@ use tokio::time::Instant;
 
 use super::errand::Errand;
 use super::error::Error;
+use super::failure::{Failure, Failures, Miss};
 use super::link::Link;
 use super::lookups::Lookups;
 use super::reach::race;
 
-/// How long the error of a failed attempt to connect is also returned to new requests, instead of another attempt.
-const COOL_DOWN: Duration = Duration::from_millis(50);
-/// Shortest time between the beginnings of two attempts that requests cause. An attempt at a node that is down takes
-/// longer anyway. But a node that refuses at once would be kept busy with handshakes: hundreds of clients may have the
-/// same expired certificate.
-const APART: Duration = Duration::from_millis(250);
 /// How long a node that failed is *suspect*: it is asked only when there is no other. Followers go on naming a leader
 /// that was killed for about an election timeout; connecting to it again each time would cost a whole attempt.
 const SUSPICION: Duration = Duration::from_secs(1);
-/// Timeout of the first try to reconnect to a suspect node; it doubles with each further try. A lost packet is sent
-/// again later than a node needs to restart, so short tries find it sooner.
-const FIRST_TRY: Duration = Duration::from_millis(50);
-/// Shortest pause between two such tries.
+/// Timeout of the first try to reconnect to a suspect node; it doubles with each further try. QUIC sends its first
+/// packet again after 30, 90 and 210 ms, and then so seldom that a new try finds a node sooner that has been restarted.
+/// Shorter tries would break off the handshakes with a node that is only busy, or far away.
+const FIRST_TRY: Duration = Duration::from_millis(400);
+/// Pause between two such tries.
 const BETWEEN_TRIES: Duration = Duration::from_millis(25);
+/// Interval of the packets that keep an idle connection alive. Nodes expect one within 1.5 s.
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// How long [`Nodes::close`] waits until the nodes know that the connections are closed.
 const FAREWELL: Duration = Duration::from_millis(200);
 
@@ -62,8 +60,7 @@ struct Slot {
 #[derive(Default)]
 struct Dialling {
     errand: Errand<Result<Arc<Link>, Failure>>,
-    /// The last failure, if no link was made since.
-    failure: Option<Failure>,
+    failures: Failures,
 }
 
 /// The addresses of a node. Both are tried.
@@ -83,16 +80,6 @@ struct Reached {
     link: Arc<Link>,
 }
 
-struct Failure {
-    /// When the attempt began.
-    begun: Instant,
-    /// When it failed.
-    at: Instant,
-    /// The addresses that were tried.
-    places: Vec<String>,
-    why: String,
-}
-
 impl Nodes {
     pub(super) fn new(
         addresses: BTreeMap<NodeId, String>,
@@ -100,7 +87,7 @@ impl Nodes {
         dial_timeout: Duration,
         silence: Duration,
     ) -> Result<Self, Error> {
-        let limits = Limits { handshake_timeout: dial_timeout, ..Limits::default() };
+        let limits = Limits { handshake_timeout: dial_timeout, keep_alive: KEEP_ALIVE, ..Limits::default() };
         let endpoint = ClientEndpoint::new(tls, limits).map_err(|e| Error::Config(e.to_string()))?;
         let slots = addresses.into_iter().map(|(id, address)| (id, Slot::new(id, Some(address)))).collect();
         Ok(Nodes {
@@ -144,6 +131,18 @@ impl Nodes {
     /// Whether there is a connection to the node.
     pub(super) fn is_linked(&self, node: NodeId) -> bool {
         self.lock().get(&node).is_some_and(|slot| slot.open_link().is_some())
+    }
+
+    /// Whether there was a connection to the node, and it has ended.
+    pub(super) fn was_lost(&self, node: NodeId) -> bool {
+        self.lock().get(&node).is_some_and(|slot| slot.reached().as_ref().is_some_and(|it| it.link.is_closed()))
+    }
+
+    /// Why the node has refused a connection, if it is too early to try again.
+    pub(super) fn refusal(&self, node: NodeId) -> Option<String> {
+        let slot = self.lock().get(&node).cloned()?;
+        let dialling = slot.dialling.try_lock().ok()?;
+        dialling.failures.refusal(&slot.places().in_order()).map(|miss| miss.why.clone())
     }
 
     /// Whether one of the node's host names is being looked up.
@@ -199,22 +198,20 @@ impl Nodes {
             if let Some(link) = slot.open_link() {
                 return Ok(link);
             }
-            if let Some(last) = &dialling.failure
-                && (last.at >= asked || last.at.elapsed() < COOL_DOWN || last.begun.elapsed() < APART)
-                && last.places == slot.places().in_order()
-            {
-                return Err(last.why.clone());
+            if let Some(miss) = dialling.failures.standing(&slot.places().in_order(), asked, Instant::now()) {
+                return Err(miss.why.clone());
             }
-            let (begun, outcome) = dialling.errand.run(|| self.dialler.clone().reach(slot.clone())).await;
+            let (begun, outcome) =
+                dialling.errand.run(|| self.dialler.clone().reach(slot.clone(), self.dialler.timeout)).await;
             match outcome {
                 Some(Ok(link)) => {
-                    dialling.failure = None;
+                    dialling.failures = Failures::default();
                     // A link from an attempt that began before this request may have been closed since: look again.
                     if begun >= asked {
                         return Ok(link);
                     }
                 }
-                Some(Err(failure)) => dialling.failure = Some(failure),
+                Some(Err(failure)) => dialling.failures.add(failure, rand::random()),
                 None => return Err("the task that connects is gone".into()),
             }
         }
@@ -247,37 +244,37 @@ impl Drop for Nodes {
 }
 
 impl Dialler {
-    async fn reach(self, slot: Arc<Slot>) -> Result<Arc<Link>, Failure> {
+    /// Makes the slot's link, which ends a suspicion.
+    async fn reach(self, slot: Arc<Slot>, timeout: Duration) -> Result<Arc<Link>, Failure> {
         let (begun, places) = (Instant::now(), slot.places().in_order());
-        match self.dial(&slot, self.timeout).await {
+        match self.dial(slot.node, places.clone(), timeout).await {
             Ok(reached) => {
                 let link = reached.link.clone();
                 *slot.reached() = Some(reached);
                 *slot.suspect_until() = None;
                 Ok(link)
             }
-            Err(why) => Err(Failure { begun, at: Instant::now(), places, why }),
+            Err(miss) => Err(Failure { begun, ended: Instant::now(), places, miss }),
         }
     }
 
-    async fn dial(&self, slot: &Slot, timeout: Duration) -> Result<Reached, String> {
-        let (node, addresses) = (slot.node, slot.places().in_order());
+    async fn dial(&self, node: NodeId, addresses: Vec<String>, timeout: Duration) -> Result<Reached, Miss> {
         let name = addresses.join(" or ");
         let dials = addresses.into_iter().map(|address| {
             let Dialler { endpoint, lookups, .. } = self.clone();
             async move {
                 let found = lookups.find(&endpoint, &address).await?;
-                let connection = endpoint.connect_to_any(node, &address, found).await.map_err(|e| e.to_string())?;
+                let connection = endpoint.connect_to_any(node, &address, found).await?;
                 Ok((address, connection))
             }
         });
         let dial = async {
-            let (address, connection) = race(dials).await?;
-            Ok(Reached { address, link: Link::open(connection, self.silence).await? })
+            let (address, connection) = race(dials).await.map_err(Miss::everywhere)?;
+            Ok(Reached { address, link: Link::open(connection, self.silence).await.map_err(Miss::refusal)? })
         };
         match tokio::time::timeout(timeout, dial).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(format!("{name} does not answer (is it running, and is UDP let through?)")),
+            Err(_) => Err(format!("{name} does not answer (is it running, and is UDP let through?)").into()),
         }
     }
 }
@@ -298,15 +295,16 @@ async fn seek(slot: Weak<Slot>, dialler: Dialler) {
         if let Ok(mut dialling) = slot.dialling.try_lock()
             && slot.open_link().is_none()
             && !dialling.errand.is_under_way()
+            && dialling.failures.refusal(&slot.places().in_order()).is_none()
         {
-            if let Ok(reached) = dialler.dial(&slot, patience).await {
-                *slot.reached() = Some(reached);
-                *slot.suspect_until() = None;
-                dialling.failure = None;
+            match dialler.clone().reach(slot.clone(), patience).await {
+                Ok(_) => dialling.failures = Failures::default(),
+                Err(failure) if failure.miss.is_refusal => dialling.failures.add(failure, rand::random()),
+                // Requests have more patience, so this is no answer for them. An address that fails at once is tried no
+                // more often than a silent one.
+                Err(_) => pause = pause.max(patience.saturating_sub(begun.elapsed())),
             }
-            // A node that refuses at once is tried no more often than one that does not answer.
-            pause = pause.max(patience.saturating_sub(begun.elapsed()));
-            patience = (patience * 2).min(dialler.timeout);
+            patience = patience.saturating_mul(2).min(dialler.timeout);
         }
         drop(slot);
         tokio::time::sleep(pause).await;
@@ -367,167 +365,5 @@ impl Places {
 }
 
 #[cfg(test)]
-mod tests {
-    use raft_net::pki::{CertificateAuthority, Credentials};
-    use raft_net::{NetConfig, QuicTransport, Reject};
-    use tokio::sync::mpsc;
-
-    use super::*;
-
-    const DAY: Duration = Duration::from_hours(24);
-    const NODE: NodeId = NodeId(1);
-
-    fn identity(ca: &CertificateAuthority, credentials: &Credentials) -> TlsIdentity {
-        TlsIdentity::from_pem(&ca.credentials().cert_pem, &credentials.cert_pem, &credentials.key_pem).unwrap()
-    }
-
-    /// A node that clients can reach, as long as the ends are kept.
-    fn listening(ca: &CertificateAuthority) -> (QuicTransport, impl Sized) {
-        let server = identity(ca, &ca.issue_node("test", NODE, DAY).unwrap());
-        let ((inbound, inbox), (clients, connections)) = (mpsc::channel(1), mpsc::channel(1));
-        let config = NetConfig::new(NODE, "test", "127.0.0.1:0".parse().unwrap(), server);
-        (QuicTransport::bind(config, inbound, clients).unwrap(), (inbox, connections))
-    }
-
-    /// Otherwise a request right after the new address was learned would get the old address's error.
-    #[tokio::test]
-    async fn a_failure_is_forgotten_when_the_node_may_be_somewhere_else() {
-        let ca = CertificateAuthority::generate(DAY).unwrap();
-        let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
-        let (transport, _ends) = listening(&ca);
-        // That fails at once.
-        let before = [(NODE, "nowhere".to_owned())].into();
-        let nodes = Nodes::new(before, &client, Duration::from_secs(10), DAY).unwrap();
-        assert!(nodes.link(NODE).await.is_err());
-        nodes.learn(NODE, transport.local_addr().unwrap().to_string());
-        nodes.link(NODE).await.expect("it is there");
-    }
-
-    /// A connection that a request made did not end the suspicion. For up to a second the client ignored other nodes'
-    /// hints that this node leads.
-    #[tokio::test]
-    async fn a_node_that_a_request_reaches_is_no_longer_suspect() {
-        let ca = CertificateAuthority::generate(DAY).unwrap();
-        let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
-        let (transport, _ends) = listening(&ca);
-        let address = transport.local_addr().unwrap().to_string();
-        let nodes = Nodes::new([(NODE, address)].into(), &client, Duration::from_secs(10), DAY).unwrap();
-        // Without `Nodes::suspect`, which starts a task that could be the first to reach the node.
-        *nodes.lock()[&NODE].suspect_until() = Some(Instant::now() + DAY);
-        nodes.link(NODE).await.expect("it is there");
-        assert!(!nodes.is_suspect(NODE));
-    }
-
-    /// Resolvers wait for seconds for a name server that is down before they ask the next one.
-    #[test]
-    fn a_name_may_take_longer_to_look_up_than_there_is_time_to_connect() {
-        // Names are looked up by the threads for blocking work, and the only one has something else to do first.
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build().unwrap();
-        runtime.block_on(async {
-            let ca = CertificateAuthority::generate(DAY).unwrap();
-            let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
-            let (transport, _ends) = listening(&ca);
-            let name = format!("localhost:{}", transport.local_addr().unwrap().port());
-            let timeout = Duration::from_secs(2);
-            let nodes = Nodes::new([(NODE, name)].into(), &client, timeout, DAY).unwrap();
-            let (free, busy) = std::sync::mpsc::channel::<()>();
-            tokio::task::spawn_blocking(move || busy.recv());
-            assert!(nodes.link(NODE).await.is_err(), "the name is not known yet");
-            // Whatever is looked up from now on has to wait for this.
-            let (done, others) = std::sync::mpsc::channel::<()>();
-            tokio::task::spawn_blocking(move || others.recv());
-            drop(free);
-            let connected = async {
-                while nodes.link(NODE).await.is_err() {
-                    tokio::time::sleep(BETWEEN_TRIES).await;
-                }
-            };
-            let connected = tokio::time::timeout(Duration::from_secs(20), connected).await;
-            drop(done);
-            connected.expect("the first lookup is of use to those who come later");
-        });
-    }
-
-    /// Hundreds of clients may have the certificate that has expired, and each handshake takes processor time from the cluster.
-    #[tokio::test]
-    async fn a_node_that_refuses_at_once_is_not_asked_all_the_time() {
-        let ca = CertificateAuthority::generate(DAY).unwrap();
-        let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
-        let server = identity(&ca, &ca.issue_node("test", NODE, DAY).unwrap());
-        let ((inbound, _inbox), (clients, _clients)) = (mpsc::channel(1), mpsc::channel(1));
-        let mut config = NetConfig::new(NODE, "test", "127.0.0.1:0".parse().unwrap(), server);
-        config.limits.max_clients = 0;
-        let transport = QuicTransport::bind(config, inbound, clients).unwrap();
-        let address = transport.local_addr().unwrap().to_string();
-        let nodes = Nodes::new([(NODE, address)].into(), &client, Duration::from_secs(5), DAY).unwrap();
-        let refused = || transport.metrics().snapshot().rejected(Reject::Busy);
-        nodes.suspect(NODE);
-        let begin = Instant::now();
-        while begin.elapsed() < Duration::from_secs(1) {
-            assert!(nodes.link(NODE).await.is_err());
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        // Requests make one attempt in 250 ms at most, and `seek` waits longer each time.
-        let most = begin.elapsed().as_millis() as u64 / 250 + 1 + 6;
-        assert!((1..=most).contains(&refused()), "{} in {:?}", refused(), begin.elapsed());
-    }
-
-    /// A node that was killed may be the next leader a moment after it is back.
-    #[tokio::test]
-    async fn a_node_that_failed_is_avoided_until_it_is_back() {
-        let ca = CertificateAuthority::generate(DAY).unwrap();
-        let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
-        let server = identity(&ca, &ca.issue_node("test", NODE, DAY).unwrap());
-        // A port on which nobody listens yet, so that the address is known before the node is there.
-        let address = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let nodes = Nodes::new([(NODE, address.to_string())].into(), &client, Duration::from_secs(5), DAY).unwrap();
-        assert!(!nodes.is_suspect(NODE));
-        nodes.suspect(NODE);
-        tokio::time::sleep(2 * FIRST_TRY).await;
-        assert!(nodes.is_suspect(NODE), "nobody is there");
-        let slot = nodes.lock().get(&NODE).cloned().unwrap();
-        // From now on only reaching the node can end the suspicion, however long this program is kept from running.
-        *slot.suspect_until() = Some(Instant::now() + DAY);
-        let (inbound, _messages) = mpsc::channel(1);
-        let (clients, _connections) = mpsc::channel(1);
-        let transport = QuicTransport::bind(NetConfig::new(NODE, "test", address, server), inbound, clients).unwrap();
-        let back = async {
-            while nodes.is_suspect(NODE) {
-                tokio::time::sleep(BETWEEN_TRIES).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_mins(1), back).await.expect("it is reached once it is back");
-        assert!(slot.open_link().is_some(), "whoever asks next need not dial");
-        drop(transport);
-    }
-
-    #[tokio::test]
-    async fn a_client_that_is_dropped_while_it_seeks_a_node_leaves_no_connection() {
-        let ca = CertificateAuthority::generate(DAY).unwrap();
-        let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
-        let server = identity(&ca, &ca.issue_node("test", NODE, DAY).unwrap());
-        // On a busy machine `seek` may miss the node, so this is tried several times.
-        for _ in 0..10 {
-            let address = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-            let silence = Duration::from_millis(500);
-            let nodes = Nodes::new([(NODE, address.to_string())].into(), &client, silence * 10, silence).unwrap();
-            nodes.suspect(NODE);
-            // The first three tries are over, and the fourth, of 400 ms, is under way.
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            drop(nodes);
-            let (inbound, _messages) = mpsc::channel(1);
-            let (clients, mut connections) = mpsc::channel(1);
-            let config = NetConfig::new(NODE, "test", address, server.clone());
-            // Another process may have been given the same port meanwhile.
-            let Ok(transport) = QuicTransport::bind(config, inbound, clients) else { continue };
-            if let Ok(Some(client)) = tokio::time::timeout(Duration::from_secs(2), connections.recv()).await {
-                let ended = tokio::time::timeout(Duration::from_secs(10), client.connection.closed()).await;
-                assert!(ended.is_ok(), "nobody has a client any more, and its connection still stands");
-                return;
-            }
-            drop(transport);
-        }
-        panic!("the node was never reached after the client was gone");
-    }
-}
+#[path = "nodes_tests.rs"]
+mod tests;

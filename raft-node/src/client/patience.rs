@@ -32,6 +32,12 @@ impl Span {
 /// Waits after every node was asked in vain: the first, and the longest. Each one is twice as long as the one before.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(100));
 
+/// A request that has lasted for long waits for this part of its time instead, up to [`LONGEST`]. Otherwise a thousand
+/// clients without a leader would keep the nodes too busy to elect one.
+const PART: u32 = 8;
+/// Longest wait after a node has named a leader that refuses this client. Asking others gains nothing.
+const REFUSED: Duration = Duration::from_millis(250);
+
 /// Shortest wait before a busy node is asked again, whatever it says.
 const SHORTEST: Duration = Duration::from_millis(1);
 /// Longest wait before a busy node is asked again, unless the node says to wait longer. A random part is added.
@@ -56,12 +62,21 @@ impl Patience {
         self.refusals = 0;
     }
 
-    /// How long to wait after every node was asked in vain. `random` is between 0 and 1: half of the wait depends on
-    /// it, so that many clients do not come back at the same moment.
-    pub(super) fn after_all(&mut self, random: f64) -> Duration {
-        let wait = self.backoff.mul_f64(0.5 + random / 2.0);
+    /// How long to wait after every node was asked in vain, by a request that has `lasted` so far and has some time
+    /// `left`. `random` is between 0 and 1: half of the wait depends on it, so that many clients do not come back at the
+    /// same moment.
+    pub(super) fn after_all(&mut self, lasted: Duration, left: Duration, random: f64) -> Duration {
+        // Not the first waits: the request may have spent its time on one silent node. Nor the last ones: a leader that
+        // comes just in time is to be found.
+        let part = if self.backoff < BACKOFF.1 { Duration::ZERO } else { (lasted / PART).min(LONGEST).min(left / 2) };
+        let wait = self.backoff.max(part).mul_f64(0.5 + random / 2.0);
         self.backoff = (self.backoff * 2).min(BACKOFF.1);
         wait
+    }
+
+    /// How long to wait when the leader refuses connections; `random` as for [`after_all`](Self::after_all).
+    pub(super) fn after_refusal(random: f64) -> Duration {
+        REFUSED.mul_f64(0.5 + random / 2.0)
     }
 
     /// How long to wait when a node is busy and says to retry after `told`. `left` is what is left of the request's
@@ -138,8 +153,18 @@ mod tests {
     #[test]
     fn pauses_grow_to_a_tenth_of_a_second() {
         let mut patience = Patience::new();
-        let pauses: Vec<_> = (0..7).map(|_| patience.after_all(1.0).as_millis()).collect();
+        let pauses: Vec<_> = (0..7).map(|_| patience.after_all(ms(800), ms(4200), 1.0).as_millis()).collect();
         assert_eq!(pauses, [5, 10, 20, 40, 80, 100, 100]);
-        assert_eq!(patience.after_all(0.0), ms(50));
+        assert_eq!(patience.after_all(ms(800), ms(4200), 0.0), ms(50));
+    }
+
+    #[test]
+    fn pauses_grow_further_when_there_is_no_leader_for_long() {
+        let mut patience = Patience::new();
+        let pauses: Vec<_> = (0..6).map(|_| patience.after_all(ms(4000), ms(1000), 1.0).as_millis()).collect();
+        assert_eq!(pauses, [5, 10, 20, 40, 80, 500]);
+        assert_eq!(patience.after_all(Duration::MAX, Duration::MAX, 1.0), ms(1000));
+        let last = [400, 200, 100].map(|left| patience.after_all(ms(5000 - left), ms(left), 1.0));
+        assert_eq!(last, [200, 100, 100].map(ms), "not all of the time that is left");
     }
 }

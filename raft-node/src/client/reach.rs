@@ -14,10 +14,22 @@ use super::{Client, Inner};
 const ALONE: Duration = Duration::from_millis(50);
 
 impl Client {
-    /// Connects to any node, for want of a leader or a contact to ask. Attempts overlap: a node that is down
-    /// does not answer at all, so waiting for each in turn would take a whole attempt.
-    pub(super) async fn first_contact(&self) {
-        self.contact_any(self.inner.nodes.in_turn(None)).await;
+    /// Whether the node to ask is known, and has not lost its connection.
+    pub(super) fn is_in_touch(&self) -> bool {
+        self.preferred().is_some_and(|node| !self.inner.nodes.was_lost(node))
+    }
+
+    /// Connects to any node, for a client that is not [in touch](Self::is_in_touch). Attempts overlap: a node that is
+    /// down does not answer at all, so waiting for each in turn would take a whole attempt.
+    pub(super) async fn get_in_touch(&self) {
+        let nodes = &self.inner.nodes;
+        while let Some(lost) = self.preferred().filter(|node| nodes.was_lost(*node)) {
+            self.turn_from(lost);
+        }
+        let mut order = nodes.in_turn(None);
+        // A node that was lost may have died while this client had nothing to ask.
+        order.sort_by_cached_key(|node| (!nodes.is_linked(*node), nodes.was_lost(*node)));
+        self.contact_any(order).await;
     }
 
     /// Chooses the node to ask next, unless there is a leader or a contact to ask. Returns `false` if there is none
@@ -27,7 +39,7 @@ impl Client {
     /// background, but does not wait for them: some may be gone for good, and the connected ones will soon hear of an
     /// election. It waits only if there is no connection at all.
     pub(super) async fn next_contact(&self, asked: &[NodeId]) -> bool {
-        if self.knows_somebody() {
+        if self.preferred().is_some() {
             return true;
         }
         let Inner { nodes, contact, .. } = &*self.inner;
@@ -62,9 +74,9 @@ impl Client {
         });
     }
 
-    /// Whether there is a leader or a contact to ask.
-    pub(super) fn knows_somebody(&self) -> bool {
-        self.inner.leader.get().is_some() || self.inner.contact.get().is_some()
+    /// The node to ask: the leader, if one is known, otherwise the contact.
+    pub(super) fn preferred(&self) -> Option<NodeId> {
+        self.inner.leader.get().or_else(|| self.inner.contact.get())
     }
 
     async fn contact_any(&self, nodes: Vec<NodeId>) {
@@ -83,10 +95,10 @@ impl Client {
 /// after [`ALONE`].
 ///
 /// # Errors
-/// Why all failed.
-pub(super) async fn race<T: Send + 'static>(
-    attempts: impl IntoIterator<Item: Future<Output = Result<T, String>> + Send + 'static>,
-) -> Result<T, String> {
+/// Why each one failed.
+pub(super) async fn race<T: Send + 'static, E: From<String> + Send + 'static>(
+    attempts: impl IntoIterator<Item: Future<Output = Result<T, E>> + Send + 'static>,
+) -> Result<T, Vec<E>> {
     let (mut running, mut failures) = (JoinSet::new(), Vec::new());
     for attempt in attempts {
         running.spawn(attempt);
@@ -94,16 +106,19 @@ pub(super) async fn race<T: Send + 'static>(
             return Ok(won);
         }
     }
-    first(&mut running, &mut failures).await.ok_or_else(|| failures.join("; "))
+    first(&mut running, &mut failures).await.ok_or(failures)
 }
 
 /// The first success. `None` when all have failed.
-async fn first<T: 'static>(running: &mut JoinSet<Result<T, String>>, failures: &mut Vec<String>) -> Option<T> {
+async fn first<T: 'static, E: From<String> + 'static>(
+    running: &mut JoinSet<Result<T, E>>,
+    failures: &mut Vec<E>,
+) -> Option<T> {
     while let Some(ended) = running.join_next().await {
         match ended {
             Ok(Ok(won)) => return Some(won),
             Ok(Err(why)) => failures.push(why),
-            Err(panic) => failures.push(panic.to_string()),
+            Err(panic) => failures.push(panic.to_string().into()),
         }
     }
     None

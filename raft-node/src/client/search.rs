@@ -35,7 +35,7 @@ pub(super) enum Verdict {
     Again,
     /// Every node was tried: wait first.
     AgainLater,
-    /// The node is busy: wait for this time, then try again.
+    /// The node is busy, or the leader refuses connections: wait for this time, then try again.
     AgainAfter(Duration),
     /// There is no use in trying again in the time that is left.
     GiveUp,
@@ -107,7 +107,7 @@ impl Search {
     /// The node to ask now: the leader, if one is known, otherwise the client's contact, or else each node in turn.
     pub(super) fn next_node(&mut self, client: &Client) -> NodeId {
         let next = || client.inner.nodes.in_turn(self.last).first().copied().unwrap_or_default();
-        let node = client.leader().or_else(|| client.inner.contact.get()).unwrap_or_else(next);
+        let node = client.preferred().unwrap_or_else(next);
         (self.last, self.asked_at) = (Some(node), Instant::now());
         self.tries += 1;
         if !self.asked.contains(&node) {
@@ -166,6 +166,12 @@ impl Search {
                 if self.denials.get(&leader).is_some_and(|denials| *denials >= DENIALS) {
                     self.denials.clear();
                     client.inner.nodes.doubt(leader);
+                }
+                if let Some(why) = client.inner.nodes.refusal(leader) {
+                    self.nodes.0.insert(leader, why);
+                    client.inner.leader.unset(node);
+                    client.inner.contact.set(node);
+                    return Verdict::AgainAfter(Patience::after_refusal(rand::random()).min(self.span.left()));
                 }
                 if client.inner.nodes.is_suspect(leader) {
                     // The named leader failed just now, which this node does not know yet: there will be an election.
@@ -261,7 +267,7 @@ impl Search {
     pub(super) async fn pause(&mut self) {
         self.tries = 0;
         self.asked.clear();
-        let wait = self.patience.after_all(rand::random());
+        let wait = self.patience.after_all(self.span.start.elapsed(), self.span.left(), rand::random());
         tokio::time::sleep_until(self.span.end.min(Instant::now() + wait)).await;
     }
 

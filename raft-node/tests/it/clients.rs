@@ -452,6 +452,20 @@ async fn a_node_that_was_killed_and_is_back_answers_the_first_question() {
     }
 }
 
+/// A program that writes seldom dialled its old leader, and waited for a whole attempt before it asked another node.
+#[tokio::test]
+async fn a_leader_that_went_while_the_client_was_idle_is_not_waited_for() {
+    let mut cluster = Cluster::start(3).await;
+    // Less time than the transport takes to give up a handshake. So a client that waited for one would fail.
+    let patience = Duration::from_millis(2500);
+    let client = cluster.client_with(|config| (config.attempt_timeout, config.timeout) = (patience, patience));
+    client.put(b"k", b"1").await.expect("written");
+    let old = client.leader().expect("just used");
+    assert!(cluster.terminate(old).success());
+    cluster.client().put(b"k", b"2").await.expect("the others go on");
+    client.put(b"k", b"3").await.expect("it asks the others");
+}
+
 /// A client does not wait for a node that is down, even if it tries that one first: packets to it are lost without an
 /// error.
 #[tokio::test]
