@@ -209,6 +209,8 @@ async fn a_paused_node_is_left_and_its_write_reported_as_unknown() {
     let client = cluster.client_with(|config| config.sessions = false);
     client.put(b"k", b"1").await.expect("written");
     let leader = client.leader().expect("just used");
+    // The link's watchdog dozes off meanwhile: the next request has to wake it.
+    tokio::time::sleep(Duration::from_millis(300)).await;
     cluster.pause(leader);
     let error = client.put(b"k", b"2").await.expect_err("nobody can say");
     assert!(matches!(&error, Error::OutcomeUnknown { why } if why.contains("silent")), "{error}");
