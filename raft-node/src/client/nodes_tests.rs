@@ -197,6 +197,8 @@ async fn a_client_that_the_leader_refuses_waits_and_stays_with_its_contact() {
     slot.dialling.lock().await.failures.add(failure, 0.0);
     let request = Request::Status { group: raft_core::GroupId::FIRST };
     let mut search = Search::new(&request, Copies::AreHarmless, Span::from_now(DAY));
+    search.judge(&client, NODE, Attempt::NotSent("full".into()));
+    assert!(!nodes.is_suspect(NODE), "it need not be sought");
     let hint = Attempt::Response(Response::NotLeader { hint: Some((NODE, places[0].clone())) });
     let Verdict::AgainAfter(wait) = search.judge(&client, FOLLOWER, hint) else { panic!("it asks on") };
     assert!((125..=250).contains(&wait.as_millis()), "{wait:?}");

@@ -232,9 +232,11 @@ impl Search {
     fn failed(&self, client: &Client, node: NodeId) {
         client.turn_from(node);
         // Not if the request had no time left, which says nothing about the node. Nor as long as the link is open, over
-        // which other requests may still be served: it is closed when the node gives no sign of life.
-        if !self.span.is_over() && !client.inner.nodes.is_linked(node) {
-            client.inner.nodes.suspect(node);
+        // which other requests may still be served: it is closed when the node gives no sign of life. Nor if it has
+        // refused: it is there, and to dial it in the background would only add to its work.
+        let nodes = &client.inner.nodes;
+        if !self.span.is_over() && !nodes.is_linked(node) && nodes.refusal(node).is_none() {
+            nodes.suspect(node);
         }
     }
 
