@@ -262,7 +262,10 @@ fn report(args: &Args, found: &[(u32, Vec<Vec<Found>>)]) -> Outcome {
             add_row(&mut outcome, *clients, event, &all);
         }
         let failures: Vec<&String> = repetitions.iter().flatten().flat_map(|found| &found.failures).collect();
-        outcome.at_most(format!("{clients} clients: failed writes"), "", failures.len() as f64, 0.0);
+        let goal = outcome.at_most(format!("{clients} clients: failed writes"), "", failures.len() as f64, 0.0);
+        if let Some(why) = why_failed(repetitions) {
+            goal.because(why);
+        }
         failures.iter().take(2).for_each(|why| outcome.note(format!("failed, with {clients} clients: {why}")));
     }
     outcome.note("p50, p99, max: of the acknowledged writes of all repetitions. Elections and failures are sums, all other figures medians");
@@ -271,6 +274,18 @@ fn report(args: &Args, found: &[(u32, Vec<Vec<Found>>)]) -> Outcome {
         "refused: connections, with handshakes that were broken off. Connections: of clients to all nodes, afterwards. MiB: what the nodes have taken since before the start",
     );
     outcome
+}
+
+/// How busy the processors were during the event in which most writes failed.
+fn why_failed(repetitions: &[Vec<Found>]) -> Option<String> {
+    let events = repetitions.iter().flat_map(|events| Event::ALL.into_iter().zip(events));
+    let (event, Found { cpu, failures, .. }) = events.max_by_key(|(_, found)| found.failures.len())?;
+    let [clients, nodes, stolen] = [cpu.loader?, cpu.nodes?, cpu.stolen?].map(|micros| micros / 1e6);
+    Some(format!(
+        "a write has 5 s; {} failed in one repetition of `{}`, during which the clients' thread computed for {clients:.1} s and the nodes for {nodes:.1} s, and the host took {stolen:.1} s",
+        failures.len(),
+        event.name()
+    ))
 }
 
 fn add_row(outcome: &mut Outcome, clients: u32, event: Event, all: &[&Found]) {
