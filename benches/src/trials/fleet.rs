@@ -150,8 +150,10 @@ async fn measure(stage: &Stage, name: &str, clients: u32) -> Result<Vec<Found>> 
         found.elections = arena.elections_since(before, false).await?;
         for (now, earlier) in arena.observer.status().await?.values().zip(earlier.values()) {
             found.connections += metric(now, "net.clients_connected")?;
-            // A node that was restarted counts from zero.
-            found.refused += metric(now, "net.rejected")?.saturating_sub(metric(earlier, "net.rejected")?);
+            // The node that was killed was down during the wave.
+            if event != Event::Kill || now.node != before.leader {
+                found.refused += metric(now, "net.rejected")?.saturating_sub(metric(earlier, "net.rejected")?);
+            }
         }
         found.memory = memory(&arena).zip(bare).map(|(now, bare)| now.saturating_sub(bare));
         all.push(found);
@@ -282,7 +284,7 @@ fn why_failed(repetitions: &[Vec<Found>]) -> Option<String> {
     let (event, Found { cpu, failures, .. }) = events.max_by_key(|(_, found)| found.failures.len())?;
     let [clients, nodes, stolen] = [cpu.loader?, cpu.nodes?, cpu.stolen?].map(|micros| micros / 1e6);
     Some(format!(
-        "a write has 5 s; {} failed in one repetition of `{}`, during which the clients' thread computed for {clients:.1} s and the nodes for {nodes:.1} s, and the host took {stolen:.1} s",
+        "a write has 5 s; {} failed in one repetition of `{}`, during which the clients computed for {clients:.1} s and the nodes for {nodes:.1} s, and the host took {stolen:.1} s",
         failures.len(),
         event.name()
     ))

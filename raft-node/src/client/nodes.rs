@@ -54,13 +54,8 @@ struct Slot {
     /// The link, once there was one; it may be closed.
     reached: Mutex<Option<Reached>>,
     /// Locked by the request that waits for a link to be made; the other requests wait for the lock.
-    dialling: tokio::sync::Mutex<Dialling>,
-}
-
-#[derive(Default)]
-struct Dialling {
-    errand: Errand<Result<Arc<Link>, Failure>>,
-    failures: Failures,
+    dialling: tokio::sync::Mutex<Errand<Result<Arc<Link>, Failure>>>,
+    failures: Mutex<Failures>,
 }
 
 /// The addresses of a node. Both are tried.
@@ -141,8 +136,7 @@ impl Nodes {
     /// Why the node has refused a connection, if it is too early to try again.
     pub(super) fn refusal(&self, node: NodeId) -> Option<String> {
         let slot = self.lock().get(&node).cloned()?;
-        let dialling = slot.dialling.try_lock().ok()?;
-        dialling.failures.refusal(&slot.places().in_order()).map(|miss| miss.why.clone())
+        slot.refusal()
     }
 
     /// Whether one of the node's host names is being looked up.
@@ -198,20 +192,21 @@ impl Nodes {
             if let Some(link) = slot.open_link() {
                 return Ok(link);
             }
-            if let Some(miss) = dialling.failures.standing(&slot.places().in_order(), asked, Instant::now()) {
+            let places = slot.places().in_order();
+            if let Some(miss) = slot.failures().standing(&places, asked, Instant::now()) {
                 return Err(miss.why.clone());
             }
             let (begun, outcome) =
-                dialling.errand.run(|| self.dialler.clone().reach(slot.clone(), self.dialler.timeout)).await;
+                dialling.run(|| self.dialler.clone().reach(slot.clone(), self.dialler.timeout)).await;
             match outcome {
                 Some(Ok(link)) => {
-                    dialling.failures = Failures::default();
+                    *slot.failures() = Failures::default();
                     // A link from an attempt that began before this request may have been closed since: look again.
                     if begun >= asked {
                         return Ok(link);
                     }
                 }
-                Some(Err(failure)) => dialling.failures.add(failure, rand::random()),
+                Some(Err(failure)) => slot.failures().add(failure, rand::random()),
                 None => return Err("the task that connects is gone".into()),
             }
         }
@@ -292,14 +287,14 @@ async fn seek(slot: Weak<Slot>, dialler: Dialler) {
         }
         let (begun, mut pause) = (Instant::now(), BETWEEN_TRIES);
         // Not if there is an open link, or a request is connecting already, which ends the suspicion as well.
-        if let Ok(mut dialling) = slot.dialling.try_lock()
+        if let Ok(dialling) = slot.dialling.try_lock()
             && slot.open_link().is_none()
-            && !dialling.errand.is_under_way()
-            && dialling.failures.refusal(&slot.places().in_order()).is_none()
+            && !dialling.is_under_way()
+            && slot.refusal().is_none()
         {
             match dialler.clone().reach(slot.clone(), patience).await {
-                Ok(_) => dialling.failures = Failures::default(),
-                Err(failure) if failure.miss.is_refusal => dialling.failures.add(failure, rand::random()),
+                Ok(_) => *slot.failures() = Failures::default(),
+                Err(failure) if failure.miss.is_refusal => slot.failures().add(failure, rand::random()),
                 // Requests have more patience, so this is no answer for them. An address that fails at once is tried no
                 // more often than a silent one.
                 Err(_) => pause = pause.max(patience.saturating_sub(begun.elapsed())),
@@ -329,11 +324,21 @@ impl Slot {
             is_sought: AtomicBool::new(false),
             reached: Mutex::new(None),
             dialling: tokio::sync::Mutex::default(),
+            failures: Mutex::default(),
         })
     }
 
     fn places(&self) -> MutexGuard<'_, Places> {
         self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn failures(&self) -> MutexGuard<'_, Failures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn refusal(&self) -> Option<String> {
+        let places = self.places().in_order();
+        self.failures().refusal(&places).map(|miss| miss.why.clone())
     }
 
     fn is_suspect(&self) -> bool {

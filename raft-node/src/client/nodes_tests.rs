@@ -194,7 +194,8 @@ async fn a_client_that_the_leader_refuses_waits_and_stays_with_its_contact() {
     // It stands however long this program is kept from running.
     let (later, places) = (Instant::now() + DAY, slot.places().in_order());
     let failure = Failure { begun: later, ended: later, places: places.clone(), miss: Miss::refusal("full".into()) };
-    slot.dialling.lock().await.failures.add(failure, 0.0);
+    slot.failures().add(failure, 0.0);
+    let _another_request = slot.dialling.lock().await;
     let request = Request::Status { group: raft_core::GroupId::FIRST };
     let mut search = Search::new(&request, Copies::AreHarmless, Span::from_now(DAY));
     search.judge(&client, NODE, Attempt::NotSent("full".into()));

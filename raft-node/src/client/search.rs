@@ -171,6 +171,7 @@ impl Search {
                     self.nodes.0.insert(leader, why);
                     client.inner.leader.unset(node);
                     client.inner.contact.set(node);
+                    self.tries = 0;
                     return Verdict::AgainAfter(Patience::after_refusal(rand::random()).min(self.span.left()));
                 }
                 if client.inner.nodes.is_suspect(leader) {
