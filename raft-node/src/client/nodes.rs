@@ -200,7 +200,6 @@ impl Nodes {
                 dialling.run(|| self.dialler.clone().reach(slot.clone(), self.dialler.timeout)).await;
             match outcome {
                 Some(Ok(link)) => {
-                    *slot.failures() = Failures::default();
                     // A link from an attempt that began before this request may have been closed since: look again.
                     if begun >= asked {
                         return Ok(link);
@@ -239,7 +238,7 @@ impl Drop for Nodes {
 }
 
 impl Dialler {
-    /// Makes the slot's link, which ends a suspicion.
+    /// Makes the slot's link, which ends a suspicion and a row of failures.
     async fn reach(self, slot: Arc<Slot>, timeout: Duration) -> Result<Arc<Link>, Failure> {
         let (begun, places) = (Instant::now(), slot.places().in_order());
         match self.dial(slot.node, places.clone(), timeout).await {
@@ -247,6 +246,7 @@ impl Dialler {
                 let link = reached.link.clone();
                 *slot.reached() = Some(reached);
                 *slot.suspect_until() = None;
+                *slot.failures() = Failures::default();
                 Ok(link)
             }
             Err(miss) => Err(Failure { begun, ended: Instant::now(), places, miss }),
@@ -293,7 +293,7 @@ async fn seek(slot: Weak<Slot>, dialler: Dialler) {
             && slot.refusal().is_none()
         {
             match dialler.clone().reach(slot.clone(), patience).await {
-                Ok(_) => *slot.failures() = Failures::default(),
+                Ok(_) => {}
                 Err(failure) if failure.miss.is_refusal => slot.failures().add(failure, rand::random()),
                 // Requests have more patience, so this is no answer for them. An address that fails at once is tried no
                 // more often than a silent one.
