@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use rand::rngs::SmallRng;
+use rand::{RngCore, SeedableRng};
+
 use crate::io::{Event, TransferError, WakeReason};
 use crate::message::{Message, TimeoutNow};
 use crate::progress::Progress;
@@ -132,7 +135,9 @@ impl Raft {
         let able = able.filter(|(id, progress)| is_good(*id, progress));
         let rank = |id: NodeId, progress: &Progress| {
             let can_soon = self.gets_all(progress);
-            (progress.is_in_touch(), can_soon, !progress.is_behind, progress.match_index, progress.priority, id.0)
+            // Of equals, each group prefers another: otherwise one server would get all that this one gives up.
+            let lot = SmallRng::seed_from_u64(self.config.seed ^ id.0).next_u64();
+            (progress.is_in_touch(), can_soon, !progress.is_behind, progress.match_index, progress.priority, lot)
         };
         able.max_by_key(|(id, progress)| rank(*id, progress)).map(|(id, _)| id)
     }

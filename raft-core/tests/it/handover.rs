@@ -422,3 +422,16 @@ fn an_election_has_not_failed_before_its_requests_have_left() {
     assert!(server.raft.is_leader());
     assert!(appends(&server.pass(1), 2).is_empty());
 }
+
+/// A node that stopped gave all of its idle groups to the node with the highest id.
+#[test]
+fn groups_hand_over_to_different_servers_among_equals() {
+    let successor = |seed| {
+        let mut leader = leading(Config { seed, ..config() });
+        leader.receive(3, 1, Message::AppendAck(AppendAck { epoch: 2, match_index: LogIndex(1) }));
+        assert_eq!(leader.progress(2), leader.progress(3));
+        leader.raft.transfer_leadership(leader.now, None).expect("both can take over")
+    };
+    let to_second = (0..200).filter(|seed| successor(seed * 1000) == NodeId(2)).count();
+    assert!((70..=130).contains(&to_second), "{to_second} of 200");
+}
