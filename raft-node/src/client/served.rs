@@ -8,6 +8,9 @@ use raft_core::{GroupId, NodeId};
 use crate::handle::Raft;
 use crate::node::Node;
 
+/// Up to so many known groups, all are checked for having stopped whenever one is added.
+const SWEPT: usize = 16;
+
 /// One group, or all that are open on a node, whenever they were opened.
 pub(super) struct Served {
     /// The node, to ask for groups that are not in `known`. `None`: there are no others.
@@ -35,8 +38,10 @@ impl Served {
         }
         let found = Arc::new(node.group(group).await.ok()?);
         let mut known = self.lock();
-        // Forget stopped groups whenever a new one is added.
-        known.retain(|_, raft| !raft.has_stopped());
+        // Forget stopped groups: on average a few are looked at for each one that is added, however many there are.
+        if rand::random_range(0..=known.len()) < SWEPT {
+            known.retain(|_, raft| !raft.has_stopped());
+        }
         known.insert(group, found.clone());
         Some(found)
     }
