@@ -454,15 +454,15 @@ impl Client {
                 Verdict::Done(body) => return Ok((body, search.maybe_done)),
                 Verdict::Failed(error) => return Err(search.after_all(error)),
                 Verdict::Again => {
-                    let next = tokio::time::timeout_at(span.end, self.next_contact(&search.asked)).await;
+                    let next = tokio::time::timeout_at(span.end, self.next_contact(&search)).await;
                     if next == Ok(false) {
                         search.pause().await;
-                        self.next_contact(&search.asked).await;
+                        self.next_contact(&search).await;
                     }
                 }
                 Verdict::AgainLater => {
                     search.pause().await;
-                    self.next_contact(&search.asked).await;
+                    self.next_contact(&search).await;
                 }
                 Verdict::AgainAfter(wait) => tokio::time::sleep(wait).await,
                 Verdict::GiveUp => return Err(search.give_up()),

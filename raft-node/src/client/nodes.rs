@@ -112,14 +112,22 @@ impl Nodes {
         others.into_iter().chain(suspects).map(|(&id, _)| id).collect()
     }
 
-    /// Makes a node that failed suspect: others are asked first for a while. A background task tries to reconnect and
-    /// ends this as soon as the node is back, since it may be the next leader.
+    /// Makes a node that failed suspect: others are asked first for a while.
     pub(super) fn suspect(&self, node: NodeId) {
         if let Some(slot) = self.lock().get(&node) {
             *slot.suspect_until() = Some(Instant::now() + SUSPICION);
-            if !slot.is_sought.swap(true, Ordering::Relaxed) {
-                tokio::spawn(seek(Arc::downgrade(slot), self.dialler.clone()));
-            }
+        }
+    }
+
+    /// Tries in the background to reconnect to a suspect node, which ends the suspicion as soon as it is back.
+    ///
+    /// Only for a node that is said to lead. Most that fail are not needed again soon, and all clients would dial them
+    /// just when they are busy connecting to the next leader.
+    pub(super) fn seek(&self, node: NodeId) {
+        if let Some(slot) = self.lock().get(&node)
+            && !slot.is_sought.swap(true, Ordering::Relaxed)
+        {
+            tokio::spawn(seek(Arc::downgrade(slot), self.dialler.clone()));
         }
     }
 
@@ -280,7 +288,7 @@ async fn seek(slot: Weak<Slot>, dialler: Dialler) {
     while let Some(slot) = slot.upgrade() {
         if !slot.is_suspect() {
             slot.is_sought.store(false, Ordering::Relaxed);
-            // `suspect` may have been called just before, and have left the node to this task.
+            // The node may have failed again just now, and `Nodes::seek` have left it to this task.
             if !slot.is_suspect() || slot.is_sought.swap(true, Ordering::Relaxed) {
                 return;
             }

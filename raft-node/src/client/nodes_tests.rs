@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use super::super::patience::Span;
 use super::super::protocol::{Request, Response};
 use super::super::search::{self, Attempt, Copies, Search, Verdict};
+use super::super::{Client, ClientConfig};
 use super::*;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -47,7 +48,6 @@ async fn a_node_that_a_request_reaches_is_no_longer_suspect() {
     let (transport, _ends) = listening(&ca);
     let address = transport.local_addr().unwrap().to_string();
     let nodes = Nodes::new([(NODE, address)].into(), &client, Duration::from_secs(10), DAY).unwrap();
-    // Without `Nodes::suspect`, which starts a task that could be the first to reach the node.
     *nodes.lock()[&NODE].suspect_until() = Some(Instant::now() + DAY);
     nodes.link(NODE).await.expect("it is there");
     assert!(!nodes.is_suspect(NODE));
@@ -99,6 +99,7 @@ async fn a_node_that_refuses_at_once_is_not_asked_all_the_time() {
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_secs(2) {
         nodes.suspect(NODE);
+        nodes.seek(NODE);
         assert!(nodes.link(NODE).await.is_err());
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
@@ -118,6 +119,7 @@ async fn a_node_that_failed_is_avoided_until_it_is_back() {
     let nodes = Nodes::new([(NODE, address.to_string())].into(), &client, Duration::from_secs(5), DAY).unwrap();
     assert!(!nodes.is_suspect(NODE));
     nodes.suspect(NODE);
+    nodes.seek(NODE);
     tokio::time::sleep(2 * BETWEEN_TRIES).await;
     assert!(nodes.is_suspect(NODE), "nobody is there");
     let slot = nodes.lock().get(&NODE).cloned().unwrap();
@@ -147,6 +149,7 @@ async fn a_client_that_is_dropped_while_it_seeks_a_node_leaves_no_connection() {
         let silence = Duration::from_millis(500);
         let nodes = Nodes::new([(NODE, address.to_string())].into(), &client, silence * 10, silence).unwrap();
         nodes.suspect(NODE);
+        nodes.seek(NODE);
         // The first try is over, and the second is under way.
         tokio::time::sleep(Duration::from_millis(500)).await;
         drop(nodes);
@@ -174,6 +177,7 @@ async fn a_node_that_is_slow_to_answer_is_given_time() {
     let nodes = Nodes::new([(NODE, silent.local_addr().unwrap().to_string())].into(), &client, DAY, DAY).unwrap();
     let begin = Instant::now();
     nodes.suspect(NODE);
+    nodes.seek(NODE);
     *nodes.lock()[&NODE].suspect_until() = Some(begin + DAY);
     let (mut packet, mut ids) = ([0; 1500], std::collections::BTreeSet::new());
     while ids.len() < 2 {
@@ -205,4 +209,53 @@ async fn a_client_that_the_leader_refuses_waits_and_stays_with_its_contact() {
     assert!((125..=250).contains(&wait.as_millis()), "{wait:?}");
     assert_eq!(search.next_node(&client), FOLLOWER);
     assert!(search.give_up().to_string().contains("node 1: full"));
+}
+
+/// All clients dialled a dead leader, just when they had to connect to the next one.
+#[tokio::test]
+async fn a_node_that_failed_is_only_sought_when_it_is_said_to_lead() {
+    let client = search::tests::client(DAY);
+    let slot = client.inner.nodes.lock()[&NODE].clone();
+    let request = Request::Status { group: raft_core::GroupId::FIRST };
+    let mut search = Search::new(&request, Copies::AreHarmless, Span::from_now(DAY));
+    search.judge(&client, NODE, Attempt::MaybeSent("silent".into()));
+    slot.suspect_until().replace(Instant::now() + DAY).expect("it is suspect");
+    for (named, is_sought) in [(NodeId(3), false), (NODE, true)] {
+        let hint = Some((named, "127.0.0.1:1".to_owned()));
+        search.judge(&client, NodeId(2), Attempt::Response(Response::NotLeader { hint }));
+        assert_eq!(slot.is_sought.load(Ordering::Relaxed), is_sought, "{named}");
+    }
+}
+
+/// How often a request with this time limit pauses before it dials another node, if the connected one always answers so.
+async fn pauses_before_dialling(limit: Duration, answer: impl Fn() -> Response) -> usize {
+    let ca = CertificateAuthority::generate(DAY).unwrap();
+    let tls = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
+    let (transport, _ends) = listening(&ca);
+    let addresses = [(NODE, transport.local_addr().unwrap().to_string()), (NodeId(2), "127.0.0.1:1".to_owned())];
+    let config = ClientConfig::new(addresses.into(), tls);
+    let client = Client::new(ClientConfig { attempt_timeout: DAY, ..config }).unwrap();
+    client.inner.nodes.link(NODE).await.expect("it is there");
+    let request = Request::Status { group: raft_core::GroupId::FIRST };
+    let mut search = Search::new(&request, Copies::AreHarmless, Span::from_now(limit));
+    for pauses in 0..10 {
+        search.asked.push(NODE);
+        search.judge(&client, NODE, Attempt::Response(answer()));
+        assert!(!client.next_contact(&search).await);
+        if client.inner.is_searching.load(Ordering::Relaxed) {
+            return pauses;
+        }
+        search.pause().await;
+    }
+    panic!("it never dials");
+}
+
+/// Clients dialled the loser of an election that was about to end.
+#[tokio::test]
+async fn dialling_other_nodes_is_put_off_only_during_an_election_and_if_there_is_time() {
+    let no_leader = || Response::NotLeader { hint: None };
+    assert_eq!(pauses_before_dialling(DAY, no_leader).await, 5);
+    assert_eq!(pauses_before_dialling(Duration::from_millis(50), no_leader).await, 0);
+    assert_eq!(pauses_before_dialling(DAY, || Response::NoGroup).await, 0);
+    assert_eq!(pauses_before_dialling(DAY, || Response::ShuttingDown).await, 0);
 }

@@ -62,13 +62,18 @@ impl Patience {
         self.refusals = 0;
     }
 
+    /// Whether the waits of [`after_all`](Self::after_all) have stopped doubling: after five of them, 78 to 155 ms in all.
+    pub(super) fn has_waited_often(&self) -> bool {
+        self.backoff == BACKOFF.1
+    }
+
     /// How long to wait after every node was asked in vain, by a request that has `lasted` so far and has some time
     /// `left`. `random` is between 0 and 1: half of the wait depends on it, so that many clients do not come back at the
     /// same moment.
     pub(super) fn after_all(&mut self, lasted: Duration, left: Duration, random: f64) -> Duration {
         // Not the first waits: the request may have spent its time on one silent node. Nor the last ones: a leader that
         // comes just in time is to be found.
-        let part = if self.backoff < BACKOFF.1 { Duration::ZERO } else { (lasted / PART).min(LONGEST).min(left / 2) };
+        let part = if self.has_waited_often() { (lasted / PART).min(LONGEST).min(left / 2) } else { Duration::ZERO };
         let wait = self.backoff.max(part).mul_f64(0.5 + random / 2.0);
         self.backoff = (self.backoff * 2).min(BACKOFF.1);
         wait

@@ -7,6 +7,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use tokio::task::JoinSet;
 
+use super::search::Search;
 use super::{Client, Inner};
 
 /// Time after which the next attempt begins, beside those that have not succeeded yet. Connecting to a node in the same
@@ -33,12 +34,13 @@ impl Client {
     }
 
     /// Chooses the node to ask next, unless there is a leader or a contact to ask. Returns `false` if there is none
-    /// that was not `asked` before.
+    /// that the `search` has not asked yet.
     ///
-    /// Nodes with a connection come first. When all of these were asked, the client connects to the others in the
-    /// background, but does not wait for them: some may be gone for good, and the connected ones will soon hear of an
-    /// election. It waits only if there is no connection at all.
-    pub(super) async fn next_contact(&self, asked: &[NodeId]) -> bool {
+    /// Nodes with a connection come first: they will soon hear of an election. When all of these were asked, the
+    /// client connects to the others in the background, unless it [awaits an election](Search::awaits_election). It does
+    /// not wait for them, since some may be gone for good, except if there is no connection at all.
+    pub(super) async fn next_contact(&self, search: &Search) -> bool {
+        let asked = &search.asked;
         if self.preferred().is_some() {
             return true;
         }
@@ -58,7 +60,9 @@ impl Client {
             self.contact_any(others).await;
             return contact.get().is_some();
         }
-        self.look_for(others);
+        if !search.awaits_election() {
+            self.look_for(others);
+        }
         false
     }
 

@@ -18,6 +18,9 @@ use super::{Client, Complaints, Error, Missing};
 /// election takes a moment.
 const DENIALS: u32 = 3;
 
+/// A request with less time left does not put off dialling other nodes.
+const TIME_TO_DIAL: Duration = Duration::from_secs(1);
+
 /// What became of one attempt.
 pub(super) enum Attempt {
     Response(Response),
@@ -79,6 +82,8 @@ pub(super) struct Search {
     patience: Patience,
     /// When to retry, if the last answer was that the node is busy.
     busy: Option<Duration>,
+    /// Whether the last answer was that the node does not lead.
+    was_not_leader: bool,
 }
 
 impl Search {
@@ -101,6 +106,7 @@ impl Search {
             asked_at: span.start,
             patience: Patience::new(),
             busy: None,
+            was_not_leader: false,
         }
     }
 
@@ -128,6 +134,7 @@ impl Search {
             Attempt::Response(Response::Busy { retry_after }) => Some(retry_after),
             _ => None,
         };
+        self.was_not_leader = matches!(attempt, Attempt::Response(Response::NotLeader { .. }));
         if self.busy.is_none() {
             self.patience.not_refused();
         }
@@ -176,6 +183,8 @@ impl Search {
                 }
                 if client.inner.nodes.is_suspect(leader) {
                     // The named leader failed just now, which this node does not know yet: there will be an election.
+                    // Or it is back, and has won it.
+                    client.inner.nodes.seek(leader);
                     client.turn_from(node);
                 } else {
                     client.inner.leader.set(leader);
@@ -234,7 +243,7 @@ impl Search {
         client.turn_from(node);
         // Not if the request had no time left, which says nothing about the node. Nor as long as the link is open, over
         // which other requests may still be served: it is closed when the node gives no sign of life. Nor if it has
-        // refused: it is there, and to dial it in the background would only add to its work.
+        // refused: it is there, and to seek it would only add to its work.
         let nodes = &client.inner.nodes;
         if !self.span.is_over() && !nodes.is_linked(node) && nodes.refusal(node).is_none() {
             nodes.suspect(node);
@@ -265,6 +274,13 @@ impl Search {
     /// Another node at once, until as many attempts were made as there are nodes.
     fn again(&mut self, client: &Client) -> Verdict {
         if self.tries < client.inner.nodes.count() { Verdict::Again } else { Verdict::AgainLater }
+    }
+
+    /// Whether it is best to wait until the connected nodes hear of an election, instead of dialling others.
+    ///
+    /// Not for long, since they may be cut off from the others; and only if there is time to dial afterwards.
+    pub(super) fn awaits_election(&self) -> bool {
+        self.was_not_leader && !self.patience.has_waited_often() && self.span.left() > TIME_TO_DIAL
     }
 
     pub(super) async fn pause(&mut self) {
