@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use raft_core::{GroupId, NodeId};
+use rand::Rng;
 
 use crate::handle::Raft;
 use crate::node::Node;
@@ -38,10 +39,7 @@ impl Served {
         }
         let found = Arc::new(node.group(group).await.ok()?);
         let mut known = self.lock();
-        // Forget stopped groups: on average a few are looked at for each one that is added, however many there are.
-        if rand::random_range(0..=known.len()) < SWEPT {
-            known.retain(|_, raft| !raft.has_stopped());
-        }
+        sweep(&mut known, &mut rand::rng(), |raft| raft.has_stopped());
         known.insert(group, found.clone());
         Some(found)
     }
@@ -57,5 +55,38 @@ impl Served {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Arc<Raft>>> {
         // Nothing in here can be left half done by a panic elsewhere.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Now and then forgets the groups that have stopped. A call looks at fewer than [`SWEPT`] groups on average, however
+/// many there are.
+fn sweep<T>(known: &mut BTreeMap<GroupId, T>, rng: &mut impl Rng, mut has_stopped: impl FnMut(&T) -> bool) {
+    if rng.random_range(0..=known.len()) < SWEPT {
+        known.retain(|_, group| !has_stopped(group));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::SeedableRng;
+    use rand::rngs::StdRng;
+
+    use super::*;
+
+    #[test]
+    fn stopped_groups_are_forgotten_without_a_look_at_all_groups_for_each_new_one() {
+        const OPEN: u64 = 1000;
+        const ALL: u64 = 20 * OPEN;
+        let (mut known, mut rng, mut looks) = (BTreeMap::new(), StdRng::seed_from_u64(1), 0);
+        for newest in 0..ALL {
+            sweep(&mut known, &mut rng, |group| {
+                looks += 1;
+                group + OPEN < newest
+            });
+            known.insert(GroupId(newest), newest);
+            assert!(known.len() as u64 <= 2 * OPEN, "{} groups are known", known.len());
+            assert!(known.contains_key(&GroupId(newest.saturating_sub(OPEN))), "it is still open");
+        }
+        assert!(looks < 2 * SWEPT as u64 * ALL, "{looks}");
     }
 }
