@@ -49,8 +49,8 @@ pub(crate) async fn pace(schedule: Schedule, lanes: Vec<Rc<dyn Line>>, meter: Rc
     let Schedule { rate, window, excess } = schedule;
     ensure!(rate > 0, "the rate must not be zero");
     let period = Duration::from_secs_f64(1.0 / rate as f64).max(FINEST_PERIOD);
-    let mut ticker = Ticker::new(period)?;
     let (begin, mut ticks, mut sent) = (Instant::now(), 0u32, 0u64);
+    let mut ticker = Ticker::new(begin, period)?;
     let mut turn = lanes.iter().cycle();
     loop {
         ticker.tick().await?;

@@ -1,10 +1,11 @@
 //! A clock that ticks more finely than the runtime's milliseconds.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-/// Ticks at a fixed period. Missed ticks are not made up for, so callers must look at the time.
+/// Ticks at fixed periods after an origin, never earlier. Missed ticks are not made up for, so callers must look at
+/// the time.
 pub(crate) struct Ticker {
     #[cfg(target_os = "linux")]
     timer: tokio::io::unix::AsyncFd<std::os::fd::OwnedFd>,
@@ -15,13 +16,15 @@ pub(crate) struct Ticker {
 #[cfg(target_os = "linux")]
 impl Ticker {
     /// Begins to tick. Must be called within a tokio runtime.
-    pub(crate) fn new(period: Duration) -> Result<Self> {
-        use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
+    pub(crate) fn new(origin: Instant, period: Duration) -> Result<Self> {
+        use rustix::time::{ClockId, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec};
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = rustix::time::timerfd_create(TimerfdClockId::Monotonic, flags).context("no timer")?;
-        let period = Timespec { tv_sec: period.as_secs().try_into()?, tv_nsec: i64::from(period.subsec_nanos()) };
-        let schedule = Itimerspec { it_interval: period, it_value: period };
-        rustix::time::timerfd_settime(&timer, TimerfdTimerFlags::empty(), &schedule)
+        // `Instant` hides its reading of this clock. In this order, a delay between the two makes no tick early.
+        let (elapsed, now) = (origin.elapsed(), rustix::time::clock_gettime(ClockId::Monotonic));
+        let period = Timespec::try_from(period)?;
+        let schedule = Itimerspec { it_interval: period, it_value: now - Timespec::try_from(elapsed)? + period };
+        rustix::time::timerfd_settime(&timer, TimerfdTimerFlags::ABSTIME, &schedule)
             .context("the timer does not start")?;
         // The replacement for `AsyncFd::new` is unsafe, because the type of a descriptor might close it in the
         // meantime. `OwnedFd` does not.
@@ -48,9 +51,9 @@ impl Ticker {
 #[cfg(not(target_os = "linux"))]
 impl Ticker {
     /// Begins to tick. Must be called within a tokio runtime.
-    pub(crate) fn new(period: Duration) -> Result<Self> {
+    pub(crate) fn new(origin: Instant, period: Duration) -> Result<Self> {
         let period = period.max(Duration::from_millis(1));
-        let mut timer = tokio::time::interval(period);
+        let mut timer = tokio::time::interval_at((origin + period).into(), period);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         Ok(Ticker { timer })
     }
@@ -70,14 +73,28 @@ mod tests {
     fn ticks_take_their_time_and_no_more() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let took = runtime.block_on(async {
-            let begin = std::time::Instant::now();
-            let mut ticker = Ticker::new(Duration::from_millis(2)).unwrap();
+            let begin = Instant::now();
+            let mut ticker = Ticker::new(begin, Duration::from_millis(2)).unwrap();
             for _ in 0..10 {
                 ticker.tick().await.unwrap();
             }
             begin.elapsed()
         });
         // A busy machine may miss ticks, never hasten them; the upper bound only catches a clock that stands still.
-        assert!(took >= Duration::from_millis(18) && took < Duration::from_secs(10), "{took:?}");
+        assert!(took >= Duration::from_millis(20) && took < Duration::from_secs(10), "{took:?}");
+    }
+
+    /// An open loop whose ticks came just before its requests were due sent each of them a whole period late.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn ticks_count_from_the_origin_however_late_the_timer_is_set() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let _inside = runtime.enter();
+        let (origin, period) = (Instant::now(), Duration::from_hours(1));
+        std::thread::sleep(Duration::from_millis(500));
+        let ticker = Ticker::new(origin, period).unwrap();
+        let left = Duration::try_from(rustix::time::timerfd_gettime(&ticker.timer).unwrap().it_value).unwrap();
+        assert!(left + origin.elapsed() >= period, "early: {left:?}");
+        assert!(left + Duration::from_millis(250) < period, "late: {left:?}");
     }
 }
