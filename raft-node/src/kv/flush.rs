@@ -12,6 +12,7 @@ use rocksdb::{DB, WriteBatch};
 use super::buffer::Buffer;
 use super::layout::{applied_entry, data_key, session_key, stored_value, write_options};
 use super::open::KvError;
+use super::spread::{Spread, Urgency};
 use crate::background::{self, BIT};
 
 /// A buffer that takes no more changes, and the last entry that it contains.
@@ -65,6 +66,7 @@ pub(super) struct Flusher {
     failure: Arc<OnceLock<String>>,
     /// When the last flush was begun.
     began: Instant,
+    urgency: Arc<Urgency>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -73,12 +75,13 @@ impl Flusher {
         let (queue, tasks) = channel::<Task>();
         let (report, done) = channel();
         let failure = Arc::new(OnceLock::new());
-        let (place, remember) = (dir.clone(), failure.clone());
+        let urgency = Arc::<Urgency>::default();
+        let (place, remember, its_urgency) = (dir.clone(), failure.clone(), urgency.clone());
         let thread = Builder::new().name("kv-flusher".into()).spawn(move || {
             background::yield_to_others();
             for task in tasks {
                 let Task::Write(full) = task else { continue };
-                let result = write(&db, &full).map_err(|source| {
+                let result = write(&db, &full, &its_urgency).map_err(|source| {
                     remember.get_or_init(|| source.to_string());
                     KvError::Database { dir: place.clone(), doing: "flushing", source }
                 });
@@ -88,13 +91,19 @@ impl Flusher {
                 }
             }
         })?;
-        Ok(Flusher { dir, queue: Some(queue), done, failure, began: Instant::now(), thread: Some(thread) })
+        Ok(Flusher { dir, queue: Some(queue), done, failure, began: Instant::now(), urgency, thread: Some(thread) })
     }
 
     pub(super) fn begin(&mut self, full: Full) {
         self.began = Instant::now();
+        self.urgency.reset();
         // If the thread is gone, `poll` and `wait` say so.
         let _ = self.queue.as_ref().map(|queue| queue.send(Task::Write(full)));
+    }
+
+    /// Of the flush that was begun.
+    pub(super) fn urgency(&self) -> &Urgency {
+        &self.urgency
     }
 
     /// Drops a buffer that nobody needs any more.
@@ -122,6 +131,7 @@ impl Flusher {
 
     /// Waits for the outcome of the flush that was begun.
     pub(super) fn wait(&self) -> Result<(), KvError> {
+        self.urgency.hurry();
         self.done.recv().unwrap_or_else(|_| Err(self.gone()))
     }
 
@@ -134,6 +144,7 @@ impl Flusher {
 impl Drop for Flusher {
     fn drop(&mut self) {
         self.queue = None;
+        self.urgency.hurry();
         if let Some(thread) = self.thread.take() {
             // If it panicked, `poll` and `wait` have said so.
             let _ = thread.join();
@@ -143,7 +154,7 @@ impl Drop for Flusher {
 
 /// Writes the changes, the sessions and the applied index in one batch, so that a crash leaves all of them or none;
 /// then flushes, which makes them durable.
-fn write(db: &DB, full: &Full) -> Result<(), rocksdb::Error> {
+fn write(db: &DB, full: &Full, urgency: &Arc<Urgency>) -> Result<(), rocksdb::Error> {
     let mut batch = WriteBatch::with_capacity_bytes(full.buffer.bytes());
     let (mut key, mut value, mut offered) = (Vec::new(), Vec::new(), 0);
     for (name, change) in full.buffer.in_order() {
@@ -169,6 +180,7 @@ fn write(db: &DB, full: &Full) -> Result<(), rocksdb::Error> {
     }
     let (key, value) = applied_entry(full.space, full.applied);
     batch.put(key, value);
+    let _spread = Spread::begin(urgency, batch.len(), batch.size_in_bytes());
     db.write_opt(batch, &write_options())?;
     db.flush()
 }

@@ -30,6 +30,7 @@ mod scan;
 #[cfg(test)]
 mod simulated;
 mod snapshot;
+mod spread;
 mod staging;
 mod store;
 mod tables;

@@ -12,6 +12,7 @@ use rocksdb::{
 
 use super::collector::Usage;
 use super::layout::{PREFIX, group_key, write_options};
+use super::spread;
 
 /// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2.
 const FORMAT: u32 = 2;
@@ -325,8 +326,10 @@ const PIECE_BYTES: u64 = 256 << 10;
 /// Otherwise they fill the disk's queue, and a sync of the log waits behind all of that. (The last MiB of a file is
 /// still written at once.)
 fn writing_in_pieces() -> Options {
-    // This option has no setter. A test checks that RocksDB knows it.
-    let mut db = Options::default().get_options_from_string("strict_bytes_per_sync=true").unwrap_or_default();
+    // These options have no setters. Tests check that RocksDB knows them. The second one keeps iterators as they are
+    // without the prefix extractor that spreads flushes.
+    let options = "strict_bytes_per_sync=true;prefix_seek_opt_in_only=true";
+    let mut db = Options::default().get_options_from_string(options).unwrap_or_default();
     db.set_bytes_per_sync(PIECE_BYTES);
     db.set_writable_file_max_buffer_size(PIECE_BYTES);
     db
@@ -375,6 +378,7 @@ pub(super) fn database_options(options: &KvOptions) -> Options {
     db.set_target_file_size_multiplier(2);
     db.set_compression_type(DBCompressionType::Lz4);
     separate_large_values(&mut db, &cache);
+    spread::enable(&mut db);
     db.set_max_background_jobs(2);
     // One thread writes, so concurrent inserts would cost and bring nothing.
     db.set_allow_concurrent_memtable_write(false);
@@ -402,6 +406,11 @@ mod tests {
     #[test]
     fn background_work_waits_for_each_piece() {
         assert!(saved_options().contains("strict_bytes_per_sync=true"));
+    }
+
+    #[test]
+    fn iterators_ignore_the_prefix_extractor() {
+        assert!(saved_options().contains("prefix_seek_opt_in_only=true"));
     }
 
     #[test]

@@ -194,7 +194,9 @@ impl KvStore {
         if self.flushing.is_none() {
             return Ok(());
         }
-        let outcome = match brake(before, self.fill()) {
+        let after = self.fill();
+        self.flusher.urgency().next_is(after);
+        let outcome = match brake(before, after) {
             Brake::Off => self.flusher.poll(),
             Brake::Share(share) => self.flusher.wait_a_while(share),
             Brake::Full => Some(self.flusher.wait()),
@@ -447,6 +449,7 @@ impl StateMachine for KvStore {
         self.poll_flush()?;
         // Holds back the next buffer. Otherwise, under load, one might be under way whenever this is called.
         self.cut_is_wanted = self.flushing.is_some();
+        self.flusher.urgency().hurry();
         Ok(!self.cut_is_wanted)
     }
 

@@ -465,6 +465,21 @@ fn a_cut_finds_its_moment_however_much_is_written() {
     assert!(store.flushing.is_some(), "nobody cuts, and there is no end to it");
 }
 
+#[test]
+fn a_flush_learns_how_soon_it_is_needed() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = KvOptions { write_buffer_bytes: 30_000, ..KvOptions::default() };
+    let mut store = KvStore::open(dir.path(), &identity(), &options).unwrap();
+    let percent = |store: &KvStore| (store.flusher.urgency().share() * 100.0) as u32;
+    store.flushing = Some(Arc::default());
+    apply(&mut store, &[put(b"k", &[7; 10_000])]);
+    let (by_writes, _, by_a_cut) = (percent(&store), store.can_cut(), percent(&store));
+    store.flushing = None;
+    store.persist().unwrap();
+    let (at_first, _, by_waiting) = (percent(&store), store.flush(), percent(&store));
+    assert_eq!([by_writes, by_a_cut, at_first, by_waiting], [50, 100, 0, 100]);
+}
+
 /// The flush in this test never ends.
 #[test]
 fn writes_slow_down_beside_a_slow_flush_and_not_on_the_thread_of_the_loop() {

@@ -1,0 +1,222 @@
+//! Spreads a flush over the time that is left until the next one.
+//!
+//! RocksDB writes a buffer as fast as it can. For that tenth of a second, each step of a sync of the log finds the disk
+//! busy with another piece. So RocksDB's thread rests after each [`PIECE`], unless the flush is [needed](Urgency) sooner.
+//!
+//! RocksDB's rate limiter is no way to do that: its rate is fixed, and it waits by the wall clock. But a flush asks the
+//! *prefix extractor* about each key that it writes. The one of this module finds no prefix in any key, and takes its
+//! time to say so.
+
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rocksdb::{Options, SliceTransform};
+
+use crate::background::PIECE;
+
+/// Rate of a flush that nothing waits for, in bytes of the buffer a second.
+const BYTES_PER_SECOND: f64 = 24e6;
+/// A buffer so large that it would take longer than this is written faster: the log's compaction waits for it.
+const LONGEST: Duration = Duration::from_secs(5);
+/// A flush is to be done when the next buffer is this full. The rest is a reserve for a disk that stalls.
+const DONE_AT: f64 = 2.0 / 3.0;
+/// Longest time for which a resting flush does not notice that it is needed.
+const NAP: Duration = Duration::from_millis(3);
+/// Parts of a flush, in which [`Urgency`] counts.
+const PARTS: u32 = 1 << 16;
+
+/// The flushes of all stores in this process. The bindings let a prefix extractor have no state of its own.
+static FLUSHES: Mutex<Flushes> = Mutex::new(Flushes(Vec::new()));
+
+thread_local! {
+    /// Whether RocksDB flushes on this thread. Compactions and reads use the prefix extractor, too. Without `/proc`, no
+    /// flush is spread.
+    static IS_FLUSHING: bool =
+        std::fs::read_to_string("/proc/thread-self/comm").is_ok_and(|name| name.starts_with("rocksdb:high"));
+}
+
+/// How much of a store's present flush should be done by now. Up to there it does not rest.
+#[derive(Debug, Default)]
+pub(super) struct Urgency(AtomicU32);
+
+impl Urgency {
+    /// A new flush begins.
+    pub(super) fn reset(&self) {
+        self.0.store(0, Relaxed);
+    }
+
+    /// Notes how full the next buffer is; 1 is full.
+    pub(super) fn next_is(&self, fill: f64) {
+        self.0.fetch_max((fill / DONE_AT * f64::from(PARTS)) as u32, Relaxed);
+    }
+
+    /// Somebody waits for the flush.
+    pub(super) fn hurry(&self) {
+        self.0.store(PARTS, Relaxed);
+    }
+
+    /// From 0 on; 1 and more mean all of it.
+    pub(super) fn share(&self) -> f64 {
+        f64::from(self.0.load(Relaxed)) / f64::from(PARTS)
+    }
+}
+
+/// The progress of one flush. Only keys can be counted, so all are taken to have values of the same size.
+#[derive(Debug)]
+struct Flush {
+    urgency: Arc<Urgency>,
+    keys: usize,
+    written: usize,
+    keys_per_piece: usize,
+    time_per_piece: Duration,
+    /// When the present piece was begun.
+    piece_began: Instant,
+}
+
+impl Flush {
+    fn new(urgency: Arc<Urgency>, keys: usize, bytes: usize, now: Instant) -> Self {
+        let bytes_per_key = (bytes / keys.max(1)).max(1);
+        let keys_per_piece = PIECE.div_ceil(bytes_per_key);
+        let rate = BYTES_PER_SECOND.max(bytes as f64 / LONGEST.as_secs_f64());
+        let time_per_piece = Duration::from_secs_f64((keys_per_piece * bytes_per_key) as f64 / rate);
+        Flush { urgency, keys, written: 0, keys_per_piece, time_per_piece, piece_began: now }
+    }
+
+    /// What is left of the rest after a piece. Time that a piece took too long is not made up for.
+    fn rest(&self, now: Instant) -> Duration {
+        let is_ahead = self.written < self.keys && self.written as f64 > self.urgency.share() * self.keys as f64;
+        if is_ahead { (self.piece_began + self.time_per_piece).saturating_duration_since(now) } else { Duration::ZERO }
+    }
+}
+
+/// Flushes that are under way. RocksDB has one thread for all of them, so none rests while there is another.
+#[derive(Debug)]
+struct Flushes(Vec<Flush>);
+
+impl Flushes {
+    /// Counts a key, for each flush that it may belong to. Returns whether it ends a piece of the only one.
+    fn count(&mut self) -> bool {
+        self.0.iter_mut().for_each(|flush| flush.written += 1);
+        matches!(&self.0[..], [flush] if flush.written.is_multiple_of(flush.keys_per_piece))
+    }
+
+    /// After a piece: how long to sleep before asking again. `None`: the next piece begins.
+    fn nap(&mut self, now: Instant) -> Option<Duration> {
+        let [flush] = &mut self.0[..] else { return None };
+        let rest = flush.rest(now);
+        if rest.is_zero() {
+            flush.piece_began = now;
+            return None;
+        }
+        Some(rest.min(NAP))
+    }
+}
+
+fn flushes() -> MutexGuard<'static, Flushes> {
+    // Nothing panics half-way through a change.
+    FLUSHES.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A flush is spread as long as this lives.
+pub(super) struct Spread(Arc<Urgency>);
+
+impl Spread {
+    /// For a flush of so many `keys`, which have so many `bytes` with their values.
+    pub(super) fn begin(urgency: &Arc<Urgency>, keys: usize, bytes: usize) -> Self {
+        flushes().0.push(Flush::new(urgency.clone(), keys, bytes, Instant::now()));
+        Spread(urgency.clone())
+    }
+}
+
+impl Drop for Spread {
+    fn drop(&mut self) {
+        flushes().0.retain(|flush| !Arc::ptr_eq(&flush.urgency, &self.0));
+    }
+}
+
+/// Lets the flushes of a database be spread.
+pub(super) fn enable(options: &mut Options) {
+    options.set_prefix_extractor(SliceTransform::create("raft.NoPrefix", |key| key, Some(has_prefix)));
+}
+
+fn has_prefix(_key: &[u8]) -> bool {
+    if IS_FLUSHING.with(|is| *is) && flushes().count() {
+        let next_nap = || flushes().nap(Instant::now());
+        while let Some(nap) = next_nap() {
+            std::thread::sleep(nap);
+        }
+    }
+    false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Writes the first of the flushes, each of `keys` values of 4000 bytes, in virtual time and at 400 MB/s. Before each
+    /// step, `meanwhile` gets the time so far. Returns the milliseconds that it took, and the most keys between two rests.
+    fn run(flushes: usize, keys: usize, meanwhile: impl Fn(Duration, &Urgency)) -> (u128, usize) {
+        let (urgency, begin) = (Arc::<Urgency>::default(), Instant::now());
+        let mut flushes =
+            Flushes((0..flushes).map(|_| Flush::new(urgency.clone(), keys, keys * 4000, begin)).collect());
+        let (mut time, mut row, mut longest_row) = (Duration::ZERO, 0, 0);
+        for _ in 0..keys {
+            (time, row) = (time + MS / 100, row + 1);
+            longest_row = longest_row.max(row);
+            meanwhile(time, &urgency);
+            let is_piece = flushes.count();
+            while is_piece && let Some(nap) = flushes.nap(begin + time) {
+                (time, row) = (time + nap, 0);
+                meanwhile(time, &urgency);
+            }
+        }
+        (time.as_millis(), longest_row)
+    }
+
+    #[test]
+    fn a_flush_that_is_not_needed_rests_after_each_piece_but_not_for_ever() {
+        let (took, row) = run(1, 6000, |_, _| {});
+        assert!((990..=1000).contains(&took) && row == 17, "24 MB in {took} ms, {row} keys in a row");
+        let (took, _) = run(1, 300_000, |_, _| {});
+        assert!((4990..=5000).contains(&took), "1200 MB in {took} ms");
+    }
+
+    #[test]
+    fn a_flush_is_done_before_the_next_buffer_is_full() {
+        let filled_in = |full: Duration| run(1, 6000, |time, urgency| urgency.next_is(time.div_duration_f64(full)));
+        let (took, row) = filled_in(600 * MS);
+        assert!((390..=405).contains(&took) && row <= 4 * 17, "{took} ms, {row} keys in a row");
+        assert_eq!(filled_in(80 * MS), (60, 6000), "the disk only just keeps up");
+    }
+
+    #[test]
+    fn a_flush_does_not_rest_while_somebody_waits_for_it_or_for_its_thread() {
+        let (took, _) = run(1, 6000, |time, urgency| {
+            if time >= 100 * MS {
+                urgency.hurry();
+            }
+            urgency.next_is(0.0);
+        });
+        assert!((150..=160).contains(&took), "{took} ms");
+        assert_eq!(run(2, 6000, |_, _| {}), (60, 6000));
+    }
+
+    /// Neither is promised by RocksDB: that a flush asks about each key, nor the name of its thread.
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn the_keys_of_a_real_flush_are_seen() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = super::super::open::database_options(&super::super::KvOptions::default());
+        let (db, urgency) = (rocksdb::DB::open(&options, dir.path()).unwrap(), Arc::default());
+        let written = || flushes().0.iter().find(|it| Arc::ptr_eq(&it.urgency, &urgency)).map(|it| it.written);
+        (0..100u8).for_each(|key| db.put([key], [key; 5000]).unwrap());
+        let spread = Spread::begin(&urgency, 100, 500_000);
+        db.flush().unwrap();
+        assert!(written() >= Some(100), "{:?}; other tests can only add to it", written());
+        drop(spread);
+        assert_eq!(written(), None);
+    }
+}
