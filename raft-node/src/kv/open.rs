@@ -12,7 +12,7 @@ use rocksdb::{
 
 use super::collector::Usage;
 use super::layout::{PREFIX, group_key, write_options};
-use super::spread;
+use super::spread::{self, Spread};
 
 /// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2.
 const FORMAT: u32 = 2;
@@ -256,6 +256,7 @@ fn check_identity(db: &DB, dir: &Path, expected: &KvIdentity) -> Result<(), KvEr
         let mut batch = WriteBatch::default();
         batch.put(key, encode(NEW, expected));
         db.write_opt(batch, &write_options()).map_err(database("writing the identity"))?;
+        let _at_once = Spread::none();
         // Without a write-ahead log, only a flush makes it durable.
         return db.flush().map_err(database("flushing the identity"));
     };

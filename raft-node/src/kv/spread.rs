@@ -30,8 +30,8 @@ const PARTS: u32 = 1 << 16;
 static FLUSHES: Mutex<Flushes> = Mutex::new(Flushes(Vec::new()));
 
 thread_local! {
-    /// Whether RocksDB flushes on this thread. Compactions and reads use the prefix extractor, too. Without `/proc`, no
-    /// flush is spread.
+    /// Whether RocksDB flushes on this thread. Compactions and reads use the prefix extractor, too. RocksDB names its
+    /// threads only with glibc; elsewhere no flush is spread.
     static IS_FLUSHING: bool =
         std::fs::read_to_string("/proc/thread-self/comm").is_ok_and(|name| name.starts_with("rocksdb:high"));
 }
@@ -127,6 +127,12 @@ impl Spread {
         flushes().0.push(Flush::new(urgency.clone(), keys, bytes, Instant::now()));
         Spread(urgency.clone())
     }
+
+    /// For flushes that the caller waits for. They do not rest, nor does that of another store, which may be in their
+    /// way.
+    pub(super) fn none() -> Self {
+        Spread::begin(&Arc::default(), 0, 0)
+    }
 }
 
 impl Drop for Spread {
@@ -205,7 +211,7 @@ mod tests {
     }
 
     /// Neither is promised by RocksDB: that a flush asks about each key, nor the name of its thread.
-    #[cfg(target_os = "linux")]
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
     #[test]
     fn the_keys_of_a_real_flush_are_seen() {
         let dir = tempfile::tempdir().unwrap();

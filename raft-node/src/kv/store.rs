@@ -19,6 +19,7 @@ use super::lookup::{self, Reach};
 use super::open::{self, KvError, KvIdentity, KvOptions};
 use super::recent::Recent;
 use super::snapshot::{self, KvCut, NoCut};
+use super::spread::Spread;
 use super::staging::{Content, Staging};
 use super::tables;
 use super::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
@@ -227,6 +228,7 @@ impl KvStore {
     /// Replaces the state by a snapshot that was made into files.
     fn take_over(&mut self, meta: &SnapshotMeta, (space, files): Content) -> Result<(), KvError> {
         self.finish_flush()?;
+        let _at_once = Spread::none();
         files.ingest(&self.db).map_err(|e| self.database("restoring", e))?;
         snapshot::switch(self, &self.identity, space, meta)?;
         // From here on the new state counts, and nothing of the old one must be written any more.
