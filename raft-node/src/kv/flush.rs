@@ -218,6 +218,20 @@ mod tests {
         }
     }
 
+    /// Neither is promised by RocksDB: that a flush asks about each key, nor the name of its thread.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[test]
+    fn a_buffer_is_spread_key_by_key_while_it_is_flushed() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = super::super::open::database_options(&super::super::KvOptions::default());
+        let (db, mut buffer) = (DB::open(&options, dir.path()).unwrap(), Buffer::default());
+        (0..100u8).for_each(|key| buffer.put(&[key], 1, &[key; 5000]));
+        let full = Full { space: GroupId::FIRST, buffer: Arc::new(buffer), applied: LogId::ZERO };
+        write(&db, &full, &Arc::default()).unwrap();
+        let ended = super::super::spread::ENDED.take();
+        assert!(matches!(ended[..], [(101, 101..)]), "the keys and the applied index: {ended:?}");
+    }
+
     #[test]
     fn the_buffer_never_grows_beyond_twice_its_limit() {
         assert_eq!([brake(0.0, 2.0), brake(1.9, 2.0), brake(3.0, 3.0)], [Brake::Full; 3]);

@@ -205,6 +205,19 @@ fn what_was_staged_counts_when_it_is_taken_over_and_goes_when_it_is_not() {
     }
 }
 
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[test]
+fn no_flush_of_another_store_rests_in_the_way_of_a_new_store_or_of_a_restore() {
+    use super::super::spread::ENDED;
+
+    let (_dir, mut store, snapshot) = bench();
+    let ended = ENDED.take();
+    assert!(matches!(ended[..], [(0, 1..), (0, 1..)]), "the identities of two new stores: {ended:?}");
+    store.restore(&meta(50), &mut &snapshot[..]).unwrap();
+    let ended = ENDED.take();
+    assert!(matches!(ended[..], [(0, 3..)]), "the three keys of the switch: {ended:?}");
+}
+
 #[test]
 fn the_files_of_a_restore_that_a_crash_ended_are_cleared_away() {
     let (dir, store, _) = bench();

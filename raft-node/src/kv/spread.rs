@@ -36,6 +36,13 @@ thread_local! {
         std::fs::read_to_string("/proc/thread-self/comm").is_ok_and(|name| name.starts_with("rocksdb:high"));
 }
 
+#[cfg(test)]
+thread_local! {
+    /// For each [`Spread`] that ended on this thread: the keys that it was begun for, and those that were flushed
+    /// meanwhile. Other tests can only add to the latter.
+    pub(super) static ENDED: std::cell::RefCell<Vec<(usize, usize)>> = const { std::cell::RefCell::new(Vec::new()) };
+}
+
 /// How much of a store's present flush should be done by now. Up to there it does not rest.
 #[derive(Debug, Default)]
 pub(super) struct Urgency(AtomicU32);
@@ -137,7 +144,13 @@ impl Spread {
 
 impl Drop for Spread {
     fn drop(&mut self) {
-        flushes().0.retain(|flush| !Arc::ptr_eq(&flush.urgency, &self.0));
+        let mut flushes = flushes();
+        let is_ours = |flush: &Flush| Arc::ptr_eq(&flush.urgency, &self.0);
+        #[cfg(test)]
+        ENDED.with_borrow_mut(|all| {
+            all.extend(flushes.0.iter().filter(|it| is_ours(it)).map(|it| (it.keys, it.written)))
+        });
+        flushes.0.retain(|flush| !is_ours(flush));
     }
 }
 
@@ -208,21 +221,5 @@ mod tests {
         });
         assert!((150..=160).contains(&took), "{took} ms");
         assert_eq!(run(2, 6000, |_, _| {}), (60, 6000));
-    }
-
-    /// Neither is promised by RocksDB: that a flush asks about each key, nor the name of its thread.
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    #[test]
-    fn the_keys_of_a_real_flush_are_seen() {
-        let dir = tempfile::tempdir().unwrap();
-        let options = super::super::open::database_options(&super::super::KvOptions::default());
-        let (db, urgency) = (rocksdb::DB::open(&options, dir.path()).unwrap(), Arc::default());
-        let written = || flushes().0.iter().find(|it| Arc::ptr_eq(&it.urgency, &urgency)).map(|it| it.written);
-        (0..100u8).for_each(|key| db.put([key], [key; 5000]).unwrap());
-        let spread = Spread::begin(&urgency, 100, 500_000);
-        db.flush().unwrap();
-        assert!(written() >= Some(100), "{:?}; other tests can only add to it", written());
-        drop(spread);
-        assert_eq!(written(), None);
     }
 }
