@@ -222,4 +222,12 @@ mod tests {
         assert!((150..=160).contains(&took), "{took} ms");
         assert_eq!(run(2, 6000, |_, _| {}), (60, 6000));
     }
+
+    /// One that stayed would keep all later ones from resting.
+    #[test]
+    fn a_flush_that_has_ended_is_forgotten() {
+        let urgency = Arc::default();
+        drop(Spread::begin(&urgency, 0, 0));
+        assert_eq!(Arc::strong_count(&urgency), 1);
+    }
 }
