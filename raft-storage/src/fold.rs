@@ -66,6 +66,9 @@ impl Effect {
 
 /// Groups segments into records, and calls `each` for every one: as many entries as fit into `max_bytes`, at least one.
 pub(crate) fn pack(segments: Vec<Segment>, max_bytes: usize, mut each: impl FnMut(&[Segment])) {
+    if !segments.is_empty() && segments.iter().map(Segment::byte_len).sum::<usize>() <= max_bytes {
+        return each(&segments);
+    }
     let mut open: Vec<Segment> = Vec::new();
     let mut size = 0;
     for mut rest in segments {

@@ -244,22 +244,22 @@ impl RocksStorage {
     /// Applies a batch to the outlines, then writes it with one sync. After an error the outlines may be ahead of the
     /// disk: the caller poisons the storage.
     fn write_synced(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
-        let mut effects: BTreeMap<GroupId, (LogIndex, Effect)> = BTreeMap::new();
-        for (group, write) in batch {
-            let outline = &mut self.groups.entry(*group).or_default().outline;
-            let (_, effect) = effects.entry(*group).or_insert_with(|| (outline.last_index, Effect::default()));
-            let replaced = outline::advance(outline, *group, write)?;
-            effect.absorb(write, replaced);
-        }
         let payload: usize = batch.iter().map(|(_, write)| write.entries.byte_len() + 128).sum();
         let (log, meta) = (column(&self.db, LOG)?, column(&self.db, META)?);
         let mut changes = Changes::new(&self.db, log, meta, payload, &mut self.scratch, self.record_limit);
         let (mut moved, mut cut) = (Vec::new(), Vec::new());
-        for (group, (stored_last, effect)) in effects {
+        // Group by group, so that each is looked up once. The writes of a group stay in their order.
+        let mut sorted: Vec<_> = batch.iter().map(|(group, write)| (*group, write)).collect();
+        sorted.sort_by_key(|(group, _)| *group);
+        for writes in sorted.chunk_by(|(one, _), (other, _)| one == other) {
+            let (group, _) = writes[0];
+            let state = self.groups.entry(group).or_default();
+            let (stored_last, mut effect) = (state.outline.last_index, Effect::default());
+            for (_, write) in writes {
+                effect.absorb(write, outline::advance(&mut state.outline, group, write)?);
+            }
             moved.extend(effect.start.is_some().then_some(group));
             cut.extend((effect.replaced || effect.cut.is_some()).then_some(group));
-            // The loop above made the entry.
-            let state = self.groups.entry(group).or_default();
             changes.add(group, state, stored_last, effect)?;
         }
         let Changes { batch: changes, entries, mut purged, .. } = changes;

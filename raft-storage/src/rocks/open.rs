@@ -41,7 +41,8 @@ fn open_database(dir: &Path, options: &Options) -> Result<DB, StorageError> {
     } else {
         check_leftovers(dir)?;
     }
-    let families = [LOG, META].map(|name| ColumnFamilyDescriptor::new(name, options.column_family()));
+    let families = [(LOG, options.log_family()), (META, options.meta_family())];
+    let families = families.map(|(name, options)| ColumnFamilyDescriptor::new(name, options));
     DB::open_cf_descriptors(&options.database(), dir, families).map_err(|error| open_error(dir, error))
 }
 

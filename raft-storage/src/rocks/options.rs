@@ -97,8 +97,18 @@ impl Options {
         db
     }
 
-    pub(crate) fn column_family(&self) -> rocksdb::Options {
-        let mut cf = rocksdb::Options::default();
+    /// For the entries. The memtable remembers where the last record of each group went, whose id is the first 8 bytes
+    /// of a key: the next one belongs right behind it. This option has no setter either.
+    pub(crate) fn log_family(&self) -> rocksdb::Options {
+        let hint = "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.8";
+        self.column_family(rocksdb::Options::default().get_options_from_string(hint).unwrap_or_default())
+    }
+
+    pub(crate) fn meta_family(&self) -> rocksdb::Options {
+        self.column_family(rocksdb::Options::default())
+    }
+
+    fn column_family(&self, mut cf: rocksdb::Options) -> rocksdb::Options {
         cf.set_compression_type(DBCompressionType::None);
         cf.set_write_buffer_size(self.write_buffer_bytes);
         cf.set_max_write_buffer_number(int(self.max_write_buffers.max(2)));
@@ -124,11 +134,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn background_work_waits_for_each_piece() {
+    fn rocksdb_knows_the_options_that_have_no_setter() {
         let dir = tempfile::tempdir().unwrap();
-        let _db = rocksdb::DB::open(&Options::default().database(), dir.path()).unwrap();
+        let identity = crate::Identity::new("test", raft_core::NodeId(1));
+        drop(crate::RocksStorage::open(dir.path(), &identity, &Options::default()).unwrap());
         let files = fs::read_dir(dir.path()).unwrap().map(Result::unwrap);
-        let mut saved = files.filter(|file| file.file_name().to_string_lossy().starts_with("OPTIONS-"));
-        assert!(fs::read_to_string(saved.next().unwrap().path()).unwrap().contains("strict_bytes_per_sync=true"));
+        let saved = files.filter(|file| file.file_name().to_string_lossy().starts_with("OPTIONS-"));
+        let saved = fs::read_to_string(saved.map(|file| file.path()).max().unwrap()).unwrap();
+        assert!(saved.contains("strict_bytes_per_sync=true"));
+        let log = saved.split("[CFOptions").find(|family| family.starts_with(" \"log\"")).unwrap();
+        assert!(log.contains("memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.8"), "{log}");
     }
 }
