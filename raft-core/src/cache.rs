@@ -9,9 +9,6 @@ use crate::types::LogIndex;
 ///
 /// Measured with 40-byte entries in segments of their own, where the entries are a fifth of the memory in use.
 const BESIDE_ENTRIES: usize = 200;
-/// Entries that all members have take no more than one part in this many of the cache's limit. If they filled all of
-/// it, a thousand groups would take gigabytes.
-const SPARE_PART: usize = 512;
 
 /// The newest entries of the log, as contiguous segments, the oldest first.
 ///
@@ -90,12 +87,12 @@ impl Cache {
         Some(segment)
     }
 
-    /// Drops `most` segments at most that end at or before `spare`, while more than a small part of `max_bytes` is in use.
+    /// Drops `most` segments at most that end at or before `spare`, while more than `reserve` bytes are in use.
+    /// `max_bytes` is the cache's limit.
     #[inline]
-    pub(crate) fn drop_spare(&mut self, spare: LogIndex, max_bytes: usize, most: usize) {
+    pub(crate) fn drop_spare(&mut self, spare: LogIndex, reserve: usize, max_bytes: usize, most: usize) {
         for _ in 0..most {
-            if self.footprint() <= max_bytes / SPARE_PART || self.front().is_none_or(|front| front.last_index() > spare)
-            {
+            if self.footprint() <= reserve || self.front().is_none_or(|front| front.last_index() > spare) {
                 return;
             }
             let Some(segment) = self.pop_front() else { return };

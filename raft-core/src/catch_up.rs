@@ -115,7 +115,7 @@ impl Raft {
         // A majority always has what is committed. But if one of them answers heartbeats while its disk hangs, commits
         // stand still. That they are slow is no reason: catch-up at full speed may be the cause, and would never end.
         leader.others_suffice = leader.pace.stands_still_for(now, commit, self.log.last_index()) < timeout
-            && self.memberships.current().has_quorum(|id| {
+            && self.memberships.voters().has_quorum(|id| {
                 id == own
                     || leader.progress.get(id).is_some_and(|p| p.is_there(timeout, now) && p.match_index >= commit)
             });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::types::NodeId;
+use crate::types::{Instant, NodeId};
 
 /// Settings of one [`Raft`](crate::Raft). [`Config::new`] gives the defaults; change the fields you care about.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -17,6 +17,12 @@ pub struct Config {
     pub election_timeout: Duration,
     /// Time between heartbeats. At most half of `election_timeout`.
     pub heartbeat_interval: Duration,
+    /// Heartbeats are due only at whole multiples of a quarter of `heartbeat_interval`, counted from [`Instant`] zero:
+    /// at the last one within an interval of the heartbeat before. Off by default.
+    ///
+    /// For groups that share a clock and links: their heartbeats then leave together, so that they also share packets
+    /// and wake-ups.
+    pub align_heartbeats: bool,
     /// Longest delay before a leader tells a follower of a commit in a message of its own. Zero, the default: no delay.
     ///
     /// The delay applies while no append is on its way to that follower. The next append carries the news, too, and
@@ -57,8 +63,12 @@ pub struct Config {
     /// Bytes of memory for the newest entries, which are kept for followers.
     ///
     /// Entries that are not yet durable are kept beyond this limit. So are entries that are not yet applied, up to
-    /// `max_unapplied_bytes` more. Entries that all members have are dropped little by little, down to a 512th of it.
+    /// `max_unapplied_bytes` more. Entries that all members have are dropped little by little.
     pub max_cached_bytes: usize,
+    /// A 512th of `max_cached_bytes` may hold entries that all members have, from which a new member gets a short log.
+    /// On by default. Switch it off where there are many groups: their reserves add up, and a small entry may be a
+    /// slice of a large buffer, in which it came with those of others.
+    pub keep_spare_entries: bool,
     /// Catch-up rate, in bytes of entries a second, for each follower that lacks many. [`usize::MAX`], the default, is
     /// no limit.
     ///
@@ -134,6 +144,7 @@ impl Config {
             identity: 0,
             election_timeout: Duration::from_millis(400),
             heartbeat_interval: Duration::from_millis(100),
+            align_heartbeats: false,
             commit_notification_delay: Duration::ZERO,
             batch_delay: Duration::ZERO,
             pre_vote: true,
@@ -146,6 +157,7 @@ impl Config {
             max_uncommitted_bytes: 64 << 20,
             max_unapplied_bytes: 64 << 20,
             max_cached_bytes: 32 << 20,
+            keep_spare_entries: true,
             catch_up_bytes_per_second: usize::MAX,
             max_reject_runs: 256,
             max_write_stall: None,
@@ -156,6 +168,27 @@ impl Config {
             max_promotion_lag: 1000,
             seed,
         }
+    }
+
+    /// Memory that entries which all members have may go on taking, in bytes.
+    pub(crate) fn spare_bytes(&self) -> usize {
+        if self.keep_spare_entries { self.max_cached_bytes / 512 } else { 0 }
+    }
+
+    /// By how much a heartbeat may come before its interval is over.
+    fn heartbeat_slack(&self) -> Duration {
+        if self.align_heartbeats { self.heartbeat_interval / 4 } else { Duration::ZERO }
+    }
+
+    /// Least time from one heartbeat that is due to the next.
+    pub(crate) fn heartbeat_gap(&self) -> Duration {
+        self.heartbeat_interval.saturating_sub(self.heartbeat_slack())
+    }
+
+    /// When the heartbeat is due that follows one at `now`.
+    pub(crate) fn heartbeat_after(&self, now: Instant) -> Instant {
+        let (Instant(latest), Instant(slack)) = (now + self.heartbeat_interval, Instant(0) + self.heartbeat_slack());
+        Instant(latest - latest.checked_rem(slack).unwrap_or(0))
     }
 
     /// How long a leader's own disk may take for a write: [`max_write_stall`](Self::max_write_stall), or else two election timeouts.

@@ -178,6 +178,11 @@ impl<P, R> Driver<P, R> {
         !self.waiting.is_empty()
     }
 
+    /// The highest index that was handed to the state machine, in entries or in a snapshot.
+    pub fn dispatched(&self) -> LogIndex {
+        self.dispatched
+    }
+
     /// Whether commands wait for others, to share a batch with them ([`Config::batch_delay`](crate::Config)).
     pub fn gathers(&self) -> bool {
         self.gathering.until().is_some()

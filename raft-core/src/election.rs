@@ -89,7 +89,7 @@ impl Raft {
         let since = self.durability.writing_since()?;
         let (limit, durable) = (self.config.write_stall_limit(), self.durability.durable());
         let patience = if self.log.commit > durable {
-            let voters = leader.progress.iter().filter(|(id, _)| self.memberships.current().is_voter(*id));
+            let voters = leader.progress.iter().filter(|(id, _)| self.memberships.voters().contains(*id));
             let ahead = voters.map(|(_, progress)| progress).filter(|progress| progress.match_index > durable);
             limit.max(ahead.map(|progress| progress.acked_after).min().unwrap_or_default().saturating_mul(2))
         } else {
@@ -283,8 +283,8 @@ impl Raft {
         let granted =
             |id| if id == own { votes_itself && (pre_vote || own_counts) } else { votes.get(&id) == Some(&true) };
         let refused = |id| votes.get(&id) == Some(&false);
-        let won = self.memberships.current().has_quorum(granted);
-        let lost = self.memberships.current().is_lost(refused);
+        let won = self.memberships.voters().has_quorum(granted);
+        let lost = self.memberships.voters().is_lost(refused);
         if won && pre_vote {
             // The disk may hang by now. When it has completed its write, the answers are counted again.
             if let Some(term) = self.hard_state.current_term.next().filter(|_| self.may_stand()) {

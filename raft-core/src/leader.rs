@@ -15,7 +15,7 @@ impl Raft {
         let last = self.log.last_index();
         let progress = self.progress_of_all();
         // The first appends go out at once and announce the leader.
-        let heartbeat_at = self.now + self.config.heartbeat_interval;
+        let heartbeat_at = self.config.heartbeat_after(self.now);
         let reads = Reads::new(self.forwarded.take().collect());
         let yield_at = self.first_yield_at();
         let (transfer, lease_void, news_at, busy_at) = (None, false, None, self.now);
@@ -255,7 +255,7 @@ impl Raft {
         self.needed_after = self.needed_after();
         self.forgive_silence();
         let RoleState::Leader(leader) = &mut self.role else { return };
-        leader.heartbeat_at = self.now + self.config.heartbeat_interval;
+        leader.heartbeat_at = self.config.heartbeat_after(self.now);
         leader.reads.all_asked_at = Instant::NEVER;
         self.send_heartbeats(|_, _, _| true);
     }
@@ -380,13 +380,13 @@ impl Raft {
         let durable = self.durability.durable();
         // Shortcut for most calls: with several voters, nothing is committed unless a follower has acknowledged more.
         let others = leader.progress.values().any(|progress| progress.match_index > self.log.commit);
-        if !others && self.memberships.current().voters().len() > 1 {
+        if !others && self.memberships.voters().incoming.len() > 1 {
             return None;
         }
         let reached = |id| {
             if id == own { durable } else { leader.progress.get(id).map_or(LogIndex::ZERO, |p| p.match_index) }
         };
-        let index = self.memberships.current().committed(reached);
+        let index = self.memberships.voters().committed(reached);
         let counts = index > self.log.commit && self.log.term_at(index) == Some(self.hard_state.current_term);
         counts.then_some(index)
     }
@@ -395,6 +395,6 @@ impl Raft {
     pub(crate) fn quorum_heard_at(&self, leader: &Leader) -> Instant {
         let (own, now) = (self.config.id, self.now);
         let heard = |id| if id == own { now } else { leader.progress.get(id).map_or(Instant(0), |p| p.last_contact) };
-        self.memberships.current().quorum_value(heard).unwrap_or(now)
+        self.memberships.voters().quorum_value(heard).unwrap_or(now)
     }
 }

@@ -138,6 +138,7 @@ mod status;
 mod survivor;
 mod transfer;
 mod types;
+mod voters;
 
 pub use change::{ChangeError, MembershipChange};
 pub use config::{Config, ConfigError, Lease};

@@ -31,6 +31,8 @@ pub(crate) struct Log {
     /// The entry before the first: the last compacted one, or zero. Moved by compaction and by snapshots; never back.
     start: LogId,
     runs: Vec<LogId>,
+    /// The last of the `runs`. Nearly every question is about it, and here it is at hand.
+    newest_run: Option<LogId>,
     last: LogIndex,
     cache: Cache,
     /// Whether `cache` may hold compacted entries, which are dropped little by little.
@@ -49,6 +51,7 @@ impl Log {
     pub(crate) fn new(start: LogId, runs: Vec<LogId>, last: LogIndex, applied: LogIndex) -> Self {
         Log {
             start,
+            newest_run: runs.last().copied(),
             runs,
             last,
             cache: Cache::default(),
@@ -69,7 +72,7 @@ impl Log {
     }
 
     pub(crate) fn last_id(&self) -> LogId {
-        LogId::new(self.runs.last().map_or(self.start.term, |run| run.term), self.last)
+        LogId::new(self.newest_run.map_or(self.start.term, |run| run.term), self.last)
     }
 
     /// The term of the entry at `index`: known for every entry from `start` to `last`, whether it is in memory or not.
@@ -81,7 +84,7 @@ impl Log {
             return None;
         }
         // Nearly always it is one of the newest term.
-        if let Some(newest) = self.runs.last().filter(|newest| newest.index <= index) {
+        if let Some(newest) = self.newest_run.filter(|newest| newest.index <= index) {
             return Some(newest.term);
         }
         let after = self.runs.partition_point(|run| run.index <= index);
@@ -144,7 +147,8 @@ impl Log {
 
     fn extend_runs(&mut self, id: LogId) {
         // No run includes the entry at `start`. So the first entry after it begins one, even if it has the same term.
-        if self.runs.last().is_none_or(|run| run.term < id.term) {
+        if self.newest_run.is_none_or(|run| run.term < id.term) {
+            self.newest_run = Some(id);
             self.runs.push(id);
         }
     }
@@ -156,6 +160,7 @@ impl Log {
         self.last = self.last.min(from.prev());
         let end = self.runs.partition_point(|run| run.index < from);
         self.runs.truncate(end);
+        self.newest_run = self.runs.last().copied();
         self.ledger.truncate(from);
     }
 
@@ -173,6 +178,7 @@ impl Log {
             gone = after - 1;
         }
         self.runs.drain(..gone);
+        self.newest_run = self.runs.last().copied();
         self.start = to;
         self.holds_old = true;
     }
@@ -334,8 +340,8 @@ impl Log {
     /// Drops some of the segments from memory that all members have, up to `spare`, and that are applied here.
     /// `max_bytes` is the limit for all segments.
     #[inline]
-    pub(crate) fn drop_spare(&mut self, spare: LogIndex, max_bytes: usize) {
-        self.cache.drop_spare(spare.min(self.applied), max_bytes, FORGOTTEN_AT_A_TIME);
+    pub(crate) fn drop_spare(&mut self, spare: LogIndex, reserve: usize, max_bytes: usize) {
+        self.cache.drop_spare(spare.min(self.applied), reserve, max_bytes, FORGOTTEN_AT_A_TIME);
     }
 
     /// Drops the oldest segments from memory beyond `max_bytes`: those that are durable and applied; and, when even
@@ -362,6 +368,7 @@ impl Log {
         let ascending = |w: &[LogId]| w[0].term < w[1].term && w[0].index < w[1].index;
         assert!(self.runs.windows(2).all(ascending), "runs do not ascend: {self:?}");
         assert!(self.runs.first().is_none_or(|run| run.index > self.start.index), "run in the snapshot: {self:?}");
+        assert_eq!(self.newest_run, self.runs.last().copied(), "the newest run is another: {self:?}");
         assert!(self.runs.last().is_none_or(|run| run.index <= self.last), "run beyond the end: {self:?}");
         let first = self.cached_from().unwrap_or(self.last.next());
         assert!(first <= held.next(), "an entry is neither durable nor in memory: {self:?} {durable}");
@@ -551,7 +558,7 @@ mod tests {
         log.commit_to(last);
         let held_from = [5, last.0, last.0].map(|applied| {
             (log.applying, log.applied) = (LogIndex(applied), LogIndex(applied));
-            log.drop_spare(last, 0);
+            log.drop_spare(last, 0, 0);
             log.check(last);
             log.cached_from().map(|first| first.0)
         });

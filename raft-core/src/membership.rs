@@ -8,7 +8,8 @@ use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use crate::types::{LogIndex, NodeId};
+use crate::types::NodeId;
+use crate::voters::Voters;
 
 /// The members of a cluster. While a change is under way the cluster is *joint*: decisions need a majority of `voters` and
 /// one of `outgoing` (paper, section 6).
@@ -59,8 +60,6 @@ pub enum MembershipError {
 
 /// Version of the encoding.
 const FORMAT: u8 = 1;
-/// Up to this many voters, a linear search is faster than a binary one.
-const FEW: usize = 16;
 
 impl Membership {
     /// Largest encoded size of a membership, in bytes. A change that would exceed it is refused, because snapshots
@@ -79,8 +78,7 @@ impl Membership {
 
     /// Whether `id` votes, in the new configuration or in the one that is being left.
     pub fn is_voter(&self, id: NodeId) -> bool {
-        let among = |ids: &[NodeId]| if ids.len() <= FEW { ids.contains(&id) } else { ids.binary_search(&id).is_ok() };
-        among(&self.0.voters) || among(&self.0.outgoing)
+        self.all_voters().contains(id)
     }
 
     /// Whether `id` belongs to the cluster at all.
@@ -257,49 +255,9 @@ impl Membership {
         tidy([&self.0.voters, &self.0.outgoing, &self.0.learners].into_iter().flatten().copied())
     }
 
-    /// Whether the voters for which `has` returns true form a majority (of both configurations while joint).
-    pub(crate) fn has_quorum(&self, has: impl Fn(NodeId) -> bool) -> bool {
-        let majority = |ids: &[NodeId]| ids.iter().filter(|&&id| has(id)).count() > ids.len() / 2;
-        majority(&self.0.voters) && (self.0.outgoing.is_empty() || majority(&self.0.outgoing))
-    }
-
-    /// Whether the voters for which `refused` returns true make a majority impossible.
-    pub(crate) fn is_lost(&self, refused: impl Fn(NodeId) -> bool) -> bool {
-        !self.has_quorum(|id| !refused(id))
-    }
-
-    /// The greatest value that a majority has reached (the commit rule, paper, section 5.3). Works on a sorted *copy*; with an even
-    /// number of voters the lower middle counts.
-    pub(crate) fn quorum_value<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> T) -> Option<T> {
-        // Of n ascending values, the one at (n-1)/2 is reached by n - (n-1)/2 > n/2 members.
-        let middle = |ids: &[NodeId]| match *ids {
-            [] => None,
-            [a] => Some(value(a)),
-            // The usual clusters, on the path of every acknowledgement, without an allocation.
-            [a, b, c] => {
-                let (a, b, c) = (value(a), value(b), value(c));
-                Some(a.max(b).min(a.min(b).max(c)))
-            }
-            [a, ..] if ids.len() <= 9 => {
-                let mut values = [value(a); 9];
-                values.iter_mut().zip(ids).for_each(|(slot, &id)| *slot = value(id));
-                let values = &mut values[..ids.len()];
-                values.sort_unstable();
-                Some(values[(values.len() - 1) / 2])
-            }
-            _ => {
-                let mut values: Vec<T> = ids.iter().map(|&id| value(id)).collect();
-                values.sort_unstable();
-                Some(values[(values.len() - 1) / 2])
-            }
-        };
-        let new = middle(&self.0.voters)?;
-        Some(if self.0.outgoing.is_empty() { new } else { new.min(middle(&self.0.outgoing)?) })
-    }
-
-    /// The index that a majority has reached; zero without voters.
-    pub(crate) fn committed(&self, match_index: impl Fn(NodeId) -> LogIndex) -> LogIndex {
-        self.quorum_value(match_index).unwrap_or_default()
+    /// The voters of both configurations, for what majorities decide.
+    pub(crate) fn all_voters(&self) -> Voters<'_> {
+        Voters { incoming: &self.0.voters, outgoing: &self.0.outgoing }
     }
 }
 
@@ -336,21 +294,6 @@ mod tests {
     }
 
     #[test]
-    fn the_commit_index_is_what_a_majority_has() {
-        let value = |values: &'static [u64]| move |id: NodeId| LogIndex(values[id.0 as usize - 1]);
-        assert_eq!(of(&[1]).committed(value(&[7])), LogIndex(7));
-        assert_eq!(of(&[1, 2]).committed(value(&[7, 3])), LogIndex(3));
-        for three in [[9, 2, 5], [9, 5, 2], [2, 9, 5], [2, 5, 9], [5, 2, 9], [5, 9, 2]] {
-            assert_eq!(of(&[1, 2, 3]).committed(|id| LogIndex(three[id.0 as usize - 1])), LogIndex(5));
-        }
-        assert_eq!(of(&[1, 2, 3, 4]).committed(value(&[9, 2, 5, 7])), LogIndex(5));
-        assert_eq!(of(&[1, 2, 3, 4, 5]).committed(value(&[1, 2, 3, 4, 5])), LogIndex(3));
-        assert_eq!(of(&[]).committed(value(&[])), LogIndex::ZERO);
-        let ten: Vec<u64> = (1..=10).collect();
-        assert_eq!(of(&ten).committed(|id| LogIndex(11 - id.0)), LogIndex(5));
-    }
-
-    #[test]
     fn bytes_and_back_and_nothing_else_is_believed() {
         let joint =
             Lists { outgoing: tidy([3, 4, 5].map(NodeId)), learners: tidy([5, 9].map(NodeId)), ..*of(&[1, 2, 3]).0 };
@@ -380,14 +323,5 @@ mod tests {
         for membership in unsound.map(Membership::from) {
             assert_eq!(Membership::decode(&membership.encode()), Err(MembershipError::Lists), "{membership:?}");
         }
-    }
-
-    #[test]
-    fn a_joint_cluster_needs_both_majorities() {
-        let joint = Lists { outgoing: tidy([3, 4, 5].map(NodeId)), ..*of(&[1, 2, 3]).0 };
-        let joint = Membership::from(joint);
-        assert!(!joint.has_quorum(|id| id.0 <= 2));
-        assert!(joint.has_quorum(|id| (2..=4).contains(&id.0)));
-        assert_eq!(joint.committed(|id| LogIndex(10 - id.0)), LogIndex(6));
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::membership::Membership;
 use crate::types::{LogIndex, NodeId};
+use crate::voters::{FewVoters, Voters};
 
 /// Every membership in the log, and the one that held where the log begins. A server uses the newest one that it has, committed or not (paper,
 /// section 6); so when entries are truncated, the one before counts again.
@@ -15,6 +16,8 @@ pub(crate) struct Memberships {
     all: Vec<(LogIndex, Arc<Membership>)>,
     /// Index of the newest. Cached, because it is needed several times with every output.
     index: LogIndex,
+    /// Its voters, for the same reason.
+    few: Option<FewVoters>,
 }
 
 impl Memberships {
@@ -22,9 +25,13 @@ impl Memberships {
     pub(crate) fn new(start: LogIndex, membership: Membership, changes: Vec<(LogIndex, Membership)>) -> Self {
         let all = std::iter::once((start, membership)).chain(changes);
         let all = all.map(|(index, membership)| (index, Arc::new(membership))).collect();
-        let mut memberships = Memberships { all, index: start };
-        memberships.index = memberships.newest().0;
+        let mut memberships = Memberships { all, index: start, few: None };
+        memberships.note_newest();
         memberships
+    }
+
+    fn note_newest(&mut self) {
+        (self.index, self.few) = (self.newest().0, FewVoters::of(self.current().all_voters()));
     }
 
     fn newest(&self) -> &(LogIndex, Arc<Membership>) {
@@ -35,6 +42,12 @@ impl Memberships {
     /// The membership in force: the newest one.
     pub(crate) fn current(&self) -> &Membership {
         &self.newest().1
+    }
+
+    /// The voters of the membership in force.
+    #[inline]
+    pub(crate) fn voters(&self) -> Voters<'_> {
+        self.few.as_ref().map_or_else(|| self.current().all_voters(), FewVoters::get)
     }
 
     /// As [`current`](Self::current), as a shared pointer to keep.
@@ -76,7 +89,7 @@ impl Memberships {
     pub(crate) fn push(&mut self, index: LogIndex, membership: Membership) {
         debug_assert!(index > self.index(), "appends ascend");
         self.all.push((index, Arc::new(membership)));
-        self.index = index;
+        self.note_newest();
     }
 
     /// Drops the memberships in truncated entries, from `from` on. Returns whether another one is in force now.
@@ -84,7 +97,7 @@ impl Memberships {
         let keep = self.all.partition_point(|(at, _)| *at < from).max(1);
         let changed = keep < self.all.len();
         self.all.truncate(keep);
-        self.index = self.newest().0;
+        self.note_newest();
         changed
     }
 
@@ -97,6 +110,7 @@ impl Memberships {
     /// Panics when an invariant is broken.
     pub(crate) fn check(&self, start: LogIndex, last: LogIndex) {
         assert_eq!(self.index, self.newest().0, "the newest is another: {self:?}");
+        assert_eq!(self.voters(), self.current().all_voters(), "the voters are others: {self:?}");
         assert!(self.all.windows(2).all(|w| w[0].0 < w[1].0), "memberships do not ascend: {self:?}");
         assert!(
             self.all.first().is_some_and(|(at, _)| *at <= start),
@@ -130,7 +144,9 @@ mod tests {
         assert_eq!((all.current(), all.index()), (&of(3), LogIndex(9)));
         assert_eq!([4, 5, 6, 8, 9, 20].map(|i| all.at(LogIndex(i)).voters().len()), [1, 1, 2, 2, 3, 3]);
         assert!(!all.truncate(LogIndex(10)));
+        assert_eq!(all.voters(), of(3).all_voters());
         assert!(all.truncate(LogIndex(7)));
+        assert_eq!(all.voters(), of(2).all_voters());
         assert_eq!((all.current(), all.index()), (&of(2), LogIndex(6)));
         all.push(LogIndex(7), of(4));
         all.purge(LogIndex(6));

@@ -27,11 +27,13 @@ impl Raft {
     #[inline(never)]
     pub(crate) fn quiesces(&mut self) -> bool {
         let Some(after) = self.config.quiesce_after else { return false };
-        let (now, settled) = (self.now, self.is_settled());
-        let RoleState::Leader(leader) = &mut self.role else { return false };
+        let now = self.now;
+        let RoleState::Leader(leader) = &self.role else { return false };
         if self.quiesced || now < leader.heartbeat_at {
             return self.quiesced;
         }
+        let settled = self.is_settled();
+        let RoleState::Leader(leader) = &mut self.role else { return false };
         if !settled {
             leader.busy_at = now;
         }
@@ -58,7 +60,7 @@ impl Raft {
         let log = self.own_term_committed() && self.log.commit == last && self.log.applied == last;
         let disk = self.durability.is_idle() && self.durability.durable() == last && self.restoring.is_empty();
         let reads = leader.reads.arrived.is_empty() && leader.reads.waiting.is_empty();
-        let stays = leader.transfer.is_none() && leader.news_at.is_none() && !self.memberships.current().is_joint();
+        let stays = leader.transfer.is_none() && leader.news_at.is_none() && !self.memberships.voters().is_joint();
         // A sleeping leader could not hand over to a server of higher priority, so it stays awake while there is one to
         // try. One that was tried in vain is tried again once the group is awake.
         let yields_to = |id, priority| {

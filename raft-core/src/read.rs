@@ -97,7 +97,7 @@ impl Raft {
         let until = |id| {
             if id == own { Instant(u64::MAX) } else { leader.progress.get(id).map_or(Instant(0), |p| p.promised_until) }
         };
-        self.memberships.current().quorum_value(until).is_some_and(|until| self.now < until)
+        self.memberships.voters().quorum_value(until).is_some_and(|until| self.now < until)
     }
 
     pub(crate) fn own_term_committed(&self) -> bool {
@@ -173,7 +173,7 @@ impl Raft {
             Some(progress) => promptness(id, progress),
             None => (false, 0, Reverse(Instant::NEVER), Reverse(id)),
         };
-        let Some(least) = self.memberships.current().quorum_value(rank) else { return };
+        let Some(least) = self.memberships.voters().quorum_value(rank) else { return };
         self.send_heartbeats(|raft, id, progress| {
             promptness(id, progress) >= least && raft.memberships.current().is_voter(id)
         });
@@ -210,7 +210,7 @@ impl Raft {
         let (own, round) = (self.config.id, leader.reads.round);
         let answered = |id| if id == own { round } else { leader.progress.get(id).map_or(0, |p| p.acked_round) };
         leader.reads.confirmed =
-            self.memberships.current().quorum_value(answered).unwrap_or(0).max(leader.reads.confirmed);
+            self.memberships.voters().quorum_value(answered).unwrap_or(0).max(leader.reads.confirmed);
     }
 
     /// Answers the reads whose round is confirmed.

@@ -42,6 +42,10 @@ impl Raft {
             return Err(ChangeError::InProgress { index: self.memberships.index() });
         }
         let next = current.changed(change)?;
+        // A leader counts its own disk for its id. So if it was removed, only the next one may give that id away.
+        if next.contains(self.config.id) && !next.has_member(self.config.id, self.config.identity) {
+            return Err(ChangeError::InProgress { index: self.memberships.index() });
+        }
         let (members, limit) = (next.size(), self.config.max_members);
         if members > limit && members > current.size() {
             return Err(ChangeError::TooMany { members, limit });
@@ -149,7 +153,7 @@ impl Raft {
         if self.memberships.index() > self.log.commit {
             return;
         }
-        if self.memberships.current().is_joint() {
+        if self.memberships.voters().is_joint() {
             // Also when another leader began it: else a cluster would stay joint for ever if the first leader fails.
             let next = self.memberships.current().left();
             return self.append_membership(next);
@@ -194,7 +198,8 @@ impl Raft {
     /// Its last messages tell the followers the commit index, and its successor to stand.
     pub(crate) fn leave_when_removed(&mut self) {
         let led = matches!(self.role, RoleState::Leader(_)) && self.memberships.index() <= self.log.commit;
-        if led && !self.is_voter() && self.has_successor() {
+        // While it leads, no other server has its id: `change_membership` sees to that.
+        if led && !self.memberships.voters().contains(self.config.id) && self.has_successor() {
             self.with_each_progress(Raft::say_commit);
             self.tell_next_leader();
             self.become_follower(self.hard_state.current_term, StepDownReason::Removed);

@@ -42,7 +42,7 @@ struct Note {
     unapplied: Level,
 }
 
-/// A leader's last two samples, at least a heartbeat interval apart.
+/// A leader's last two samples, about a heartbeat interval apart, or more.
 ///
 /// One of them is always old enough to derive a rate from, and never much older than two heartbeats.
 #[derive(Clone, Debug, Default)]
@@ -105,9 +105,9 @@ pub(crate) fn hint(wait: Duration) -> Duration {
 }
 
 impl Raft {
-    /// Called with each heartbeat: takes a sample, if the last one is at least a heartbeat interval old.
+    /// Called with each heartbeat: takes a sample, if the last one is about a heartbeat interval old, or older.
     pub(crate) fn note_pace(&mut self) {
-        let (now, interval) = (self.now, self.config.heartbeat_interval);
+        let (now, interval) = (self.now, self.config.heartbeat_gap());
         let RoleState::Leader(leader) = &mut self.role else { return };
         let pace = &mut leader.pace;
         if pace.newer.as_ref().is_none_or(|newer| now.since(newer.at) >= interval) {

@@ -236,7 +236,7 @@ impl Raft {
         // that, they would be lost, or keep the next leader from winning.
         let may_tell = match transfer.told_at {
             None => true,
-            Some(at) => now.since(at) >= interval && now + interval <= transfer.until,
+            Some(at) => now.since(at) >= self.config.heartbeat_gap() && now + interval <= transfer.until,
         };
         if ready && may_tell {
             transfer.told_at = Some(now);

@@ -208,7 +208,7 @@ impl Members {
         disks: &[&Disk],
     ) -> Result<(), Violation> {
         let kept_by = |members: &Membership| {
-            members.has_quorum(|id| self.image(members, id, disks).is_some_and(|image| holds(image, last)))
+            members.all_voters().has_quorum(|id| self.image(members, id, disks).is_some_and(|image| holds(image, last)))
         };
         let leads = first_time && status.role == Role::Leader;
         let lately = self.views.get(&status.id).map_or(&[][..], |view| &view.lately);
@@ -249,7 +249,7 @@ impl Members {
                 let no_newer = |disk: &Disk| disk.durable().last() <= own;
                 self.means(members, voter) && (voter == *id || disk_of(disks, voter).is_some_and(no_newer))
             };
-            if members.has_quorum(grants) {
+            if members.all_voters().has_quorum(grants) {
                 return Err(format!(
                     "leader completeness: {id:?} lacks {last}, which is committed, and could be elected by {members:?}"
                 ));

@@ -435,3 +435,16 @@ fn groups_hand_over_to_different_servers_among_equals() {
     let to_second = (0..200).filter(|seed| successor(seed * 1000) == NodeId(2)).count();
     assert!((70..=130).contains(&to_second), "{to_second} of 200");
 }
+
+/// An aligned heartbeat that is on time follows a late one after less than an interval.
+#[test]
+fn the_next_leader_is_told_again_with_an_aligned_heartbeat() {
+    let mut leader = leading(Config { align_heartbeats: true, ..config() });
+    let due = leader.raft.deadline();
+    leader.now = due + Duration::from_millis(3);
+    leader.raft.transfer_leadership(leader.now, Some(NodeId(2))).expect("it leads");
+    let is_told = |sent: &[Envelope]| to(sent, 2).iter().any(|body| matches!(body, Message::TimeoutNow(_)));
+    assert!(is_told(&leader.settle()));
+    leader.now = due + config().heartbeat_interval;
+    assert!(is_told(&leader.step(Input::Wake)));
+}

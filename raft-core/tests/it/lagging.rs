@@ -195,6 +195,19 @@ fn entries_leave_memory_when_the_last_follower_has_them() {
 }
 
 #[test]
+fn even_a_short_log_leaves_memory_if_no_spare_entries_are_kept() {
+    let in_memory = [true, false].map(|keep_spare_entries| {
+        let (mut leader, mut sent) = lagging(&Config { keep_spare_entries, max_cached_bytes: 32 << 20, ..config() });
+        while let Some(append) = appends(&sent, 3).pop() {
+            sent = leader.receive(3, 1, ack(&append));
+        }
+        beat(&mut leader, &[2, 3]);
+        a_learner_lacks(&leader).1
+    });
+    assert_eq!(in_memory, [true, false]);
+}
+
+#[test]
 fn a_follower_keeps_in_memory_what_it_would_have_to_send_as_the_next_leader() {
     let has_all = |needed_after| {
         let mut server = Server::with(Config { max_cached_bytes: 10_000, ..config() }, 3);

@@ -1,6 +1,8 @@
 //! Rules of membership changes at the leader.
 
-use raft_core::{AppendAck, ChangeError, LogIndex, Membership, MembershipChange, Message, NodeId};
+use raft_core::{
+    AppendAck, ChangeError, Envelope, Input, LogIndex, Membership, MembershipChange, Message, NodeId, Term,
+};
 
 use crate::hand::Server;
 
@@ -37,6 +39,23 @@ fn who_is_told_that_it_is_out_is_not_taken_for_the_next_with_its_id() {
     assert_eq!(leader.progress(2).0, 3, "it is still there, and has everything");
     let again = MembershipChange::new().voter(NodeId(2)).identity(NodeId(2), 7);
     assert_eq!(change(&mut leader, &again), Err(ChangeError::Silent(NodeId(2))));
+}
+
+/// A request may come right behind the acknowledgement that commits the leader's removal, before it hands over.
+///
+/// If it gave its id to a server with an empty disk, it would count its own disk for that one. Entries that only one
+/// other server has would be committed, and the newcomer could help to elect a leader without them.
+#[test]
+fn a_removed_leader_does_not_give_its_id_to_another_server() {
+    let mut leader = leading(2);
+    change(&mut leader, &MembershipChange::new().remove(NodeId(1))).expect("one is left");
+    acknowledge(&mut leader, 2);
+    let body = Message::AppendAck(AppendAck { epoch: 1, match_index: LogIndex(3) });
+    leader.raft.step(leader.now, Input::Message(Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), body }));
+    assert_eq!((leader.commit(), leader.raft.membership().1.members()), (3, vec![NodeId(2)]));
+    let another = MembershipChange::new().voter(NodeId(1)).identity(NodeId(1), 7);
+    assert_eq!(change(&mut leader, &another), Err(ChangeError::InProgress { index: LogIndex(3) }));
+    assert!(!leader.raft.is_leader(), "the next leader may do it");
 }
 
 /// Entries that only the removed voters lacked are committed as soon as the new membership takes effect.

@@ -162,6 +162,26 @@ fn without_the_setting_nobody_ever_sleeps() {
     assert!(!group.sent.iter().any(|envelope| matches!(envelope.body, Message::Quiesce(_))));
 }
 
+/// Groups wake up at any time, and a node's timer is always a little late.
+#[test]
+fn aligned_heartbeats_fall_on_the_same_instants_whenever_a_group_wakes_and_are_not_more() {
+    const MS: Duration = Duration::from_millis(1);
+    for (woken_at, first) in [(10_000, 10_100), (10_007, 10_100), (10_024, 10_100), (10_025, 10_125)] {
+        let mut group = Group::new(3, |config| config.align_heartbeats = true);
+        group.run(woken_at * MS);
+        assert!(group.sleeps());
+        let leader = group.leader();
+        for due in (first..).step_by(100).take(20).map(Instant::from_millis) {
+            group.propose("keeps it awake");
+            group.run(10 * MS);
+            assert_eq!(group.servers[leader].deadline(), due);
+            (group.now, group.sent) = (due + 3 * MS, Vec::new());
+            group.step(leader, Input::Wake);
+            assert_eq!(group.sent.iter().filter(|sent| matches!(sent.body, Message::Heartbeat(_))).count(), 2);
+        }
+    }
+}
+
 /// A follower without `quiesce_after` does not go to sleep when its leader does.
 ///
 /// Its driver need not report lost links, so nobody would tell it that the leader is dead.

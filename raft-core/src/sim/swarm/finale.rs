@@ -109,7 +109,7 @@ impl<W: Workload> World<'_, W> {
         }
         let (_, members) = self.checker.membership();
         let others_elect =
-            members.has_quorum(|id| id != id_of(leader) && self.survivors().any(|server| server.id == id));
+            members.all_voters().has_quorum(|id| id != id_of(leader) && self.survivors().any(|server| server.id == id));
         if others_elect {
             self.note(format_args!("all sleep, and the leader dies"));
             self.last_death = Some(term);
@@ -256,7 +256,7 @@ impl<W: Workload> World<'_, W> {
                 let gone = server.lost || !members.has_member(id, server.identity);
                 !gone && self.checker.holds(server.disk.durable(), entry)
             };
-            if !members.has_quorum(has) {
+            if !members.all_voters().has_quorum(has) {
                 return Err(format!("{entry} was acknowledged and is not on the disks of a majority of {members:?}"));
             }
         }

@@ -293,7 +293,7 @@ fn changes(seed: u64, servers: usize) -> Option<Changes> {
     dice.chance(1, 2).then_some(Changes { spares, interval })
 }
 
-/// In a quarter of the seeds groups sleep.
+/// In a quarter of the seeds groups sleep. Half of these have the other settings of a node with many groups, too.
 fn naps(seed: u64, config: &mut Config) -> Option<Naps> {
     if seed % 4 != 1 {
         return None;
@@ -301,6 +301,7 @@ fn naps(seed: u64, config: &mut Config) -> Option<Naps> {
     let mut dice = Dice::new(seed, NAPS);
     let after = config.heartbeat_interval * dice.between(2, 6) as u32;
     config.quiesce_after = Some(after);
+    (config.align_heartbeats, config.keep_spare_entries) = (seed % 8 == 1, seed % 8 != 1);
     let length = after * 2 + dice.time(millis(500), millis(12_000));
     let every = length + dice.time(millis(300), millis(4000));
     Some(Naps { every, length, noticed_within: dice.time(millis(1), millis(3000)) })

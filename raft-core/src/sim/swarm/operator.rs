@@ -106,7 +106,7 @@ impl<W: Workload> World<'_, W> {
 
     /// Whether a majority of a membership has intact disks, even without this server.
     pub(super) fn has_majority(&self, membership: &Membership, without: Option<usize>) -> bool {
-        membership.has_quorum(|id| {
+        membership.all_voters().has_quorum(|id| {
             let i = place(id);
             Some(i) != without && self.is_sound(i) && self.is_meant(membership, i)
         })
