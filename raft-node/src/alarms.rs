@@ -6,9 +6,9 @@ use raft_core::{GroupId, Instant};
 
 /// The times at which groups are to be woken, in order.
 ///
-/// A group's deadline changes with nearly every message, nearly always to a later time. So an alarm is only ever moved
-/// to an earlier time. It may go off before the deadline, and the group then sets the next one. A wake-up in vain now
-/// and then costs less than two changes of the set for each message.
+/// A group's deadline changes with nearly every message, nearly always to a later time. To move the alarm each time
+/// would cost two changes of the set for each message. So it stays, until it is nearer to the present than to the
+/// deadline. If no message comes then, it goes off too early, and the group sets the next one.
 ///
 /// Invariant: a group is in `by_time` once, at its [`Alarm`]'s time, or not at all.
 #[derive(Debug, Default)]
@@ -26,9 +26,11 @@ impl Alarms {
         self.by_time.first().map(|(at, _)| *at)
     }
 
-    /// Makes sure that the group is woken at `due` or earlier. [`Instant::NEVER`] changes nothing.
-    pub(crate) fn set(&mut self, group: GroupId, alarm: &mut Alarm, due: Instant) {
-        if due < alarm.0.unwrap_or(Instant::NEVER) {
+    /// Makes sure that the group is woken at `due` or earlier. [`Instant::NEVER`] changes nothing: a group that falls
+    /// asleep has one more turn, in which it hears of the last entries that were applied.
+    pub(crate) fn set(&mut self, now: Instant, group: GroupId, alarm: &mut Alarm, due: Instant) {
+        let will_do = alarm.0.is_some_and(|at| at <= due && due.since(at) <= at.since(now));
+        if due < Instant::NEVER && !will_do {
             self.clear(group, alarm);
             self.by_time.insert((due, group));
             alarm.0 = Some(due);
@@ -62,26 +64,44 @@ impl Alarm {
 mod tests {
     use super::*;
 
+    const NOW: Instant = Instant(0);
+
     #[test]
-    fn an_alarm_moves_forward_only_and_goes_off_once() {
+    fn an_alarm_is_never_late_and_goes_off_once() {
         let (mut alarms, mut one, mut two) = (Alarms::default(), Alarm::default(), Alarm::default());
         let at = Instant::from_millis;
-        alarms.set(GroupId(1), &mut one, at(50));
-        alarms.set(GroupId(2), &mut two, Instant::NEVER);
+        alarms.set(NOW, GroupId(1), &mut one, at(50));
+        alarms.set(NOW, GroupId(2), &mut two, Instant::NEVER);
+        alarms.set(NOW, GroupId(1), &mut one, at(70));
         assert_eq!((alarms.next(), alarms.by_time.len()), (Some(at(50)), 1));
-        alarms.set(GroupId(1), &mut one, at(70));
-        alarms.set(GroupId(2), &mut two, at(60));
-        alarms.set(GroupId(1), &mut one, at(40));
+        alarms.set(NOW, GroupId(2), &mut two, at(60));
+        alarms.set(NOW, GroupId(1), &mut one, at(40));
         assert_eq!((alarms.next(), alarms.by_time.len()), (Some(at(40)), 2));
         assert_eq!(alarms.pop(at(39)), None);
         assert_eq!(alarms.pop(at(40)), Some(GroupId(1)));
         one.went_off();
         assert_eq!(alarms.pop(at(59)), None, "moved, not doubled");
-        alarms.set(GroupId(1), &mut one, at(80));
+        alarms.set(at(59), GroupId(1), &mut one, at(80));
+        alarms.set(at(59), GroupId(1), &mut one, Instant::NEVER);
         alarms.clear(GroupId(2), &mut two);
         assert_eq!(
             (alarms.pop(at(79)), alarms.pop(at(80)), alarms.pop(Instant::NEVER)),
             (None, Some(GroupId(1)), None)
         );
+    }
+
+    /// A follower with an election timeout of 400 ms.
+    #[test]
+    fn an_alarm_that_messages_put_off_neither_goes_off_nor_moves_with_each_of_them() {
+        for every_ms in [1, 100] {
+            let (mut alarms, mut alarm, mut moves) = (Alarms::default(), Alarm::default(), 0);
+            for now in (0..10_000).step_by(every_ms).map(Instant::from_millis) {
+                assert_eq!(alarms.pop(now), None);
+                let before = alarms.next();
+                alarms.set(now, GroupId(1), &mut alarm, now + std::time::Duration::from_millis(400));
+                moves += usize::from(alarms.next() != before);
+            }
+            assert!(moves <= 50, "{moves} in 10 s");
+        }
     }
 }

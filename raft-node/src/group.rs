@@ -11,7 +11,7 @@ use raft_net::Transport;
 use tokio::sync::watch;
 
 use crate::alarms::Alarm;
-use crate::applier::{self, Progress};
+use crate::applier::{self, Progress, Spent};
 use crate::commits::Commits;
 use crate::farewell::Farewell;
 use crate::handle::{Consistency, Raft, ReadRequest, Request, Stopped};
@@ -41,6 +41,8 @@ pub(crate) struct Group {
     /// Up to where the state machine's own state is known to be durable.
     pub(crate) durable: LogIndex,
     pub(crate) leader: watch::Sender<Option<NodeId>>,
+    /// What `leader` holds. To look there takes a lock.
+    pub(crate) told_leader: Option<NodeId>,
     pub(crate) stopped: watch::Sender<Stopped>,
     /// Measures the stages of writes, if that is switched on.
     pub(crate) probe: Probe,
@@ -254,9 +256,12 @@ impl Group {
         let is_limited = self.driver.core().config().catch_up_bytes_per_second < CATCH_UP_RATE;
         self.driver.suspend_throttle(node.activity.is_idle(now) && !is_limited);
         self.probe.look(self.driver.core(), false);
-        self.own.applier.begin_turn();
+        node.spent = Spent::default();
         // Some outputs make room for others: entries read back, for the next to be read.
         while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
+        // What was applied right here is still in the processor's cache, which it may not be at the next turn. If that
+        // makes room for entries that were held back, the applier has asked for another turn.
+        self.hear_progress(now);
         if !self.own.arrived.is_empty() && !self.driver.core().status().is_restoring {
             // The core does not take these snapshots over: the entries came first, or there was an election.
             self.own.arrived.drain(..).for_each(|id| self.own.snapshots.ignored(id));
@@ -269,7 +274,9 @@ impl Group {
         }
         self.over |= self.handover.look(now, &self.driver);
         let known = self.driver.core().leader();
-        self.leader.send_if_modified(|leader| std::mem::replace(leader, known) != known);
+        if std::mem::replace(&mut self.told_leader, known) != known {
+            self.leader.send_replace(known);
+        }
     }
 
     /// As the leader: writes into the log what members say of themselves, if their address or name has changed, and the
@@ -321,7 +328,11 @@ impl Group {
         self.own.applier.end(Farewell { group, result, stopped: self.stopped, inbox });
     }
 
+    /// Tells the core how far the state machine has come, if that has any work.
     fn hear_progress(&mut self, now: Instant) {
+        if self.seen >= self.driver.dispatched() {
+            return;
+        }
         let applied = applier::reached(&self.progress);
         if applied > self.seen {
             self.seen = applied;

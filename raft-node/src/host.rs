@@ -68,8 +68,8 @@ pub(crate) struct Ended<T> {
 /// A node with its groups.
 pub(crate) struct Host<T> {
     /// Open groups, looked up for every message. With few groups a B-tree is faster than a hash map, and with many as
-    /// fast.
-    groups: BTreeMap<GroupId, Group>,
+    /// fast. Groups have kilobytes: in boxes, they do not spread the tree over hundreds of pages.
+    groups: BTreeMap<GroupId, Box<Group>>,
     /// Groups that are being opened, or that were stopped and of which something is still in memory.
     taken: HashSet<GroupId>,
     /// Groups in which something has happened, and which get the next turn.
@@ -217,7 +217,7 @@ impl<T: Transport> Host<T> {
                 self.end(id, Ok(()));
             } else {
                 let due = group.deadline();
-                self.alarms.set(id, &mut group.alarm, due);
+                self.alarms.set(now, id, &mut group.alarm, due);
             }
         }
         // Reuses the allocation: nothing became active meanwhile.
@@ -400,7 +400,7 @@ impl<T: Transport> Host<T> {
                 drop(found.send(self.groups.get(&group).map(|group| group.raft.clone())));
             }
             Control::List(list) => {
-                drop(list.send(self.groups.values().map(GroupStatus::of).collect()));
+                drop(list.send(self.groups.values().map(|group| GroupStatus::of(group)).collect()));
             }
             // If the writer is gone, the loop will hear of that.
             Control::Stored(list) => drop(self.tools.writer.send(Order::List(list))),
@@ -454,7 +454,7 @@ impl<T: Transport> Host<T> {
         }
         roster.led_by(id, core.current_term(), None, transport);
         activate(&mut self.active, &mut group);
-        self.groups.insert(id, group);
+        self.groups.insert(id, Box::new(group));
         Ok(())
     }
 
@@ -487,8 +487,8 @@ impl<T: Transport> Host<T> {
     }
 }
 
-fn find(groups: &mut BTreeMap<GroupId, Group>, life: Life) -> Option<&mut Group> {
-    groups.get_mut(&life.group).filter(|group| group.life() == life)
+fn find(groups: &mut BTreeMap<GroupId, Box<Group>>, life: Life) -> Option<&mut Group> {
+    groups.get_mut(&life.group).map(Box::as_mut).filter(|group| group.life() == life)
 }
 
 fn activate(active: &mut Vec<GroupId>, group: &mut Group) {

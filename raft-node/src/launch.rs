@@ -19,6 +19,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinError;
 
 use crate::activity::Activity;
+use crate::applier::Spent;
 use crate::builder::StartError;
 use crate::clock::Clock;
 use crate::courtesy::Courtesy;
@@ -490,6 +491,7 @@ fn wire<S: Storage, T: Transport, H>(
         commits: metrics.commits.clone(),
         activity: Activity::default(),
         courtesy: Courtesy::default(),
+        spent: Spent::default(),
     };
     let inlets = Inlets { internal, network, requests: asked };
     let mut host = Host::new(inlets, outlets, tools, reception, metrics.strays);

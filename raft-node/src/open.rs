@@ -266,6 +266,7 @@ pub(crate) fn open<M: StateMachine>(
         // by then it is known whether the machine has snapshots.
         durable: LogIndex::ZERO,
         leader,
+        told_leader: None,
         stopped,
         probe: Probe::new(marker),
         commits: Commits::default(),

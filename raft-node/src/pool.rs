@@ -86,17 +86,16 @@ impl Pool {
         let call_off = applier.call_off();
         let place =
             Arc::new(Place { applier: Mutex::new(applier), pending: AtomicUsize::new(0), reads: AtomicUsize::new(0) });
-        Box::new(Submitter { place, queue, call_off, spent: Spent::default() })
+        Box::new(Submitter { place, queue, call_off })
     }
 }
 
 /// The loop's access to a group's state machine.
 pub(crate) trait Submit: Send {
-    /// A turn of the group begins. In each, the loop has only so much time for queries.
-    fn begin_turn(&mut self);
-
     /// Does the job, or queues it. `false` when the thread is gone.
-    fn submit(&mut self, job: Job) -> bool;
+    ///
+    /// `spent` begins anew with each turn of the group: in each, the loop has only so much time for queries.
+    fn submit(&mut self, job: Job, spent: &mut Spent) -> bool;
 
     /// How many reads are queued.
     fn waiting_reads(&self) -> usize;
@@ -124,20 +123,15 @@ struct Submitter<S> {
     queue: Sender<Item>,
     /// Breaks off a restore of the machine.
     call_off: CallOff,
-    spent: Spent,
 }
 
 impl<S: StateMachine> Submit for Submitter<S> {
-    fn begin_turn(&mut self) {
-        self.spent = Spent::default();
-    }
-
-    fn submit(&mut self, mut job: Job) -> bool {
+    fn submit(&mut self, mut job: Job, spent: &mut Spent) -> bool {
         let Place { applier, pending, reads } = &*self.place;
         if pending.load(Ordering::Acquire) == 0
             && let Ok(mut applier) = applier.try_lock()
         {
-            let left = guard(&mut applier, |applier| applier.work_briefly(job, &mut self.spent));
+            let left = guard(&mut applier, |applier| applier.work_briefly(job, spent));
             applier.flush();
             let Some(Some(rest)) = left else { return true };
             job = rest;

@@ -9,7 +9,7 @@ use raft_core::{Envelope, Event, Fetch, Instant, LogId, LogIndex, SendSnapshot, 
 use raft_net::Transport;
 
 use crate::activity::Activity;
-use crate::applier::Job;
+use crate::applier::{Job, Spent};
 use crate::courtesy::Courtesy;
 use crate::durations::Durations;
 use crate::handle::ReadRequest;
@@ -43,6 +43,8 @@ pub(crate) struct Outlets<T> {
     pub(crate) commits: Arc<Durations>,
     pub(crate) activity: Activity,
     pub(crate) courtesy: Courtesy,
+    /// What the loop has spent on queries in the present turn of a group.
+    pub(crate) spent: Spent,
 }
 
 /// The parts of one group.
@@ -123,7 +125,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
             self.own.snapshots.ledger.applied(last, entries.byte_len() as u64);
         }
         // If the state machine has failed, the job is dropped, and its requests are answered with an unknown outcome.
-        if !self.own.applier.submit(job) {
+        if !self.own.applier.submit(job, &mut self.node.spent) {
             self.node.lost = Some("applier");
         }
     }
