@@ -148,7 +148,7 @@ impl Drop for Spread {
         let is_ours = |flush: &Flush| Arc::ptr_eq(&flush.urgency, &self.0);
         #[cfg(test)]
         ENDED.with_borrow_mut(|all| {
-            all.extend(flushes.0.iter().filter(|it| is_ours(it)).map(|it| (it.keys, it.written)))
+            all.extend(flushes.0.iter().filter(|it| is_ours(it)).map(|it| (it.keys, it.written)));
         });
         flushes.0.retain(|flush| !is_ours(flush));
     }
