@@ -114,8 +114,8 @@ pub enum ChangeError {
     /// again after a while.
     #[error("the leader is too new to change the membership; retry later")]
     TooEarly,
-    /// Another change is under way: its entry is not committed, or the cluster is joint, or it has removed the leader
-    /// whose id is to be used again, and that still leads. Wait until it is complete.
+    /// Another change is under way: its entry is not committed, or the cluster is joint, or it has taken the vote from
+    /// the leader, which has yet to hand over. Wait until it is complete.
     #[error("another change of the membership is under way, at index {index}")]
     InProgress {
         /// Index of that change's newest entry.

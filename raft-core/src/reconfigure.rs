@@ -38,14 +38,12 @@ impl Raft {
             return Err(ChangeError::Transferring { to });
         }
         let current = self.memberships.current();
-        if current.is_joint() || self.memberships.index() > self.log.commit {
+        // A leader that has lost its vote is about to hand over. Another change would put that off, and might give its
+        // id to a server with an empty disk, for which it would count its own.
+        if current.is_joint() || self.memberships.index() > self.log.commit || !self.is_voter() {
             return Err(ChangeError::InProgress { index: self.memberships.index() });
         }
         let next = current.changed(change)?;
-        // A leader counts its own disk for its id. So if it was removed, only the next one may give that id away.
-        if next.contains(self.config.id) && !next.has_member(self.config.id, self.config.identity) {
-            return Err(ChangeError::InProgress { index: self.memberships.index() });
-        }
         let (members, limit) = (next.size(), self.config.max_members);
         if members > limit && members > current.size() {
             return Err(ChangeError::TooMany { members, limit });

@@ -160,8 +160,8 @@ impl Members {
         }
     }
 
-    /// Checks a membership that a leader has written: one change at a time, not before an entry of the leader's term is
-    /// committed, and by joint consensus if the voters change.
+    /// Checks a membership that a leader has written: one change at a time, only as a voter, not before an entry of its
+    /// term is committed, and by joint consensus if the voters change.
     fn check_made(&self, status: &Status, disk: &Disk, made: LogId) -> Result<(), Violation> {
         let (id, new) = (status.id, &status.membership);
         let own_term = disk.live().id_at(status.commit_index).is_some_and(|id| id.term == made.term);
@@ -175,6 +175,9 @@ impl Members {
         if before.is_joint() {
             let follows = !new.is_joint() && new.voters() == before.voters();
             return if follows { Ok(()) } else { Err(format!("{id:?} leaves {before:?} for {new:?}")) };
+        }
+        if !before.is_voter(id) {
+            return Err(format!("{id:?} changes the membership at {made}, and has no vote in {before:?}"));
         }
         if !own_term {
             return Err(format!(

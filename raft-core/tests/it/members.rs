@@ -47,14 +47,23 @@ fn who_is_told_that_it_is_out_is_not_taken_for_the_next_with_its_id() {
 /// other server has would be committed, and the newcomer could help to elect a leader without them.
 #[test]
 fn a_removed_leader_does_not_give_its_id_to_another_server() {
+    refuses_when_just_removed(&MembershipChange::new().voter(NodeId(1)).identity(NodeId(1), 7));
+}
+
+/// It would go on leading until that change is committed. But with that change the others cut their links to it.
+#[test]
+fn a_removed_leader_begins_no_other_change() {
+    refuses_when_just_removed(&MembershipChange::new().learner(NodeId(3)).identity(NodeId(3), 7));
+}
+
+fn refuses_when_just_removed(next: &MembershipChange) {
     let mut leader = leading(2);
     change(&mut leader, &MembershipChange::new().remove(NodeId(1))).expect("one is left");
     acknowledge(&mut leader, 2);
     let body = Message::AppendAck(AppendAck { epoch: 1, match_index: LogIndex(3) });
     leader.raft.step(leader.now, Input::Message(Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), body }));
     assert_eq!((leader.commit(), leader.raft.membership().1.members()), (3, vec![NodeId(2)]));
-    let another = MembershipChange::new().voter(NodeId(1)).identity(NodeId(1), 7);
-    assert_eq!(change(&mut leader, &another), Err(ChangeError::InProgress { index: LogIndex(3) }));
+    assert_eq!(change(&mut leader, next), Err(ChangeError::InProgress { index: LogIndex(3) }));
     assert!(!leader.raft.is_leader(), "the next leader may do it");
 }
 
