@@ -31,12 +31,12 @@ const OUTGROWS: u64 = 4;
 const SLOWEST: u64 = 64_000;
 /// Throttling begins when a follower lacks more than one part in this many of
 /// [`max_cached_bytes`](crate::Config::max_cached_bytes).
-const GOOD_PART: usize = 4;
+pub(crate) const GOOD_PART: usize = 4;
 /// Throttling ends when a follower lacks less than one part in this many of `max_cached_bytes`.
 ///
 /// The rest is sent at once. With the default it has 64 KiB, as a throttled append has: half a MiB would fill a link of
 /// 200 Mbit/s for 20 ms.
-const SMALL_PART: usize = 512;
+pub(crate) const SMALL_PART: usize = 512;
 /// Lowest number of appends a second to a throttled follower. Other traffic on the link has to wait behind each append,
 /// so none may be large.
 const APPENDS_A_SECOND: usize = 250;
@@ -47,6 +47,31 @@ const SMALL_APPEND: usize = 4096;
 const MADE_UP_FOR: Duration = Duration::from_millis(10);
 /// A follower counts as throttled until this long after the end of its last wait (`held_until`).
 const LAPSES_AFTER: Duration = Duration::from_millis(100);
+
+/// The limits of a catch-up rate that is to be at `most`, while clients write `commit_rate`; both in bytes a second.
+pub(crate) fn limits(most: u64, commit_rate: u64) -> Limits {
+    Limits { least: commit_rate.saturating_mul(OUTGROWS).max(most.min(SLOWEST)), most }
+}
+
+/// Most bytes of entries in a throttled append at `rate`, which is above the `configured` one while clients write much.
+pub(crate) fn append_bytes(rate: u64, configured: usize) -> usize {
+    let smallest = SMALL_APPEND.min(configured / APPENDS_A_SECOND);
+    (usize::try_from(rate).unwrap_or(usize::MAX) / APPENDS_A_SECOND).max(smallest).max(1)
+}
+
+/// The time from which to count the wait after an append that was held until `held_until`, and leaves `now`.
+///
+/// If it is later than that whole wait, the next one leaves at once.
+pub(crate) fn due(held_until: Instant, now: Instant) -> Instant {
+    let overdue = now.since(held_until);
+    let late = if overdue < LAPSES_AFTER { overdue.min(MADE_UP_FOR) } else { Duration::ZERO };
+    Instant(now.0.saturating_sub(late.as_nanos() as u64))
+}
+
+/// How long `bytes` take at `rate`, which is not zero.
+pub(crate) fn time_for(bytes: usize, rate: u64) -> Duration {
+    Duration::from_nanos(u64::try_from(bytes as u128 * 1_000_000_000 / u128::from(rate)).unwrap_or(u64::MAX))
+}
 
 /// See [`Raft::limit_catch_up`]. The default is no limit.
 #[derive(Clone, Copy, Debug, Default)]
@@ -121,7 +146,7 @@ impl Raft {
             });
     }
 
-    fn can_wait(leader: &Leader, progress: &Progress) -> bool {
+    pub(crate) fn can_wait(leader: &Leader, progress: &Progress) -> bool {
         // A transfer of leadership waits for the next leader's log, and a removed member has little time to learn of
         // its removal.
         leader.others_suffice && !leader.throttle_suspended && leader.transfer.is_none() && progress.leaves_at.is_none()
@@ -140,12 +165,8 @@ impl Raft {
         // The first append to a follower that will have to wait is as small as the others.
         let will_wait = || progress.next_index <= self.log.commit && self.must_wait(progress);
         if self.has_waited(progress) || will_wait() {
-            let configured = self.config.catch_up_bytes_per_second;
-            // It is above the configured one while clients write much.
             let rate = progress.congestion.as_ref().map_or(self.highest_rate(progress), |congestion| congestion.rate());
-            let rate = usize::try_from(rate).unwrap_or(usize::MAX);
-            let smallest = SMALL_APPEND.min(configured / APPENDS_A_SECOND);
-            return (rate / APPENDS_A_SECOND).max(smallest).min(most).max(1);
+            return append_bytes(rate, self.config.catch_up_bytes_per_second).min(most).max(1);
         }
         most
     }
@@ -195,19 +216,13 @@ impl Raft {
             // Start afresh: from a low limit, the rate would take minutes to rise.
             progress.congestion = None;
         }
-        let most = self.highest_rate(progress);
-        let limits = Limits { least: self.commit_rate(leader).saturating_mul(OUTGROWS).max(most.min(SLOWEST)), most };
-        let overdue = self.now.since(progress.held_until);
-        let late = if overdue < LAPSES_AFTER { overdue.min(MADE_UP_FOR) } else { Duration::ZERO };
+        let limits = limits(self.highest_rate(progress), self.commit_rate(leader));
         let (appends, in_flight) = progress.in_flight();
         let congestion = progress.congestion.get_or_insert_with(|| Box::new(Congestion::new(limits)));
         congestion.sent(appends == 1, limits);
         if in_flight >= congestion.window(self.config.max_inflight_bytes) {
             congestion.filled_window();
         }
-        let nanos = (bytes as u128 * 1_000_000_000 / u128::from(congestion.rate())).min(u128::from(u64::MAX));
-        // Counted from when this append was due. If it was later than the whole wait, the next one leaves at once.
-        let due = Instant(self.now.0.saturating_sub(late.as_nanos() as u64));
-        progress.held_until = due + Duration::from_nanos(nanos as u64);
+        progress.held_until = due(progress.held_until, self.now) + time_for(bytes, congestion.rate());
     }
 }

@@ -56,7 +56,9 @@
 //! assert!(ports.said[1..].iter().any(|line| line == "[9] may read"));
 //! ```
 
+mod budgets;
 mod gathering;
+mod lane;
 mod ports;
 mod rivals;
 
@@ -71,6 +73,8 @@ use crate::io::{
 use crate::raft::Raft;
 use crate::types::{Instant, LogId, LogIndex, NodeId};
 
+use budgets::Account;
+pub use budgets::{Budgets, Permit};
 use gathering::Gathering;
 pub use ports::{Job, Ports, RequestError, Settled, Waiting, settle};
 
@@ -113,6 +117,7 @@ pub struct Driver<P, R> {
     failed_reads: Vec<(R, RequestError)>,
     /// Highest index handed to the state machine.
     dispatched: LogIndex,
+    account: Account,
 }
 
 /// Reads that share one request to the core, and when that was made.
@@ -149,6 +154,7 @@ impl<P, R> Driver<P, R> {
             unapplied: VecDeque::new(),
             failed: Vec::new(),
             failed_reads: Vec::new(),
+            account: Account::default(),
         }
     }
 

@@ -167,13 +167,13 @@ impl Raft {
                 // The entry before it is compacted: only a snapshot helps this follower.
                 return self.offer_snapshot(peer, progress);
             }
-            if first > last || progress.only_asks() {
+            if first > last || progress.only_asks() || self.lacks_permit(progress) {
                 if progress.probing {
                     self.send_append(peer, progress, Entries::new());
                 }
                 return;
             }
-            let most_bytes = self.append_limit(progress);
+            let most_bytes = self.append_limit(progress).min(progress.permit.limit());
             match self.log.cached(first, last, most_bytes) {
                 Some(entries) => self.send_append(peer, progress, entries),
                 None => {

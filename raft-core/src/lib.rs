@@ -122,6 +122,7 @@ mod log;
 mod membership;
 mod memberships;
 mod message;
+mod permit;
 mod progress;
 mod quiescence;
 mod raft;

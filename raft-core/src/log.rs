@@ -246,6 +246,11 @@ impl Log {
         (held.saturating_add(self.cache.guess_bytes(first.0 - next.0)), false)
     }
 
+    /// Memory that the cached entries take, in bytes; approximate.
+    pub(crate) fn cached_bytes(&self) -> usize {
+        self.cache.footprint()
+    }
+
     /// First index in memory, if any is.
     pub(crate) fn cached_from(&self) -> Option<LogIndex> {
         self.cache.first_index()

@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::catch_up::RateLimit;
 use crate::congestion::Congestion;
 use crate::io::FetchId;
+use crate::permit::PermitState;
 use crate::types::{Instant, LogIndex};
 
 /// A leader's view of one follower.
@@ -80,6 +81,8 @@ pub(crate) struct Progress {
     pub(crate) congestion: Option<Box<Congestion>>,
     /// The rate that the driver has found for that way.
     pub(crate) rate_limit: RateLimit,
+    /// Where groups share the way to the follower: whether this one may send committed entries.
+    pub(crate) permit: PermitState,
     /// The read from disk that must finish before anything more can be sent.
     pub(crate) fetch: Option<FetchId>,
     /// The snapshot that is being sent, or is to be sent again after a failure. As long as the follower needs compacted
@@ -165,6 +168,7 @@ impl Progress {
             held_until: Instant(0),
             congestion: None,
             rate_limit: RateLimit::default(),
+            permit: PermitState::None,
             fetch: None,
             snapshot: None,
             delivered: LogIndex::ZERO,
@@ -304,6 +308,9 @@ impl Progress {
         let (prev, matched) = (self.next_index.prev(), self.match_index);
         self.inflight.push_back(Inflight { seq, prev, last, bytes, matched, sent_at: now });
         self.inflight_bytes += bytes;
+        if matches!(self.permit, PermitState::Granted(_)) && bytes > 0 {
+            self.permit = PermitState::Used { last, bytes };
+        }
         self.next_index = self.next_index.max(last.next());
         seq
     }
@@ -485,6 +492,7 @@ impl Progress {
             held_until,
             congestion,
             rate_limit,
+            permit: _,
             fetch: _,
             snapshot,
             delivered: _,

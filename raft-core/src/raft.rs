@@ -100,6 +100,8 @@ pub struct Raft {
     pub(crate) out: Pending,
     /// See [`Raft::has_output`].
     pub(crate) stirred: bool,
+    /// Whether committed entries are sent by [permit](crate::permit) only.
+    pub(crate) needs_permits: bool,
 }
 
 impl Raft {
@@ -154,6 +156,7 @@ impl Raft {
             lag: Lag::new(last_index),
             out: Pending::default(),
             stirred: true,
+            needs_permits: false,
         };
         if let Some(start) = installed {
             raft.finish_install(start);

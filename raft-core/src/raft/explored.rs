@@ -108,6 +108,8 @@ impl Raft {
             out,
             // Only tells whether output is worth taking.
             stirred: _,
+            // Never set in an exploration.
+            needs_permits: _,
         } = self;
         debug_assert!(out.is_empty(), "the output belongs to the state until it is taken");
         (config, memberships, settled, belongs, hard_state, log, durability, role).hash(hasher);

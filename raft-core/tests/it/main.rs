@@ -21,6 +21,7 @@ mod room;
 mod rounds;
 mod rules;
 mod scripts;
+mod sharing;
 mod survivors;
 mod swarm;
 mod worth;

@@ -321,8 +321,7 @@ impl<W: Workload> World<'_, W> {
     /// Schedules a wake-up for the core's deadline, unless an earlier one is scheduled.
     pub(super) fn set_alarm(&mut self, i: usize) {
         let server = &mut self.servers[i];
-        let Some(driver) = &server.driver else { return };
-        let deadline = driver.deadline();
+        let Some(deadline) = server.deadline() else { return };
         let at = server.clock.when(deadline).max(self.schedule.now());
         if deadline < Instant::NEVER && server.alarm.is_none_or(|alarm| alarm > at) {
             server.alarm = Some(at);

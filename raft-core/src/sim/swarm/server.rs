@@ -8,14 +8,17 @@ use super::once::Applied;
 use super::replica::{Outcome, Replica};
 use super::workload::Workload;
 use crate::config::Config;
-use crate::driver::{self, Driver, RequestError, Settled, settle};
+use crate::driver::{self, Budgets, Driver, RequestError, Settled, settle};
 use crate::entries::EntryKind;
 use crate::io::{Input, Restore, SnapshotId, SnapshotMeta};
 use crate::raft::Raft;
 use crate::sim::cluster::index_of;
 use crate::sim::disk::Disk;
 use crate::sim::outbox;
-use crate::types::{Instant, LogId, LogIndex, NodeId, Term, WriteSeq};
+use crate::types::{GroupId, Instant, LogId, LogIndex, NodeId, Term, WriteSeq};
+
+/// Memory for the entries of a server with [`Budgets`]: so little that followers often get theirs from the disk.
+const CACHED_BYTES: usize = 4000;
 
 /// A client that wants to read.
 #[derive(Debug)]
@@ -46,6 +49,8 @@ pub(super) enum Item {
 pub(super) struct Server<W> {
     pub(super) id: NodeId,
     pub(super) driver: Option<Driver<Ticket, Reader>>,
+    /// If it is to be like a node with many groups, of which only this one is there.
+    budgets: Option<Budgets>,
     pub(super) disk: Disk,
     pub(super) clock: Clock,
     /// Tells this server from others that have had the same id.
@@ -113,6 +118,7 @@ impl<W: Workload> Server<W> {
         Server {
             id,
             driver: None,
+            budgets: None,
             disk,
             clock: Clock::new(Instant(0), 0, 1000),
             identity: 0,
@@ -164,7 +170,12 @@ impl<W: Workload> Server<W> {
 
     /// Whether the time that the core asked for has come, by its own clock.
     pub(super) fn is_due(&self, now: Instant) -> bool {
-        self.driver.as_ref().is_some_and(|driver| driver.deadline() <= self.clock.read(now))
+        self.deadline().is_some_and(|deadline| deadline <= self.clock.read(now))
+    }
+
+    /// When it needs a turn, by its own clock; `None` while it is down.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        Some(self.driver.as_ref()?.deadline().min(self.budgets.as_ref().map_or(Instant::NEVER, Budgets::deadline)))
     }
 
     /// The core's term; zero while it is down.
@@ -180,6 +191,7 @@ impl<W: Workload> Server<W> {
             members_joint: membership.is_joint(),
             identity: self.identity,
             succeeds: self.succeeds,
+            budgets: (!raft.config.keep_spare_entries).then(|| Budgets::new(CACHED_BYTES)),
             driver: Some(Driver::new(raft)),
             disk: std::mem::replace(&mut self.disk, Disk::empty()),
             // A restart does not mend the disk.
@@ -267,7 +279,13 @@ impl<W: Workload> Server<W> {
     pub(super) fn turn(&mut self, now: Instant) -> Option<Outbox> {
         let mut outbox = Outbox::default();
         let now = self.clock.read(now);
-        self.driver.as_mut()?.turn(now, &mut outbox).then_some(outbox)
+        let driver = self.driver.as_mut()?;
+        while !driver.turn(now, &mut outbox) {
+            let budgets = self.budgets.as_mut()?;
+            budgets.look(now, GroupId::FIRST, driver);
+            driver.permit(budgets.next_permit(now)?);
+        }
+        Some(outbox)
     }
 
     /// The state machine does a job, and adds the answers for its clients to `answers`. Returns the input that reports

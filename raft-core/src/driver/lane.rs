@@ -1,0 +1,194 @@
+//! The way to one follower, shared by all groups in which it lacks committed entries: which group sends next, and when.
+//!
+//! The rules are those for [one group](crate::catch_up), applied to the sum of all. Groups in which a majority needs the
+//! follower go first, and are not throttled. Otherwise the one that lacks least does: it is soonest back in its quorum.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::catch_up::{self, GOOD_PART, SMALL_PART};
+use crate::congestion::{Congestion, Limits};
+use crate::permit::{Need, PermitState};
+use crate::types::{GroupId, Instant, LogIndex};
+
+/// A group's place in the queue: whether it can wait, and how many bytes it lacks.
+type Rank = (bool, usize, GroupId);
+
+/// Invariants: `queue` has the rank of each claim that wants a permit and has none; `total` is the sum of the claims.
+#[derive(Debug, Default)]
+pub(super) struct Lane {
+    claims: BTreeMap<GroupId, Claim>,
+    queue: BTreeSet<Rank>,
+    total: Total,
+    /// While the groups together lack much.
+    congestion: Option<Congestion>,
+    /// No group that can wait gets a permit before this time, while there is `congestion`.
+    held_until: Instant,
+}
+
+/// Bytes of one claim, or of all. Wider than the parts, which may be estimates of any size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Total {
+    lacks: u128,
+    /// Permitted, and not acknowledged.
+    under_way: u128,
+    /// Committed in a second.
+    commit_rate: u128,
+}
+
+/// One group's part in a lane.
+#[derive(Debug)]
+struct Claim {
+    need: Need,
+    /// The permit that it has not used yet.
+    grant: Option<Grant>,
+    /// Appends that had a permit, and are not acknowledged.
+    sent: Vec<Sent>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Grant {
+    bytes: usize,
+    /// The rate by which it has held up the next one, if it was throttled.
+    rate: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sent {
+    last: LogIndex,
+    bytes: usize,
+    at: Instant,
+}
+
+impl Claim {
+    fn rank(&self, group: GroupId) -> Option<Rank> {
+        (self.need.wants.is_some() && self.grant.is_none()).then_some((self.need.can_wait, self.need.lacks, group))
+    }
+
+    fn total(&self) -> Total {
+        let under_way = self.grant.iter().map(|grant| grant.bytes).chain(self.sent.iter().map(|sent| sent.bytes));
+        let under_way = under_way.map(|bytes| bytes as u128).sum();
+        Total { lacks: self.need.lacks as u128, under_way, commit_rate: u128::from(self.need.commit_rate) }
+    }
+}
+
+impl Lane {
+    pub(super) fn is_empty(&self) -> bool {
+        self.claims.is_empty()
+    }
+
+    /// Takes in a group's report. Returns whether the group has a part in this lane now.
+    pub(super) fn note(&mut self, now: Instant, group: GroupId, need: Need) -> bool {
+        let mut claim = self.take(group).unwrap_or(Claim { need, grant: None, sent: Vec::new() });
+        claim.need = need;
+        self.settle_grant(now, &mut claim);
+        self.settle_sent(now, &mut claim);
+        let stays = need.lacks > 0 || claim.grant.is_some() || !claim.sent.is_empty();
+        if stays {
+            self.put(group, claim);
+        }
+        if self.total.lacks <= (need.cache / SMALL_PART) as u128 {
+            self.congestion = None;
+        } else if self.congestion.is_none() && need.can_wait && self.total.lacks > (need.cache / GOOD_PART) as u128 {
+            self.congestion = Some(Congestion::new(self.limits(&need)));
+        }
+        stays
+    }
+
+    /// Forgets a group, and whatever it has under way.
+    pub(super) fn forget(&mut self, group: GroupId) {
+        self.take(group);
+    }
+
+    /// When the next permit can be given, unless a group reports something before.
+    pub(super) fn ready_at(&self) -> Instant {
+        let Some((_, need)) = self.first() else { return Instant::NEVER };
+        let (window, at) = match self.congestion.as_ref().filter(|_| need.can_wait) {
+            Some(congestion) if congestion.drains() => (0, self.held_until),
+            Some(congestion) => (congestion.window(need.window) as u128, self.held_until),
+            // What clients write in a second, so that a slow or distant follower keeps up.
+            None => (self.total.commit_rate.max(need.window as u128), Instant(0)),
+        };
+        if self.total.under_way < window.max(1) { at } else { Instant::NEVER }
+    }
+
+    /// The group that may send an append now, and the most bytes for it.
+    pub(super) fn next(&mut self, now: Instant) -> Option<(GroupId, usize)> {
+        let at = self.ready_at();
+        let (group, need) = self.first().filter(|_| at <= now && at < Instant::NEVER)?;
+        let mut grant = Grant { bytes: need.wants?, rate: None };
+        let (limits, under_way) = (self.limits(&need), self.total.under_way);
+        if let Some(congestion) = self.congestion.as_mut().filter(|_| need.can_wait) {
+            congestion.sent(under_way == 0, limits);
+            let rate = congestion.rate();
+            grant = Grant { bytes: grant.bytes.min(catch_up::append_bytes(rate, need.rate)), rate: Some(rate) };
+            if under_way + grant.bytes as u128 >= congestion.window(need.window) as u128 {
+                congestion.filled_window();
+            }
+            self.held_until = catch_up::due(self.held_until, now) + catch_up::time_for(grant.bytes, rate);
+        }
+        let claim = self.take(group)?;
+        self.put(group, Claim { grant: Some(grant), ..claim });
+        Some((group, grant.bytes))
+    }
+
+    fn first(&self) -> Option<(GroupId, Need)> {
+        let (.., group) = self.queue.first()?;
+        Some((*group, self.claims.get(group)?.need))
+    }
+
+    fn limits(&self, need: &Need) -> Limits {
+        catch_up::limits(need.rate as u64, u64::try_from(self.total.commit_rate).unwrap_or(u64::MAX))
+    }
+
+    /// Replaces a permit that is used or void by what was sent.
+    fn settle_grant(&mut self, now: Instant, claim: &mut Claim) {
+        let bytes = match claim.need.permit {
+            PermitState::Granted(_) => return,
+            PermitState::Used { last, bytes } => {
+                claim.sent.push(Sent { last, bytes, at: now });
+                bytes
+            }
+            PermitState::None => 0,
+        };
+        if let Some(Grant { bytes: granted, rate: Some(rate) }) = claim.grant.take() {
+            let [taken, back] = [bytes, granted].map(|bytes| (Instant(0) + catch_up::time_for(bytes, rate)).0);
+            self.held_until = Instant(self.held_until.0.saturating_add(taken).saturating_sub(back));
+        }
+    }
+
+    /// Forgets the appends that were acknowledged, or count as lost.
+    fn settle_sent(&mut self, now: Instant, claim: &mut Claim) {
+        let Need { match_index, next_index, is_there, .. } = claim.need;
+        claim.sent.retain(|sent| {
+            let (is_acked, is_lost) = (sent.last <= match_index, !is_there || sent.last >= next_index);
+            match &mut self.congestion {
+                Some(congestion) if is_acked => congestion.acked(now, sent.at, sent.bytes),
+                // What was measured may span an outage, or belong to another route.
+                Some(congestion) if is_lost => congestion.drain(),
+                _ => {}
+            }
+            !is_acked && !is_lost
+        });
+    }
+
+    fn take(&mut self, group: GroupId) -> Option<Claim> {
+        let claim = self.claims.remove(&group)?;
+        if let Some(rank) = claim.rank(group) {
+            self.queue.remove(&rank);
+        }
+        let Total { lacks, under_way, commit_rate } = claim.total();
+        self.total.lacks -= lacks;
+        self.total.under_way -= under_way;
+        self.total.commit_rate -= commit_rate;
+        Some(claim)
+    }
+
+    fn put(&mut self, group: GroupId, claim: Claim) {
+        self.queue.extend(claim.rank(group));
+        let Total { lacks, under_way, commit_rate } = claim.total();
+        self.total.lacks += lacks;
+        self.total.under_way += under_way;
+        self.total.commit_rate += commit_rate;
+        self.claims.insert(group, claim);
+    }
+}
