@@ -146,10 +146,14 @@ impl Raft {
             });
     }
 
-    pub(crate) fn can_wait(leader: &Leader, progress: &Progress) -> bool {
+    fn can_wait(leader: &Leader, progress: &Progress) -> bool {
+        !leader.throttle_suspended && !Self::is_needed(leader, progress)
+    }
+
+    pub(crate) fn is_needed(leader: &Leader, progress: &Progress) -> bool {
         // A transfer of leadership waits for the next leader's log, and a removed member has little time to learn of
         // its removal.
-        leader.others_suffice && !leader.throttle_suspended && leader.transfer.is_none() && progress.leaves_at.is_none()
+        !leader.others_suffice || leader.transfer.is_some() || progress.leaves_at.is_some()
     }
 
     /// Whether this follower is throttled and must not get another append yet.

@@ -17,7 +17,8 @@
 //!
 //! All followers and groups that share a link see the same queue. So they all give way, and need not know of each other.
 //! The price: when some of them are done, the others only notice at their next try. And the more they are, the more often
-//! one of them tries: with a hundred there is a queue for half of the time.
+//! one of them tries: with a hundred there is a queue for half of the time. That is why the groups of a node
+//! [share](crate::driver::Budgets) one of these for each follower.
 
 use std::time::Duration;
 

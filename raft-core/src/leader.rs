@@ -177,8 +177,7 @@ impl Raft {
             match self.log.cached(first, last, most_bytes) {
                 Some(entries) => self.send_append(peer, progress, entries),
                 None => {
-                    let to = self.log.cached_from().map_or(last, LogIndex::prev);
-                    progress.fetch = Some(self.fetch(first, to.max(first), most_bytes));
+                    progress.fetch = Some(self.fetch(first, self.end_of_fetch().max(first), most_bytes));
                     return;
                 }
             }

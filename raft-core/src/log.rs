@@ -342,11 +342,12 @@ impl Log {
         }
     }
 
-    /// Drops some of the segments from memory that all members have, up to `spare`, and that are applied here.
+    /// Drops some of the segments from memory that all members have, up to `spare`, and that are applied here; or `all`.
     /// `max_bytes` is the limit for all segments.
     #[inline]
-    pub(crate) fn drop_spare(&mut self, spare: LogIndex, reserve: usize, max_bytes: usize) {
-        self.cache.drop_spare(spare.min(self.applied), reserve, max_bytes, FORGOTTEN_AT_A_TIME);
+    pub(crate) fn drop_spare(&mut self, spare: LogIndex, reserve: usize, max_bytes: usize, all: bool) {
+        let most = if all { usize::MAX } else { FORGOTTEN_AT_A_TIME };
+        self.cache.drop_spare(spare.min(self.applied), reserve, max_bytes, most);
     }
 
     /// Drops the oldest segments from memory beyond `max_bytes`: those that are durable and applied; and, when even
@@ -563,7 +564,7 @@ mod tests {
         log.commit_to(last);
         let held_from = [5, last.0, last.0].map(|applied| {
             (log.applying, log.applied) = (LogIndex(applied), LogIndex(applied));
-            log.drop_spare(last, 0, 0);
+            log.drop_spare(last, 0, 0, false);
             log.check(last);
             log.cached_from().map(|first| first.0)
         });

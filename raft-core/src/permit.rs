@@ -7,7 +7,7 @@
 use crate::progress::Progress;
 use crate::raft::Raft;
 use crate::role::{Leader, RoleState};
-use crate::types::{LogIndex, NodeId};
+use crate::types::{Instant, LogIndex, NodeId};
 
 /// State of the permit for one follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -29,6 +29,17 @@ impl PermitState {
     }
 }
 
+/// How soon a follower has to get what it lacks in a group. The most pressing comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Urgency {
+    /// Commits or a transfer of leadership wait for it, or it has to learn of its removal.
+    Needed,
+    /// Nothing waits for it, but the throttle is off or suspended.
+    Free,
+    /// It can wait, so that other traffic need not.
+    Throttled,
+}
+
 /// What a group reports of a follower that lacks committed entries, or has lately got some.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Need {
@@ -38,8 +49,7 @@ pub(crate) struct Need {
     pub(crate) wants: Option<usize>,
     /// What has become of the last permit.
     pub(crate) permit: PermitState,
-    /// A majority does without this follower, and there is other traffic to be protected.
-    pub(crate) can_wait: bool,
+    pub(crate) urgency: Urgency,
     /// It answers. Otherwise nothing that it was sent may ever be acknowledged.
     pub(crate) is_there: bool,
     pub(crate) match_index: LogIndex,
@@ -63,8 +73,17 @@ impl Raft {
             && !matches!(progress.permit, PermitState::Granted(_))
     }
 
+    /// Last entry to read for a follower whose next one is not in memory.
+    pub(crate) fn end_of_fetch(&self) -> LogIndex {
+        let before_cache = self.log.cached_from().map_or(self.log.last_index(), LogIndex::prev);
+        // A group's share of the memory may be so small that what is there now is gone when the read ends. The follower
+        // would stay behind by that share for ever.
+        if self.needs_permits { before_cache.max(self.durability.durable()) } else { before_cache }
+    }
+
     /// Lets one append of `bytes` go to a follower, with the next output.
-    pub(crate) fn permit(&mut self, follower: NodeId, bytes: usize) {
+    pub(crate) fn permit(&mut self, now: Instant, follower: NodeId, bytes: usize) {
+        self.now = self.now.max(now);
         if let Some(progress) = self.progress_mut(follower) {
             progress.permit = PermitState::Granted(bytes);
             self.stirred = true;
@@ -104,11 +123,18 @@ impl Raft {
             && !self.is_held_back(progress);
         let wants = || self.append_limit(progress).min(if is_exact { bytes.max(1) } else { usize::MAX });
         let is_void = matches!(progress.permit, PermitState::Granted(_)) && !keeps_permit(progress);
+        let urgency = if Self::is_needed(leader, progress) {
+            Urgency::Needed
+        } else if leader.throttle_suspended || config.catch_up_bytes_per_second == usize::MAX {
+            Urgency::Free
+        } else {
+            Urgency::Throttled
+        };
         Need {
             lacks: bytes.saturating_sub(self.log.backlog().0).max(usize::from(is_behind)),
             wants: (is_behind && is_there && is_ready).then(wants),
             permit: if is_void { PermitState::None } else { progress.permit },
-            can_wait: config.catch_up_bytes_per_second < usize::MAX && Self::can_wait(leader, progress),
+            urgency,
             is_there,
             match_index: progress.match_index,
             next_index: next,

@@ -292,9 +292,9 @@ impl Raft {
     #[inline]
     fn free_memory(&mut self) {
         let (durable, most) = (self.durability.durable(), self.config.max_cached_bytes);
-        // Compacted entries leave little by little; all at once before a sleep, because no output follows for a while.
+        // Entries leave little by little; all at once before a sleep, because no output follows for a while.
         self.log.drop_old(self.quiesced);
-        self.log.drop_spare(self.needed_after, self.config.spare_bytes(), most);
+        self.log.drop_spare(self.needed_after, self.config.spare_bytes(), most, self.quiesced);
         self.log.evict(durable, most, self.config.max_unapplied_bytes);
     }
 

@@ -17,7 +17,9 @@ use crate::types::{GroupId, Instant, LogIndex, NodeId};
 ///   are not applied yet count, but are not dropped.
 /// - **Committed entries go to a follower by permit.** All groups share one window and one throttle for it. Their size
 ///   and rate are those of the group whose turn it is, and the throttle begins when the follower lacks much in all groups
-///   together. Groups in which a majority needs the follower go first, then those that lack least.
+///   together. Groups in which commits or a transfer of leadership wait for the follower go first, then those that lack
+///   least. If the follower falls silent in one group, what that has under way takes up the window until the group's
+///   election timeout is over.
 ///
 /// # Use
 ///
@@ -74,6 +76,7 @@ pub struct Permit {
     group: GroupId,
     follower: NodeId,
     bytes: usize,
+    at: Instant,
 }
 
 impl Permit {
@@ -106,7 +109,7 @@ impl Budgets {
         let free = self.max_cached_bytes.saturating_sub(others);
         if core.log.cached_bytes() > free {
             let share = self.max_cached_bytes / self.groups;
-            core.log.drop_spare(LogIndex::MAX, free.max(share), core.config.max_cached_bytes);
+            core.log.drop_spare(LogIndex::MAX, free.max(share), core.config.max_cached_bytes, core.quiesced);
         }
         account.cached = core.log.cached_bytes();
         self.cached = others + account.cached;
@@ -119,7 +122,7 @@ impl Budgets {
     pub fn next_permit(&mut self, now: Instant) -> Option<Permit> {
         self.lanes.iter_mut().find_map(|(&follower, lane)| {
             let (group, bytes) = lane.next(now)?;
-            Some(Permit { group, follower, bytes })
+            Some(Permit { group, follower, bytes, at: now })
         })
     }
 
@@ -168,6 +171,6 @@ impl<P, R> Driver<P, R> {
     /// Takes in a permit for this group. Its append leaves with the next turn, or when its entries have been read.
     #[expect(clippy::needless_pass_by_value, reason = "a permit is used once")]
     pub fn permit(&mut self, permit: Permit) {
-        self.core.permit(permit.follower, permit.bytes);
+        self.core.permit(permit.at, permit.follower, permit.bytes);
     }
 }

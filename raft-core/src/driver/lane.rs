@@ -1,17 +1,22 @@
 //! The way to one follower, shared by all groups in which it lacks committed entries: which group sends next, and when.
 //!
-//! The rules are those for [one group](crate::catch_up), applied to the sum of all. Groups in which a majority needs the
+//! The rules are those for [one group](crate::catch_up), applied to the sum of all. Groups that wait for the
 //! follower go first, and are not throttled. Otherwise the one that lacks least does: it is soonest back in its quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use crate::catch_up::{self, GOOD_PART, SMALL_PART};
 use crate::congestion::{Congestion, Limits};
-use crate::permit::{Need, PermitState};
+use crate::permit::{Need, PermitState, Urgency};
 use crate::types::{GroupId, Instant, LogIndex};
 
-/// A group's place in the queue: whether it can wait, and how many bytes it lacks.
-type Rank = (bool, usize, GroupId);
+/// When the follower is back in one group, it is expected in the others for so long: a node opens one after the other.
+/// Meanwhile what it lacks in those counts, too, or the first ones would be sent at full speed.
+const EXPECTED_FOR: Duration = Duration::from_secs(1);
+
+/// A group's place in the queue, with the bytes that it lacks.
+type Rank = (Urgency, usize, GroupId);
 
 /// Invariants: `queue` has the rank of each claim that wants a permit and has none; `total` is the sum of the claims.
 #[derive(Debug, Default)]
@@ -23,15 +28,22 @@ pub(super) struct Lane {
     congestion: Option<Congestion>,
     /// No group that can wait gets a permit before this time, while there is `congestion`.
     held_until: Instant,
+    /// See [`EXPECTED_FOR`].
+    expected_until: Instant,
+    /// Highest [`Need::rate`] and [`Need::cache`] of the throttled groups that have had a part.
+    rate: usize,
+    cache: usize,
 }
 
 /// Bytes of one claim, or of all. Wider than the parts, which may be estimates of any size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Total {
+    /// In groups in which the follower answers, and in the others.
     lacks: u128,
+    absent: u128,
     /// Permitted, and not acknowledged.
     under_way: u128,
-    /// Committed in a second.
+    /// Committed in a second, where it answers.
     commit_rate: u128,
 }
 
@@ -61,13 +73,18 @@ struct Sent {
 
 impl Claim {
     fn rank(&self, group: GroupId) -> Option<Rank> {
-        (self.need.wants.is_some() && self.grant.is_none()).then_some((self.need.can_wait, self.need.lacks, group))
+        (self.need.wants.is_some() && self.grant.is_none()).then_some((self.need.urgency, self.need.lacks, group))
     }
 
     fn total(&self) -> Total {
         let under_way = self.grant.iter().map(|grant| grant.bytes).chain(self.sent.iter().map(|sent| sent.bytes));
         let under_way = under_way.map(|bytes| bytes as u128).sum();
-        Total { lacks: self.need.lacks as u128, under_way, commit_rate: u128::from(self.need.commit_rate) }
+        let (lacks, commit_rate) = (self.need.lacks as u128, u128::from(self.need.commit_rate));
+        if self.need.is_there {
+            Total { lacks, absent: 0, under_way, commit_rate }
+        } else {
+            Total { lacks: 0, absent: lacks, under_way, commit_rate: 0 }
+        }
     }
 }
 
@@ -79,6 +96,9 @@ impl Lane {
     /// Takes in a group's report. Returns whether the group has a part in this lane now.
     pub(super) fn note(&mut self, now: Instant, group: GroupId, need: Need) -> bool {
         let mut claim = self.take(group).unwrap_or(Claim { need, grant: None, sent: Vec::new() });
+        if need.is_there && !claim.need.is_there {
+            self.expected_until = now + EXPECTED_FOR;
+        }
         claim.need = need;
         self.settle_grant(now, &mut claim);
         self.settle_sent(now, &mut claim);
@@ -86,10 +106,15 @@ impl Lane {
         if stays {
             self.put(group, claim);
         }
-        if self.total.lacks <= (need.cache / SMALL_PART) as u128 {
+        let is_throttled = need.lacks > 0 && need.urgency == Urgency::Throttled;
+        if is_throttled {
+            (self.rate, self.cache) = (self.rate.max(need.rate), self.cache.max(need.cache));
+        }
+        let lacks = self.total.lacks + if now < self.expected_until { self.total.absent } else { 0 };
+        if lacks <= (self.cache / SMALL_PART) as u128 {
             self.congestion = None;
-        } else if self.congestion.is_none() && need.can_wait && self.total.lacks > (need.cache / GOOD_PART) as u128 {
-            self.congestion = Some(Congestion::new(self.limits(&need)));
+        } else if self.congestion.is_none() && is_throttled && lacks > (self.cache / GOOD_PART) as u128 {
+            self.congestion = Some(Congestion::new(self.limits(self.rate)));
         }
         stays
     }
@@ -102,7 +127,7 @@ impl Lane {
     /// When the next permit can be given, unless a group reports something before.
     pub(super) fn ready_at(&self) -> Instant {
         let Some((_, need)) = self.first() else { return Instant::NEVER };
-        let (window, at) = match self.congestion.as_ref().filter(|_| need.can_wait) {
+        let (window, at) = match self.congestion.as_ref().filter(|_| need.urgency == Urgency::Throttled) {
             Some(congestion) if congestion.drains() => (0, self.held_until),
             Some(congestion) => (congestion.window(need.window) as u128, self.held_until),
             // What clients write in a second, so that a slow or distant follower keeps up.
@@ -116,10 +141,10 @@ impl Lane {
         let at = self.ready_at();
         let (group, need) = self.first().filter(|_| at <= now && at < Instant::NEVER)?;
         let mut grant = Grant { bytes: need.wants?, rate: None };
-        let (limits, under_way) = (self.limits(&need), self.total.under_way);
-        if let Some(congestion) = self.congestion.as_mut().filter(|_| need.can_wait) {
+        let (limits, own, under_way) = (self.limits(self.rate), self.limits(need.rate), self.total.under_way);
+        if let Some(congestion) = self.congestion.as_mut().filter(|_| need.urgency == Urgency::Throttled) {
             congestion.sent(under_way == 0, limits);
-            let rate = congestion.rate();
+            let rate = congestion.rate().min(own.most.max(own.least).max(1));
             grant = Grant { bytes: grant.bytes.min(catch_up::append_bytes(rate, need.rate)), rate: Some(rate) };
             if under_way + grant.bytes as u128 >= congestion.window(need.window) as u128 {
                 congestion.filled_window();
@@ -136,8 +161,8 @@ impl Lane {
         Some((*group, self.claims.get(group)?.need))
     }
 
-    fn limits(&self, need: &Need) -> Limits {
-        catch_up::limits(need.rate as u64, u64::try_from(self.total.commit_rate).unwrap_or(u64::MAX))
+    fn limits(&self, rate: usize) -> Limits {
+        catch_up::limits(rate as u64, u64::try_from(self.total.commit_rate).unwrap_or(u64::MAX))
     }
 
     /// Replaces a permit that is used or void by what was sent.
@@ -176,8 +201,9 @@ impl Lane {
         if let Some(rank) = claim.rank(group) {
             self.queue.remove(&rank);
         }
-        let Total { lacks, under_way, commit_rate } = claim.total();
+        let Total { lacks, absent, under_way, commit_rate } = claim.total();
         self.total.lacks -= lacks;
+        self.total.absent -= absent;
         self.total.under_way -= under_way;
         self.total.commit_rate -= commit_rate;
         Some(claim)
@@ -185,8 +211,9 @@ impl Lane {
 
     fn put(&mut self, group: GroupId, claim: Claim) {
         self.queue.extend(claim.rank(group));
-        let Total { lacks, under_way, commit_rate } = claim.total();
+        let Total { lacks, absent, under_way, commit_rate } = claim.total();
         self.total.lacks += lacks;
+        self.total.absent += absent;
         self.total.under_way += under_way;
         self.total.commit_rate += commit_rate;
         self.claims.insert(group, claim);

@@ -21,6 +21,9 @@ const LEADER: usize = 0;
 const NEAR: usize = 1;
 const FAR: usize = 2;
 
+/// Changes the settings of a group.
+type Tune = fn(u64, &mut Config);
+
 struct Member {
     driver: Driver<(), ()>,
     /// Its disk, by first index. Nothing is ever truncated or compacted.
@@ -28,11 +31,13 @@ struct Member {
     inbox: Vec<Input>,
     /// It hears nothing, and nothing of it is heard.
     is_away: bool,
+    /// Reads from its disk.
+    fetches: usize,
 }
 
 impl Member {
-    fn new(node: usize, group: u64) -> Member {
-        let config = Config {
+    fn new(node: usize, group: u64, tune: Tune) -> Member {
+        let mut config = Config {
             // Only the first node ever stands for election.
             election_timeout: if node == LEADER { Duration::from_millis(400) } else { Duration::from_hours(1) },
             max_append_bytes: 256 << 10,
@@ -41,9 +46,10 @@ impl Member {
             keep_spare_entries: false,
             ..Config::new(NodeId(node as u64 + 1), group)
         };
+        tune(group, &mut config);
         let recovered = Recovered::fresh(Membership::of_voters([1, 2, 3].map(NodeId)));
         let driver = Driver::new(Raft::new(config, recovered, Instant(0)).expect("valid settings"));
-        Member { driver, log: BTreeMap::new(), inbox: Vec::new(), is_away: false }
+        Member { driver, log: BTreeMap::new(), inbox: Vec::new(), is_away: false, fetches: 0 }
     }
 
     /// Takes in its inbox, and returns the messages that follow.
@@ -64,6 +70,7 @@ impl Member {
             let Job::Apply { entries, .. } = job else { panic!("nobody reads, and there are no snapshots") };
             self.inbox.extend(entries.last_index().map(Input::Applied));
         }
+        self.fetches += out.fetches.len();
         for fetch in out.fetches {
             self.inbox.push(Input::Fetched { id: fetch.id, entries: self.read(fetch) });
         }
@@ -127,9 +134,9 @@ struct Cluster {
 }
 
 impl Cluster {
-    fn new(groups: u64, capacity: usize) -> Cluster {
+    fn new(groups: u64, capacity: usize, tune: Tune) -> Cluster {
         let node = |node| Node {
-            groups: (1..=groups).map(|group| (GroupId(group), Member::new(node, group))).collect(),
+            groups: (1..=groups).map(|group| (GroupId(group), Member::new(node, group, tune))).collect(),
             budgets: Budgets::new(CACHE),
         };
         let nodes = [LEADER, NEAR, FAR].map(node);
@@ -141,11 +148,14 @@ impl Cluster {
 
     /// A cluster whose node 3 has missed so many KiB in each group, and is still away.
     fn with_absence(groups: u64, kib: usize, capacity: usize) -> Cluster {
-        let mut cluster = Cluster::new(groups, capacity);
-        cluster.set_away(FAR, true);
-        (1..=groups).for_each(|group| cluster.write(group, kib));
-        cluster.pass(500);
-        cluster
+        Cluster::new(groups, capacity, |_, _| {}).after_absence(kib)
+    }
+
+    fn after_absence(mut self, kib: usize) -> Cluster {
+        self.set_away(FAR, true);
+        (1..=self.nodes[LEADER].groups.len() as u64).for_each(|group| self.write(group, kib));
+        self.pass(500);
+        self
     }
 
     fn member(&mut self, node: usize, group: u64) -> &mut Member {
@@ -171,8 +181,12 @@ impl Cluster {
     }
 
     fn propose(&mut self, group: u64) {
+        self.propose_bytes(group, &[7; 4096]);
+    }
+
+    fn propose_bytes(&mut self, group: u64, command: &'static [u8]) {
         let (now, member) = (self.now, self.member(LEADER, group));
-        member.driver.propose(now, Bytes::from_static(&[7; 4096]), ());
+        member.driver.propose(now, Bytes::from_static(command), ());
         member.inbox.push(Input::Wake);
     }
 
@@ -229,6 +243,10 @@ impl Cluster {
         self.until(|cluster| (1..=groups).all(|group| cluster.has_all(group)))
     }
 
+    fn catch_up_in(&mut self, group: u64) -> f64 {
+        self.until(|cluster| cluster.has_all(group))
+    }
+
     /// The wait at the link that this share of the ticks did not exceed, in milliseconds.
     fn wait(&mut self, share: f64) -> f64 {
         self.waits.sort_unstable();
@@ -238,7 +256,7 @@ impl Cluster {
 
 #[test]
 fn groups_together_keep_no_more_in_memory_than_their_budget() {
-    let mut cluster = Cluster::new(20, RATE);
+    let mut cluster = Cluster::new(20, RATE, |_, _| {});
     cluster.set_away(FAR, true);
     for group in 1..=20 {
         cluster.write(group, 3 << 10);
@@ -299,7 +317,7 @@ fn a_group_that_needs_the_node_goes_before_those_that_lack_less() {
     cluster.member(NEAR, 48).is_away = true;
     cluster.member(LEADER, 48).inbox.push(Input::LinkReset(NodeId(2)));
     cluster.set_away(FAR, false);
-    assert!(cluster.until(|cluster| cluster.has_all(48)) < 0.2);
+    assert!(cluster.catch_up_in(48) < 0.2);
     assert!((1..48).filter(|group| cluster.has_all(*group)).count() < 3, "the others are still throttled");
 }
 
@@ -374,4 +392,91 @@ fn a_link_that_breaks_again_and_again_only_delays_the_end() {
     assert!(cluster.catch_up(24) < 2.0);
     cluster.pass(100);
     assert_eq!(cluster.nodes[LEADER].budgets.deadline(), Instant::NEVER);
+}
+
+/// The throttle is off, so that no group is ahead of the others for that reason.
+#[test]
+fn leadership_moves_to_a_node_that_lacks_much_in_other_groups() {
+    let unlimited: Tune = |_, config| config.catch_up_bytes_per_second = usize::MAX;
+    let mut cluster = Cluster::new(96, 100_000_000, unlimited).after_absence(1 << 10);
+    cluster.write(48, 1 << 10);
+    cluster.set_away(FAR, false);
+    cluster.pass(200);
+    let now = cluster.now;
+    let leader = cluster.member(LEADER, 48);
+    leader.driver.transfer_leadership(now, Some(NodeId(3))).expect("it answers");
+    leader.inbox.push(Input::Wake);
+    assert!(cluster.until(|cluster| cluster.member(FAR, 48).driver.core().is_leader()) < 0.4);
+}
+
+#[test]
+fn a_group_that_the_node_never_opens_does_not_have_the_others_throttled() {
+    let tune: Tune = |_, config| (config.catch_up_bytes_per_second, config.max_inflight_bytes) = (500_000, MIB);
+    let mut cluster = Cluster::new(2, 5_000_000, tune);
+    cluster.member(FAR, 1).is_away = true;
+    cluster.member(LEADER, 1).inbox.push(Input::LinkReset(NodeId(3)));
+    cluster.write(1, 12 << 10);
+    cluster.pass(1500);
+    // Too little to be throttled by itself. The link takes 1.5 s for it.
+    cluster.write(2, 7 << 10);
+    let seconds = cluster.catch_up_in(2);
+    assert!(seconds < 1.6, "{seconds}");
+}
+
+#[test]
+fn the_first_groups_that_a_node_opens_again_are_throttled_like_the_rest() {
+    let mut cluster = Cluster::with_absence(32, 1 << 10, 25_000_000);
+    cluster.waits.clear();
+    for group in 1..=32 {
+        cluster.member(FAR, group).is_away = false;
+        cluster.pass(20);
+    }
+    assert!(cluster.wait(1.0) < 2.7, "{} ms", cluster.wait(1.0));
+}
+
+#[test]
+fn a_group_with_a_low_rate_does_not_lower_that_of_the_others() {
+    let tune: Tune = |group, config| config.catch_up_bytes_per_second = if group == 1 { 100_000 } else { RATE };
+    let mut cluster = Cluster::new(17, 25_000_000, tune);
+    cluster.set_away(FAR, true);
+    (1..=17).for_each(|group| cluster.write(group, if group == 1 { 20 } else { 1 << 10 }));
+    cluster.pass(1000);
+    cluster.set_away(FAR, false);
+    // 0.2 s for the first group, and 1.05 s for the others at their rate.
+    let seconds = cluster.catch_up(17);
+    assert!((1.2..1.8).contains(&seconds), "{seconds}");
+}
+
+/// Another group, in which the node stays away, has used up the memory.
+#[test]
+fn a_follower_gets_back_into_step_with_a_group_that_has_little_memory() {
+    let mut cluster = Cluster::new(64, 1_000_000_000, |_, _| {});
+    cluster.set_away(FAR, true);
+    cluster.write(1, 8 << 10);
+    cluster.write(2, 1 << 10);
+    cluster.member(FAR, 2).is_away = false;
+    let mut fetches = [0; 2];
+    for count in &mut fetches {
+        for _ in 0..1000 {
+            cluster.write(2, 8);
+            cluster.tick();
+        }
+        *count = std::mem::take(&mut cluster.member(LEADER, 2).fetches);
+    }
+    assert!(fetches[0] > 0 && fetches[1] == 0, "{fetches:?}");
+}
+
+/// Entries leave the memory a few hundred segments at a time, and a group that sleeps has no more turns.
+#[test]
+fn a_group_gives_its_memory_back_before_it_sleeps() {
+    let sleepy: Tune = |_, config| config.quiesce_after = Some(config.heartbeat_interval * 2);
+    let mut cluster = Cluster::new(1, 1_000_000_000, sleepy);
+    cluster.set_away(FAR, true);
+    for _ in 0..10_000 {
+        cluster.propose_bytes(1, b"small");
+        cluster.tick();
+    }
+    cluster.set_away(FAR, false);
+    cluster.until(|cluster| [LEADER, NEAR].iter().all(|node| cluster.member(*node, 1).driver.core().status().quiesced));
+    assert_eq!(cluster.nodes.each_ref().map(|node| node.budgets.cached_bytes()), [0; 3]);
 }
