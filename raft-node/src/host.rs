@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use raft_core::driver::Budgets;
 use raft_core::{GroupId, Input, Instant, NodeId};
 use raft_net::{CloseCode, Inbound, Transport};
 use tokio::sync::{mpsc as queue, watch};
@@ -75,6 +76,8 @@ pub(crate) struct Host<T> {
     /// Groups in which something has happened, and which get the next turn.
     active: Vec<GroupId>,
     alarms: Alarms,
+    /// Limits of all groups together. A node that was started for one group has none.
+    budgets: Option<Budgets>,
     inlets: Inlets,
     outlets: Outlets<T>,
     tools: Tools,
@@ -104,6 +107,7 @@ impl<T: Transport> Host<T> {
             taken: HashSet::new(),
             active: Vec::new(),
             alarms: Alarms::default(),
+            budgets: None,
             inlets,
             outlets,
             tools,
@@ -149,7 +153,8 @@ impl<T: Transport> Host<T> {
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         let mut set_to = Instant::NEVER;
         loop {
-            let due = self.alarms.next().unwrap_or(Instant::NEVER);
+            let permit_at = self.budgets.as_ref().map_or(Instant::NEVER, Budgets::deadline);
+            let due = self.alarms.next().unwrap_or(Instant::NEVER).min(permit_at);
             // Moving the timer costs more than waking up once too early.
             // While the machine is suspended the timer stands still, and the clock does not.
             if due < set_to || timer.is_elapsed() || set_to <= self.now() {
@@ -193,19 +198,36 @@ impl<T: Transport> Host<T> {
         // All groups get the same `now`. Nothing is received during their turns, and that silence must not count
         // against any peer.
         let now = self.now();
-        let mut since = now;
         while let Some(id) = self.alarms.pop(now) {
             if let Some(group) = self.groups.get_mut(&id) {
                 group.alarm.went_off();
                 activate(&mut self.active, group);
             }
         }
+        // The groups that get permits take a second turn. That ends when the windows to the followers are full.
+        let mut since = now;
+        loop {
+            self.give_turns(now, &mut since).await;
+            while let Some(permit) = self.budgets.as_mut().and_then(|budgets| budgets.next_permit(now)) {
+                // It is open, or the budgets would have forgotten it.
+                let Some(group) = self.groups.get_mut(&permit.group()) else { continue };
+                group.driver.permit(permit);
+                activate(&mut self.active, group);
+            }
+            if self.active.is_empty() {
+                return;
+            }
+        }
+    }
+
+    /// `since` is when other tasks last had their share.
+    async fn give_turns(&mut self, now: Instant, since: &mut Instant) {
         let mut active = std::mem::take(&mut self.active);
         for (number, id) in active.drain(..).enumerate() {
-            if number > 0 && (number % GROUPS_AT_A_TIME == 0 || self.now().since(since) >= TIME_AT_A_TIME) {
+            if number > 0 && (number % GROUPS_AT_A_TIME == 0 || self.now().since(*since) >= TIME_AT_A_TIME) {
                 self.outlets.flusher.flush();
                 tokio::task::yield_now().await;
-                since = self.now();
+                *since = self.now();
             }
             let Some(group) = self.groups.get_mut(&id) else { continue };
             group.active = false;
@@ -216,6 +238,9 @@ impl<T: Transport> Host<T> {
             if group.over {
                 self.end(id, Ok(()));
             } else {
+                if let Some(budgets) = &mut self.budgets {
+                    budgets.look(now, id, &mut group.driver);
+                }
                 let due = group.deadline();
                 self.alarms.set(now, id, &mut group.alarm, due);
             }
@@ -404,6 +429,7 @@ impl<T: Transport> Host<T> {
             }
             // If the writer is gone, the loop will hear of that.
             Control::Stored(list) => drop(self.tools.writer.send(Order::List(list))),
+            Control::CachedBytes(bytes) => drop(bytes.send(self.budgets.as_ref().map_or(0, Budgets::cached_bytes))),
             Control::Shutdown => {
                 self.stopping = true;
                 for group in self.groups.values_mut() {
@@ -458,6 +484,11 @@ impl<T: Transport> Host<T> {
         Ok(())
     }
 
+    /// The groups that will be opened have these limits together.
+    pub(crate) fn share(&mut self, budgets: Budgets) {
+        self.budgets = Some(budgets);
+    }
+
     /// The node ends when this group does.
     pub(crate) fn end_with(&mut self, group: GroupId) {
         self.sole = self.groups.get(&group).map(|open| (group, open.stopped.subscribe()));
@@ -466,6 +497,9 @@ impl<T: Transport> Host<T> {
     fn end(&mut self, id: GroupId, result: Result<(), Arc<Fatal>>) {
         let Some(mut group) = self.groups.remove(&id) else { return };
         self.alarms.clear(id, &mut group.alarm);
+        if let Some(budgets) = &mut self.budgets {
+            budgets.forget(id, &mut group.driver);
+        }
         self.taken.insert(id);
         if self.sole.as_ref().is_some_and(|(sole, _)| *sole == id) {
             self.ended = Some(result.clone());

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
+use raft_core::driver::Budgets;
 use raft_core::{Config, GroupId, LogIndex, NodeId, Role, Term};
 use raft_net::{ClientConnection, Inbound, NetMetrics, Transport};
 use raft_storage::{Engine, Storage, StorageMetrics};
@@ -13,18 +13,18 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::sync::{Semaphore, oneshot, watch};
 
-use crate::builder::{StartError, Tune};
+use crate::builder::StartError;
 use crate::durations::Durations;
 use crate::group::Group;
+use crate::group_options::GroupOptions;
 use crate::handle::{Asked, Raft, Stopped, wait_for_end};
 use crate::host::Host;
 use crate::inbox::Fatal;
 use crate::launch::{self, ClientService, Ends, Prepared, Start, node_settings};
 use crate::open::{self, Opened, Plan, Reservation, Tools};
-use crate::snapshot::{SnapshotMetrics, SnapshotPolicy};
+use crate::snapshot::SnapshotMetrics;
 use crate::state_machine::StateMachine;
 use crate::timings::Timings;
-use crate::writer::Begin;
 
 /// A running node to which groups can be added. Clones share it; it runs until [`shutdown`](Self::shutdown) is called or something fatal happens,
 /// whether handles are left or not.
@@ -200,13 +200,14 @@ pub(crate) enum Control {
     Find { group: GroupId, found: oneshot::Sender<Option<Raft>> },
     List(oneshot::Sender<Vec<GroupStatus>>),
     Stored(oneshot::Sender<Vec<GroupId>>),
+    CachedBytes(oneshot::Sender<usize>),
     Shutdown,
 }
 
 impl Node {
     /// Returns a builder for a node that can have many groups.
     pub fn builder() -> NodeBuilder {
-        NodeBuilder { start: Start::default(), clients: None }
+        NodeBuilder { start: Start::default(), clients: None, max_cached_bytes: MAX_CACHED_BYTES }
     }
 
     /// Id of this node.
@@ -291,6 +292,15 @@ impl Node {
         self.ask(Control::Stored).await
     }
 
+    /// Bytes of memory that the newest entries of all groups take now; approximate. See
+    /// [`NodeBuilder::max_cached_bytes`].
+    ///
+    /// # Errors
+    /// Only [`GroupError::ShuttingDown`].
+    pub async fn cached_bytes(&self) -> Result<usize, GroupError> {
+        self.ask(Control::CachedBytes).await
+    }
+
     /// Stops a group on this node, and waits until it has ended and its state machine has been dropped.
     ///
     /// If this node leads the group, it first hands over leadership, which takes two election timeouts at most.
@@ -356,113 +366,15 @@ impl Node {
 
 /// Most groups that are opened at the same time.
 const OPENED_AT_A_TIME: usize = 32;
-/// How long nothing must happen in a group before it goes to sleep.
-const QUIESCE_AFTER: Duration = Duration::from_secs(1);
-
-/// Settings of a group.
-///
-/// Give all its nodes the same settings, except for [`join`](Self::join). Only the snapshot policy may differ, and
-/// settings of the protocol that concern a single node, such as its priority.
-#[must_use = "options do nothing by themselves"]
-pub struct GroupOptions {
-    founders: Option<Vec<NodeId>>,
-    join: bool,
-    quiesce: bool,
-    snapshots: SnapshotPolicy,
-    tune: Tune,
-}
-
-impl Default for GroupOptions {
-    fn default() -> Self {
-        GroupOptions {
-            founders: None,
-            join: false,
-            quiesce: true,
-            snapshots: SnapshotPolicy::default(),
-            tune: Box::new(|_| {}),
-        }
-    }
-}
-
-impl GroupOptions {
-    /// Default settings. The founders are this node and all [peers](NodeBuilder::peers) of the node's configuration.
-    pub fn new() -> Self {
-        GroupOptions::default()
-    }
-
-    /// Sets the voters with which the group begins. All its nodes must be given the same.
-    ///
-    /// They are stored when the group is first opened; from then on the membership is in the group's log. Their
-    /// addresses are those of [`NodeBuilder::peers`]. A node that is not among these peers, because it was started
-    /// later than this one, cannot be a founder: let it [join](Self::join).
-    pub fn founders(mut self, founders: impl IntoIterator<Item = NodeId>) -> Self {
-        self.founders = Some(founders.into_iter().collect());
-        self
-    }
-
-    /// Whether this node joins an existing group instead of founding it.
-    ///
-    /// It then waits until the group's leader is told to add it ([`Raft::change_membership`]). Has no effect when the
-    /// group is opened again.
-    pub fn join(mut self, join: bool) -> Self {
-        self.join = join;
-        self
-    }
-
-    /// Whether the group [sleeps](raft_core::Config::quiesce_after) when idle, and then costs nothing. Default: yes.
-    ///
-    /// It falls asleep after a second without activity, or after four heartbeat intervals if that is longer.
-    /// [`tune`](Self::tune) can set another time. With `false`, the group sleeps only if `tune` says so.
-    pub fn quiesce(mut self, quiesce: bool) -> Self {
-        self.quiesce = quiesce;
-        self
-    }
-
-    /// When the group's log is compacted.
-    pub fn snapshot_policy(mut self, policy: SnapshotPolicy) -> Self {
-        self.snapshots = policy;
-        self
-    }
-
-    /// Changes settings of the protocol, such as timeouts and limits.
-    pub fn tune(mut self, tune: impl FnOnce(&mut Config) + Send + 'static) -> Self {
-        self.tune = Box::new(tune);
-        self
-    }
-
-    fn plan(self, id: NodeId, group: GroupId, configured: &BTreeMap<NodeId, String>) -> Plan {
-        let mut config = Config { align_heartbeats: true, keep_spare_entries: false, ..open::config(id, group) };
-        (self.tune)(&mut config);
-        if self.quiesce {
-            config.quiesce_after.get_or_insert(QUIESCE_AFTER.max(config.heartbeat_interval.saturating_mul(4)));
-        }
-        let begin = match self.founders {
-            _ if self.join => Begin::Join,
-            Some(mut founders) => {
-                founders.sort_unstable();
-                founders.dedup();
-                Begin::Named(founders)
-            }
-            None => Begin::Configured(configured.keys().copied().collect()),
-        };
-        Plan { config, begin, policy: self.snapshots }
-    }
-}
-
-impl std::fmt::Debug for GroupOptions {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("GroupOptions")
-            .field("founders", &self.founders)
-            .field("join", &self.join)
-            .finish_non_exhaustive()
-    }
-}
+/// Default of [`NodeBuilder::max_cached_bytes`]: as much as two groups may have.
+const MAX_CACHED_BYTES: usize = 64 << 20;
 
 /// Collects what a node needs. [`Node::builder`] makes one.
 #[must_use = "a builder does nothing until it is started"]
 pub struct NodeBuilder {
     start: Start,
     clients: Option<ClientService<Node>>,
+    max_cached_bytes: usize,
 }
 
 impl NodeBuilder {
@@ -480,6 +392,16 @@ impl NodeBuilder {
     /// Number of threads for the state machines. Each thread serves a part of the groups. Default: 1.
     pub fn applier_threads(mut self, threads: usize) -> Self {
         self.start.applier_threads = threads;
+        self
+    }
+
+    /// Bytes of memory for the newest entries of all groups together, which are kept for followers that lack them.
+    /// Default: 64 MiB.
+    ///
+    /// Each group also has [a limit of its own](Config::max_cached_bytes). Followers get older entries from the disk.
+    /// [`Budgets`] tells how the groups share this memory, and the way to a node that has to catch up.
+    pub fn max_cached_bytes(mut self, bytes: usize) -> Self {
+        self.max_cached_bytes = bytes;
         self
     }
 
@@ -504,7 +426,7 @@ impl NodeBuilder {
     pub async fn start(mut self) -> Result<Node, StartError> {
         let id = self.make_room()?;
         let opening = self.start.quic(Engine::RocksDb)?;
-        launch::launch(opening, handle(id), self.clients).await
+        launch::launch(opening, handle(id, self.max_cached_bytes), self.clients).await
     }
 
     /// Starts the node with a storage and a transport of the caller. The transport delivers to `network`.
@@ -528,8 +450,9 @@ impl NodeBuilder {
         transport: T,
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Node, StartError> {
+        let cached = self.max_cached_bytes;
         let (id, opening) = self.with(storage, transport, network)?;
-        launch::launch(opening, handle(id), None).await
+        launch::launch(opening, handle(id, cached), None).await
     }
 
     /// Like [`start_with`](Self::start_with), but runs the node as a task of the calling runtime.
@@ -550,8 +473,9 @@ impl NodeBuilder {
         transport: T,
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Node, StartError> {
+        let cached = self.max_cached_bytes;
         let (id, opening) = self.with(storage, transport, network)?;
-        launch::launch_here(opening, handle(id)).await
+        launch::launch_here(opening, handle(id, cached)).await
     }
 
     fn with<S: Storage, T: Transport + Send + 'static>(
@@ -575,8 +499,12 @@ impl NodeBuilder {
     }
 }
 
-fn handle<T: Transport>(id: NodeId) -> impl FnOnce(&mut Host<T>, Ends) -> Result<Node, StartError> + Send {
-    move |_, ends| {
+fn handle<T: Transport>(
+    id: NodeId,
+    max_cached_bytes: usize,
+) -> impl FnOnce(&mut Host<T>, Ends) -> Result<Node, StartError> + Send {
+    move |host, ends| {
+        host.share(Budgets::new(max_cached_bytes));
         let Ends { requests, address, metrics, stopped, runtime, configured } = ends;
         let opening = Arc::new(Semaphore::new(OPENED_AT_A_TIME));
         Ok(Node { id, requests, address, metrics, stopped, runtime, configured, opening })
