@@ -1,5 +1,6 @@
 //! `cargo xtask bench`: how fast a cluster of real processes is, and what its clients notice when something happens to it.
 
+mod link;
 mod needs;
 mod rival;
 mod steps;

@@ -51,7 +51,7 @@ const OF_THE_LOG: f64 = 16e6;
 /// Target for the rate of the transfer, and of catching up as a whole, in percent of the rate of the transport alone.
 const OF_THE_LINK: f64 = 50.0;
 /// Target for the writes' p99 while the follower catches up, as a multiple of the quiet p99.
-const NOTICED: f64 = 2.0;
+pub(super) const NOTICED: f64 = 2.0;
 /// Most bytes that are sent to measure the transport alone.
 const BULK: u64 = 1 << 30;
 

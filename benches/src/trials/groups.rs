@@ -11,6 +11,7 @@ use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
 use super::Stage;
+use super::absence::Absence;
 use super::onlooker::{self, Taken};
 use super::outcome::{Better, Outcome, short};
 use crate::figures::Summary;
@@ -59,6 +60,8 @@ pub(super) struct Found {
     pub(super) seconds: u64,
     idle: Option<Idle>,
     pub(super) spread: Vec<Spread>,
+    #[serde(default)]
+    pub(super) absences: Vec<Absence>,
 }
 
 /// Groups in which nothing happens; one figure for each process.
@@ -94,12 +97,12 @@ pub(super) struct Spread {
 }
 
 impl Found {
-    /// The median of each figure over some runs with the same arguments.
+    /// The median of each figure over some runs with the same arguments, without their absences.
     pub(super) fn median(runs: &[Found]) -> Found {
         let (size, seconds) = runs.first().map_or((0, 0), |run| (run.size, run.seconds));
         let spread = |at| Spread::median(&runs.iter().filter_map(|run| run.spread.get(at)).collect::<Vec<_>>());
         let idle = Idle::median(&runs.iter().filter_map(|run| run.idle.as_ref()).collect::<Vec<_>>());
-        Found { size, seconds, idle, spread: (0..).map_while(spread).collect() }
+        Found { size, seconds, idle, spread: (0..).map_while(spread).collect(), absences: Vec::new() }
     }
 
     /// Adds memory and traffic of each measurement. The idle groups were the first, if there were any, and get none.
@@ -353,7 +356,7 @@ mod tests {
                 cpu_percent: 100.0,
                 taken: bytes.map(|bytes_per_second| Taken { resident: 1.0, bytes_per_second }),
             });
-            Found { size: 256, seconds: 5, idle: None, spread: spread.collect() }
+            Found { size: 256, seconds: 5, idle: None, spread: spread.collect(), absences: Vec::new() }
         };
         let runs = [run([5000.0, 90.0], Some(3.0)), run([10.0, 50.0], Some(1.0)), run([4000.0, 70.0], Some(2.0))];
         let median = Found::median(&runs);

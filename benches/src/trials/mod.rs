@@ -3,6 +3,7 @@
 //!
 //! Each has a cluster of its own: release processes on this machine, QUIC with mutual TLS, every write fsynced on a majority.
 
+mod absence;
 mod amplification;
 mod baseline;
 mod catchup;
@@ -90,6 +91,7 @@ pub(crate) enum Command {
     Nodes(nodes::Args),
     Groups(groups::Args),
     Embedded(embedded::Args),
+    Absence(absence::Args),
     Amplification(amplification::Args),
 }
 
@@ -146,9 +148,12 @@ pub(crate) fn run(command: &Command) -> Result<()> {
         Command::Nodes(args) => &args.stage,
         Command::Groups(args) => &args.stage,
         Command::Embedded(args) => &args.stage,
+        Command::Absence(args) => &args.stage,
         Command::Amplification(args) => &args.stage,
     };
-    if stage.engine.is_some() && matches!(command, Command::Groups(_) | Command::Embedded(_) | Command::Log(_)) {
+    if stage.engine.is_some()
+        && matches!(command, Command::Groups(_) | Command::Embedded(_) | Command::Absence(_) | Command::Log(_))
+    {
         bail!("this trial chooses for itself what keeps the logs: without --engine");
     }
     let baseline = stage.baseline.as_deref().map(Baseline::load).transpose()?;
@@ -178,6 +183,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
                 Command::Nodes(args) => nodes::run(args).await,
                 Command::Groups(args) => groups::run(args).await,
                 Command::Embedded(args) => embedded::run(args).await,
+                Command::Absence(args) => absence::run(args).await,
                 Command::Amplification(args) => amplification::run(args).await,
             }
         };

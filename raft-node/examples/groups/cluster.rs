@@ -4,6 +4,7 @@ use std::fs;
 use std::io::{BufRead, BufReader, Write as _};
 use std::net::UdpSocket;
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use raft_net::pki::CertificateAuthority;
 use raft_node::config::EngineName;
 
 /// Number of nodes.
-const NODES: u64 = 3;
+pub(crate) const NODES: u64 = 3;
 /// Name of the cluster.
 pub(crate) const CLUSTER: &str = "groups";
 /// How long groups may take to get their leaders.
@@ -43,12 +44,29 @@ pub(crate) struct Loaded {
     /// Latencies in microseconds, of the process where they are worst: the median, and the 99th percentile.
     pub(crate) median: u64,
     pub(crate) slowest: u64,
+    pub(crate) failures: u64,
+}
+
+impl Loaded {
+    /// From the answers of the processes.
+    fn of(answers: Vec<Vec<u64>>) -> Result<Loaded> {
+        let mut loaded = Loaded::default();
+        for numbers in answers {
+            let [writes, median, slowest, failures] = numbers[..] else { bail!("load: {numbers:?}") };
+            loaded.writes += writes;
+            loaded.median = loaded.median.max(median);
+            loaded.slowest = loaded.slowest.max(slowest);
+            loaded.failures += failures;
+        }
+        Ok(loaded)
+    }
 }
 
 /// The processes, and a folder for everything. Both are gone when it is dropped.
 pub(crate) struct Cluster {
     members: Vec<Member>,
-    _dir: tempfile::TempDir,
+    engine: EngineName,
+    dir: tempfile::TempDir,
 }
 
 struct Member {
@@ -57,7 +75,40 @@ struct Member {
     output: BufReader<ChildStdout>,
 }
 
+impl Member {
+    fn start(id: u64, dir: &Path, engine: EngineName) -> Result<Member> {
+        let mut process = Command::new(std::env::current_exe()?)
+            .args(["--engine", crate::name(engine), "--node", &id.to_string(), "--dir"])
+            .arg(dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let input = process.stdin.take().context("no input")?;
+        let output = BufReader::new(process.stdout.take().context("no output")?);
+        Ok(Member { process, input, output })
+    }
+
+    /// Waits for the answer to a question that it was asked. Returns the numbers in it.
+    fn answer(&mut self, question: &str) -> Result<Vec<u64>> {
+        let mut line = String::new();
+        self.output.read_line(&mut line)?;
+        let numbers = line.strip_prefix("ok").with_context(|| format!("{question}: {line:?}"))?;
+        numbers.split_whitespace().map(|word| Ok(word.parse()?)).collect()
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
 impl Cluster {
+    /// Number of nodes that stay when the last one is killed.
+    pub(crate) const STAY: u64 = NODES - 1;
+
     /// Starts the processes, with their logs in this engine.
     pub(crate) fn start(engine: EngineName) -> Result<Cluster> {
         let dir = tempfile::tempdir()?;
@@ -74,20 +125,8 @@ impl Cluster {
         }
         fs::write(dir.path().join("peers"), peers)?;
         drop(sockets);
-        let program = std::env::current_exe()?;
-        let start = |id: u64| -> Result<Member> {
-            let mut process = Command::new(&program)
-                .args(["--engine", crate::name(engine), "--node", &id.to_string(), "--dir"])
-                .arg(dir.path())
-                .stdin(Stdio::piped())
-                .stdout(Stdio::piped())
-                .spawn()?;
-            let input = process.stdin.take().context("no input")?;
-            let output = BufReader::new(process.stdout.take().context("no output")?);
-            Ok(Member { process, input, output })
-        };
-        let members = (1..=NODES).map(start).collect::<Result<Vec<_>>>()?;
-        Ok(Cluster { members, _dir: dir })
+        let members = (1..=NODES).map(|id| Member::start(id, dir.path(), engine)).collect::<Result<Vec<_>>>()?;
+        Ok(Cluster { members, engine, dir })
     }
 
     /// Asks all members the same question at the same time. Returns the numbers in their answers.
@@ -95,13 +134,7 @@ impl Cluster {
         for member in &mut self.members {
             writeln!(member.input, "{question}")?;
         }
-        let answer = |member: &mut Member| -> Result<Vec<u64>> {
-            let mut line = String::new();
-            member.output.read_line(&mut line)?;
-            let numbers = line.strip_prefix("ok").with_context(|| format!("{question}: {line:?}"))?;
-            numbers.split_whitespace().map(|word| Ok(word.parse()?)).collect()
-        };
-        self.members.iter_mut().map(answer).collect()
+        self.members.iter_mut().map(|member| member.answer(question)).collect()
     }
 
     pub(crate) fn figures(&mut self) -> Result<Vec<Figures>> {
@@ -127,14 +160,14 @@ impl Cluster {
         }
     }
 
-    /// Moves leadership so that each node leads as many groups as the others.
-    pub(crate) fn spread_leaders(&mut self, groups: RangeInclusive<u64>) -> Result<()> {
+    /// Moves leadership so that each of the first `nodes` leads as many groups as the others.
+    pub(crate) fn spread_leaders(&mut self, groups: RangeInclusive<u64>, nodes: u64) -> Result<()> {
         let start = Instant::now();
         let count = groups.count() as u64;
         loop {
-            self.ask("spread")?;
-            let leads: Vec<u64> = self.figures()?.iter().map(|one| one.leads).collect();
-            let fair = leads.iter().all(|leads| *leads >= count / NODES) && leads.iter().sum::<u64>() == count;
+            self.ask(&format!("spread {nodes}"))?;
+            let leads: Vec<u64> = self.figures()?.iter().take(nodes as usize).map(|one| one.leads).collect();
+            let fair = leads.iter().all(|leads| *leads >= count / nodes) && leads.iter().sum::<u64>() == count;
             if fair {
                 return Ok(());
             }
@@ -145,14 +178,41 @@ impl Cluster {
 
     /// Has `clients` clients for each group write for `seconds`.
     pub(crate) fn load(&mut self, clients: u64, size: usize, seconds: u64) -> Result<Loaded> {
-        let mut loaded = Loaded::default();
-        for numbers in self.ask(&format!("load {clients} {size} {seconds}"))? {
-            let [writes, median, slowest, failures] = numbers[..] else { bail!("load: {numbers:?}") };
-            ensure!(failures == 0, "{failures} writes failed: there was an election, or the machine is too busy");
-            loaded.writes += writes;
-            loaded.median = loaded.median.max(median);
-            loaded.slowest = loaded.slowest.max(slowest);
-        }
+        let loaded = Loaded::of(self.ask(&format!("load {clients} {size} {seconds}"))?)?;
+        let failures = loaded.failures;
+        ensure!(failures == 0, "{failures} writes failed: there was an election, or the machine is too busy");
+        Ok(loaded)
+    }
+
+    /// Has each process write `rate` times a second for `seconds`, to the groups that it leads in turn.
+    pub(crate) fn pace(&mut self, rate: u64, size: usize, seconds: u64) -> Result<Loaded> {
+        Loaded::of(self.ask(&format!("pace {rate} {size} {seconds}"))?)
+    }
+
+    /// Writes this many commands to each group, as fast as possible.
+    pub(crate) fn fill(&mut self, writes: u64, size: usize) -> Result<()> {
+        self.ask(&format!("fill {writes} {size}")).map(drop)
+    }
+
+    /// Most resident memory that any process has had since the last call, in bytes.
+    pub(crate) fn peak(&mut self) -> Result<u64> {
+        self.ask("peak")?.into_iter().flatten().max().context("no process")
+    }
+
+    /// Kills the process with the highest id.
+    pub(crate) fn kill_last(&mut self) {
+        self.members.pop();
+    }
+
+    /// Starts the killed process again, with these groups. The others write as with [`pace`](Self::pace) until it has
+    /// caught up.
+    pub(crate) fn bring_back(&mut self, groups: RangeInclusive<u64>, rate: u64, size: usize) -> Result<Loaded> {
+        let mut back = Member::start(NODES, self.dir.path(), self.engine)?;
+        let open = format!("open {} {} false", groups.start(), groups.end());
+        writeln!(back.input, "{open}")?;
+        let loaded = Loaded::of(self.ask(&format!("await {rate} {size} {NODES}"))?)?;
+        back.answer(&open)?;
+        self.members.push(back);
         Ok(loaded)
     }
 
@@ -163,15 +223,5 @@ impl Cluster {
             ensure!(member.process.wait()?.success(), "a node did not stop well");
         }
         Ok(())
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for member in &mut self.members {
-            // It may have ended by itself.
-            let _ = member.process.kill();
-            let _ = member.process.wait();
-        }
     }
 }

@@ -5,6 +5,7 @@
 //! cargo xtask bench groups --repetitions 1 -- --idle 200   # a short one
 //! cargo xtask bench groups -- --awake --groups 1           # what idle groups would cost if they did not sleep
 //! cargo xtask bench embedded                               # one group, with 1 to 1024 clients
+//! cargo xtask bench absence                                # a node misses a gigabyte, and comes back
 //! ```
 //!
 //! First all groups are idle: memory, CPU time and messages of a process, for each group. Then the same number of clients writes to 1, 10, 100 or more groups, whose leaders
@@ -13,8 +14,10 @@
 //! This process starts the others (the same program with `--node`) and talks to them over their standard input and output, a line each way.
 #![forbid(unsafe_code)]
 
+mod absence;
 mod cluster;
 mod counter;
+mod load;
 mod member;
 
 use std::time::Duration;
@@ -24,7 +27,8 @@ use clap::Parser;
 use raft_node::config::EngineName;
 use serde::Serialize;
 
-use cluster::{Cluster, Figures};
+use absence::Absence;
+use cluster::{Cluster, Figures, NODES};
 
 /// Measures many groups in three processes.
 #[derive(Parser)]
@@ -51,6 +55,12 @@ struct Args {
     /// Length of each measurement
     #[arg(long, default_value_t = 10)]
     seconds: u64,
+    /// Instead of that load: a node is killed, misses this many MiB of commands in all groups together, and comes back
+    #[arg(long, value_name = "MIB", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1 << 20))]
+    away: u64,
+    /// Writes a second, in all groups together, while that node catches up
+    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(2..=1_000_000))]
+    rate: u64,
     /// Print the figures as JSON, for the load generator, instead of tables
     #[arg(long)]
     json: bool,
@@ -80,6 +90,19 @@ fn main() -> Result<()> {
     if args.idle > 0 {
         found.idle = Some(idle(&args, engine)?);
     }
+    if args.away > 0 {
+        found.absences = absences(&args, engine)?;
+    } else {
+        found.spread = spreads(&args)?;
+    }
+    if args.json {
+        println!("{}", serde_json::to_string(&found)?);
+    }
+    Ok(())
+}
+
+fn spreads(args: &Args) -> Result<Vec<Spread>> {
+    let mut all = Vec::new();
     if !args.json {
         println!(
             "\n| engine | groups | clients | writes/s | p50 us | p99 us | syncs/s, all nodes | writes a sync | CPU, all nodes |"
@@ -89,14 +112,18 @@ fn main() -> Result<()> {
     for groups in args.groups.iter().map(|groups| *groups.max(&1)) {
         for &clients in &args.clients {
             for engine in args.engines(groups) {
-                found.spread.push(spread(&args, engine, groups, clients)?);
+                all.push(spread(args, engine, groups, clients)?);
             }
         }
     }
-    if args.json {
-        println!("{}", serde_json::to_string(&found)?);
+    Ok(all)
+}
+
+fn absences(args: &Args, engine: EngineName) -> Result<Vec<Absence>> {
+    if !args.json {
+        absence::print_header();
     }
-    Ok(())
+    args.groups.iter().map(|groups| absence::measure(args, engine, *groups.max(&1))).collect()
 }
 
 /// All figures.
@@ -106,6 +133,7 @@ struct Found {
     seconds: u64,
     idle: Option<Idle>,
     spread: Vec<Spread>,
+    absences: Vec<Absence>,
 }
 
 /// Figures of idle groups. Lists have one figure for each process.
@@ -194,7 +222,7 @@ fn idle(args: &Args, engine: EngineName) -> Result<Idle> {
 fn spread(args: &Args, engine: EngineName, groups: u64, clients: u64) -> Result<Spread> {
     let mut cluster = Cluster::start(engine)?;
     cluster.open(1..=groups, false)?;
-    cluster.spread_leaders(1..=groups)?;
+    cluster.spread_leaders(1..=groups, NODES)?;
     let each = (clients / groups).max(1);
     cluster.load(each, args.size, 1).context("warm-up")?;
     let before = cluster.figures()?;

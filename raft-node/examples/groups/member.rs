@@ -1,11 +1,12 @@
 //! One of the node processes. It carries out commands from its standard input, one a line.
 
 use std::fs;
-use std::io::{BufRead, Write as _};
+use std::io::Write as _;
 use std::path::Path;
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use raft_core::{GroupId, NodeId, Role};
 use raft_net::TlsIdentity;
 use raft_node::config::EngineName;
@@ -15,25 +16,42 @@ use tokio::task::JoinSet;
 
 use crate::cluster::CLUSTER;
 use crate::counter::Counter;
+use crate::load;
 
 /// Groups that are opened at a time.
 const AT_A_TIME: usize = 32;
+/// How long a node may take to catch up.
+const PATIENCE: Duration = Duration::from_mins(15);
 
 /// Runs until it is told to stop, or its input ends.
 pub(crate) fn run(id: u64, dir: &Path, engine: EngineName) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let node = runtime.block_on(start(NodeId(id), dir, engine))?;
-    for line in std::io::stdin().lock().lines() {
-        let line = line?;
+    let led = || runtime.block_on(led(&node));
+    for line in commands() {
         let words: Vec<&str> = line.split_whitespace().collect();
         let answer: Vec<u64> = match words[..] {
             ["figures"] => runtime.block_on(figures(&node))?,
             ["open", first, last, awake] => {
                 runtime.block_on(open(&node, first.parse()?, last.parse()?, awake.parse()?))?
             }
-            ["spread"] => runtime.block_on(spread(&node))?,
+            ["peak"] => peak()?,
+            ["spread", nodes] => runtime.block_on(spread(&node, nodes.parse()?))?,
             ["load", clients, size, seconds] => {
-                runtime.block_on(load(&node, clients.parse()?, size.parse()?, seconds.parse()?))?
+                runtime.block_on(load::closed(led()?, clients.parse()?, size.parse()?, seconds.parse()?))?
+            }
+            ["fill", writes, size] => runtime.block_on(load::fill(led()?, writes.parse()?, size.parse()?))?,
+            ["pace", rate, size, seconds] => {
+                let time = Duration::from_secs(seconds.parse()?);
+                let end = async {
+                    tokio::time::sleep(time).await;
+                    Ok(())
+                };
+                runtime.block_on(load::paced(&led()?, rate.parse()?, size.parse()?, end))?
+            }
+            ["await", rate, size, follower] => {
+                let (led, follower) = (led()?, NodeId(follower.parse()?));
+                runtime.block_on(load::paced(&led, rate.parse()?, size.parse()?, caught_up(&led, follower)))?
             }
             ["stop"] => {
                 runtime.block_on(async {
@@ -48,6 +66,16 @@ pub(crate) fn run(id: u64, dir: &Path, engine: EngineName) -> Result<()> {
         say(&answer)?;
     }
     Ok(())
+}
+
+/// The lines of the standard input. When it ends, so does the process, even in the middle of a long command.
+fn commands() -> mpsc::Receiver<String> {
+    let (sender, lines) = mpsc::channel();
+    std::thread::spawn(move || {
+        std::io::stdin().lines().map_while(Result::ok).for_each(|line| drop(sender.send(line)));
+        std::process::exit(0);
+    });
+    lines
 }
 
 fn say(numbers: &[u64]) -> Result<()> {
@@ -97,10 +125,10 @@ async fn open(node: &Node, first: u64, last: u64, awake: bool) -> Result<Vec<u64
     Ok(Vec::new())
 }
 
-/// Hands over the groups that another node should lead.
-async fn spread(node: &Node) -> Result<Vec<u64>> {
+/// Hands over the groups that another one of the first `nodes` should lead.
+async fn spread(node: &Node, nodes: u64) -> Result<Vec<u64>> {
     for raft in led(node).await? {
-        let next = NodeId(raft.group().0 % 3 + 1);
+        let next = NodeId(raft.group().0 % nodes + 1);
         if next != node.id() {
             // If it fails, it is tried again.
             let _ = raft.transfer_leadership(Some(next)).await;
@@ -118,39 +146,35 @@ async fn led(node: &Node) -> Result<Vec<Raft>> {
     Ok(led)
 }
 
-/// Each client writes again when its last write is done. Returns the writes, the median and the 99th percentile of their latencies, and failures.
-async fn load(node: &Node, clients: u64, size: usize, seconds: u64) -> Result<Vec<u64>> {
-    let command = bytes::Bytes::from(vec![7; size]);
-    let end = Instant::now() + Duration::from_secs(seconds);
-    let mut writers = JoinSet::new();
-    for raft in led(node).await? {
-        for _ in 0..clients {
-            let (raft, command) = (raft.clone(), command.clone());
-            writers.spawn(async move {
-                let (mut latencies, mut failures) = (Vec::new(), 0);
-                while Instant::now() < end {
-                    let begin = Instant::now();
-                    match raft.propose(command.clone()).await {
-                        Ok(_) => latencies.push(begin.elapsed().as_micros() as u32),
-                        Err(_) => {
-                            failures += 1;
-                            tokio::time::sleep(Duration::from_millis(10)).await;
-                        }
-                    }
-                }
-                (latencies, failures)
-            });
+/// Waits until `follower` has, in one group after the other, what was committed a moment before.
+async fn caught_up(led: &[Raft], follower: NodeId) -> Result<()> {
+    let end = Instant::now() + PATIENCE;
+    for raft in led {
+        let mut status = raft.status().await?;
+        let mut wanted = status.commit_index;
+        while status.followers.iter().all(|one| one.id != follower || one.match_index < wanted) {
+            ensure!(status.role == Role::Leader, "there was an election in group {}", raft.group());
+            ensure!(Instant::now() < end, "node {follower} does not catch up in group {}", raft.group());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            wanted = std::mem::replace(&mut status, raft.status().await?).commit_index;
         }
     }
-    let (mut all, mut failures) = (Vec::new(), 0);
-    while let Some(done) = writers.join_next().await {
-        let (latencies, failed) = done?;
-        all.extend(latencies);
-        failures += failed;
-    }
-    all.sort_unstable();
-    let at = |share: f64| all.get((all.len() as f64 * share) as usize).copied().unwrap_or_default();
-    Ok(vec![all.len() as u64, u64::from(at(0.5)), u64::from(at(0.99)), failures])
+    Ok(())
+}
+
+/// A figure about this process's memory, in bytes.
+fn memory(name: &str) -> Result<u64> {
+    let status = fs::read_to_string("/proc/self/status")?;
+    let kib = status.lines().find_map(|line| line.strip_prefix(name)).with_context(|| format!("no {name}"))?;
+    Ok(kib.trim().trim_end_matches(" kB").parse::<u64>()? << 10)
+}
+
+/// Most resident memory since the last call.
+fn peak() -> Result<Vec<u64>> {
+    let peak = memory("VmHWM:")?;
+    // See proc_pid_clear_refs(5).
+    fs::write("/proc/self/clear_refs", "5").context("cannot reset the peak of resident memory")?;
+    Ok(vec![peak])
 }
 
 async fn figures(node: &Node) -> Result<Vec<u64>> {
@@ -160,12 +184,9 @@ async fn figures(node: &Node) -> Result<Vec<u64>> {
     let syncs = metrics.storage.as_ref().map_or(0, |storage| storage.syncs());
     let leads = groups.iter().filter(|status| status.role == Role::Leader).count() as u64;
     let led = groups.iter().filter(|status| status.leader.is_some()).count() as u64;
-    let status = fs::read_to_string("/proc/self/status")?;
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    let resident: u64 = resident.trim().trim_end_matches(" kB").parse()?;
     let stat = fs::read_to_string("/proc/self/stat")?;
     // After the name, which is in parentheses: user and system time are the 12th and 13th field, in hundredths of a second.
     let fields: Vec<&str> = stat.rsplit_once(") ").context("no name")?.1.split(' ').collect();
     let ticks: u64 = fields[11].parse::<u64>()? + fields[12].parse::<u64>()?;
-    Ok(vec![resident << 10, ticks * 10, frames, syncs, leads, led])
+    Ok(vec![memory("VmRSS:")?, ticks * 10, frames, syncs, leads, led])
 }

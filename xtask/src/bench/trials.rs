@@ -1,15 +1,16 @@
 //! Trials, such as `cargo xtask bench failover`: something happens to a cluster, and what its clients notice is
 //! measured.
 //!
-//! The load generator does the measuring. This module knows its flags, and calls it for each trial.
+//! The load generator does the measuring. This module calls it for each trial.
+
+mod command;
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 
-use super::{needs, numbers};
+use super::link::Link;
+use super::needs;
 use crate::{signals, workspace};
 
 /// Flags that all trials have.
@@ -167,6 +168,21 @@ pub(super) enum Trial {
         #[command(flatten)]
         common: Common,
     },
+    /// A node with 1, 100 or 1000 groups is killed, misses many writes and comes back: memory, time, latency (10 minutes)
+    ///
+    /// What follows `--` is for the program that measures, as with `groups`.
+    Absence {
+        /// GiB of commands that it misses, in all groups together; needs six times as much on the disk
+        #[arg(long, default_value_t = 1.0)]
+        gib: f64,
+        /// How often everything is measured
+        #[arg(long, default_value_t = 3)]
+        repetitions: u32,
+        #[command(flatten)]
+        link: Link,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Writes at a fixed rate while logs are purged: bytes on the disks for each byte proposed, and latency, minute by minute (an hour)
     Amplification {
         /// Length of the measurement in minutes
@@ -194,13 +210,8 @@ pub(super) enum Trial {
         /// Writes by clients meanwhile, per second
         #[arg(long, default_value_t = 2000)]
         rate: u64,
-        /// Let nodes and clients share a link of this many Mbit/s, instead of the loopback device that copies memory
-        /// (Linux; needs `tc` and `unshare`)
-        #[arg(long, value_name = "MBIT", value_parser = clap::value_parser!(u32).range(1..=100_000))]
-        link: Option<u32>,
-        /// KiB that pass that link at once after a pause. A wire lets none pass, so less is more like one [default: 128]
-        #[arg(long, value_name = "KIB", requires = "link", value_parser = clap::value_parser!(u32).range(4..=65_536))]
-        burst: Option<u32>,
+        #[command(flatten)]
+        link: Link,
         #[command(flatten)]
         common: Common,
     },
@@ -237,7 +248,6 @@ impl Trial {
             mode: mode.to_owned(),
             rate: 2000,
             link,
-            burst: None,
             common: Common::with(rest),
         };
         let mut all = vec![
@@ -263,12 +273,18 @@ impl Trial {
                 repetitions: if quick { 1 } else { 2 },
                 common: Common::with(if quick { "--keys 10000,1000000" } else { "" }),
             },
-            catchup("wiped", None, ""),
+            catchup("wiped", Link::default(), ""),
             // The target is half the rate of the link. With this one, that is less than what a follower may get beside
             // writes.
-            catchup("behind", Some(200), ""),
-            catchup("wiped", Some(200), ""),
-            catchup("wiped", None, ROCKSDB),
+            catchup("behind", Link::of(200), ""),
+            catchup("wiped", Link::of(200), ""),
+            catchup("wiped", Link::default(), ROCKSDB),
+            Trial::Absence {
+                gib: if quick { 0.25 } else { 1.0 },
+                repetitions: if quick { 1 } else { 3 },
+                link: Link::default(),
+                common: Common::with(""),
+            },
             Trial::Restart {
                 logs: if quick { "1000000x16" } else { "1000000x16,10000000x16" }.to_owned(),
                 common: Common::with(ROCKSDB),
@@ -304,6 +320,7 @@ impl Trial {
             Trial::Stall { stalls, .. } => f64::from(*stalls) * 0.2,
             Trial::Restart { logs, .. } => logs.split(',').map(minutes_of_log).sum(),
             Trial::Catchup { gib, .. } => 2.0 + gib * 5.0,
+            Trial::Absence { gib, repetitions, .. } => (0.7 + gib * 2.7) * f64::from(*repetitions),
         }
     }
 
@@ -328,10 +345,11 @@ impl Trial {
             Trial::Nodes { .. } => "nodes".to_owned(),
             Trial::Groups { .. } => "groups".to_owned(),
             Trial::Embedded { .. } => "embedded".to_owned(),
+            Trial::Absence { .. } => "absence".to_owned(),
             Trial::Amplification { minutes, common } => with_rest(format!("amplification, {minutes} minutes"), common),
             Trial::Restart { logs, common } => with_rest(format!("restart, {logs}"), common),
             Trial::Catchup { mode, link, common, .. } => {
-                let link = link.map(|mbit| format!(", {mbit} Mbit/s")).unwrap_or_default();
+                let link = link.description().map(|link| format!(", {link}")).unwrap_or_default();
                 with_rest(format!("catchup, {mode}{link}"), common)
             }
         }
@@ -343,12 +361,7 @@ impl Trial {
         match self {
             Trial::Flame { .. } => needs::ensure_perf(),
             Trial::Stall { .. } => needs::ensure_strace(),
-            Trial::Catchup { link: Some(mbit), burst, .. } => {
-                needs::ensure_iproute()?;
-                let mut attempt = behind_link(*mbit, *burst, Path::new("true"));
-                workspace::read(attempt.stdin(Stdio::null())).map(drop).with_context(needs::no_network)
-            }
-            _ => Ok(()),
+            _ => self.link().prepare(),
         }
     }
 
@@ -359,6 +372,7 @@ impl Trial {
             Trial::Catchup { gib, .. } => gib * 10.0 + 2.0,
             Trial::Restart { logs, .. } => logs.split(',').map(room_of_log).fold(0.0, f64::max) + 2.0,
             Trial::Keys { .. } => 10.0,
+            Trial::Absence { gib, .. } => gib * 6.0 + 2.0,
             _ => 0.0,
         }
     }
@@ -383,106 +397,16 @@ impl Trial {
 
     /// Whether an example program of the library does the measuring, in which the nodes run as well.
     fn is_example(&self) -> bool {
-        matches!(self, Trial::Groups { .. } | Trial::Embedded { .. })
+        matches!(self, Trial::Groups { .. } | Trial::Embedded { .. } | Trial::Absence { .. })
     }
 
-    /// The one place that knows the flags of the load generator's trials.
-    fn command(&self) -> Command {
-        let (name, common, flags) = match self {
-            Trial::Failover { kills, mode, common } => {
-                ("failover", common, vec![("--kills", kills.to_string()), ("--mode", mode.clone())])
-            }
-            Trial::Client { common } => ("client", common, Vec::new()),
-            Trial::Fleet { common } => ("fleet", common, Vec::new()),
-            Trial::Stages { common } => ("stages", common, Vec::new()),
-            Trial::Transfer { transfers, common } => ("transfer", common, vec![("--transfers", transfers.to_string())]),
-            Trial::Reads { clients, common } => ("reads", common, vec![("--clients", numbers(clients))]),
-            Trial::Flame { clients, seconds, common, .. } => {
-                ("flame", common, vec![("--clients", numbers(clients)), ("--seconds", seconds.to_string())])
-            }
-            Trial::Overload { common } => ("overload", common, Vec::new()),
-            Trial::Stall { stalls, common } => ("stall", common, vec![("--stalls", stalls.to_string())]),
-            Trial::Saturation { minutes, common } => ("saturation", common, vec![("--minutes", minutes.to_string())]),
-            Trial::Payload { common } => ("payload", common, Vec::new()),
-            Trial::Keys { clients, seconds, repetitions, common } => {
-                let times = [("--seconds", seconds.to_string()), ("--repetitions", repetitions.to_string())];
-                ("keys", common, [("--clients", numbers(clients))].into_iter().chain(times).collect())
-            }
-            Trial::Log { common } => ("log", common, Vec::new()),
-            Trial::Nodes { common } => ("nodes", common, Vec::new()),
-            Trial::Groups { repetitions, common } => {
-                ("groups", common, vec![("--repetitions", repetitions.to_string()), ("--example", example())])
-            }
-            Trial::Embedded { common } => ("embedded", common, vec![("--example", example())]),
-            Trial::Amplification { minutes, common } => {
-                ("amplification", common, vec![("--minutes", minutes.to_string())])
-            }
-            Trial::Restart { logs, common } => ("restart", common, vec![("--logs", logs.clone())]),
-            Trial::Catchup { gib, mode, rate, link, burst, common } => {
-                let mut flags =
-                    vec![("--gib", gib.to_string()), ("--mode", mode.clone()), ("--rate", rate.to_string())];
-                let bursts = burst.map(|kib| format!(" with bursts of {kib} KiB")).unwrap_or_default();
-                flags.extend(link.map(|mbit| ("--link", format!("{mbit} Mbit/s{bursts}"))));
-                ("catchup", common, flags)
-            }
-        };
-        let (binaries, output) = (workspace::target_dir().join("release"), workspace::target_dir().join("bench"));
-        let program = binaries.join("raft-load");
-        let mut command = match self {
-            Trial::Catchup { link: Some(mbit), burst, .. } => behind_link(*mbit, *burst, &program),
-            _ => Command::new(program),
-        };
-        command.current_dir(workspace::root()).arg(name).arg("--program").arg(binaries.join("raft-node"));
-        // A folder for each trial: one that fails leaves its logs there.
-        let number = COMMANDS.fetch_add(1, Ordering::Relaxed);
-        command
-            .arg("--dir")
-            .arg(output.join(format!("{name}-{}-{number}", std::process::id())))
-            .arg("--out")
-            .arg(output);
-        for (flag, value) in flags {
-            command.arg(flag).arg(value);
-        }
-        if common.keep {
-            command.arg("--keep");
-        }
-        if let Some(baseline) = &common.baseline {
-            command.arg("--baseline").arg(baseline);
-        }
-        // These are for the example, which the load generator starts.
-        if self.is_example() && !common.rest.is_empty() {
-            command.arg("--");
-        }
-        command.args(&common.rest);
-        command
+    fn link(&self) -> Link {
+        if let Trial::Catchup { link, .. } | Trial::Absence { link, .. } = self { *link } else { Link::default() }
     }
 }
-
-/// Runs the program in a network of its own, whose loopback device carries `mbit` Mbit/s at most.
-///
-/// All nodes share it, in both directions. The network is gone when the program ends.
-fn behind_link(mbit: u32, burst_kib: Option<u32>, program: &Path) -> Command {
-    let burst = burst_kib.unwrap_or(128);
-    // `mtu`: packets as large as on an Ethernet. `burst`: bytes that may be sent at once. `latency`: a packet that
-    // would wait for longer is lost.
-    let link = format!(
-        "PATH=$PATH:{} && ip link set lo mtu 1500 up && tc qdisc add dev lo root tbf rate {mbit}mbit burst {burst}kb latency 20ms && exec \"$@\"",
-        workspace::SYSTEM_PROGRAMS
-    );
-    let mut command = Command::new("unshare");
-    command.args(["--net", "--map-root-user", "--", "sh", "-c", &link, "sh"]).arg(program);
-    command
-}
-
-/// How many trials were begun.
-static COMMANDS: AtomicU32 = AtomicU32::new(0);
 
 /// The example that measures one or many groups, and runs their nodes itself.
 const EXAMPLE: &str = "groups";
-
-fn example() -> String {
-    workspace::target_dir().join("release").join("examples").join(EXAMPLE).display().to_string()
-}
 
 pub(super) fn build_example() -> Result<()> {
     let mut command = workspace::cargo();
@@ -511,51 +435,7 @@ fn numbers_of_log(log: &str) -> (f64, f64) {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-
-    #[derive(Parser)]
-    struct Cli {
-        #[command(subcommand)]
-        trial: Trial,
-    }
-
-    #[test]
-    fn flags_reach_the_load_generator() {
-        let shown = |words: &[&str]| {
-            let cli = Cli::try_parse_from([&["bench"], words].concat()).map_err(|error| error.to_string());
-            workspace::show(&cli.expect("valid flags").trial.command()).replace('\'', "")
-        };
-        let line = shown(&["catchup", "--gib", "0.5", "--mode", "behind", "--keep", "--", "--quiet", "3"]);
-        assert!(line.contains("release/raft-load catchup --program "), "{line}");
-        assert!(line.ends_with("/bench --gib 0.5 --mode behind --rate 2000 --keep --quiet 3"), "{line}");
-        let line = shown(&["catchup", "--link", "1000"]);
-        assert!(line.starts_with("unshare --net ") && line.contains(" tbf rate 1000mbit burst 128kb "), "{line}");
-        let wire = shown(&["catchup", "--link", "200", "--burst", "16"]);
-        assert!(wire.contains(" burst 16kb ") && wire.ends_with("--link 200 Mbit/s with bursts of 16 KiB"), "{wire}");
-        assert!(line.contains("PATH=$PATH:/usr/sbin:/sbin && ip "), "{line}");
-        assert!(line.contains("release/raft-load catchup ") && line.contains(" --link "), "{line}");
-        assert!(shown(&["failover", "--kills", "7"]).ends_with(" --kills 7 --mode kill"));
-        assert!(shown(&["stages"]).contains("release/raft-load stages "));
-        let earlier = std::env::current_exe().expect("a program").canonicalize().expect("a path");
-        let line = shown(&["groups", "--baseline", &earlier.display().to_string(), "--", "--idle", "0"]);
-        assert!(line.contains(" --baseline ") && line.ends_with(" -- --idle 0"), "{line}");
-        assert!(shown(&["overload"]).ends_with("/bench"));
-        assert!(shown(&["flame", "--clients", "1,64"]).ends_with(" --clients 1,64 --seconds 10"));
-        assert!(shown(&["reads", "--clients", "1,64"]).ends_with(" --clients 1,64"));
-        assert!(shown(&["keys"]).ends_with(" --clients 256 --seconds 20 --repetitions 2"));
-    }
-
-    #[test]
-    fn what_is_behind_the_load_generator_gets_its_arguments() {
-        let cli = Cli::try_parse_from(["bench", "groups", "--", "--idle", "200"]).map_err(|error| error.to_string());
-        let line = workspace::show(&cli.expect("valid flags").trial.command()).replace('\'', "");
-        assert!(
-            line.contains("raft-load groups --program ") && line.ends_with("/examples/groups -- --idle 200"),
-            "{line}"
-        );
-    }
 
     #[test]
     fn all_of_them_are_in_all_and_take_their_time() {
@@ -583,6 +463,7 @@ mod tests {
             "catchup, behind, 200 Mbit/s",
             "catchup, wiped, 200 Mbit/s",
             "catchup, wiped --engine rocksdb",
+            "absence",
             "restart, 1000000x16,10000000x16 --engine rocksdb",
             "saturation",
         ];
