@@ -440,3 +440,47 @@ async fn a_machine_that_stages_snapshots_and_takes_over_nothing_staged_gets_the_
     end(&one).await;
     end(&two).await;
 }
+
+/// Answers each query at once, with 64 KiB: ones on the thread of the loop, zeros elsewhere.
+#[derive(Default)]
+struct Wordy(LogIndex);
+
+impl StateMachine for Wordy {
+    type Error = Error;
+
+    fn applied(&self) -> LogIndex {
+        self.0
+    }
+
+    fn apply(&mut self, entries: &Entries, _: &mut Replies) -> Result<(), Error> {
+        self.0 = entries.last_index().unwrap_or(self.0);
+        Ok(())
+    }
+
+    fn query(&mut self, _: &[u8], answer: &mut BytesMut) -> Result<(), Error> {
+        answer.resize(64 << 10, 0);
+        Ok(())
+    }
+
+    fn query_promptly(&mut self, _: &[u8], answer: &mut BytesMut) -> Result<bool, Error> {
+        answer.resize(64 << 10, 1);
+        Ok(true)
+    }
+}
+
+/// The loop gives four such answers in one turn. If they counted for longer, all later reads would change threads twice.
+#[tokio::test]
+async fn the_loop_has_time_for_queries_again_in_each_turn() {
+    let (_dir, node) = start(&MemoryNetwork::new(), NodeId(1)).await;
+    let options = GroupOptions::new().founders([node.id()]);
+    let raft = node.create_group(GroupId(1), Wordy::default(), options).await.expect("opened");
+    let sixteen = async {
+        // Those that come while the other thread has work of the group go there, too.
+        let mut prompt = 0;
+        while prompt < 16 {
+            prompt += raft.read("", Consistency::Stale).await.expect("answered")[0];
+        }
+    };
+    timeout(PATIENCE, sixteen).await.expect("the loop goes on answering");
+    end(&node).await;
+}
