@@ -68,7 +68,7 @@ enum Kind {
         #[arg(long)]
         quick: bool,
     },
-    /// Everything: throughput and latency beside peers, each of the others, and at last an hour of load (about two and a half hours)
+    /// Everything: throughput and latency beside peers, each of the others, and at last an hour of load (nearly three hours)
     All {
         /// The short form of each (forty minutes)
         #[arg(long)]

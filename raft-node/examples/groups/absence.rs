@@ -11,6 +11,9 @@ use crate::{Args, mib};
 
 /// Bytes of each command that the node misses. With small ones, writing a gigabyte to a thousand groups takes minutes.
 const MISSED_SIZE: usize = 4096;
+/// Phases before the node is killed, of which the one with the lowest p99 counts as quiet. The disk is still busy with
+/// the files of the cluster before at first: that raised the p99 from 2 ms to 50 and more.
+const QUIET_PHASES: usize = 4;
 
 /// Figures of one absence.
 #[derive(Serialize)]
@@ -57,8 +60,8 @@ pub(crate) fn measure(args: &Args, engine: EngineName, groups: u64) -> Result<Ab
     cluster.spread_leaders(1..=groups, Cluster::STAY)?;
     // Each of the leaders gets its share.
     let rate = args.rate / groups.min(Cluster::STAY);
-    cluster.pace(rate, args.size, 1)?;
-    let quiet = cluster.pace(rate, args.size, args.seconds)?.into();
+    let phases = (0..QUIET_PHASES).map(|_| cluster.pace(rate, args.size, args.seconds)).collect::<Result<Vec<_>>>()?;
+    let quiet = phases.into_iter().min_by_key(|phase| phase.slowest).unwrap_or_default().into();
     let before = cluster.peak()?;
     cluster.kill_last();
     let each = (args.away << 20).div_ceil(groups * MISSED_SIZE as u64);

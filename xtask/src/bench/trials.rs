@@ -168,7 +168,7 @@ pub(super) enum Trial {
         #[command(flatten)]
         common: Common,
     },
-    /// A node with 1, 100 or 1000 groups is killed, misses many writes and comes back: memory, time, latency (10 minutes)
+    /// A node with 1, 100 or 1000 groups is killed, misses many writes and comes back: memory, time, latency (20 minutes)
     ///
     /// What follows `--` is for the program that measures, as with `groups`.
     Absence {
@@ -320,7 +320,7 @@ impl Trial {
             Trial::Stall { stalls, .. } => f64::from(*stalls) * 0.2,
             Trial::Restart { logs, .. } => logs.split(',').map(minutes_of_log).sum(),
             Trial::Catchup { gib, .. } => 2.0 + gib * 5.0,
-            Trial::Absence { gib, repetitions, .. } => (0.7 + gib * 2.7) * f64::from(*repetitions),
+            Trial::Absence { gib, repetitions, .. } => (1.5 + gib * 4.8) * f64::from(*repetitions),
         }
     }
 
