@@ -183,7 +183,7 @@ mod tests {
         let run = |p99_us, mib| vec![absence(1, 2500, 100), absence(100, p99_us, mib)];
         let outcome = report(&args(""), &[run(9000, 200), run(1500, 1500), run(1200, 300)]).unwrap();
         let json = serde_json::to_value(&outcome).unwrap();
-        let found: Vec<_> = json["goals"].as_array().unwrap().iter().map(|goal| goal["found"].as_f64()).collect();
+        let found: Vec<_> = json["targets"].as_array().unwrap().iter().map(|goal| goal["found"].as_f64()).collect();
         assert_eq!(found, [100.0, 2.5, 1500.0, 1.5, 0.0].map(Some));
         assert_eq!(json["samples"]["100 groups, resident_mib_away"], serde_json::json!([200.0, 1500.0, 300.0]));
         assert_eq!(json["settings"]["missed GiB"], "0.50");
