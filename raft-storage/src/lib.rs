@@ -48,7 +48,8 @@
 //!
 //! A directory is one `RocksDB` database with two column families. Numbers are big-endian; a checksum is a CRC32C.
 //!
-//! **`log`**: key `group u64 | index of the first entry u64`. The value is a *record*: a contiguous piece of the
+//! **`default`**: key `generation u64 | group u64 | index of the first entry u64`. The *generation* grows with each write
+//! buffer, so that sorted files do not overlap and need not be merged. The value is a *record*: a contiguous piece of the
 //! group's log, usually all entries that one batch appended, because RocksDB's costs are per key rather than per byte.
 //! It has at most [`Options::max_record_bytes`], unless a single entry is larger.
 //!
@@ -57,36 +58,44 @@
 //! ```
 //!
 //! The entries are in the packed form of [`raft_core::Segment`], byte for byte as they travel over the network, each
-//! with a checksum of its own. The record's checksum covers its key, its header and its entries, and the next record
+//! with a checksum of its own. The record's checksum covers group, index, header and entries, and the next record
 //! repeats it. So records form a chain: a missing record, or one that a lost truncation left behind, does not fit
 //! between its neighbours. The first record repeats the checksum that is stored in the log start, or 0 if there is no
 //! log start.
 //!
-//! Compacting a log deletes whole records: those before the record that holds the first remaining entry. Entries of
-//! that record that lie before the log start are ignored. The new log start and one range deletion are part of the same
-//! atomic batch as the rest of the write. The space is freed later, by deleting files that hold nothing else and by
-//! RocksDB's compactions. Until then, records under smaller keys than the log start's first record are ignored.
+//! A write never deletes or overwrites a record. It changes a value in `meta` that makes records *obsolete*, in the same
+//! atomic batch as its entries. Obsolete records are ignored, and a thread frees their space later.
 //!
-//! When a log is to begin after an entry that it does not hold (after a snapshot from the leader), all its records are
-//! deleted. The first new record then names a checksum computed from that entry's term and index.
-//!
-//! Truncating at index k deletes the records that begin at k or above. A record that begins earlier and contains k is
-//! rewritten with only the entries before k. Both happen in the same atomic batch as the entries that replace the
-//! truncated ones.
+//! - **Compacting** a log moves its log start. Records before the one that holds the first remaining entry are obsolete.
+//!   Entries of that record that lie before the log start are ignored.
+//! - **Truncating** adds a *cut*: the group's records of earlier generations are obsolete from an index on. That is the
+//!   index of the record with the first truncated entry; the entries before it in that record are written again. If the
+//!   group has records in the present generation, a new one begins.
+//! - When a log is to **begin after an entry that it does not hold** (after a snapshot from the leader), the log start
+//!   and, if needed, a cut make all its records obsolete. The first new record then names a checksum computed from that
+//!   entry's term and index.
 //!
 //! **`meta`**: key `group u64 | tag u8`. Each value ends in a checksum over its key and itself.
 //!
 //! | tag | value |
 //! |---|---|
-//! | 1, hard state | `format u8 = 1, current term u64, voted u8, voted for u64`; the term 2^64 - 1 marks a deleted group, whose log, log start and founders are gone |
+//! | 1, hard state | `format u8 = 1, current term u64, voted u8, voted for u64`; the term 2^64 - 1 marks a deleted group, whose log, log start, cuts and founders are gone |
 //! | 2, log start | `format u8 = 2, index u64, term u64, link u32, index in the key of the first record u64, membership`; see below |
 //! | 3, founders | `format u8 = 1`, then each voter of the first membership `u64` |
 //! | 4, peers | `format u8 = 1`, then for each of the [`KnownPeers`] `node u64, incarnation u128` |
-//! | 0xF0 of group 0, identity | `format u32 = 1, node u64, incarnation u128, name of the cluster` |
+//! | 5, cuts | `format u8 = 1`, then for each cut, oldest first, `generation u64, index u64` |
+//! | 0xF0 of group 0, identity | `format u32 = 2, node u64, incarnation u128, name of the cluster` |
 //!
 //! The log start is absent until the log is compacted. Its `link` is the checksum that the first record repeats, and
 //! its membership ([`raft_core::Membership::encode`]) is the one as of the log start. Format 1 ends after `link`: there
 //! the first record begins right after the log start.
+//!
+//! ## Upgrade from format 1
+//!
+//! A directory of format 1 has its records in a column family `log`, under keys without a generation. Opening it copies
+//! them, which needs free space of the log's size, and verifies the copy. Only then is the format raised, from when on
+//! older versions refuse the directory, and that family dropped. The database within a journal has no records, and stays at
+//! format 1.
 //!
 //! # What is noticed, and what is not
 //!

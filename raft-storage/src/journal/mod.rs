@@ -157,7 +157,7 @@ impl JournalStorage {
         create_dir(dir).map_err(|error| StorageError::engine("create the log's directory", error))?;
         check_dir(dir)?;
         // Opening `meta` locks the directory.
-        let mut meta = RocksStorage::open(dir.join(META), owner, &small())?;
+        let mut meta = RocksStorage::open_without_records(&dir.join(META), owner, &small())?;
         file::settle_names(dir).map_err(|error| StorageError::engine("sync the log's directory", error))?;
         let (numbers, _) = file::list(dir).map_err(|error| StorageError::engine("list the log's directory", error))?;
         let deleted: BTreeSet<GroupId> = meta.deleted_groups().collect();
@@ -539,7 +539,13 @@ fn write_first(file: &SegmentFile, title: &Title, body: &Parts) -> Result<u32, S
 
 /// Options of the database in `meta`, which needs little memory.
 fn small() -> Options {
-    Options { write_buffer_bytes: 1 << 20, max_wal_bytes: 4 << 20, block_cache_bytes: 1 << 20, ..Options::default() }
+    Options {
+        write_buffer_bytes: 1 << 20,
+        max_wal_bytes: 4 << 20,
+        block_cache_bytes: 1 << 20,
+        background_jobs: 2,
+        ..Options::default()
+    }
 }
 
 /// Refuses a directory that holds anything but the files of a journal.

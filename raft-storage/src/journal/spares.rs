@@ -12,6 +12,7 @@ use std::time::Duration;
 use super::FIRST_CAPACITY;
 use super::file::{Fill, SegmentFile, sync_dir};
 use crate::error::StorageError;
+use crate::rocks::room;
 
 /// An order to the background thread.
 enum Order {
@@ -136,15 +137,6 @@ impl Drop for Spares {
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("the thread that prepares segments panicked");
         }
-    }
-}
-
-/// Free bytes on the disk; `u64::MAX` if that is not known.
-fn room(dir: &Path) -> u64 {
-    match rustix::fs::statvfs(dir) {
-        // Some file systems in memory do not say how large they are.
-        Ok(disk) if disk.f_blocks > 0 => disk.f_bavail.saturating_mul(disk.f_frsize),
-        _ => u64::MAX,
     }
 }
 

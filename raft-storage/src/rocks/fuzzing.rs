@@ -9,7 +9,7 @@ use raft_core::fuzzing::{Choices, with_checksums};
 use raft_core::{GroupId, LogIndex, NodeId, Segment};
 
 use super::meta::{self, Identity, Tag};
-use super::record::{self, HEADER, Record};
+use super::record::{self, Generation, HEADER, Key, Record};
 use crate::error::StorageError;
 
 pub use raft_core::fuzzing::Target;
@@ -26,9 +26,10 @@ pub fn records(data: &[u8]) -> bool {
     let mut choices = Choices::new(data);
     let (group, first) = (GroupId(choices.number(1)), LogIndex(choices.number(1)));
     let value = if choices.chance(1, 8) { choices.rest().to_vec() } else { mended(group, first, choices) };
-    let key = record::key(group, first);
-    assert_eq!(record::parse_key(&key).ok(), Some((group, first)));
-    assert_eq!(record::parse_key(data).map_err(explained).is_ok(), data.len() == key.len());
+    let at = |group, first| Key::new(Generation(data.len() as u64), group, first);
+    let key = at(group, first).encode();
+    assert_eq!(Key::parse(&key).ok(), Some(at(group, first)));
+    assert_eq!(Key::parse(data).map_err(explained).is_ok(), data.len() == key.len());
 
     let segment = match Record::parse(&key, &value).and_then(|found| Ok((found, found.segment()?))) {
         Ok((found, segment)) => {
@@ -47,8 +48,8 @@ pub fn records(data: &[u8]) -> bool {
         }
     };
     // Under another key the record must be refused.
-    assert!(Record::parse(&record::key(group, first.next()), &value).is_err());
-    assert!(Record::parse(&record::key(GroupId(group.0 ^ 1), first), &value).is_err());
+    assert!(Record::parse(&at(group, first.next()).encode(), &value).is_err());
+    assert!(Record::parse(&at(GroupId(group.0 ^ 1), first).encode(), &value).is_err());
     assert!(!segment.bytes().is_empty());
     true
 }
@@ -63,7 +64,7 @@ fn mended(group: GroupId, first: LogIndex, mut choices: Choices<'_>) -> Vec<u8> 
     let mut value = vec![format];
     value.extend_from_slice(&count.wrapping_add(miscount).to_be_bytes());
     value.extend_from_slice(&prev.to_be_bytes());
-    let key = record::key(group, first);
+    let key = [group.0, first.0].map(u64::to_be_bytes).concat();
     let crc = crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&key), &value), &body);
     value.extend_from_slice(&crc.to_be_bytes());
     assert_eq!(value.len(), HEADER);
@@ -84,12 +85,12 @@ fn explained(error: StorageError) -> StorageError {
     error
 }
 
-/// Decodes a value beside the log: hard state, log start, founders, known peers or identity. If it is accepted,
+/// Decodes a value beside the log: hard state, log start, cuts, founders, known peers or identity. If it is accepted,
 /// encoding it must give the same bytes.
 pub fn meta(data: &[u8]) -> bool {
     let mut choices = Choices::new(data);
     let group = GroupId(choices.number(1));
-    let tag = choices.one_of([Tag::HardState, Tag::LogStart, Tag::Founders, Tag::Peers, Tag::Identity]);
+    let tag = choices.one_of([Tag::HardState, Tag::LogStart, Tag::Founders, Tag::Peers, Tag::Identity, Tag::Cuts]);
     let key = if tag == Tag::Identity { meta::identity_key() } else { meta::key(group, tag) };
     let group = if tag == Tag::Identity { GroupId(0) } else { group };
     assert_eq!(meta::parse_key(&key).ok(), Some((group, tag)));
@@ -105,8 +106,11 @@ pub fn meta(data: &[u8]) -> bool {
         }
         Tag::Founders => meta::decode_founders(&key, group, &value).map(|ids| meta::encode_founders(&key, &ids)),
         Tag::Peers => meta::decode_peers(&key, group, &value).map(|peers| meta::encode_peers(&key, &peers)),
+        Tag::Cuts => meta::decode_cuts(&key, group, &value).map(|cuts| meta::encode_cuts(&key, &cuts)),
         Tag::LogStart => meta::decode_log_start(&key, group, &value).map(|start| meta::encode_log_start(&key, &start)),
-        Tag::Identity => owner(rest).verify(&value, Path::new("some/dir")).map(|number| owner(rest).encode(number)),
+        Tag::Identity => {
+            owner(rest).verify(&value, Path::new("some/dir")).map(|(format, number)| owner(rest).encode(format, number))
+        }
     };
     match written {
         Ok(written) => assert_eq!(written, value, "another value of the same meaning"),

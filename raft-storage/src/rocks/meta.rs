@@ -1,4 +1,4 @@
-//! The small values beside the log: hard state, log start, founders, known peers, and the directory's identity.
+//! The small values beside the log: hard state, log start, cuts, founders, known peers, and the directory's identity.
 //!
 //! Every value is sealed by a CRC32C over its key and itself. See the [crate documentation](crate) for the layouts.
 
@@ -7,10 +7,14 @@ use std::path::Path;
 
 use raft_core::{GroupId, HardState, LogId, LogIndex, Membership, NodeId, Term};
 
+use super::bounds::Cut;
+use super::record::Generation;
 use crate::error::StorageError;
 
 /// Format of the directory that this version writes. Raised whenever an older version must not open the result.
-pub(crate) const STORE_FORMAT: u32 = 1;
+pub(crate) const STORE_FORMAT: u32 = 2;
+/// Format of a directory that never gets records. Only these differ in format 2, so older versions may go on opening it.
+pub(crate) const FORMAT_WITHOUT_RECORDS: u32 = 1;
 const VALUE_FORMAT: u8 = 1;
 /// Format of the start of a log.
 const START_FORMAT: u8 = 2;
@@ -24,6 +28,7 @@ pub(crate) enum Tag {
     LogStart = 2,
     Founders = 3,
     Peers = 4,
+    Cuts = 5,
     Identity = 0xF0,
 }
 
@@ -47,6 +52,7 @@ pub(crate) fn parse_key(key: &[u8]) -> Result<(GroupId, Tag), StorageError> {
         Some(2) => Some(Tag::LogStart),
         Some(3) => Some(Tag::Founders),
         Some(4) => Some(Tag::Peers),
+        Some(5) => Some(Tag::Cuts),
         Some(0xF0) => Some(Tag::Identity),
         _ => None,
     };
@@ -177,6 +183,26 @@ pub(crate) fn decode_peers(key: &[u8], group: GroupId, value: &[u8]) -> Result<B
     Ok(peers)
 }
 
+pub(crate) fn encode_cuts(key: &Key, cuts: &[Cut]) -> Vec<u8> {
+    let numbers = cuts.iter().flat_map(|cut| [cut.before.0, cut.from.0]).flat_map(u64::to_be_bytes);
+    seal(key, std::iter::once(VALUE_FORMAT).chain(numbers).collect())
+}
+
+pub(crate) fn decode_cuts(key: &[u8], group: GroupId, value: &[u8]) -> Result<Vec<Cut>, StorageError> {
+    let place = &format!("group {group}: the list of truncations");
+    let mut fields = Fields { rest: unseal(key, value, place)?, place };
+    fields.format()?;
+    let mut cuts = Vec::new();
+    while fields.end().is_err() {
+        let cut = Cut { before: Generation(fields.u64()?), from: LogIndex(fields.u64()?) };
+        if cuts.last().is_some_and(|earlier| !cut.follows(*earlier)) {
+            return Err(damaged(place, "they are out of order"));
+        }
+        cuts.push(cut);
+    }
+    Ok(cuts)
+}
+
 /// Where a log begins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogStart {
@@ -242,22 +268,22 @@ impl Identity {
         Identity { cluster: cluster.into(), node }
     }
 
-    pub(crate) fn encode(&self, incarnation: u128) -> Vec<u8> {
-        let mut value = STORE_FORMAT.to_be_bytes().to_vec();
+    pub(crate) fn encode(&self, format: u32, incarnation: u128) -> Vec<u8> {
+        let mut value = format.to_be_bytes().to_vec();
         value.extend_from_slice(&self.node.0.to_be_bytes());
         value.extend_from_slice(&incarnation.to_be_bytes());
         value.extend_from_slice(self.cluster.as_bytes());
         seal(&identity_key(), value)
     }
 
-    /// Checks that the stored identity `value` is this one, and returns the incarnation.
-    pub(crate) fn verify(&self, value: &[u8], dir: &Path) -> Result<u128, StorageError> {
+    /// Checks that the stored identity `value` is this one, and returns the directory's format and the incarnation.
+    pub(crate) fn verify(&self, value: &[u8], dir: &Path) -> Result<(u32, u128), StorageError> {
         let place = &format!("the identity of {}", dir.display());
         let mut fields = Fields { rest: unseal(&identity_key(), value, place)?, place };
         // Every format has its number here and a checksum at the end, so that an older version can recognise a newer
         // format.
         let format = u32::from_be_bytes(fields.take()?);
-        if format != STORE_FORMAT {
+        if !(1..=STORE_FORMAT).contains(&format) {
             return Err(newer(&dir.display().to_string(), format, STORE_FORMAT));
         }
         let node = NodeId(fields.u64()?);
@@ -271,7 +297,7 @@ impl Identity {
         if node != self.node {
             return Err(StorageError::WrongNode { dir: dir.to_owned(), expected: self.node, found: node });
         }
-        Ok(incarnation)
+        Ok((format, incarnation))
     }
 }
 
@@ -344,6 +370,19 @@ mod tests {
     }
 
     #[test]
+    fn cuts_come_back_if_they_are_whole_and_in_order() {
+        let key = key(GROUP, Tag::Cuts);
+        let cut = |before, from| Cut { before: Generation(before), from: LogIndex(from) };
+        let good = encode_cuts(&key, &[cut(2, 7), cut(3, 9)]);
+        assert_eq!(good[..good.len() - CRC], [&[1], [2, 7, 3, 9].map(u64::to_be_bytes).as_flattened()].concat());
+        assert_eq!(decode_cuts(&key, GROUP, &good).unwrap(), [cut(2, 7), cut(3, 9)]);
+        assert!((0..good.len()).all(|end| decode_cuts(&key, GROUP, &good[..end]).is_err()));
+        for second in [cut(1, 9), cut(3, 7)] {
+            assert!(decode_cuts(&key, GROUP, &encode_cuts(&key, &[cut(2, 7), second])).is_err());
+        }
+    }
+
+    #[test]
     fn keys_of_other_formats_are_refused() {
         assert_eq!(parse_key(&key(GROUP, Tag::LogStart)).unwrap(), (GROUP, Tag::LogStart));
         assert_eq!(parse_key(&identity_key()).unwrap(), (GroupId(0), Tag::Identity));
@@ -355,8 +394,8 @@ mod tests {
     #[test]
     fn an_identity_tells_who_and_since_which_format() {
         let (me, dir) = (Identity::new("blue", NodeId(4)), Path::new("some/dir"));
-        let value = me.encode(1 << 100);
-        assert_eq!(me.verify(&value, dir).unwrap(), 1 << 100);
+        let value = me.encode(STORE_FORMAT, 1 << 100);
+        assert_eq!(me.verify(&value, dir).unwrap(), (2, 1 << 100));
         let error = |of: Identity, value: &[u8]| of.verify(value, dir).unwrap_err().to_string();
         assert_eq!(error(Identity::new("red", NodeId(4)), &value), "some/dir belongs to cluster `blue`, not to `red`");
         assert_eq!(error(Identity::new("blue", NodeId(5)), &value), "some/dir belongs to node 4, not to node 5");
@@ -364,7 +403,7 @@ mod tests {
         newer[3] = 9;
         assert_eq!(
             error(me.clone(), &seal(&identity_key(), newer)),
-            "some/dir has format 9; this version reads up to format 1"
+            "some/dir has format 9; this version reads up to format 2"
         );
         let mut bad = value.clone();
         bad[10] ^= 1;

@@ -1,6 +1,9 @@
 //! The store for production: RocksDB, one database for the logs and hard states of all groups of a node.
 
 mod begun;
+mod bounds;
+mod buffer;
+mod catalog;
 mod changes;
 mod framing;
 #[cfg(feature = "fuzzing")]
@@ -15,27 +18,32 @@ mod reader;
 mod record;
 mod scan;
 mod torn;
+mod upgrade;
+mod waste;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Instant;
 
-use raft_core::{GroupId, LogIndex, NodeId, Write};
-use rocksdb::properties::num_files_at_level;
-use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, FlushOptions, ReadOptions, WriteOptions};
+use raft_core::{GroupId, NodeId, Write};
+use rocksdb::{ColumnFamily, DB, DBRawIterator, ErrorKind, ReadOptions, WriteOptions};
 
 use begun::Begun;
-use changes::Changes;
+use bounds::Bounds;
+use buffer::Buffer;
+use catalog::Catalog;
+use changes::{Changes, Head};
 pub use framing::{FramingError, check_framing};
 pub use meta::Identity;
-pub(crate) use open::create_dir;
+pub(crate) use open::{create_dir, room};
 pub use options::Options;
 pub use peers::{Acquaintance, KnownPeers};
 use purge::Purger;
-use reader::Starts;
 pub use reader::{Health, RocksReader};
-use scan::GroupState;
+use record::Key;
+use scan::{GroupState, Scanned};
 pub use torn::cut_unfinished_write;
 
 use crate::error::StorageError;
@@ -43,10 +51,9 @@ use crate::fold::Effect;
 use crate::metrics::StorageMetrics;
 use crate::outline;
 use crate::storage::{RecoveredLog, Storage};
-use crate::turns::head_start;
 
 /// Column family of the entries.
-const LOG: &str = "log";
+const RECORDS: &str = rocksdb::DEFAULT_COLUMN_FAMILY_NAME;
 /// Column family of everything else.
 const META: &str = "meta";
 
@@ -57,20 +64,15 @@ pub struct RocksStorage {
     db: Arc<DB>,
     dir: PathBuf,
     incarnation: u128,
-    record_limit: usize,
+    /// Format of the directory.
+    format: u32,
+    head: Head,
     groups: BTreeMap<GroupId, GroupState>,
-    /// Where each log begins, for the readers.
-    starts: Arc<Starts>,
+    catalog: Arc<Catalog>,
     begun: Arc<Begun>,
     purger: Purger,
     synced: WriteOptions,
-    /// Bytes left until the first write buffer is flushed, before it is full; `None` once that has happened. It differs
-    /// between the nodes of a cluster, so that they flush at different times from then on.
-    until_flush: Option<u64>,
-    /// The early flush is left out when there are this many files at level 0: it could have to wait for compactions.
-    level0_files: u64,
-    /// Buffer in which records are built, kept to save an allocation for each.
-    scratch: Vec<u8>,
+    buffer: Buffer,
     poison: Poison,
     /// What [`known_peers`](Self::known_peers) has returned for each group.
     known_peers: Mutex<BTreeMap<GroupId, KnownPeers>>,
@@ -98,15 +100,28 @@ impl Poison {
 
 impl RocksStorage {
     /// Opens the directory of `identity`, creates it when it is absent or empty, and verifies every record in it: a second or two for
-    /// each GiB.
+    /// each GiB. A directory of format 1 is [upgraded](crate#upgrade-from-format-1) first.
     ///
     /// # Errors
     /// The directory is in use, belongs to another node or cluster, comes from a newer version, is damaged, or holds
     /// something else. The message says where, and the data are left as they are.
     pub fn open(dir: impl AsRef<Path>, identity: &Identity, options: &Options) -> Result<Self, StorageError> {
-        let (dir, begin) = (dir.as_ref(), Instant::now());
-        let (db, incarnation) = open::open(dir, identity, options)?;
-        let groups = scan::scan(&db, options)?;
+        Self::open_as(meta::STORE_FORMAT, dir.as_ref(), identity, options)
+    }
+
+    /// For a store that keeps its entries elsewhere, and never calls [`write`](Storage::write).
+    pub(crate) fn open_without_records(
+        dir: &Path,
+        identity: &Identity,
+        options: &Options,
+    ) -> Result<Self, StorageError> {
+        Self::open_as(meta::FORMAT_WITHOUT_RECORDS, dir, identity, options)
+    }
+
+    fn open_as(format: u32, dir: &Path, identity: &Identity, options: &Options) -> Result<Self, StorageError> {
+        let (begin, catalog) = (Instant::now(), Arc::default());
+        let (db, incarnation) = open::open(dir, identity, options, format, &catalog)?;
+        let Scanned { groups, mut ledger, generation } = scan::scan(&db, options)?;
         tracing::info!(
             dir = %dir.display(),
             groups = groups.len(),
@@ -117,22 +132,22 @@ impl RocksStorage {
         let mut synced = WriteOptions::default();
         synced.set_sync(true);
         let db = Arc::new(db);
-        let starts = Arc::new(Starts::default());
-        groups.iter().for_each(|(group, state)| starts.set(*group, state));
+        groups.iter().for_each(|(group, state)| catalog.publish(*group, state));
+        let purger = Purger::start(db.clone(), options)
+            .map_err(|error| StorageError::engine("start the thread that purges", error))?;
+        purger.offer(&mut ledger, generation);
         Ok(RocksStorage {
-            purger: Purger::start(db.clone(), options)
-                .map_err(|error| StorageError::engine("start the thread that purges", error))?,
-            starts,
+            purger,
+            catalog,
             begun: Arc::default(),
             db,
             dir: dir.to_owned(),
             incarnation,
-            record_limit: options.record_limit(),
+            format,
+            head: Head { generation, ledger, scratch: Vec::new(), record_limit: options.record_limit() },
             groups,
             synced,
-            until_flush: Some(first_buffer(identity.node, options)),
-            level0_files: u64::from(options.level0_slowdown_files / 2),
-            scratch: Vec::new(),
+            buffer: Buffer::new(identity.node, options),
             poison: Poison::default(),
             known_peers: Mutex::default(),
             metrics: Arc::default(),
@@ -223,7 +238,7 @@ impl RocksStorage {
 
     /// Draws a new incarnation. Votes and entries of this node may be lost, so its peers must take it for another node.
     pub(crate) fn begin_life(&mut self, identity: &Identity) -> Result<(), StorageError> {
-        self.incarnation = open::begin_life(&self.db, identity)?;
+        self.incarnation = open::begin_life(&self.db, identity, self.format)?;
         Ok(())
     }
 
@@ -245,9 +260,8 @@ impl RocksStorage {
     /// disk: the caller poisons the storage.
     fn write_synced(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
         let payload: usize = batch.iter().map(|(_, write)| write.entries.byte_len() + 128).sum();
-        let (log, meta) = (column(&self.db, LOG)?, column(&self.db, META)?);
-        let mut changes = Changes::new(&self.db, log, meta, payload, &mut self.scratch, self.record_limit);
-        let (mut moved, mut cut) = (Vec::new(), Vec::new());
+        let mut changes = Changes::new(&self.db, &mut self.head, payload)?;
+        let (mut relisted, mut cut) = (Vec::new(), Vec::new());
         // Group by group, so that each is looked up once. The writes of a group stay in their order.
         let mut sorted: Vec<_> = batch.iter().map(|(group, write)| (*group, write)).collect();
         sorted.sort_by_key(|(group, _)| *group);
@@ -258,58 +272,30 @@ impl RocksStorage {
             for (_, write) in writes {
                 effect.absorb(write, outline::advance(&mut state.outline, group, write)?);
             }
-            moved.extend(effect.start.is_some().then_some(group));
+            let (shrinks, newest) = (effect.start.is_some() || effect.cut.is_some(), state.positions.newest());
             cut.extend((effect.replaced || effect.cut.is_some()).then_some(group));
             changes.add(group, state, stored_last, effect)?;
+            relisted.extend((shrinks || state.positions.newest() != newest).then_some(group));
         }
-        let Changes { batch: changes, entries, mut purged, .. } = changes;
+        let Changes { batch: changes, entries, .. } = changes;
         if changes.is_empty() {
             return Ok(());
         }
-        let bytes = changes.size_in_bytes() as u64;
+        let (keys, bytes) = (changes.len() as u64, changes.size_in_bytes() as u64);
         self.db
             .write_opt(changes, &self.synced)
             .map_err(|error| StorageError::engine("write and sync the log", error))?;
         self.metrics.count_sync(batch.len() as u64, entries, bytes);
-        self.take_turns(bytes);
+        // In this order: a reader that goes by the old catalog must not keep a record in the new era.
+        relisted.iter().for_each(|group| self.catalog.publish(*group, &self.groups[group]));
         cut.into_iter().for_each(|group| self.begun.forget(group));
-        for group in moved {
-            if let Some(state) = self.groups.get(&group) {
-                self.starts.set(group, state);
-                self.purger.purged(group, state.first, std::mem::take(&mut purged));
-            }
+        if self.buffer.fill(bytes, keys, relisted.len() as u64) {
+            self.head.generation = self.head.generation.next();
+            self.buffer.flush(&self.db, column(&self.db, RECORDS)?);
         }
+        self.purger.offer(&mut self.head.ledger, self.head.generation);
         Ok(())
     }
-
-    /// Counts down to the early flush of the first write buffer, and starts it in the background.
-    fn take_turns(&mut self, written: u64) {
-        let Some(left) = &mut self.until_flush else { return };
-        *left = left.saturating_sub(written);
-        if *left == 0 {
-            self.until_flush = None;
-            self.flush_log();
-        }
-    }
-
-    fn flush_log(&self) {
-        let Ok(log) = column(&self.db, LOG) else { return };
-        let files = self.db.property_value_cf(log, num_files_at_level(0)).ok().flatten();
-        // With many files, RocksDB would wait for compactions first.
-        if files.and_then(|files| files.parse::<u64>().ok()).is_some_and(|files| files < self.level0_files) {
-            let mut options = FlushOptions::default();
-            options.set_wait(false);
-            // If the disk is full or broken, the next write will fail, too.
-            if let Err(error) = self.db.flush_cf_opt(log, &options) {
-                tracing::warn!(%error, "the log is not flushed early");
-            }
-        }
-    }
-}
-
-/// Bytes after which the first write buffer is flushed.
-fn first_buffer(node: NodeId, options: &Options) -> u64 {
-    (options.write_buffer_bytes as f64 * (1.0 - head_start(node, GroupId(0)))) as u64
 }
 
 impl Storage for RocksStorage {
@@ -334,7 +320,7 @@ impl Storage for RocksStorage {
     }
 
     fn reader(&self) -> RocksReader {
-        RocksReader::new(self.db.clone(), self.starts.clone(), self.begun.clone())
+        RocksReader::new(self.db.clone(), self.catalog.clone(), self.begun.clone(), self.buffer.stall.clone())
     }
 
     fn groups(&self) -> Vec<GroupId> {
@@ -352,16 +338,16 @@ impl Storage for RocksStorage {
     fn delete(&mut self, group: GroupId) -> Result<bool, StorageError> {
         self.poison.check()?;
         let Some(state) = self.groups.get_mut(&group) else { return Ok(false) };
-        let bytes = state.outline.bytes;
-        let batch = changes::deletion(column(&self.db, LOG)?, column(&self.db, META)?, group);
+        let batch = changes::deletion(column(&self.db, META)?, group);
         self.db
             .write_opt(batch, &self.synced)
             .map_err(|error| StorageError::engine("delete a group", error))
             .inspect_err(|error| self.poison.by(error))?;
-        *state = GroupState { outline: outline::deleted(), ..GroupState::default() };
+        state.positions.clear(&mut self.head.ledger);
+        *state = GroupState { outline: outline::deleted(), bounds: Bounds::NOTHING, ..GroupState::default() };
+        self.catalog.publish(group, state);
         self.begun.forget(group);
-        self.starts.forget(group);
-        self.purger.purged(group, LogIndex(u64::MAX), bytes);
+        self.purger.offer(&mut self.head.ledger, self.head.generation);
         Ok(true)
     }
 }
@@ -376,13 +362,13 @@ fn column<'a>(db: &'a DB, name: &'static str) -> Result<&'a ColumnFamily, Storag
     db.cf_handle(name).ok_or_else(|| StorageError::engine("find a column family", name))
 }
 
-/// An iterator over the records of a group with keys from `first` on. It leaves the block cache alone.
-fn iterate<'a>(db: &'a DB, log: &ColumnFamily, group: GroupId, first: LogIndex) -> DBRawIterator<'a> {
+/// An iterator over the records with these keys. It leaves the block cache alone.
+fn iterate<'a>(db: &'a DB, records: &ColumnFamily, keys: Range<Key>) -> DBRawIterator<'a> {
     let mut options = ReadOptions::default();
     options.fill_cache(false);
-    options.set_iterate_lower_bound(record::key(group, first));
-    options.set_iterate_upper_bound(record::key(group, LogIndex(u64::MAX)));
-    db.raw_iterator_cf_opt(log, options)
+    options.set_iterate_lower_bound(keys.start.encode());
+    options.set_iterate_upper_bound(keys.end.encode());
+    db.raw_iterator_cf_opt(records, options)
 }
 
 fn check_iterator(iter: &DBRawIterator<'_>) -> Result<(), StorageError> {

@@ -3,46 +3,77 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use rand::TryRngCore;
 use rand::rngs::OsRng;
-use rocksdb::{ColumnFamilyDescriptor, DB, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, IteratorMode, WriteOptions};
+use rocksdb::{ColumnFamilyDescriptor, DB, ErrorKind, IteratorMode, WriteOptions};
 
+use super::catalog::Catalog;
 use super::framing::{FramingError, check_framing};
-use super::{Identity, LOG, META, Options, column, cut_unfinished_write, meta, read_error};
+use super::purge::Sieves;
+use super::upgrade::{self, OLD_RECORDS};
+use super::{Identity, META, Options, RECORDS, column, cut_unfinished_write, meta, read_error};
 use crate::error::StorageError;
 
-/// Opens the database and returns it with its incarnation.
-pub(super) fn open(dir: &Path, identity: &Identity, options: &Options) -> Result<(DB, u128), StorageError> {
+/// All column families that a directory may have.
+const FAMILIES: [&str; 3] = [RECORDS, OLD_RECORDS, META];
+
+/// Opens the database, raises it to `format`, and returns it with its incarnation.
+pub(super) fn open(
+    dir: &Path,
+    identity: &Identity,
+    options: &Options,
+    format: u32,
+    catalog: &Arc<Catalog>,
+) -> Result<(DB, u128), StorageError> {
     if !(1..=255).contains(&identity.cluster.len()) {
         return Err(StorageError::BadClusterName(identity.cluster.len()));
     }
     create_dir(dir).map_err(|error| StorageError::engine("create the log's directory", error))?;
-    let db = match open_database(dir, options) {
-        Err(StorageError::Damaged { .. }) if cut(dir)? => open_database(dir, options),
+    let mut db = match open_database(dir, options, catalog) {
+        Err(StorageError::Damaged { .. }) if cut(dir)? => open_database(dir, options, catalog),
         opened => opened,
     }?;
     let stored =
         db.get_cf(column(&db, META)?, meta::identity_key()).map_err(|error| read_error("the identity", error))?;
     let incarnation = match stored {
-        Some(value) => identity.verify(&value, dir)?,
-        None => claim(&db, dir, identity)?,
+        Some(value) => {
+            let (found, incarnation) = identity.verify(&value, dir)?;
+            if found < format {
+                tracing::info!(dir = %dir.display(), "the log is upgraded from format {found} to {format}");
+                upgrade::copy_records(&db, options)?;
+                put_identity(&db, &identity.encode(format, incarnation))?;
+            }
+            incarnation
+        }
+        None => {
+            check_empty(&db, dir, &FAMILIES)?;
+            begin_life(&db, identity, format)?
+        }
     };
+    upgrade::drop_old_records(&mut db)?;
     Ok((db, incarnation))
 }
 
-fn open_database(dir: &Path, options: &Options) -> Result<DB, StorageError> {
+fn open_database(dir: &Path, options: &Options, catalog: &Arc<Catalog>) -> Result<DB, StorageError> {
+    let mut records = options.records_family();
+    records.set_compaction_filter_factory(Sieves(catalog.clone()));
+    let mut families = vec![(RECORDS, records), (META, options.meta_family())];
     if dir.join("CURRENT").exists() {
         check_framing(dir).map_err(|error| match error {
             FramingError::Damaged { file, what } => StorageError::Damaged { place: file.display().to_string(), what },
             error => StorageError::engine("look at the files of the log", error),
         })?;
-        check_column_families(dir, options)?;
+        if check_column_families(dir, options)?.iter().any(|name| name == OLD_RECORDS) {
+            let mut old = options.meta_family();
+            old.set_disable_auto_compactions(true);
+            families.push((OLD_RECORDS, old));
+        }
     } else {
         check_leftovers(dir)?;
     }
-    let families = [(LOG, options.log_family()), (META, options.meta_family())];
-    let families = families.map(|(name, options)| ColumnFamilyDescriptor::new(name, options));
+    let families = families.into_iter().map(|(name, options)| ColumnFamilyDescriptor::new(name, options));
     DB::open_cf_descriptors(&options.database(), dir, families).map_err(|error| open_error(dir, error))
 }
 
@@ -60,6 +91,15 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
         File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
     }
     Ok(())
+}
+
+/// Free bytes on the disk; `u64::MAX` if that is not known.
+pub(crate) fn room(dir: &Path) -> u64 {
+    match rustix::fs::statvfs(dir) {
+        // Some file systems in memory do not say how large they are.
+        Ok(disk) if disk.f_blocks > 0 => disk.f_bavail.saturating_mul(disk.f_frsize),
+        _ => u64::MAX,
+    }
 }
 
 fn not_a_log(dir: &Path, found: impl Into<String>) -> StorageError {
@@ -85,12 +125,11 @@ fn check_leftovers(dir: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Refuses a database that this crate did not create, before it is opened for writing.
-fn check_column_families(dir: &Path, options: &Options) -> Result<(), StorageError> {
+/// Refuses a database that this crate did not create, before it is opened for writing. Returns its column families.
+fn check_column_families(dir: &Path, options: &Options) -> Result<Vec<String>, StorageError> {
     let db_options = options.database();
     let families = DB::list_cf(&db_options, dir).map_err(|error| open_error(dir, error))?;
-    if let Some(other) = families.iter().find(|name| ![DEFAULT_COLUMN_FAMILY_NAME, LOG, META].contains(&name.as_str()))
-    {
+    if let Some(other) = families.iter().find(|name| !FAMILIES.contains(&name.as_str())) {
         return Err(not_a_log(dir, format!("it is a RocksDB database with a column family `{other}`")));
     }
     if !families.iter().any(|name| name == META) {
@@ -99,7 +138,7 @@ fn check_column_families(dir: &Path, options: &Options) -> Result<(), StorageErr
             DB::open_cf_for_read_only(&db_options, dir, &families, false).map_err(|error| open_error(dir, error))?;
         check_empty(&db, dir, &families)?;
     }
-    Ok(())
+    Ok(families)
 }
 
 fn check_empty<S: AsRef<str>>(db: &DB, dir: &Path, families: &[S]) -> Result<(), StorageError> {
@@ -113,24 +152,22 @@ fn check_empty<S: AsRef<str>>(db: &DB, dir: &Path, families: &[S]) -> Result<(),
     Ok(())
 }
 
-/// Writes the identity into an empty database: from then on it belongs to this node.
-fn claim(db: &DB, dir: &Path, identity: &Identity) -> Result<u128, StorageError> {
-    check_empty(db, dir, &[DEFAULT_COLUMN_FAMILY_NAME, LOG, META])?;
-    begin_life(db, identity)
-}
-
 /// Draws an incarnation and stores it with the identity, in place of any earlier one.
-pub(super) fn begin_life(db: &DB, identity: &Identity) -> Result<u128, StorageError> {
+pub(super) fn begin_life(db: &DB, identity: &Identity, format: u32) -> Result<u128, StorageError> {
     let mut random = [0; 16];
     OsRng
         .try_fill_bytes(&mut random)
         .map_err(|error| StorageError::engine("draw a random number", error.to_string()))?;
     let incarnation = u128::from_be_bytes(random);
+    put_identity(db, &identity.encode(format, incarnation))?;
+    Ok(incarnation)
+}
+
+fn put_identity(db: &DB, value: &[u8]) -> Result<(), StorageError> {
     let mut synced = WriteOptions::default();
     synced.set_sync(true);
-    db.put_cf_opt(column(db, META)?, meta::identity_key(), identity.encode(incarnation), &synced)
-        .map_err(|error| StorageError::engine("write the identity", error))?;
-    Ok(incarnation)
+    db.put_cf_opt(column(db, META)?, meta::identity_key(), value, &synced)
+        .map_err(|error| StorageError::engine("write the identity", error))
 }
 
 fn open_error(dir: &Path, error: rocksdb::Error) -> StorageError {

@@ -3,6 +3,7 @@
 use std::ffi::c_int;
 
 use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel};
+use rustix::process::{Resource, getrlimit};
 
 /// Settings of a [`RocksStorage`](crate::RocksStorage). The defaults suit a log on an SSD.
 ///
@@ -20,22 +21,21 @@ pub struct Options {
     /// Largest record, in bytes of packed entries; an entry that is larger gets a record of its own. At most 1 GiB. Larger records cost less
     /// CPU per entry, but a reader always reads whole records. Default: 1 MiB.
     pub max_record_bytes: usize,
-    /// Bytes collected in memory before they go to a sorted file. Default: 16 MiB.
+    /// Bytes collected in memory before they go to a sorted file, from 64 KiB to 1 GiB. Default: 16 MiB.
     pub write_buffer_bytes: usize,
     /// Write buffers that may wait to be flushed; when all are full, writes stall. Default: 4.
     pub max_write_buffers: u32,
     /// Size of the write-ahead log, in bytes, at which the oldest data are flushed so that it can shrink. Bounds the time to replay it
     /// at open. Default: 256 MiB.
     pub max_wal_bytes: u64,
-    /// Size of the sorted files, in bytes. Default: 64 MiB.
+    /// Largest size of a sorted file that a compaction makes, in bytes. Default: 64 MiB.
     pub file_bytes: u64,
     /// Background flushes and compactions hand this many bytes to the disk at a time, each piece when the one before is
     /// written. So a sync does not have to wait behind much. Zero: each file at once. Default: 256 KiB.
     pub bytes_per_sync: u64,
-    /// Threads for flushes and compactions. Default: 2.
+    /// Threads for flushes and compactions, which all databases of a process share. With fewer than 3, no space is freed
+    /// while a state machine's database compacts. Default: 3.
     pub background_jobs: u32,
-    /// Files at level 0 from which on writes are slowed down. Default: 40.
-    pub level0_slowdown_files: u32,
     /// Files at level 0 from which on writes stop. Default: 60.
     pub level0_stop_files: u32,
     /// Memory for blocks of sorted files that were read, in bytes. Reads of entries bypass it; it holds indexes. Default: 8 MiB.
@@ -53,8 +53,7 @@ impl Default for Options {
             max_wal_bytes: 256 << 20,
             file_bytes: 64 << 20,
             bytes_per_sync: 256 << 10,
-            background_jobs: 2,
-            level0_slowdown_files: 40,
+            background_jobs: 3,
             level0_stop_files: 60,
             block_cache_bytes: 8 << 20,
             scan_readahead_bytes: 4 << 20,
@@ -66,6 +65,10 @@ impl Options {
     /// Largest record, in bytes of packed entries, limited so that its length always fits into 32 bits.
     pub(crate) fn record_limit(&self) -> usize {
         self.max_record_bytes.clamp(1, 1 << 30)
+    }
+
+    pub(crate) fn buffer_limit(&self) -> usize {
+        self.write_buffer_bytes.clamp(64 << 10, 1 << 30)
     }
 
     pub(crate) fn database(&self) -> rocksdb::Options {
@@ -84,6 +87,9 @@ impl Options {
             db.set_writable_file_max_buffer_size(self.bytes_per_sync.clamp(64 << 10, 1 << 20));
         }
         db.set_max_background_jobs(int(self.background_jobs));
+        // There is a file for each write buffer. The rest of the process needs descriptors, too.
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        db.set_max_open_files((descriptors / 4).min(1 << 16) as c_int);
         // Nearly all writes come from one thread: support for several at once would only cost time.
         db.set_allow_concurrent_memtable_write(false);
         db.set_enable_write_thread_adaptive_yield(false);
@@ -97,11 +103,24 @@ impl Options {
         db
     }
 
-    /// For the entries. The memtable remembers where the last record of each group went, whose id is the first 8 bytes
-    /// of a key: the next one belongs right behind it. This option has no setter either.
-    pub(crate) fn log_family(&self) -> rocksdb::Options {
-        let hint = "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.8";
-        self.column_family(rocksdb::Options::default().get_options_from_string(hint).unwrap_or_default())
+    pub(crate) fn records_family(&self) -> rocksdb::Options {
+        // The memtable remembers where the last record of each generation and group went, which are the first 16 bytes of
+        // a key: the next one belongs right behind it. This option has no setter either.
+        let hint = "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.16";
+        let mut cf = self.column_family(rocksdb::Options::default().get_options_from_string(hint).unwrap_or_default());
+        // The store flushes before that: see `Buffer`.
+        cf.set_write_buffer_size(self.buffer_limit() / 2 * 3);
+        // RocksDB makes such a flush wait while one buffer is still free.
+        cf.set_max_write_buffer_number(int(self.max_write_buffers.max(2).saturating_add(1)));
+        // Otherwise all files would be rewritten once a month.
+        cf.set_periodic_compaction_seconds(0);
+        cf.set_ttl(0);
+        // Each file moves to the last level at once, without being copied. Files at level 0 cannot be deleted, and one at
+        // a level in between would be rewritten once for each level below it.
+        cf.set_level_zero_file_num_compaction_trigger(1);
+        cf.set_level_compaction_dynamic_level_bytes(true);
+        cf.set_max_bytes_for_level_base(1 << 50);
+        cf
     }
 
     pub(crate) fn meta_family(&self) -> rocksdb::Options {
@@ -110,13 +129,15 @@ impl Options {
 
     fn column_family(&self, mut cf: rocksdb::Options) -> rocksdb::Options {
         cf.set_compression_type(DBCompressionType::None);
-        cf.set_write_buffer_size(self.write_buffer_bytes);
+        cf.set_write_buffer_size(self.buffer_limit());
         cf.set_max_write_buffer_number(int(self.max_write_buffers.max(2)));
         cf.set_target_file_size_base(self.file_bytes);
-        cf.set_level_zero_slowdown_writes_trigger(int(self.level0_slowdown_files));
-        cf.set_level_zero_stop_writes_trigger(int(self.level0_stop_files));
+        // Writes are never slowed down: a flush that would lead to that waits. Below 4 it might wait for ever.
+        cf.set_level_zero_slowdown_writes_trigger(int(self.level0_stop_files.max(4)));
+        cf.set_level_zero_stop_writes_trigger(int(self.level0_stop_files.max(4)));
         let mut blocks = BlockBasedOptions::default();
-        blocks.set_block_size(64 << 10);
+        // What one of a thousand groups has in a file. A reader of its log would read the rest of a larger block in vain.
+        blocks.set_block_size(16 << 10);
         blocks.set_block_cache(&Cache::new_lru_cache(self.block_cache_bytes));
         cf.set_block_based_table_factory(&blocks);
         cf
@@ -142,7 +163,7 @@ mod tests {
         let saved = files.filter(|file| file.file_name().to_string_lossy().starts_with("OPTIONS-"));
         let saved = fs::read_to_string(saved.map(|file| file.path()).max().unwrap()).unwrap();
         assert!(saved.contains("strict_bytes_per_sync=true"));
-        let log = saved.split("[CFOptions").find(|family| family.starts_with(" \"log\"")).unwrap();
-        assert!(log.contains("memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.8"), "{log}");
+        let log = saved.split("[CFOptions").find(|family| family.starts_with(" \"default\"")).unwrap();
+        assert!(log.contains("memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.16"), "{log}");
     }
 }

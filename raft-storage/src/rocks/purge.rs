@@ -1,53 +1,56 @@
-//! Frees the space of entries that lie before the start of a log, on a background thread.
+//! Frees the space of obsolete records, on a background thread.
 //!
-//! The write that moved the start has durably removed these entries; only their space is freed here.
+//! The write that narrowed a log's [`Bounds`] has durably removed these records. It makes no difference whether they are
+//! still in the database, so a crash at any moment is harmless.
 
 use std::collections::BTreeMap;
+use std::ffi::CStr;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
 
 use raft_core::{GroupId, LogIndex};
-use rocksdb::DB;
+use rocksdb::compaction_filter::{CompactionFilter, Decision};
+use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
-use super::record::key;
-use super::{LOG, META, Options, column};
+use super::bounds::Bounds;
+use super::catalog::Catalog;
+use super::record::{Generation, KEY, Key};
+use super::waste::{Job, Ledger, Span};
+use super::{META, Options, RECORDS, column};
 use crate::error::StorageError;
 
-/// Index under which the first record of each group's log is stored.
-type Starts = BTreeMap<GroupId, LogIndex>;
+/// Shortest and longest time after which the thread looks again without an order. Files may not have been flushed yet at
+/// its last look, or the disk may have been full.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_mins(1));
+
+/// What has changed since the last order, and the generation that is being written.
+type Order = (Ledger, Generation);
 
 /// Handle to the thread that frees space. It is told to do so whenever enough has accumulated.
 pub(super) struct Purger {
     /// `None` once it is being stopped.
-    queue: Option<Sender<Starts>>,
+    queue: Option<Sender<Order>>,
     thread: Option<JoinHandle<()>>,
-    /// The new starts of logs that were purged since the last order to the thread.
-    purged: Starts,
-    /// Bytes that were purged since then.
-    waiting: u64,
-    /// Purged bytes from which on the thread gets an order.
+    /// Obsolete bytes from which on the thread gets an order.
     worth: u64,
 }
 
 impl Purger {
     pub(super) fn start(db: Arc<DB>, options: &Options) -> std::io::Result<Self> {
-        let (queue, orders) = channel();
-        let thread = Builder::new().name("raft-purge".into()).spawn(move || run(&db, &orders))?;
-        let worth = options.write_buffer_bytes as u64;
-        Ok(Purger { queue: Some(queue), thread: Some(thread), purged: Starts::new(), waiting: 0, worth })
+        let ((queue, orders), buffer_bytes) = (channel(), options.buffer_limit() as u64);
+        let worker = Worker { db, ledger: Ledger::default(), current: Generation::default(), buffer_bytes };
+        let thread = Builder::new().name("raft-purge".into()).spawn(move || worker.run(&orders))?;
+        Ok(Purger { queue: Some(queue), thread: Some(thread), worth: buffer_bytes })
     }
 
-    /// Notes that the log of `group` begins with the record stored under `first` now, and that `bytes` bytes of entries
-    /// before that were purged.
-    pub(super) fn purged(&mut self, group: GroupId, first: LogIndex, bytes: u64) {
-        self.purged.insert(group, first);
-        self.waiting += bytes;
-        if self.waiting >= self.worth {
-            self.waiting = 0;
-            let purged = std::mem::take(&mut self.purged);
-            // Without the thread, compactions will free the space one day.
-            let _ = self.queue.as_ref().map(|queue| queue.send(purged));
+    /// Takes `changes` if they are worth it. They must be durable, and in the catalog.
+    pub(super) fn offer(&self, changes: &mut Ledger, current: Generation) {
+        if changes.released() >= self.worth {
+            // If the thread has panicked, that has been printed.
+            let _ = self.queue.as_ref().map(|queue| queue.send((std::mem::take(changes), current)));
         }
     }
 }
@@ -62,59 +65,125 @@ impl Drop for Purger {
     }
 }
 
-fn run(db: &DB, orders: &Receiver<Starts>) {
-    while let Ok(purged) = orders.recv() {
-        if let Err(error) = clean_up(db, &purged) {
-            // If the disk is full or broken, the next write will tell, too.
-            tracing::warn!(%error, "the space of old entries cannot be freed yet");
-        }
-    }
+struct Worker {
+    db: Arc<DB>,
+    ledger: Ledger,
+    /// The ledger is complete for the generations before this one.
+    current: Generation,
+    buffer_bytes: u64,
 }
 
-fn clean_up(db: &DB, purged: &Starts) -> Result<(), StorageError> {
-    for (&group, first) in purged {
-        // Deletes files that hold nothing else, without reading them. The end of the range is inclusive, so it must lie
-        // before the record that stays.
-        db.delete_file_in_range_cf(column(db, LOG)?, key(group, LogIndex::ZERO), key(group, first.prev()))
+impl Worker {
+    fn run(mut self, orders: &Receiver<Order>) {
+        let (mut pause, mut is_ordered) = (Duration::MAX, false);
+        loop {
+            // Orders go first: what they release need not be copied.
+            match orders.recv_timeout(pause) {
+                Ok((changes, current)) => {
+                    self.ledger.absorb(changes);
+                    (self.current, pause, is_ordered) = (current, Duration::ZERO, true);
+                }
+                Err(RecvTimeoutError::Timeout) => {
+                    let has_more = self.step(std::mem::take(&mut is_ordered)).unwrap_or_else(|error| {
+                        // If the disk is full or broken, the next write will tell, too.
+                        tracing::warn!(%error, "the space of old entries cannot be freed yet");
+                        false
+                    });
+                    pause = if has_more { Duration::ZERO } else { pause.saturating_mul(2).clamp(PAUSES.0, PAUSES.1) };
+                }
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+        }
+    }
+
+    /// Returns whether there may be more to do.
+    fn step(&mut self, is_ordered: bool) -> Result<bool, StorageError> {
+        let (files, mut has_rewritten) = (self.files()?, false);
+        self.ledger.forget_gaps(files.clone());
+        for job in self.ledger.plan(files, self.current, self.buffer_bytes) {
+            tracing::debug!(?job, "the space of old entries is freed");
+            match job {
+                Job::Delete(span) => self.delete(span)?,
+                Job::Rewrite(span) => {
+                    self.rewrite(span)?;
+                    has_rewritten = true;
+                }
+            }
+        }
+        if is_ordered {
+            // RocksDB keeps every file of the write-ahead log since a column family was last flushed. `meta` has few
+            // bytes, and would hardly ever be flushed by itself.
+            self.db.flush_cf(column(&self.db, META)?).map_err(|error| StorageError::engine("flush", error))?;
+        }
+        Ok(has_rewritten)
+    }
+
+    fn files(&self) -> Result<Vec<Span>, StorageError> {
+        let files = self.db.live_files().map_err(|error| StorageError::engine("list the files of the log", error))?;
+        let generation = |key: Option<Vec<u8>>| Key::parse(&key.unwrap_or_default()).map(|key| key.generation);
+        let files = files.into_iter().filter(|file| file.column_family_name == RECORDS);
+        files.map(|file| Ok(generation(file.start_key)?..=generation(file.end_key)?)).collect()
+    }
+
+    /// RocksDB leaves out a file that it has only just flushed; the next plan has it again.
+    fn delete(&mut self, span: Span) -> Result<(), StorageError> {
+        let [first, last] = keys(&span);
+        self.db
+            .delete_file_in_range_cf(column(&self.db, RECORDS)?, first, last)
             .map_err(|error| StorageError::engine("delete old files of the log", error))?;
+        self.ledger.cleaned(span);
+        Ok(())
     }
-    // RocksDB keeps every file of the write-ahead log since a column family was last flushed. `meta` has few bytes, and
-    // would hardly ever be flushed by itself.
-    db.flush_cf(column(db, META)?).map_err(|error| StorageError::engine("flush", error))
+
+    fn rewrite(&mut self, span: Span) -> Result<(), StorageError> {
+        let [first, last] = keys(&span);
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        // The bindings do not return the outcome.
+        let errors = || self.db.property_int_value("rocksdb.background-errors").ok().flatten();
+        let before = errors();
+        self.db.compact_range_cf_opt(column(&self.db, RECORDS)?, Some(first), Some(last), &options);
+        if errors() != before {
+            return Err(StorageError::engine("rewrite old files of the log", "the file LOG beside them says why"));
+        }
+        self.ledger.cleaned(span);
+        Ok(())
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use raft_core::{Entries, EntryKind, HardState, NodeId, Segment, Term, Write, WriteSeq};
+/// The lowest and the highest key of these generations.
+fn keys(span: &Span) -> [[u8; KEY]; 2] {
+    [(span.start(), 0), (span.end(), u64::MAX)]
+        .map(|(generation, n)| Key::new(*generation, GroupId(n), LogIndex(n)).encode())
+}
 
-    use super::super::{Identity, RocksStorage};
-    use super::*;
-    use crate::storage::{Storage, StorageReader};
+/// Makes compactions leave out obsolete records.
+pub(super) struct Sieves(pub(super) Arc<Catalog>);
 
-    /// RocksDB includes the end of the range in which it deletes files: the file that ends with the first record of the
-    /// log must not go.
-    #[test]
-    fn a_file_that_ends_with_the_record_in_which_the_log_begins_stays() {
-        let dir = tempfile::tempdir().unwrap();
-        let owner = Identity::new("test", NodeId(1));
-        let mut storage = RocksStorage::open(dir.path(), &owner, &Options::default()).unwrap();
-        let group = GroupId::FIRST;
-        for index in 1..=5 {
-            let entries = Segment::pack(LogIndex(index), Term(1), EntryKind::Command, &["x"]).map(Entries::from);
-            let hard_state = Some(HardState { current_term: Term(1), voted_for: None });
-            let entries = entries.unwrap();
-            let write = Write { seq: WriteSeq(index), hard_state, log_start: None, truncate_from: None, entries };
-            storage.write(&[(group, write)]).unwrap();
-        }
-        let log = column(&storage.db, LOG).unwrap();
-        storage.db.flush_cf(log).unwrap();
-        storage.db.compact_range_cf(log, None::<&[u8]>, None::<&[u8]>);
-        let files = || storage.db.live_files().unwrap().into_iter().filter(|f| f.column_family_name == LOG).count();
-        assert_eq!(files(), 1);
-        clean_up(&storage.db, &[(group, LogIndex(5))].into()).unwrap();
-        let last = storage.reader().entries(group, LogIndex(5), LogIndex(5), usize::MAX).unwrap();
-        assert_eq!((last.len(), files()), (1, 1));
-        clean_up(&storage.db, &[(group, LogIndex(6))].into()).unwrap();
-        assert_eq!(files(), 0, "now nothing in it is needed");
+/// For one compaction. It has a copy of the bounds, so that it never holds up the writer.
+pub(super) struct Sieve(BTreeMap<GroupId, Bounds>);
+
+const NAME: &CStr = c"raft.obsolete-records";
+
+impl CompactionFilterFactory for Sieves {
+    type Filter = Sieve;
+
+    fn create(&mut self, _: CompactionFilterContext) -> Sieve {
+        Sieve(self.0.read().iter().map(|(group, listing)| (*group, listing.bounds.clone())).collect())
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
+    }
+}
+
+impl CompactionFilter for Sieve {
+    fn filter(&mut self, _level: u32, key: &[u8], _value: &[u8]) -> Decision {
+        let is_obsolete = |key: Key| self.0.get(&key.group).is_some_and(|bounds| !bounds.contain(key));
+        if Key::parse(key).is_ok_and(is_obsolete) { Decision::Remove } else { Decision::Keep }
+    }
+
+    fn name(&self) -> &CStr {
+        NAME
     }
 }

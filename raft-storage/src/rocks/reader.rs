@@ -1,15 +1,15 @@
 //! Reads entries, while another thread writes.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use raft_core::{Entries, GroupId, LogIndex, Segment};
-use rocksdb::DB;
+use rocksdb::{DB, DBRawIterator};
 
 use super::begun::Begun;
-use super::record::Record;
-use super::scan::GroupState;
-use super::{LOG, check_iterator, column, iterate, read_error};
+use super::buffer::Stall;
+use super::catalog::{Catalog, Run};
+use super::record::{Key, Record};
+use super::{RECORDS, check_iterator, column, iterate, read_error};
 use crate::error::StorageError;
 use crate::storage::{Found, StorageReader};
 
@@ -17,31 +17,9 @@ use crate::storage::{Found, StorageReader};
 #[derive(Clone)]
 pub struct RocksReader {
     db: Arc<DB>,
-    starts: Arc<Starts>,
+    catalog: Arc<Catalog>,
     begun: Arc<Begun>,
-}
-
-/// Where each compacted log begins: the index of the entry before its first one, and the index under which its first
-/// record is stored. Updated once the write that moved the start is durable.
-#[derive(Debug, Default)]
-pub(super) struct Starts(RwLock<BTreeMap<GroupId, (LogIndex, LogIndex)>>);
-
-impl Starts {
-    pub(super) fn set(&self, group: GroupId, state: &GroupState) {
-        let start = state.outline.log_start.index;
-        if start > LogIndex::ZERO {
-            self.0.write().unwrap_or_else(PoisonError::into_inner).insert(group, (start, state.first));
-        }
-    }
-
-    pub(super) fn forget(&self, group: GroupId) {
-        self.0.write().unwrap_or_else(PoisonError::into_inner).remove(&group);
-    }
-
-    fn of(&self, group: GroupId) -> (LogIndex, LogIndex) {
-        let starts = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        starts.get(&group).copied().unwrap_or((LogIndex::ZERO, LogIndex(1)))
-    }
+    stall: Arc<Stall>,
 }
 
 /// State of the RocksDB database. Anything but the default deserves an alarm.
@@ -54,8 +32,8 @@ pub struct Health {
 }
 
 impl RocksReader {
-    pub(super) fn new(db: Arc<DB>, starts: Arc<Starts>, begun: Arc<Begun>) -> Self {
-        RocksReader { db, starts, begun }
+    pub(super) fn new(db: Arc<DB>, catalog: Arc<Catalog>, begun: Arc<Begun>, stall: Arc<Stall>) -> Self {
+        RocksReader { db, catalog, begun, stall }
     }
 
     /// Asks RocksDB for the state of the database. Takes microseconds; ask every few seconds.
@@ -69,7 +47,7 @@ impl RocksReader {
         };
         Ok(Health {
             background_errors: property("rocksdb.background-errors")?,
-            write_stopped: property("rocksdb.is-write-stopped")? != 0,
+            write_stopped: self.stall.has_stopped_writes() || property("rocksdb.is-write-stopped")? != 0,
         })
     }
 }
@@ -83,7 +61,7 @@ impl StorageReader for RocksReader {
         max_bytes: usize,
     ) -> Result<Entries, StorageError> {
         // Should the start move while we read, we see either what was there before, or a log that begins later.
-        let (start, lowest) = self.starts.of(group);
+        let start = self.catalog.read().get(&group).map_or(LogIndex::ZERO, |listing| listing.start);
         if first <= start || first > last {
             return Ok(Entries::new());
         }
@@ -105,25 +83,55 @@ impl StorageReader for RocksReader {
             }
         }
         let mut found = Found::new(group, first, last, max_bytes);
-        let mut iter = iterate(&self.db, column(&self.db, LOG)?, group, lowest);
-        iter.seek_for_prev(super::record::key(group, first));
-        let mut before: Option<(LogIndex, u32)> = None;
-        while let Some((key, value)) = iter.item() {
+        let catalog = self.catalog.read();
+        let listing = catalog.get(&group).filter(|listing| listing.start < first);
+        let runs = listing.map(|listing| listing.runs(first, last)).unwrap_or_default();
+        if let (Some(oldest), Some(newest)) = (runs.first(), runs.last()) {
+            let keys = Key::new(oldest.generation, group, oldest.first)..Key::new(newest.generation, group, newest.end);
+            let iter = iterate(&self.db, column(&self.db, RECORDS)?, keys);
+            drop(catalog);
+            walk(iter, group, &runs, first, |record| take(&mut found, record))?;
+        }
+        Ok(found.entries)
+    }
+}
+
+/// Verifies the records of `runs` from the one with the entry `first` on, and hands them to `take` while it wants more.
+fn walk(
+    mut iter: DBRawIterator<'_>,
+    group: GroupId,
+    runs: &[Run],
+    first: LogIndex,
+    mut take: impl FnMut(Segment) -> Result<bool, StorageError>,
+) -> Result<(), StorageError> {
+    let mut before: Option<(LogIndex, u32)> = None;
+    for run in runs {
+        let key = |index| Key::new(run.generation, group, index).encode();
+        let (begin, end) = (key(run.first), key(run.end));
+        if first > run.first {
+            iter.seek_for_prev(key(first))
+        } else {
+            iter.seek(begin)
+        }
+        while let Some((key, value)) = iter.item().filter(|(key, _)| **key < end[..]) {
             let record = Record::parse(key, value)?;
-            if let Some((next, link)) = before {
-                record.follows(next, link)?;
-            }
+            let (next, link) = before.unwrap_or((first.min(record.first()), record.prev));
+            record.follows(next, link)?;
             before = Some((record.last().next(), record.link));
-            if record.last() >= first && !take(&mut found, record.segment()?)? {
-                break;
-            }
             // If the log ends before `first`, this is its last record. If there is another one all the same, `follows`
             // reports the gap.
+            if record.last() >= first && !take(record.segment()?)? {
+                return Ok(());
+            }
+            // The next record is another group's, and may be large.
+            if record.last().next() == run.end {
+                break;
+            }
             iter.next();
         }
         check_iterator(&iter)?;
-        Ok(found.entries)
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -131,7 +139,7 @@ mod tests {
     use crate::error::RecordDamage;
     use raft_core::{EntryKind, HardState, LogId, Membership, NodeId, SnapshotMeta, Term, Write, WriteSeq};
 
-    use super::super::{Identity, Options, RocksStorage, record};
+    use super::super::{Identity, Options, RocksStorage};
     use super::*;
     use crate::storage::Storage;
 
@@ -209,8 +217,8 @@ mod tests {
         let read = |first| reader.entries(GroupId(1), LogIndex(first), LogIndex::MAX, usize::MAX);
         assert_eq!((read(1).unwrap().len(), read(4).unwrap().len(), read(7).unwrap().len()), (6, 3, 0));
 
-        let log = column(&storage.db, LOG).unwrap();
-        let key = record::key(GroupId(1), LogIndex(3));
+        let log = column(&storage.db, RECORDS).unwrap();
+        let key = Key::new(storage.head.generation, GroupId(1), LogIndex(3)).encode();
         let mut value = storage.db.get_cf(log, key).unwrap().unwrap();
         *value.last_mut().unwrap() ^= 1;
         storage.db.put_cf(log, key, &value).unwrap();

@@ -13,27 +13,52 @@ pub(crate) const FORMAT: u8 = 1;
 /// Bytes before the packed entries.
 pub(crate) const HEADER: usize = 13;
 /// Bytes of a record's key.
-pub(crate) const KEY: usize = 16;
+pub(crate) const KEY: usize = 24;
 
 /// Checksum that the first record of a log names when there is no record before it.
 pub(crate) const NO_LINK: u32 = 0;
 
-pub(crate) fn key(group: GroupId, first: LogIndex) -> [u8; KEY] {
-    let mut key = [0; KEY];
-    key[..8].copy_from_slice(&group.0.to_be_bytes());
-    key[8..].copy_from_slice(&first.0.to_be_bytes());
-    key
+/// A period in which records are written, usually that of one write buffer. Keys are sorted by it first, so a new sorted
+/// file overlaps no older one, however many groups there are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Generation(pub(crate) u64);
+
+impl Generation {
+    /// A higher one on the disk is damage. So there is always a next one.
+    pub(crate) const MAX: Generation = Generation(1 << 62);
+
+    pub(crate) fn next(self) -> Generation {
+        Generation(self.0 + 1)
+    }
 }
 
-pub(crate) fn parse_key(key: &[u8]) -> Result<(GroupId, LogIndex), StorageError> {
-    match key.split_first_chunk::<8>() {
-        Some((group, first)) if first.len() == 8 => {
-            Ok((GroupId(u64::from_be_bytes(*group)), LogIndex(first.iter().fold(0, |n, &b| n << 8 | u64::from(b)))))
-        }
-        _ => Err(StorageError::Damaged {
-            place: format!("log key {key:02x?}"),
-            what: format!("{} bytes long", key.len()),
-        }),
+/// The key of a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Key {
+    pub(crate) generation: Generation,
+    pub(crate) group: GroupId,
+    /// Index of its first entry.
+    pub(crate) first: LogIndex,
+}
+
+impl Key {
+    pub(crate) fn new(generation: Generation, group: GroupId, first: LogIndex) -> Self {
+        Key { generation, group, first }
+    }
+
+    pub(crate) fn encode(self) -> [u8; KEY] {
+        let mut key = [0; KEY];
+        key.copy_from_slice([self.generation.0, self.group.0, self.first.0].map(u64::to_be_bytes).as_flattened());
+        key
+    }
+
+    pub(crate) fn parse(key: &[u8]) -> Result<Self, StorageError> {
+        let (&[generation, group, first], []) = key.as_chunks() else {
+            let (place, what) = (format!("log key {key:02x?}"), format!("{} bytes long", key.len()));
+            return Err(StorageError::Damaged { place, what });
+        };
+        let [generation, group, first] = [generation, group, first].map(u64::from_be_bytes);
+        Ok(Key::new(Generation(generation), GroupId(group), LogIndex(first)))
     }
 }
 
@@ -56,7 +81,8 @@ pub(crate) fn encode(buf: &mut Vec<u8>, group: GroupId, first: LogIndex, prev: u
 }
 
 fn checksum(group: GroupId, first: LogIndex, head: &[u8], body: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&key(group, first)), head), body)
+    let place = [group.0, first.0].map(u64::to_be_bytes);
+    crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(place.as_flattened()), head), body)
 }
 
 /// A record whose checksum has been verified; its entries have not.
@@ -75,7 +101,7 @@ pub(crate) struct Record<'a> {
 
 impl<'a> Record<'a> {
     pub(crate) fn parse(key: &[u8], value: &'a [u8]) -> Result<Self, StorageError> {
-        let (group, first) = parse_key(key)?;
+        let Key { group, first, .. } = Key::parse(key)?;
         let damaged = |what| StorageError::Record { group, first, what };
         let Some((head, body)) = value.split_first_chunk::<HEADER>() else {
             return Err(damaged(RecordDamage::Short(value.len())));
@@ -138,6 +164,10 @@ mod tests {
 
     use super::*;
 
+    fn key(group: GroupId, first: LogIndex) -> [u8; KEY] {
+        Key::new(Generation(9), group, first).encode()
+    }
+
     fn record() -> (Vec<u8>, u32, Segment) {
         let segment = Segment::pack(LogIndex(5), Term(2), EntryKind::Command, &[&b"ab"[..], b"", b"c"]).unwrap();
         let mut buf = vec![1, 2, 3];
@@ -169,7 +199,10 @@ mod tests {
         assert_eq!(&buf[..9], &[1, 0, 0, 0, 3, 0, 0, 0, 77]);
         assert_eq!(&buf[9..13], &link.to_be_bytes());
         assert_eq!(&buf[13..], &segment.bytes()[..]);
-        assert_eq!(key(GroupId(3), LogIndex(5)), [0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 5]);
+        assert_eq!(
+            key(GroupId(3), LogIndex(5)),
+            [0, 0, 0, 0, 0, 0, 0, 9, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 5]
+        );
     }
 
     #[test]

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use raft_core::{GroupId, LogIndex};
 use rocksdb::{DB, IteratorMode, ReadOptions};
 
+use super::bounds::Bounds;
 use super::meta::{self, Tag};
 use super::positions::Positions;
-use super::record::{NO_LINK, Record, parse_key};
-use super::{LOG, META, Options, check_iterator, column, read_error};
+use super::record::{Generation, HEADER, Key, NO_LINK, Record};
+use super::waste::Ledger;
+use super::{META, Options, RECORDS, check_iterator, column, read_error};
 use crate::error::{RecordDamage, StorageError};
 use crate::outline::{self, Misfit, Outline};
 
@@ -18,37 +20,60 @@ pub(super) struct GroupState {
     pub(super) outline: Outline,
     /// Checksum of the last record. If there is none, the one that the first record is to name.
     pub(super) link: u32,
-    /// The index under which the first record of the log is stored, or will be.
-    pub(super) first: LogIndex,
+    pub(super) bounds: Bounds,
     pub(super) positions: Positions,
 }
 
 impl Default for GroupState {
     fn default() -> Self {
-        GroupState { outline: Outline::default(), link: NO_LINK, first: LogIndex(1), positions: Positions::default() }
+        GroupState {
+            outline: Outline::default(),
+            link: NO_LINK,
+            bounds: Bounds::default(),
+            positions: Positions::default(),
+        }
     }
 }
 
-/// Reads and verifies the whole database. Returns the groups that have begun.
-pub(super) fn scan(db: &DB, options: &Options) -> Result<BTreeMap<GroupId, GroupState>, StorageError> {
-    let mut groups = scan_meta(db)?;
+/// What a database holds.
+pub(super) struct Scanned {
+    /// The groups that have begun.
+    pub(super) groups: BTreeMap<GroupId, GroupState>,
+    pub(super) ledger: Ledger,
+    /// Later than that of any record or cut.
+    pub(super) generation: Generation,
+}
+
+/// Reads and verifies the whole database.
+pub(super) fn scan(db: &DB, options: &Options) -> Result<Scanned, StorageError> {
+    let (mut groups, mut ledger) = (scan_meta(db)?, Ledger::default());
+    let cuts = groups.values().filter_map(|state| state.bounds.cuts.last());
+    let mut newest = cuts.map(|cut| cut.before).max().unwrap_or_default();
     let mut read = ReadOptions::default();
     read.fill_cache(false);
     read.set_readahead_size(options.scan_readahead_bytes);
-    let mut iter = db.raw_iterator_cf_opt(column(db, LOG)?, read);
+    let mut iter = db.raw_iterator_cf_opt(column(db, RECORDS)?, read);
     iter.seek_to_first();
     while let Some((key, value)) = iter.item() {
-        let (group, index) = parse_key(key)?;
-        let state = groups.entry(group).or_default();
-        // What is stored before the start of a log, or belongs to a deleted group, waits to be deleted.
-        let is_needed = index >= state.first || state.outline.log_start.index == LogIndex::ZERO;
-        if is_needed && !outline::is_deleted(&state.outline) {
-            add(state, group, &Record::parse(key, value)?)?;
+        let at = Key::parse(key)?;
+        let state = groups.entry(at.group).or_default();
+        newest = newest.max(at.generation);
+        // No record ever had an index that even the widest bounds exclude: such a one is not obsolete, but damaged.
+        if state.bounds.contain(at) || !Bounds::default().contain(at) {
+            add(state, at, &Record::parse(key, value)?, &mut ledger)?;
+        } else {
+            let bytes = value.len().saturating_sub(HEADER) as u64;
+            ledger.store(at.generation, bytes);
+            ledger.release(at.generation, bytes);
         }
         iter.next();
     }
     check_iterator(&iter)?;
-    Ok(groups)
+    if newest > Generation::MAX {
+        let what = format!("its generation {} is beyond all belief", newest.0);
+        return Err(StorageError::Damaged { place: "the log".to_owned(), what });
+    }
+    Ok(Scanned { groups, ledger, generation: newest.next() })
 }
 
 fn scan_meta(db: &DB) -> Result<BTreeMap<GroupId, GroupState>, StorageError> {
@@ -63,11 +88,12 @@ fn scan_meta(db: &DB) -> Result<BTreeMap<GroupId, GroupState>, StorageError> {
             Tag::LogStart => {
                 let start = meta::decode_log_start(&key, group, &value)?;
                 let state = groups.entry(group).or_default();
-                (state.link, state.first) = (start.link, start.first);
+                (state.link, state.bounds.first) = (start.link, start.first);
                 state.outline.log_start = start.id;
                 state.outline.last_index = start.id.index;
                 state.outline.membership = start.membership;
             }
+            Tag::Cuts => groups.entry(group).or_default().bounds.cuts = meta::decode_cuts(&key, group, &value)?,
             // Compared when the group is started. A group with founders has begun, even if it has not written anything
             // yet.
             Tag::Founders => {
@@ -80,7 +106,10 @@ fn scan_meta(db: &DB) -> Result<BTreeMap<GroupId, GroupState>, StorageError> {
             Tag::Identity => {}
         }
     }
-    for (group, GroupState { outline, .. }) in &groups {
+    for (group, GroupState { outline, bounds, .. }) in &mut groups {
+        if outline::is_deleted(outline) {
+            *bounds = Bounds::NOTHING;
+        }
         let (start, term) = (outline.log_start.term, outline.hard_state.current_term);
         if start > term {
             return Err(lost_hard_state(*group, format!("it has term {term}, but the log begins in term {start}")));
@@ -95,18 +124,18 @@ fn lost_hard_state(group: GroupId, what: String) -> StorageError {
     StorageError::Damaged { place: format!("group {group}: the hard state"), what }
 }
 
-fn add(state: &mut GroupState, group: GroupId, record: &Record<'_>) -> Result<(), StorageError> {
-    let outline = &mut state.outline;
+fn add(state: &mut GroupState, key: Key, record: &Record<'_>, ledger: &mut Ledger) -> Result<(), StorageError> {
+    let (group, outline) = (key.group, &mut state.outline);
     let begin = outline.last_index.next();
     // The log may begin within its first record, or, after a truncation, right behind it.
-    let opens = state.positions.is_empty();
-    record.follows(if opens { state.first } else { begin }, state.link)?;
+    let opens = state.positions.newest().is_none();
+    record.follows(if opens { state.bounds.first } else { begin }, state.link)?;
     if opens && record.last().next() < begin {
         return Err(StorageError::Gap { group, expected: begin, found: record.last().next() });
     }
     let damaged = |what| StorageError::Record { group, first: record.first(), what };
     let whole = record.segment()?;
-    state.positions.push(record.first(), whole.byte_len() as u64);
+    state.positions.push(key.generation, key.first, whole.byte_len() as u64, ledger);
     state.link = record.link;
     let Some(segment) = whole.slice(begin, LogIndex::MAX) else {
         state.positions.skip(whole.byte_len() as u64);

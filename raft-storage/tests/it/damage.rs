@@ -12,6 +12,9 @@ use rocksdb::{DB, IteratorMode, Options, WriteBatch};
 
 use super::{GROUP, append, copy_dir, open, payloads};
 
+/// The column family of the records.
+const RECORDS: &str = "default";
+
 /// Three records: entries 1 and 2, 3 and 4, 5.
 fn three_records(dir: &Path) {
     let mut storage = open(dir).unwrap();
@@ -22,11 +25,12 @@ fn three_records(dir: &Path) {
 
 /// Opens the RocksDB database itself, bypassing the storage.
 fn raw(dir: &Path) -> DB {
-    DB::open_cf(&Options::default(), dir, ["log", "meta"]).unwrap()
+    DB::open_cf(&Options::default(), dir, [RECORDS, "meta"]).unwrap()
 }
 
+/// In the generation with which a new directory begins.
 fn key(group: u64, first: u64) -> Vec<u8> {
-    [group.to_be_bytes(), first.to_be_bytes()].concat()
+    [1, group, first].map(u64::to_be_bytes).concat()
 }
 
 fn values(db: &DB, family: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -47,7 +51,8 @@ fn a_flipped_byte_anywhere_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     three_records(dir.path());
     let db = raw(dir.path());
-    let all: Vec<_> = ["log", "meta"].iter().flat_map(|f| values(&db, f).into_iter().map(move |kv| (*f, kv))).collect();
+    let all: Vec<_> =
+        [RECORDS, "meta"].iter().flat_map(|f| values(&db, f).into_iter().map(move |kv| (*f, kv))).collect();
     drop(db);
     assert_eq!(all.len(), 3 + 2);
     for (family, (key, good)) in all {
@@ -72,7 +77,7 @@ fn a_missing_record_is_refused() {
     for (first, next) in [(1, 3), (3, 5)] {
         let dir = tempfile::tempdir().unwrap();
         three_records(dir.path());
-        delete(&raw(dir.path()), "log", &key(1, first));
+        delete(&raw(dir.path()), RECORDS, &key(1, first));
         let error = open(dir.path()).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -90,11 +95,11 @@ fn a_foreign_record_is_refused() {
     storage.write(&[append(1, 1, &[b"one", b"TWO"])]).unwrap();
     storage.write(&[append(3, 2, &[b"three", b"four"])]).unwrap();
     drop(storage);
-    let foreign = values(&raw(other.path()), "log");
+    let foreign = values(&raw(other.path()), RECORDS);
     for (key, value) in &foreign {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
-        put(&raw(copy.path()), "log", key, value);
+        put(&raw(copy.path()), RECORDS, key, value);
         let error = open(copy.path()).unwrap_err();
         assert!(matches!(error, StorageError::Record { what: RecordDamage::Chain { .. }, .. }), "{error}");
     }
@@ -102,7 +107,7 @@ fn a_foreign_record_is_refused() {
     for key in [key(2, 1), key(1, 6)] {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
-        put(&raw(copy.path()), "log", &key, &foreign[0].1);
+        put(&raw(copy.path()), RECORDS, &key, &foreign[0].1);
         let error = open(copy.path()).unwrap_err();
         assert!(matches!(error, StorageError::Record { what: RecordDamage::Checksum { .. }, .. }), "{error}");
     }
@@ -131,17 +136,17 @@ fn unknown_keys_and_newer_formats_are_refused() {
         put(&raw(copy.path()), family, key, value);
         open(copy.path()).unwrap_err()
     };
-    assert!(matches!(refuse("log", b"odd", b""), StorageError::Damaged { .. }));
+    assert!(matches!(refuse(RECORDS, b"odd", b""), StorageError::Damaged { .. }));
     assert!(matches!(refuse("meta", b"odd", b""), StorageError::Damaged { .. }));
 
     let identity = [&0u64.to_be_bytes()[..], &[0xF0]].concat();
     let mut value = values(&raw(dir.path()), "meta").into_iter().find(|(key, _)| *key == identity).unwrap().1;
     value.truncate(value.len() - 4);
-    value[3] = 2;
+    value[3] = 3;
     let crc = crc32c::crc32c_append(crc32c::crc32c(&identity), &value);
     value.extend_from_slice(&crc.to_be_bytes());
     let error = refuse("meta", &identity, &value);
-    assert!(matches!(error, StorageError::NewerFormat { found: 2, supported: 1, .. }), "{error}");
+    assert!(matches!(error, StorageError::NewerFormat { found: 3, supported: 2, .. }), "{error}");
 }
 
 #[test]
@@ -150,14 +155,14 @@ fn a_log_may_begin_behind_a_purged_prefix() {
     let dir = tempfile::tempdir().unwrap();
     three_records(dir.path());
     let db = raw(dir.path());
-    let link = values(&db, "log")[0].1[9..13].to_vec();
+    let link = values(&db, RECORDS)[0].1[9..13].to_vec();
     let start_key = [&1u64.to_be_bytes()[..], &[2]].concat();
     let mut start = [&[1u8][..], &2u64.to_be_bytes(), &1u64.to_be_bytes(), &link].concat();
     let crc = crc32c::crc32c_append(crc32c::crc32c(&start_key), &start);
     start.extend_from_slice(&crc.to_be_bytes());
     let mut batch = WriteBatch::default();
     batch.put_cf(db.cf_handle("meta").unwrap(), &start_key, &start);
-    batch.delete_cf(db.cf_handle("log").unwrap(), key(1, 1));
+    batch.delete_cf(db.cf_handle(RECORDS).unwrap(), key(1, 1));
     db.write(batch).unwrap();
     drop(db);
     let mut storage = open(dir.path()).unwrap();
@@ -168,7 +173,7 @@ fn a_log_may_begin_behind_a_purged_prefix() {
     assert_eq!((read(1), read(2), read(3)), (0, 0, 3));
 }
 
-/// The log begins after entry 3, which lies within a record.
+/// The log begins after entry 3, which lies within a record. The record before that has left the disk.
 fn begun(dir: &Path) {
     three_records(dir);
     let mut storage = open(dir).unwrap();
@@ -176,6 +181,8 @@ fn begun(dir: &Path) {
     let last = LogId::new(Term(2), LogIndex(3));
     let (group, write) = append(6, 3, &[]);
     storage.write(&[(group, Write { log_start: Some(SnapshotMeta { last, membership }), ..write })]).unwrap();
+    drop(storage);
+    delete(&raw(dir), RECORDS, &key(1, 1));
 }
 
 #[test]
@@ -204,10 +211,10 @@ fn the_record_in_which_the_log_begins_must_be_the_one_that_was_there() {
     let dir = tempfile::tempdir().unwrap();
     begun(dir.path());
     let db = raw(dir.path());
-    assert_eq!(values(&db, "log").iter().map(|(key, _)| key.clone()).collect::<Vec<_>>(), [key(1, 3), key(1, 5)]);
-    let first = values(&db, "log")[0].1.clone();
+    assert_eq!(values(&db, RECORDS).iter().map(|(key, _)| key.clone()).collect::<Vec<_>>(), [key(1, 3), key(1, 5)]);
+    let first = values(&db, RECORDS)[0].1.clone();
     drop(db);
-    delete(&raw(dir.path()), "log", &key(1, 3));
+    delete(&raw(dir.path()), RECORDS, &key(1, 3));
     let error = open(dir.path()).unwrap_err();
     assert!(matches!(error, StorageError::Gap { expected: LogIndex(3), found: LogIndex(5), .. }), "{error}");
     // The same entries after another history.
@@ -216,13 +223,13 @@ fn the_record_in_which_the_log_begins_must_be_the_one_that_was_there() {
     storage.write(&[append(1, 1, &[b"one", b"TWO"])]).unwrap();
     storage.write(&[append(3, 2, &[b"three", b"four"])]).unwrap();
     drop(storage);
-    let foreign = values(&raw(other.path()), "log")[1].1.clone();
-    put(&raw(dir.path()), "log", &key(1, 3), &foreign);
+    let foreign = values(&raw(other.path()), RECORDS)[1].1.clone();
+    put(&raw(dir.path()), RECORDS, &key(1, 3), &foreign);
     let error = open(dir.path()).unwrap_err();
     assert!(matches!(error, StorageError::Record { what: RecordDamage::Chain { .. }, .. }), "{error}");
     // Records before the start of the log are ignored, whatever they hold: they wait to be deleted.
-    put(&raw(dir.path()), "log", &key(1, 3), &first);
-    put(&raw(dir.path()), "log", &key(1, 1), b"rest");
+    put(&raw(dir.path()), RECORDS, &key(1, 3), &first);
+    put(&raw(dir.path()), RECORDS, &key(1, 1), b"rest");
     let mut storage = open(dir.path()).unwrap();
     assert_eq!(storage.recover(GROUP).unwrap().log_start.index, LogIndex(3));
     let read = |first| storage.reader().entries(GROUP, LogIndex(first), LogIndex::MAX, usize::MAX).unwrap().len();
@@ -251,13 +258,13 @@ fn an_entry_that_should_hold_a_membership_and_does_not_is_refused() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     three_records(dir.path());
     let db = raw(dir.path());
-    let prev = values(&db, "log")[2].1[9..13].to_vec();
+    let prev = values(&db, RECORDS)[2].1[9..13].to_vec();
     let entry = Segment::pack(LogIndex(6), Term(3), EntryKind::Membership, &[b"nobody"]).unwrap().bytes();
     let mut record = [&[1u8, 0, 0, 0, 1][..], &prev].concat();
-    let crc = crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&key(1, 6)), &record), &entry);
+    let crc = crc32c::crc32c_append(crc32c::crc32c_append(crc32c::crc32c(&key(1, 6)[8..]), &record), &entry);
     record.extend_from_slice(&crc.to_be_bytes());
     record.extend_from_slice(&entry);
-    put(&db, "log", &key(1, 6), &record);
+    put(&db, RECORDS, &key(1, 6), &record);
     drop(db);
     let error = open(dir.path()).unwrap_err();
     assert_eq!(

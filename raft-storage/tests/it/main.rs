@@ -9,11 +9,13 @@ mod differential;
 mod failing_disk;
 mod framing;
 mod fuzz;
+mod generations;
 mod identity;
 mod journal;
 mod journal_reopened;
 mod model;
 mod space;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -1,0 +1,222 @@
+//! The logs of many groups in RocksDB: no file is rewritten while they grow, and what they drop leaves the disk.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use raft_core::sim::schedule::Dice;
+use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term, Write};
+use raft_storage::{MemoryStorage, Options, RocksStorage, Storage, StorageReader};
+use tempfile::TempDir;
+
+use super::{append, copy_dir, list, me};
+
+const BUFFER: u64 = 128 << 10;
+const GROUPS: u64 = 8;
+
+fn open(dir: &Path) -> RocksStorage {
+    let mut options = Options::default();
+    options.write_buffer_bytes = BUFFER as usize;
+    // A second thread would merge new files while the first is held up.
+    options.background_jobs = 2;
+    RocksStorage::open(dir, &me(), &options).unwrap()
+}
+
+/// RocksDB, and a store in memory that gets the same writes.
+struct Logs {
+    rocks: RocksStorage,
+    memory: MemoryStorage,
+    dir: TempDir,
+}
+
+impl Logs {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Logs { rocks: open(dir.path()), memory: MemoryStorage::new(), dir }
+    }
+
+    fn write(&mut self, batch: &[(GroupId, Write)]) {
+        self.rocks.write(batch).unwrap();
+        self.memory.write(batch).unwrap();
+    }
+
+    /// Drops the last `back` entries, as far as there are any, and appends `count` of `size` bytes, in a new term.
+    fn replace(&mut self, group: u64, back: u64, count: usize, size: usize) -> (GroupId, Write) {
+        let log = self.memory.recover(GroupId(group)).unwrap();
+        let first = log.last_index.0.saturating_sub(back).max(log.log_start.index.0) + 1;
+        let (_, write) = append(first, log.hard_state.current_term.0 + 1, &vec![&vec![group as u8; size][..]; count]);
+        (GroupId(group), Write { truncate_from: (back > 0).then_some(LogIndex(first)), ..write })
+    }
+
+    /// Leaves the last `keep` entries. A `foreign` start leaves none, although there are some behind it.
+    fn compact(&mut self, group: u64, keep: u64, foreign: bool) {
+        let log = self.memory.recover(GroupId(group)).unwrap();
+        let index = LogIndex(log.last_index.0.saturating_sub(keep));
+        let Some(term) = log.term_at(index).filter(|_| index > log.log_start.index) else { return };
+        let last = LogId::new(if foreign { Term(log.hard_state.current_term.0 + 1) } else { term }, index);
+        let log_start = Some(SnapshotMeta { last, membership: Membership::of_voters([NodeId(1)]) });
+        let (group, write) = self.replace(group, 0, 0, 0);
+        self.write(&[(group, Write { log_start, ..write })]);
+    }
+
+    /// Appends about a quarter of a buffer to the groups from 1 on, and a few bytes to group 0.
+    fn round(&mut self) {
+        let batch: Vec<_> =
+            (0..=GROUPS).map(|group| self.replace(group, 0, 2, if group == 0 { 1 } else { 2000 })).collect();
+        self.write(&batch);
+    }
+
+    /// The sorted files, and their sizes.
+    fn files(&self) -> BTreeMap<OsString, u64> {
+        let names =
+            list(self.dir.path()).into_iter().filter(|name| Path::new(name).extension() == Some("sst".as_ref()));
+        names.filter_map(|name| Some((name.clone(), self.dir.path().join(name).metadata().ok()?.len()))).collect()
+    }
+
+    fn await_files(&self, most: usize, buffers: u64) {
+        let begin = Instant::now();
+        while self.files().len() > most || self.files().values().sum::<u64>() > buffers * BUFFER {
+            assert!(begin.elapsed() < Duration::from_mins(2), "{:?}", self.files());
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+
+    fn compare(&mut self) {
+        for group in self.memory.groups() {
+            let log = self.memory.recover(group).unwrap();
+            assert_eq!(self.rocks.recover(group).unwrap(), log);
+            let middle = LogIndex(log.log_start.index.0.midpoint(log.last_index.0));
+            for first in [log.log_start.index, middle, log.last_index].map(LogIndex::next) {
+                let expected = self.memory.reader().entries(group, first, LogIndex::MAX, usize::MAX).unwrap();
+                let found = self.rocks.reader().entries(group, first, LogIndex::MAX, usize::MAX).unwrap();
+                assert!(found == expected, "group {group} from {first} on");
+            }
+        }
+    }
+
+    /// Goes on with what a killed process would leave. Compares before and after.
+    fn kill(&mut self) {
+        self.compare();
+        let copy = tempfile::tempdir().unwrap();
+        copy_dir(self.dir.path(), copy.path());
+        self.rocks = open(copy.path());
+        self.dir = copy;
+        self.compare();
+    }
+}
+
+/// Also when old entries are truncated, as on a former leader that catches up in one group after the other.
+#[test]
+fn no_file_is_rewritten_while_the_logs_grow() {
+    let (mut logs, mut seen) = (Logs::new(), BTreeMap::new());
+    let tails: Vec<_> = (100..120).map(|group| logs.replace(group, 0, 3, 10)).collect();
+    logs.write(&tails);
+    for group in 100..120 {
+        (0..8).for_each(|_| logs.round());
+        let truncation = logs.replace(group, 2, 1, 10);
+        logs.write(&[truncation]);
+        seen.extend(logs.files());
+    }
+    // Of forty buffers, four may wait for their flush, and three may share a file.
+    assert!(seen.len() >= 10, "{seen:?}");
+    let files = logs.files();
+    assert!(seen.keys().all(|name| files.contains_key(name)), "{seen:?}\n{files:?}");
+    logs.kill();
+}
+
+#[test]
+fn a_group_with_a_few_bytes_in_every_file_keeps_neither_their_room_nor_their_number() {
+    let mut logs = Logs::new();
+    for round in 0..400 {
+        logs.round();
+        logs.compact(1 + round % GROUPS, 3, false);
+    }
+    // A hundred buffers were written.
+    logs.await_files(35, 14);
+    logs.kill();
+}
+
+#[test]
+fn deleted_groups_leave_the_disk_without_further_writes() {
+    for is_killed in [false, true] {
+        let mut logs = Logs::new();
+        (0..160).for_each(|_| logs.round());
+        for group in (1..=GROUPS).map(GroupId) {
+            assert!(logs.rocks.delete(group).unwrap() && logs.memory.delete(group).unwrap());
+        }
+        if is_killed {
+            logs.kill();
+        }
+        logs.await_files(20, 8);
+        logs.kill();
+    }
+}
+
+#[test]
+fn nothing_is_lost_and_nothing_returns_while_files_are_deleted_and_rewritten() {
+    let seeds = std::env::var("RAFT_DIFFERENTIAL_SEEDS").map_or(4, |seeds| seeds.parse().unwrap());
+    for seed in 0..seeds {
+        eprintln!("seed {seed}");
+        let (mut logs, mut dice) = (Logs::new(), Dice::new(seed, 32));
+        for _ in 0..700 {
+            let group = dice.between(1, 1 + seed % 4);
+            match dice.between(0, 99) {
+                0 => logs.kill(),
+                1..=3 => logs.compare(),
+                4..=11 => logs.compact(group, dice.between(0, 12), dice.chance(1, 4)),
+                kind => {
+                    let back = if dice.chance(1, 6) { dice.between(1, 9) } else { 0 };
+                    let (group, size) = if kind < 25 { (0, 30) } else { (group, dice.between(0, 20_000) as usize) };
+                    let write = logs.replace(group, back, dice.pick(5), size);
+                    logs.write(&[write]);
+                }
+            }
+        }
+        logs.kill();
+    }
+}
+
+/// Reads from the start of group 1 again and again while `write` is called, and has the terms of the entries checked.
+fn read_beside(write: impl Fn(&mut Logs) + Sync, check: impl Fn(&[u64])) {
+    let (mut logs, start) = (Logs::new(), AtomicU64::new(0));
+    let reader = logs.rocks.reader();
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for _ in 0..500 {
+                write(&mut logs);
+                start.store(logs.memory.recover(GroupId(1)).unwrap().log_start.index.0, Ordering::Relaxed);
+            }
+        });
+        while !writer.is_finished() {
+            let first = LogIndex(start.load(Ordering::Relaxed) + 1);
+            let entries = reader.entries(GroupId(1), first, LogIndex::MAX, usize::MAX).unwrap();
+            check(&entries.iter().map(|entry| entry.term.0).collect::<Vec<_>>());
+        }
+    });
+    logs.kill();
+}
+
+#[test]
+fn a_reader_sees_a_truncation_together_with_its_entries() {
+    let write = |logs: &mut Logs| {
+        let write = logs.replace(1, 9, 10, 2000);
+        logs.write(&[write]);
+    };
+    read_beside(write, |terms| {
+        let Some(&newest) = terms.last() else { return };
+        assert_eq!(terms, (1..newest).chain([newest; 10]).collect::<Vec<_>>());
+    });
+}
+
+#[test]
+fn a_reader_does_not_go_on_into_a_log_that_has_begun_anew() {
+    let write = |logs: &mut Logs| {
+        let last = logs.memory.recover(GroupId(1)).unwrap().last();
+        let log_start = Some(SnapshotMeta { last, membership: Membership::of_voters([NodeId(1)]) });
+        let (group, write) = logs.replace(1, 0, 1, 1);
+        logs.write(&[(group, Write { log_start, ..write })]);
+    };
+    read_beside(write, |terms| assert!(terms.len() <= 1, "{terms:?}"));
+}
