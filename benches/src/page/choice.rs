@@ -21,7 +21,7 @@ const LINK: &str = "200 Mbit/s";
 const ROWS: &str = "rows";
 /// Least size of a complete trial: prefix of the trial's name, name of a setting, and least value. All numbers in the
 /// setting are multiplied (`5 of 2 s` is 10). The first matching prefix counts; a trial without one is always complete.
-const WHOLE: [(&str, &str, f64); 21] = [
+const WHOLE: [(&str, &str, f64); 22] = [
     ("absence", "missed GiB", 1.0),
     ("amplification", "minutes", 60.0),
     ("catchup", "state GiB", 1.0),
@@ -41,6 +41,7 @@ const WHOLE: [(&str, &str, f64); 21] = [
     ("reads", ROWS, 18.0),
     ("restart", "longest log", 1e7),
     ("saturation", "minutes", 10.0),
+    ("space", "appended GiB", 1.0),
     ("stall", "times", 5.0),
     ("transfer", "times", 100.0),
 ];

@@ -27,6 +27,7 @@ mod processes;
 mod reads;
 mod restart;
 mod saturation;
+mod space;
 mod stages;
 mod stall;
 mod strace;
@@ -88,6 +89,7 @@ pub(crate) enum Command {
     Payload(payload::Args),
     Keys(keys::Args),
     Log(log::Args),
+    Space(space::Args),
     Nodes(nodes::Args),
     Groups(groups::Args),
     Embedded(embedded::Args),
@@ -145,6 +147,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
         Command::Payload(args) => &args.stage,
         Command::Keys(args) => &args.stage,
         Command::Log(args) => &args.stage,
+        Command::Space(args) => &args.stage,
         Command::Nodes(args) => &args.stage,
         Command::Groups(args) => &args.stage,
         Command::Embedded(args) => &args.stage,
@@ -180,6 +183,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
                 Command::Payload(args) => payload::run(args).await,
                 Command::Keys(args) => keys::run(args).await,
                 Command::Log(args) => log::run(args).await,
+                Command::Space(args) => space::run(args).await,
                 Command::Nodes(args) => nodes::run(args).await,
                 Command::Groups(args) => groups::run(args).await,
                 Command::Embedded(args) => embedded::run(args).await,

@@ -146,6 +146,11 @@ pub(super) enum Trial {
         #[command(flatten)]
         common: Common,
     },
+    /// The logs of 1 and 1000 groups alone, with each engine: bytes written for each byte appended, and room on the disk
+    Space {
+        #[command(flatten)]
+        common: Common,
+    },
     /// Writes to clusters of 1, 3, 5 and 7 nodes, with 1 and 64 clients (1 minute)
     Nodes {
         #[command(flatten)]
@@ -279,6 +284,7 @@ impl Trial {
             catchup("behind", Link::of(200), ""),
             catchup("wiped", Link::of(200), ""),
             catchup("wiped", Link::default(), ROCKSDB),
+            Trial::Space { common: Common::with(if quick { "--gib 0.25" } else { "" }) },
             Trial::Absence {
                 gib: if quick { 0.25 } else { 1.0 },
                 repetitions: if quick { 1 } else { 3 },
@@ -309,7 +315,7 @@ impl Trial {
             }
             Trial::Stages { .. } | Trial::Log { .. } => 0.3,
             Trial::Groups { repetitions, .. } => f64::from(*repetitions) * 0.6,
-            Trial::Embedded { .. } | Trial::Client { .. } => 2.7,
+            Trial::Embedded { .. } | Trial::Client { .. } | Trial::Space { .. } => 2.7,
             // Four numbers of keys are measured, and writing the keys takes as long as two of these measurements.
             Trial::Keys { seconds, repetitions, .. } => seconds * 6.0 / 60.0 * f64::from(*repetitions),
             Trial::Payload { .. } | Trial::Fleet { .. } => 1.7,
@@ -342,6 +348,7 @@ impl Trial {
             Trial::Payload { .. } => "payload".to_owned(),
             Trial::Keys { .. } => "keys".to_owned(),
             Trial::Log { .. } => "log".to_owned(),
+            Trial::Space { .. } => "space".to_owned(),
             Trial::Nodes { .. } => "nodes".to_owned(),
             Trial::Groups { .. } => "groups".to_owned(),
             Trial::Embedded { .. } => "embedded".to_owned(),
@@ -372,6 +379,7 @@ impl Trial {
             Trial::Catchup { gib, .. } => gib * 10.0 + 2.0,
             Trial::Restart { logs, .. } => logs.split(',').map(room_of_log).fold(0.0, f64::max) + 2.0,
             Trial::Keys { .. } => 10.0,
+            Trial::Space { .. } => 4.0,
             Trial::Absence { gib, .. } => gib * 6.0 + 2.0,
             _ => 0.0,
         }
@@ -463,6 +471,7 @@ mod tests {
             "catchup, behind, 200 Mbit/s",
             "catchup, wiped, 200 Mbit/s",
             "catchup, wiped --engine rocksdb",
+            "space",
             "absence",
             "restart, 1000000x16,10000000x16 --engine rocksdb",
             "saturation",

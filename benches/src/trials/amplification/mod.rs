@@ -309,7 +309,7 @@ fn sizes(arena: &Arena) -> Result<Vec<u64>> {
 }
 
 /// Bytes on the disk of everything in a folder. Files that are deleted meanwhile do not count.
-fn size_of(dir: &Path) -> Result<u64> {
+pub(super) fn size_of(dir: &Path) -> Result<u64> {
     let mut sum = 0;
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
         let entry = entry?;

@@ -31,6 +31,7 @@ impl Trial {
                 ("keys", common, [("--clients", numbers(clients))].into_iter().chain(times).collect())
             }
             Trial::Log { common } => ("log", common, Vec::new()),
+            Trial::Space { common } => ("space", common, Vec::new()),
             Trial::Nodes { common } => ("nodes", common, Vec::new()),
             Trial::Groups { repetitions, common } => {
                 ("groups", common, vec![("--repetitions", repetitions.to_string()), ("--example", example())])
