@@ -32,9 +32,12 @@ const MAX_INLINE_ENTRIES_IN_MEMORY: usize = 1024;
 const MAX_INLINE_BYTES: usize = 512 << 10;
 /// Queries that the loop's thread answers between two looks at the clock.
 const QUERIES_AT_ONCE: usize = 16;
-/// Time in a turn of the group after which the loop's thread leaves the remaining queries to an applier thread. (Measured with 64 clients: answering more than the first 16 here, while that is quick,
-/// gives a quarter more lease reads a second, and a tenth more by ReadIndex.)
-const MAX_INLINE_TIME: Duration = Duration::from_micros(100);
+/// Time in a round of the loop after which its thread leaves the remaining queries to an applier thread. The groups that get a turn share it. (Measured with 1024 clients: a
+/// fifth more reads by ReadIndex than with 100 µs, and a lower p99.)
+const MAX_INLINE_TIME: Duration = Duration::from_millis(1);
+/// No group gets less than this part of that time. (Measured with 64 clients: 100 µs instead of 16 queries give a quarter more lease reads a second, and a tenth more by
+/// ReadIndex.)
+const LEAST_SHARE: usize = 10;
 /// Bytes of answers after which it does so, too, without a look at the clock: sixteen answers can have 16 MiB.
 const MAX_INLINE_ANSWER_BYTES: usize = 256 << 10;
 
@@ -59,13 +62,24 @@ pub(crate) struct Spent {
     bytes: usize,
     /// When the first job began with which there are more than [`QUERIES_AT_ONCE`] queries. Fewer need no clock.
     since: Option<Instant>,
+    /// Groups that get a turn in the same round, this one included.
+    groups: usize,
 }
 
 impl Spent {
+    /// Nothing yet, by one of so many `groups` that get a turn one after the other.
+    pub(crate) fn among(groups: usize) -> Self {
+        Spent { groups, ..Spent::default() }
+    }
+
+    fn time_limit(&self) -> Duration {
+        MAX_INLINE_TIME / self.groups.clamp(1, LEAST_SHARE) as u32
+    }
+
     fn is_enough(&self) -> bool {
         let looks = self.queries > 0 && self.queries.is_multiple_of(QUERIES_AT_ONCE);
         self.bytes >= MAX_INLINE_ANSWER_BYTES
-            || looks && self.since.is_some_and(|since| since.elapsed() >= MAX_INLINE_TIME)
+            || looks && self.since.is_some_and(|since| since.elapsed() >= self.time_limit())
     }
 }
 

@@ -167,3 +167,11 @@ fn the_core_hears_of_progress_before_it_hands_out_nothing_more_however_little_th
         assert_eq!(reached, LogIndex(COMMANDS), "of {COMMANDS} commands, with a limit of {max_unapplied_bytes}");
     }
 }
+
+#[test]
+fn the_groups_of_a_round_share_the_time_for_queries() {
+    let micros = [1, 2, 10, 1000].map(|groups| Spent::among(groups).time_limit().as_micros());
+    assert_eq!(micros, [1000, 500, 100, 100]);
+    let since = std::time::Instant::now().checked_sub(Duration::from_micros(100));
+    assert!(Spent { queries: QUERIES_AT_ONCE, since, ..Spent::among(10) }.is_enough());
+}

@@ -11,7 +11,7 @@ use raft_net::Transport;
 use tokio::sync::watch;
 
 use crate::alarms::Alarm;
-use crate::applier::{self, Progress, Spent};
+use crate::applier::{self, Progress};
 use crate::commits::Commits;
 use crate::farewell::Farewell;
 use crate::handle::{Consistency, Raft, ReadRequest, Request, Stopped};
@@ -256,7 +256,6 @@ impl Group {
         let is_limited = self.driver.core().config().catch_up_bytes_per_second < CATCH_UP_RATE;
         self.driver.suspend_throttle(node.activity.is_idle(now) && !is_limited);
         self.probe.look(self.driver.core(), false);
-        node.spent = Spent::default();
         // Some outputs make room for others: entries read back, for the next to be read.
         while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
         // What was applied right here is still in the processor's cache, which it may not be at the next turn. If that

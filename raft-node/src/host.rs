@@ -18,6 +18,7 @@ use tokio::sync::{mpsc as queue, watch};
 use tokio::task::coop;
 
 use crate::alarms::Alarms;
+use crate::applier::Spent;
 use crate::group::Group;
 use crate::handle::{Asked, Request, Stopped, refuse};
 use crate::inbox::{Fatal, Internal, Life, News};
@@ -223,6 +224,7 @@ impl<T: Transport> Host<T> {
     /// `since` is when other tasks last had their share.
     async fn give_turns(&mut self, now: Instant, since: &mut Instant) {
         let mut active = std::mem::take(&mut self.active);
+        let groups = active.len();
         for (number, id) in active.drain(..).enumerate() {
             if number > 0 && (number % GROUPS_AT_A_TIME == 0 || self.now().since(*since) >= TIME_AT_A_TIME) {
                 self.outlets.flusher.flush();
@@ -234,6 +236,7 @@ impl<T: Transport> Host<T> {
             if self.reception.frees(now, &mut group.participation) {
                 group.driver.restart_election_timer(now);
             }
+            self.outlets.spent = Spent::among(groups);
             group.turn(now, &mut self.outlets);
             if group.over {
                 self.end(id, Ok(()));
