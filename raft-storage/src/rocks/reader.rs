@@ -109,9 +109,9 @@ fn walk(
         let key = |index| Key::new(run.generation, group, index).encode();
         let (begin, end) = (key(run.first), key(run.end));
         if first > run.first {
-            iter.seek_for_prev(key(first))
+            iter.seek_for_prev(key(first));
         } else {
-            iter.seek(begin)
+            iter.seek(begin);
         }
         while let Some((key, value)) = iter.item().filter(|(key, _)| **key < end[..]) {
             let record = Record::parse(key, value)?;
