@@ -132,9 +132,9 @@ fn commands_do_not_wait_for_all_queries_that_came_before() {
     let sink = Arc::new(Answers(sink));
     let closed = gate.lock();
     for token in 0..COMMAND {
-        assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut Spent::default()));
+        assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut Spent::among(10)));
     }
-    assert!(submitter.submit(command(Responder::new(sink.clone(), COMMAND)), &mut Spent::default()));
+    assert!(submitter.submit(command(Responder::new(sink.clone(), COMMAND)), &mut Spent::among(10)));
     drop(closed);
     let answered: Vec<u64> =
         (0..=COMMAND).map(|_| answers.recv_timeout(Duration::from_secs(10)).expect("an answer").0).collect();
@@ -172,9 +172,9 @@ fn whoever_asks_as_a_group_ends_is_answered() {
     let closed = gate.lock();
     // Keeps the thread busy, so that the queries and the end are queued together. Three queries are few enough to be
     // answered. A refusal would be flushed at once; answers have to be flushed by the thread.
-    assert!(submitter.submit(command(Responder::ignore()), &mut Spent::default()));
+    assert!(submitter.submit(command(Responder::ignore()), &mut Spent::among(10)));
     for token in 0..3 {
-        assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut Spent::default()));
+        assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut Spent::among(10)));
     }
     let stopped = tokio::sync::watch::channel(Stopped::default()).0;
     submitter.end(Farewell { group: GroupId::FIRST, result: Ok(()), stopped, inbox });
@@ -206,7 +206,7 @@ fn answered_by_the_loop(machine: Slow) -> usize {
     let mut submitter = pool.admit(GroupId::FIRST, applier);
     let (sink, answers) = channel();
     let sink = Arc::new(Answers(sink));
-    assert!(submitter.submit(Job::Query((0..100).map(|token| read(&sink, token)).collect()), &mut Spent::default()));
+    assert!(submitter.submit(Job::Query((0..100).map(|token| read(&sink, token)).collect()), &mut Spent::among(10)));
     let answer = |_| answers.recv_timeout(Duration::from_secs(10)).expect("an answer");
     let answered: Vec<_> = (0..100).map(answer).collect();
     assert!(answered.iter().map(|(token, _)| *token).eq(0..100), "each once, in order: {answered:?}");
@@ -226,10 +226,10 @@ fn the_jobs_of_a_turn_share_what_the_loop_may_spend() {
         let mut submitter = pool.admit(GroupId::FIRST, Applier::new(Start::bare(Slow(bytes), &inbox)));
         let (sink, answers) = channel();
         let sink = Arc::new(Answers(sink));
-        let mut spent = Spent::default();
+        let mut spent = Spent::among(10);
         for token in 0..100 {
             if new_turns {
-                spent = Spent::default();
+                spent = Spent::among(10);
             }
             assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut spent));
         }

@@ -93,7 +93,7 @@
 //! ## Upgrade from format 1
 //!
 //! A directory of format 1 has its records in a column family `log`, under keys without a generation. Opening it copies
-//! them, which needs free space of the log's size, and verifies the copy. Only then is the format raised, from when on
+//! them, which needs room for its files once more, and verifies the copy. Only then is the format raised, from when on
 //! older versions refuse the directory, and that family dropped. The database within a journal has no records, and stays at
 //! format 1.
 //!

@@ -97,7 +97,7 @@ impl Flush {
     }
 }
 
-/// Flushes that are under way. RocksDB has one thread for all of them, so none rests while there is another.
+/// Flushes that are under way. RocksDB may have one thread for all, so none rests while there is another.
 #[derive(Debug)]
 struct Flushes(Vec<Flush>);
 

@@ -23,7 +23,7 @@ pub struct Options {
     pub max_record_bytes: usize,
     /// Bytes collected in memory before they go to a sorted file, from 64 KiB to 1 GiB. Default: 16 MiB.
     pub write_buffer_bytes: usize,
-    /// Write buffers that may wait to be flushed; when all are full, writes stall. Default: 4.
+    /// Write buffers, the present one included, and at least 3; when all are full, writes stall. Default: 4.
     pub max_write_buffers: u32,
     /// Size of the write-ahead log, in bytes, at which the oldest data are flushed so that it can shrink. Bounds the time to replay it
     /// at open. Default: 256 MiB.
@@ -33,8 +33,8 @@ pub struct Options {
     /// Background flushes and compactions hand this many bytes to the disk at a time, each piece when the one before is
     /// written. So a sync does not have to wait behind much. Zero: each file at once. Default: 256 KiB.
     pub bytes_per_sync: u64,
-    /// Threads for flushes and compactions, which all databases of a process share. With fewer than 3, no space is freed
-    /// while a state machine's database compacts. Default: 3.
+    /// Threads in the background, half of them for flushes and the rest for compactions. All databases of a process share
+    /// them: with fewer than 4, the log waits while a single state machine's database flushes or compacts. Default: 4.
     pub background_jobs: u32,
     /// Files at level 0 from which on writes stop. Default: 60.
     pub level0_stop_files: u32,
@@ -53,7 +53,7 @@ impl Default for Options {
             max_wal_bytes: 256 << 20,
             file_bytes: 64 << 20,
             bytes_per_sync: 256 << 10,
-            background_jobs: 3,
+            background_jobs: 4,
             level0_stop_files: 60,
             block_cache_bytes: 8 << 20,
             scan_readahead_bytes: 4 << 20,
@@ -72,9 +72,13 @@ impl Options {
     }
 
     pub(crate) fn database(&self) -> rocksdb::Options {
-        // This option has no setter. A test checks that RocksDB knows it.
-        let strict = rocksdb::Options::default().get_options_from_string("strict_bytes_per_sync=true");
-        let mut db = strict.unwrap_or_default();
+        let flushes = (int(self.background_jobs) / 2).max(1);
+        let compactions = (int(self.background_jobs) - flushes).max(1);
+        // These options have no setters, or deprecated ones. A test checks that RocksDB knows them.
+        let named = format!(
+            "strict_bytes_per_sync=true;max_background_flushes={flushes};max_background_compactions={compactions}"
+        );
+        let mut db = rocksdb::Options::default().get_options_from_string(named).unwrap_or_default();
         db.create_if_missing(true);
         db.create_missing_column_families(true);
         db.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
@@ -86,7 +90,6 @@ impl Options {
             // No piece is smaller than the buffer.
             db.set_writable_file_max_buffer_size(self.bytes_per_sync.clamp(64 << 10, 1 << 20));
         }
-        db.set_max_background_jobs(int(self.background_jobs));
         // There is a file for each write buffer. The rest of the process needs descriptors, too.
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         db.set_max_open_files((descriptors / 4).min(1 << 16) as c_int);
@@ -111,7 +114,7 @@ impl Options {
         // The store flushes before that: see `Buffer`.
         cf.set_write_buffer_size(self.buffer_limit() / 2 * 3);
         // RocksDB makes such a flush wait while one buffer is still free.
-        cf.set_max_write_buffer_number(int(self.max_write_buffers.max(2).saturating_add(1)));
+        cf.set_max_write_buffer_number(int(self.max_write_buffers.max(3).saturating_add(1)));
         // Otherwise all files would be rewritten once a month.
         cf.set_periodic_compaction_seconds(0);
         cf.set_ttl(0);
@@ -162,7 +165,7 @@ mod tests {
         let files = fs::read_dir(dir.path()).unwrap().map(Result::unwrap);
         let saved = files.filter(|file| file.file_name().to_string_lossy().starts_with("OPTIONS-"));
         let saved = fs::read_to_string(saved.map(|file| file.path()).max().unwrap()).unwrap();
-        assert!(saved.contains("strict_bytes_per_sync=true"));
+        assert!(saved.contains("strict_bytes_per_sync=true") && saved.contains("max_background_flushes=2"));
         let log = saved.split("[CFOptions").find(|family| family.starts_with(" \"default\"")).unwrap();
         assert!(log.contains("memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.16"), "{log}");
     }

@@ -41,7 +41,8 @@ pub(super) struct Purger {
 impl Purger {
     pub(super) fn start(db: Arc<DB>, options: &Options) -> std::io::Result<Self> {
         let ((queue, orders), buffer_bytes) = (channel(), options.buffer_limit() as u64);
-        let worker = Worker { db, ledger: Ledger::default(), current: Generation::default(), buffer_bytes };
+        let worker =
+            Worker { db, ledger: Ledger::default(), current: Generation::default(), buffer_bytes, owes_flush: false };
         let thread = Builder::new().name("raft-purge".into()).spawn(move || worker.run(&orders))?;
         Ok(Purger { queue: Some(queue), thread: Some(thread), worth: buffer_bytes })
     }
@@ -71,20 +72,22 @@ struct Worker {
     /// The ledger is complete for the generations before this one.
     current: Generation,
     buffer_bytes: u64,
+    /// `meta` has not been flushed since the last order.
+    owes_flush: bool,
 }
 
 impl Worker {
     fn run(mut self, orders: &Receiver<Order>) {
-        let (mut pause, mut is_ordered) = (Duration::MAX, false);
+        let mut pause = Duration::MAX;
         loop {
             // Orders go first: what they release need not be copied.
             match orders.recv_timeout(pause) {
                 Ok((changes, current)) => {
                     self.ledger.absorb(changes);
-                    (self.current, pause, is_ordered) = (current, Duration::ZERO, true);
+                    (self.current, pause, self.owes_flush) = (current, Duration::ZERO, true);
                 }
                 Err(RecvTimeoutError::Timeout) => {
-                    let has_more = self.step(std::mem::take(&mut is_ordered)).unwrap_or_else(|error| {
+                    let has_more = self.step().unwrap_or_else(|error| {
                         // If the disk is full or broken, the next write will tell, too.
                         tracing::warn!(%error, "the space of old entries cannot be freed yet");
                         false
@@ -97,25 +100,24 @@ impl Worker {
     }
 
     /// Returns whether there may be more to do.
-    fn step(&mut self, is_ordered: bool) -> Result<bool, StorageError> {
-        let (files, mut has_rewritten) = (self.files()?, false);
+    fn step(&mut self) -> Result<bool, StorageError> {
+        let (files, mut emptiest) = (self.files()?, None);
         self.ledger.forget_gaps(files.clone());
         for job in self.ledger.plan(files, self.current, self.buffer_bytes) {
             tracing::debug!(?job, "the space of old entries is freed");
             match job {
                 Job::Delete(span) => self.delete(span)?,
-                Job::Rewrite(span) => {
-                    self.rewrite(span)?;
-                    has_rewritten = true;
-                }
+                Job::Rewrite(span) => emptiest = Some(span),
             }
         }
-        if is_ordered {
+        if self.owes_flush {
             // RocksDB keeps every file of the write-ahead log since a column family was last flushed. `meta` has few
             // bytes, and would hardly ever be flushed by itself.
             self.db.flush_cf(column(&self.db, META)?).map_err(|error| StorageError::engine("flush", error))?;
+            self.owes_flush = false;
         }
-        Ok(has_rewritten)
+        // Last, since it needs room.
+        emptiest.map_or(Ok(false), |span| self.rewrite(span).map(|()| true))
     }
 
     fn files(&self) -> Result<Vec<Span>, StorageError> {

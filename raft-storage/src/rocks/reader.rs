@@ -25,7 +25,7 @@ pub struct RocksReader {
 /// State of the RocksDB database. Anything but the default deserves an alarm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Health {
-    /// Flushes and compactions that failed since the storage was opened. The next write will fail, too.
+    /// Flushes and compactions that failed since the storage was opened. The next write may fail, too.
     pub background_errors: u64,
     /// Whether writes stand still because flushes or compactions do not keep up.
     pub write_stopped: bool,

@@ -21,7 +21,7 @@ fn failed(error: rocksdb::Error) -> StorageError {
 pub(super) fn copy_records(db: &DB, options: &Options) -> Result<(), StorageError> {
     let (old, new) = (column(db, OLD_RECORDS)?, column(db, RECORDS)?);
     clear(db, new)?;
-    check_room(db, old)?;
+    check_room(db, old, options)?;
     let copied = copy(db, old, new, options.buffer_limit()).and_then(|()| scan::scan(db, options));
     // If this fails, too, the copy only takes room.
     copied.map(drop).inspect_err(|_| drop(clear(db, new)))
@@ -36,8 +36,8 @@ fn size(db: &DB, family: &ColumnFamily) -> Result<u64, StorageError> {
     db.property_int_value_cf(family, LIVE_SST_FILES_SIZE).map(Option::unwrap_or_default).map_err(failed)
 }
 
-fn check_room(db: &DB, old: &ColumnFamily) -> Result<(), StorageError> {
-    let (needed, free) = (size(db, old)? / 10 * 11, room(db.path()));
+fn check_room(db: &DB, old: &ColumnFamily, options: &Options) -> Result<(), StorageError> {
+    let (needed, free) = (size(db, old)? / 10 * 11 + 4 * options.buffer_limit() as u64, room(db.path()));
     if free < needed {
         let (needed, free) = (needed.div_ceil(1 << 20), free >> 20);
         let why = format!("that takes {needed} MiB, and {free} are free; the former version still opens it");
@@ -48,6 +48,8 @@ fn check_room(db: &DB, old: &ColumnFamily) -> Result<(), StorageError> {
 
 /// Leaves no tombstone either: if its file were deleted later, what it covers would return.
 fn clear(db: &DB, new: &ColumnFamily) -> Result<(), StorageError> {
+    // First what also works on a full disk.
+    db.delete_file_in_range_cf(new, [0], [u8::MAX]).map_err(failed)?;
     db.delete_range_cf(new, [0], [u8::MAX]).and_then(|()| db.flush_cf(new)).map_err(failed)?;
     let mut options = CompactOptions::default();
     options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
