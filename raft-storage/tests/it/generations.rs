@@ -138,7 +138,7 @@ fn a_group_with_a_few_bytes_in_every_file_keeps_neither_their_room_nor_their_num
         logs.compact(1 + round % GROUPS, 3, false);
     }
     // A hundred buffers were written.
-    logs.await_files(50, 25);
+    logs.await_files(35, 14);
     logs.kill();
 }
 
@@ -153,7 +153,7 @@ fn deleted_groups_leave_the_disk_without_further_writes() {
         if is_killed {
             logs.kill();
         }
-        logs.await_files(usize::MAX, 14);
+        logs.await_files(usize::MAX, 8);
         logs.kill();
     }
 }
