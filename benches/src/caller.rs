@@ -22,7 +22,7 @@ use crate::workload::Workload;
 pub(crate) struct Returned {
     begin: Instant,
     end: Instant,
-    /// `false`: a get has found no value.
+    /// `false`: a get or a scan has found no value.
     outcome: Result<bool, Box<Error>>,
 }
 
@@ -79,13 +79,26 @@ impl Caller {
 }
 
 impl Shared {
+    async fn call_once(&self, key: &[u8], value: &[u8]) -> Result<bool, Error> {
+        let client = &self.client;
+        match self.call {
+            Call::Put | Call::PutWithoutSession => client.put(key, value).await.map(|_| true),
+            Call::Get => client.get(key, Consistency::Linearizable).await.map(|value| value.is_some()),
+            Call::Scan => {
+                client.scan(key, None, 10, Consistency::Linearizable).await.map(|page| !page.items.is_empty())
+            }
+            Call::DeleteAndCas => {
+                // Also after a delete that has timed out: later gets expect the key. Another task may be quicker.
+                let deleted = client.delete(key).await;
+                client.cas(key, 0, value).await.and(deleted).map(|_| true)
+            }
+        }
+    }
+
     async fn keep_calling(self: Arc<Self>, mut begin: Instant) {
         while !self.stopping.load(Ordering::Relaxed) {
             let (key, value) = self.workload.lock().unwrap_or_else(PoisonError::into_inner).draw();
-            let outcome = match self.call {
-                Call::Put | Call::PutWithoutSession => self.client.put(&key, &value).await.map(|_| true),
-                Call::Get => self.client.get(&key, Consistency::Linearizable).await.map(|value| value.is_some()),
-            };
+            let outcome = self.call_once(&key, &value).await;
             let end = Instant::now();
             if self.returned.send(Returned { begin, end, outcome: outcome.map_err(Box::new) }).is_err() {
                 return;

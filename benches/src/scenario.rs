@@ -62,6 +62,10 @@ pub(crate) enum Call {
     PutWithoutSession,
     /// A linearizable get.
     Get,
+    /// Scans ten keys, by ReadIndex.
+    Scan,
+    /// Deletes a key, and creates it again by a compare-and-swap: two writes.
+    DeleteAndCas,
 }
 
 /// Nodes that get the requests.

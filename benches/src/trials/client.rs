@@ -29,14 +29,19 @@ struct Kind {
 }
 
 const GETS: Traffic = Traffic::Reads { percent: 100, consistency: Consistency::Linearizable, at: Place::Leader };
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 8] = [
     Kind { name: "puts, load generator", traffic: Traffic::Writes, is_spread: false, beside: 0 },
     Kind { name: "puts, no session", traffic: Traffic::Calls(Call::PutWithoutSession), is_spread: false, beside: 0 },
     Kind { name: "puts", traffic: Traffic::Calls(Call::Put), is_spread: false, beside: 0 },
     Kind { name: "puts, many clients", traffic: Traffic::Calls(Call::Put), is_spread: true, beside: 0 },
     Kind { name: "gets, load generator", traffic: GETS, is_spread: false, beside: 4 },
     Kind { name: "gets", traffic: Traffic::Calls(Call::Get), is_spread: false, beside: 4 },
+    Kind { name: "delete+cas", traffic: Traffic::Calls(Call::DeleteAndCas), is_spread: false, beside: 0 },
+    Kind { name: "scans", traffic: Traffic::Calls(Call::Scan), is_spread: false, beside: 4 },
 ];
+/// So many of the [`KINDS`] are measured unless others are named. The rest would change the cost of these: after
+/// frequent scans the store keeps its buffer in order.
+const USUAL: usize = 6;
 
 /// Measures tasks that call the library's client, in turn with as many requests of the load generator.
 #[derive(Debug, clap::Args)]
@@ -58,7 +63,7 @@ pub(crate) struct Args {
     /// Most clients of the kind "many clients", each with its own connection and session; otherwise all tasks share one
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1000))]
     connections: u32,
-    /// Only the kinds with these names, separated by semicolons, for example to profile one
+    /// Only the kinds with these names, separated by semicolons, for example to profile one [default: puts and gets]
     #[arg(long, value_delimiter = ';', value_parser = KINDS.map(|kind| kind.name))]
     only: Vec<String>,
 }
@@ -86,7 +91,10 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
 /// One repetition of each kind.
 async fn measure(args: &Args, bench: &Bench, tasks: u32, round: u32, found: &mut Found) -> Result<()> {
     let &Args { seconds, repetitions, value_size, .. } = args;
-    let is_wanted = |kind: &Kind| args.only.is_empty() || args.only.iter().any(|name| name == kind.name);
+    let is_wanted = |kind: &Kind| match args.only.as_slice() {
+        [] => KINDS[..USUAL].iter().any(|usual| usual.name == kind.name),
+        named => named.iter().any(|name| name == kind.name),
+    };
     // A lone task would have one client in any case.
     let mut kinds: Vec<_> =
         KINDS.iter().zip(found).filter(|(kind, _)| is_wanted(kind) && !(kind.is_spread && tasks == 1)).collect();
@@ -156,7 +164,8 @@ fn report(args: &Args, found: &[(u32, Found)]) -> Outcome {
         Series { dashed: at == kind.beside, ..Series::new(kind.name, at, points) }
     };
     let (tasks, rate) = (Axis::of("tasks", ticks), Axis::new("requests a second", Scale::Log));
-    outcome.chart("throughput", tasks, rate, KINDS.iter().enumerate().map(line).collect());
+    let lines = KINDS.iter().enumerate().map(line).filter(|line| !line.points.is_empty());
+    outcome.chart("throughput", tasks, rate, lines.collect());
     outcome
 }
 
@@ -169,7 +178,8 @@ mod tests {
         let (stage, tasks, only) = (Stage::nowhere(), Vec::new(), Vec::new());
         let args = Args { stage, tasks, seconds: 1.0, repetitions: 2, value_size: 256, connections: 64, only };
         let twice = |throughput| vec![Repetition { throughput, ..Repetition::default() }; 2];
-        let found = [twice(100.0), twice(90.0), twice(80.0), Vec::new(), twice(1000.0), twice(500.0)];
+        let found =
+            [twice(100.0), twice(90.0), twice(80.0), Vec::new(), twice(1000.0), twice(500.0), Vec::new(), Vec::new()];
         let text = report(&args, &[(1, found)]).render();
         let rows = text.lines().filter(|line| line.starts_with("| puts") || line.starts_with("| gets"));
         let ratios: Vec<_> = rows.filter_map(|row| row.split('|').nth(4)).map(str::trim).collect();
