@@ -28,6 +28,7 @@ mod pace;
 mod page;
 #[cfg(feature = "etcd")]
 mod peers;
+mod pgo;
 mod plot;
 mod probe;
 mod progress;
@@ -96,6 +97,9 @@ fn measure(args: &Args) -> Result<()> {
     check_room(&data_dir, args, description.nodes.len())?;
     let machine = Machine::find_out(&data_dir);
     let mut report = Report::new(machine, machine::commit(), description.nodes.len(), settings);
+    if description.program.as_deref().is_some_and(pgo::has_built) {
+        report.commit += pgo::MARK;
+    }
     report.engine = description.engine();
     let progress = Progress::new(args.duration());
     progress.line(&format!("load: cluster {:?} on {}", description.cluster, report.machine));

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::figures::{FIGURES, Summary};
 use crate::floors::Floors;
 use crate::machine::{self, Machine};
+use crate::pgo;
 use crate::scenario::{Load, Repetition, Settings};
 
 /// Version of the file's format.
@@ -203,9 +204,10 @@ impl Report {
         })
     }
 
-    /// Writes it into `dir`, as `<when it began>.json`, whole or not at all.
+    /// Writes it into `dir`, as `<when it began>.json` or `<when it began>-pgo.json`, whole or not at all.
     pub(crate) fn save(&self, dir: &Path) -> Result<PathBuf> {
-        let path = dir.join(format!("{}.json", self.started));
+        let variant = if self.commit.ends_with(pgo::MARK) { format!("-{}", pgo::VARIANT) } else { String::new() };
+        let path = dir.join(format!("{}{variant}.json", self.started));
         let temporary = path.with_extension("json.tmp");
         let text = serde_json::to_string_pretty(self)? + "\n";
         let write = || {

@@ -18,7 +18,7 @@ use self::steps::{Omission, Step};
 use self::trials::Trial;
 use crate::cluster::{self, Cluster, Options, addresses};
 use crate::report::human;
-use crate::{setup, signals, workspace};
+use crate::{pgo, setup, signals, workspace};
 
 /// Measures a three-node cluster of release processes on this machine: QUIC with mutual TLS, every write fsynced on a majority.
 ///
@@ -113,6 +113,9 @@ struct Load {
     /// another engine for its log, `rocksdb`; or `etcd`. May be given several times
     #[arg(long, value_name = "WHAT", value_parser = Rival::parse)]
     against: Vec<Rival>,
+    /// Measure the profile-guided build (`cargo xtask pgo`), in turn with the release build
+    #[arg(long)]
+    pgo: bool,
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
@@ -244,6 +247,7 @@ fn fits(only: Option<Peer>, load: &Load) -> Result<()> {
         (load.value_size.is_some(), "--value-size"),
         (load.nodes != 3, "--nodes"),
         (load.keep, "--keep"),
+        (load.pgo, "--pgo"),
         (!load.rest.is_empty(), "what follows `--`"),
     ];
     let of_clients =
@@ -321,7 +325,7 @@ fn retries(increments: u64) -> Result<()> {
     ensure_listed(test("--list").stderr(Stdio::inherit()), name)?;
     let mut command = test("--nocapture");
     command.env("RAFT_TEST_INCREMENTS", increments.to_string());
-    command.env("RAFT_TEST_PROGRAM", workspace::target_dir().join("release").join("raft-node"));
+    command.env("RAFT_TEST_PROGRAM", program(false));
     workspace::run(&mut command)
 }
 
@@ -331,8 +335,13 @@ fn ensure_listed(list: &mut Command, test: &str) -> Result<()> {
     Ok(())
 }
 
+/// The program of the nodes: the profile-guided build, or the release build.
+fn program(pgo: bool) -> PathBuf {
+    if pgo { pgo::program() } else { workspace::target_dir().join("release").join("raft-node") }
+}
+
 /// Builds the release programs. With `etcd`, the load generator can load etcd, too.
-fn build(etcd: bool) -> Result<()> {
+pub(crate) fn build(etcd: bool) -> Result<()> {
     let started = Instant::now();
     eprintln!("bench: building release binaries (minutes the first time)");
     let mut command = workspace::cargo();
@@ -359,6 +368,11 @@ fn load(load: &Load) -> Result<()> {
         needs::ensure_etcd()?;
     }
     build(with_etcd)?;
+    let load = &mut load.clone();
+    if load.pgo {
+        pgo::build(|| Ok(()))?;
+        load.against.insert(0, Rival::Build { name: "release".to_owned(), program: program(false) });
+    }
     let output = workspace::target_dir().join("bench");
     let dir = output.join(format!("cluster-{}", std::process::id()));
     if dir.exists() {
@@ -395,7 +409,7 @@ fn remove_data(dir: &Path) -> std::io::Result<()> {
 /// Starts a cluster in `dir`, and one for each rival, lets the load generator run against them, and stops them.
 fn measure(load: &Load, dir: &Path, output: &Path, baseline: Option<&Path>) -> Result<()> {
     let binaries = workspace::target_dir().join("release");
-    let ours = binaries.join("raft-node");
+    let ours = program(load.pgo);
     let start = |dir: &Path, program: &Path, engine: Option<&str>| {
         let listen = addresses(load.nodes, 0)?;
         let mut cluster = Cluster::start(&Options { dir, program, listen: &listen, log_level: "warn", engine })?;

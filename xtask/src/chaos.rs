@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::{Result, bail};
 
 use crate::report::human;
-use crate::{setup, signals, workspace};
+use crate::{bench, pgo, setup, signals, workspace};
 
 /// Runs a cluster of real `raft-node` processes under faults, and checks that it keeps its guarantees.
 ///
@@ -52,12 +52,18 @@ pub(crate) struct Args {
     /// Build with optimisations; without, the nodes check their own arithmetic and assertions
     #[arg(long)]
     release: bool,
+    /// The nodes run the profile-guided build (`cargo xtask pgo`)
+    #[arg(long)]
+    pgo: bool,
 }
 
 /// Entry point of the subcommand.
 pub(crate) fn run(args: &Args) -> Result<()> {
     setup::run(false)?;
     build(args.release)?;
+    if args.pgo && !args.plan {
+        pgo::build(|| bench::build(false))?;
+    }
     drive(&mut command(args))
 }
 
@@ -78,6 +84,7 @@ pub(crate) fn short() -> Result<()> {
         election_timeout: Some(1000),
         keep: false,
         release: false,
+        pgo: false,
     }))
 }
 
@@ -96,7 +103,7 @@ fn command(args: &Args) -> Command {
     let binaries = workspace::target_dir().join(if args.release { "release" } else { "debug" });
     let mut command = Command::new(binaries.join("examples").join("chaos"));
     command.current_dir(workspace::root());
-    command.arg("--program").arg(binaries.join("raft-node"));
+    command.arg("--program").arg(if args.pgo { pgo::program() } else { binaries.join("raft-node") });
     command.arg("--out").arg(workspace::target_dir().join("chaos"));
     let numbers = [
         ("--seed", args.seed),

@@ -12,6 +12,7 @@ mod cluster;
 mod explore;
 mod fuzz;
 mod mutants;
+mod pgo;
 mod prerequisites;
 mod report;
 mod rocksdb;
@@ -33,6 +34,7 @@ enum Cli {
     Test(test::Args),
     Ci(ci::Args),
     Bench(bench::Args),
+    Pgo(pgo::Args),
     Cluster(cluster::Args),
     Sim(sim::Args),
     Chaos(chaos::Args),
@@ -47,6 +49,7 @@ fn main() -> ExitCode {
         Cli::Test(args) => test::run(args),
         Cli::Ci(args) => ci::run(args),
         Cli::Bench(args) => bench::run(args),
+        Cli::Pgo(args) => pgo::run(args),
         Cli::Cluster(args) => cluster::run(args),
         Cli::Sim(args) => sim::run(args),
         Cli::Chaos(args) => chaos::run(args),

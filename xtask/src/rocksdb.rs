@@ -7,7 +7,7 @@
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, bail};
@@ -89,7 +89,7 @@ impl Entry {
             fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
         };
         let version = locked_version(&read("Cargo.lock")?)?;
-        let host = host_triple()?;
+        let host = workspace::rustc_says("host")?;
         let ingredients = [
             RECIPE.to_owned(),
             rustflags(&read(".cargo/config.toml")?),
@@ -245,13 +245,6 @@ fn rustflags(config: &str) -> String {
 /// The workspace's line about `rocksdb`: its features decide what is compiled in.
 fn dependency_line(manifest: &str) -> String {
     manifest.lines().find(|line| line.starts_with("rocksdb ")).unwrap_or_default().trim().to_owned()
-}
-
-fn host_triple() -> Result<String> {
-    let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
-    let version = workspace::read(Command::new(rustc).arg("-vV"))?;
-    let host = version.lines().find_map(|line| line.strip_prefix("host: "));
-    host.map(str::to_owned).context("`rustc -vV` does not name the host")
 }
 
 /// The C++ compiler that the build script would use, and its version; empty when there is none.

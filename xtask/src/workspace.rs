@@ -58,6 +58,18 @@ pub(crate) fn cargo() -> Command {
     command
 }
 
+/// The compiler that cargo uses.
+pub(crate) fn rustc() -> Command {
+    Command::new(std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()))
+}
+
+/// One line of `rustc -vV`, such as that about the `host`.
+pub(crate) fn rustc_says(about: &str) -> Result<String> {
+    let version = read(rustc().arg("-vV"))?;
+    let found = version.lines().find_map(|line| line.strip_prefix(about)?.strip_prefix(": "));
+    found.map(str::to_owned).with_context(|| format!("`rustc -vV` does not name the {about}"))
+}
+
 /// Runs a command whose output goes straight to the user; a non-zero exit is an error that shows the command.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let shown = show(command);

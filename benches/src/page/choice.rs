@@ -8,7 +8,7 @@ use std::{fs, io};
 use anyhow::{Context, Result};
 use serde_json::Value;
 
-use super::RUN;
+use super::{PGO_RUN, RUN};
 use crate::headline::{NODES, VALUE_SIZE};
 use crate::report::ETCD;
 
@@ -119,7 +119,7 @@ pub(super) fn keep(kind: &str, path: &Path, kept: &Path) -> Result<()> {
 }
 
 fn rank(kind: &str, file: &Value) -> Rank {
-    if kind == RUN {
+    if kind == RUN || kind == PGO_RUN {
         return rank_of_run(file);
     }
     let has_figures = file["rows"].as_array().is_none_or(|rows| !rows.is_empty());

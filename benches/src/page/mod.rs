@@ -54,11 +54,12 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         has_place
     });
     let report = files.get(RUN).map(|path| Report::load(path)).transpose()?;
+    let pgo = files.get(PGO_RUN).map(|path| Report::load(path)).transpose()?;
     let mut trials = BTreeMap::new();
-    for (name, path) in files.iter().filter(|(name, _)| *name != RUN) {
+    for (name, path) in files.iter().filter(|(name, _)| ![RUN, PGO_RUN].contains(&name.as_str())) {
         trials.insert(name.as_str(), Trial::load(path)?);
     }
-    let of_report = report.iter().map(|run| Origin::new(&run.started, &run.commit, &run.machine));
+    let of_report = report.iter().chain(&pgo).map(|run| Origin::new(&run.started, &run.commit, &run.machine));
     let head = of_report.chain(trials.values().map(Trial::origin)).next();
     let head = head.with_context(|| format!("{} has no results", args.from.display()))?;
     let profile = trials.get(PROFILE);
@@ -71,12 +72,16 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let of_run_goals = report.as_ref().map(|run| headline::goals(run, |clients| profile?.largest_parts(clients)));
     let of_run_goals = of_run_goals.unwrap_or_default();
     let of_trials = trials.iter().map(|(section, trial)| trial.in_overview(section));
-    let all_goals = of_trials.chain([overview::Entry { section: RUN, goals: &of_run_goals, is_disturbed: false }]);
+    let of_pgo_goals = pgo.as_ref().map(|run| headline::goals(run, |_| None)).unwrap_or_default();
+    let of_runs = [(RUN, &of_run_goals), (PGO_RUN, &of_pgo_goals)];
+    let all_goals =
+        of_trials.chain(of_runs.map(|(section, goals)| overview::Entry { section, goals, is_disturbed: false }));
     let mut sections = BTreeMap::from([(HEAD, Section::from([("origin", head.to_string())]))]);
     sections.entry(HEAD).or_default().extend(overview::overview(TEMPLATE, all_goals).map(|shown| ("overview", shown)));
     if let Some(report) = &report {
         sections.insert(RUN, of_run(report, &plots, &of_run_goals)?);
     }
+    sections.extend(pgo.map(|run| (PGO_RUN, tables_of_run(&run, &of_pgo_goals))));
     for (&name, trial) in &trials {
         sections.insert(name, of_trial(name, trial, &head, &plots)?);
     }
@@ -105,6 +110,8 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
 /// Section for a run of scenarios.
 const RUN: &str = "run";
+/// Section for such a run of the profile-guided build.
+const PGO_RUN: &str = crate::pgo::VARIANT;
 /// Section for the flame graphs.
 const PROFILE: &str = "flame";
 /// Section for writes that are proposed inside the leader's process.
@@ -121,7 +128,7 @@ const LARGEST: usize = 5;
 /// Texts for the placeholders of a section, by name.
 type Section = BTreeMap<&'static str, String>;
 
-fn of_run(report: &Report, plots: &Path, goals: &[Goal]) -> Result<Section> {
+fn tables_of_run(report: &Report, goals: &[Goal]) -> Section {
     let mut section = Section::new();
     section.insert("about", table::about(report).trim().to_owned());
     let figures = format!("{}\n{}", table::figures(report), versus::render(report));
@@ -129,6 +136,11 @@ fn of_run(report: &Report, plots: &Path, goals: &[Goal]) -> Result<Section> {
     if !goals.is_empty() {
         section.insert("targets", goals.iter().map(|goal| format!("- {goal}")).collect::<Vec<_>>().join("\n"));
     }
+    section
+}
+
+fn of_run(report: &Report, plots: &Path, goals: &[Goal]) -> Result<Section> {
+    let mut section = tables_of_run(report, goals);
     section.extend(headline::processors(report).map(|processors| ("processors", processors)));
     let pictures = plot::of_report(report);
     plot::save(plots, RUN, &pictures)?;
@@ -427,6 +439,19 @@ mod tests {
         for part in parts.iter().chain(&others) {
             assert!(TEMPLATE.contains(&format!("**{part}**")), "{part}");
         }
+    }
+
+    #[test]
+    fn a_profile_guided_run_stands_beside_the_usual_one() {
+        let (dir, docs) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut report = crate::report::tests::report();
+        report.save(dir.path()).unwrap();
+        report.commit += crate::pgo::MARK;
+        report.save(dir.path()).unwrap();
+        run(&Args { from: dir.path().to_owned(), docs: docs.path().to_owned(), readme: None }).unwrap();
+        let page = fs::read_to_string(docs.path().join(PAGE)).unwrap();
+        let (usual, guided) = page.split_once("## The profile-guided build").unwrap();
+        assert!(usual.contains("; commit abc\n") && guided.contains("; commit abc+pgo\n"), "{page}");
     }
 
     #[test]

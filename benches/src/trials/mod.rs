@@ -51,6 +51,7 @@ pub(crate) use self::timeline::Timeline;
 use crate::cluster::{Leadership, Observer};
 use crate::engine;
 use crate::machine;
+use crate::pgo;
 use crate::probe;
 use crate::run::Bench;
 use crate::scenario::{Load, Repetition, Settings, Traffic};
@@ -97,6 +98,34 @@ pub(crate) enum Command {
     Amplification(amplification::Args),
 }
 
+impl Command {
+    fn stage(&self) -> &Stage {
+        match self {
+            Command::Failover(args) => &args.stage,
+            Command::Flame(args) => &args.stage,
+            Command::Catchup(args) => &args.stage,
+            Command::Transfer(args) => &args.stage,
+            Command::Overload(args) => &args.stage,
+            Command::Stall(args) => &args.stage,
+            Command::Restart(args) => &args.stage,
+            Command::Saturation(args) => &args.stage,
+            Command::Reads(args) => &args.stage,
+            Command::Client(args) => &args.stage,
+            Command::Fleet(args) => &args.stage,
+            Command::Stages(args) => &args.stage,
+            Command::Payload(args) => &args.stage,
+            Command::Keys(args) => &args.stage,
+            Command::Log(args) => &args.stage,
+            Command::Space(args) => &args.stage,
+            Command::Nodes(args) => &args.stage,
+            Command::Groups(args) => &args.stage,
+            Command::Embedded(args) => &args.stage,
+            Command::Absence(args) => &args.stage,
+            Command::Amplification(args) => &args.stage,
+        }
+    }
+}
+
 /// Where a trial takes place.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Stage {
@@ -131,29 +160,7 @@ impl Stage {
 
 /// Runs a trial, prints and saves its outcome, and cleans up.
 pub(crate) fn run(command: &Command) -> Result<()> {
-    let stage = match command {
-        Command::Failover(args) => &args.stage,
-        Command::Flame(args) => &args.stage,
-        Command::Catchup(args) => &args.stage,
-        Command::Transfer(args) => &args.stage,
-        Command::Overload(args) => &args.stage,
-        Command::Stall(args) => &args.stage,
-        Command::Restart(args) => &args.stage,
-        Command::Saturation(args) => &args.stage,
-        Command::Reads(args) => &args.stage,
-        Command::Client(args) => &args.stage,
-        Command::Fleet(args) => &args.stage,
-        Command::Stages(args) => &args.stage,
-        Command::Payload(args) => &args.stage,
-        Command::Keys(args) => &args.stage,
-        Command::Log(args) => &args.stage,
-        Command::Space(args) => &args.stage,
-        Command::Nodes(args) => &args.stage,
-        Command::Groups(args) => &args.stage,
-        Command::Embedded(args) => &args.stage,
-        Command::Absence(args) => &args.stage,
-        Command::Amplification(args) => &args.stage,
-    };
+    let stage = command.stage();
     if stage.engine.is_some()
         && matches!(command, Command::Groups(_) | Command::Embedded(_) | Command::Absence(_) | Command::Log(_))
     {
@@ -220,6 +227,9 @@ pub(crate) fn run(command: &Command) -> Result<()> {
     }
     if let Some(engine) = &stage.engine {
         outcome.variant(engine);
+    }
+    if pgo::has_built(&stage.program) {
+        outcome.profile_guided();
     }
     let path = outcome.save(&stage.out)?;
     println!("{}\nevery value is in {}", outcome.render(), crate::shorten(&path).display());

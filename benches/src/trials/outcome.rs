@@ -16,6 +16,7 @@ use crate::figures::{FIGURES, Figure};
 use crate::goal::Goal;
 pub(crate) use crate::goal::short;
 use crate::machine::{self, Machine, timestamp};
+use crate::pgo;
 use crate::plot::{self, Axis, Chart, Series};
 use crate::scenario::Repetition;
 use crate::steal::Steal;
@@ -104,6 +105,12 @@ impl Outcome {
     /// replace those of the usual one.
     pub(crate) fn variant(&mut self, way: &str) {
         self.name = format!("{}-{way}", self.name);
+    }
+
+    /// Marks a trial whose nodes ran a profile-guided build.
+    pub(super) fn profile_guided(&mut self) {
+        self.commit += pgo::MARK;
+        self.variant(pgo::VARIANT);
     }
 
     /// Processors of the machine.

@@ -190,6 +190,23 @@ impl Nodes {
         self.dir.join(format!("node-{id}.{extension}"))
     }
 
+    /// Asks all nodes to end, and gives them some time for it.
+    fn shut_down(&mut self) {
+        for (&id, node) in &mut self.all {
+            let Some(process) = &mut node.process else { continue };
+            let (pid, begin) = (Pid::from_child(process), Instant::now());
+            let mut runs = || matches!(process.try_wait(), Ok(None));
+            if runs() && kill_process(pid, Signal::TERM).is_ok() {
+                while runs() && begin.elapsed() < GONE_WITHIN {
+                    std::thread::sleep(Duration::from_millis(10));
+                }
+            }
+            if runs() {
+                eprintln!("warning: node {id} does not shut down");
+            }
+        }
+    }
+
     fn node(&mut self, id: NodeId) -> Result<&mut Node> {
         self.all.get_mut(&id).with_context(|| format!("there is no node {id}"))
     }
@@ -197,6 +214,10 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
+        // An instrumented program only writes its counts if it ends by itself.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+            self.shut_down();
+        }
         for process in self.all.values_mut().filter_map(|node| node.process.as_mut()) {
             // It may have ended by itself.
             let _ = process.kill();

@@ -43,7 +43,9 @@ Exit codes:
 /// test `the_key_value_store_does_what_it_did`.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let [nodes, clients] = [raft_net::ALPN_NODE, raft_net::ALPN_CLIENT].map(String::from_utf8_lossy);
-    format!("{} (protocols {nodes} and {clients})", env!("CARGO_PKG_VERSION"))
+    // Set by `cargo xtask pgo`.
+    let build = option_env!("RAFT_NODE_BUILD").map(|kind| format!(", {kind}")).unwrap_or_default();
+    format!("{} (protocols {nodes} and {clients}){build}", env!("CARGO_PKG_VERSION"))
 });
 
 /// A node of a replicated key-value store, and the tools to talk to it.

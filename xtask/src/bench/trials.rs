@@ -11,7 +11,7 @@ use anyhow::{Result, bail};
 
 use super::link::Link;
 use super::needs;
-use crate::{signals, workspace};
+use crate::{pgo, signals, workspace};
 
 /// Flags that all trials have.
 #[derive(clap::Args)]
@@ -19,6 +19,9 @@ pub(super) struct Common {
     /// Keep the folder with data and logs of the nodes
     #[arg(long)]
     keep: bool,
+    /// Measure the profile-guided build of raft-node (`cargo xtask pgo`)
+    #[arg(long)]
+    pgo: bool,
     /// Compare with the JSON file of an earlier run of the same kind
     #[arg(long, value_name = "FILE", value_parser = file)]
     baseline: Option<PathBuf>,
@@ -35,7 +38,7 @@ fn file(text: &str) -> Result<PathBuf, String> {
 impl Common {
     /// No flags but further arguments for the load generator, separated by spaces.
     fn with(rest: &str) -> Common {
-        Common { keep: false, baseline: None, rest: rest.split_whitespace().map(str::to_owned).collect() }
+        Common { keep: false, pgo: false, baseline: None, rest: rest.split_whitespace().map(str::to_owned).collect() }
     }
 }
 
@@ -364,6 +367,10 @@ impl Trial {
 
     /// Looks for what it needs of the machine, and installs it where that is possible.
     pub(super) fn prepare(&self) -> Result<()> {
+        let has_no_node = matches!(self, Trial::Log { .. } | Trial::Space { .. } | Trial::Flame { library: true, .. });
+        if self.parts().1.pgo && (has_no_node || self.is_example()) {
+            bail!("--pgo means nothing for this trial: it measures the library, not the program raft-node");
+        }
         needs::ensure_room(&workspace::target_dir(), self.room())?;
         match self {
             Trial::Flame { .. } => needs::ensure_perf(),
@@ -390,6 +397,9 @@ impl Trial {
     pub(super) fn run(&self) -> Result<()> {
         if self.is_example() {
             build_example()?;
+        }
+        if self.parts().1.pgo {
+            pgo::build(|| Ok(()))?;
         }
         let mut command = self.command();
         if let Trial::Flame { library: true, .. } = self {

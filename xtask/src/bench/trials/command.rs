@@ -3,14 +3,14 @@
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::{EXAMPLE, Trial};
-use crate::bench::numbers;
+use super::{Common, EXAMPLE, Trial};
+use crate::bench::{numbers, program};
 use crate::workspace;
 
 impl Trial {
-    /// The one place that knows the flags of the load generator's trials.
-    pub(super) fn command(&self) -> Command {
-        let (name, common, flags) = match self {
+    /// Its name for the load generator, the flags that all trials have, and its own.
+    pub(super) fn parts(&self) -> (&'static str, &Common, Vec<(&'static str, String)>) {
+        match self {
             Trial::Failover { kills, mode, common } => {
                 ("failover", common, vec![("--kills", kills.to_string()), ("--mode", mode.clone())])
             }
@@ -50,10 +50,15 @@ impl Trial {
                 let sizes = [("--gib", gib.to_string()), ("--repetitions", repetitions.to_string())];
                 ("absence", common, sizes.into_iter().chain([("--example", example())]).collect())
             }
-        };
+        }
+    }
+
+    /// The command that runs it.
+    pub(super) fn command(&self) -> Command {
+        let (name, common, flags) = self.parts();
         let (binaries, output) = (workspace::target_dir().join("release"), workspace::target_dir().join("bench"));
         let mut command = self.link().command(&binaries.join("raft-load"));
-        command.current_dir(workspace::root()).arg(name).arg("--program").arg(binaries.join("raft-node"));
+        command.current_dir(workspace::root()).arg(name).arg("--program").arg(program(common.pgo));
         // A folder for each trial: one that fails leaves its logs there.
         let number = COMMANDS.fetch_add(1, Ordering::Relaxed);
         command
@@ -124,6 +129,17 @@ mod tests {
         assert!(shown(&["flame", "--clients", "1,64"]).ends_with(" --clients 1,64 --seconds 10"));
         assert!(shown(&["reads", "--clients", "1,64"]).ends_with(" --clients 1,64"));
         assert!(shown(&["keys"]).ends_with(" --clients 256 --seconds 20 --repetitions 2"));
+    }
+
+    #[test]
+    fn the_profile_guided_build_is_measured_on_request_where_it_takes_part() {
+        let trial = |line: &str| Cli::try_parse_from(line.split(' ')).expect("valid flags").trial;
+        assert!(workspace::show(&trial("bench reads").command()).contains("release/raft-node"));
+        assert!(workspace::show(&trial("bench reads --pgo").command()).contains("pgo/raft-node"));
+        for name in ["embedded", "log", "flame --library"] {
+            let error = trial(&format!("bench {name} --pgo")).prepare().expect_err(name).to_string();
+            assert!(error.starts_with("--pgo means nothing"), "{error}");
+        }
     }
 
     #[test]

@@ -1,0 +1,118 @@
+//! The loads from which the compiler learns. Code that none of them runs is compiled to be small instead of fast.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::report::Task;
+use crate::{signals, workspace};
+
+/// Trials of the load generator, each with the weight of its counts.
+///
+/// A lone client makes a hundredth of the requests of many. Without its weight, the code that sleeps and wakes would
+/// count as lukewarm, though it decides the latency.
+pub(super) const LESSONS: [(u32, &str); 13] = [
+    (20, "payload --clients 1 --sizes 32,512 --repetitions 3"),
+    (5, "reads --clients 1,8 --seconds 0.3 --repetitions 2"),
+    (5, "client --tasks 1,8 --seconds 0.3 --repetitions 2"),
+    (1, "reads --clients 200 --seconds 0.3 --repetitions 2"),
+    (1, "client --tasks 200 --seconds 0.3 --repetitions 2"),
+    (2, "client --tasks 1,50 --seconds 0.5 --repetitions 2 --only delete+cas;scans"),
+    (1, "reads --clients 50 --keys 300000 --seconds 0.3 --repetitions 2"),
+    (2, "payload --clients 50 --sizes 32,512,8192,65536 --repetitions 2"),
+    (2, "payload --clients 1,50 --sizes 512 --repetitions 3 --engine rocksdb"),
+    (5, "fleet --clients 50 --repetitions 1"),
+    (1, "catchup --gib 0.1 --rate 500 --quiet 1"),
+    (1, "catchup --gib 0.1 --rate 500 --quiet 1 --mode behind"),
+    (1, "restart --logs 200000x64 --times 1"),
+];
+/// How often a lesson is tried: a busy machine may cause an election, which fails a trial.
+const ATTEMPTS: u32 = 3;
+
+/// What the nodes of one lesson have counted.
+#[derive(Debug)]
+pub(super) struct Counts {
+    pub(super) weight: u32,
+    /// Holds nothing else.
+    pub(super) dir: PathBuf,
+}
+
+/// Gives all lessons to clusters of an instrumented `program`. Whatever is in `dir` is replaced.
+pub(super) fn run(program: &Path, dir: &Path) -> Result<Vec<Counts>> {
+    let load_generator = workspace::target_dir().join("release").join("raft-load");
+    let (mut all, mut task) = (Vec::new(), Task::bar("pgo: loading clusters", LESSONS.len() as u64));
+    for (number, (weight, lesson)) in (1..).zip(LESSONS) {
+        let trial = || {
+            let mut command = Command::new(&load_generator);
+            command.args(lesson.split(' ')).arg("--program").arg(program);
+            command
+        };
+        all.push(Counts { weight, dir: teach(trial, &dir.join(number.to_string()))? });
+        task.progress(number, LESSONS.len() as u64);
+    }
+    task.finish("done");
+    Ok(all)
+}
+
+/// Runs a trial until it succeeds, and returns the folder with the counts of that attempt.
+fn teach(trial: impl Fn() -> Command, dir: &Path) -> Result<PathBuf> {
+    for _ in 1..ATTEMPTS {
+        let outcome = attempt(trial(), dir);
+        if outcome.is_ok() || signals::stop_requested() {
+            return outcome;
+        }
+    }
+    attempt(trial(), dir)
+}
+
+fn attempt(mut trial: Command, dir: &Path) -> Result<PathBuf> {
+    let (counts, log) = (dir.join("counts"), dir.join("log"));
+    let prepare = || {
+        if dir.exists() {
+            fs::remove_dir_all(dir)?;
+        }
+        fs::create_dir_all(&counts)?;
+        File::create(&log)
+    };
+    let output = prepare().with_context(|| format!("cannot prepare {}", dir.display()))?;
+    trial.arg("--dir").arg(dir.join("cluster")).arg("--out").arg(dir).stdout(output.try_clone()?).stderr(output);
+    // With `%m`, each process adds its counts to the same file when it ends.
+    let status = signals::supervise(trial.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
+    let (shown, log) = (workspace::show(&trial), workspace::shorten(&log));
+    ensure!(!signals::stop_requested(), "interrupted");
+    ensure!(status.success(), "`{shown}` failed ({status}); its output is in {log}");
+    let mut files = fs::read_dir(&counts)?.flatten();
+    ensure!(files.any(|file| file.metadata().is_ok_and(|file| file.len() > 0)), "`{shown}` has left no counts");
+    Ok(counts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Teaches with a script in place of the load generator. `$0` is a file that outlasts an attempt.
+    fn counts_of(script: &str) -> Result<String> {
+        let dir = tempfile::tempdir()?;
+        let trial = || {
+            let mut command = Command::new("sh");
+            command.args(["-c", script]).arg(dir.path().join("tried"));
+            command
+        };
+        Ok(fs::read_to_string(teach(trial, &dir.path().join("lesson"))?.join("%m.profraw"))?)
+    }
+
+    #[test]
+    fn a_failed_lesson_is_given_again_and_counts_once() {
+        let script = r#"echo x >> "$LLVM_PROFILE_FILE"; test -e "$0" || { touch "$0"; exit 1; }"#;
+        assert_eq!(counts_of(script).unwrap(), "x\n");
+    }
+
+    #[test]
+    fn a_lesson_that_keeps_failing_or_counts_nothing_is_an_error() {
+        let error = |script| counts_of(script).unwrap_err().to_string();
+        assert!(error(r#"echo x > "$LLVM_PROFILE_FILE"; exit 1"#).ends_with("lesson/log"));
+        assert!(error(r#"touch "$LLVM_PROFILE_FILE""#).ends_with("has left no counts"));
+    }
+}
