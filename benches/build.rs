@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// Paths that go into the load generator, the benchmarks and the programs that they measure.
-const SOURCES: [&str; 14] = [
+const SOURCES: [&str; 16] = [
     "../Cargo.lock",
     "../Cargo.toml",
     "../raft-core/Cargo.toml",
@@ -17,6 +17,8 @@ const SOURCES: [&str; 14] = [
     "../raft-node/src",
     "../raft-storage/Cargo.toml",
     "../raft-storage/src",
+    "../xtask/src/pgo",
+    "../xtask/src/pgo.rs",
     "Cargo.toml",
     "benches",
     "src",

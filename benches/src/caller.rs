@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 use raft_node::Consistency;
-use raft_node::client::{Client, Error};
+use raft_node::client::{CasOutcome, Client, Error};
 use tokio::sync::mpsc;
 
 use crate::lines::Line;
@@ -85,12 +85,16 @@ impl Shared {
             Call::Put | Call::PutWithoutSession => client.put(key, value).await.map(|_| true),
             Call::Get => client.get(key, Consistency::Linearizable).await.map(|value| value.is_some()),
             Call::Scan => {
-                client.scan(key, None, 10, Consistency::Linearizable).await.map(|page| !page.items.is_empty())
+                // Every other one names an end, behind all keys.
+                let end = key.last().filter(|digit| *digit % 2 == 0).map(|_| &[u8::MAX][..]);
+                client.scan(key, end, 10, Consistency::Linearizable).await.map(|page| !page.items.is_empty())
             }
-            Call::DeleteAndCas => {
-                // Also after a delete that has timed out: later gets expect the key. Another task may be quicker.
-                let deleted = client.delete(key).await;
-                client.cas(key, 0, value).await.and(deleted).map(|_| true)
+            Call::CasCasDelete => {
+                let key = [&[b'a'; 32], key].concat();
+                let (CasOutcome::Written { revision } | CasOutcome::Mismatch { current: revision }) =
+                    client.cas(&key, 0, value).await?;
+                client.cas(&key, revision, value).await?;
+                client.delete(&key).await.map(|_| true)
             }
         }
     }

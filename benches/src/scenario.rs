@@ -64,8 +64,8 @@ pub(crate) enum Call {
     Get,
     /// Scans ten keys, by ReadIndex.
     Scan,
-    /// Deletes a key, and creates it again by a compare-and-swap: two writes.
-    DeleteAndCas,
+    /// Three writes to a key of 50 bytes: compare-and-swaps create and change it, and then it is deleted.
+    CasCasDelete,
 }
 
 /// Nodes that get the requests.

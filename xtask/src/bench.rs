@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
+pub(crate) use self::needs::ensure_room;
 use self::rival::Rival;
 use self::steps::{Omission, Step};
 use self::trials::Trial;

@@ -12,10 +12,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Instant;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::report::human;
-use crate::{bench, setup, workspace};
+use crate::{bench, setup, signals, workspace};
+
+/// GiB that the two builds and the training take on the disk.
+const ROOM: f64 = 6.0;
 
 /// Builds the fastest raft-node, for deployment: with profile-guided optimisation.
 ///
@@ -45,6 +48,8 @@ fn dir() -> PathBuf {
 /// Brings the [`program`] up to date. `build_load_generator` is called if there has to be a training.
 pub(crate) fn build(build_load_generator: impl FnOnce() -> Result<()>) -> Result<()> {
     let (started, dir, profdata) = (Instant::now(), dir(), llvm::Profdata::find_or_install()?);
+    let _lock = workspace::lock(&dir, "pgo: waiting for another build")?;
+    bench::ensure_room(&dir, ROOM)?;
     eprintln!("pgo: 1 of 3: a program that counts what it does");
     let instrumented = compile("instrumented", &["-Cprofile-generate".to_owned()])?;
     eprintln!("pgo: 2 of 3: the profile");
@@ -98,11 +103,13 @@ fn compile(kind: &str, flags: &[String]) -> Result<PathBuf> {
     command.arg(dir().join("build")).arg("--target").arg(workspace::rustc_says("host")?);
     add_flags(command.env("RAFT_NODE_BUILD", kind), flags, |name| std::env::var(name).ok());
     let messages = workspace::messages(&mut command)?;
+    ensure!(!signals::stop_requested(), "interrupted");
     let program = messages.iter().find_map(|message| message["executable"].as_str());
     program.map(PathBuf::from).context("cargo names no program")
 }
 
 /// Adds to the compiler's flags. Cargo takes them from one place only: the first of two variables, or its configuration.
+/// There the tables `target` add up, and replace `build.rustflags`, as that of this project does on x86-64.
 fn add_flags(cargo: &mut Command, flags: &[String], variable: impl Fn(&str) -> Option<String>) {
     const ENCODED: &str = "CARGO_ENCODED_RUSTFLAGS";
     const SEPARATOR: &str = "\x1f";
@@ -118,8 +125,6 @@ fn add_flags(cargo: &mut Command, flags: &[String], variable: impl Fn(&str) -> O
 
 #[cfg(test)]
 mod tests {
-    use anyhow::ensure;
-
     use super::*;
 
     #[test]

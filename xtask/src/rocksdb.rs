@@ -5,7 +5,7 @@
 //! `.cargo/config.toml`, never committed) tells the build script of `librocksdb-sys` where it is. Every cargo call in this clone
 //! then uses it, through xtask or not. Without that file a plain `cargo build` compiles RocksDB itself; nothing else changes.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
@@ -107,7 +107,7 @@ impl Entry {
 
     /// Compiles the library, unless another setup on this machine does it right now: then waits for that one.
     fn build(&self) -> Result<()> {
-        let lock = self.lock()?;
+        let lock = workspace::lock(&self.dir, "RocksDB: waiting for another setup on this machine that compiles it")?;
         if self.library().is_file() {
             return Ok(());
         }
@@ -124,24 +124,6 @@ impl Entry {
         }
         drop(lock);
         Ok(())
-    }
-
-    /// The lock belongs to the open file: whatever ends its owner releases it, so it can never be stale.
-    fn lock(&self) -> Result<File> {
-        let path = self.dir.join("lock");
-        let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
-        match file.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let task = Task::spinner("RocksDB: waiting for another setup on this machine that compiles it");
-                file.lock().with_context(|| format!("cannot lock {}", path.display()))?;
-                task.finish("it is done");
-            }
-            Err(TryLockError::Error(error)) => {
-                return Err(error).with_context(|| format!("cannot lock {}", path.display()));
-            }
-        }
-        Ok(file)
     }
 
     fn compile(&self, target: &Path) -> Result<()> {

@@ -1,9 +1,12 @@
 //! Where things are, and how to call cargo.
 
+use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
+
+use crate::report::Task;
 
 /// The root of the workspace. `cargo xtask` may be called from any folder below it.
 pub(crate) fn root() -> PathBuf {
@@ -26,6 +29,27 @@ pub(crate) fn target_dir() -> PathBuf {
             profile.and_then(Path::parent).map_or_else(|| root().join("target"), Path::to_path_buf)
         }
     }
+}
+
+/// Locks a folder, which is created if need be. Shows `waiting` while another process has it.
+///
+/// The lock belongs to the open file: whatever ends its owner releases it, so it can never be stale.
+pub(crate) fn lock(dir: &Path, waiting: &str) -> Result<File> {
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let path = dir.join("lock");
+    let file = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
+    match file.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => {
+            let task = Task::spinner(waiting);
+            file.lock().with_context(|| format!("cannot lock {}", path.display()))?;
+            task.finish("it is done");
+        }
+        Err(TryLockError::Error(error)) => {
+            return Err(error).with_context(|| format!("cannot lock {}", path.display()));
+        }
+    }
+    Ok(file)
 }
 
 /// The C++ compiler, which may be named with its first arguments, as `ccache g++` is.

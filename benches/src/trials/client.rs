@@ -36,7 +36,7 @@ const KINDS: [Kind; 8] = [
     Kind { name: "puts, many clients", traffic: Traffic::Calls(Call::Put), is_spread: true, beside: 0 },
     Kind { name: "gets, load generator", traffic: GETS, is_spread: false, beside: 4 },
     Kind { name: "gets", traffic: Traffic::Calls(Call::Get), is_spread: false, beside: 4 },
-    Kind { name: "delete+cas", traffic: Traffic::Calls(Call::DeleteAndCas), is_spread: false, beside: 0 },
+    Kind { name: "cas+cas+delete", traffic: Traffic::Calls(Call::CasCasDelete), is_spread: false, beside: 0 },
     Kind { name: "scans", traffic: Traffic::Calls(Call::Scan), is_spread: false, beside: 4 },
 ];
 /// So many of the [`KINDS`] are measured unless others are named. The rest would change the cost of these: after

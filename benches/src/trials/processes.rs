@@ -139,6 +139,7 @@ impl Nodes {
     /// `kill -9`; returns when the process is gone. Other tasks go on meanwhile.
     pub(crate) async fn kill(&mut self, id: NodeId) -> Result<()> {
         let mut child = self.node(id)?.process.take().with_context(|| format!("node {id} does not run"))?;
+        save_counts(&mut child);
         child.kill()?;
         let begin = Instant::now();
         while child.try_wait()?.is_none() {
@@ -190,23 +191,6 @@ impl Nodes {
         self.dir.join(format!("node-{id}.{extension}"))
     }
 
-    /// Asks all nodes to end, and gives them some time for it.
-    fn shut_down(&mut self) {
-        for (&id, node) in &mut self.all {
-            let Some(process) = &mut node.process else { continue };
-            let (pid, begin) = (Pid::from_child(process), Instant::now());
-            let mut runs = || matches!(process.try_wait(), Ok(None));
-            if runs() && kill_process(pid, Signal::TERM).is_ok() {
-                while runs() && begin.elapsed() < GONE_WITHIN {
-                    std::thread::sleep(Duration::from_millis(10));
-                }
-            }
-            if runs() {
-                eprintln!("warning: node {id} does not shut down");
-            }
-        }
-    }
-
     fn node(&mut self, id: NodeId) -> Result<&mut Node> {
         self.all.get_mut(&id).with_context(|| format!("there is no node {id}"))
     }
@@ -214,14 +198,23 @@ impl Nodes {
 
 impl Drop for Nodes {
     fn drop(&mut self) {
-        // An instrumented program only writes its counts if it ends by itself.
-        if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
-            self.shut_down();
-        }
         for process in self.all.values_mut().filter_map(|node| node.process.as_mut()) {
+            save_counts(process);
             // It may have ended by itself.
             let _ = process.kill();
             let _ = process.wait();
+        }
+    }
+}
+
+/// In a training (`cargo xtask pgo`), gives a node time to shut down before it is killed: only then does it write its
+/// counts.
+fn save_counts(process: &mut Child) {
+    let (pid, begin) = (Pid::from_child(process), Instant::now());
+    let mut runs = || matches!(process.try_wait(), Ok(None));
+    if std::env::var_os("LLVM_PROFILE_FILE").is_some() && runs() && kill_process(pid, Signal::TERM).is_ok() {
+        while runs() && begin.elapsed() < GONE_WITHIN {
+            std::thread::sleep(Duration::from_millis(10));
         }
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn ensure_strace() -> Result<()> {
 /// # Errors
 ///
 /// When there is less.
-pub(super) fn ensure_room(dir: &Path, gib: f64) -> Result<()> {
+pub(crate) fn ensure_room(dir: &Path, gib: f64) -> Result<()> {
     let free = dir.ancestors().find(|dir| dir.exists()).and_then(free_gib);
     match free.filter(|free| *free < gib) {
         Some(free) => bail!("{gib:.1} GiB are needed on the disk of {}, and {free:.1} are free", dir.display()),

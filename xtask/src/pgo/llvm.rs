@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use super::training::Counts;
-use crate::{prerequisites, workspace};
+use crate::{prerequisites, signals, workspace};
 
 /// The program, of the same major version of LLVM as the compiler: the format of the counts changes with it.
 pub(super) struct Profdata(PathBuf);
@@ -28,6 +28,7 @@ impl Profdata {
         if find().is_none()
             && let Err(error) = prerequisites::ensure_programs(&[&of_debian], &format!("llvm-{major}"), "")
         {
+            ensure!(!signals::stop_requested(), "interrupted");
             eprintln!("note: {error:#}\ntrying rustup's instead");
             workspace::run(Command::new("rustup").args(["component", "add", "llvm-tools"])).with_context(missing)?;
         }

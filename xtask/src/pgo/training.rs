@@ -9,25 +9,11 @@ use anyhow::{Context, Result, ensure};
 use crate::report::Task;
 use crate::{signals, workspace};
 
-/// Trials of the load generator, each with the weight of its counts.
+/// Trials of the load generator, one in each line, after the weight of its counts.
 ///
 /// A lone client makes a hundredth of the requests of many. Without its weight, the code that sleeps and wakes would
 /// count as lukewarm, though it decides the latency.
-pub(super) const LESSONS: [(u32, &str); 13] = [
-    (20, "payload --clients 1 --sizes 32,512 --repetitions 3"),
-    (5, "reads --clients 1,8 --seconds 0.3 --repetitions 2"),
-    (5, "client --tasks 1,8 --seconds 0.3 --repetitions 2"),
-    (1, "reads --clients 200 --seconds 0.3 --repetitions 2"),
-    (1, "client --tasks 200 --seconds 0.3 --repetitions 2"),
-    (2, "client --tasks 1,50 --seconds 0.5 --repetitions 2 --only delete+cas;scans"),
-    (1, "reads --clients 50 --keys 300000 --seconds 0.3 --repetitions 2"),
-    (2, "payload --clients 50 --sizes 32,512,8192,65536 --repetitions 2"),
-    (2, "payload --clients 1,50 --sizes 512 --repetitions 3 --engine rocksdb"),
-    (5, "fleet --clients 50 --repetitions 1"),
-    (1, "catchup --gib 0.1 --rate 500 --quiet 1"),
-    (1, "catchup --gib 0.1 --rate 500 --quiet 1 --mode behind"),
-    (1, "restart --logs 200000x64 --times 1"),
-];
+pub(super) const LESSONS: &str = include_str!("lessons.txt");
 /// How often a lesson is tried: a busy machine may cause an election, which fails a trial.
 const ATTEMPTS: u32 = 3;
 
@@ -42,15 +28,17 @@ pub(super) struct Counts {
 /// Gives all lessons to clusters of an instrumented `program`. Whatever is in `dir` is replaced.
 pub(super) fn run(program: &Path, dir: &Path) -> Result<Vec<Counts>> {
     let load_generator = workspace::target_dir().join("release").join("raft-load");
-    let (mut all, mut task) = (Vec::new(), Task::bar("pgo: loading clusters", LESSONS.len() as u64));
-    for (number, (weight, lesson)) in (1..).zip(LESSONS) {
+    let total = LESSONS.lines().count() as u64;
+    let (mut all, mut task) = (Vec::new(), Task::bar("pgo: loading clusters", total));
+    for (number, line) in (1..).zip(LESSONS.lines()) {
+        let (weight, lesson) = line.split_once(' ').context("a lesson without a weight")?;
         let trial = || {
             let mut command = Command::new(&load_generator);
             command.args(lesson.split(' ')).arg("--program").arg(program);
             command
         };
-        all.push(Counts { weight, dir: teach(trial, &dir.join(number.to_string()))? });
-        task.progress(number, LESSONS.len() as u64);
+        all.push(Counts { weight: weight.parse()?, dir: teach(trial, &dir.join(number.to_string()))? });
+        task.progress(number, total);
     }
     task.finish("done");
     Ok(all)
@@ -78,13 +66,13 @@ fn attempt(mut trial: Command, dir: &Path) -> Result<PathBuf> {
     };
     let output = prepare().with_context(|| format!("cannot prepare {}", dir.display()))?;
     trial.arg("--dir").arg(dir.join("cluster")).arg("--out").arg(dir).stdout(output.try_clone()?).stderr(output);
-    // With `%m`, each process adds its counts to the same file when it ends.
-    let status = signals::supervise(trial.env("LLVM_PROFILE_FILE", counts.join("%m.profraw")))?;
+    // With `%p`, each process creates a file when it starts, and fills it if it ends by itself.
+    let status = signals::supervise(trial.env("LLVM_PROFILE_FILE", counts.join("%p.profraw")))?;
     let (shown, log) = (workspace::show(&trial), workspace::shorten(&log));
     ensure!(!signals::stop_requested(), "interrupted");
     ensure!(status.success(), "`{shown}` failed ({status}); its output is in {log}");
-    let mut files = fs::read_dir(&counts)?.flatten();
-    ensure!(files.any(|file| file.metadata().is_ok_and(|file| file.len() > 0)), "`{shown}` has left no counts");
+    let sizes = fs::read_dir(&counts)?.map(|file| file.and_then(|file| file.metadata()).map_or(0, |file| file.len()));
+    ensure!(sizes.min().is_some_and(|least| least > 0), "a node of `{shown}` has left no counts");
     Ok(counts)
 }
 
@@ -100,7 +88,7 @@ mod tests {
             command.args(["-c", script]).arg(dir.path().join("tried"));
             command
         };
-        Ok(fs::read_to_string(teach(trial, &dir.path().join("lesson"))?.join("%m.profraw"))?)
+        Ok(fs::read_to_string(teach(trial, &dir.path().join("lesson"))?.join("%p.profraw"))?)
     }
 
     #[test]
@@ -113,6 +101,9 @@ mod tests {
     fn a_lesson_that_keeps_failing_or_counts_nothing_is_an_error() {
         let error = |script| counts_of(script).unwrap_err().to_string();
         assert!(error(r#"echo x > "$LLVM_PROFILE_FILE"; exit 1"#).ends_with("lesson/log"));
-        assert!(error(r#"touch "$LLVM_PROFILE_FILE""#).ends_with("has left no counts"));
+        assert!(error("true").ends_with("has left no counts"));
+        assert!(
+            error(r#"echo x > "$LLVM_PROFILE_FILE"; touch "$LLVM_PROFILE_FILE.2""#).ends_with("has left no counts")
+        );
     }
 }
