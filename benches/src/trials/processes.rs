@@ -212,7 +212,7 @@ impl Drop for Nodes {
 fn save_counts(process: &mut Child) {
     let (pid, begin) = (Pid::from_child(process), Instant::now());
     let mut runs = || matches!(process.try_wait(), Ok(None));
-    if std::env::var_os("LLVM_PROFILE_FILE").is_some() && runs() && kill_process(pid, Signal::TERM).is_ok() {
+    if std::env::var_os("RAFT_LOAD_TRAINING").is_some() && runs() && kill_process(pid, Signal::TERM).is_ok() {
         while runs() && begin.elapsed() < GONE_WITHIN {
             std::thread::sleep(Duration::from_millis(10));
         }

@@ -47,9 +47,9 @@ pub(super) fn run(program: &Path, dir: &Path) -> Result<Vec<Counts>> {
 /// Runs a trial until it succeeds, and returns the folder with the counts of that attempt.
 fn teach(trial: impl Fn() -> Command, dir: &Path) -> Result<PathBuf> {
     for _ in 1..ATTEMPTS {
-        let outcome = attempt(trial(), dir);
-        if outcome.is_ok() || signals::stop_requested() {
-            return outcome;
+        match attempt(trial(), dir) {
+            Err(error) if !signals::stop_requested() => eprintln!("warning: {error:#}; trying again"),
+            outcome => return outcome,
         }
     }
     attempt(trial(), dir)
@@ -66,6 +66,8 @@ fn attempt(mut trial: Command, dir: &Path) -> Result<PathBuf> {
     };
     let output = prepare().with_context(|| format!("cannot prepare {}", dir.display()))?;
     trial.arg("--dir").arg(dir.join("cluster")).arg("--out").arg(dir).stdout(output.try_clone()?).stderr(output);
+    // Tells the load generator to shut nodes down where it would kill them.
+    trial.env("RAFT_LOAD_TRAINING", "1");
     // With `%p`, each process creates a file when it starts, and fills it if it ends by itself.
     let status = signals::supervise(trial.env("LLVM_PROFILE_FILE", counts.join("%p.profraw")))?;
     let (shown, log) = (workspace::show(&trial), workspace::shorten(&log));
