@@ -96,6 +96,15 @@ impl RateLimit {
     }
 }
 
+impl Progress {
+    /// Whether this follower has been throttled lately.
+    #[inline]
+    pub(crate) fn was_throttled(&self, now: Instant) -> bool {
+        // While a slow link drains, nothing is sent for longer than that.
+        self.congestion.is_some() || now.since(self.held_until) < LAPSES_AFTER
+    }
+}
+
 impl Raft {
     /// Suspends [`Config::catch_up_bytes_per_second`](crate::Config::catch_up_bytes_per_second), or puts it in force
     /// again. For drivers that know when no client can be disturbed.
@@ -168,18 +177,11 @@ impl Raft {
         let most = self.config.max_append_bytes;
         // The first append to a follower that will have to wait is as small as the others.
         let will_wait = || progress.next_index <= self.log.commit && self.must_wait(progress);
-        if self.has_waited(progress) || will_wait() {
+        if progress.was_throttled(self.now) || will_wait() {
             let rate = progress.congestion.as_ref().map_or(self.highest_rate(progress), |congestion| congestion.rate());
             return append_bytes(rate, self.config.catch_up_bytes_per_second).min(most).max(1);
         }
         most
-    }
-
-    /// Whether this follower has been throttled lately.
-    #[inline]
-    fn has_waited(&self, progress: &Progress) -> bool {
-        // While a slow link drains, nothing is sent for longer than that.
-        progress.congestion.is_some() || self.now.since(progress.held_until) < LAPSES_AFTER
     }
 
     /// Whether this follower lacks so much that it is throttled, and nothing waits for it.
@@ -191,8 +193,11 @@ impl Raft {
         }
         let (uncommitted, _) = self.log.backlog();
         let (lacks, _) = self.log.bytes_after(progress.next_index.prev());
-        let part =
-            if self.has_waited(progress) || progress.rate_limit.rate().is_some() { SMALL_PART } else { GOOD_PART };
+        let part = if progress.was_throttled(self.now) || progress.rate_limit.rate().is_some() {
+            SMALL_PART
+        } else {
+            GOOD_PART
+        };
         lacks.saturating_sub(uncommitted) > self.config.max_cached_bytes / part
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::thrift::Thrift;
 use crate::types::{Instant, NodeId};
 
 /// Settings of one [`Raft`](crate::Raft). [`Config::new`] gives the defaults; change the fields you care about.
@@ -38,6 +39,9 @@ pub struct Config {
     /// answered. Waiting that does not make commits quicker is seldom tried again. Commands never wait for longer than
     /// a heartbeat interval.
     pub batch_delay: Duration,
+    /// New entries go at once only to the quickest majority, and to the other voters a little later: see [`Thrift`].
+    /// `None`, the default: to all at once.
+    pub thrift: Option<Thrift>,
     /// Ask before raising the term, so that a server that cannot win does no harm (thesis, section 9.6).
     pub pre_vote: bool,
     /// A leader that hears no majority for an election timeout steps down (thesis, section 6.2). Without that, a leader
@@ -148,6 +152,7 @@ impl Config {
             align_heartbeats: false,
             commit_notification_delay: Duration::ZERO,
             batch_delay: Duration::ZERO,
+            thrift: None,
             pre_vote: true,
             check_quorum: true,
             no_op_on_election: true,

@@ -61,6 +61,8 @@ mod gathering;
 mod lane;
 mod ports;
 mod rivals;
+mod strategies;
+mod trials;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -318,6 +320,7 @@ impl<P, R> Driver<P, R> {
     /// If there was, call it again, until there is nothing: another turn may find more, because entries that were
     /// handed out make room for the next ones. `now` must have been read after everything was taken in.
     pub fn turn(&mut self, now: Instant, ports: &mut impl Ports<Proposer = P, Reader = R>) -> bool {
+        self.core.suspend_thrift(self.gathering.strategies.suspends_thrift(&self.core));
         if !self.gathering.goes_on(now, self.proposals.len(), &self.core) {
             self.propose_queued(now);
         }

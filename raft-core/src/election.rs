@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use rand::Rng;
+
 use crate::io::{Event, StepDownReason, WakeReason};
 use crate::message::{Envelope, Message, VoteReply, VoteRequest};
 use crate::raft::Raft;
@@ -215,13 +217,35 @@ impl Raft {
             // again.
             && !self.quiesced
             && self.is_up_to_date(request);
-        // Answering changes nothing here, not even the timer: it is not a vote.
+        if self.thrift().is_some() && term == self.hard_state.current_term && !self.is_up_to_date(request) {
+            self.stand_early(from);
+        }
+        // Answering does not restart the timer: it is not a vote.
         let election = term.next().unwrap_or(term);
         self.send(from, Message::PreVoteReply(VoteReply { election, granted }));
         // But the request shows that a server misses the leader: wake up. That server may have been removed, and not
         // know it.
         self.rouse(WakeReason::Message);
         self.tell_removed(from, term, request.last_log);
+    }
+
+    /// The `other` server misses the leader, but lacks entries that this one has, as a [spare](crate::thrift) does. It may not win, so
+    /// this one stands as soon as it misses the leader, too, and does not wait for the rest of its random timeout.
+    ///
+    /// If the leader lives, its next message restarts the timer. A newer term puts the timer back.
+    fn stand_early(&mut self, other: NodeId) {
+        if !matches!(self.role, RoleState::Follower) || self.leader.is_none() || self.quiesced {
+            return;
+        }
+        let misses_at = self.now.max(self.leader_heard_at + self.config.election_timeout);
+        // Further voters may do the same. They must not split the votes.
+        let is_rival = |id: &NodeId| ![Some(self.config.id), Some(other), self.leader].contains(&Some(*id));
+        let voters = self.memberships.voters();
+        let has_rivals = voters.incoming.iter().chain(voters.outgoing).any(is_rival);
+        let most = if has_rivals { (Instant(0) + self.config.election_timeout / 4).0 } else { 0 };
+        let wait = self.rng.random_range(0..=most);
+        self.drawn_election_at.get_or_insert(self.election_at);
+        self.election_at = self.election_at.min(Instant(misses_at.0.saturating_add(wait)));
     }
 
     pub(crate) fn on_request_vote(&mut self, from: NodeId, term: Term, request: VoteRequest) {

@@ -125,6 +125,7 @@ impl Raft {
     pub(crate) fn on_read_index(&mut self, from: NodeId, request: ReadIndex) {
         if self.is_leader() {
             self.rouse(WakeReason::Message);
+            self.note_reader(from);
         }
         let RoleState::Leader(leader) = &mut self.role else { return };
         let arrived = &mut leader.reads.arrived;

@@ -28,6 +28,8 @@ impl Raft {
             others_suffice: false,
             held_until: Instant::NEVER,
             throttle_suspended: false,
+            deferred_until: Instant::NEVER,
+            thrift_suspended: false,
             transfer,
             lease_void,
             news_at,
@@ -109,6 +111,9 @@ impl Raft {
         self.advance_membership();
         self.begin_read_round();
         self.go_on_with_transfer();
+        if let Some(thrift) = self.thrift() {
+            self.defer_appends(thrift);
+        }
         if self.lacks_something() {
             self.with_each_progress(Raft::replicate);
         }
@@ -157,7 +162,7 @@ impl Raft {
     }
 
     /// Sends whatever the follower lacks and the window allows. While probing, that may be an append without entries.
-    fn replicate(&mut self, peer: NodeId, progress: &mut Progress) {
+    pub(crate) fn replicate(&mut self, peer: NodeId, progress: &mut Progress) {
         while progress.has_room(self.config.max_inflight_appends, self.config.max_inflight_bytes)
             && !self.is_held_back(progress)
         {
@@ -218,7 +223,7 @@ impl Raft {
         }
         let (now, delay, commit) = (self.now, self.config.commit_notification_delay, self.log.commit);
         let RoleState::Leader(leader) = &mut self.role else { return };
-        // A follower with appends in flight will acknowledge them, and is looked at again then.
+        // A follower with appends in flight or deferred will acknowledge them, and is looked at again then.
         let has_news =
             |progress: &Progress| progress.is_quiet() && progress.match_index.min(commit) > progress.told_commit;
         let any = leader.progress.values().any(has_news);

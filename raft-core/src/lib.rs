@@ -137,6 +137,7 @@ pub mod sim;
 mod snapshot;
 mod status;
 mod survivor;
+mod thrift;
 mod transfer;
 mod types;
 mod voters;
@@ -156,4 +157,5 @@ pub use message::{
 };
 pub use raft::Raft;
 pub use status::{FollowerStatus, MemberRole, Role, SnapshotStatus, Status};
+pub use thrift::Thrift;
 pub use types::{GroupId, HardState, Instant, LogId, LogIndex, NodeId, Term, WriteSeq};

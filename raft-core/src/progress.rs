@@ -7,6 +7,7 @@ use crate::catch_up::RateLimit;
 use crate::congestion::Congestion;
 use crate::io::FetchId;
 use crate::permit::PermitState;
+use crate::thrift::Deferral;
 use crate::types::{Instant, LogIndex};
 
 /// A leader's view of one follower.
@@ -41,7 +42,7 @@ pub(crate) struct Progress {
     /// Highest index that the follower is known to have received, durable or not.
     received: LogIndex,
     /// When `received` or `match_index` last grew; at first, when the leader began to track the follower.
-    advanced_at: Instant,
+    pub(crate) advanced_at: Instant,
     /// Retransmission timeout: an append that stays unreceived for longer than this, plus the transmission time of its
     /// bytes, counts as lost. Doubles with each loss, up to a limit.
     patience: Duration,
@@ -83,6 +84,12 @@ pub(crate) struct Progress {
     pub(crate) rate_limit: RateLimit,
     /// Where groups share the way to the follower: whether this one may send committed entries.
     pub(crate) permit: PermitState,
+    /// Set while it is a spare that has entries to get, and does not get them yet (`thrift.rs`).
+    pub(crate) deferral: Option<Deferral>,
+    /// Deferrals that have begun.
+    pub(crate) deferrals: u64,
+    /// Until then it counts as a follower that serves reads, for which no entries are deferred.
+    pub(crate) reads_until: Instant,
     /// The read from disk that must finish before anything more can be sent.
     pub(crate) fetch: Option<FetchId>,
     /// The snapshot that is being sent, or is to be sent again after a failure. As long as the follower needs compacted
@@ -169,6 +176,9 @@ impl Progress {
             congestion: None,
             rate_limit: RateLimit::default(),
             permit: PermitState::None,
+            deferral: None,
+            deferrals: 0,
+            reads_until: Instant(0),
             fetch: None,
             snapshot: None,
             delivered: LogIndex::ZERO,
@@ -224,7 +234,7 @@ impl Progress {
     /// without new writes nothing would show it.
     pub(crate) fn acknowledges_within(&self, time: Duration, now: Instant) -> bool {
         let was_quick = self.acked_after < time || now.since(self.advanced_at) >= SLOWNESS_LAPSES_AFTER;
-        was_quick && self.inflight.front().is_none_or(|oldest| now.since(oldest.sent_at) < time)
+        was_quick && self.oldest_sent_at().is_none_or(|sent_at| now.since(sent_at) < time)
     }
 
     /// Whether to send a snapshot that reaches `at_least` now, for a follower that needs compacted entries. If so,
@@ -283,7 +293,10 @@ impl Progress {
         let throttled = self.congestion.as_ref().map(|congestion| (congestion.drains(), congestion.window(max_bytes)));
         let (drains, max_bytes) = throttled.unwrap_or((false, max_bytes));
         let limit = if self.probing || drains { 1 } else { max_appends };
-        self.fetch.is_none() && self.inflight.len() < limit && self.inflight_bytes < max_bytes
+        self.fetch.is_none()
+            && self.deferral.is_none()
+            && self.inflight.len() < limit
+            && self.inflight_bytes < max_bytes
     }
 
     /// Whether the next append must be a probe without entries.
@@ -291,9 +304,19 @@ impl Progress {
         self.unheeded
     }
 
-    /// Whether everything sent has been acknowledged.
+    /// Whether everything sent has been acknowledged, and no append is deferred.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.inflight.is_empty()
+        self.inflight.is_empty() && self.deferral.is_none()
+    }
+
+    /// When the oldest append that is not acknowledged was sent.
+    pub(crate) fn oldest_sent_at(&self) -> Option<Instant> {
+        self.inflight.front().map(|oldest| oldest.sent_at)
+    }
+
+    /// Whether all entries up to `commit` have been sent to the follower, or are merely deferred.
+    pub(crate) fn gets_all(&self, commit: LogIndex) -> bool {
+        !self.probing && (self.next_index > commit || self.deferral.is_some())
     }
 
     /// Appends and bytes on their way.
@@ -414,7 +437,7 @@ impl Progress {
         self.rewound_at = self.seq;
         self.inflight.clear();
         self.inflight_bytes = 0;
-        self.fetch = None;
+        (self.fetch, self.deferral) = (None, None);
         self.told_commit = LogIndex::ZERO;
         if let Some(congestion) = &mut self.congestion {
             // What was measured may span an outage, or belong to another route.
@@ -493,6 +516,9 @@ impl Progress {
             congestion,
             rate_limit,
             permit: _,
+            deferral: _,
+            deferrals: _,
+            reads_until: _,
             fetch: _,
             snapshot,
             delivered: _,
@@ -528,6 +554,7 @@ impl Progress {
         assert!(self.match_index < self.next_index, "{self:?}");
         assert!(!self.probing || self.inflight.len() <= 1, "{self:?}");
         assert!(self.probing || !self.unheeded, "{self:?}");
+        assert!(!self.probing || self.deferral.is_none(), "{self:?}");
         if let Some(congestion) = &self.congestion {
             congestion.check();
         }

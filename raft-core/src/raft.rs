@@ -59,6 +59,8 @@ pub struct Raft {
     election_base: u64,
     /// When to campaign, unless a leader is heard before.
     pub(crate) election_at: Instant,
+    /// What `election_at` was drawn as, if it has been brought forward for a spare's sake.
+    pub(crate) drawn_election_at: Option<Instant>,
     /// This server has stood or voted in an election that has produced no leader yet.
     pub(crate) election_open: bool,
     /// Failed elections since a leader was last heard.
@@ -133,6 +135,7 @@ impl Raft {
             leader_heard_at: now,
             election_base,
             election_at: now,
+            drawn_election_at: None,
             election_open: false,
             failed_elections: 0,
             yielded: Yielded::default(),
@@ -235,7 +238,7 @@ impl Raft {
                     at = at.min(self.quorum_heard_at(leader) + self.config.election_timeout);
                 }
                 at = leader.transfer.map_or(at, |transfer| at.min(transfer.until));
-                at = at.min(leader.held_until);
+                at = at.min(leader.held_until).min(leader.deferred_until);
                 at = leader.news_at.map_or(at, |news| at.min(news));
                 self.gives_way_at().map_or(at, |gives_way| at.min(gives_way))
             }
@@ -437,6 +440,8 @@ impl Raft {
         if self.end_sleep(WakeReason::Message) {
             self.reset_election_timer();
         }
+        // Another server may be winning an election after all.
+        self.election_at = self.drawn_election_at.take().unwrap_or(self.election_at);
         self.verified = self.log.commit;
         self.told_match = LogIndex::ZERO;
         self.owed_ack = None;
@@ -463,7 +468,7 @@ impl Raft {
             base = base.max(sync.min(self.election_base.saturating_mul(MOST_TIMEOUTS)));
         }
         let wait = base.saturating_add(self.rng.random_range(0..base));
-        self.election_at = Instant(self.now.0.saturating_add(wait));
+        (self.election_at, self.drawn_election_at) = (Instant(self.now.0.saturating_add(wait)), None);
     }
 
     /// Whether the quorum only seems lost because this leader itself has paused. Then it need not step down yet.

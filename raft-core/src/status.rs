@@ -88,6 +88,8 @@ pub struct FollowerStatus {
     ///
     /// In a group that [sleeps](crate::Config::quiesce_after), followers do not reply.
     pub silent_for: Duration,
+    /// Appends that were deferred by this leader, because others made a quicker majority: see [`Thrift`](crate::Thrift).
+    pub deferred_appends: u64,
 }
 
 /// A snapshot on its way to a follower, as the leader's core knows it; the transport knows how far it has got.
@@ -184,6 +186,7 @@ impl Raft {
                         missing_bytes,
                         missing_is_exact,
                         silent_for: self.now.since(progress.last_contact),
+                        deferred_appends: progress.deferrals,
                     }
                 });
                 (Role::Leader, followers.collect())

@@ -134,10 +134,12 @@ impl Raft {
         let able = leader.progress.iter().filter(|(id, progress)| self.stays(*id) && is_able(progress));
         let able = able.filter(|(id, progress)| is_good(*id, progress));
         let rank = |id: NodeId, progress: &Progress| {
-            let can_soon = self.gets_all(progress);
+            let can_soon = progress.gets_all(self.log.commit);
             // Of equals, each group prefers another: otherwise one server would get all that this one gives up.
             let lot = SmallRng::seed_from_u64(self.config.seed ^ id.0).next_u64();
-            (progress.is_in_touch(), can_soon, !progress.is_behind, progress.match_index, progress.priority, lot)
+            // A spare is one append away from what the others have.
+            let has = if progress.deferral.is_some() { self.log.commit } else { progress.match_index };
+            (progress.is_in_touch(), can_soon, !progress.is_behind, has, progress.priority, lot)
         };
         able.max_by_key(|(id, progress)| rank(*id, progress)).map(|(id, _)| id)
     }
@@ -269,7 +271,10 @@ impl Raft {
         }
         // A server that could serve clients at once.
         let goes_on = |id, next: &Progress| {
-            next.is_in_touch() && self.gets_all(next) && !next.is_behind && self.yielded.may_try(self.now, id)
+            next.is_in_touch()
+                && next.gets_all(self.log.commit)
+                && !next.is_behind
+                && self.yielded.may_try(self.now, id)
         };
         let next = self.preferred().or_else(|| if stands_still { self.best_successor_of(goes_on) } else { None });
         if let Some(to) = next {
@@ -287,7 +292,7 @@ impl Raft {
         let RoleState::Leader(leader) = &self.role else { return None };
         let keeps_up = |progress: &Progress| {
             // Heartbeats show that the server is alive, not that its disk works.
-            self.gets_all(progress)
+            progress.gets_all(self.log.commit)
                 && !progress.is_behind
                 && self.heard_lately(progress)
                 && progress.acknowledges_within(self.config.election_timeout / 2, self.now)
@@ -299,11 +304,6 @@ impl Raft {
             .filter(|(id, _)| self.yielded.may_try(self.now, *id))
             .max_by_key(|(_, progress)| (progress.priority, progress.match_index))
             .map(|(id, _)| id)
-    }
-
-    /// Whether all committed entries have been sent to the follower.
-    fn gets_all(&self, progress: &Progress) -> bool {
-        !progress.probing && progress.next_index > self.log.commit
     }
 
     /// Whether this leader's state machine hangs: it has entries to apply, and has applied none for as long as a write

@@ -10,7 +10,9 @@ use std::sync::mpsc::{self, Sender};
 use std::time::Duration;
 
 use raft_core::driver::Driver;
-use raft_core::{Config, GroupId, Instant, LogId, LogIndex, Membership, NodeId, Raft as Core, Recovered, SnapshotMeta};
+use raft_core::{
+    Config, GroupId, Instant, LogId, LogIndex, Membership, NodeId, Raft as Core, Recovered, SnapshotMeta, Thrift,
+};
 use raft_storage::{RecoveredLog, Storage, StorageError, head_start};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
@@ -176,6 +178,7 @@ pub(crate) fn suited(id: NodeId, seed: u64) -> Config {
     (config.commit_notification_delay, config.batch_delay) = (COMMIT_NOTIFICATION_DELAY, BATCH_DELAY);
     (config.max_append_bytes, config.max_inflight_bytes) = (APPEND_BYTES, INFLIGHT_BYTES);
     config.catch_up_bytes_per_second = CATCH_UP_RATE;
+    config.thrift = Some(Thrift::default());
     config
 }
 

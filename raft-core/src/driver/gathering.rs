@@ -11,12 +11,11 @@
 //!
 //! Even then it may be quicker to let commands wait while a batch is being committed, because a few large batches cost
 //! all servers less than many small ones. That matters where processors are busy or shared. So both strategies are
-//! [measured](Rivals), whatever the clients do.
+//! [measured](Strategies), whatever the clients do.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::rivals::Rivals;
+use super::strategies::Strategies;
 use crate::raft::Raft;
 use crate::types::{Instant, LogIndex};
 
@@ -27,8 +26,6 @@ const LONGEST_PAUSE: u32 = 1023;
 ///
 /// One wait in vain may cost as much as several batches, because a node's timers are coarse.
 const ENOUGH: u32 = 16;
-/// Most batches whose latency is measured at the same time.
-const MOST_UNDER_WAY: usize = 64;
 
 /// The commands that wait at a driver, and what is known about the clients that send them.
 #[derive(Debug, Default)]
@@ -64,19 +61,7 @@ pub(super) struct Gathering {
     came: Instant,
     /// The last commands were proposed without asking [`Gathering::goes_on`]. What came with them goes at once, too.
     is_passed: bool,
-    under_way: VecDeque<Batch>,
-    /// Compares two strategies. The second one waits whenever a batch is being committed, even if the clients do not
-    /// come back.
-    rivals: Rivals,
-}
-
-/// A batch whose latency is measured.
-#[derive(Debug)]
-struct Batch {
-    end: LogIndex,
-    /// Average arrival time of its commands.
-    came: Instant,
-    waited: bool,
+    pub(super) strategies: Strategies,
 }
 
 impl Gathering {
@@ -96,10 +81,10 @@ impl Gathering {
             self.sync = now.since(begun);
         }
         if !core.is_leader() {
-            self.under_way.clear();
+            self.strategies.forget_batches();
         }
         if committed > self.committed {
-            self.learn(now, committed);
+            self.strategies.are_committed(now, committed);
             self.answered = usize::try_from(committed.0 - self.committed.0).unwrap_or(usize::MAX);
             (self.committed, self.committed_at, self.held) = (committed, now, waiting);
             if std::mem::take(&mut self.is_whole) {
@@ -130,25 +115,7 @@ impl Gathering {
     /// Takes note of the batch that was just proposed: its commands are the last in the log.
     pub(super) fn are_under_way(&mut self, core: &Raft) {
         self.writing = self.writing.or(Some((self.proposed, core.last_index())));
-        let waited = self.rivals.takes_second();
-        let tells = !core.config().batch_delay.is_zero() && self.rivals.goes();
-        if tells && self.under_way.len() < MOST_UNDER_WAY {
-            self.under_way.push_back(Batch { end: core.last_index(), came: self.came, waited });
-        }
-    }
-
-    /// Measures how long commands took. Batches that are committed together count as one: they may all have waited for
-    /// the same moment.
-    fn learn(&mut self, now: Instant, committed: LogIndex) {
-        let (mut took, mut batches, mut waited) = (0, 0, false);
-        while let Some(batch) = self.under_way.pop_front_if(|batch| batch.end <= committed) {
-            took += now.0.saturating_sub(batch.came.0);
-            batches += 1;
-            waited = batch.waited;
-        }
-        if let Some(each) = took.checked_div(batches) {
-            self.rivals.took(waited, each);
-        }
+        self.strategies.are_under_way(self.came, core);
     }
 
     /// Commands were proposed without asking [`goes_on`](Self::goes_on). What came with them goes at once, too.
@@ -164,7 +131,7 @@ impl Gathering {
         }
         let end = self.since + longest;
         // The second strategy: wait for the commit, whatever the clients do.
-        if !std::mem::take(&mut self.is_passed) && is_under_way && self.rivals.takes_second() {
+        if !std::mem::take(&mut self.is_passed) && is_under_way && self.strategies.always_waits() {
             return (now < end).then_some(end);
         }
         // The last wait was in vain, so some batches go at once.

@@ -3,11 +3,11 @@
 //! Which one is quicker depends on what is scarce, and a leader cannot see whether a follower's processors are.
 
 /// Length of a run, in batches. All batches of a run use the same strategy.
-const RUN: u32 = 64;
+pub(super) const RUN: u32 = 64;
 /// Batches at the start of a run that are not measured: they still feel the effects of the strategy before.
-const SETTLING: u32 = 8;
+pub(super) const SETTLING: u32 = 8;
 /// One run in this many tries the slower strategy.
-const RUNS: u32 = 64;
+pub(super) const RUNS: u32 = 64;
 /// The second strategy is taken only if it is quicker by more than one part in this many.
 const CLEARLY: u64 = 16;
 /// Each batch moves the estimated median by one part in this many, towards the time that the batch took.
@@ -39,6 +39,11 @@ impl Rivals {
         self.takes_second
     }
 
+    /// Whether the present run tries the slower strategy.
+    pub(super) fn is_trying(&self) -> bool {
+        self.runs == 0
+    }
+
     /// Counts another batch. Returns whether its time is to be measured.
     pub(super) fn goes(&mut self) -> bool {
         let tells = self.batches >= SETTLING;
@@ -47,7 +52,7 @@ impl Rivals {
             (self.batches, self.runs) = (0, (self.runs + 1) % RUNS);
             let [first, second] = self.typical;
             let second_is_better = second > 0 && second < first - first / CLEARLY;
-            self.takes_second = second_is_better != (self.runs == 0);
+            self.takes_second = second_is_better != self.is_trying();
         }
         tells
     }

@@ -38,6 +38,9 @@ impl Raft {
                 others_suffice,
                 held_until,
                 throttle_suspended: _,
+                // Explorations are not thrifty: they delay every message in every way anyhow.
+                deferred_until: _,
+                thrift_suspended: _,
                 transfer,
                 lease_void: _,
                 news_at,
@@ -80,6 +83,8 @@ impl Raft {
             // Part of the settings.
             election_base: _,
             election_at,
+            // Never set in an exploration.
+            drawn_election_at: _,
             election_open,
             failed_elections,
             // Affect only timing, and who leads next.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_core::driver::{Driver, Job, Ports, RequestError, settle};
 use raft_core::{
-    AppendAck, Config, Envelope, Event, Fetch, HardState, Input, Instant, LogId, LogIndex, Membership,
+    AppendAck, AppendEntries, Config, Envelope, Event, Fetch, HardState, Input, Instant, LogId, LogIndex, Membership,
     MembershipChange, Message, NodeId, Raft, ReadIndexReply, Recovered, Term, VoteRequest, Write,
 };
 
@@ -23,17 +23,21 @@ pub(crate) struct Told {
     failed_reads: Vec<(u32, RequestError)>,
     /// Ids of the `ReadIndex` requests that were sent.
     requests: Vec<u64>,
+    /// The appends that were sent, and to whom.
+    pub(crate) appends: Vec<(NodeId, AppendEntries)>,
 }
 
 impl Ports for Told {
     type Proposer = u32;
     type Reader = u32;
     fn send(&mut self, messages: &mut Vec<Envelope>) {
-        let number = |message: Envelope| match message.body {
-            Message::ReadIndex(request) => Some(request.id),
-            _ => None,
-        };
-        self.requests.extend(messages.drain(..).filter_map(number));
+        for message in messages.drain(..) {
+            match message.body {
+                Message::ReadIndex(request) => self.requests.push(request.id),
+                Message::AppendEntries(append) => self.appends.push((message.to, append)),
+                _ => {}
+            }
+        }
     }
     fn write(&mut self, write: Write) {
         self.writes.push(write);

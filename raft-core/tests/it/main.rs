@@ -24,4 +24,5 @@ mod scripts;
 mod sharing;
 mod survivors;
 mod swarm;
+mod thrift;
 mod worth;

@@ -155,7 +155,10 @@ fn tidy(dir: &Path, remove: bool) -> Result<()> {
 /// Optional sections for every node's configuration file.
 fn more(args: &Args, seed: u64) -> String {
     let log = format!("[log]\nlevel = \"{}\"\n", args.log_level);
-    let raft = args.election_timeout.map(|millis| format!("[raft]\nelection_timeout_ms = {millis}\n"));
+    let timeout = args.election_timeout.map(|millis| format!("election_timeout_ms = {millis}\n"));
+    // In half of the runs. By default, few of these leaders would last until they have measured whether it pays.
+    let thrift = if seed.is_multiple_of(2) { "" } else { "thrift = \"always\"\nthrift_patience_ms = 20\n" };
+    let raft = format!("[raft]\n{}{thrift}", timeout.unwrap_or_default());
     let snapshot = args.scenario.is_none().then(|| {
         // So little of the log is kept that a node needs a snapshot after a few seconds of absence.
         let mut dice = Dice::new(seed, 6);
@@ -165,7 +168,7 @@ fn more(args: &Args, seed: u64) -> String {
         let lag = if dice.chance(1, 2) { "lag_bytes = 0\n" } else { "" };
         format!("[snapshot]\nentries = {entries}\nkeep_entries = {keep}\nkeep_bytes = {bytes}\n{lag}")
     });
-    [log, raft.unwrap_or_default(), snapshot.unwrap_or_default()].concat()
+    [log, raft, snapshot.unwrap_or_default()].concat()
 }
 
 async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {

@@ -325,6 +325,8 @@ impl Service {
     fn describe(&self, raft: &Raft, status: &Status) -> NodeStatus {
         let mut metrics = (self.metrics)();
         metrics.insert("log.start".to_owned(), status.log_start.index.0);
+        let deferred = status.followers.iter().map(|follower| follower.deferred_appends).sum();
+        metrics.insert("appends.deferred".to_owned(), deferred);
         let transfers = raft.metrics().snapshots.snapshot();
         let standing = readiness::standing(raft);
         NodeStatus {

@@ -12,7 +12,7 @@
 //! - `[tls]`: `ca`, `cert`, `key`.
 //!
 //! The others are optional. Their defaults are those of [`raft_core::Config`] (but `max_append_bytes` 256 KiB,
-//! `max_inflight_bytes` 4 MiB and `catch_up_bytes_per_second` 16 000 000) and
+//! `max_inflight_bytes` 4 MiB, `catch_up_bytes_per_second` 16 000 000 and `thrift` `"auto"`) and
 //! [`ServiceLimits`](crate::client::ServiceLimits):
 //!
 //! - `[raft]`: `election_timeout_ms`, `heartbeat_interval_ms`, `max_write_stall_ms` (how long a write to the leader's
@@ -20,7 +20,8 @@
 //!   `no_op_on_election`, `priority` (0 to 255: the node with the highest one should lead), `lease_drift_per_mille`
 //!   (reads by a lease, for clocks whose rates differ by no more; absent: no leases), `max_promotion_lag` (entries),
 //!   `max_append_bytes`, `max_inflight_appends`, `max_inflight_bytes`, `max_uncommitted_bytes`, `max_unapplied_bytes`,
-//!   `max_cached_bytes`, `catch_up_bytes_per_second`;
+//!   `max_cached_bytes`, `catch_up_bytes_per_second`, `thrift` (`"auto"`, `"always"` or `"never"`: see
+//!   [`raft_core::Thrift`]), `thrift_patience_ms`;
 //! - `[limits]`: `max_value_bytes`, `max_client_connections`, `max_requests_per_client`,
 //!   `max_reply_bytes_per_connection`;
 //! - `[access]`: `administrators`, `readers` (which clients may do what: see [`Access`]);

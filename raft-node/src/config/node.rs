@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_core::{Lease, NodeId};
+use raft_core::{Lease, NodeId, Thrift};
 use raft_storage::Engine;
 use serde::Deserialize;
 
@@ -214,6 +214,19 @@ struct RaftSection {
     max_unapplied_bytes: Option<usize>,
     max_cached_bytes: Option<usize>,
     catch_up_bytes_per_second: Option<usize>,
+    thrift: ThriftMode,
+    thrift_patience_ms: Option<u64>,
+}
+
+/// When a leader is [thrifty](Thrift).
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ThriftMode {
+    /// While that is measured to be quicker.
+    #[default]
+    Auto,
+    Always,
+    Never,
 }
 
 #[derive(Default, Deserialize)]
@@ -392,6 +405,10 @@ impl RaftSection {
         ] {
             *switch = value.unwrap_or(*switch);
         }
+        let usual = config.thrift.unwrap_or_default();
+        let patience = millis("thrift_patience_ms", self.thrift_patience_ms, usual.patience)?;
+        let thrift = Thrift { patience, only_if_quicker: self.thrift == ThriftMode::Auto, ..usual };
+        config.thrift = (self.thrift != ThriftMode::Never).then_some(thrift);
         config.priority = self.priority.unwrap_or(config.priority);
         config.max_promotion_lag = self.max_promotion_lag.unwrap_or(config.max_promotion_lag);
         if let Some(drift_per_mille) = self.lease_drift_per_mille {

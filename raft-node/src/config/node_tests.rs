@@ -55,6 +55,18 @@ fn who_lets_more_be_on_its_way_gets_windows_for_it() {
 }
 
 #[test]
+fn a_leader_is_thrifty_where_that_is_quicker_unless_the_file_says_otherwise() {
+    let thrift = |more: &str| parse(&format!("{GOOD}[raft]\n{more}")).map(|config| config.raft.thrift);
+    let usual = Thrift { only_if_quicker: true, ..Thrift::default() };
+    assert_eq!((thrift(""), thrift("thrift = \"auto\"")), (Ok(Some(usual)), Ok(Some(usual))));
+    assert_eq!(thrift("thrift = \"never\""), Ok(None));
+    let always = Thrift { only_if_quicker: false, patience: Duration::from_millis(7), ..usual };
+    assert_eq!(thrift("thrift = \"always\"\nthrift_patience_ms = 7"), Ok(Some(always)));
+    assert!(thrift("thrift = \"yes\"").unwrap_err().contains("`auto`, `always`, `never`"));
+    assert!(thrift("thrift_patience_ms = 0").unwrap_err().contains("raft.thrift_patience_ms"));
+}
+
+#[test]
 fn every_section_is_heeded() {
     let more = "
         [raft]\nelection_timeout_ms = 1000\nheartbeat_interval_ms = 200\npre_vote = false\ncheck_quorum = false

@@ -141,6 +141,28 @@ async fn twenty_killed_leaders_lose_nothing() {
     );
 }
 
+/// Acknowledged writes are then on two disks only, and either of the two may be the one that dies.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_thrifty_cluster_loses_nothing_whoever_is_killed() {
+    // So patient that it is thrifty on a busy machine, too.
+    let mut cluster = Cluster::start_with(3, "[raft]\nthrift = \"always\"\nthrift_patience_ms = 200\n").await;
+    let (client, mut load) = (cluster.client(), Load::start(&cluster));
+    for victim in cluster.ids().repeat(2) {
+        let deferred = async || -> u64 {
+            client.status_of_all().await.values().flatten().map(|status| status.metrics["appends.deferred"]).sum()
+        };
+        let (before, begin) = (deferred().await, Instant::now());
+        while deferred().await == before {
+            assert!(begin.elapsed() < Duration::from_mins(1), "nothing is deferred");
+            load.next_acknowledged().await;
+        }
+        cluster.kill(victim);
+        load.next_acknowledged().await;
+        cluster.restart(victim).await;
+    }
+    settle(&cluster, load.finish().await).await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn all_killed_at_once_lose_nothing() {
     let mut cluster = Cluster::start(3).await;

@@ -1,0 +1,169 @@
+//! Thrifty replication: new entries go at once only to the followers that make the quickest majority with the leader.
+//! The other voters, the *spares*, get many batches in one append, a few milliseconds later.
+//!
+//! A commit needs no more than a majority, and a small batch costs a follower as much as a large one: two messages, a
+//! sync, and the wake-ups around them. Safety does not depend on any of this, since an append that is deferred looks like
+//! one that is slow on its way. (The word is that of EPaxos.)
+//!
+//! The price is that a spare no longer makes up for a slow moment of another follower at once, but only after
+//! [`Thrift::patience`].
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use crate::catch_up::GOOD_PART;
+use crate::progress::Progress;
+use crate::raft::Raft;
+use crate::role::{Leader, RoleState};
+use crate::types::{Instant, LogIndex, NodeId};
+
+/// Settings of thrifty replication: a leader sends new entries at once only to the quickest majority. The other voters
+/// get many batches in one append, and so sync less often.
+///
+/// What a commit needs does not change. Entries are never deferred for a learner, for a follower that has served a
+/// linearizable read within an election timeout, during a change of the membership or a transfer of leadership, or in groups that share
+/// [`Budgets`](crate::driver::Budgets).
+///
+/// Use the same setting on all servers, together with [`Config::pre_vote`](crate::Config::pre_vote): when the leader
+/// dies, only some followers can be elected, and it is this setting that makes them stand as soon as any other tries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Thrift {
+    /// Longest time for which entries are deferred; an election timeout at most. Stale reads at a follower may be older by as much.
+    pub max_delay: Duration,
+    /// Most bytes of entries that are deferred; a quarter of [`Config::max_cached_bytes`](crate::Config) at most.
+    pub max_bytes: usize,
+    /// Entries are only deferred while a majority acknowledges appends within this time. When one of that majority fails,
+    /// a commit waits this long, and then for a spare to take what it lacks.
+    pub patience: Duration,
+    /// Whether a [`Driver`](crate::driver::Driver) measures commits with and without thrift, and is thrifty only while
+    /// that is clearly quicker. Otherwise, and without a driver, the leader is thrifty whenever it can be.
+    pub only_if_quicker: bool,
+}
+
+impl Default for Thrift {
+    /// 10 ms, 256 KiB, a patience of 2 ms, and only if it is quicker.
+    fn default() -> Self {
+        let (max_delay, patience) = (Duration::from_millis(10), Duration::from_millis(2));
+        Thrift { max_delay, max_bytes: 256 << 10, patience, only_if_quicker: true }
+    }
+}
+
+/// The limits up to which a spare is sent no entries.
+///
+/// Invariant: a follower has one only if it has not been sent the whole log, and is not being probed.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(feature = "sim", derive(Hash))]
+pub(crate) struct Deferral {
+    until: Instant,
+    /// A level of the log's total of appended bytes.
+    most_appended: u64,
+}
+
+/// Rank of a voter by how soon it will probably have the next entries on its disk; the greatest is the soonest.
+///
+/// In this order: it keeps up, has acknowledged most, and was the first to do so. The id makes each rank unique. So a
+/// spare that is the first to acknowledge what it got at last is no spare any more.
+type Rank = (bool, LogIndex, Reverse<Instant>, Reverse<NodeId>);
+
+impl Raft {
+    /// The settings of thrift, unless it is off or this group shares budgets: there a spare would need a permit.
+    #[inline]
+    pub(crate) fn thrift(&self) -> Option<Thrift> {
+        self.config.thrift.filter(|_| !self.needs_permits)
+    }
+
+    /// Suspends [`Config::thrift`](crate::Config::thrift), or puts it in force again, until this server stops leading.
+    pub(crate) fn suspend_thrift(&mut self, suspended: bool) {
+        if let RoleState::Leader(leader) = &mut self.role
+            && leader.thrift_suspended != suspended
+        {
+            leader.thrift_suspended = suspended;
+            self.stirred = true;
+        }
+    }
+
+    /// Decides which followers are sent no entries with this output, and until when that holds at most.
+    #[inline(never)]
+    pub(crate) fn defer_appends(&mut self, thrift: Thrift) {
+        let (now, last, commit) = (self.now, self.log.last_index(), self.log.commit);
+        let RoleState::Leader(leader) = &self.role else { return };
+        let least = self.quickest_majority(leader, thrift);
+        let (uncommitted, _) = self.log.levels();
+        let appended = uncommitted.done + uncommitted.waiting as u64;
+        // With more, the spare would be throttled as one that is far behind.
+        let most_bytes = thrift.max_bytes.min(self.config.max_cached_bytes / GOOD_PART);
+        let most_appended = uncommitted.done.saturating_add(most_bytes as u64);
+        let fresh = Deferral { until: now + thrift.max_delay.min(self.config.election_timeout), most_appended };
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        let (mut first_ends, mut patience_ends) = (Instant::NEVER, Instant::NEVER);
+        for (id, progress) in leader.progress.iter_mut() {
+            let is_voter = self.memberships.voters().contains(id);
+            let is_spare = is_voter && least.is_some_and(|least| rank(id, progress, commit, now, thrift) < least);
+            let has_news = progress.next_index <= last && !progress.probing && progress.fetch.is_none();
+            // A follower that catches up, or has just done so, is not held up any more.
+            let may_begin = progress.next_index > commit && !progress.was_throttled(now);
+            let before = progress.deferral;
+            progress.deferral = before
+                .or(may_begin.then_some(fresh))
+                .filter(|_| is_spare && has_news && now >= progress.reads_until)
+                .filter(|deferral| now < deferral.until && appended <= deferral.most_appended);
+            // If it cannot be sent all that it lacks, its rank falls, and another spare may be needed.
+            self.stirred |= before.is_some() && progress.deferral.is_none();
+            if let Some(deferral) = progress.deferral {
+                progress.deferrals += u64::from(before.is_none());
+                first_ends = first_ends.min(deferral.until);
+            } else if is_voter && !is_spare {
+                let asked_at = progress.oldest_sent_at().or(has_news.then_some(now));
+                patience_ends = asked_at.map_or(patience_ends, |at| patience_ends.min(at + thrift.patience));
+            }
+        }
+        leader.deferred_until = if first_ends == Instant::NEVER { first_ends } else { first_ends.min(patience_ends) };
+    }
+
+    /// The lowest rank in the quickest majority. `None` if all voters are to get entries at once.
+    fn quickest_majority(&self, leader: &Leader, thrift: Thrift) -> Option<Rank> {
+        let voters = self.memberships.voters();
+        let changes = voters.is_joint() || self.memberships.index() > self.log.commit;
+        if leader.thrift_suspended || leader.transfer.is_some() || changes {
+            return None;
+        }
+        let rank = |id| match leader.progress.get(id) {
+            Some(progress) => rank(id, progress, self.log.commit, self.now, thrift),
+            None => (id == self.config.id, LogIndex::MAX, Reverse(Instant(0)), Reverse(id)),
+        };
+        voters.quorum_value(rank).filter(|(keeps_up, ..)| *keeps_up)
+    }
+
+    /// Whether this server leads, and some follower's entries are deferred.
+    #[cfg(feature = "sim")]
+    pub(crate) fn defers(&self) -> bool {
+        matches!(&self.role, RoleState::Leader(leader) if leader.deferred_until != Instant::NEVER)
+    }
+
+    /// Sends spares their entries if the log is about to be compacted `up_to` one of these. Otherwise they would need a
+    /// snapshot; as any follower does whose window is full, or for which they would have to be read from the disk.
+    pub(crate) fn send_deferred(&mut self, up_to: LogIndex) {
+        self.with_each_progress(|raft, peer, progress| {
+            if progress.next_index <= up_to && progress.deferral.take().is_some() {
+                raft.replicate(peer, progress);
+            }
+        });
+    }
+
+    /// Notes that a follower serves reads, which would have to wait for entries that are deferred.
+    pub(crate) fn note_reader(&mut self, follower: NodeId) {
+        let until = self.now + self.config.election_timeout;
+        if self.config.thrift.is_some()
+            && let Some(progress) = self.progress_mut(follower)
+        {
+            progress.reads_until = until;
+        }
+    }
+}
+
+fn rank(id: NodeId, progress: &Progress, commit: LogIndex, now: Instant, thrift: Thrift) -> Rank {
+    let is_prompt = progress.acked_after < thrift.patience
+        && progress.oldest_sent_at().is_none_or(|sent_at| now.since(sent_at) < thrift.patience);
+    let keeps_up = is_prompt && progress.gets_all(commit);
+    (keeps_up, progress.match_index, Reverse(progress.advanced_at), Reverse(id))
+}
