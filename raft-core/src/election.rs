@@ -19,6 +19,24 @@ impl Raft {
         self.reset_election_timer();
     }
 
+    /// Restarts the election timer with a random timeout from `[t, 2t)` (paper, section 5.2).
+    ///
+    /// t doubles after the first failed election, and again after the second: when votes take about an election timeout
+    /// to arrive, candidates would otherwise stop one another for ever.
+    pub(crate) fn reset_election_timer(&mut self) {
+        const MOST_DOUBLINGS: u32 = 2;
+        /// Largest t, in election timeouts, however slow the disk is.
+        const MOST_TIMEOUTS: u64 = 64;
+        let mut base = self.election_base << self.failed_elections.min(MOST_DOUBLINGS);
+        if self.failed_elections > MOST_DOUBLINGS {
+            // A voter syncs its vote before it answers. If its disk is as slow as ours was, there is time for that now.
+            let sync = self.durability.latest().saturating_mul(2);
+            base = base.max(sync.min(self.election_base.saturating_mul(MOST_TIMEOUTS)));
+        }
+        let wait = base.saturating_add(self.rng.random_range(0..base));
+        (self.election_at, self.drawn_election_at) = (Instant(self.now.0.saturating_add(wait)), None);
+    }
+
     /// The election timer ran out: begins a pre-vote, or an election if pre-votes are off, if this server may stand.
     pub(crate) fn campaign(&mut self) {
         self.reset_election_timer();

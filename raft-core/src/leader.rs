@@ -53,7 +53,7 @@ impl Raft {
     /// Appends a batch of commands to the log, if this server leads (`Start` in the labs of MIT 6.5840).
     ///
     /// The batch is taken whole or not at all. It leaves with the next [`take_output`](Self::take_output), to the
-    /// followers and to the disk at the same time.
+    /// followers (with [thrift](crate::Thrift): to those of a majority) and to the disk at the same time.
     ///
     /// # Errors
     /// On any error nothing was appended.

@@ -56,7 +56,7 @@ pub struct Raft {
     /// When a leader was last heard. Also set at the start, and when a follower wakes up.
     pub(crate) leader_heard_at: Instant,
     /// [`Config::election_timeout`] in nanoseconds: at least 1, and small enough to be doubled without overflow.
-    election_base: u64,
+    pub(crate) election_base: u64,
     /// When to campaign, unless a leader is heard before.
     pub(crate) election_at: Instant,
     /// What `election_at` was drawn as, if it has been brought forward for a spare's sake.
@@ -230,6 +230,11 @@ impl Raft {
     /// [`Instant::NEVER`] while the group [sleeps](Config::quiesce_after), except on a leader that is writing: its disk
     /// may hang. Ask again after every [`take_output`](Self::take_output).
     pub fn deadline(&self) -> Instant {
+        self.timer_due_at().min(self.deferred_until())
+    }
+
+    /// The deadline, apart from entries that are deferred.
+    pub(crate) fn timer_due_at(&self) -> Instant {
         match &self.role {
             RoleState::Follower if self.quiesced => Instant::NEVER,
             RoleState::Leader(leader) => {
@@ -238,7 +243,7 @@ impl Raft {
                     at = at.min(self.quorum_heard_at(leader) + self.config.election_timeout);
                 }
                 at = leader.transfer.map_or(at, |transfer| at.min(transfer.until));
-                at = at.min(leader.held_until).min(leader.deferred_until);
+                at = at.min(leader.held_until);
                 at = leader.news_at.map_or(at, |news| at.min(news));
                 self.gives_way_at().map_or(at, |gives_way| at.min(gives_way))
             }
@@ -451,24 +456,6 @@ impl Raft {
             self.yielded.has_led(leader, self.leader_heard_at, self.trial().saturating_mul(PROVED_AFTER));
             self.out.events.push(Event::LeaderChanged { term: self.hard_state.current_term, leader: None });
         }
-    }
-
-    /// Restarts the election timer with a random timeout from `[t, 2t)` (paper, section 5.2).
-    ///
-    /// t doubles after the first failed election, and again after the second: when votes take about an election timeout
-    /// to arrive, candidates would otherwise stop one another for ever.
-    pub(crate) fn reset_election_timer(&mut self) {
-        const MOST_DOUBLINGS: u32 = 2;
-        /// Largest t, in election timeouts, however slow the disk is.
-        const MOST_TIMEOUTS: u64 = 64;
-        let mut base = self.election_base << self.failed_elections.min(MOST_DOUBLINGS);
-        if self.failed_elections > MOST_DOUBLINGS {
-            // A voter syncs its vote before it answers. If its disk is as slow as ours was, there is time for that now.
-            let sync = self.durability.latest().saturating_mul(2);
-            base = base.max(sync.min(self.election_base.saturating_mul(MOST_TIMEOUTS)));
-        }
-        let wait = base.saturating_add(self.rng.random_range(0..base));
-        (self.election_at, self.drawn_election_at) = (Instant(self.now.0.saturating_add(wait)), None);
     }
 
     /// Whether the quorum only seems lost because this leader itself has paused. Then it need not step down yet.

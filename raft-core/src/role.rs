@@ -11,6 +11,7 @@ use crate::types::{Instant, LogIndex, NodeId};
 /// The role of a server (paper, Figure 4), with the state that only this role has.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
+#[expect(clippy::large_enum_variant, reason = "a server has one, and a leader looks at its state with every input")]
 pub(crate) enum RoleState {
     Follower,
     PreCandidate(Votes),

@@ -3,7 +3,7 @@
 //!
 //! A commit needs no more than a majority, and a small batch costs a follower as much as a large one: two messages, a
 //! sync, and the wake-ups around them. Safety does not depend on any of this, since an append that is deferred looks like
-//! one that is slow on its way. (The word is that of EPaxos.)
+//! one that is slow on its way.
 //!
 //! The price is that a spare no longer makes up for a slow moment of another follower at once, but only after
 //! [`Thrift::patience`].
@@ -134,10 +134,10 @@ impl Raft {
         voters.quorum_value(rank).filter(|(keeps_up, ..)| *keeps_up)
     }
 
-    /// Whether this server leads, and some follower's entries are deferred.
-    #[cfg(feature = "sim")]
-    pub(crate) fn defers(&self) -> bool {
-        matches!(&self.role, RoleState::Leader(leader) if leader.deferred_until != Instant::NEVER)
+    /// When to decide again about deferred entries; [`Instant::NEVER`] if there are none.
+    #[inline]
+    pub(crate) fn deferred_until(&self) -> Instant {
+        if let RoleState::Leader(leader) = &self.role { leader.deferred_until } else { Instant::NEVER }
     }
 
     /// Sends spares their entries if the log is about to be compacted `up_to` one of these. Otherwise they would need a

@@ -100,7 +100,7 @@ impl Gathering {
         let config = core.config();
         // When its timer is due, a leader may begin a transfer of leadership. What has come before that must be in the
         // log by then.
-        let may_wait = waiting > 0 && core.is_leader() && core.transferring_to().is_none() && now < core.deadline();
+        let may_wait = waiting > 0 && core.is_leader() && core.transferring_to().is_none() && now < core.timer_due_at();
         self.until = None;
         if may_wait {
             self.until = self.end(now, last > committed, config.batch_delay.min(config.heartbeat_interval));

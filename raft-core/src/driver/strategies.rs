@@ -75,9 +75,11 @@ impl Strategies {
         }
     }
 
-    /// The leadership is over: what becomes of its batches tells nothing.
+    /// The leadership is over: what becomes of its batches tells nothing, and the next one may have other
+    /// followers.
     pub(super) fn forget_batches(&mut self) {
         self.under_way.clear();
+        self.thrift = Trials::default();
     }
 }
 

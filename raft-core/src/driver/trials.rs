@@ -15,6 +15,8 @@ const CLEARLY_QUICKER: u64 = EVEN - EVEN / 16;
 const PLAUSIBLE: (u64, u64) = (EVEN * 3 / 4, EVEN * 4 / 3);
 /// A trial makes up one part in this many of the verdict.
 const WEIGHT: u64 = 4;
+/// Runs between trials at first, and after the verdict has changed.
+const SOON: u32 = 4;
 
 /// What is known about thrift, and when it is tried next.
 #[derive(Debug)]
@@ -35,7 +37,7 @@ pub(super) struct Trials {
 
 impl Default for Trials {
     fn default() -> Self {
-        Trials { pays: false, ratio: EVEN, batches: 0, trial_in: 1, apart: 4, times: Default::default() }
+        Trials { pays: false, ratio: EVEN, batches: 0, trial_in: 1, apart: SOON, times: Default::default() }
     }
 }
 
@@ -73,14 +75,20 @@ impl Trials {
         }
     }
 
-    /// Ends a trial. Returns the runs until the next one: few if this one speaks against the verdict.
+    /// Ends a trial. Returns the runs until the next one: few if this one speaks against the verdict so far.
     fn judge(&mut self) -> u32 {
         let [Some(without), Some(with)] = std::mem::take(&mut self.times).map(median) else { return self.apart - 1 };
         let found = (with.saturating_mul(EVEN) / without.max(1)).clamp(PLAUSIBLE.0, PLAUSIBLE.1);
-        self.ratio = (self.ratio * (WEIGHT - 1) + found) / WEIGHT;
+        // Rounded towards what was found, so that it gets there.
+        let sum = self.ratio * (WEIGHT - 1) + found;
+        self.ratio = if found > self.ratio { sum.div_ceil(WEIGHT) } else { sum / WEIGHT };
         let limit = |pays| if pays { EVEN } else { CLEARLY_QUICKER };
-        self.pays = self.ratio < limit(self.pays);
-        if (found < limit(self.pays)) != self.pays {
+        let before = self.pays;
+        self.pays = self.ratio < limit(before);
+        if self.pays != before {
+            self.apart = SOON;
+        }
+        if (found < limit(before)) != before {
             return 1;
         }
         self.apart = (2 * self.apart).min(RUNS);
@@ -132,6 +140,26 @@ mod tests {
             let share = share(&mut Trials::default(), 100 * RUNS, percent, 20);
             assert!((0.01..0.03).contains(&share), "{percent} %: {share}");
         }
+    }
+
+    /// A run and its trial may be hours apart, and of different loads.
+    #[test]
+    fn a_verdict_that_a_single_trial_has_tipped_is_checked_at_once() {
+        let mut trials = Trials::default();
+        share(&mut trials, 10 * RUNS, 97, 0);
+        let runs = trials.trial_in + 1;
+        share(&mut trials, runs, 10, 0);
+        assert!(trials.pays());
+        share(&mut trials, 4, 130, 0);
+        assert!(!trials.pays());
+    }
+
+    #[test]
+    fn where_it_makes_no_difference_trials_become_rare() {
+        let mut trials = Trials::default();
+        share(&mut trials, 10, 80, 0);
+        share(&mut trials, 10 * RUNS, 100, 0);
+        assert!(share(&mut trials, RUNS, 100, 0) < 0.02);
     }
 
     #[test]

@@ -291,10 +291,26 @@ fn a_driver_is_thrifty_where_that_is_clearly_quicker() {
     assert!(thrifty_share(false, 550, 500) > 0.9, "unless it is told to be");
 }
 
+/// Otherwise clients that wait for their answers would be split into two batches again and again.
+#[test]
+fn commands_go_on_gathering_when_a_spare_gets_its_entries() {
+    let batch_delay = Duration::from_millis(5);
+    let (mut driver, mut told, now) = driving_with(Config { batch_delay, ..thrifty() });
+    told.appends.drain(..).for_each(|(to, append)| driver.step(now, message(to.0, 1, ack(&append))));
+    for client in [1, 2] {
+        driver.propose(now, b"x".to_vec().into(), client);
+        turns(&mut driver, &mut told, now);
+    }
+    assert_eq!(driver.deadline(), now + THRIFT.patience);
+    driver.step(now + THRIFT.patience, Input::Wake);
+    turns(&mut driver, &mut told, now + THRIFT.patience);
+    assert_eq!((told.appends.len(), driver.gathers()), (2, true));
+}
+
 /// Server 1 follows server 2, and has two entries. After `silence` ms, `from` asks it for a pre-vote. Returns how many ms
 /// after the leader's last word it stands itself.
-fn stands_after(config: Config, voters: u64, silence: u64, from: u64, last_log: LogId) -> u64 {
-    let mut server = Server::with(Config { pre_vote: true, check_quorum: true, ..config }, voters);
+fn stands_after(thrift: Option<Thrift>, seed: u64, voters: u64, silence: u64, from: u64, last_log: LogId) -> u64 {
+    let mut server = Server::with(Config { pre_vote: true, check_quorum: true, thrift, seed, ..config() }, voters);
     server.receive(2, 1, append(1, LogId::ZERO, &[1, 1], 0));
     server.pass(silence);
     server.receive(from, 1, Message::PreVote(VoteRequest { last_log, transfer: false }));
@@ -308,12 +324,11 @@ fn stands_after(config: Config, voters: u64, silence: u64, from: u64, last_log: 
 fn when_a_spare_misses_the_leader_those_who_can_win_stand_as_soon_as_they_do_too() {
     let mut among_five = Vec::new();
     for seed in 0..40 {
-        let (thrifty, plain) = (Config { seed, ..thrifty() }, Config { seed, ..config() });
-        let usual = stands_after(plain, 3, 300, 3, id(1, 1));
-        assert_eq!(stands_after(thrifty.clone(), 3, 300, 3, id(1, 1)), 300);
-        assert_eq!(stands_after(thrifty.clone(), 3, 100, 3, id(1, 1)), 300, "not while it hears the leader");
-        assert_eq!(stands_after(thrifty.clone(), 3, 300, 3, id(1, 2)), usual, "the other one can win");
-        among_five.push(stands_after(thrifty, 5, 300, 3, id(1, 1)));
+        let usual = stands_after(None, seed, 3, 300, 3, id(1, 1));
+        assert_eq!(stands_after(Some(THRIFT), seed, 3, 300, 3, id(1, 1)), 300);
+        assert_eq!(stands_after(Some(THRIFT), seed, 3, 100, 3, id(1, 1)), 300, "not while it hears the leader");
+        assert_eq!(stands_after(Some(THRIFT), seed, 3, 300, 3, id(1, 2)), usual, "the other one can win");
+        among_five.push(stands_after(Some(THRIFT), seed, 5, 300, 3, id(1, 1)));
     }
     assert!(among_five.iter().all(|at| (300..=375).contains(at)), "{among_five:?}");
     assert!(among_five.iter().filter(|at| **at > 310).count() > 20, "they would split the votes: {among_five:?}");

@@ -146,21 +146,34 @@ async fn twenty_killed_leaders_lose_nothing() {
 async fn a_thrifty_cluster_loses_nothing_whoever_is_killed() {
     // So patient that it is thrifty on a busy machine, too.
     let mut cluster = Cluster::start_with(3, "[raft]\nthrift = \"always\"\nthrift_patience_ms = 200\n").await;
-    let (client, mut load) = (cluster.client(), Load::start(&cluster));
-    for victim in cluster.ids().repeat(2) {
-        let deferred = async || -> u64 {
-            client.status_of_all().await.values().flatten().map(|status| status.metrics["appends.deferred"]).sum()
-        };
+    let client = cluster.client_with(|config| config.timeout = Duration::from_secs(30));
+    let mut keys = 0..0u32;
+    let mut put = async || {
+        client.put(keys.end.to_string().as_bytes(), b"kept").await.expect("a majority is up");
+        keys.end += 1;
+    };
+    for kills_leader in [true, false].repeat(3) {
+        let leader = cluster.leader().await;
+        let deferred = async || client.status(leader).await.expect("it is up").metrics["appends.deferred"];
         let (before, begin) = (deferred().await, Instant::now());
-        while deferred().await == before {
+        while deferred().await <= before && cluster.leader().await == leader {
             assert!(begin.elapsed() < Duration::from_mins(1), "nothing is deferred");
-            load.next_acknowledged().await;
+            put().await;
         }
+        put().await;
+        let all = client.status_of_all().await;
+        let followers = all.values().flatten().filter(|status| status.node != leader);
+        let quickest = followers.max_by_key(|status| status.last_index).expect("they are up").node;
+        let victim = if kills_leader { leader } else { quickest };
+        put().await;
         cluster.kill(victim);
-        load.next_acknowledged().await;
+        put().await;
         cluster.restart(victim).await;
     }
-    settle(&cluster, load.finish().await).await;
+    for key in keys {
+        let found = client.get(key.to_string().as_bytes(), Consistency::Linearizable).await.expect("all are up");
+        assert!(found.is_some(), "key {key} is lost");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
