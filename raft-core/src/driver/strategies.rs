@@ -94,12 +94,29 @@ mod tests {
     use super::*;
     use crate::{Config, Membership, NodeId, Recovered, Thrift};
 
+    fn core() -> Raft {
+        let (batch_delay, thrift) = (Duration::from_millis(1), Some(Thrift::default()));
+        let config = Config { batch_delay, thrift, ..Config::new(NodeId(1), 0) };
+        Raft::new(config, Recovered::fresh(Membership::of_voters([NodeId(1)])), Instant(0)).unwrap()
+    }
+
+    #[test]
+    fn the_next_leadership_finds_out_anew_whether_thrift_pays() {
+        let (core, mut strategies) = (core(), Strategies::default());
+        for _ in 0..1000 {
+            let nanos = if strategies.suspends_thrift(&core) { 1_000_000 } else { 700_000 };
+            strategies.are_under_way(Instant(0), &core);
+            strategies.are_committed(Instant(nanos), core.last_index());
+        }
+        assert!(strategies.thrift.pays());
+        strategies.forget_batches();
+        assert!(strategies.suspends_thrift(&core));
+    }
+
     #[test]
     fn the_trials_of_one_choice_do_not_mislead_the_other() {
         const BATCHES: u32 = 50_000;
-        let (batch_delay, thrift) = (Duration::from_millis(1), Some(Thrift::default()));
-        let config = Config { batch_delay, thrift, ..Config::new(NodeId(1), 0) };
-        let core = Raft::new(config, Recovered::fresh(Membership::of_voters([NodeId(1)])), Instant(0)).unwrap();
+        let core = core();
         // Both second strategies are slower, each in turn by much.
         for (for_waiting, for_thrift) in [(50, 500), (500, 50)] {
             let (mut strategies, mut slow) = (Strategies::default(), 0);

@@ -241,3 +241,9 @@ pub(crate) fn ack(append: &AppendEntries) -> Message {
     let match_index = append.prev_log.index + append.entries.len() as u64;
     Message::AppendAck(AppendAck { epoch: append.epoch, match_index })
 }
+
+/// Follower `from` acknowledges the last append in `sent`, in term 1. Returns what is sent because of that.
+pub(crate) fn answer(leader: &mut Server, from: u64, sent: &[Envelope]) -> Vec<Envelope> {
+    let append = appends(sent, from).pop().expect("an append");
+    leader.receive(from, 1, ack(&append))
+}

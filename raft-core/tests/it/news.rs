@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raft_core::{AppendAck, Config, Envelope, Heartbeat, LogIndex, Message};
 
-use crate::hand::{Server, ack, appends, config, to, vote};
+use crate::hand::{Server, ack, answer, appends, config, to, vote};
 
 /// A leader of three whose followers have answered its first append.
 fn leader(delay_ms: u64) -> Server {
@@ -14,12 +14,6 @@ fn leader(delay_ms: u64) -> Server {
         leader.receive(follower, 1, ack(&appends(&sent, follower)[0]));
     }
     leader
-}
-
-/// Follower `from` acknowledges the last append in `sent`. Returns what is sent because of that.
-fn answer(leader: &mut Server, from: u64, sent: &[Envelope]) -> Vec<Envelope> {
-    let append = appends(sent, from).pop().expect("an append");
-    leader.receive(from, 1, ack(&append))
 }
 
 /// The commit indices in heartbeats to `follower` that ask for no answer.

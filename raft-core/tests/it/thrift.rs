@@ -8,7 +8,7 @@ use raft_core::{
 };
 
 use crate::driving::{driving_with, message, turns};
-use crate::hand::{Server, ack, append, appends, ask_vote, beat_reply, config, id, to};
+use crate::hand::{Server, ack, answer, append, appends, ask_vote, beat_reply, config, id, to};
 
 const THRIFT: Thrift = Thrift {
     max_delay: Duration::from_millis(10),
@@ -26,12 +26,6 @@ fn leader_of(voters: u64) -> Server {
     let (mut leader, sent) = Server::leading_with(thrifty(), voters);
     (2..=voters).for_each(|follower| drop(answer(&mut leader, follower, &sent)));
     leader
-}
-
-/// Follower `from` acknowledges the last append in `sent`. Returns what is sent because of that.
-fn answer(leader: &mut Server, from: u64, sent: &[Envelope]) -> Vec<Envelope> {
-    let append = appends(sent, from).pop().expect("an append");
-    leader.receive(from, 1, ack(&append))
 }
 
 /// Who gets an append, and with how many entries.
