@@ -235,7 +235,7 @@ impl Raft {
             // again.
             && !self.quiesced
             && self.is_up_to_date(request);
-        if self.thrift().is_some() && term == self.hard_state.current_term && !self.is_up_to_date(request) {
+        if self.config.thrift.is_some() && term == self.hard_state.current_term && !self.is_up_to_date(request) {
             self.stand_early(from);
         }
         // Answering does not restart the timer: it is not a vote.

@@ -111,7 +111,7 @@ impl Raft {
         self.advance_membership();
         self.begin_read_round();
         self.go_on_with_transfer();
-        if let Some(thrift) = self.thrift() {
+        if let Some(thrift) = self.config.thrift {
             self.defer_appends(thrift);
         }
         if self.lacks_something() {

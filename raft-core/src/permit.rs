@@ -1,8 +1,8 @@
 //! A group's side of catch-up that is shared with other groups: committed entries go to a follower only with a permit
 //! from the node's [`Budgets`](crate::driver::Budgets), one for each append.
 //!
-//! Entries that are not committed need none: they are limited by what clients write. Nor do probes, which then go
-//! without entries.
+//! Entries that are not committed need none: they are limited by what clients write. The same goes for those that were
+//! committed while they were [deferred](crate::thrift). Nor do probes need one, which then go without entries.
 
 use crate::progress::Progress;
 use crate::raft::Raft;
@@ -68,8 +68,8 @@ impl Raft {
     /// Whether the next entries for this follower are committed, and have to wait for a permit.
     #[inline]
     pub(crate) fn lacks_permit(&self, progress: &Progress) -> bool {
-        self.needs_permits
-            && progress.next_index <= self.log.commit
+        self.cache_share.is_some()
+            && progress.has_missed(self.log.commit)
             && !matches!(progress.permit, PermitState::Granted(_))
     }
 
@@ -78,7 +78,7 @@ impl Raft {
         let before_cache = self.log.cached_from().map_or(self.log.last_index(), LogIndex::prev);
         // A group's share of the memory may be so small that what is there now is gone when the read ends. The follower
         // would stay behind by that share for ever.
-        if self.needs_permits { before_cache.max(self.durability.durable()) } else { before_cache }
+        if self.cache_share.is_some() { before_cache.max(self.durability.durable()) } else { before_cache }
     }
 
     /// Lets one append of `bytes` go to a follower, with the next output.
@@ -90,11 +90,11 @@ impl Raft {
         }
     }
 
-    /// Whether some follower has not been sent all that is committed.
+    /// Whether some follower has not been sent all that is committed, and needs a permit for it.
     #[inline]
     pub(crate) fn has_needs(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
-        leader.progress.values().any(|progress| progress.next_index <= self.log.commit)
+        leader.progress.values().any(|progress| progress.has_missed(self.log.commit))
     }
 
     /// The needs of all followers; none if this server does not lead. To be called after the output was taken.
@@ -115,7 +115,7 @@ impl Raft {
     fn need(&self, leader: &Leader, progress: &Progress) -> Need {
         let (config, next) = (&self.config, progress.next_index);
         // Otherwise it lacks nothing, or gets a snapshot.
-        let is_behind = next <= self.log.commit && next > self.log.start().index;
+        let is_behind = progress.has_missed(self.log.commit) && next > self.log.start().index;
         let (bytes, is_exact) = if is_behind { self.log.bytes_after(next.prev()) } else { (0, true) };
         let is_there = progress.is_there(config.election_timeout, self.now);
         let is_ready = !progress.probing

@@ -102,8 +102,8 @@ pub struct Raft {
     pub(crate) out: Pending,
     /// See [`Raft::has_output`].
     pub(crate) stirred: bool,
-    /// Whether committed entries are sent by [permit](crate::permit) only.
-    pub(crate) needs_permits: bool,
+    /// With budgets, an equal share of their memory, in bytes. Committed entries then need a [permit](crate::permit).
+    pub(crate) cache_share: Option<usize>,
 }
 
 impl Raft {
@@ -159,7 +159,7 @@ impl Raft {
             lag: Lag::new(last_index),
             out: Pending::default(),
             stirred: true,
-            needs_permits: false,
+            cache_share: None,
         };
         if let Some(start) = installed {
             raft.finish_install(start);

@@ -21,8 +21,7 @@ use crate::types::{Instant, LogIndex, NodeId};
 /// get many batches in one append, and so sync less often.
 ///
 /// What a commit needs does not change. Entries are never deferred for a learner, for a follower that has served a
-/// linearizable read within an election timeout, during a change of the membership or a transfer of leadership, or in groups that share
-/// [`Budgets`](crate::driver::Budgets).
+/// linearizable read within an election timeout, or during a change of the membership or a transfer of leadership.
 ///
 /// Use the same setting on all servers, together with [`Config::pre_vote`](crate::Config::pre_vote): when the leader
 /// dies, only some followers can be elected, and it is this setting that makes them stand as soon as any other tries.
@@ -30,7 +29,8 @@ use crate::types::{Instant, LogIndex, NodeId};
 pub struct Thrift {
     /// Longest time for which entries are deferred; an election timeout at most. Stale reads at a follower may be older by as much.
     pub max_delay: Duration,
-    /// Most bytes of entries that are deferred; a quarter of [`Config::max_cached_bytes`](crate::Config) at most.
+    /// Most bytes of entries that are deferred; a quarter of [`Config::max_cached_bytes`](crate::Config) at most, and
+    /// of the group's equal share of the memory of its [`Budgets`](crate::driver::Budgets).
     pub max_bytes: usize,
     /// Entries are only deferred while a majority acknowledges appends within this time. When one of that majority fails,
     /// a commit waits this long, and then for a spare to take what it lacks.
@@ -66,12 +66,6 @@ pub(crate) struct Deferral {
 type Rank = (bool, LogIndex, Reverse<Instant>, Reverse<NodeId>);
 
 impl Raft {
-    /// The settings of thrift, unless it is off or this group shares budgets: there a spare would need a permit.
-    #[inline]
-    pub(crate) fn thrift(&self) -> Option<Thrift> {
-        self.config.thrift.filter(|_| !self.needs_permits)
-    }
-
     /// Suspends [`Config::thrift`](crate::Config::thrift), or puts it in force again, until this server stops leading.
     pub(crate) fn suspend_thrift(&mut self, suspended: bool) {
         if let RoleState::Leader(leader) = &mut self.role
@@ -90,8 +84,9 @@ impl Raft {
         let least = self.quickest_majority(leader, thrift);
         let (uncommitted, _) = self.log.levels();
         let appended = uncommitted.done + uncommitted.waiting as u64;
-        // With more, the spare would be throttled as one that is far behind.
-        let most_bytes = thrift.max_bytes.min(self.config.max_cached_bytes / GOOD_PART);
+        // With more, the spare would be throttled as one that is far behind, or its entries would leave the memory.
+        let memory = self.config.max_cached_bytes.min(self.cache_share.unwrap_or(usize::MAX));
+        let most_bytes = thrift.max_bytes.min(memory / GOOD_PART);
         let most_appended = uncommitted.done.saturating_add(most_bytes as u64);
         let fresh = Deferral { until: now + thrift.max_delay.min(self.config.election_timeout), most_appended };
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -110,6 +105,7 @@ impl Raft {
             // If it cannot be sent all that it lacks, its rank falls, and another spare may be needed.
             self.stirred |= before.is_some() && progress.deferral.is_none();
             if let Some(deferral) = progress.deferral {
+                progress.deferred_to = last;
                 progress.deferrals += u64::from(before.is_none());
                 first_ends = first_ends.min(deferral.until);
             } else if is_voter && !is_spare {

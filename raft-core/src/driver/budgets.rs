@@ -102,13 +102,11 @@ impl Budgets {
     #[inline]
     pub fn look<P, R>(&mut self, now: Instant, group: GroupId, driver: &mut Driver<P, R>) {
         let Driver { core, account, .. } = driver;
-        if !std::mem::replace(&mut core.needs_permits, true) {
-            self.groups += 1;
-        }
+        self.groups += usize::from(core.cache_share.is_none());
+        let share = *core.cache_share.insert(self.max_cached_bytes / self.groups);
         let others = self.cached - account.cached;
         let free = self.max_cached_bytes.saturating_sub(others);
         if core.log.cached_bytes() > free {
-            let share = self.max_cached_bytes / self.groups;
             core.log.drop_spare(LogIndex::MAX, free.max(share), core.config.max_cached_bytes, core.quiesced);
         }
         account.cached = core.log.cached_bytes();
@@ -134,7 +132,7 @@ impl Budgets {
 
     /// Forgets a group that ends. Its driver must not be looked at again.
     pub fn forget<P, R>(&mut self, group: GroupId, driver: &mut Driver<P, R>) {
-        self.groups -= usize::from(std::mem::take(&mut driver.core.needs_permits));
+        self.groups -= usize::from(driver.core.cache_share.take().is_some());
         self.cached -= std::mem::take(&mut driver.account).cached;
         self.leave_lanes(group, |_| false);
     }

@@ -84,7 +84,7 @@ impl Strategies {
 }
 
 fn measures_thrift(core: &Raft) -> bool {
-    core.thrift().is_some_and(|thrift| thrift.only_if_quicker)
+    core.config().thrift.is_some_and(|thrift| thrift.only_if_quicker)
 }
 
 #[cfg(test)]

@@ -114,7 +114,7 @@ impl Raft {
             // Only tells whether output is worth taking.
             stirred: _,
             // Never set in an exploration.
-            needs_permits: _,
+            cache_share: _,
         } = self;
         debug_assert!(out.is_empty(), "the output belongs to the state until it is taken");
         (config, memberships, settled, belongs, hard_state, log, durability, role).hash(hasher);
