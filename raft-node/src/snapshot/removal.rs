@@ -12,10 +12,11 @@ use std::time::Duration;
 use super::lock;
 use crate::state_machine::Staged;
 
-/// Bytes by which a large file is truncated at a time before it is removed.
-const PIECE: u64 = 4 << 20;
+/// Bytes by which a large file is truncated at a time before it is removed. With the mount option `discard`, syncs wait
+/// meanwhile: 0.5 ms for a MiB, as measured.
+const PIECE: u64 = 1 << 20;
 /// Pause between two truncations.
-const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE: Duration = Duration::from_millis(4);
 
 /// A file to be removed, usually renamed already so that nobody begins to use it.
 #[derive(Debug)]

@@ -28,12 +28,14 @@ const RESTS: u32 = 4;
 /// Longest such pause: after the disk has stalled, filling should go on.
 const LONGEST_REST: Duration = Duration::from_millis(100);
 
-/// Bytes of a removed file that are freed at a time, with a [`PAUSE`] after each piece.
+/// Bytes of a removed file that are freed at a time, unless much is waiting. A [`PAUSE`] follows each piece.
 ///
 /// With the mount option `discard`, the disk is told at once to discard what is freed, and lets all syncs wait
-/// meanwhile. (Measured: 50 ms for 64 MiB.)
-const PIECE: u64 = 4 << 20;
+/// meanwhile. (Measured: 0.3 ms for such a piece, about as long as a sync takes; 1.5 ms for 4 MiB, 50 ms for 64 MiB.)
+const PIECE: u64 = 512 << 10;
 const PAUSE: Duration = Duration::from_millis(10);
+/// A piece is at least this part of all that waits to be freed, so that freeing keeps up with any rate of removals.
+const LEAST_PART: u64 = 512;
 
 /// Whether a file is filled further, as the writer's thread sets it.
 #[derive(Debug, Default)]
@@ -185,8 +187,9 @@ impl Leaving {
 
     /// Frees one piece of a file.
     fn give_back(&mut self) {
+        let waiting: u64 = self.0.iter().map(|(_, size)| size).sum();
         let Some((file, size)) = self.0.last_mut() else { return };
-        *size = size.saturating_sub(PIECE);
+        *size = size.saturating_sub((waiting / LEAST_PART / PIECE).max(1) * PIECE);
         let cut = file.cut(*size);
         if let Err(error) = &cut {
             tracing::debug!(path = %file.path().display(), %error, "removed in one piece");
@@ -315,6 +318,16 @@ mod tests {
         leaving.make_room(file.capacity);
         drop(orders);
         assert!(leaving.until_next(&queue, plenty).is_none());
+    }
+
+    #[test]
+    fn the_more_waits_to_be_given_back_the_larger_are_the_pieces() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = Arc::new(SegmentFile::create(dir.path(), 1, 8 * PIECE, |_| Fill::Allocate).unwrap());
+        let mut leaving = Leaving::default();
+        (0..3 * LEAST_PART / 8).for_each(|_| leaving.add(file.clone()));
+        leaving.give_back();
+        assert_eq!(file.size(), 5 * PIECE);
     }
 
     #[test]
