@@ -26,8 +26,10 @@ use crate::frame::{FRAME_HEADER, FrameError, FrameSink, LENGTH_BYTES};
 
 /// Most bytes that are read and sent in one go.
 pub const SNAPSHOT_CHUNK: usize = 64 << 10;
-/// Bytes that a [`SnapshotSink`] is given in one go, while the next ones arrive. It syncs each chunk, which costs a
-/// disk hardly more than syncing a quarter of it.
+/// Most bytes that a [`SnapshotSink`] is given in one go, while the next ones arrive.
+///
+/// It gets more than a [`SNAPSHOT_CHUNK`] only if they have arrived already. A sink syncs each chunk: large ones let it
+/// keep up with a fast sender, and small ones delay the other syncs on its disk less.
 pub const RECEIVED_CHUNK: usize = 256 << 10;
 /// Longest header, in bytes. Nearly all of it is the membership.
 pub(crate) const HEADER_LIMIT: usize = 1 << 20;

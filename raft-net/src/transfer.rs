@@ -416,7 +416,12 @@ impl Arriving<'_> {
         let mut chunk = BytesMut::with_capacity(most);
         while chunk.len() < most && self.broke_off.is_none() {
             let next = self.stream.read_chunk(most - chunk.len(), true);
-            match within(self.stall, next).await {
+            let next = tokio::select! {
+                biased;
+                next = within(self.stall, next) => next,
+                () = std::future::ready(()), if chunk.len() >= SNAPSHOT_CHUNK => break,
+            };
+            match next {
                 Ok(Some(part)) => chunk.extend_from_slice(&part.bytes),
                 Ok(None) => break,
                 Err(error) => self.broke_off = Some(error.to_string()),

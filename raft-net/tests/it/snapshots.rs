@@ -376,6 +376,27 @@ async fn chunks_are_spread_over_the_time_that_their_source_asks_for() {
     assert!(receiver.parts.lock().unwrap()[&1] == *data);
 }
 
+/// A sync of a larger chunk would hold up the log's for longer.
+#[tokio::test]
+async fn the_receiver_does_not_wait_for_more_than_one_chunk_of_the_sender() {
+    let mut nodes = cluster(&Pki::new(), 2).await;
+    let receiver = Receiver::default();
+    nodes[1].transport.receive_snapshots(Arc::new(receiver.clone()));
+    let data = bytes(8 * SNAPSHOT_CHUNK);
+    let (resume, pause) = std::sync::mpsc::channel();
+    let source = Source { pause: Some((2 * SNAPSHOT_CHUNK as u64, pause)), ..plain(&data) };
+    let (sent, _) = send(&mut nodes[0].transport, 2, header(1, data.len()), source);
+    let written = async {
+        while receiver.parts.lock().unwrap().get(&1).is_none_or(Vec::is_empty) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    soon("a chunk is written", written).await;
+    drop(resume);
+    outcome(sent).await.unwrap();
+    assert!(receiver.parts.lock().unwrap()[&1] == *data);
+}
+
 /// Starts node 2, and sends it `bytes` on a stream for snapshots, as node 1.
 async fn offer(bytes: &[u8]) -> (Node, Receiver, quinn::Connection) {
     let pki = Pki::new();
