@@ -34,6 +34,7 @@ mod spread;
 mod staging;
 mod store;
 mod tables;
+mod trickle;
 
 pub use command::{Answer, Command, DecodeError, Item, Query, Refusal, Reply};
 pub use open::{KvError, KvIdentity, KvOptions};

@@ -219,12 +219,12 @@ pub(super) fn read(
     space: GroupId,
     data: &mut dyn Read,
 ) -> Result<Files, RestoreError<KvError>> {
-    // These files go to the disk a MiB at a time, whatever the options say: the bindings do not pass that part on.
     let options = open::database_options(options);
     let directory = |source| RestoreError::Machine(KvError::Directory { dir: dir.to_owned(), source });
     let mut tables = Tables::create(&options, dir, FILE_BYTES).map_err(directory)?;
     let failed = |error| match error {
         TableError::NotAscending => senseless("the keys do not ascend".into()),
+        TableError::Disk(source) => directory(source),
         TableError::Database(source) => {
             RestoreError::Machine(KvError::Database { dir: dir.to_owned(), doing: "restoring", source })
         }

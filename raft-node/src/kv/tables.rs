@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 
 use rocksdb::{DB, IngestExternalFileOptions, Options, SstFileWriter};
 
+use super::trickle::Trickle;
+
 /// Prefix of the names of the directories that hold the files until the database takes them over. They are inside the
 /// database's own directory.
 const PLACE: &str = "restoring-";
@@ -21,6 +23,13 @@ pub(super) enum TableError {
     /// The item does not come after the one before it.
     NotAscending,
     Database(rocksdb::Error),
+    Disk(io::Error),
+}
+
+impl From<io::Error> for TableError {
+    fn from(error: io::Error) -> Self {
+        TableError::Disk(error)
+    }
 }
 
 impl From<rocksdb::Error> for TableError {
@@ -34,6 +43,7 @@ pub(super) struct Tables<'a> {
     options: &'a Options,
     file_bytes: u64,
     writer: Option<SstFileWriter<'a>>,
+    trickle: Trickle,
     files: Files,
     last: Vec<u8>,
 }
@@ -43,7 +53,8 @@ impl<'a> Tables<'a> {
         // The name is random, since several snapshots may be arriving at a time.
         let place = dir.join(format!("{PLACE}{:016x}", rand::random::<u64>()));
         fs::create_dir(&place)?;
-        Ok(Tables { options, file_bytes, writer: None, files: Files { place, paths: Vec::new() }, last: Vec::new() })
+        let files = Files { place, paths: Vec::new() };
+        Ok(Tables { options, file_bytes, writer: None, trickle: Trickle::default(), files, last: Vec::new() })
     }
 
     /// Keys must ascend.
@@ -59,27 +70,29 @@ impl<'a> Tables<'a> {
                 let Files { place, paths } = &mut self.files;
                 let path = place.join(format!("{:06}.sst", paths.len()));
                 let writer = SstFileWriter::create(self.options);
-                writer.open(&path)?;
+                writer.open(self.trickle.begin(&path)?)?;
                 paths.push(path);
                 none.insert(writer)
             }
         };
         writer.put(key, value)?;
+        self.trickle.grew_to(writer.file_size())?;
         if writer.file_size() >= self.file_bytes { self.finish_file() } else { Ok(()) }
     }
 
     /// Finishes the last file. All items are durable then.
     pub(super) fn finish(mut self) -> Result<Files, TableError> {
         self.finish_file()?;
+        self.trickle.finish()?;
         Ok(self.files)
     }
 
-    /// RocksDB syncs a file when it is finished.
     fn finish_file(&mut self) -> Result<(), TableError> {
-        match self.writer.take() {
-            Some(mut writer) => Ok(writer.finish()?),
-            None => Ok(()),
+        if let Some(mut writer) = self.writer.take() {
+            writer.finish()?;
+            self.trickle.complete()?;
         }
+        Ok(())
     }
 }
 

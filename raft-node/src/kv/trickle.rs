@@ -1,0 +1,193 @@
+//! Brings the files that RocksDB makes of a snapshot to the disk in small pieces, evenly.
+//!
+//! RocksDB's writer of such files hands the disk a MiB at a time, and its bindings have no way to change that. Each sync
+//! of a log on that disk then waits for more than a millisecond. So RocksDB writes a *draft* in memory, and for each
+//! [`PIECE`] by which that grows, one piece is copied to the real file.
+//!
+//! Only on Linux, with `/proc`. Elsewhere RocksDB writes the real file.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::background::{self, PIECE};
+
+/// Bytes that RocksDB may have counted, and not yet written to the draft. Copying stays behind by as many.
+const BUFFERED: u64 = 1 << 20;
+
+/// Files that are written one after the other.
+///
+/// Invariant: only the last draft can be incomplete.
+#[derive(Debug, Default)]
+pub(super) struct Trickle {
+    drafts: VecDeque<Draft>,
+    piece: Vec<u8>,
+}
+
+#[derive(Debug)]
+struct Draft {
+    memory: File,
+    disk: File,
+    size: u64,
+    copied: u64,
+    is_complete: bool,
+}
+
+impl Trickle {
+    /// Begins the file at `path`, after the one before is [complete](Self::complete). Returns the path to write to.
+    pub(super) fn begin(&mut self, path: &Path) -> io::Result<PathBuf> {
+        let (memory, name) = match kernel::file_in_memory() {
+            Ok(made) => made,
+            Err(error) => {
+                tracing::debug!(%error, "a file of a restore goes to the disk in large pieces");
+                return Ok(path.to_owned());
+            }
+        };
+        self.drafts.push_back(Draft { memory, disk: File::create(path)?, size: 0, copied: 0, is_complete: false });
+        Ok(name)
+    }
+
+    /// Notes that the present file has `size` bytes by its writer's count, and copies as many as it has grown.
+    pub(super) fn grew_to(&mut self, size: u64) -> io::Result<()> {
+        if let Some(draft) = self.present() {
+            draft.size = size;
+        }
+        while self.waiting() >= BUFFERED + PIECE as u64 && self.copy_piece()? {}
+        Ok(())
+    }
+
+    /// Notes that the present file has been written and closed. Its rest is copied while the next one grows.
+    pub(super) fn complete(&mut self) -> io::Result<()> {
+        if let Some(draft) = self.present() {
+            (draft.size, draft.is_complete) = (draft.memory.metadata()?.len(), true);
+        }
+        Ok(())
+    }
+
+    /// Completes the present file, and copies all that is left. The content of all files is durable then.
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        self.complete()?;
+        while self.copy_piece()? {}
+        Ok(())
+    }
+
+    fn present(&mut self) -> Option<&mut Draft> {
+        self.drafts.back_mut().filter(|draft| !draft.is_complete)
+    }
+
+    fn waiting(&self) -> u64 {
+        self.drafts.iter().map(|draft| draft.size.saturating_sub(draft.copied)).sum()
+    }
+
+    /// Copies the next piece, and syncs a file that it ends. Returns `false` if there is none yet.
+    fn copy_piece(&mut self) -> io::Result<bool> {
+        let Some(Draft { memory, disk, size, copied, is_complete }) = self.drafts.front_mut() else { return Ok(false) };
+        let length = if *is_complete { size.saturating_sub(*copied).min(PIECE as u64) } else { PIECE as u64 };
+        self.piece.resize(length as usize, 0);
+        background::offer();
+        match memory.read_exact_at(&mut self.piece, *copied) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && !*is_complete => return Ok(false),
+            read => read?,
+        }
+        disk.write_all_at(&self.piece, *copied)?;
+        *copied += length;
+        if *is_complete && *copied >= *size {
+            disk.sync_all()?;
+            self.drafts.pop_front();
+        } else {
+            kernel::let_go(memory, disk, *copied);
+        }
+        Ok(true)
+    }
+}
+
+#[cfg(target_os = "linux")]
+mod kernel {
+    use std::os::fd::AsRawFd as _;
+
+    use rustix::fs::{Advice, FallocateFlags, MemfdFlags, fadvise, fallocate, memfd_create};
+
+    use super::{File, PathBuf, io};
+
+    /// A file that vanishes when it is closed, and a path by which it can be opened until then.
+    pub(super) fn file_in_memory() -> io::Result<(File, PathBuf)> {
+        let file = File::from(memfd_create("raft-restoring", MemfdFlags::CLOEXEC)?);
+        let name = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        File::options().write(true).open(&name)?;
+        Ok((file, name))
+    }
+
+    /// Frees the memory of the first `copied` bytes, and has the disk begin to write them.
+    pub(super) fn let_go(memory: &File, disk: &File, copied: u64) {
+        // If these fail, the same happens later, in one go.
+        let _ = fallocate(memory, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, copied);
+        let _ = fadvise(disk, 0, None, Advice::DontNeed);
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+mod kernel {
+    use super::{File, PathBuf, io};
+
+    pub(super) fn file_in_memory() -> io::Result<(File, PathBuf)> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub(super) fn let_go(_memory: &File, _disk: &File, _copied: u64) {}
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::fs;
+    use std::io::{BufWriter, Write as _};
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    const ITEM: usize = 1000;
+
+    /// Writes files of so many items each through a buffer, as RocksDB does, and checks what arrives. Returns the most
+    /// bytes that the real files got for one item, and the most memory that the drafts took.
+    fn write(items: &[usize], buffer: usize) -> (u64, u64) {
+        let dir = tempfile::tempdir().unwrap();
+        let paths: Vec<_> = (0..items.len()).map(|number| dir.path().join(number.to_string())).collect();
+        let content = |items: usize| (0..items * ITEM).map(|at| (at % 251) as u8).collect::<Vec<u8>>();
+        let on_disk = || paths.iter().filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum::<u64>();
+        let (mut trickle, mut step, mut memory) = (Trickle::default(), 0, 0);
+        for (path, &items) in paths.iter().zip(items) {
+            let mut writer = BufWriter::with_capacity(buffer, File::create(trickle.begin(path).unwrap()).unwrap());
+            for (number, item) in content(items).chunks(ITEM).enumerate() {
+                let before = on_disk();
+                writer.write_all(item).unwrap();
+                trickle.grew_to(((number + 1) * ITEM) as u64).unwrap();
+                step = step.max(on_disk() - before);
+                let blocks = trickle.drafts.iter().map(|draft| draft.memory.metadata().unwrap().blocks());
+                memory = memory.max(blocks.sum::<u64>() * 512);
+            }
+            writer.flush().unwrap();
+            trickle.complete().unwrap();
+        }
+        trickle.finish().unwrap();
+        for (path, &items) in paths.iter().zip(items) {
+            assert!(fs::read(path).unwrap() == content(items), "the file of {items} items");
+        }
+        (step, memory)
+    }
+
+    #[test]
+    fn the_disk_gets_a_piece_at_a_time_also_where_a_file_ends() {
+        let (step, memory) = write(&[12_000, 3000, 1500], BUFFERED as usize);
+        assert!(step <= 2 * PIECE as u64, "{step} bytes at once");
+        // The kernel may count in huge pages.
+        assert!(memory <= 6 << 20, "{memory} bytes of memory");
+    }
+
+    #[test]
+    fn files_of_any_size_arrive_whole_whatever_the_writer_holds_back() {
+        for buffer in [0, 3 * BUFFERED as usize] {
+            write(&[0, 1, 8192, 66, 0, 4000], buffer);
+        }
+    }
+}
