@@ -50,6 +50,8 @@ const ROOM_FOR_TABLES: u64 = 1 << 30;
 /// Bytes of the keys' files that may be rewritten in a second, on average, by jobs that may free little. More
 /// only when the blob files grow fast.
 const SWEPT_BYTES_PER_SECOND: u64 = 1 << 20;
+/// Longest time for which a sweep is put off because those before it found next to nothing.
+const LONGEST_RESPITE: Duration = Duration::from_mins(1);
 /// RocksDB's option that makes compactions relocate values.
 const RELOCATE: &str = "enable_blob_garbage_collection";
 
@@ -183,6 +185,9 @@ struct Schedule {
     least: u64,
     /// When the last compaction of all keys began, or the store was opened.
     last: Instant,
+    /// Least time from then to the next sweep, unless the blob files grow much. It doubles with each sweep in vain:
+    /// while values are only added, each flush would be followed by one, which delays writes as much as the flush.
+    respite: Duration,
     /// The database's sequence number at that time. `None`: there was no such compaction yet.
     swept: Option<u64>,
     /// The least size of the blob files that was seen since then, in bytes.
@@ -200,7 +205,8 @@ pub(super) struct Hold(#[expect(dead_code, reason = "it is counted")] Weak<()>);
 impl Schedule {
     fn new(options: &KvOptions, now: Instant) -> Self {
         let least = (options.write_buffer_bytes as u64).clamp(4 * WASTE_OF_A_FILE, 64 << 20);
-        Schedule { least, last: now, swept: None, fewest_blobs: u64::MAX, restored: None, holds: Arc::default() }
+        let (respite, holds) = (INTERVAL, Arc::default());
+        Schedule { least, last: now, respite, swept: None, fewest_blobs: u64::MAX, restored: None, holds }
     }
 
     /// `sequence` is the number of the database's last write, and `room` the bytes that a job may take on the disk.
@@ -218,11 +224,17 @@ impl Schedule {
             Some(files) if usage.waste() >= much && (is_time || frees_much(files)) => {
                 Job::Relocate { files, all: usage.blob_files }
             }
-            _ if may_hide_much && (is_time || has_grown_much) => Job::Sweep,
+            _ if may_hide_much && (is_time && now >= self.last + self.respite || has_grown_much) => Job::Sweep,
             _ => return None,
         };
         (self.last, self.swept, self.fewest_blobs) = (now, Some(sequence), u64::MAX);
         Some(job)
+    }
+
+    /// Notes what a sweep has found.
+    fn has_swept(&mut self, before: &Usage, after: &Usage) {
+        let is_in_vain = before.large_values().saturating_sub(after.large_values()) < WASTE_OF_A_FILE;
+        self.respite = if is_in_vain { (2 * self.respite).min(LONGEST_RESPITE) } else { INTERVAL };
     }
 
     /// Does the next job, if one is due. Returns the time until the next look.
@@ -240,6 +252,9 @@ impl Schedule {
         job.run(db).inspect_err(|_| self.swept = None)?;
         self.restored = None;
         let (after, took) = (Usage::of(db)?, now.elapsed());
+        if job == Job::Sweep {
+            self.has_swept(&before, &after);
+        }
         tracing::debug!(?job, ?before, ?after, ?took, "large values were collected");
         // After a short job, others get the disk for as long as it had it.
         Ok(took.clamp(INTERVAL / 20, INTERVAL))

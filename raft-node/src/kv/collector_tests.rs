@@ -35,6 +35,23 @@ fn keys_are_swept_once_after_a_write_and_less_often_if_they_are_many() {
 }
 
 #[test]
+fn sweeps_that_find_nothing_become_rare_until_one_finds_something() {
+    let ((mut schedule, begin), all) = (schedule(), usage(1, 1000, 0));
+    let mut sweeps = |seconds: Range<u64>, after: Usage| -> Vec<u64> {
+        let is_swept = |second: &u64| {
+            let job = schedule.next(&all, *second, ROOMY, begin + Duration::from_secs(*second));
+            job.inspect(|_| schedule.has_swept(&all, &after)).is_some()
+        };
+        seconds.filter(is_swept).collect()
+    };
+    assert_eq!(sweeps(1..200, all), [1, 3, 7, 15, 31, 63, 123, 183]);
+    assert_eq!(sweeps(200..246, usage(1, 1000, 1)), [243, 244, 245]);
+    assert_eq!(sweeps(246..400, all).last(), Some(&368));
+    let grown = usage(1, 2000, 0);
+    assert_eq!(schedule.next(&grown, 400, ROOMY, begin + Duration::from_secs(400)), Some(Job::Sweep));
+}
+
+#[test]
 fn few_large_values_are_not_worth_a_compaction_of_many_small_ones() {
     let (mut schedule, begin) = schedule();
     let later = begin + Duration::from_hours(24);
