@@ -86,8 +86,8 @@ pub(crate) struct Progress {
     pub(crate) permit: PermitState,
     /// Set while it is a spare that has entries to get, and does not get them yet (`thrift.rs`).
     pub(crate) deferral: Option<Deferral>,
-    /// The last entry that was deferred. Entries up to it need no permit, although they are committed by now.
-    pub(crate) deferred_to: LogIndex,
+    /// Set during a deferral, and for the output that ends it: the committed entries that it lacks then need no permit.
+    pub(crate) was_deferred: bool,
     /// Deferrals that have begun.
     pub(crate) deferrals: u64,
     /// Until then it counts as a follower that serves reads, for which no entries are deferred.
@@ -179,7 +179,7 @@ impl Progress {
             rate_limit: RateLimit::default(),
             permit: PermitState::None,
             deferral: None,
-            deferred_to: LogIndex::ZERO,
+            was_deferred: false,
             deferrals: 0,
             reads_until: Instant(0),
             fetch: None,
@@ -325,7 +325,7 @@ impl Progress {
     /// Whether the next entry for the follower is one up to `commit`, for another reason than that it was deferred.
     #[inline]
     pub(crate) fn has_missed(&self, commit: LogIndex) -> bool {
-        self.next_index <= commit && self.next_index > self.deferred_to
+        self.next_index <= commit && !self.was_deferred
     }
 
     /// Appends and bytes on their way.
@@ -446,7 +446,7 @@ impl Progress {
         self.rewound_at = self.seq;
         self.inflight.clear();
         self.inflight_bytes = 0;
-        (self.fetch, self.deferral, self.deferred_to) = (None, None, LogIndex::ZERO);
+        (self.fetch, self.deferral, self.was_deferred) = (None, None, false);
         self.told_commit = LogIndex::ZERO;
         if let Some(congestion) = &mut self.congestion {
             // What was measured may span an outage, or belong to another route.
@@ -526,7 +526,7 @@ impl Progress {
             rate_limit,
             permit: _,
             deferral: _,
-            deferred_to: _,
+            was_deferred: _,
             deferrals: _,
             reads_until: _,
             fetch: _,

@@ -102,10 +102,10 @@ impl Raft {
                 .or(may_begin.then_some(fresh))
                 .filter(|_| is_spare && has_news && now >= progress.reads_until)
                 .filter(|deferral| now < deferral.until && appended <= deferral.most_appended);
+            progress.was_deferred = before.or(progress.deferral).is_some();
             // If it cannot be sent all that it lacks, its rank falls, and another spare may be needed.
             self.stirred |= before.is_some() && progress.deferral.is_none();
             if let Some(deferral) = progress.deferral {
-                progress.deferred_to = last;
                 progress.deferrals += u64::from(before.is_none());
                 first_ends = first_ends.min(deferral.until);
             } else if is_voter && !is_spare {

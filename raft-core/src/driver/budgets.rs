@@ -19,7 +19,8 @@ use crate::types::{GroupId, Instant, LogIndex, NodeId};
 ///   and rate are those of the group whose turn it is, and the throttle begins when the follower lacks much in all groups
 ///   together. Groups in which commits or a transfer of leadership wait for the follower go first, then those that lack
 ///   least. If the follower falls silent in one group, what that has under way takes up the window until the group's
-///   election timeout is over.
+///   election timeout is over. Entries that [`Thrift`](crate::Thrift) has deferred need no permit, if the follower has
+///   room for them when they are due.
 ///
 /// # Use
 ///

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use raft_core::driver::Budgets;
 use raft_core::{
-    AppendAck, Config, Envelope, Input, LogId, LogIndex, MembershipChange, Message, NodeId, ReadIndex, Role, Thrift,
+    AppendAck, Config, Envelope, GroupId, Input, LogId, LogIndex, MembershipChange, Message, NodeId, ReadIndex, Role, Thrift,
     VoteRequest,
 };
 
@@ -299,6 +300,35 @@ fn commands_go_on_gathering_when_a_spare_gets_its_entries() {
     driver.step(now + THRIFT.patience, Input::Wake);
     turns(&mut driver, &mut told, now + THRIFT.patience);
     assert_eq!((told.appends.len(), driver.gathers()), (2, true));
+}
+
+/// Otherwise the budgets would not know that it falls behind, and each group would send it an append when it is back.
+#[test]
+fn a_spare_that_has_no_room_when_its_entries_are_due_needs_a_permit() {
+    let (mut driver, mut told, now) = driving_with(Config { max_inflight_appends: 1, ..thrifty() });
+    let mut budgets = Budgets::new(1 << 20);
+    budgets.look(now, GroupId::FIRST, &mut driver);
+    told.appends.drain(..).for_each(|(to, append)| driver.step(now, message(to.0, 1, ack(&append))));
+    let mut now = now;
+    for client in [1, 2] {
+        driver.propose(now, b"x".to_vec().into(), client);
+        turns(&mut driver, &mut told, now);
+        let (to, append) = told.appends.pop().expect("the quickest follower gets it");
+        driver.step(now, message(to.0, 1, ack(&append)));
+        turns(&mut driver, &mut told, now);
+        now = now + THRIFT.max_delay;
+        driver.step(now, Input::Wake);
+        turns(&mut driver, &mut told, now);
+        budgets.look(now, GroupId::FIRST, &mut driver);
+    }
+    let [(NodeId(3), first)] = &std::mem::take(&mut told.appends)[..] else { panic!("the first needs no permit") };
+    driver.step(now, message(3, 1, ack(first)));
+    turns(&mut driver, &mut told, now);
+    assert_eq!(told.appends.len(), 0);
+    budgets.look(now, GroupId::FIRST, &mut driver);
+    driver.permit(budgets.next_permit(now).expect("it has asked for one"));
+    turns(&mut driver, &mut told, now);
+    assert_eq!(told.appends.len(), 1);
 }
 
 /// Server 1 follows server 2, and has two entries. After `silence` ms, `from` asks it for a pre-vote. Returns how many ms

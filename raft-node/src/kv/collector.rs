@@ -185,8 +185,9 @@ struct Schedule {
     least: u64,
     /// When the last compaction of all keys began, or the store was opened.
     last: Instant,
-    /// Least time from then to the next sweep, unless the blob files grow much. It doubles with each sweep in vain:
-    /// while values are only added, each flush would be followed by one, which delays writes as much as the flush.
+    /// Least time from then to the next sweep, unless the blob files grow much or are larger than the free space. It
+    /// doubles with each sweep in vain: while values are only added, each flush would be followed by one, which delays
+    /// writes, too.
     respite: Duration,
     /// The database's sequence number at that time. `None`: there was no such compaction yet.
     swept: Option<u64>,
@@ -219,12 +220,13 @@ impl Schedule {
         let may_hide_much = self.swept != Some(sequence) && usage.blobs >= much;
         // After a restore, large values are in the files of the keys, so it is seldom time.
         let has_grown_much = usage.blobs - self.fewest_blobs >= much;
+        let has_respite = now < self.last + self.respite && room >= usage.blobs;
         let frees_much = |files| files * BLOB_FILE_BYTES >= usage.tables / MOST_TABLE_BYTES_PER_EMPTIED;
         let job = match usage.files_to_empty(room) {
             Some(files) if usage.waste() >= much && (is_time || frees_much(files)) => {
                 Job::Relocate { files, all: usage.blob_files }
             }
-            _ if may_hide_much && (is_time && now >= self.last + self.respite || has_grown_much) => Job::Sweep,
+            _ if may_hide_much && (is_time && !has_respite || has_grown_much) => Job::Sweep,
             _ => return None,
         };
         (self.last, self.swept, self.fewest_blobs) = (now, Some(sequence), u64::MAX);

@@ -49,6 +49,24 @@ fn sweeps_that_find_nothing_become_rare_until_one_finds_something() {
     assert_eq!(sweeps(246..400, all).last(), Some(&368));
     let grown = usage(1, 2000, 0);
     assert_eq!(schedule.next(&grown, 400, ROOMY, begin + Duration::from_secs(400)), Some(Job::Sweep));
+    let mut with_room = |mib| schedule.next(&grown, 401, mib * MIB, begin + Duration::from_secs(401));
+    assert_eq!([with_room(2001), with_room(2000)], [None, Some(Job::Sweep)]);
+}
+
+#[test]
+fn a_sweep_is_in_vain_if_no_value_was_replaced() {
+    let dir = tempfile::tempdir().unwrap();
+    // Not a store, whose own collector would sweep first.
+    let db = DB::open(&crate::kv::open::database_options(&KvOptions::default()), dir.path()).unwrap();
+    let (mut schedule, begin) = schedule();
+    schedule.least = 0;
+    let mut respite_after = |keys: Range<u64>, minutes| {
+        keys.for_each(|key| db.put(key.to_be_bytes(), value(key, minutes)).unwrap());
+        db.flush().unwrap();
+        schedule.step(&db, begin + Duration::from_mins(minutes)).unwrap();
+        schedule.respite.as_secs()
+    };
+    assert_eq!([respite_after(0..200, 1), respite_after(200..400, 2), respite_after(0..100, 3)], [2, 4, 1]);
 }
 
 #[test]

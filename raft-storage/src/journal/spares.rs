@@ -34,8 +34,9 @@ const LONGEST_REST: Duration = Duration::from_millis(100);
 /// meanwhile. (Measured: 0.3 ms for such a piece, about as long as a sync takes; 1.5 ms for 4 MiB, 50 ms for 64 MiB.)
 const PIECE: u64 = 512 << 10;
 const PAUSE: Duration = Duration::from_millis(10);
-/// A piece is at least this part of all that waits to be freed, so that freeing keeps up with any rate of removals.
-const LEAST_PART: u64 = 512;
+/// Bytes that are freed at a time instead, while more than [`MUCH`] is waiting, or a sixteenth of the free space.
+const LARGE_PIECE: u64 = 4 << 20;
+const MUCH: u64 = 512 << 20;
 
 /// Whether a file is filled further, as the writer's thread sets it.
 #[derive(Debug, Default)]
@@ -166,8 +167,9 @@ impl Leaving {
                 Ok(order) => return Some(order),
                 Err(RecvTimeoutError::Disconnected) => return None,
                 Err(RecvTimeoutError::Timeout) => {
-                    self.make_room(room());
-                    self.give_back();
+                    let room = room();
+                    self.make_room(room);
+                    self.give_back(self.piece(room));
                 }
             }
         }
@@ -180,16 +182,21 @@ impl Leaving {
         /// There is enough room if this many times the size of the file is free.
         const PLENTY: u64 = 4;
         if let Some((_, size)) = self.0.last_mut().filter(|(_, size)| room / PLENTY < *size) {
-            *size = 0;
-            self.give_back();
+            let whole = *size;
+            self.give_back(whole);
         }
     }
 
-    /// Frees one piece of a file.
-    fn give_back(&mut self) {
+    /// Bytes to free next, when `room` bytes are free. Others may be refused for lack of what is only waiting here.
+    fn piece(&self, room: u64) -> u64 {
         let waiting: u64 = self.0.iter().map(|(_, size)| size).sum();
+        if waiting > MUCH.min(room / 16) { LARGE_PIECE } else { PIECE }
+    }
+
+    /// Frees `piece` bytes of a file.
+    fn give_back(&mut self, piece: u64) {
         let Some((file, size)) = self.0.last_mut() else { return };
-        *size = size.saturating_sub((waiting / LEAST_PART / PIECE).max(1) * PIECE);
+        *size = size.saturating_sub(piece);
         let cut = file.cut(*size);
         if let Err(error) = &cut {
             tracing::debug!(path = %file.path().display(), %error, "removed in one piece");
@@ -306,7 +313,7 @@ mod tests {
         let mut size = file.capacity;
         while !leaving.0.is_empty() {
             assert_eq!(file.size(), size);
-            leaving.give_back();
+            leaving.give_back(PIECE);
             size = size.saturating_sub(PIECE);
         }
         assert_eq!(file.size(), 0);
@@ -321,13 +328,14 @@ mod tests {
     }
 
     #[test]
-    fn the_more_waits_to_be_given_back_the_larger_are_the_pieces() {
+    fn pieces_are_large_while_much_is_waiting_or_room_is_scarce() {
         let dir = tempfile::tempdir().unwrap();
-        let file = Arc::new(SegmentFile::create(dir.path(), 1, 8 * PIECE, |_| Fill::Allocate).unwrap());
+        let file = Arc::new(SegmentFile::create(dir.path(), 1, PIECE, |_| Fill::Allocate).unwrap());
         let mut leaving = Leaving::default();
-        (0..3 * LEAST_PART / 8).for_each(|_| leaving.add(file.clone()));
-        leaving.give_back();
-        assert_eq!(file.size(), 5 * PIECE);
+        (0..MUCH / PIECE).for_each(|_| leaving.add(file.clone()));
+        assert_eq!([16 * MUCH, 15 * MUCH].map(|room| leaving.piece(room)), [PIECE, LARGE_PIECE]);
+        leaving.add(file);
+        assert_eq!(leaving.piece(u64::MAX), LARGE_PIECE);
     }
 
     #[test]
