@@ -327,7 +327,7 @@ impl<S: StateMachine> Applier<S> {
         let (restored, broke_off) = if let Some(restored) = staged {
             (restored, false)
         } else {
-            let file = FileReader::open(&path)?.in_background(Breather::blind_and_heavy(directory.pace()));
+            let file = FileReader::open(&path)?.in_background(Breather::blind(directory.pace()));
             let mut data = self.call_off.watch(file);
             (self.machine.restore(meta, &mut data), data.broke_off)
         };

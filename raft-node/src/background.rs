@@ -79,12 +79,6 @@ impl Breather {
         Breather { least: 1.0, ..Breather::new(pace) }
     }
 
-    /// As [`blind`](Self::blind), for work that loads disk and processor more than receiving does: it has them for a
-    /// third of the time at most.
-    pub(crate) fn blind_and_heavy(pace: Arc<Pace>) -> Self {
-        Breather { least: 2.0, ..Breather::new(pace) }
-    }
-
     /// The same, with the rate of another [`Lane`].
     pub(crate) fn in_lane(self, lane: Lane) -> Self {
         Breather { lane, ..self }

@@ -65,8 +65,7 @@ impl Intake {
         let Handle { growth, staged } = handle.clone();
         let thread = Builder::new().name("raft-intake".into()).spawn(move || {
             crate::background::yield_to_others();
-            let breather = if stager.is_some() { Breather::blind_and_heavy(pace) } else { Breather::blind(pace) };
-            let breather = breather.in_lane(Lane::Staging);
+            let breather = Breather::blind(pace).in_lane(Lane::Staging);
             // Fails if the intake was cancelled: then nobody wants the result.
             let _ = done.send(take_in(&growth, stager.as_deref(), breather, &staged));
             // `presence` goes last: after that the group may be opened again.
