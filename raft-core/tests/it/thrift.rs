@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use raft_core::driver::Budgets;
 use raft_core::{
-    AppendAck, Config, Envelope, GroupId, Input, LogId, LogIndex, MembershipChange, Message, NodeId, ReadIndex, Role, Thrift,
-    VoteRequest,
+    AppendAck, Config, Envelope, GroupId, Input, LogId, LogIndex, MembershipChange, Message, NodeId, ReadIndex, Role,
+    Thrift, VoteRequest,
 };
 
 use crate::driving::{driving_with, message, turns};

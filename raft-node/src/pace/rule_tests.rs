@@ -476,6 +476,16 @@ fn beside_commits(rule: &mut Rule, now: &mut Duration, millis: u32, stalls: Opti
     sent as f64 / f64::from(millis) * 1e3
 }
 
+#[test]
+fn a_rate_that_was_too_much_is_tried_again_but_not_within_a_minute() {
+    let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
+    beside_commits(&mut rule, &mut now, 10_000, None);
+    (rule.seconds, rule.committed.excess) = (1.0, 0.02);
+    assert!(rule.give_way());
+    let [soon, _, later] = [60_000, 40_000, 10_000].map(|millis| beside_commits(&mut rule, &mut now, millis, None));
+    assert!(soon < 30e6 && later > 35e6, "{soon}, {later}");
+}
+
 /// Each stall looks like a rate that was too much. A rule that stayed below each such rate ended at the lowest one.
 #[test]
 fn stalls_every_few_seconds_do_not_lead_down_to_the_lowest_rate() {
