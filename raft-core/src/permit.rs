@@ -2,7 +2,8 @@
 //! from the node's [`Budgets`](crate::driver::Budgets), one for each append.
 //!
 //! Entries that are not committed need none: they are limited by what clients write. The same goes for those that were
-//! committed while they were [deferred](crate::thrift). Nor do probes need one, which then go without entries.
+//! committed while they were [deferred](crate::thrift), if the follower has room for them when they are due. Nor do probes
+//! need one, which then go without entries.
 
 use crate::progress::Progress;
 use crate::raft::Raft;

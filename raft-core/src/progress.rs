@@ -86,7 +86,7 @@ pub(crate) struct Progress {
     pub(crate) permit: PermitState,
     /// Set while it is a spare that has entries to get, and does not get them yet (`thrift.rs`).
     pub(crate) deferral: Option<Deferral>,
-    /// Set during a deferral, and for the output that ends it: the committed entries that it lacks then need no permit.
+    /// Set during a deferral, and for the output that ends it if there is room: what it lacks then needs no permit.
     pub(crate) was_deferred: bool,
     /// Deferrals that have begun.
     pub(crate) deferrals: u64,

@@ -102,7 +102,8 @@ impl Raft {
                 .or(may_begin.then_some(fresh))
                 .filter(|_| is_spare && has_news && now >= progress.reads_until)
                 .filter(|deferral| now < deferral.until && appended <= deferral.most_appended);
-            progress.was_deferred = before.or(progress.deferral).is_some();
+            let has_room = || progress.has_room(self.config.max_inflight_appends, self.config.max_inflight_bytes);
+            progress.was_deferred = progress.deferral.is_some() || before.is_some() && has_room();
             // If it cannot be sent all that it lacks, its rank falls, and another spare may be needed.
             self.stirred |= before.is_some() && progress.deferral.is_none();
             if let Some(deferral) = progress.deferral {

@@ -212,6 +212,7 @@ impl Schedule {
 
     /// `sequence` is the number of the database's last write, and `room` the bytes that a job may take on the disk.
     fn next(&mut self, usage: &Usage, sequence: u64, room: u64, now: Instant) -> Option<Job> {
+        let has_respite = now < self.last + self.respite && room >= usage.blobs;
         let is_held = Arc::weak_count(&self.holds) > 0;
         let room =
             room.checked_sub(if is_held { usage.room_during_a_cut() } else { usage.tables.min(ROOM_FOR_TABLES) })?;
@@ -220,7 +221,6 @@ impl Schedule {
         let may_hide_much = self.swept != Some(sequence) && usage.blobs >= much;
         // After a restore, large values are in the files of the keys, so it is seldom time.
         let has_grown_much = usage.blobs - self.fewest_blobs >= much;
-        let has_respite = now < self.last + self.respite && room >= usage.blobs;
         let frees_much = |files| files * BLOB_FILE_BYTES >= usage.tables / MOST_TABLE_BYTES_PER_EMPTIED;
         let job = match usage.files_to_empty(room) {
             Some(files) if usage.waste() >= much && (is_time || frees_much(files)) => {

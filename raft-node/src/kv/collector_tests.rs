@@ -50,7 +50,7 @@ fn sweeps_that_find_nothing_become_rare_until_one_finds_something() {
     let grown = usage(1, 2000, 0);
     assert_eq!(schedule.next(&grown, 400, ROOMY, begin + Duration::from_secs(400)), Some(Job::Sweep));
     let mut with_room = |mib| schedule.next(&grown, 401, mib * MIB, begin + Duration::from_secs(401));
-    assert_eq!([with_room(2001), with_room(2000)], [None, Some(Job::Sweep)]);
+    assert_eq!([with_room(2000), with_room(1999)], [None, Some(Job::Sweep)]);
 }
 
 #[test]

@@ -47,7 +47,7 @@ const NEAR: (f64, f64) = (0.8, 1.2);
 /// much late time would have been allowed: 80 s on a calm machine. (Measured on a link of 200 Mbit/s, which fills
 /// gradually: a try made as many writes slow as there are in half a second.)
 const PROBE_COSTS: f64 = 0.4;
-/// The same below [`SLOWEST`], where a jam soon shows it.
+/// The same below [`SLOWEST`], where it takes a jam to find that out. Less, since more is to be gained there.
 const JAM_COSTS: f64 = 0.25;
 /// The work pauses for this long when the rate is lowered, so that what has piled up goes away. A full window of a
 /// stream (256 KiB) takes as long on a link of 100 Mbit/s. After a jam, or a commit that took longer, it pauses for
@@ -420,7 +420,9 @@ impl Rule {
         } else {
             // The lowest rate cannot be too much: it need not be approached slowly.
             let costs = match () {
-                () if self.rate > SLOWEST => PROBE_COSTS,
+                () if self.rate > SLOWEST && (self.has_risen || self.rate >= FIRST) => PROBE_COSTS,
+                // On the way down, which a short disturbance can cause. That must not keep the rate low for long.
+                () if self.rate > SLOWEST => PROBE_COSTS / 4.0,
                 () if self.has_risen => JAM_COSTS,
                 // Still on the way down: the jam may be somebody else's, and soon over.
                 () => 0.0,
