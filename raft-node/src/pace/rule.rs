@@ -44,10 +44,9 @@ const LITTLE_FASTER: f64 = 1.04;
 /// What is near the rate that was last too much, as multiples of it: from, and to.
 const NEAR: (f64, f64) = (0.8, 1.2);
 /// Late time that it costs to find out that a rate is too much, in seconds. The rate stays away from that one until as
-/// much late time would have been allowed: 80 s on a calm machine. (Measured on a link of 200 Mbit/s, which fills
-/// gradually: a try made as many writes slow as there are in half a second.)
-const PROBE_COSTS: f64 = 0.4;
-/// The same below [`SLOWEST`], where it takes a jam to find that out. Less, since more is to be gained there.
+/// much late time would have been allowed: 20 s on a calm machine.
+const PROBE_COSTS: f64 = 0.1;
+/// The same below [`SLOWEST`], where it takes a jam to find that out.
 const JAM_COSTS: f64 = 0.25;
 /// The work pauses for this long when the rate is lowered, so that what has piled up goes away. A full window of a
 /// stream (256 KiB) takes as long on a link of 100 Mbit/s. After a jam, or a commit that took longer, it pauses for
@@ -420,9 +419,7 @@ impl Rule {
         } else {
             // The lowest rate cannot be too much: it need not be approached slowly.
             let costs = match () {
-                () if self.rate > SLOWEST && (self.has_risen || self.rate >= FIRST) => PROBE_COSTS,
-                // On the way down, which a short disturbance can cause. That must not keep the rate low for long.
-                () if self.rate > SLOWEST => PROBE_COSTS / 4.0,
+                () if self.rate > SLOWEST => PROBE_COSTS,
                 () if self.has_risen => JAM_COSTS,
                 // Still on the way down: the jam may be somebody else's, and soon over.
                 () => 0.0,

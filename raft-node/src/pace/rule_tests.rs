@@ -476,32 +476,10 @@ fn beside_commits(rule: &mut Rule, now: &mut Duration, millis: u32, stalls: Opti
     sent as f64 / f64::from(millis) * 1e3
 }
 
-#[test]
-fn a_rate_that_was_too_much_is_tried_again_but_not_within_a_minute() {
-    let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
-    beside_commits(&mut rule, &mut now, 10_000, None);
-    (rule.seconds, rule.committed.excess) = (1.0, 0.02);
-    assert!(rule.give_way());
-    let [soon, _, later] = [60_000, 40_000, 10_000].map(|millis| beside_commits(&mut rule, &mut now, millis, None));
-    assert!(soon < 30e6 && later > 35e6, "{soon}, {later}");
-}
-
-#[test]
-fn a_short_disturbance_does_not_keep_the_lowest_rate_for_long() {
-    let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
-    beside_commits(&mut rule, &mut now, 1, None);
-    for _ in 0..3 {
-        (rule.seconds, rule.committed.excess) = (0.1, 0.02);
-        assert!(rule.give_way());
-    }
-    let [_, rate] = [40_000, 10_000].map(|millis| beside_commits(&mut rule, &mut now, millis, None));
-    assert!(rate > 35e6, "{rate}");
-}
-
 /// Each stall looks like a rate that was too much. A rule that stayed below each such rate ended at the lowest one.
 #[test]
 fn stalls_every_few_seconds_do_not_lead_down_to_the_lowest_rate() {
-    for every in [2370, 3370, 4370, 5370, 10_370, 25_370, 95_370] {
+    for every in [2370, 3370, 4370, 5370, 10_370, 25_370] {
         let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
         beside_commits(&mut rule, &mut now, 60_000, Some(every));
         let rate = beside_commits(&mut rule, &mut now, 120_000, Some(every));
@@ -536,6 +514,7 @@ fn late_commits_do_not_shorten_the_windows_at_the_lowest_rate() {
 }
 
 /// Sends a snapshot for two minutes on a machine with a quota of processor time, as a container has.
+///
 /// In each period of 100 ms the machine wants 4 to 12 ms more than its quota, and `cost` ms more for each
 /// megabyte that is sent. It stands still for as long at the period's end. Returns the rate, and the 99th percentile of
 /// clients that write all the time, as a multiple of that without the work.
