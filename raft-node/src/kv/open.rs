@@ -13,7 +13,6 @@ use rocksdb::{
 use super::collector::Usage;
 use super::layout::{PREFIX, group_key, write_options};
 use super::spread::{self, Spread};
-use crate::background;
 
 /// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2.
 const FORMAT: u32 = 2;
@@ -333,8 +332,7 @@ fn writing_in_pieces() -> Options {
     let options = "strict_bytes_per_sync=true;prefix_seek_opt_in_only=true";
     let mut db = Options::default().get_options_from_string(options).unwrap_or_default();
     db.set_bytes_per_sync(PIECE_BYTES);
-    // While the kernel copies a buffer, the node's other threads may have to wait for the processor: 0.5 ms for 256 KiB.
-    db.set_writable_file_max_buffer_size(background::PIECE as u64);
+    db.set_writable_file_max_buffer_size(PIECE_BYTES);
     db
 }
 
