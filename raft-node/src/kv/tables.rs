@@ -181,6 +181,20 @@ mod tests {
         assert_eq!(keys(&open(dir.path()).1), expected);
     }
 
+    /// Otherwise the whole snapshot would wait in memory.
+    #[test]
+    fn files_reach_the_disk_while_they_are_written() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), Options::default());
+        let mut tables = Tables::create(&options, dir.path(), 2 << 20).unwrap();
+        let mut value = [0u8; 4096];
+        for n in 0..2048u32 {
+            rand::fill(&mut value[..]);
+            tables.put(&n.to_be_bytes(), &value).unwrap();
+        }
+        let on_disk: u64 = tables.files.paths.iter().map(|path| fs::metadata(path).unwrap().len()).sum();
+        assert!(on_disk > 6 << 20, "{on_disk} bytes of 8 MiB");
+    }
+
     #[test]
     fn what_is_given_up_leaves_nothing_and_nothing_at_all_is_no_file() {
         let dir = tempfile::tempdir().unwrap();
