@@ -22,7 +22,6 @@ mod onlooker;
 mod outcome;
 mod overload;
 mod payload;
-mod phases;
 mod processes;
 mod reads;
 mod restart;

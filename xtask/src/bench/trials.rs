@@ -215,7 +215,7 @@ pub(super) enum Trial {
         /// Why the follower lacks the state: `wiped`, its disk was lost; `behind`, it was down
         #[arg(long, default_value = "wiped")]
         mode: String,
-        /// Writes by clients meanwhile, per second
+        /// Writes by clients meanwhile, per second; 0 shows how fast an idle cluster is
         #[arg(long, default_value_t = 2000)]
         rate: u64,
         #[command(flatten)]
@@ -251,10 +251,10 @@ impl Trial {
         let failover = |kills, mode: &str| Trial::Failover { kills, mode: mode.to_owned(), common: Common::with("") };
         let flame =
             |library| Trial::Flame { clients: vec![1, 64, 256], seconds: 10.0, library, common: Common::with("") };
-        let catchup = |mode: &str, link, rest: &str| Trial::Catchup {
+        let catchup = |mode: &str, rate, link, rest: &str| Trial::Catchup {
             gib: if quick { 0.25 } else { 1.0 },
             mode: mode.to_owned(),
-            rate: 2000,
+            rate,
             link,
             common: Common::with(rest),
         };
@@ -281,12 +281,13 @@ impl Trial {
                 repetitions: if quick { 1 } else { 2 },
                 common: Common::with(if quick { "--keys 10000,1000000" } else { "" }),
             },
-            catchup("wiped", Link::default(), ""),
+            catchup("wiped", 2000, Link::default(), ""),
             // The target is half the rate of the link. With this one, that is less than what a follower may get beside
             // writes.
-            catchup("behind", Link::of(200), ""),
-            catchup("wiped", Link::of(200), ""),
-            catchup("wiped", Link::default(), ROCKSDB),
+            catchup("behind", 2000, Link::of(200), ""),
+            catchup("wiped", 2000, Link::of(200), ""),
+            catchup("wiped", 2000, Link::default(), ROCKSDB),
+            catchup("wiped", 0, Link::default(), ""),
             Trial::Space { common: Common::with(if quick { "--gib 0.25" } else { "" }) },
             Trial::Absence {
                 gib: if quick { 0.25 } else { 1.0 },
@@ -358,9 +359,10 @@ impl Trial {
             Trial::Absence { .. } => "absence".to_owned(),
             Trial::Amplification { minutes, common } => with_rest(format!("amplification, {minutes} minutes"), common),
             Trial::Restart { logs, common } => with_rest(format!("restart, {logs}"), common),
-            Trial::Catchup { mode, link, common, .. } => {
+            Trial::Catchup { mode, rate, link, common, .. } => {
+                let idle = if *rate == 0 { ", idle" } else { "" };
                 let link = link.description().map(|link| format!(", {link}")).unwrap_or_default();
-                with_rest(format!("catchup, {mode}{link}"), common)
+                with_rest(format!("catchup, {mode}{idle}{link}"), common)
             }
         }
     }
@@ -481,6 +483,7 @@ mod tests {
             "catchup, behind, 200 Mbit/s",
             "catchup, wiped, 200 Mbit/s",
             "catchup, wiped --engine rocksdb",
+            "catchup, wiped, idle",
             "space",
             "absence",
             "restart, 1000000x16,10000000x16 --engine rocksdb",

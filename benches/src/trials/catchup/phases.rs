@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 use hdrhistogram::Histogram;
 
-use super::outcome::{Outcome, short};
 use crate::meter::{Latency, Meter, histogram, latency};
 use crate::plot::{Axis, Scale, Series};
 use crate::probe::{Cpu, Ticks};
 use crate::steal::Steal;
+use crate::trials::outcome::{Outcome, short};
 
 /// Length of a moment. Each is a point of the time line.
 const MOMENT: Duration = Duration::from_secs(1);
@@ -328,7 +328,8 @@ impl Recorder {
 
 fn row(phase: &Phase) -> Vec<String> {
     let Latency { p50, p99, max, .. } = latency(&phase.latencies);
-    let millis = [p50, p99, max].map(|micros| short(micros / 1e3));
+    let millis =
+        [p50, p99, max].map(|micros| if phase.latencies.is_empty() { "-".to_owned() } else { short(micros / 1e3) });
     let throughput = phase.latencies.len() as f64 / phase.seconds.max(1e-9);
     let percent =
         |micros: Option<f64>| micros.map_or("-".to_owned(), |m| format!("{:.0}", m / 1e4 / phase.seconds.max(1e-9)));
