@@ -35,8 +35,8 @@
 //!    fifth below it: for 20 s, and the shorter the more may be late. If it is too much even there, that may be
 //!    chance, and it is free to rise again.
 //! 5. When nothing was written for half a second, and no sync is in progress, nobody can be disturbed: the rate is
-//!    raised by half in each window, and is soon what the disk and the link can do. That says nothing about a time with
-//!    writes: with the first of them the rate is back at 24 MB/s.
+//!    raised by half in each window, and is soon what the disk and the link can do; there are no rests either. That
+//!    says nothing about a time with writes: with the first of them the rate is back at 24 MB/s.
 //! 6. While clients write, the rate never exceeds 40 MB/s, or 36 MB/s with the rests: the two latencies do not show all
 //!    that a client waits for. A higher limit for snapshots in the settings says that processors and disks have more to
 //!    spare, and replaces this one.

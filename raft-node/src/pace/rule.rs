@@ -272,10 +272,11 @@ impl Rule {
         }
     }
 
-    /// Whether the window after this one is one of rest, unless something changes.
+    /// Whether the window after this one is one of rest, unless something changes. A rest in which nobody writes would show
+    /// nothing.
     fn rests_next(&self) -> bool {
         matches!(self.window, Window::Aftermath { .. })
-            || (self.window == Window::Work && self.windows.saturating_add(1) >= RESTS_EVERY)
+            || (self.window == Window::Work && self.alone < ALONE && self.windows.saturating_add(1) >= RESTS_EVERY)
     }
 
     /// Whether the rate will be lowered at the end of this window, whatever happens until then.

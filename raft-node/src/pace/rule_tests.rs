@@ -154,6 +154,7 @@ fn when_nobody_writes_it_soon_has_no_limit() {
     machine.run(2500, true);
     // This machine does 262 MB a second at most.
     assert!(machine.rule.rate() > 400e6, "{}", machine.rule.rate());
+    assert_eq!(machine.run(2000, true).0, 2000 * PIECE, "it does not rest either");
     // And it gives way as soon as there are writes.
     (machine.writes, machine.spare) = (true, 20e6);
     machine.run(1500, true);

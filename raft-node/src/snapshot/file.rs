@@ -187,11 +187,13 @@ impl FileWriter {
         head[4..].copy_from_slice(&checksum(*chunks, chunk).to_be_bytes());
         file.write_all(&head)?;
         growth.grows(head.len() as u64);
-        for piece in chunk.chunks(PIECE) {
-            breather.work(piece.len(), || {
-                write_piece(piece, |bit, _| file.write_all(bit)).and_then(|()| file.sync_data())
+        for part in chunk.chunks(PIECE) {
+            let syncs = breather.completes(part.len());
+            breather.work(part.len(), || {
+                write_piece(part, |bit, _| file.write_all(bit))?;
+                if syncs { file.sync_data() } else { Ok(()) }
             })?;
-            growth.grows(piece.len() as u64);
+            growth.grows(part.len() as u64);
         }
         *chunks += 1;
         *data += chunk.len() as u64;

@@ -133,7 +133,7 @@ impl SnapshotReceiver for Incoming {
         lock(&claim.metrics.incoming).insert(from, claim.progress.clone());
         tracing::info!(group = %header.group, %from, last = %header.meta.last, bytes = header.size, offset, "a snapshot arrives");
         let parking = Parking { directory: Arc::downgrade(&directory), intake: Some(intake) };
-        let (header, breather) = (header.clone(), Breather::fed(pace));
+        let (header, breather) = (header.clone(), Breather::new(pace));
         Ok((offset, Box::new(Sink { inbox, header, file, offset, breather, parking, claim })))
     }
 }

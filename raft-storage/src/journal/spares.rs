@@ -339,6 +339,20 @@ mod tests {
     }
 
     #[test]
+    fn the_room_decides_how_much_is_freed_between_two_pauses() {
+        const SIZE: u64 = 2 * LARGE_PIECE;
+        let dir = tempfile::tempdir().unwrap();
+        for (number, room, piece) in [(1, u64::MAX, PIECE), (2, 8 * SIZE, LARGE_PIECE)] {
+            let file = Arc::new(SegmentFile::create(dir.path(), number, SIZE, |_| Fill::Allocate).unwrap());
+            let (mut leaving, (orders, queue)) = (Leaving::default(), channel());
+            leaving.add(file.clone());
+            // The order ends the call after the first piece.
+            leaving.until_next(&queue, || orders.send(Order::Retired(file.clone())).map(|()| room).unwrap());
+            assert_eq!(file.size(), SIZE - piece);
+        }
+    }
+
+    #[test]
     fn what_is_out_of_use_is_given_back_though_somebody_still_holds_it() {
         let dir = tempfile::tempdir().unwrap();
         let spares = Spares::start(dir.path().to_owned(), 0).unwrap();
