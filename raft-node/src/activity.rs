@@ -6,6 +6,7 @@ use std::time::Duration;
 use raft_core::{Envelope, Instant, Message, Write};
 
 use crate::applier::Job;
+use crate::pace::Pace;
 
 /// Time without work after which a node is idle.
 ///
@@ -38,10 +39,11 @@ impl Activity {
         self.seen |= messages.iter().any(|message| matches!(message.body, Message::ReadIndexReply(_)));
     }
 
-    /// Whether there has been no work for [`IDLE_AFTER`].
-    pub(crate) fn is_idle(&mut self, now: Instant) -> bool {
+    /// Whether there has been no work for [`IDLE_AFTER`]. Tells the `pace` of work since the last call.
+    pub(crate) fn is_idle(&mut self, now: Instant, pace: &Pace) -> bool {
         if std::mem::take(&mut self.seen) {
             self.at = now;
+            pace.serves();
         }
         now.since(self.at) >= IDLE_AFTER
     }
@@ -52,6 +54,7 @@ mod tests {
     use raft_core::{Entries, EntryKind, Heartbeat, LogIndex, NodeId, ReadIndexReply, Segment, Term, WriteSeq};
 
     use super::*;
+    use crate::pace::Lane;
 
     fn write(entries: Entries) -> Write {
         Write { seq: WriteSeq(1), hard_state: None, log_start: None, truncate_from: None, entries }
@@ -64,11 +67,15 @@ mod tests {
     /// Whether a node that was idle is not any more after `output`, and is again after a while.
     fn counts(output: impl FnOnce(&mut Activity)) -> bool {
         let (mut activity, now) = (Activity::default(), Instant(0) + IDLE_AFTER);
-        assert!(!activity.is_idle(Instant(0)) && activity.is_idle(now));
+        let pace = Pace::new();
+        while !pace.is_alone() {
+            std::thread::sleep(pace.rest(Lane::Link, 1 << 20));
+        }
+        assert!(!activity.is_idle(Instant(0), &pace) && activity.is_idle(now, &pace));
         output(&mut activity);
-        let is_busy = !activity.is_idle(now);
-        assert_eq!(activity.is_idle(now + IDLE_AFTER / 2), !is_busy);
-        assert!(activity.is_idle(now + IDLE_AFTER));
+        let is_busy = !activity.is_idle(now, &pace);
+        assert_eq!([pace.is_alone(), activity.is_idle(now + IDLE_AFTER / 2, &pace)], [!is_busy; 2]);
+        assert!(activity.is_idle(now + IDLE_AFTER, &pace));
         is_busy
     }
 

@@ -1,5 +1,6 @@
 //! Background work, such as snapshots: its priority and its throttle, which keep it from delaying writes.
 
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -34,41 +35,64 @@ pub(crate) fn offer() {
 /// Bytes of background work between two calls of [`offer`].
 pub(crate) const BIT: usize = 16 << 10;
 
-/// Bytes of background work between two rests, and between two syncs of a file that is written.
+/// Bytes of background work between two rests, and between two syncs of a file that is written, beside clients.
 ///
 /// Small, because a sync of the log may have to wait until one piece is done. With four times as many bytes, at 32
 /// MB/s, the p99 of the log's syncs was 0.75 ms instead of 0.45 on a quiet machine. The effect of the present size has
 /// not been measured on a quiet machine.
 pub(crate) const PIECE: usize = 64 << 10;
-/// Most bytes to which a piece [grows](Breather::new) where small ones would not keep up with the [`Pace`].
-const LARGEST_PIECE: u64 = 1 << 20;
+/// Bytes of a piece instead, while no client is served: with a sync after each, small ones would limit the rate.
+const LARGE_PIECE: usize = 1 << 20;
 /// Longest rest that follows from the time a piece took. The [`Pace`] may ask for a longer one.
 const LONGEST: Duration = Duration::from_millis(50);
 
-/// Throttles work that reads or writes gigabytes: it rests after each piece.
+/// Who sees the writes that some work may delay.
+#[derive(Clone, Copy, Debug)]
+enum Sight {
+    Own,
+    Senders,
+    Nobodys,
+}
+
+impl Sight {
+    /// The shortest rest after a piece, as a multiple of the time that it took, and the bytes of the next piece.
+    /// `is_alone`: this node serves no clients.
+    fn allows(self, is_alone: bool) -> (f64, usize) {
+        match (self, is_alone) {
+            (Sight::Own, true) => (0.0, LARGE_PIECE),
+            (Sight::Own, false) | (Sight::Senders, true) => (0.0, PIECE),
+            (Sight::Senders, false) => (0.5, PIECE),
+            (Sight::Nobodys, _) => (1.0, PIECE),
+        }
+    }
+}
+
+/// Throttles work that reads or writes gigabytes: it rests after each [`PIECE`].
 ///
 /// So a sync of the log waits for one piece at most. How long a rest is, the node's [`Pace`] says.
 #[derive(Debug)]
 pub(crate) struct Breather {
     pace: Arc<Pace>,
     lane: Lane,
-    /// Bytes of work that are still to be done [blind](Self::blind).
-    blind: u64,
-    /// Bytes of a piece, from [`PIECE`] to [`LARGEST_PIECE`].
-    piece: u64,
-    /// Time and bytes of the present piece so far.
+    sight: Sight,
+    /// Bytes of the present piece when it is complete.
+    piece: usize,
     took: Duration,
-    bytes: u64,
+    bytes: usize,
 }
 
 impl Breather {
-    /// For work whose effect on writes is seen: by this node, or by the sender of a snapshot, which throttles itself.
-    /// Only the [`Pace`] counts.
-    ///
-    /// Pieces grow while they take longer than the pace allows for them, and shrink again when half of that is enough.
-    /// With a sync after each, small ones would be the limit on a disk whose syncs are slow, and while nobody writes.
+    /// For a node that sees the writes which the work may delay: only the [`Pace`] counts.
     pub(crate) fn new(pace: Arc<Pace>) -> Self {
-        Breather::blind_for(0, pace)
+        Breather { pace, lane: Lane::Disk, sight: Sight::Own, piece: PIECE, took: Duration::ZERO, bytes: 0 }
+    }
+
+    /// For a follower that works on a snapshot as it arrives: the sender sees the group's writes, and throttles itself.
+    ///
+    /// While the follower has clients in other groups, it also rests for at least half as long as the work took. That
+    /// leaves a disk free for a third of the time that is too slow even for the lowest pace.
+    pub(crate) fn fed(pace: Arc<Pace>) -> Self {
+        Breather { sight: Sight::Senders, ..Breather::new(pace) }
     }
 
     /// For a node that sees no writes by which it could measure the load, such as a follower that restores a snapshot.
@@ -76,22 +100,12 @@ impl Breather {
     /// It rests for at least as long as the work took, and so uses the disk for half of the time at most: other
     /// programs may need it, too.
     pub(crate) fn blind(pace: Arc<Pace>) -> Self {
-        Breather::blind_for(u64::MAX, pace)
-    }
-
-    /// Like [`blind`](Self::blind) for the first `bytes`, and like [`new`](Self::new) after them.
-    pub(crate) fn blind_for(bytes: u64, pace: Arc<Pace>) -> Self {
-        Breather { pace, lane: Lane::Disk, blind: bytes, piece: PIECE as u64, took: Duration::ZERO, bytes: 0 }
+        Breather { sight: Sight::Nobodys, ..Breather::new(pace) }
     }
 
     /// The same, with the rate of another [`Lane`].
     pub(crate) fn in_lane(self, lane: Lane) -> Self {
         Breather { lane, ..self }
-    }
-
-    /// Whether so many `bytes` more complete a piece.
-    pub(crate) fn completes(&self, bytes: usize) -> bool {
-        self.bytes + bytes as u64 >= self.piece
     }
 
     /// Runs `work`, which handles so many `bytes`. Rests afterwards if a piece is complete.
@@ -102,32 +116,42 @@ impl Breather {
         done
     }
 
+    /// Writes `bytes` to `file`, and syncs it if they complete a piece. Rests then.
+    pub(crate) fn write<F: Write>(
+        &mut self,
+        file: &mut F,
+        bytes: &[u8],
+        sync: impl FnOnce(&F) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let completes = self.bytes + bytes.len() >= self.piece;
+        self.work(bytes.len(), || {
+            write_in_bits(bytes, |bit, _| file.write_all(bit))?;
+            if completes { sync(file) } else { Ok(()) }
+        })
+    }
+
     /// Notes work that is done: how many bytes it handled, and how long it took. Rests if a piece is complete.
     pub(crate) fn worked(&mut self, bytes: usize, took: Duration) {
         self.took += took;
-        self.bytes += bytes as u64;
+        self.bytes += bytes;
         if self.bytes >= self.piece {
             // The pace has subtracted the time that the work took.
-            let rest = self.pace.rest(self.lane, self.bytes);
-            std::thread::sleep(rest.max(self.end_piece(self.pace.rate())));
+            let rest = self.pace.rest(self.lane, self.bytes as u64);
+            let (least, piece) = self.sight.allows(self.pace.is_alone());
+            std::thread::sleep(rest.max(self.took.mul_f64(least).min(LONGEST)));
+            (self.piece, self.took, self.bytes) = (piece, Duration::ZERO, 0);
         }
     }
+}
 
-    /// Chooses the size of the next piece, for a `rate` in bytes a second. Returns the shortest rest before it.
-    fn end_piece(&mut self, rate: u64) -> Duration {
-        let (took, bytes) = (std::mem::take(&mut self.took), std::mem::take(&mut self.bytes));
-        if self.blind > 0 {
-            self.blind = self.blind.saturating_sub(bytes);
-            return took.min(LONGEST);
-        }
-        let allowed = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
-        if took > allowed {
-            self.piece = (self.piece * 2).min(LARGEST_PIECE);
-        } else if took < allowed / 2 {
-            self.piece = (self.piece / 2).max(PIECE as u64);
-        }
-        Duration::ZERO
+/// Writes `bytes` in steps of a [`BIT`], and offers the processor to other threads before each. `write` gets the bytes
+/// of a step, and their offset.
+pub(crate) fn write_in_bits(bytes: &[u8], mut write: impl FnMut(&[u8], u64) -> io::Result<()>) -> io::Result<()> {
+    for (number, bit) in bytes.chunks(BIT).enumerate() {
+        offer();
+        write(bit, (number * BIT) as u64)?;
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -146,32 +170,33 @@ mod tests {
         assert!(took >= work && begun.elapsed() >= took + took.min(LONGEST) + work);
     }
 
-    /// KiB of the pieces after ten of them at `rate`, on a disk that writes 1 GB/s and whose syncs take `sync_us`.
-    fn settled(breather: &mut Breather, rate: u64, sync_us: u64) -> u64 {
-        for _ in 0..10 {
-            breather.bytes = breather.piece;
-            breather.took = Duration::from_micros(sync_us) + Duration::from_nanos(breather.piece);
-            breather.end_piece(rate);
+    /// Writes until the next sync, and returns the bytes since the last one.
+    fn piece_of(breather: &mut Breather) -> usize {
+        let (mut file, mut is_synced) = (Vec::new(), false);
+        while !is_synced && file.len() <= LARGE_PIECE {
+            let sync = |_: &Vec<u8>| {
+                is_synced = true;
+                Ok(())
+            };
+            breather.write(&mut file, &[7; BIT], sync).unwrap();
         }
-        breather.piece >> 10
+        file.len()
     }
 
     #[test]
-    fn pieces_are_as_small_as_the_rate_allows() {
-        let mut breather = Breather::new(Pace::new());
-        let cases = [(40_000_000, 500), (24_000_000, 5000), (400_000_000, 500), (u64::MAX, 500), (40_000_000, 500)];
-        assert_eq!(cases.map(|(rate, sync_us)| settled(&mut breather, rate, sync_us)), [64, 128, 512, 1024, 64]);
-    }
-
-    /// Without sight the pace is soon no limit, however busy the cluster is.
-    #[test]
-    fn pieces_stay_small_and_are_rested_after_only_as_long_as_the_work_is_blind() {
-        let (mut breather, took) = (Breather::blind_for(2 * PIECE as u64, Pace::new()), Duration::from_millis(1));
-        let piece = |_| {
-            (breather.bytes, breather.took) = (breather.piece, took);
-            (breather.end_piece(u64::MAX), breather.piece >> 10)
-        };
-        assert_eq!([(); 3].map(piece), [(took, 64), (took, 64), (Duration::ZERO, 128)]);
+    fn pieces_are_large_only_while_no_client_is_served() {
+        let pace = Pace::new();
+        let (mut breather, begun) = (Breather::new(pace.clone()), Instant::now());
+        let mut piece = piece_of(&mut breather);
+        assert_eq!(piece, PIECE);
+        while piece == PIECE && begun.elapsed() < Duration::from_mins(1) {
+            piece = piece_of(&mut breather);
+        }
+        assert_eq!(piece, LARGE_PIECE);
+        pace.serves();
+        // The size of this one is chosen already.
+        piece_of(&mut breather);
+        assert_eq!(piece_of(&mut breather), PIECE);
     }
 
     #[test]

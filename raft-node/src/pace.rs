@@ -34,10 +34,10 @@
 //!    only around the rate that was last too much. Each try at that rate makes writes wait, so the rate first stays a
 //!    fifth below it: for 20 s, and the shorter the more may be late. If it is too much even there, that may be
 //!    chance, and it is free to rise again.
-//! 5. When nothing was written for half a second, and no sync is in progress, nobody can be disturbed: the rate is
-//!    raised by half in each window, and is soon what the disk and the link can do; there are no rests either. That
-//!    says nothing about a time with writes: with the first of them the rate is back at 24 MB/s.
-//! 6. While clients write, the rate never exceeds 40 MB/s, or 36 MB/s with the rests: the two latencies do not show all
+//! 5. When no client has written or read for half a second, and no sync is in progress, nobody can be disturbed:
+//!    the rate is raised by half in each window, and is soon what the disk and the link can do; there are no rests
+//!    either. That says nothing about a time with clients: with the first of them the rate is back at 24 MB/s.
+//! 6. While clients write or read, the rate never exceeds 40 MB/s, or 36 MB/s with the rests: the two latencies do not show all
 //!    that a client waits for. A higher limit for snapshots in the settings says that processors and disks have more to
 //!    spare, and replaces this one.
 //! 7. Each [`Lane`] has the whole rate for itself: a snapshot is made and sent at the same time, and so it is written
@@ -53,7 +53,7 @@ mod jam;
 mod rule;
 mod watched;
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -67,6 +67,8 @@ pub(crate) struct Pace {
     rule: Mutex<Rule>,
     /// When the sync in progress began, in nanoseconds since `origin`; 0 if there is none.
     syncing: AtomicU64,
+    /// Whether a client was served that the rule does not know of yet.
+    served: AtomicBool,
 }
 
 impl Pace {
@@ -78,7 +80,12 @@ impl Pace {
     pub(crate) fn up_to(bytes: u64) -> Arc<Self> {
         let mut rule = Rule::new();
         rule.allow(bytes);
-        Arc::new(Pace { origin: Instant::now(), rule: Mutex::new(rule), syncing: AtomicU64::new(0) })
+        Arc::new(Pace {
+            origin: Instant::now(),
+            rule: Mutex::new(rule),
+            syncing: AtomicU64::new(0),
+            served: false.into(),
+        })
     }
 
     /// A sync of the log begins. Reported so that one that hangs counts before it ends.
@@ -100,6 +107,16 @@ impl Pace {
     /// An entry that was proposed here has been committed. `took`: how long that took.
     pub(crate) fn committed(&self, took: Duration) {
         self.see(Instant::now(), |rule, now| rule.note(now, Sign::Committed, took));
+    }
+
+    /// A client is served. Reads have no latency that is watched, so they only keep the rate at its limit for clients.
+    pub(crate) fn serves(&self) {
+        self.served.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the work has gone on for a while without any client being served.
+    pub(crate) fn is_alone(&self) -> bool {
+        self.with(|rule, _| rule.is_alone())
     }
 
     /// Notes `bytes` of work that are done, or about to be. Returns how long to rest before more work in this lane.
@@ -130,6 +147,7 @@ impl Pace {
         // Nothing in here panics half-way through a change.
         let mut rule = self.rule.lock().unwrap_or_else(PoisonError::into_inner);
         rule.pending = self.pending();
+        rule.seen |= self.served.swap(false, Ordering::Relaxed);
         f(&mut rule, self.origin.elapsed())
     }
 

@@ -25,7 +25,7 @@ const QUIET_AFTER: Duration = Duration::from_millis(500);
 const RESTS_EVERY: u32 = 10;
 /// Share of the time that is late without the work. Above it, the rate does not exceed [`FIRST`] while clients write.
 const BLIND: f64 = 0.5;
-/// Windows of work in a row without a write, after which nobody is considered to write.
+/// Windows of work in a row without a write or a read, after which there are taken to be no clients.
 const ALONE: u32 = 5;
 /// Share of the rate that must have been made use of before it is raised: less says nothing about the rate.
 const USED: f64 = 0.5;
@@ -110,13 +110,13 @@ pub(super) struct Rule {
     /// When this window began.
     since: Duration,
     window: Window,
-    /// Whether a sync or a commit was seen in this window.
-    seen: bool,
+    /// Whether a sync, a commit or a read was seen in this window.
+    pub(super) seen: bool,
     /// Whether an entry that was proposed here was committed in this window.
     commits: bool,
     /// When the sync in progress began, if there is one.
     pub(super) pending: Option<Duration>,
-    /// Windows of work since a write was last seen.
+    /// Windows of work since a write or a read was last seen.
     alone: u32,
     /// Windows since the last rest.
     windows: u32,
@@ -198,6 +198,11 @@ impl Rule {
         self.done[Lane::Link as usize] > 0 && self.jam.is_there()
     }
 
+    /// Whether nobody is there whom the work could disturb.
+    pub(super) fn is_alone(&self) -> bool {
+        self.alone >= ALONE && !self.seen
+    }
+
     fn is_quiet(&self, now: Duration) -> bool {
         self.worked.is_none_or(|at| now.saturating_sub(at) > QUIET_AFTER)
     }
@@ -232,7 +237,7 @@ impl Rule {
         if self.window == Window::Quiet {
             // The rate found for other work, some time ago, is no more than a hint.
             self.rate = self.rate.clamp(SLOWEST, FIRST);
-            (self.windows, self.owed) = (1, 0.0);
+            (self.windows, self.alone, self.owed) = (1, 0, 0.0);
             self.forget();
             self.begin(now, Window::Work);
             self.next = [now; LANES];

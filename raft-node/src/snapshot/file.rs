@@ -188,11 +188,7 @@ impl FileWriter {
         file.write_all(&head)?;
         growth.grows(head.len() as u64);
         for part in chunk.chunks(PIECE) {
-            let syncs = breather.completes(part.len());
-            breather.work(part.len(), || {
-                write_piece(part, |bit, _| file.write_all(bit))?;
-                if syncs { file.sync_data() } else { Ok(()) }
-            })?;
+            breather.write(file, part, File::sync_data)?;
             growth.grows(part.len() as u64);
         }
         *chunks += 1;
@@ -200,16 +196,6 @@ impl FileWriter {
         chunk.clear();
         Ok(())
     }
-}
-
-/// Writes a piece in steps of [`BIT`] bytes, and offers the processor to other threads before each. `write` gets the
-/// bytes of a step, and their offset in the piece.
-pub(super) fn write_piece(piece: &[u8], mut write: impl FnMut(&[u8], u64) -> io::Result<()>) -> io::Result<()> {
-    for (number, bit) in piece.chunks(BIT).enumerate() {
-        offer();
-        write(bit, (number * BIT) as u64)?;
-    }
-    Ok(())
 }
 
 impl Write for FileWriter {

@@ -10,13 +10,13 @@ use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotReceived};
 use raft_net::snapshot::{RECEIVED_CHUNK, Refusal, SnapshotHeader, SnapshotProgress, SnapshotReceiver, SnapshotSink};
 
 use super::directory::Directory;
-use super::file::{FileHeader, SnapshotFileError, write_piece};
+use super::file::{FileHeader, SnapshotFileError};
 use super::intake::{Handle, Intake};
 use super::keeper::Shelf;
 use super::removal::remove;
 use super::source::Growth;
 use super::{SnapshotMetrics, count, lock};
-use crate::background::Breather;
+use crate::background::{Breather, write_in_bits};
 use crate::disk::Reserve;
 use crate::inbox::{GroupInbox, Internal};
 use crate::state_machine::Staged;
@@ -133,7 +133,7 @@ impl SnapshotReceiver for Incoming {
         lock(&claim.metrics.incoming).insert(from, claim.progress.clone());
         tracing::info!(group = %header.group, %from, last = %header.meta.last, bytes = header.size, offset, "a snapshot arrives");
         let parking = Parking { directory: Arc::downgrade(&directory), intake: Some(intake) };
-        let (header, breather) = (header.clone(), Breather::new(pace));
+        let (header, breather) = (header.clone(), Breather::fed(pace));
         Ok((offset, Box::new(Sink { inbox, header, file, offset, breather, parking, claim })))
     }
 }
@@ -305,7 +305,7 @@ impl SnapshotSink for Sink {
             breather
                 .work(piece.len(), || {
                     let Some(file) = file else { return Ok(()) };
-                    write_piece(piece, |bit, at| file.write_all_at(bit, *offset + at))?;
+                    write_in_bits(piece, |bit, at| file.write_all_at(bit, *offset + at))?;
                     file.sync_data()
                 })
                 .inspect_err(give_up)?;

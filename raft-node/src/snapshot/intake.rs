@@ -63,11 +63,11 @@ impl Intake {
         let handle = Handle { growth, staged: Arc::default() };
         let (done, checked) = channel();
         let Handle { growth, staged } = handle.clone();
-        // What has yet to arrive comes at the sender's pace. Nothing else would throttle the work on what is here already.
-        let here = growth.reached().unwrap_or(u64::MAX);
+        // No sender throttles the work on what is here already, nor on what piles up meanwhile.
+        let breather = if growth.reached() == Some(0) { Breather::fed(pace) } else { Breather::blind(pace) };
+        let breather = breather.in_lane(Lane::Staging);
         let thread = Builder::new().name("raft-intake".into()).spawn(move || {
             crate::background::yield_to_others();
-            let breather = Breather::blind_for(here, pace).in_lane(Lane::Staging);
             // Fails if the intake was cancelled: then nobody wants the result.
             let _ = done.send(take_in(&growth, stager.as_deref(), breather, &staged));
             // `presence` goes last: after that the group may be opened again.
