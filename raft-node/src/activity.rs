@@ -68,7 +68,9 @@ mod tests {
     fn counts(output: impl FnOnce(&mut Activity)) -> bool {
         let (mut activity, now) = (Activity::default(), Instant(0) + IDLE_AFTER);
         let pace = Pace::new();
+        let begun = std::time::Instant::now();
         while !pace.is_alone() {
+            assert!(begun.elapsed() < Duration::from_mins(1), "there are no clients");
             std::thread::sleep(pace.rest(Lane::Link, 1 << 20));
         }
         assert!(!activity.is_idle(Instant(0), &pace) && activity.is_idle(now, &pace));

@@ -20,12 +20,12 @@
 //!    The usual latency falls during the work if it is more than four times that in its rests.
 //! 2. Time is divided into windows of 100 ms. The late time in a window, divided by its length, is about the share of
 //!    writes that had to wait for too long.
-//! 3. **In every tenth window the work rests.** Late time in a rest has other causes: a disk may stall by itself, and a
-//!    host may give its processors to others for minutes. So in the other windows 0.5 % of the time may be late, or one
-//!    and a half times the share without the work, if that is more. (Without rests, the rate would fall to the lowest
-//!    and stay there when all syncs take longer for a reason of the host's.) When more than half of the time is late
-//!    without the work, the comparison says nothing any more, least of all whether a rest was long enough for what was
-//!    begun before it: then the rate does not exceed 24 MB/s.
+//! 3. **In every tenth window the work rests**, unless nothing was written since the last rest. Late time in a rest has
+//!    other causes: a disk may stall by itself, and a host may give its processors to others for minutes. So in the
+//!    other windows 0.5 % of the time may be late, or one and a half times the share without the work, if that is more.
+//!    (Without rests, the rate would fall to the lowest and stay there when all syncs take longer for a reason of the
+//!    host's.) When more than half of the time is late without the work, the comparison says nothing any more, least of
+//!    all whether a rest was long enough for what was begun before it: then the rate does not exceed 24 MB/s.
 //! 4. Late time beyond that is added up, window by window. When the sum exceeds 10 ms, and three standard deviations of
 //!    what is late anyway, the rate is lowered: by eight times the share of the time that is too much, but by 20 % at
 //!    least and 30 % at most. Late commits do that at once, without waiting for the window's end. The work pauses for
@@ -34,12 +34,12 @@
 //!    only around the rate that was last too much. Each try at that rate makes writes wait, so the rate first stays a
 //!    fifth below it: for 20 s, and the shorter the more may be late. If it is too much even there, that may be
 //!    chance, and it is free to rise again.
-//! 5. When no client has written or read for half a second, and no sync is in progress, nobody can be disturbed:
-//!    the rate is raised by half in each window, and is soon what the disk and the link can do; there are no rests
-//!    either. That says nothing about a time with clients: with the first of them the rate is back at 24 MB/s.
-//! 6. While clients write or read, the rate never exceeds 40 MB/s, or 36 MB/s with the rests: the two latencies do not show all
-//!    that a client waits for. A higher limit for snapshots in the settings says that processors and disks have more to
-//!    spare, and replaces this one.
+//! 5. When no client has written or read for half a second, and no sync is in progress, nobody can be disturbed: the
+//!    rate is raised by half in each window, and is soon what the disk and the link can do. That says nothing about a
+//!    time with clients: with the first of them the rate is back at 24 MB/s.
+//! 6. While clients write or read, the rate never exceeds 40 MB/s, or 36 MB/s with the rests: the two latencies do not
+//!    show all that a client waits for. A higher limit for snapshots in the settings says that processors and disks
+//!    have more to spare, and replaces this one.
 //! 7. Each [`Lane`] has the whole rate for itself: a snapshot is made and sent at the same time, and so it is written
 //!    and staged where it arrives.
 //! 8. The rate is never lower than five times the rate at which the log grows (with the rests: four and a half times).
@@ -76,7 +76,7 @@ impl Pace {
         Self::up_to(0)
     }
 
-    /// Allows `bytes` a second while clients write, if that is more than the default.
+    /// Allows `bytes` a second while clients are served, if that is more than the default.
     pub(crate) fn up_to(bytes: u64) -> Arc<Self> {
         let mut rule = Rule::new();
         rule.allow(bytes);

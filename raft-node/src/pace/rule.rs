@@ -11,7 +11,7 @@ const SLOWEST: f64 = 10e6;
 const SLOWEST_LINK: f64 = 2e6;
 /// Initial rate, in bytes a second.
 const FIRST: f64 = 24e6;
-/// Highest rate while clients write, in bytes a second, unless [`Rule::allow`] has set a higher one.
+/// Highest rate while clients are served, in bytes a second, unless [`Rule::allow`] has set a higher one.
 const FASTEST_BESIDE: f64 = 40e6;
 /// Highest rate, in bytes a second. More would be no limit.
 const FASTEST: f64 = 4e9;
@@ -23,7 +23,7 @@ pub(super) const WINDOW: Duration = Duration::from_millis(100);
 const QUIET_AFTER: Duration = Duration::from_millis(500);
 /// The work rests in one window of this many.
 const RESTS_EVERY: u32 = 10;
-/// Share of the time that is late without the work. Above it, the rate does not exceed [`FIRST`] while clients write.
+/// Share of the time that is late without the work. Above it, the rate does not exceed [`FIRST`] while clients are served.
 const BLIND: f64 = 0.5;
 /// Windows of work in a row without a write or a read, after which there are taken to be no clients.
 const ALONE: u32 = 5;
@@ -52,7 +52,7 @@ const JAM_COSTS: f64 = 0.25;
 /// stream (256 KiB) takes as long on a link of 100 Mbit/s. After a jam, or a commit that took longer, it pauses for
 /// the whole window.
 const DRAINS: Duration = Duration::from_millis(20);
-/// Factor by which the rate is raised while nobody writes.
+/// Factor by which the rate is raised while there are no clients.
 const MUCH_FASTER: f64 = 1.5;
 /// Weight of the newest window in the average growth of the log.
 const NEWEST: f64 = 0.1;
@@ -120,6 +120,8 @@ pub(super) struct Rule {
     alone: u32,
     /// Windows since the last rest.
     windows: u32,
+    /// Whether a sync or a commit was seen since the last rest began. Otherwise another one would show nothing.
+    wrote: bool,
     /// Bytes by which the log has grown in this window.
     bytes: u64,
     /// Average growth of the log, in bytes a second.
@@ -140,7 +142,7 @@ pub(super) struct Rule {
     rate: f64,
     /// When the rate allows more work, by lane.
     next: [Duration; LANES],
-    /// Highest rate while clients write, in bytes a second.
+    /// Highest rate while clients are served, in bytes a second.
     beside: f64,
 }
 
@@ -157,6 +159,7 @@ impl Rule {
             pending: None,
             alone: 0,
             windows: 0,
+            wrote: false,
             bytes: 0,
             growth: 0.0,
             worked: None,
@@ -171,7 +174,7 @@ impl Rule {
         }
     }
 
-    /// Allows `bytes` a second while clients write, if that is more than the default. The rate between the rests is
+    /// Allows `bytes` a second while clients are served, if that is more than the default. The rate between the rests is
     /// higher, to make up for them.
     pub(super) fn allow(&mut self, bytes: u64) {
         let in_windows_of_work = f64::from(RESTS_EVERY) / f64::from(RESTS_EVERY - 1);
@@ -214,7 +217,7 @@ impl Rule {
 
     pub(super) fn note(&mut self, now: Duration, sign: Sign, took: Duration) {
         self.look(now);
-        self.seen = true;
+        (self.seen, self.wrote) = (true, true);
         let quiet = self.window == Window::Quiet;
         let watched = match sign {
             Sign::Synced => &mut self.synced,
@@ -277,11 +280,10 @@ impl Rule {
         }
     }
 
-    /// Whether the window after this one is one of rest, unless something changes. A rest in which nobody writes would show
-    /// nothing.
+    /// Whether the window after this one is one of rest, unless something changes.
     fn rests_next(&self) -> bool {
         matches!(self.window, Window::Aftermath { .. })
-            || (self.window == Window::Work && self.alone < ALONE && self.windows.saturating_add(1) >= RESTS_EVERY)
+            || (self.window == Window::Work && self.wrote && self.windows.saturating_add(1) >= RESTS_EVERY)
     }
 
     /// Whether the rate will be lowered at the end of this window, whatever happens until then.
@@ -320,6 +322,9 @@ impl Rule {
             // Does not count: the work has ended in this window, or was begun at a higher rate.
             Window::Work | Window::Aftermath { .. } => {}
         }
+        if self.seen {
+            self.alone = 0;
+        }
         let rests = self.rests_next();
         let pause = if self.is_jammed() || self.jam.delay(now) > DRAINS { WINDOW } else { DRAINS };
         let slower = writes_again || (works && self.is_too_much() && self.give_way());
@@ -349,7 +354,7 @@ impl Rule {
         self.synced.is_too_much(self.seconds) || self.committed.is_too_much(self.seconds) || self.is_jammed()
     }
 
-    /// Goes back to the initial rate, for the first writes after a time without any. They may have waited behind work
+    /// Goes back to the initial rate, for the first clients after a time without any. They may have waited behind work
     /// at a far higher rate, which says nothing about this one.
     fn make_room(&mut self) {
         (self.rate, self.alone, self.owed) = (self.rate.min(FIRST), 0, 0.0);
@@ -451,7 +456,7 @@ impl Rule {
         }
         (self.since, self.window) = (now, window);
         if window == Window::Rest {
-            self.windows = 0;
+            (self.windows, self.wrote) = (0, false);
         }
         (self.seen, self.commits, self.bytes) = (false, false, 0);
         self.synced.begin();

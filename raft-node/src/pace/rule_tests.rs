@@ -162,6 +162,17 @@ fn when_nobody_writes_it_soon_has_no_limit() {
 }
 
 #[test]
+fn beside_readers_it_keeps_its_limit_and_does_not_rest() {
+    let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
+    while now < MILLI * 5000 {
+        rule.seen = true;
+        now += rule.work(now, Lane::Link, PIECE);
+        assert_eq!(rule.window, Window::Work);
+    }
+    assert!((0.99..1.01).contains(&(rule.rate() / FASTEST_BESIDE)), "{}", rule.rate());
+}
+
+#[test]
 fn it_is_never_slower_than_the_floor_nor_than_the_log_grows() {
     let mut machine = Machine::new(0.0);
     machine.run(5000, false);
