@@ -126,6 +126,7 @@ scripts! {
     probes_during_a_restore,
     quiesce,
     quiesce_after_a_newer_append,
+    quiesce_and_a_candidate,
     quiesce_and_link_reset,
     quiesce_deposed_leader,
     quiesce_laggard,
