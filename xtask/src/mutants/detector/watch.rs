@@ -9,6 +9,9 @@ use anyhow::{Context, Result, bail};
 
 use crate::workspace;
 
+/// Most memory that a program may allocate, in bytes. A bug that allocates without end would take all of the machine's.
+const MEMORY: u64 = 6 << 30;
+
 /// A running program whose lines are read as they are printed. It is killed when this is dropped.
 struct Watched {
     child: Child,
@@ -28,6 +31,7 @@ impl Watched {
     fn start(command: &mut Command, patience: Duration) -> Result<Watched> {
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().with_context(|| format!("cannot start {}", workspace::show(command)))?;
+        limit_memory(&child);
         let (sender, lines) = channel();
         if let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) {
             forward(out, sender.clone());
@@ -39,20 +43,42 @@ impl Watched {
     /// The next line; `None` at the end.
     fn next(&self) -> Result<Option<String>> {
         match self.lines.recv_timeout(self.deadline.saturating_duration_since(Instant::now())) {
+            Ok(line) if line.starts_with("memory allocation of ") => Err(Hangs::Growing.into()),
             Ok(line) => Ok(Some(line)),
             Err(RecvTimeoutError::Disconnected) => Ok(None),
-            Err(RecvTimeoutError::Timeout) => Err(Hangs.into()),
+            Err(RecvTimeoutError::Timeout) => Err(Hangs::Late.into()),
         }
     }
 }
 
-/// The program did not end in time.
+/// Limits `child`, and each process that it starts, to [`MEMORY`]. Only on Linux.
+fn limit_memory(child: &Child) {
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::process::{Pid, Resource, Rlimit, prlimit};
+        let limit = Rlimit { current: Some(MEMORY), maximum: Some(MEMORY) };
+        // It may have ended already, or have a lower limit.
+        let _ = prlimit(Some(Pid::from_child(child)), Resource::Data, limit);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (child, MEMORY);
+}
+
+/// The program does not come to an end.
 #[derive(Debug)]
-pub(super) struct Hangs;
+pub(super) enum Hangs {
+    /// Its time is over.
+    Late,
+    /// It has used up its [`MEMORY`].
+    Growing,
+}
 
 impl std::fmt::Display for Hangs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("it does not come to an end")
+        f.write_str(match self {
+            Hangs::Late => "it does not come to an end",
+            Hangs::Growing => "it allocates memory without end",
+        })
     }
 }
 
@@ -249,6 +275,15 @@ mod tests {
         assert!(
             simulator(&mut shell("exec sleep 100"), Duration::from_millis(50)).is_err_and(|error| error.is::<Hangs>())
         );
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn memory_is_limited_and_to_run_out_of_it_is_a_finding() {
+        let script = r#"until [ "$(ulimit -d)" != unlimited ]; do sleep 0.01; done
+                        echo memory allocation of 8 bytes failed >&2; exit 134"#;
+        let error = simulator(&mut shell(script), LONG).unwrap_err();
+        assert!(matches!(error.downcast_ref(), Some(Hangs::Growing)), "{error}");
     }
 
     #[test]
