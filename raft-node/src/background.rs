@@ -170,6 +170,14 @@ mod tests {
         assert!(took >= work && begun.elapsed() >= took + took.min(LONGEST) + work);
     }
 
+    /// The pace alone would ask for 3 ms.
+    #[test]
+    fn a_follower_that_may_have_clients_rests_for_half_as_long_as_a_piece_took() {
+        let begun = Instant::now();
+        Breather::fed(Pace::new()).worked(PIECE, 2 * LONGEST);
+        assert!(begun.elapsed() >= LONGEST);
+    }
+
     /// Writes until the next sync, and returns the bytes since the last one.
     fn piece_of(breather: &mut Breather) -> usize {
         let (mut file, mut is_synced) = (Vec::new(), false);
