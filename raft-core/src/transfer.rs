@@ -11,6 +11,7 @@ use crate::message::{Message, TimeoutNow};
 use crate::progress::Progress;
 use crate::raft::Raft;
 use crate::role::RoleState;
+use crate::thrift::Thrift;
 use crate::types::{Instant, NodeId};
 
 /// A leadership transfer in progress. It is part of the leader's state, so it ends with the leadership at the latest.
@@ -137,8 +138,11 @@ impl Raft {
             let can_soon = progress.gets_all(self.log.commit);
             // Of equals, each group prefers another: otherwise one server would get all that this one gives up.
             let lot = SmallRng::seed_from_u64(self.config.seed ^ id.0).next_u64();
-            // A spare is one append away from what the others have.
-            let has = if progress.deferral.is_some() { self.log.commit } else { progress.match_index };
+            // A spare is one append away from what the others have, if it answers promptly: the entries of one that is slow
+            // or dead are deferred, too.
+            let is_prompt = |thrift: Thrift| progress.acknowledges_within(thrift.patience, self.now);
+            let is_close = progress.deferral.is_some() && self.config.thrift.is_some_and(is_prompt);
+            let has = if is_close { self.log.commit } else { progress.match_index };
             (progress.is_in_touch(), can_soon, !progress.is_behind, has, progress.priority, lot)
         };
         able.max_by_key(|(id, progress)| rank(*id, progress)).map(|(id, _)| id)
@@ -181,6 +185,8 @@ impl Raft {
         if let RoleState::Leader(leader) = &mut self.role {
             leader.transfer = Some(Transfer { to, until, told_at: None });
             self.out.events.push(Event::TransferBegun { term: self.hard_state.current_term, to });
+            // A removed leader begins at the end of an output, in which entries may have been deferred.
+            self.stirred = true;
         }
     }
 

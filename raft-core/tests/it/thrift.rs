@@ -235,6 +235,45 @@ fn a_spare_of_higher_priority_gets_the_leadership() {
     assert_eq!(leader.raft.transfer_leadership(leader.now, None), Ok(NodeId(3)), "also from a leader that leaves");
 }
 
+/// Its entries are deferred like those of a healthy spare. Writes would wait for an election timeout.
+#[test]
+fn a_spare_that_has_fallen_silent_is_no_successor() {
+    let mut leader = leader_of(3);
+    leader.pass(100);
+    leader.receive(2, 1, Message::HeartbeatReply(beat_reply(1, 1, 0)));
+    leader.receive(3, 1, Message::HeartbeatReply(raft_core::HeartbeatReply { priority: 1, ..beat_reply(2, 1, 0) }));
+    for _ in 0..3 {
+        let (_, sent) = leader.propose(&["x"]);
+        answer(&mut leader, 2, &sent);
+        leader.pass(10);
+    }
+    assert_eq!(write(&mut leader, "x"), [(2, 1)]);
+    assert_eq!(leader.raft.transfer_leadership(leader.now, None), Ok(NodeId(2)));
+}
+
+#[test]
+fn a_removed_leader_defers_nothing_once_it_hands_over() {
+    let mut leader = leader_of(4);
+    write(&mut leader, "x");
+    let change = MembershipChange::new().remove(NodeId(1));
+    leader.raft.change_membership(leader.now, &change).expect("nothing speaks against it");
+    let joint = leader.settle();
+    let last = [2, 3, 4].map(|follower| answer(&mut leader, follower, &joint)).concat();
+    // The acknowledgements that complete the change, and a command, before one output.
+    for follower in [2, 3, 4] {
+        let append = &appends(&last, follower)[0];
+        let ack = AppendAck { epoch: append.epoch, match_index: append.entries.last_index().unwrap() };
+        leader.raft.step(leader.now, message(follower, 1, Message::AppendAck(ack)));
+    }
+    leader.raft.propose(leader.now, &["x"]).expect("it still leads");
+    let mut sent = Vec::new();
+    while leader.raft.has_output() {
+        sent.extend(leader.raft.take_output().messages);
+    }
+    assert!(leader.raft.transferring_to().is_some());
+    assert_eq!(got(&sent), [(2, 1), (3, 1), (4, 1)]);
+}
+
 #[test]
 fn a_change_of_the_membership_and_a_learner_do_not_wait() {
     let mut leader = with_a_spare();
