@@ -87,16 +87,16 @@ impl RateLimit {
     fn rate(self) -> Option<u64> {
         (self.bytes > 0).then_some(self.rate)
     }
-
-    /// Notes that `bytes` of entries were sent. Returns whether they were the last ones under the limit.
-    fn ends_with(&mut self, bytes: usize) -> bool {
-        let before = self.bytes;
-        self.bytes = before.saturating_sub(bytes as u64);
-        before > 0 && self.bytes == 0
-    }
 }
 
 impl Progress {
+    /// Ends a limit, if there is one, and starts afresh: from a low limit, the rate would take minutes to rise.
+    pub(crate) fn end_rate_limit(&mut self) {
+        if std::mem::take(&mut self.rate_limit).rate().is_some() {
+            self.congestion = None;
+        }
+    }
+
     /// Whether this follower has been throttled lately.
     #[inline]
     pub(crate) fn was_throttled(&self, now: Instant) -> bool {
@@ -221,9 +221,9 @@ impl Raft {
             progress.congestion = None;
             return;
         }
-        if progress.rate_limit.ends_with(bytes) {
-            // Start afresh: from a low limit, the rate would take minutes to rise.
-            progress.congestion = None;
+        match progress.rate_limit.bytes.saturating_sub(bytes as u64) {
+            0 => progress.end_rate_limit(),
+            left => progress.rate_limit.bytes = left,
         }
         let limits = limits(self.highest_rate(progress), self.commit_rate(leader));
         let (appends, in_flight) = progress.in_flight();

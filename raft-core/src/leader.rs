@@ -198,6 +198,8 @@ impl Raft {
         };
         let last = entries.last_index().unwrap_or(prev);
         let seq = progress.sent(last, entries.byte_len(), self.now);
+        // If it was needed before its wait was over, the rest must not hold it up when it has all and counts in a majority.
+        progress.held_until = progress.held_until.min(self.now);
         if last < self.log.last_index() {
             self.hold_back(progress, entries.byte_len());
         } else {

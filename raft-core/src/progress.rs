@@ -481,7 +481,8 @@ impl Progress {
 
     /// Handles a reset link: everything in flight counts as lost, and is sent again.
     pub(crate) fn link_reset(&mut self) {
-        (self.is_cut_off, self.is_behind, self.rate_limit) = (true, true, RateLimit::default());
+        (self.is_cut_off, self.is_behind) = (true, true);
+        self.end_rate_limit();
         let probed = self.inflight.front().map_or(self.next_index.prev(), |probe| probe.prev);
         self.rewind(if self.probing { probed } else { self.received }, false);
         if let Some(snapshot) = &mut self.snapshot {

@@ -166,8 +166,9 @@ fn a_follower_gets_all_at_once_for_as_long_as_the_throttle_is_suspended() {
         assert_eq!(got(&sent), [index]);
     }
     leader.raft.suspend_throttle(false);
-    assert_eq!(got(&next(&mut leader, &sent)), []);
-    assert_eq!(got(&leader.pass(50)), [11]);
+    sent = next(&mut leader, &sent);
+    assert_eq!([got(&sent), got(&next(&mut leader, &sent))], [vec![11], vec![]]);
+    assert_eq!(got(&leader.pass(50)), [12]);
 }
 
 /// What a new learner of this leader would lack: bytes, and whether all of them are in memory.
@@ -219,6 +220,18 @@ fn a_follower_keeps_in_memory_what_it_would_have_to_send_as_the_next_leader() {
         server.raft.status().followers[0].missing_is_exact
     };
     assert_eq!([0, 6].map(has_all), [true, false]);
+}
+
+#[test]
+fn a_follower_that_has_caught_up_meanwhile_does_not_sit_out_its_wait() {
+    // It is to wait for ten seconds after an entry.
+    let (mut leader, mut sent) =
+        lagging(&Config { catch_up_bytes_per_second: 100, max_cached_bytes: 60_000, max_append_bytes: 1, ..config() });
+    (0..5).for_each(|_| beat(&mut leader, &[3]));
+    (3..=41).for_each(|_| sent = next(&mut leader, &sent));
+    // Now it is itself the majority that has all.
+    beat(&mut leader, &[3]);
+    assert_eq!(got(&leader.propose(&["y"]).1), [41]);
 }
 
 #[test]
@@ -340,6 +353,16 @@ fn a_limit_holds_for_a_follower_that_is_throttled_already_and_never_raises_its_r
         let (rate, _) = carry(&mut leader, sent, 10_000_000, 1000..3000);
         assert!(rate.abs_diff(expected) < expected / 20, "{rate} with a limit of {limit}");
     }
+}
+
+#[test]
+fn a_limit_leaves_no_low_rate_behind_when_the_link_is_reset() {
+    let (mut leader, sent) = far_ahead(Config { max_cached_bytes: 12 << 20, ..in_small_steps() }, 200);
+    leader.raft.limit_catch_up(NodeId(3), 0, u64::MAX);
+    let before = carry(&mut leader, sent, 10_000_000, 500..1000).0;
+    let sent = leader.step(Input::LinkReset(NodeId(3)));
+    let after = carry(&mut leader, sent, 10_000_000, 200..700).0;
+    assert!(before < 70_000 && after > 490_000, "{before}, {after}");
 }
 
 #[test]
