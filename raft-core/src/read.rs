@@ -151,12 +151,27 @@ impl Raft {
             reads.waiting.extend(reads.arrived.drain(..).map(|reader| (reader, commit, round)));
         }
         if heartbeat_due {
+            self.forget_old_requests();
             self.yield_to_better();
             self.broadcast_heartbeat();
         } else {
             self.ask_majority();
         }
         self.confirm_reads();
+    }
+
+    /// Forgets the requests of followers that have waited for more heartbeats than fit into two election timeouts.
+    ///
+    /// A leader without a majority would otherwise keep one for each heartbeat. A follower repeats its request as long as
+    /// somebody waits, and the answer to a later one covers the earlier reads, too.
+    fn forget_old_requests(&mut self) {
+        let beats = 2 * self.config.election_timeout.as_nanos() / self.config.heartbeat_interval.as_nanos().max(1);
+        let kept = u64::try_from(beats).unwrap_or(u64::MAX).saturating_add(ROUNDS_UNDER_WAY);
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        let oldest = leader.reads.round.saturating_sub(kept);
+        if leader.reads.confirmed < oldest {
+            leader.reads.waiting.retain(|(reader, _, round)| *round >= oldest || matches!(reader, Reader::Own(_)));
+        }
     }
 
     /// Sends the round to the fastest followers that make a majority with this server, and to no others: a message

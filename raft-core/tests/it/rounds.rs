@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{Config, Envelope, Heartbeat, Input, Message, NodeId, ReadId, ReadOutcome};
+use raft_core::{Config, Envelope, Heartbeat, Input, Message, NodeId, ReadId, ReadIndex, ReadOutcome};
 
 use crate::hand::{Server, ack, appends, beat_reply, config};
 
@@ -104,4 +104,21 @@ fn a_leader_that_stood_still_asks_before_it_resigns() {
     server.now = server.now + timeout * 2;
     server.step(Input::Wake);
     assert!(!server.raft.is_leader(), "somebody else may lead by now");
+}
+
+/// Without CheckQuorum it may lead like that for ever.
+#[test]
+fn a_leader_without_a_majority_keeps_only_the_requests_that_a_follower_may_still_wait_for() {
+    let (mut leader, mut round) = (leader(5), 0);
+    for id in 1..=1000 {
+        leader.receive(2, 1, Message::ReadIndex(ReadIndex { id }));
+        round = asked(&leader.pass(100)).last().expect("a heartbeat is due").1;
+    }
+    let reply = |from| Message::HeartbeatReply(beat_reply(from - 1, round, 1));
+    let sent = [2, 3].map(|from| leader.receive(from, 1, reply(from))).concat();
+    let id =
+        |envelope: &Envelope| if let Message::ReadIndexReply(reply) = &envelope.body { Some(reply.id) } else { None };
+    let answered: Vec<u64> = sent.iter().filter_map(id).collect();
+    let awaited = (2 * config().election_timeout).as_millis() as usize / 100;
+    assert!((awaited..awaited + 5).contains(&answered.len()) && answered.last() == Some(&1000), "{answered:?}");
 }
