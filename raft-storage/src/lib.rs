@@ -116,6 +116,9 @@
 pub mod conformance;
 mod error;
 mod fold;
+#[cfg(feature = "fuzzing")]
+#[doc(hidden)]
+pub mod fuzzing;
 mod journal;
 mod memory;
 mod metrics;
@@ -130,9 +133,6 @@ pub use error::{RecordDamage, StorageError};
 pub use journal::{JournalOptions, JournalReader, JournalStorage};
 pub use memory::{MemoryReader, MemoryStorage};
 pub use metrics::StorageMetrics;
-#[cfg(feature = "fuzzing")]
-#[doc(hidden)]
-pub use rocks::fuzzing;
 pub use rocks::{
     Acquaintance, FramingError, Health, Identity, KnownPeers, Options, RocksReader, RocksStorage, check_framing,
     cut_unfinished_write,

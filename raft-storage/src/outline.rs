@@ -54,6 +54,10 @@ pub(crate) fn advance(outline: &mut Outline, group: GroupId, write: &Write) -> R
     if outline.log_start.term > outline.hard_state.current_term {
         return Err(refuse("the term of the log's start is above the hard state's"));
     }
+    // No store could be opened with it.
+    if outline.last_index > LogIndex::MAX {
+        return Err(refuse("it takes the log beyond the highest index"));
+    }
     Ok(replaced)
 }
 
@@ -230,6 +234,9 @@ mod tests {
         refuses(write(3, None, 3, &[4]), "above the hard state");
         refuses(write(2, None, 3, &[]), "current term");
         refuses(write(3, Some(0), 1, &[]), "start of the log");
+        let most = LogIndex::MAX.0;
+        refuses(starting(3, (3, most + 1)), "highest index");
+        refuses(Write { entries: write(3, None, most + 1, &[3]).entries, ..starting(3, (3, most)) }, "highest index");
     }
 
     fn starting(term: u64, last: (u64, u64)) -> Write {

@@ -2,6 +2,8 @@
 
 mod file;
 mod frame;
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 mod index;
 mod newest;
 mod parts;

@@ -1,7 +1,4 @@
-//! Fuzz targets: functions of bytes that assert what must hold whatever the bytes are.
-//!
-//! The programs in `fuzz/` run them with the input of libFuzzer; the tests replay the corpus and run them as property
-//! tests. They are behind the feature `fuzzing`, and no part of the crate's interface.
+//! The fuzz targets of the log in RocksDB.
 
 use std::path::Path;
 
@@ -11,15 +8,6 @@ use raft_core::{GroupId, LogIndex, NodeId, Segment};
 use super::meta::{self, Identity, Tag};
 use super::record::{self, Generation, HEADER, Key, Record};
 use crate::error::StorageError;
-
-pub use raft_core::fuzzing::Target;
-
-/// The targets of this crate.
-pub const TARGETS: &[Target] = &[
-    Target { name: "records", run: records },
-    Target { name: "meta", run: meta },
-    Target { name: "framing", run: framing },
-];
 
 /// Decodes a record of the log. If it is accepted, encoding its entries must give the same bytes.
 pub fn records(data: &[u8]) -> bool {

@@ -7,7 +7,7 @@ mod catalog;
 mod changes;
 mod framing;
 #[cfg(feature = "fuzzing")]
-pub mod fuzzing;
+pub(crate) mod fuzzing;
 mod meta;
 mod open;
 mod options;
