@@ -1,5 +1,8 @@
 //! Whether a node has work for clients, in any of its groups. While it has none, followers that lack many entries get
 //! them at full speed: the throttle would protect nobody.
+//!
+//! The [`Pace`] of snapshots hears of the same work, and keeps its own time: it runs on other threads, and goes on while
+//! no group has a turn.
 
 use std::time::Duration;
 
@@ -39,12 +42,16 @@ impl Activity {
         self.seen |= messages.iter().any(|message| matches!(message.body, Message::ReadIndexReply(_)));
     }
 
-    /// Whether there has been no work for [`IDLE_AFTER`]. Tells the `pace` of work since the last call.
-    pub(crate) fn is_idle(&mut self, now: Instant, pace: &Pace) -> bool {
+    /// Dates the work since the last look, and tells the `pace` of it.
+    pub(crate) fn look(&mut self, now: Instant, pace: &Pace) {
         if std::mem::take(&mut self.seen) {
             self.at = now;
             pace.serves();
         }
+    }
+
+    /// Whether no look has found work for [`IDLE_AFTER`].
+    pub(crate) fn is_idle(&self, now: Instant) -> bool {
         now.since(self.at) >= IDLE_AFTER
     }
 }
@@ -73,11 +80,13 @@ mod tests {
             assert!(begun.elapsed() < Duration::from_mins(1), "there are no clients");
             std::thread::sleep(pace.rest(Lane::Link, 1 << 20));
         }
-        assert!(!activity.is_idle(Instant(0), &pace) && activity.is_idle(now, &pace));
+        assert!(!activity.is_idle(Instant(0)) && activity.is_idle(now));
         output(&mut activity);
-        let is_busy = !activity.is_idle(now, &pace);
-        assert_eq!([pace.is_alone(), activity.is_idle(now + IDLE_AFTER / 2, &pace)], [!is_busy; 2]);
-        assert!(activity.is_idle(now + IDLE_AFTER, &pace));
+        activity.look(now, &pace);
+        let is_busy = !activity.is_idle(now);
+        assert_eq!([pace.is_alone(), activity.is_idle(now + IDLE_AFTER / 2)], [!is_busy; 2]);
+        activity.look(now + IDLE_AFTER, &pace);
+        assert!(activity.is_idle(now + IDLE_AFTER));
         is_busy
     }
 

@@ -254,7 +254,8 @@ impl Group {
         }
         // A rate below the default is taken as a limit in its own right: the link may have other users.
         let is_limited = self.driver.core().config().catch_up_bytes_per_second < CATCH_UP_RATE;
-        self.driver.suspend_throttle(node.activity.is_idle(now, &node.pace) && !is_limited);
+        node.activity.look(now, &node.pace);
+        self.driver.suspend_throttle(node.activity.is_idle(now) && !is_limited);
         self.probe.look(self.driver.core(), false);
         // Some outputs make room for others: entries read back, for the next to be read.
         while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
