@@ -6,11 +6,13 @@
 mod commands;
 mod config;
 mod frames;
+mod snapshots;
 
 pub use commands::commands;
 pub use config::config;
 pub use frames::{requests, responses};
 pub use raft_core::fuzzing::Target;
+pub use snapshots::{snapshots, states};
 
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[
@@ -18,4 +20,6 @@ pub const TARGETS: &[Target] = &[
     Target { name: "config", run: config },
     Target { name: "requests", run: requests },
     Target { name: "responses", run: responses },
+    Target { name: "snapshots", run: snapshots },
+    Target { name: "states", run: states },
 ];

@@ -22,10 +22,11 @@ use super::collector::Hold;
 use super::layout::{DATA, PREFIX, SESSION, applied_entry, group_key, write_options};
 use super::open::{self, KvError, KvIdentity, KvOptions, encode_identity, identity_key};
 use super::scan::walk;
-use super::store::KvStore;
+use super::store::{KvStore, load_session};
 use super::tables::{FILE_BYTES, Files, TableError, Tables};
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::background::{BIT, offer};
+use crate::sessions::{SessionLimits, Sessions};
 use crate::state_machine::{Cut, RestoreError};
 
 /// Key of the record that says which space counts, and which snapshot the state came from.
@@ -249,6 +250,10 @@ pub(super) fn read(
         data.read_exact(&mut key[PREFIX..])?;
         value.resize(value_len, 0);
         data.read_exact(&mut value)?;
+        // After the switch it would be too late: the store could not even be opened again.
+        if tag == SESSION && !load_session(&mut Sessions::new(SessionLimits::default()), &key, &value) {
+            return Err(senseless("a session cannot be decoded".into()));
+        }
         tables.put(&key, &value).map_err(failed)?;
         items += 1;
     }

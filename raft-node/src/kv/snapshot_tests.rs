@@ -245,6 +245,19 @@ fn what_was_read_before_a_restore_is_not_remembered_after_it() {
     assert!(!is_there(&mut store, "old") && is_there(&mut store, "new"));
 }
 
+/// Nobody asks for that cut again, and the buffer would grow to four times its limit.
+#[test]
+fn a_cut_that_was_wanted_before_a_restore_holds_back_no_flush() {
+    let (_dir, mut store, snapshot) = bench();
+    store.flushing = Some(Arc::default());
+    assert!(!store.can_cut().unwrap());
+    store.flushing = None;
+    store.restore(&meta(9), &mut &snapshot[..]).unwrap();
+    store.options.write_buffer_bytes = 1000;
+    apply(&mut store, &[put("large", &"x".repeat(1100))]);
+    assert!(store.flushing.is_some());
+}
+
 #[test]
 fn what_makes_no_sense_is_refused_and_changes_nothing() {
     let (_dir, mut store, snapshot) = bench();
@@ -263,11 +276,13 @@ fn what_makes_no_sense_is_refused_and_changes_nothing() {
         b"x".to_vec(),
         [small(DATA), small(DATA)].concat(),
         // Sessions come behind the data.
-        [small(SESSION), small(DATA)].concat(),
+        [&[SESSION][..], &8u32.to_be_bytes(), &3u32.to_be_bytes(), &[0; 11], &small(DATA)].concat(),
         item(u32::MAX, 8),
         item(1, u32::MAX),
         // No room for a revision.
         item(1, 7),
+        // A session that cannot be loaded, in a snapshot that is complete.
+        [&small(SESSION)[..], &[END], &1u64.to_be_bytes()].concat(),
     ] {
         let refused = store.restore(&meta(9), &mut &bad[..]);
         assert!(matches!(refused, Err(RestoreError::Data(_))), "{refused:?}");

@@ -234,7 +234,7 @@ impl KvStore {
         // From here on the new state counts, and nothing of the old one must be written any more.
         self.active = Buffer::default();
         self.recent.expire();
-        (self.replay_bytes, self.torn) = (0, false);
+        (self.replay_bytes, self.torn, self.cut_is_wanted) = (0, false, false);
         (self.space, self.restored) = (space, Some(meta.clone()));
         (self.applied, self.flushed) = (meta.last, meta.last.index);
         self.sessions.clear();
@@ -275,8 +275,7 @@ impl KvStore {
         for item in stored {
             let (key, value) =
                 item.map_err(|e| KvError::Database { dir: self.dir.clone(), doing: "reading sessions", source: e })?;
-            let id = key.get(PREFIX..).and_then(|id| <[u8; 8]>::try_from(id).ok()).map(u64::from_be_bytes);
-            if !id.is_some_and(|id| self.sessions.load(id, &value)) {
+            if !load_session(&mut self.sessions, &key, &value) {
                 return Err(self.damaged("a session cannot be decoded"));
             }
         }
@@ -496,6 +495,12 @@ impl StateMachine for KvStore {
         }
         Ok(())
     }
+}
+
+/// Loads a session from its key and value in the database. Returns `false` if it cannot be decoded.
+pub(super) fn load_session(sessions: &mut Sessions<Reply>, key: &[u8], value: &[u8]) -> bool {
+    let id = key.get(PREFIX..).and_then(|id| <[u8; 8]>::try_from(id).ok()).map(u64::from_be_bytes);
+    id.is_some_and(|id| sessions.load(id, value))
 }
 
 /// For simulations.

@@ -73,7 +73,7 @@ pub(crate) struct FileHeader {
 }
 
 impl FileHeader {
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let membership = self.meta.membership.encode();
         let mut bytes = MAGIC.to_vec();
         bytes.extend_from_slice(&FORMAT.to_be_bytes());
@@ -169,9 +169,7 @@ impl FileWriter {
             return Err(io(kind.into()));
         }
         self.write_chunk().map_err(io)?;
-        let counts = [self.chunks.to_be_bytes(), self.data.to_be_bytes()].concat();
-        let footer = [&[0; 4][..], &crc32c::crc32c(&counts).to_be_bytes(), &counts].concat();
-        self.file.write_all(&footer).map_err(io)?;
+        self.file.write_all(&footer(self.chunks, self.data)).map_err(io)?;
         self.file.sync_all().map_err(io)?;
         Ok(self.file.metadata().map_err(io)?.len())
     }
@@ -182,9 +180,7 @@ impl FileWriter {
         }
         let FileWriter { file, growth, chunk, chunks, data, breather, reserve, .. } = self;
         reserve.check(&growth.path, chunk.len() as u64)?;
-        let mut head = [0; 8];
-        head[..4].copy_from_slice(&(chunk.len() as u32).to_be_bytes());
-        head[4..].copy_from_slice(&checksum(*chunks, chunk).to_be_bytes());
+        let head = chunk_head(*chunks, chunk);
         file.write_all(&head)?;
         growth.grows(head.len() as u64);
         for part in chunk.chunks(PIECE) {
@@ -213,6 +209,17 @@ impl Write for FileWriter {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// What precedes the `data` of the chunk with this `number`.
+pub(crate) fn chunk_head(number: u64, data: &[u8]) -> [u8; 8] {
+    ((data.len() as u64) << 32 | u64::from(checksum(number, data))).to_be_bytes()
+}
+
+/// The end of a file with so many `chunks`, and bytes of `data` in them.
+pub(crate) fn footer(chunks: u64, data: u64) -> Vec<u8> {
+    let counts = [chunks.to_be_bytes(), data.to_be_bytes()].concat();
+    [&[0; 4][..], &crc32c::crc32c(&counts).to_be_bytes(), &counts].concat()
 }
 
 fn checksum(number: u64, data: &[u8]) -> u32 {
@@ -271,7 +278,7 @@ impl FileReader {
 
 impl<R: Origin> FileReader<R> {
     /// Reads the header from `file`. `path` is only for error messages.
-    pub(super) fn read(file: R, path: &Path) -> Result<Self, SnapshotFileError> {
+    pub(crate) fn read(file: R, path: &Path) -> Result<Self, SnapshotFileError> {
         let mut file = BufReader::with_capacity(64 << 10, file);
         let header = read_header(&mut file, path)?;
         Ok(FileReader {
@@ -296,7 +303,7 @@ impl<R: Origin> FileReader<R> {
     }
 
     /// Reads the rest of the file to see that it is whole.
-    pub(super) fn check_rest(&mut self) -> Result<(), SnapshotFileError> {
+    pub(crate) fn check_rest(&mut self) -> Result<(), SnapshotFileError> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }

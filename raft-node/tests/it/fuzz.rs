@@ -12,8 +12,12 @@ fn every_target_holds_near_its_corpus() {
         let run = |data: &[u8]| match target.name {
             // The TOML parser may take what it wants: its input is the node's own file.
             "config" => (target.run)(data),
+            // Their buffers have limits of their own, of a MiB or a few.
+            "snapshots" | "states" => (target.run)(data),
             _ => frugal(data, target.run),
         };
-        corpus::check(env!("CARGO_MANIFEST_DIR"), target.name, 2000, 10, run);
+        // Each state takes a database.
+        let cases = if target.name == "states" { 100 } else { 2000 };
+        corpus::check(env!("CARGO_MANIFEST_DIR"), target.name, cases, 10, run);
     }
 }
