@@ -69,9 +69,19 @@ struct State {
     receiving: bool,
     /// Something arrived since the last turn of the watchdog.
     heard: bool,
+    /// A request was given up, and nothing has arrived since.
+    is_owed: bool,
     /// The watchdog makes no turns until the next request.
     dozes: bool,
     closed: Option<String>,
+}
+
+impl State {
+    /// Whether the node has nothing to say, so that its silence does not count. Requests that were given up count, too:
+    /// otherwise a caller with less patience than the watchdog would keep it from ever noticing a dead node.
+    fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && !self.is_owed
+    }
 }
 
 impl Link {
@@ -130,8 +140,7 @@ impl Link {
                 state.newest_long = Some(id);
             }
             state.next_id += 1;
-            // If no request was waiting, the node had nothing to say: its silence does not count.
-            state.heard |= state.waiting.is_empty();
+            state.heard |= state.is_idle();
             state.waiting.insert(id, waiter);
             if std::mem::take(&mut state.dozes) {
                 self.alarm.notify_one();
@@ -242,7 +251,7 @@ impl Link {
     /// loop answers that even when its disk or its majority is slow.
     fn expects_a_sign(&self) -> bool {
         let mut state = self.lock();
-        if std::mem::take(&mut state.heard) || state.waiting.is_empty() {
+        if std::mem::take(&mut state.heard) || state.is_idle() {
             return false;
         }
         // No one waits for this id, so its response is dropped.
@@ -259,13 +268,13 @@ impl Link {
     /// Whether there is nothing to watch. Then the next request wakes the watchdog.
     fn dozes_off(&self) -> bool {
         let mut state = self.lock();
-        state.dozes = state.waiting.is_empty();
+        state.dozes = state.is_idle();
         state.dozes
     }
 
     fn deliver(&self, reader: &mut FrameReader) -> Result<(), String> {
         let mut state = self.lock();
-        state.heard = true;
+        (state.heard, state.is_owed) = (true, false);
         loop {
             match reader.next_frame() {
                 Ok(None) => {
@@ -307,6 +316,7 @@ struct Abandon<'a> {
 
 impl Drop for Abandon<'_> {
     fn drop(&mut self) {
-        self.link.lock().waiting.remove(&self.id);
+        let mut state = self.link.lock();
+        state.is_owed |= state.waiting.remove(&self.id).is_some();
     }
 }

@@ -216,7 +216,7 @@ impl Client {
     /// [`Session`](crate::sessions::Session) it is repeated when the outcome is unknown, and takes effect once.
     ///
     /// # Errors
-    /// See [`Error`]; only [`Error::OutcomeUnknown`] leaves open what happened.
+    /// See [`Error`]; only [`Error::OutcomeUnknown`] and [`Error::BadAnswer`] leave open what happened.
     pub async fn write(&self, command: Bytes) -> Result<Bytes, Error> {
         Ok(self.run_write(command, Copies::Count, self.span()).await?.0)
     }

@@ -51,6 +51,8 @@ struct Slot {
     suspect_until: Mutex<Option<Instant>>,
     /// Whether a task is trying to reconnect to it: see [`seek`].
     is_sought: AtomicBool,
+    /// Whether the last attempt to connect has failed. Noted by its task, since no request may wait for it any more.
+    was_missed: AtomicBool,
     /// The link, once there was one; it may be closed.
     reached: Mutex<Option<Reached>>,
     /// Locked by the request that waits for a link to be made; the other requests wait for the lock.
@@ -136,9 +138,12 @@ impl Nodes {
         self.lock().get(&node).is_some_and(|slot| slot.open_link().is_some())
     }
 
-    /// Whether there was a connection to the node, and it has ended.
+    /// Whether the connection to the node has ended, or the last attempt to make one has failed.
     pub(super) fn was_lost(&self, node: NodeId) -> bool {
-        self.lock().get(&node).is_some_and(|slot| slot.reached().as_ref().is_some_and(|it| it.link.is_closed()))
+        self.lock().get(&node).is_some_and(|slot| match &*slot.reached() {
+            Some(reached) => reached.link.is_closed(),
+            None => slot.was_missed.load(Ordering::Relaxed),
+        })
     }
 
     /// Why the node has refused a connection, if it is too early to try again.
@@ -249,7 +254,9 @@ impl Dialler {
     /// Makes the slot's link, which ends a suspicion and a row of failures.
     async fn reach(self, slot: Arc<Slot>, timeout: Duration) -> Result<Arc<Link>, Failure> {
         let (begun, places) = (Instant::now(), slot.places().in_order());
-        match self.dial(slot.node, places.clone(), timeout).await {
+        let outcome = self.dial(slot.node, places.clone(), timeout).await;
+        slot.was_missed.store(outcome.is_err(), Ordering::Relaxed);
+        match outcome {
             Ok(reached) => {
                 let link = reached.link.clone();
                 *slot.reached() = Some(reached);
@@ -330,6 +337,7 @@ impl Slot {
             places: Mutex::new(Places { configured, ..Places::default() }),
             suspect_until: Mutex::new(None),
             is_sought: AtomicBool::new(false),
+            was_missed: AtomicBool::new(false),
             reached: Mutex::new(None),
             dialling: tokio::sync::Mutex::default(),
             failures: Mutex::default(),

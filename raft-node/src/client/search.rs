@@ -170,7 +170,7 @@ impl Search {
             Response::NotLeader { hint: Some((leader, address)) } if leader != node => {
                 self.nodes.0.insert(node, format!("does not lead, says that node {leader} does"));
                 client.inner.nodes.learn(leader, address);
-                if self.denials.get(&leader).is_some_and(|denials| *denials >= DENIALS) {
+                if *self.denials.entry(leader).or_default() >= DENIALS {
                     self.denials.clear();
                     client.inner.nodes.doubt(leader);
                 }
@@ -193,7 +193,8 @@ impl Search {
             }
             Response::NotLeader { .. } => {
                 self.nodes.0.insert(node, "does not lead, and knows no leader".into());
-                *self.denials.entry(node).or_default() += 1;
+                // Not before it was named: it may yet win the election.
+                self.denials.entry(node).and_modify(|denials| *denials += 1);
                 client.turn_from(node);
                 self.again(client)
             }

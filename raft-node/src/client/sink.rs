@@ -284,7 +284,7 @@ impl ReplySink for ConnectionSink {
         if !state.closed {
             match outcome {
                 // Rare: replies to writes are nearly always small. Within a session, the client gets this one by
-                // repeating the write.
+                // repeating the write, unless it is too long to be kept.
                 Outcome::Applied { reply, .. } if state.untaken() >= self.room_for_outcome(reply.len()) => {
                     Response::Unknown.encode_to(token, &mut state.out);
                 }

@@ -1,5 +1,6 @@
 //! Tests with real `raft-node` processes.
 
+mod actor;
 mod catch_up;
 mod certificates;
 mod clients;

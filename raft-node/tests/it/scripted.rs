@@ -1,15 +1,14 @@
 //! Clients and the command line against nodes that answer as a test tells them to.
 
 use std::process::Output;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use raft_core::NodeId;
-use raft_net::{ClientConnection, NetConfig, QuicTransport, TlsIdentity};
 use raft_node::Consistency;
-use raft_node::client::protocol::{FrameReader, Member, NodeStatus, Request, Response};
+use raft_node::client::protocol::{Member, NodeStatus, Request, Response};
 use raft_node::client::{Client, Error, Missing};
 use raft_node::kv::{Command, Reply};
 use raft_node::sessions::Route;
@@ -17,141 +16,9 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, free_port};
-
-/// What a node does with a request.
-enum Deed {
-    Say(Response),
-    SayLater(Duration, Response),
-    /// Sends the response in this many pieces, with a pause after each.
-    SayInPieces(usize, Duration, Response),
-    Ignore,
-    HangUp,
-    SayAndHangUp(Response),
-}
-
-use Deed::{HangUp, Ignore, Say, SayAndHangUp, SayInPieces, SayLater};
-
-fn done(body: &'static [u8]) -> Deed {
-    Say(Response::Done(Bytes::from_static(body)))
-}
-
-fn refers_to(node: u64, address: &str) -> Deed {
-    Say(Response::NotLeader { hint: Some((NodeId(node), address.to_owned())) })
-}
-
-fn status(status: &NodeStatus) -> Deed {
-    Say(Response::Done(postcard::to_stdvec(status).expect("it can be encoded").into()))
-}
-
-/// Answers of a node that has this status and does not lead.
-fn follower(known: NodeStatus) -> impl Fn(&Request) -> Deed + Send + Sync + 'static {
-    move |request| match request {
-        Request::Status { .. } => status(&known),
-        _ => Say(Response::NotLeader { hint: None }),
-    }
-}
-
-type Script = dyn Fn(&Request) -> Deed + Send + Sync;
-
-/// Plays a node of a cluster that was only prepared. When it is dropped, nobody answers at its address any more.
-struct Actor {
-    address: String,
-    asked: Arc<Mutex<Vec<Request>>>,
-    _transport: QuicTransport,
-}
-
-impl Actor {
-    /// Starts it at the address where the cluster's clients expect the node.
-    fn start(cluster: &Cluster, id: u64, script: impl Fn(&Request) -> Deed + Send + Sync + 'static) -> Actor {
-        Actor::start_at(cluster, id, cluster.address(NodeId(id)), script)
-    }
-
-    /// Starts it at another address.
-    fn start_elsewhere(cluster: &Cluster, id: u64, script: impl Fn(&Request) -> Deed + Send + Sync + 'static) -> Actor {
-        Actor::start_at(cluster, id, format!("127.0.0.1:{}", free_port()), script)
-    }
-
-    fn start_at(
-        cluster: &Cluster,
-        id: u64,
-        address: String,
-        script: impl Fn(&Request) -> Deed + Send + Sync + 'static,
-    ) -> Actor {
-        let file = |name: String| cluster.dir().join(name);
-        let (cert, key) = (file(format!("node-{id}.pem")), file(format!("node-{id}.key")));
-        let tls = TlsIdentity::load(&file("ca.pem".into()), &cert, &key).expect("just issued");
-        let (inbound, _) = mpsc::channel(1);
-        let (clients, mut connections) = mpsc::channel(1);
-        let config = NetConfig::new(NodeId(id), "test", address.parse().expect("an address"), tls);
-        let transport = QuicTransport::bind(config, inbound, clients).expect("a free port");
-        let asked: Arc<Mutex<Vec<Request>>> = Arc::default();
-        let (notes, script): (_, Arc<Script>) = (asked.clone(), Arc::new(script));
-        tokio::spawn(async move {
-            while let Some(client) = connections.recv().await {
-                tokio::spawn(play(client, script.clone(), notes.clone()));
-            }
-        });
-        Actor { address, asked, _transport: transport }
-    }
-
-    fn asked(&self, what: impl Fn(&Request) -> bool) -> usize {
-        self.asked.lock().expect("nobody panics with it").iter().filter(|request| what(request)).count()
-    }
-}
-
-async fn play(client: ClientConnection, script: Arc<Script>, notes: Arc<Mutex<Vec<Request>>>) {
-    let Ok((mut send, mut recv)) = client.connection.accept_bi().await else { return };
-    let (say, mut said) = mpsc::unbounded_channel::<(u64, Response, usize, Duration)>();
-    tokio::spawn(async move {
-        while let Some((id, response, pieces, pause)) = said.recv().await {
-            let mut out = BytesMut::new();
-            response.encode_to(id, &mut out);
-            for piece in out.chunks(out.len().div_ceil(pieces)) {
-                // The client may be gone.
-                let _ = send.write_all(piece).await;
-                tokio::time::sleep(pause).await;
-            }
-        }
-    });
-    let mut reader = FrameReader::new(1 << 20);
-    while let Ok(Some(chunk)) = recv.read_chunk(1 << 16, true).await {
-        reader.push(&chunk.bytes);
-        while let Some(frame) = reader.next_frame().expect("well-formed") {
-            let (id, request) = (frame.id, frame.into_request().expect("well-formed"));
-            notes.lock().expect("nobody panics with it").push(request.clone());
-            let at_once = |response| (id, response, 1, Duration::ZERO);
-            match script(&request) {
-                Say(response) => say.send(at_once(response)).expect("somebody writes"),
-                SayInPieces(pieces, pause, response) => {
-                    say.send((id, response, pieces, pause)).expect("somebody writes");
-                }
-                SayLater(after, response) => {
-                    let say = say.clone();
-                    tokio::spawn(async move {
-                        tokio::time::sleep(after).await;
-                        let _ = say.send((id, response, 1, Duration::ZERO));
-                    });
-                }
-                // Requests for the status are answered all the same, so that the node counts as alive.
-                Ignore if matches!(request, Request::Status { .. }) => {
-                    say.send(at_once(Response::Done(Bytes::new()))).expect("somebody writes");
-                }
-                Ignore => {}
-                HangUp => return client.connection.close(0u32.into(), b"gone"),
-                SayAndHangUp(response) => {
-                    say.send(at_once(response)).expect("somebody writes");
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                    return client.connection.close(0u32.into(), b"gone");
-                }
-            }
-        }
-    }
-}
-
-fn is_write(request: &Request) -> bool {
-    matches!(request, Request::Write { .. })
-}
+use crate::actor::Deed::{HangUp, Ignore, Say, SayAndHangUp, SayInPieces, SayLater};
+use crate::actor::{Actor, done, follower, is_write, refers_to, status, without_sessions};
+use crate::cluster::Cluster;
 
 /// Runs the program against the actors.
 async fn run(cluster: &Cluster, command: &str, arguments: &[&str]) -> (Option<i32>, String, String) {
@@ -161,13 +28,6 @@ async fn run(cluster: &Cluster, command: &str, arguments: &[&str]) -> (Option<i3
     let Output { status, stdout, stderr } = output.expect("it runs");
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     (status.code(), text(&stdout), text(&stderr))
-}
-
-fn without_sessions(cluster: &Cluster, nodes: &[u64]) -> Client {
-    cluster.client_with(|config| {
-        config.nodes.retain(|id, _| nodes.contains(&id.0));
-        config.sessions = false;
-    })
 }
 
 /// An answer counts even if the connection ends right after it. On a busy machine the client finds both at once, and may have something to send just then.
@@ -589,4 +449,62 @@ async fn without_any_node_there_are_no_members_to_list() {
     let (code, _, error) = run(&cluster, "member", &["list", "--timeout", "300ms"]).await;
     assert_eq!(code, Some(4), "{error}");
     assert!(error.contains("no node could be reached") && error.contains("node 2: "), "{error}");
+}
+
+/// Writes, gives that up after `patience`, and pauses, until the reply is `wanted`. Fails after 20 seconds.
+async fn write_impatiently(client: &Client, patience: Duration, pause: Duration, wanted: &str) {
+    let begun = Instant::now();
+    while !matches!(tokio::time::timeout(patience, client.write(Bytes::new())).await, Ok(Ok(reply)) if reply == wanted)
+    {
+        assert!(begun.elapsed() < Duration::from_secs(20), "it still asks {:?}", client.leader());
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// No request is there when the attempt to connect fails.
+#[tokio::test]
+async fn a_client_that_gives_up_early_leaves_a_leader_that_it_cannot_reach() {
+    let cluster = Cluster::prepare(2, "");
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let (address, asked) = (silent.local_addr().expect("it is bound").to_string(), AtomicUsize::new(0));
+    let script =
+        move |_: &Request| if asked.fetch_add(1, Ordering::Relaxed) == 0 { refers_to(2, &address) } else { done(b"1") };
+    let _node = Actor::start(&cluster, 1, script);
+    let client = without_sessions(&cluster, &[1]);
+    write_impatiently(&client, Duration::from_millis(400), Duration::from_millis(1500), "1").await;
+}
+
+/// No single request waits for as long as a node may be silent.
+#[tokio::test]
+async fn a_client_that_gives_up_early_leaves_a_leader_that_is_silent() {
+    let (cluster, is_over) = (Cluster::prepare(2, ""), Arc::new(AtomicBool::new(false)));
+    let (hangs, leads) = (is_over.clone(), is_over.clone());
+    let never = || SayLater(Duration::from_hours(1), Response::Unknown);
+    let first = Actor::start(&cluster, 1, move |_| if hangs.load(Ordering::Relaxed) { never() } else { done(b"1") });
+    let address = first.address.clone();
+    let script = move |_: &Request| if leads.load(Ordering::Relaxed) { done(b"2") } else { refers_to(1, &address) };
+    let _second = Actor::start(&cluster, 2, script);
+    let client = without_sessions(&cluster, &[1, 2]);
+    write_impatiently(&client, Duration::from_secs(5), Duration::ZERO, "1").await;
+    is_over.store(true, Ordering::Relaxed);
+    write_impatiently(&client, Duration::from_millis(150), Duration::ZERO, "2").await;
+}
+
+/// The others know it by another address. All requests on that connection would end with an unknown outcome.
+#[tokio::test]
+async fn the_winner_of_an_election_is_not_doubted_for_what_it_said_before() {
+    let cluster = Cluster::prepare(2, "");
+    let (denials, is_named) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
+    let (denied, leads) = (denials.clone(), is_named.clone());
+    let winner = Actor::start(&cluster, 2, move |_| {
+        denied.fetch_add(1, Ordering::Relaxed);
+        if leads.load(Ordering::Relaxed) { done(b"won") } else { Say(Response::NotLeader { hint: None }) }
+    });
+    let alias = winner.address.replace("127.0.0.1", "localhost");
+    let _other = Actor::start(&cluster, 1, move |_| {
+        is_named.store(denials.load(Ordering::Relaxed) >= 4, Ordering::Relaxed);
+        if is_named.load(Ordering::Relaxed) { refers_to(2, &alias) } else { Say(Response::NotLeader { hint: None }) }
+    });
+    assert_eq!(without_sessions(&cluster, &[1, 2]).write(Bytes::new()).await.expect("it has won"), "won");
+    assert_eq!(winner.connections.load(Ordering::Relaxed), 1);
 }
