@@ -13,6 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use raft_core::{GroupId, LogIndex, NodeId, SnapshotId, SnapshotMeta, Term};
 
@@ -22,14 +23,12 @@ use super::lock;
 use super::removal::{Aside, Removers, remove};
 use super::source::{Growth, PANICKED};
 use crate::background::Breather;
-use crate::disk::Reserve;
+use crate::disk::{Reserve, Shortage};
 use crate::pace::Pace;
 use crate::state_machine::Staged;
 
 /// Suffix of the name of a file that is about to be removed.
 const ASIDE: &str = ".old";
-/// Margin in bytes: after a file that failed for lack of disk space, the next one is begun only if there is room for what had been written, and for this.
-const MORE: u64 = 16 << 20;
 /// Number of whole snapshots that are kept.
 const KEPT: usize = 2;
 /// Number of received snapshots that are kept for the core to ask for, besides the one that is being restored.
@@ -64,8 +63,8 @@ pub(crate) struct Directory {
     are_spare: AtomicBool,
     /// Highest term whose leader has offered a snapshot.
     term: AtomicU64,
-    /// Bytes that must be free before the next file is begun, because the last one failed for lack of disk space; or 0.
-    lacked: AtomicU64,
+    /// If the last file failed for lack of disk space.
+    shortage: Mutex<Option<Shortage>>,
     /// The intake of the transfer that broke off last, waiting for the next attempt.
     parked: Mutex<Option<Intake>>,
     removers: Removers,
@@ -151,10 +150,10 @@ impl Directory {
         stored.retain(|file| file.header.group == group);
         stored.sort_by_key(Stored::index);
         let state = Mutex::new(State { stored, ..State::default() });
-        let [term, lacked] = [const { AtomicU64::new(0) }; 2];
+        let (term, shortage) = (AtomicU64::new(0), Mutex::default());
         let (dir, are_spare, removers) = (dir.to_owned(), AtomicBool::new(false), Removers::default());
         let directory =
-            Directory { dir, group, pace, state, are_spare, term, lacked, parked: Mutex::default(), removers };
+            Directory { dir, group, pace, state, are_spare, term, shortage, parked: Mutex::default(), removers };
         directory.prune();
         Ok(directory)
     }
@@ -265,15 +264,14 @@ impl Directory {
         meta: SnapshotMeta,
         write: impl FnOnce(&mut FileWriter) -> io::Result<()>,
     ) -> Result<Stored, SnapshotFileError> {
-        let (log_start, lacked) = (self.log_start(), self.lacked.load(Ordering::Relaxed));
+        let (log_start, shortage) = (self.log_start(), *lock(&self.shortage));
         let io = |source| SnapshotFileError::Io { path: self.dir.clone(), source };
-        if lacked == 0 {
-            self.remove_later(|file, _| file.index() >= log_start);
-        } else {
+        if let Some(shortage) = shortage {
             // The last file failed for lack of disk space: all but the newest are removed, to make room for the new one and for the log.
             self.retain(|file, newer| file.index() >= log_start && newer == 0);
-            // Without this check every attempt would fill the disk again.
-            Reserve::fair(&self.dir).and_then(|reserve| reserve.check(&self.dir, lacked)).map_err(io)?;
+            shortage.check(&self.dir, Instant::now()).map_err(io)?;
+        } else {
+            self.remove_later(|file, _| file.index() >= log_start);
         }
         let header = FileHeader { group: self.group, id: rand::random(), meta };
         let growth = Growth::begin(self.dir.join(format!("new-{:016x}", header.id)), header.clone());
@@ -293,7 +291,7 @@ impl Directory {
         let written = || fs::metadata(path).map_or(0, |file| file.len());
         let is_full =
             matches!(&made, Err(SnapshotFileError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull);
-        self.lacked.store(if is_full { written() + MORE } else { 0 }, Ordering::Relaxed);
+        *lock(&self.shortage) = is_full.then(|| Shortage::after(written()));
         let named = made.and_then(|size| growth.whole(|| self.name_it(path, header, size)));
         let stored = named.inspect_err(|error| growth.give_up(&error.to_string()))?;
         std::mem::forget(unfinished);

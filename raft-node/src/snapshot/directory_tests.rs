@@ -63,29 +63,27 @@ fn a_file_that_had_no_room_is_begun_again_only_when_there_is_more() {
     }
     assert!(directory.make(meta(10), full).is_err());
     assert_eq!(directory.all().len(), 2);
-    directory.lacked.store(0, Ordering::Relaxed);
+    assert!(lock(&directory.shortage).take().is_some());
     let wrapped = directory.make(meta(10), |file| {
         file.fail(io::ErrorKind::StorageFull);
         Err(io::Error::other("the state cannot be written"))
     });
     assert!(wrapped.unwrap_err().to_string().contains("the state cannot be written"));
-    assert!(directory.lacked.load(Ordering::Relaxed) > MORE, "whatever the state machine makes of it");
-    directory.lacked.store(0, Ordering::Relaxed);
+    assert!(lock(&directory.shortage).take().is_some(), "whatever the state machine makes of it");
     let swallowed = directory.make(meta(10), |file| {
         file.fail(io::ErrorKind::StorageFull);
         Ok(())
     });
     assert!(swallowed.is_err(), "its end may be missing");
-    let lacked = directory.lacked.load(Ordering::Relaxed);
-    assert!(lacked > MORE, "{lacked}");
     // As if the disk were smaller.
-    directory.lacked.store(u64::MAX / 2, Ordering::Relaxed);
+    let shortage = lock(&directory.shortage).replace(Shortage::after(u64::MAX / 2));
+    assert!(shortage.is_some());
     let refused = directory.make(meta(10), |_| panic!("it is not to be begun")).unwrap_err();
     assert!(refused.to_string().contains("too few for"), "{refused}");
     assert_eq!(directory.newest().map(|file| (file.index(), directory.all().len())), Some((LogIndex(8), 1)));
-    directory.lacked.store(lacked, Ordering::Relaxed);
+    *lock(&directory.shortage) = shortage;
     directory.make(meta(10), |file| file.write_all(b"x")).unwrap();
-    assert_eq!(directory.lacked.load(Ordering::Relaxed), 0);
+    assert!(lock(&directory.shortage).is_none());
 }
 
 /// If old files were removed in a hurry, all syncs would wait until the disk has freed gigabytes.

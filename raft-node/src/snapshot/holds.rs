@@ -64,6 +64,11 @@ impl Holds {
         }
     }
 
+    /// No snapshot could be made for `to`: no entry is of use to it, and the disk may need the room.
+    pub(crate) fn end(&mut self, to: NodeId) {
+        self.0.remove(&to);
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

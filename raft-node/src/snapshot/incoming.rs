@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
-use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotReceived};
+use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotReceived, Term};
 use raft_net::snapshot::{RECEIVED_CHUNK, Refusal, SnapshotHeader, SnapshotProgress, SnapshotReceiver, SnapshotSink};
 
 use super::directory::Directory;
@@ -132,7 +132,7 @@ impl SnapshotReceiver for Incoming {
         claim.progress.reach(offset);
         lock(&claim.metrics.incoming).insert(from, claim.progress.clone());
         tracing::info!(group = %header.group, %from, last = %header.meta.last, bytes = header.size, offset, "a snapshot arrives");
-        let parking = Parking { directory: Arc::downgrade(&directory), intake: Some(intake) };
+        let parking = Parking { directory: Arc::downgrade(&directory), intake: Some(intake), term: header.term };
         let (header, breather) = (header.clone(), Breather::fed(pace));
         Ok((offset, Box::new(Sink { inbox, header, file, offset, breather, parking, claim })))
     }
@@ -263,6 +263,8 @@ struct Parking {
     directory: Weak<Directory>,
     /// `None` once the whole file has arrived.
     intake: Option<Intake>,
+    /// Of the leader that sends.
+    term: Term,
 }
 
 impl Parking {
@@ -274,6 +276,10 @@ impl Parking {
 impl Drop for Parking {
     fn drop(&mut self) {
         if let (Some(intake), Some(directory)) = (self.intake.take(), self.directory.upgrade()) {
+            // A newer leader began while this part was still in use, and so has left it alone. Without it the intake ends.
+            if !directory.is_newest(self.term) {
+                directory.forget_parts(|part| part == intake.path());
+            }
             directory.park(intake);
         }
     }

@@ -228,6 +228,20 @@ fn what_is_still_being_made_arrives_whatever_size_was_expected() {
 ///
 /// The next leader may be the same node, elected again. The end of its old transfer removed the new one from the status.
 #[test]
+fn nothing_is_kept_of_a_former_leader_whose_connection_ends_after_the_next_one_has_begun() {
+    let (bench, machine) = staging_bench();
+    let (_, mut old) = bench.incoming.begin(NodeId(1), &bench.header).unwrap();
+    old.write(&bench.bytes[..900]).unwrap();
+    let part = bench.dir.path().join("receiver").read_dir().unwrap().next().unwrap().unwrap().path();
+    let newer = SnapshotHeader { term: Term(4), id: bench.header.id ^ 1, ..bench.header.clone() };
+    let (_, _new) = bench.incoming.begin(NodeId(2), &newer).unwrap();
+    let users = Arc::strong_count(&machine);
+    drop(old);
+    assert!(!part.exists());
+    wait_until(|| Arc::strong_count(&machine) < users);
+}
+
+#[test]
 fn what_a_former_leader_sends_ends_when_the_next_one_begins() {
     for next in [NodeId(1), NodeId(2)] {
         let bench = bench();

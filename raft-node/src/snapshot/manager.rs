@@ -284,7 +284,10 @@ impl Manager {
             Err(error) => {
                 self.is_asked = false;
                 lock(&self.metrics.unsent).extend(wanted.iter().map(|wish| (wish.to, error.to_string())));
-                wanted.iter().for_each(|wish| self.failed(wish));
+                for wish in &wanted {
+                    self.holds.end(wish.to);
+                    self.failed(wish);
+                }
                 if !self.machine_is_durable {
                     self.ledger.give_up();
                 }

@@ -235,6 +235,20 @@ fn the_log_keeps_what_somebody_lacks_whoever_leads() {
 
 /// The snapshot may have been made for another follower, or for an earlier transfer to this one.
 #[test]
+fn the_log_is_not_held_for_a_snapshot_that_cannot_be_made() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Arc::new(Directory::open(dir.path(), GroupId(1), Pace::new()).unwrap());
+    let mut manager = manager(&directory);
+    let wanted = SendSnapshot { to: NodeId(2), term: Term(1), epoch: 1, at_least: LogIndex(30) };
+    assert_eq!(manager.send(wanted, &mut Nowhere), Some(Task::Cut));
+    assert_eq!(manager.made(Err(SnapshotError::ShuttingDown), &mut Nowhere), None);
+    (1..=100).for_each(|index| manager.ledger.applied(LogIndex(index), 1));
+    assert_eq!(manager.task(), Some(Task::Persist));
+    let others = || (LogIndex::ZERO, vec![follower(2, 0, false)]);
+    assert_eq!(manager.compact(Instant(0), LogIndex(100), LogIndex(30), others), Some(LogIndex(100)));
+}
+
+#[test]
 fn the_log_stays_also_behind_a_snapshot_that_was_there_already() {
     let dir = tempfile::tempdir().unwrap();
     let directory = Arc::new(Directory::open(dir.path(), GroupId(1), Pace::new()).unwrap());
