@@ -388,6 +388,10 @@ impl JournalStorage {
     /// Gives up the segments in which nothing is needed any more, so that their files can be reused. Then checks whether entries should move out of the oldest one.
     fn retire(&mut self) {
         let retired = self.lock().retire(self.active.file.number);
+        if !retired.is_empty() {
+            // That plan was for a segment which is gone, and would hold up the next one.
+            self.moving.clear();
+        }
         retired.into_iter().for_each(|file| self.spares.retired(file));
         self.plan_moves();
     }

@@ -481,3 +481,17 @@ fn mutate(dice: &mut Dice, dir: &Path) {
     }
     fs::write(path, image).unwrap();
 }
+
+/// What has just moved is planned to move once more when its frame begins a segment. That must not hold up the next plan.
+#[test]
+fn moving_keeps_up_when_each_write_begins_a_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = open(dir.path()).unwrap();
+    storage.write(&[append(1, 1, &[b"x"]), (OTHER, append(1, 1, &[b"x"]).1)]).unwrap();
+    for index in 2..=100 {
+        let large = cut(append(index, 1, &[&[7; 9000]]).1, index - 1);
+        storage.write(&[(GROUP, large), (OTHER, append(index, 1, &[b"x"]).1)]).unwrap();
+    }
+    assert!(storage.held().0 <= 12, "{:?}", storage.held());
+    assert_eq!(indices(&storage, OTHER).len(), 100);
+}
