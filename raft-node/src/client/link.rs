@@ -85,7 +85,7 @@ impl State {
 }
 
 impl Link {
-    /// Opens the stream on a fresh connection. The link is given up when requests wait and nothing at all arrives for `silence`.
+    /// Opens the stream on a fresh connection. The link is given up when an answer is owed and nothing at all arrives for `silence`.
     pub(super) async fn open(connection: Connection, silence: Duration) -> Result<Arc<Link>, String> {
         let (send, recv) = connection.open_bi().await.map_err(|e| e.to_string())?;
         let (work, room, alarm) = Default::default();
@@ -247,7 +247,7 @@ impl Link {
         }
     }
 
-    /// Whether requests wait and nothing has arrived since the last turn; then the node is asked for a sign of life. Its
+    /// Whether an answer is owed and nothing has arrived since the last turn; then the node is asked for a sign of life. Its
     /// loop answers that even when its disk or its majority is slow.
     fn expects_a_sign(&self) -> bool {
         let mut state = self.lock();

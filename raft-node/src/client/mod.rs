@@ -94,8 +94,8 @@ pub struct ClientConfig {
     pub timeout: Duration,
     /// How long one attempt may take to connect, and how long a read waits for one node.
     pub attempt_timeout: Duration,
-    /// How long a node may be silent while requests wait for it, about, before its connection is given up. The client
-    /// asks a silent node for a sign of life.
+    /// How long a node may be silent while requests wait for it or were given up unanswered, about, before its
+    /// connection is given up. The client asks a silent node for a sign of life.
     pub silence_timeout: Duration,
     /// Write within a session, so that writes whose outcome is unknown can be repeated and still take effect once. The first write
     /// is preceded by one that opens the session.

@@ -73,6 +73,8 @@ pub(super) struct Search {
     saw_connection: bool,
     /// How often a node said that it does not lead, and knows nobody who does.
     denials: BTreeMap<NodeId, u32>,
+    /// The node that was last said to lead, until it has denied that.
+    named: Option<NodeId>,
     /// Attempts since the last pause, and the nodes that were asked.
     tries: usize,
     pub(super) asked: SmallVec<[NodeId; 2]>,
@@ -100,6 +102,7 @@ impl Search {
             saw_node: false,
             saw_connection: false,
             denials: BTreeMap::new(),
+            named: None,
             tries: 0,
             asked: SmallVec::new(),
             last: None,
@@ -170,7 +173,8 @@ impl Search {
             Response::NotLeader { hint: Some((leader, address)) } if leader != node => {
                 self.nodes.0.insert(node, format!("does not lead, says that node {leader} does"));
                 client.inner.nodes.learn(leader, address);
-                if *self.denials.entry(leader).or_default() >= DENIALS {
+                self.named = Some(leader);
+                if self.denials.get(&leader).is_some_and(|denials| *denials >= DENIALS) {
                     self.denials.clear();
                     client.inner.nodes.doubt(leader);
                 }
@@ -193,8 +197,10 @@ impl Search {
             }
             Response::NotLeader { .. } => {
                 self.nodes.0.insert(node, "does not lead, and knows no leader".into());
-                // Not before it was named: it may yet win the election.
-                self.denials.entry(node).and_modify(|denials| *denials += 1);
+                // Only right after it was named: otherwise it may yet win the election.
+                if self.named.take_if(|named| *named == node).is_some() {
+                    *self.denials.entry(node).or_default() += 1;
+                }
                 client.turn_from(node);
                 self.again(client)
             }

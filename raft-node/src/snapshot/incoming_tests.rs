@@ -224,9 +224,6 @@ fn what_is_still_being_made_arrives_whatever_size_was_expected() {
     assert!(sink.finish().unwrap_err().to_string().contains("too early"), "an end that is none");
 }
 
-/// Otherwise both snapshots would arrive, and there would be no disk space left to restore either of them.
-///
-/// The next leader may be the same node, elected again. The end of its old transfer removed the new one from the status.
 #[test]
 fn nothing_is_kept_of_a_former_leader_whose_connection_ends_after_the_next_one_has_begun() {
     let (bench, machine) = staging_bench();
@@ -241,6 +238,9 @@ fn nothing_is_kept_of_a_former_leader_whose_connection_ends_after_the_next_one_h
     wait_until(|| Arc::strong_count(&machine) < users);
 }
 
+/// Otherwise both snapshots would arrive, and there would be no disk space left to restore either of them.
+///
+/// The next leader may be the same node, elected again. The end of its old transfer removed the new one from the status.
 #[test]
 fn what_a_former_leader_sends_ends_when_the_next_one_begins() {
     for next in [NodeId(1), NodeId(2)] {

@@ -233,7 +233,6 @@ fn the_log_keeps_what_somebody_lacks_whoever_leads() {
     assert_eq!(compact(50, 40, unheard()), Some(LogIndex(400)), "it needs a snapshot anyway");
 }
 
-/// The snapshot may have been made for another follower, or for an earlier transfer to this one.
 #[test]
 fn the_log_is_not_held_for_a_snapshot_that_cannot_be_made() {
     let dir = tempfile::tempdir().unwrap();
@@ -248,6 +247,7 @@ fn the_log_is_not_held_for_a_snapshot_that_cannot_be_made() {
     assert_eq!(manager.compact(Instant(0), LogIndex(100), LogIndex(30), others), Some(LogIndex(100)));
 }
 
+/// The snapshot may have been made for another follower, or for an earlier transfer to this one.
 #[test]
 fn the_log_stays_also_behind_a_snapshot_that_was_there_already() {
     let dir = tempfile::tempdir().unwrap();

@@ -501,7 +501,12 @@ async fn the_winner_of_an_election_is_not_doubted_for_what_it_said_before() {
         if leads.load(Ordering::Relaxed) { done(b"won") } else { Say(Response::NotLeader { hint: None }) }
     });
     let alias = winner.address.replace("127.0.0.1", "localhost");
+    let is_first = AtomicBool::new(true);
     let _other = Actor::start(&cluster, 1, move |_| {
+        // It has led before, too.
+        if is_first.swap(false, Ordering::Relaxed) {
+            return refers_to(2, &alias);
+        }
         is_named.store(denials.load(Ordering::Relaxed) >= 4, Ordering::Relaxed);
         if is_named.load(Ordering::Relaxed) { refers_to(2, &alias) } else { Say(Response::NotLeader { hint: None }) }
     });
