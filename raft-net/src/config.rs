@@ -36,7 +36,8 @@ pub struct NetConfig {
     /// Certificates and key.
     pub tls: TlsIdentity,
     /// Directory for the keys that let peers notice a restart of this node with their next packet. Without it they
-    /// notice after [`Limits::idle_timeout`].
+    /// notice after [`Limits::idle_timeout`]. So they may if many clients were connected: the node answers only 50 such
+    /// packets a second.
     pub data_dir: Option<PathBuf>,
     /// Provides this node's [`Incarnation`], which is sent to peers at the beginning of each stream.
     pub incarnation: OwnIncarnation,
@@ -264,8 +265,9 @@ impl Limits {
         if self.max_append_frame > u32_max || self.max_control_frame > u32_max {
             return Err(("max_append_frame, max_control_frame", "the length field has 32 bits"));
         }
-        if !(mtu::SMALLEST..=6553).contains(&self.max_udp_payload) {
-            return Err(("max_udp_payload", "must be between 1200 and 6553 bytes"));
+        // Ten packets are handed to the kernel as one datagram, which has 65 507 bytes at most.
+        if !(mtu::SMALLEST..=6550).contains(&self.max_udp_payload) {
+            return Err(("max_udp_payload", "must be between 1200 and 6550 bytes"));
         }
         if IdleTimeout::try_from(self.idle_timeout).is_err() || self.idle_timeout.is_zero() {
             return Err(("idle_timeout", "must be more than zero and less than 2^62 ms"));

@@ -297,7 +297,7 @@ async fn an_endpoint_that_cannot_start_says_why() {
     assert!(matches!(bind(config), Err(NetError::Tls(TlsError::NotOurs { .. }))));
 
     let mut config = pki.config(2);
-    config.limits.max_udp_payload = 9000;
+    config.limits.max_udp_payload = 6551;
     assert!(matches!(bind(config), Err(NetError::Setting { key: "max_udp_payload", .. })));
 
     let mut config = pki.config(2);
