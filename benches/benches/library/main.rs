@@ -51,18 +51,19 @@ pub(crate) struct Args {
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,256,1024", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     clients: Vec<u32>,
     /// Seconds that each repetition measures
-    #[arg(long, default_value_t = 2.0)]
+    #[arg(long, default_value_t = 0.6)]
     seconds: f64,
     /// Seconds of load before each measurement
-    #[arg(long, default_value_t = 0.5)]
+    #[arg(long, default_value_t = 0.2)]
     warm_up: f64,
-    /// Repetitions with each number of clients
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    /// Repetitions with each number of clients. Many short ones: a virtual machine may change its speed between the two of a
+    /// pair
+    #[arg(long, default_value_t = 21, value_parser = clap::value_parser!(u32).range(1..=1000))]
     repetitions: u32,
     /// Threads of the runtime that the clients share with openraft's nodes [default: one for each core]
     #[arg(long)]
     workers: Option<usize>,
-    /// Most entries that openraft sends in one message (its own default is 300). Ours sends up to 1 MiB at once
+    /// Most entries that openraft sends in one message (its own default is 300). Ours sends up to 256 KiB at once
     #[arg(long, default_value_t = 1024)]
     openraft_entries: u64,
     /// Measure only this library, for example to profile it with perf
