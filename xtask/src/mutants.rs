@@ -41,7 +41,7 @@ pub(crate) struct Args {
     /// Skip the first run, in which the detectors must be quiet because there is no bug
     #[arg(long)]
     no_baseline: bool,
-    /// Write the results into this file, as a table in Markdown; rows of bugs that were not asked for stay
+    /// Write the results into this file as they come, as a table in Markdown; rows of bugs that were not asked for stay
     #[arg(long)]
     table: Option<PathBuf>,
 }
@@ -51,6 +51,8 @@ struct Outcome {
     patch: Patch,
     caught: Option<Catch>,
     took: Duration,
+    /// Of the commit into which the bug was put.
+    day: String,
 }
 
 impl Outcome {
@@ -93,12 +95,13 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         };
         say(&format!("{:3}. {}: {verdict} ({})", position + 1, outcome.patch.name, human(outcome.took)));
         outcomes.push(outcome);
+        // A run takes hours: what it has found is kept if it is cut off.
+        if let Some(file) = &args.table {
+            table::write(file, &outcomes)?;
+        }
     }
     scratch.refresh()?;
     println!("\n{}", table::plain(&outcomes));
-    if let Some(file) = &args.table {
-        table::write(file, &outcomes)?;
-    }
     let caught = outcomes.iter().filter(|outcome| outcome.caught.is_some()).count();
     println!("{caught} of {} caught, in {}", outcomes.len(), human(started.elapsed()));
     let complaints: Vec<String> = outcomes.iter().filter_map(Outcome::complaint).collect();
@@ -159,6 +162,8 @@ fn baseline(bench: &Bench<'_>, patches: &[Patch]) -> Result<()> {
 
 fn try_one(bench: &Bench<'_>, patch: Patch) -> Result<Outcome> {
     let started = Instant::now();
+    let mut git = Command::new("git");
+    let day = workspace::read(git.current_dir(workspace::root()).args(["log", "-1", "--format=%cs"]))?.trim().into();
     bench.scratch.refresh()?;
     bench.scratch.apply(&patch)?;
     let mut caught = None;
@@ -168,7 +173,7 @@ fn try_one(bench: &Bench<'_>, patch: Patch) -> Result<Outcome> {
             break;
         }
     }
-    Ok(Outcome { patch, caught, took: started.elapsed() })
+    Ok(Outcome { patch, caught, took: started.elapsed(), day })
 }
 
 #[cfg(test)]
@@ -192,6 +197,7 @@ mod tests {
                 .unwrap(),
             caught: caught.then(|| Catch { by: "lab".to_owned(), what: "w".to_owned(), seeds: Some(1) }),
             took: Duration::ZERO,
+            day: String::new(),
         };
         assert!(outcome(true, false).complaint().is_none());
         assert!(outcome(false, true).complaint().is_none());

@@ -23,19 +23,21 @@ cargo xtask mutants 12                            # tries number 12 alone
 cargo xtask mutants --table docs/mutants.md       # tries all, and writes this table
 ```
 
-A bug that nothing notices fails the command, unless its patch says why it cannot be seen.
+A bug that nothing notices fails the command, unless its patch says why it cannot be seen. A detector that does not end,
+or needs more than 6 GiB of memory, has noticed the bug.
 
 | column | meaning |
 |---|---|
 | caught by | `swarm`: the simulator of whole clusters, built without debug assertions, so that its judges alone decide. `lab`: the course's tests in simulation. The others are tests of the crates |
 | seeds | how many seeds the simulator took, counted from seed 0 |
 | seconds | on a busy machine with two cores |
+| code of | the day of the commit into which the bug was put. Later code may have other ways around it |
 
 ";
 
 const HEADER: &str = "\
-| mutant | bug | shipped by | caught by | what it said | seeds | seconds |
-|---|---|---|---|---|---:|---:|
+| mutant | bug | shipped by | caught by | what it said | seeds | seconds | code of |
+|---|---|---|---|---|---:|---:|---|
 ";
 
 /// For the terminal.
@@ -89,7 +91,7 @@ fn markdown(old: &str, outcomes: &[Outcome], known: &[String]) -> String {
             // Writing to a `String` cannot fail.
             let _ = write!(line, "{cell} | ");
         }
-        let _ = write!(line, "{:.0} |", outcome.took.as_secs_f64());
+        let _ = write!(line, "{:.0} | {} |", outcome.took.as_secs_f64(), outcome.day);
         rows.insert(patch.name.clone(), line);
     }
     let introduction = old.split_once(HEADER).map_or(INTRODUCTION, |(before, _)| before);
@@ -144,16 +146,18 @@ mod tests {
             patch: Patch::parse(name, &header).unwrap(),
             caught: Some(Catch { by: "lab".to_owned(), what: what.to_owned(), seeds: Some(3) }),
             took: Duration::from_secs(2),
+            day: "then".into(),
         }
     }
 
     #[test]
     fn rows_of_other_mutants_stay_and_those_of_lost_patches_go() {
         let known = ["01-a", "02-b"].map(str::to_owned);
-        let first = markdown("", &[outcome("01-a", "x|y"), outcome("02-b", "x"), outcome("03-c", "x")], &known);
-        assert!(first.contains(r"| `01-a` | b | s | lab | `x\|y` | 3 | 2 |"), "{first}");
+        let all = [outcome("01-a", "x|y"), outcome("02-b", "x"), outcome("03-c", "x")];
+        let first = markdown("", &all, &known);
+        assert!(first.contains(r"| `01-a` | b | s | lab | `x\|y` | 3 | 2 | then |"), "{first}");
         let said = first.replace("# Bugs", "Somebody's own words.\n\n# Bugs");
-        let second = markdown(&said, &[outcome("02-b", "new")], &known);
+        let second = markdown(&said, &[Outcome { day: "now".into(), ..outcome("02-b", "new") }], &known);
         assert!(
             second.starts_with("Somebody's own words.\n\n# Bugs") && second.matches("# Bugs").count() == 1,
             "{second}"
@@ -161,6 +165,7 @@ mod tests {
         let rows: Vec<&str> = second.lines().filter(|line| line.starts_with("| `")).collect();
         assert_eq!(rows.len(), 2, "{second}");
         assert!(rows[0].contains("01-a") && rows[1].contains("`new`"));
+        assert!(rows[0].ends_with("| then |") && rows[1].ends_with("| now |"), "{second}");
     }
 
     #[test]
