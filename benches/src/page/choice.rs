@@ -34,7 +34,7 @@ const WHOLE: [(&str, &str, f64); 22] = [
     ("fleet", "repetitions", 5.0),
     ("groups", "seconds", 4.0),
     ("keys", "repetitions", 30.0),
-    ("library", "repetitions", 5.0),
+    ("library", "repetitions", 2.5),
     ("log", "turns", 2000.0),
     ("nodes", "repetitions", 3.0),
     ("payload", "repetitions", 3.0),
