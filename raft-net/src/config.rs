@@ -165,8 +165,8 @@ pub struct Limits {
     pub send_window: u32,
     /// Send and receive buffer asked from the kernel for the socket, in bytes.
     pub socket_buffer: usize,
-    /// Largest UDP payload that path MTU discovery tries, in bytes. Ten of them must fit into 64 KiB. A client tries
-    /// only this, or what its route carries: give it no more than its nodes have.
+    /// Largest UDP payload that path MTU discovery tries, in bytes: 1200 to 6550, since ten must fit into one datagram. A
+    /// client tries only this, or what its route carries: give it no more than its nodes have.
     pub max_udp_payload: u16,
     /// A connection on which no packet arrives for this long is given up.
     pub idle_timeout: Duration,

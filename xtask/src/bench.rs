@@ -169,7 +169,7 @@ fn all(args: &Load, minutes: Option<f64>) -> Result<()> {
             Step::new("throughput and latency", if quick { 2.0 } else { 8.0 }, || load(&with_engines))
         },
         Step::new("criterion, and the core beside raft-rs", 3.0, || workspace::run(&mut beside_peers(&CRITERION))),
-        Step::new("library beside openraft", if quick { 1.0 } else { 2.5 }, || peers(Some(Peer::Openraft), args)),
+        Step::new("library beside openraft", if quick { 1.0 } else { 3.0 }, || peers(Some(Peer::Openraft), args)),
     ];
     // With fewer increments, release programs are done before many connections are cut.
     let increments = if quick { 3000 } else { 10_000 };
@@ -299,7 +299,8 @@ fn library_flags(load: &Load) -> Vec<String> {
         flags.extend(["--clients".to_owned(), numbers(&load.clients)]);
     }
     match load.seconds {
-        Some(seconds) => flags.extend(["--seconds".to_owned(), seconds.to_string()]),
+        // Its own number of repetitions is meant for short ones.
+        Some(seconds) => flags.extend(["--seconds", &seconds.to_string(), "--repetitions", "5"].map(str::to_owned)),
         None if load.quick => {
             flags.extend(["--seconds", "0.5", "--warm-up", "0.3", "--repetitions", "3"].map(str::to_owned));
         }
@@ -546,7 +547,10 @@ mod tests {
             library_flags(&cli.expect("valid flags").load).join(" ")
         };
         assert_eq!(flags(&[]), "");
-        assert_eq!(flags(&["--clients", "1,16", "--seconds", "3", "--quick"]), "--clients 1,16 --seconds 3");
+        assert_eq!(
+            flags(&["--clients", "1,16", "--seconds", "3", "--quick"]),
+            "--clients 1,16 --seconds 3 --repetitions 5"
+        );
         assert!(flags(&["--quick"]).contains("--repetitions 3"));
     }
 

@@ -15,7 +15,7 @@ use crate::state_machine::{Replies, RestoreError, StateMachine};
 impl Origin for &[u8] {}
 
 /// Makes a snapshot file, and changes a part of it. The reader must accept it exactly if it is unchanged, and must hand
-/// out no byte that was not written, however the reading ends.
+/// out no byte that was not written, however the reading ends, except for those of a damaged footer.
 pub fn snapshots(data: &[u8]) -> bool {
     let mut choices = Choices::new(data);
     let last = LogId::new(Term(choices.number(1)), LogIndex(choices.number(1)));
@@ -38,7 +38,9 @@ pub fn snapshots(data: &[u8]) -> bool {
         checked.map(|()| reader.header)
     });
     // With a length of 8 a footer whose two counts are equal passes for a chunk. Then the file has no end, and is refused.
-    assert!(content.starts_with(&read) || content.len() == chunks.len(), "other bytes than were written");
+    let footer_passed =
+        content.len() == chunks.len() && read == [&content, &footer(chunks.len() as u64, 0)[8..16]].concat();
+    assert!(content.starts_with(&read) || footer_passed, "other bytes than were written");
     match &outcome {
         Ok(found) => assert!(read == content && (is_forged || (found, &file) == (&header, &whole))),
         Err(SnapshotFileError::Io { .. }) => panic!("damage is taken for a failure of the disk"),
