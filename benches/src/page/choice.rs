@@ -34,7 +34,7 @@ const WHOLE: [(&str, &str, f64); 22] = [
     ("fleet", "repetitions", 5.0),
     ("groups", "seconds", 4.0),
     ("keys", "repetitions", 30.0),
-    ("library", "repetitions", 2.5),
+    ("library", "repetitions", 10.0),
     ("log", "turns", 2000.0),
     ("nodes", "repetitions", 3.0),
     ("payload", "repetitions", 3.0),
@@ -167,8 +167,9 @@ fn thousandths(share: f64) -> u32 {
     (share.min(1.0) * 1000.0) as u32
 }
 
-/// Product of all numbers in a text; 0 if there are none.
+/// Product of all numbers in a text, without a warm-up (`after 0.5 s`); 0 if there are none.
 fn product(text: &str) -> f64 {
+    let text = text.split_once(" after ").map_or(text, |(measured, _)| measured);
     let numbers = text.split(|c: char| !c.is_ascii_digit() && c != '.').filter_map(|word| word.parse::<f64>().ok());
     numbers.reduce(|one, other| one * other).unwrap_or(0.0)
 }
@@ -245,6 +246,12 @@ mod tests {
         let files = [("1T-stall.json", stall("2", 3)), ("2T-stall.json", stall("5", 0))];
         assert_eq!(chosen(&files), ["1T-stall.json"], "not even a short one");
         assert_eq!(chosen(&files[1..]), ["2T-stall.json"]);
+    }
+
+    #[test]
+    fn a_warm_up_does_not_count_as_measured_time() {
+        let library = |text: &str| part("library", &json!({"settings": {"repetitions": text}}));
+        assert!(library("21 of 0.6 s after 0.2 s") >= 1.0 && library("5 of 1 s after 9 s") < 1.0);
     }
 
     #[test]
