@@ -54,13 +54,13 @@ impl Reserve {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shortage {
     /// Bytes that the next one needs at least.
-    bytes: u64,
+    pub(crate) bytes: u64,
     lapses_at: Instant,
 }
 
 impl Shortage {
     /// Room that is asked for beyond what had been written, in bytes.
-    const MARGIN: u64 = 16 << 20;
+    pub(crate) const MARGIN: u64 = 16 << 20;
     /// The state may shrink, and that frees no space if it is in memory.
     const LAPSES_AFTER: Duration = Duration::from_mins(10);
 

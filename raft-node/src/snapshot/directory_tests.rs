@@ -69,7 +69,8 @@ fn a_file_that_had_no_room_is_begun_again_only_when_there_is_more() {
         Err(io::Error::other("the state cannot be written"))
     });
     assert!(wrapped.unwrap_err().to_string().contains("the state cannot be written"));
-    assert!(lock(&directory.shortage).take().is_some(), "whatever the state machine makes of it");
+    let lacks_more = |shortage: Option<Shortage>| shortage.is_some_and(|it| it.bytes > Shortage::MARGIN);
+    assert!(lacks_more(lock(&directory.shortage).take()), "whatever the state machine makes of it");
     let swallowed = directory.make(meta(10), |file| {
         file.fail(io::ErrorKind::StorageFull);
         Ok(())
@@ -77,7 +78,7 @@ fn a_file_that_had_no_room_is_begun_again_only_when_there_is_more() {
     assert!(swallowed.is_err(), "its end may be missing");
     // As if the disk were smaller.
     let shortage = lock(&directory.shortage).replace(Shortage::after(u64::MAX / 2));
-    assert!(shortage.is_some());
+    assert!(lacks_more(shortage), "{shortage:?}");
     let refused = directory.make(meta(10), |_| panic!("it is not to be begun")).unwrap_err();
     assert!(refused.to_string().contains("too few for"), "{refused}");
     assert_eq!(directory.newest().map(|file| (file.index(), directory.all().len())), Some((LogIndex(8), 1)));
