@@ -60,6 +60,7 @@ mod budgets;
 mod gathering;
 mod lane;
 mod ports;
+mod reads;
 mod rivals;
 mod strategies;
 mod trials;
@@ -69,9 +70,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use crate::change::MembershipChange;
-use crate::io::{
-    Event, Input, Output, ProposeError, Proposed, ReadError, ReadId, ReadOutcome, StepDownReason, TransferError,
-};
+use crate::io::{Event, Input, Output, ProposeError, Proposed, ReadId, StepDownReason, TransferError};
 use crate::raft::Raft;
 use crate::types::{Instant, LogId, LogIndex, NodeId};
 
@@ -79,6 +78,7 @@ use budgets::Account;
 pub use budgets::{Budgets, Permit};
 use gathering::Gathering;
 pub use ports::{Job, Ports, RequestError, Settled, Waiting, settle};
+use reads::{Asked, Unapplied};
 
 /// Most bytes of commands that are proposed to the core as one batch (and so become one record on disk).
 const MAX_BATCH_BYTES: usize = 4 << 20;
@@ -113,26 +113,13 @@ pub struct Driver<P, R> {
     reads: Vec<R>,
     lease_reads: Vec<R>,
     unconfirmed: BTreeMap<ReadId, Asked<R>>,
-    unapplied: VecDeque<Confirmed<R>>,
+    unapplied: Unapplied<R>,
     /// Failed requests that are still to be reported.
     failed: Vec<(P, RequestError)>,
     failed_reads: Vec<(R, RequestError)>,
     /// Highest index handed to the state machine.
     dispatched: LogIndex,
     account: Account,
-}
-
-/// Reads that share one request to the core, and when that was made.
-struct Asked<R> {
-    at: Instant,
-    readers: Vec<R>,
-}
-
-/// Reads that must see everything up to `index`, and since when that is known.
-struct Confirmed<R> {
-    index: LogIndex,
-    since: Instant,
-    readers: Vec<R>,
 }
 
 impl<P, R> Driver<P, R> {
@@ -153,7 +140,7 @@ impl<P, R> Driver<P, R> {
             reads: Vec::new(),
             lease_reads: Vec::new(),
             unconfirmed: BTreeMap::new(),
-            unapplied: VecDeque::new(),
+            unapplied: Unapplied::default(),
             failed: Vec::new(),
             failed_reads: Vec::new(),
             account: Account::default(),
@@ -173,12 +160,11 @@ impl<P, R> Driver<P, R> {
     /// Number of pending requests: commands and reads that were not handed to the state machine, membership changes,
     /// and failures that were not reported.
     pub fn waits(&self) -> usize {
-        let unconfirmed = self.unconfirmed.values().map(|asked| &asked.readers);
-        let reads = unconfirmed.chain(self.unapplied.iter().map(|confirmed| &confirmed.readers));
+        let unconfirmed: usize = self.unconfirmed.values().map(|asked| asked.readers.len()).sum();
         let changers = usize::from(self.changing.is_some()) + self.changed.len();
         let proposers = self.proposers.len() + self.waiting.len() + self.failed.len() + changers;
         let new_reads = self.reads.len() + self.lease_reads.len();
-        proposers + new_reads + self.failed_reads.len() + reads.map(Vec::len).sum::<usize>()
+        proposers + new_reads + self.failed_reads.len() + unconfirmed + self.unapplied_reads()
     }
 
     /// Whether a command is in the log that has a proposer and was not handed to the state machine.
@@ -296,25 +282,6 @@ impl<P, R> Driver<P, R> {
         self.core.limit_catch_up(follower, bytes_per_second, bytes);
     }
 
-    /// Takes in a linearizable read, on the leader or on a follower. All reads that come in before the next turn share
-    /// one request.
-    pub fn read(&mut self, reader: R) {
-        self.reads.push(reader);
-    }
-
-    /// Takes in a read that is linearizable as far as clocks can be trusted: see [`Raft::read_by_lease`].
-    pub fn read_by_lease(&mut self, reader: R) {
-        self.lease_reads.push(reader);
-    }
-
-    /// Takes in reads of whatever this server has applied, which may be stale. They are answered in the next turn,
-    /// after the jobs that were handed out before.
-    pub fn read_stale(&mut self, readers: Vec<R>) {
-        if !readers.is_empty() {
-            self.unapplied.push_front(Confirmed { index: LogIndex::ZERO, since: Instant::NEVER, readers });
-        }
-    }
-
     /// Carries out what follows from everything that came in since the last turn. Returns whether there was anything.
     ///
     /// If there was, call it again, until there is nothing: another turn may find more, because entries that were
@@ -375,7 +342,7 @@ impl<P, R> Driver<P, R> {
         self.failed.extend(queued.chain(waiting));
         self.failed.extend(self.changing.take().map(|(proposer, _)| (proposer, RequestError::OutcomeUnknown)));
         let unconfirmed = std::mem::take(&mut self.unconfirmed).into_values().flat_map(|asked| asked.readers);
-        let unapplied = std::mem::take(&mut self.unapplied).into_iter().flat_map(|confirmed| confirmed.readers);
+        let unapplied = std::iter::from_fn(|| self.unapplied.pop_if(|_| true)).flatten();
         let reads = unconfirmed.chain(unapplied).chain(self.reads.drain(..)).chain(self.lease_reads.drain(..));
         self.failed_reads.extend(reads.map(|reader| (reader, RequestError::ShuttingDown)));
         self.tell_failed(ports);
@@ -418,27 +385,6 @@ impl<P, R> Driver<P, R> {
             }
             Err(error) => self.failed.extend(self.proposers.drain(..).map(|proposer| (proposer, error.into()))),
         }
-    }
-
-    /// Asks the core to confirm the new reads. All reads of a turn share one id, and many turns may share one round of
-    /// heartbeats.
-    fn ask_for_reads(&mut self, now: Instant) {
-        for by_lease in [false, true] {
-            let reads = std::mem::take(if by_lease { &mut self.lease_reads } else { &mut self.reads });
-            if reads.is_empty() {
-                continue;
-            }
-            match if by_lease { self.core.read_by_lease(now) } else { self.core.read_index(now) } {
-                Ok(id) => {
-                    self.unconfirmed.insert(id, Asked { at: now, readers: reads });
-                }
-                Err(ReadError::NotLeader { hint }) => self.fail_reads(reads, hint),
-            }
-        }
-    }
-
-    fn fail_reads(&mut self, reads: Vec<R>, hint: Option<NodeId>) {
-        self.failed_reads.extend(reads.into_iter().map(|reader| (reader, RequestError::NotLeader { hint })));
     }
 
     fn apply(&mut self, output: &mut Output, ports: &mut impl Ports<Proposer = P, Reader = R>) {
@@ -513,70 +459,6 @@ impl<P, R> Driver<P, R> {
         self.failed.extend(unknown.map(|waiting| (waiting.proposer, RequestError::OutcomeUnknown)));
     }
 
-    /// When to give up on the oldest read: two election timeouts after its read index became known, or, on a leader,
-    /// after the core was asked to confirm it.
-    ///
-    /// On a server that does not lead, the state machine may never reach the index that the read must see: the server
-    /// may be cut off, have much to catch up or a disk that hangs, or be no member any more. On a leader that is cut
-    /// off, and without CheckQuorum does not step down, the read may never be confirmed.
-    fn oldest_read_ends_at(&self) -> Option<Instant> {
-        // A leader without a no-op does not know what is committed before the first command of its term. Its reads go
-        // on waiting, because any other server would send them back to it.
-        let waits_for_command = !self.core.config.no_op_on_election && !self.core.own_term_committed();
-        let since = if !self.core.is_leader() {
-            self.unapplied.front()?.since
-        } else if !self.core.config.check_quorum && !waits_for_command {
-            self.unconfirmed.first_key_value()?.1.at
-        } else {
-            return None;
-        };
-        Some(since + self.core.config.election_timeout.saturating_mul(2))
-    }
-
-    fn give_up_on_reads(&mut self, now: Instant) {
-        while self.oldest_read_ends_at().is_some_and(|ends_at| now >= ends_at) {
-            if self.core.is_leader() {
-                // No hint: the others may have elected another leader by now.
-                let Some((id, oldest)) = self.unconfirmed.pop_first() else { return };
-                self.core.forget_read(id);
-                self.fail_reads(oldest.readers, None);
-            } else {
-                let Some(oldest) = self.unapplied.pop_front() else { return };
-                self.fail_reads(oldest.readers, self.core.leader());
-            }
-        }
-    }
-
-    /// Hands confirmed reads to the state machine, behind the entries that they must see. Returns whether there were
-    /// any.
-    fn finish_reads(
-        &mut self,
-        now: Instant,
-        output: &mut Output,
-        ports: &mut impl Ports<Proposer = P, Reader = R>,
-    ) -> bool {
-        for outcome in output.reads.drain(..) {
-            match outcome {
-                ReadOutcome::Ready { id, index } => {
-                    if let Some(Asked { readers, .. }) = self.unconfirmed.remove(&id) {
-                        self.unapplied.push_back(Confirmed { index, since: now, readers });
-                    }
-                }
-                ReadOutcome::Lost { id } => {
-                    if let Some(Asked { readers, .. }) = self.unconfirmed.remove(&id) {
-                        self.fail_reads(readers, self.core.leader());
-                    }
-                }
-            }
-        }
-        let mut any = false;
-        while let Some(confirmed) = self.unapplied.pop_front_if(|confirmed| confirmed.index <= self.dispatched) {
-            ports.apply(Job::Query(confirmed.readers));
-            any = true;
-        }
-        any
-    }
-
     fn tell_failed(&mut self, ports: &mut impl Ports<Proposer = P, Reader = R>) -> bool {
         let any = !self.failed.is_empty() || !self.failed_reads.is_empty() || !self.changed.is_empty();
         self.changed.drain(..).for_each(|(proposer, entry)| ports.changed(proposer, entry));
@@ -592,7 +474,7 @@ impl<P, R> std::fmt::Debug for Driver<P, R> {
             .field("core", &self.core)
             .field("waiting", &self.waiting.len())
             .field("unconfirmed", &self.unconfirmed.len())
-            .field("unapplied", &self.unapplied.len())
+            .field("unapplied", &self.unapplied_reads())
             .finish_non_exhaustive()
     }
 }

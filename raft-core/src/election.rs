@@ -243,7 +243,7 @@ impl Raft {
         self.send(from, Message::PreVoteReply(VoteReply { election, granted }));
         // But the request shows that a server misses the leader: wake up. That server may have been removed, and not
         // know it.
-        self.rouse(WakeReason::Message);
+        self.rouse_with_leader(WakeReason::Message);
         self.tell_removed(from, term, request.last_log);
     }
 
@@ -288,7 +288,7 @@ impl Raft {
         } else {
             self.send_gated(from, answer);
         }
-        self.rouse(WakeReason::Message);
+        self.rouse_with_leader(WakeReason::Message);
         self.tell_removed(from, term, request.last_log);
     }
 

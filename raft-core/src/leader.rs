@@ -62,7 +62,7 @@ impl Raft {
         if !matches!(self.role, RoleState::Leader(_)) {
             // A client is waiting: wake up, so that a dead leader is noticed.
             self.stirred |= self.quiesced;
-            self.rouse(WakeReason::Request);
+            self.rouse_with_leader(WakeReason::Request);
             return Err(ProposeError::NotLeader { hint: self.leader });
         }
         if let Some(to) = self.transferring_to() {
@@ -167,7 +167,7 @@ impl Raft {
             && !self.is_held_back(progress)
         {
             let first = progress.next_index;
-            let last = self.log.last_index();
+            let last = self.last_to_send(peer);
             if first.prev() < self.log.start().index {
                 // The entry before it is compacted: only a snapshot helps this follower.
                 return self.offer_snapshot(peer, progress);
@@ -182,10 +182,25 @@ impl Raft {
             match self.log.cached(first, last, most_bytes) {
                 Some(entries) => self.send_append(peer, progress, entries),
                 None => {
-                    progress.fetch = Some(self.fetch(first, self.end_of_fetch().max(first), most_bytes));
+                    progress.fetch = Some(self.fetch(first, self.end_of_fetch().clamp(first, last), most_bytes));
                     return;
                 }
             }
+        }
+    }
+
+    /// The last entry that a follower may get. One without a vote gets only committed entries, until this leader has
+    /// committed one of its own.
+    ///
+    /// An earlier leader may have left an uncommitted entry behind that gives this follower a vote. A server with that
+    /// entry needs the vote, and would be refused for a newer entry; and the follower does not stand, since its own log
+    /// gives it no vote. If this leader were lost then, nobody might be elected, although both majorities are there.
+    #[inline]
+    fn last_to_send(&self, peer: NodeId) -> LogIndex {
+        if self.memberships.voters().contains(peer) || self.own_term_committed() {
+            self.log.last_index()
+        } else {
+            self.log.commit
         }
     }
 
@@ -341,7 +356,9 @@ impl Raft {
         }
         let promised_until = self.promised_until(reply.round, reply.promise_ms);
         let Some(progress) = self.progress_mut(from) else { return };
-        (progress.priority, progress.is_behind) = (reply.priority, reply.is_behind);
+        if reply.round >= progress.acked_round {
+            (progress.priority, progress.is_behind) = (reply.priority, reply.is_behind);
+        }
         progress.promised_until = progress.promised_until.max(promised_until);
         if reply.round > progress.acked_round {
             (progress.acked_round, progress.acked_round_at) = (reply.round, now);

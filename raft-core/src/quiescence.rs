@@ -11,12 +11,14 @@
 //!   later, the transport will still report that.
 //! - A follower that is awake and hears no leader sends pre-vote requests. Sleeping servers refuse the first one, and
 //!   wake up. If the leader lives, its heartbeat comes long before the next request; otherwise they grant that one.
+//! - A follower that wakes up, or cannot obey a [`Quiesce`], wakes the leader at once. Otherwise a majority could be
+//!   awake and miss the leader, and would grant a pre-vote before its heartbeat comes.
 //!
 //! The idea is that of `CockroachDB`. The vigil numbers, and the refusal of the first pre-vote, are for links that lose
 //! and delay messages.
 
 use crate::io::{Event, WakeReason};
-use crate::message::{Message, Quiesce};
+use crate::message::{Message, Quiesce, VoteRequest};
 use crate::raft::Raft;
 use crate::role::RoleState;
 use crate::types::{Instant, LogId, NodeId};
@@ -79,11 +81,16 @@ impl Raft {
             // A repeated or older copy: anything else from this leader would have woken this server.
             return;
         }
-        if self.follow(from) && quiesce.vigil == self.vigil && self.may_sleep(quiesce.last) {
+        if !self.follow(from) || self.config.quiesce_after.is_none() {
+            return;
+        }
+        if quiesce.vigil == self.vigil && self.may_sleep(quiesce.last) {
             // The last commit may not have been announced to this follower yet.
             self.log.commit_to(quiesce.last.index);
             self.verified = self.verified.max(self.log.commit);
             self.begin_sleep();
+        } else {
+            self.wake_leader();
         }
     }
 
@@ -92,7 +99,7 @@ impl Raft {
     fn may_sleep(&self, last: LogId) -> bool {
         let same = self.log.last_id() == last && self.durability.durable() == last.index;
         let idle = self.durability.is_idle() && self.restoring.is_empty() && self.forwarded.is_empty();
-        self.config.quiesce_after.is_some() && same && idle
+        same && idle
     }
 
     fn begin_sleep(&mut self) {
@@ -128,6 +135,21 @@ impl Raft {
         } else {
             self.leader_heard_at = now;
             self.reset_election_timer();
+        }
+    }
+
+    /// As [`rouse`](Self::rouse), for activity of which the leader may know nothing.
+    pub(crate) fn rouse_with_leader(&mut self, reason: WakeReason) {
+        if self.quiesced {
+            self.wake_leader();
+        }
+        self.rouse(reason);
+    }
+
+    /// As a follower that is awake: has the leader send heartbeats again, by a pre-vote that only it gets, and refuses.
+    fn wake_leader(&mut self) {
+        if let Some(leader) = self.leader.filter(|leader| *leader != self.config.id) {
+            self.send(leader, Message::PreVote(VoteRequest { last_log: self.log.last_id(), transfer: false }));
         }
     }
 

@@ -25,7 +25,7 @@ impl Raft {
     pub fn change_membership(&mut self, now: Instant, change: &MembershipChange) -> Result<LogId, ChangeError> {
         self.now = self.now.max(now);
         self.stirred = true;
-        self.rouse(WakeReason::Request);
+        self.rouse_with_leader(WakeReason::Request);
         let RoleState::Leader(leader) = &self.role else {
             return Err(ChangeError::NotLeader { hint: self.leader });
         };

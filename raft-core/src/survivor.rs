@@ -60,7 +60,14 @@ impl Term {
     /// Then other servers may not have heard of it, and take themselves for members. So a server must only be in touch
     /// with those that its log names, whatever the log lacks.
     pub fn is_after_recovery(self) -> bool {
-        self >= Term(LEAP)
+        self.recoveries() > 0
+    }
+
+    /// How often the cluster had [gone on from one server](Raft::recover_alone) when this term began.
+    ///
+    /// The log of a server whose term counts fewer than the cluster's is no part of the cluster's log.
+    pub fn recoveries(self) -> u64 {
+        self.0 / LEAP
     }
 }
 

@@ -95,7 +95,7 @@ impl Raft {
     pub fn transfer_leadership(&mut self, now: Instant, to: Option<NodeId>) -> Result<NodeId, TransferError> {
         self.now = self.now.max(now);
         self.stirred = true;
-        self.rouse(WakeReason::Request);
+        self.rouse_with_leader(WakeReason::Request);
         let RoleState::Leader(leader) = &self.role else {
             return Err(TransferError::NotLeader { hint: self.leader });
         };
@@ -343,7 +343,7 @@ impl Raft {
             // prevents that.
             self.stirred = true;
             self.vigil = self.vigil.wrapping_add(1);
-            self.rouse(WakeReason::Request);
+            self.rouse_with_leader(WakeReason::Request);
         }
     }
 

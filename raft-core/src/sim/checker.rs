@@ -347,8 +347,16 @@ impl Checker {
         }
         if status.commit_index > old_commit {
             self.committed(status, old_commit, disk, disks)?;
+        } else if self.members.may_deadlock() && !self.has_committed_in(status.current_term) {
+            self.members.check_no_deadlock(&disks.collect::<Vec<_>>())?;
         }
         if newly_leads { self.check_completeness(status, disk) } else { Ok(()) }
+    }
+
+    /// Whether an entry of this term or a later one is committed. From then on a majority has outdone all entries that
+    /// earlier leaders left behind.
+    fn has_committed_in(&self, term: Term) -> bool {
+        self.committed.last().is_some_and(|(entry, _)| entry.term >= term)
     }
 
     /// Checks that `log start <= applied <= min(commit, durable) <= last`, that the core's log is the one on disk, and

@@ -10,7 +10,7 @@ use crate::entries::EntryKind;
 use crate::io::Write;
 use crate::membership::Membership;
 use crate::status::{Role, Status};
-use crate::types::{LogId, LogIndex, NodeId};
+use crate::types::{LogId, LogIndex, NodeId, Term};
 
 /// The memberships of one cluster.
 #[derive(Debug, Default)]
@@ -31,6 +31,8 @@ pub(super) struct Members {
     /// They still count when a majority must hold a committed entry: losing a disk is a fault of the environment, not
     /// of Raft.
     graves: BTreeMap<(NodeId, u64), Image>,
+    /// Whether entries were written since the last search for a deadlock.
+    logs_changed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +59,7 @@ impl Members {
             changes.filter_map(|entry| Some((entry.id(), Arc::new(Membership::decode(entry.payload).ok()?)))).collect();
         let newer = changes.iter().filter(|(entry, _)| entry.index > self.committed_at);
         self.proposed.extend(newer.cloned());
+        self.logs_changed |= !write.entries.is_empty();
         let Some(view) = self.views.get_mut(&id) else { return };
         if write.truncate_from.is_some_and(|from| view.written.is_some_and(|at| at >= from))
             || write.log_start.is_some()
@@ -259,6 +262,51 @@ impl Members {
             }
         }
         Ok(())
+    }
+
+    /// Checks that the cluster would not stay without a leader if any one server were lost for good now.
+    ///
+    /// Only where the others are a majority in every membership that counts or may come to count. A run in which all
+    /// servers come back in the end would not show such a deadlock.
+    ///
+    /// # Errors
+    /// Without some server, all that may stand would be refused for their logs.
+    pub(super) fn check_no_deadlock(&mut self, disks: &[&Disk]) -> Result<(), Violation> {
+        self.logs_changed = false;
+        let ids = || (1..=disks.len() as u64).map(NodeId);
+        let is_buried = |id: NodeId| self.graves.contains_key(&(id, self.identities.get(&id).copied().unwrap_or(0)));
+        let last = |id: NodeId| disk_of(disks, id).filter(|_| !is_buried(id)).map(|disk| disk.live().last());
+        let candidates: Vec<_> =
+            ids().zip(disks).filter_map(|(id, disk)| Some((id, self.stands_in(id, disk)?))).collect();
+        for lost in ids() {
+            let has_quorum = |members: &Membership, up_to: LogId| {
+                let grants = |id| id != lost && self.means(members, id) && last(id).is_some_and(|last| last <= up_to);
+                members.all_voters().has_quorum(grants)
+            };
+            let wins = |(id, members): &(NodeId, Membership)| {
+                *id != lost && last(*id).is_some_and(|own| has_quorum(members, own))
+            };
+            let any = LogId::new(Term::MAX, LogIndex::MAX);
+            if self.may_count().all(|members| has_quorum(members, any)) && !candidates.iter().any(wins) {
+                let logs: Vec<_> = ids().map(last).collect();
+                return Err(format!("deadlock: without {lost:?} none of {candidates:?} can win; logs end at {logs:?}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether [`check_no_deadlock`](Self::check_no_deadlock) may find something new. It takes a membership that is not
+    /// committed.
+    pub(super) fn may_deadlock(&self) -> bool {
+        self.logs_changed && !self.proposed.is_empty()
+    }
+
+    /// The newest membership in the log of a server, if it has a vote in that or in the one before.
+    fn stands_in(&self, id: NodeId, disk: &Disk) -> Option<Membership> {
+        let mut all = vec![disk.live().start_membership().unwrap_or(&self.founders).clone()];
+        all.extend(disk.live().memberships().into_iter().map(|(_, members)| members));
+        let votes = all.iter().rev().take(2).any(|members| members.is_voter(id) && self.means(members, id));
+        all.pop().filter(|_| votes)
     }
 }
 

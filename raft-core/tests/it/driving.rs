@@ -268,19 +268,22 @@ fn nobody_waits_for_ever_to_read_at_a_leader_that_is_cut_off() {
     }
 }
 
-/// Without no-ops, reads wait for the first command of a term, however long that takes.
+/// Without no-ops, reads wait for the first command of a term: before it, the leader does not know what is committed.
 ///
-/// Before it, the leader does not know what is committed, even if all others follow it. If it refused the reads, the
-/// others would send them back to it, again and again.
+/// But not for ever, or they would use up the requests that their client may have under way, and keep that command out.
+/// Nor are they sent to the others, which would send them back.
 #[test]
-fn who_reads_before_the_first_command_of_a_term_waits_for_that() {
+fn who_reads_before_the_first_command_of_a_term_waits_for_that_and_is_then_told_to_ask_again() {
     let (mut driver, mut told, now) =
         driving_with(Config { check_quorum: false, no_op_on_election: false, ..config() });
     driver.read(8);
     turns(&mut driver, &mut told, now);
-    let later = now + driver.core().config().election_timeout * 20;
-    pass(&mut driver, &mut told, later);
+    let timeout = driver.core().config().election_timeout;
+    pass(&mut driver, &mut told, now + timeout);
     assert_eq!((driver.waits(), told.failed_reads.len()), (1, 0));
+    pass(&mut driver, &mut told, now + timeout * 2);
+    assert!(matches!(told.failed_reads[..], [(8, RequestError::Busy { .. })]), "{:?}", told.failed_reads);
+    assert_eq!(driver.waits(), 0);
 }
 
 #[test]

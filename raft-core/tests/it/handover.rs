@@ -308,6 +308,18 @@ fn who_has_much_to_apply_leads_only_if_nobody_else_can() {
     assert!(takes_over(false));
 }
 
+/// A transport may reorder replies.
+#[test]
+fn the_reply_to_an_older_heartbeat_does_not_take_back_what_a_server_has_said_of_itself() {
+    for late in [2, 3] {
+        let mut leader = leading(config());
+        leader.pass(200);
+        (2..4).for_each(|from| answers(&mut leader, from, 2, from == late));
+        (2..4).for_each(|from| answers(&mut leader, from, 1, from != late));
+        assert_eq!(leader.raft.transfer_leadership(leader.now, None), Ok(NodeId(5 - late)));
+    }
+}
+
 /// After a reset of its link, a preferred server must answer a heartbeat before it takes over.
 ///
 /// Its earlier answers no longer count: it may have restarted, and have everything to apply.

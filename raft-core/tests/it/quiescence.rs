@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use raft_core::{
-    Config, ConfigError, Envelope, Event, Input, Instant, LogIndex, Membership, Message, NodeId, Raft, Recovered,
-    StepDownReason, VoteReply, VoteRequest, WriteSeq,
+    Config, ConfigError, Envelope, Event, Input, Instant, LogId, LogIndex, Membership, MembershipChange, Message,
+    NodeId, Raft, Recovered, StepDownReason, VoteReply, VoteRequest, WriteSeq,
 };
 
 /// Servers on one clock. A message takes a millisecond; disks and state machines take no time.
@@ -53,7 +53,9 @@ impl Group {
             let arrived: Vec<_> = self.wire.extract_if(.., |(at, _)| *at <= now).collect();
             for (_, envelope) in arrived {
                 let to = envelope.to.0 as usize - 1;
-                self.step(to, Input::Message(envelope));
+                if to < self.servers.len() {
+                    self.step(to, Input::Message(envelope));
+                }
             }
             for i in 0..self.servers.len() {
                 if self.servers[i].deadline() <= now {
@@ -151,6 +153,48 @@ fn a_sleeper_refuses_the_pre_vote_that_wakes_it() {
         group.step(asked, Input::Message(Envelope { from, to, term: group.servers[asks].current_term(), body }));
         let refuses = |body: &Message| matches!(body, Message::PreVoteReply(VoteReply { granted: false, .. }));
         assert!(group.sent[sent..].iter().any(|envelope| refuses(&envelope.body)), "{:?}", &group.sent[sent..]);
+    }
+}
+
+/// Followers that are awake would grant each other's pre-votes, in a race with the heartbeat of the leader that these
+/// wake. So they must not stay awake beside a leader that sleeps.
+#[test]
+fn followers_that_wake_or_stay_awake_do_not_depose_a_leader_that_sleeps() {
+    type Cause = fn(&mut Group, usize);
+    let causes: [(&str, Cause); 6] = [
+        ("command", |group, i| assert!(group.servers[i].propose(group.now, &["x"]).is_err())),
+        ("transfer", |group, i| assert!(group.servers[i].transfer_leadership(group.now, None).is_err())),
+        ("change", |group, i| {
+            assert!(group.servers[i].change_membership(group.now, &MembershipChange::default()).is_err());
+        }),
+        ("priority", |group, i| group.servers[i].set_priority(group.now, 0)),
+        ("removed server", |group, i| {
+            let body = Message::PreVote(VoteRequest { last_log: LogId::ZERO, transfer: false });
+            let (to, term) = (NodeId(i as u64 + 1), group.servers[i].current_term());
+            group.step(i, Input::Message(Envelope { from: NodeId(9), to, term, body }));
+        }),
+        ("link reset before `Quiesce`", |group, i| {
+            if i == 0 {
+                group.propose("wakes it");
+                while !group.servers[2].status().quiesced {
+                    group.run(Duration::from_micros(500));
+                }
+            }
+            group.step(i, Input::LinkReset(NodeId(2 - i as u64)));
+        }),
+    ];
+    for ((name, cause), pre_vote) in causes.into_iter().flat_map(|cause| [(cause, true), (cause, false)]) {
+        let mut group = Group::new(3, |config| (config.priority, config.pre_vote) = (config.id.0 as u8, pre_vote));
+        group.run(Duration::from_mins(1));
+        assert!(group.sleeps() && group.leader() == 2);
+        let term = group.servers[2].current_term();
+        for follower in 0..2 {
+            cause(&mut group, follower);
+            group.pump(follower);
+        }
+        group.run(Duration::from_secs(10));
+        assert_eq!(group.servers[2].current_term(), term, "{name}, pre-vote: {pre_vote}");
+        assert!(group.sleeps(), "{name}");
     }
 }
 

@@ -252,6 +252,11 @@ impl Client {
                 self.leader = hint;
                 self.try_again(Duration::from_millis(if hint.is_some() { 1 } else { 30 }))
             }
+            // The read has waited in vain for the first command of a term, which may be this client's next.
+            Answer::Busy if !undertaking.is_command() => {
+                self.end();
+                self.rest()
+            }
             Answer::Busy => self.try_again(Duration::from_millis(60)),
             Answer::Replaced => self.try_again(Duration::from_millis(10)),
             Answer::Unknown if self.repeats() => {

@@ -124,6 +124,7 @@ scripts! {
     overtaken_appends,
     pre_vote,
     probes_during_a_restore,
+    promotion_interrupted,
     quiesce,
     quiesce_after_a_newer_append,
     quiesce_and_a_candidate,
