@@ -36,8 +36,7 @@ pub struct NetConfig {
     /// Certificates and key.
     pub tls: TlsIdentity,
     /// Directory for the keys that let peers notice a restart of this node with their next packet. Without it they
-    /// notice after [`Limits::idle_timeout`]. So they may if many clients were connected: the node answers only 50 such
-    /// packets a second.
+    /// notice after [`Limits::idle_timeout`].
     pub data_dir: Option<PathBuf>,
     /// Provides this node's [`Incarnation`], which is sent to peers at the beginning of each stream.
     pub incarnation: OwnIncarnation,

@@ -152,6 +152,10 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
         let connected = tokio::select! {
             biased;
             () = link.stopped() => return,
+            () = link.moved() => {
+                (attempt, failures) = (0, 0);
+                continue;
+            }
             // `connect` may still be waiting for name servers when the peer is back and knocks.
             () = knock.next(&link) => {
                 attempt = 0;
@@ -198,6 +202,7 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
         tokio::select! {
             biased;
             () = link.stopped() => return,
+            () = link.moved() => (attempt, failures) = (0, 0),
             () = tokio::time::sleep(wait) => {}
             // Dials again at once after a knock, but not more often than every `dial_backoff_min`.
             () = async { link.knocked().await; tokio::time::sleep(limits.dial_backoff_min).await } => {
@@ -262,6 +267,7 @@ pub(crate) async fn keep_knocking(shared: Arc<Shared>, link: Arc<Link>) {
         tokio::select! {
             biased;
             () = link.stopped() => return,
+            () = link.moved() => {}
             () = tokio::time::sleep(wait) => {}
         }
         if link.connection().is_some() {

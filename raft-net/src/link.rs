@@ -32,6 +32,8 @@ pub(crate) struct Link {
     refused: Mutex<Option<CloseCode>>,
     /// Notified when the peer, which this node has to dial, makes contact itself because it was not dialled.
     knocked: Notify,
+    /// Notified when the configured address has changed.
+    moved: Notify,
     /// Permits for snapshot streams to the peer: as many as it accepts at a time, if it has the same limits.
     pub(crate) offers: Semaphore,
     /// Limits how often it is logged that the peer does not accept this node's certificate.
@@ -49,6 +51,7 @@ impl Link {
             stopped,
             refused: Mutex::new(None),
             knocked: Notify::new(),
+            moved: Notify::new(),
             offers: Semaphore::new(limits.snapshot_streams() as usize),
             alerts: Seldom::default(),
         }
@@ -67,13 +70,19 @@ impl Link {
         self.addresses().iter().any(|address| is_it(address))
     }
 
-    /// Sets the configured address, for the next dial. An existing connection is kept.
+    /// Sets the configured address. A new one is tried at once, unless there is a connection, which is kept.
     pub(crate) fn set_address(&self, address: &str) {
         let mut current = lock(&self.address);
         if *current != address {
             address.clone_into(&mut current);
             *lock(&self.seen_at) = None;
+            self.moved.notify_one();
         }
+    }
+
+    /// Resolves when the configured address has changed.
+    pub(crate) async fn moved(&self) {
+        self.moved.notified().await;
     }
 
     /// Remembers the address of an authenticated connection with the peer.

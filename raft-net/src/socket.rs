@@ -4,6 +4,7 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quinn::{Endpoint, EndpointConfig, ServerConfig, TokioRuntime};
 use quinn_proto::HashedConnectionIdGenerator;
@@ -86,6 +87,9 @@ pub(crate) fn endpoint_config(data_dir: Option<&Path>, max_udp_payload: u16) -> 
     let mut config = EndpointConfig::new(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, &keys.reset)));
     let cid_key = keys.connection_id;
     config.cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(cid_key)));
+    // By default one reset leaves in 20 ms, and former clients would use up those that peers need. A reset is smaller
+    // than the packet that it answers, and only a connection id made with the key gets one: so none amplifies an attack.
+    config.min_reset_interval(Duration::ZERO);
     config
         .max_udp_payload_size(max_udp_payload)
         .map_err(|_| NetError::Setting { key: "max_udp_payload", reason: "must be at least 1200 bytes" })?;
@@ -154,6 +158,29 @@ mod tests {
         assert!(first != second);
         assert!(second == ResetKeys::load_or_create(&path).unwrap());
         assert!(ResetKeys::load_or_create(&dir.path().join("no/such/dir")).is_err());
+    }
+
+    /// After a restart, the packets of a peer arrive among those of all former clients.
+    #[tokio::test]
+    async fn every_packet_for_the_former_process_is_answered_with_a_reset() {
+        use quinn_proto::ConnectionIdGenerator as _;
+        const CONNECTIONS: usize = 20;
+        let dir = tempfile::tempdir().unwrap();
+        let socket = bind(([127, 0, 0, 1], 0).into(), 1 << 16, Role::Node).unwrap();
+        let node = endpoint(endpoint_config(Some(dir.path()), 1452).unwrap(), None, socket).unwrap();
+        let key = ResetKeys::load_or_create(&dir.path().join("quic.keys")).unwrap().connection_id;
+        let (mut former, others) =
+            (HashedConnectionIdGenerator::from_key(key), UdpSocket::bind("127.0.0.1:0").unwrap());
+        for _ in 0..CONNECTIONS {
+            // A short header (RFC 9000, section 17.3.1).
+            let packet = [&[0x40][..], &former.generate_cid(), &[0; 60]].concat();
+            others.send_to(&packet, node.local_addr().unwrap()).unwrap();
+        }
+        others.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
+        let answers = move || (0..CONNECTIONS).map_while(|_| others.recv(&mut [0; 1500]).ok()).collect::<Vec<_>>();
+        let answers = tokio::task::spawn_blocking(answers).await.unwrap();
+        assert_eq!(answers.len(), CONNECTIONS);
+        assert!(answers.iter().all(|size| *size < 69), "none is as large as its cause: {answers:?}");
     }
 
     #[test]

@@ -8,6 +8,8 @@ use raft_net::{Inbound, NetConfig, NetError, Transport};
 
 use crate::support::{Node, Pki, heartbeat, soon};
 
+const HOUR: Duration = Duration::from_hours(1);
+
 /// An address where nobody listens.
 fn nowhere() -> String {
     std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string()
@@ -25,6 +27,34 @@ async fn a_peer_is_found_elsewhere() {
     one.link_reset(NodeId(2)).await;
     one.send(heartbeat(1, 2, 7));
     assert_eq!(two.messages(1).await, [heartbeat(1, 2, 7)]);
+}
+
+/// Whichever of the two is told the right address does not sit out the pause after its failures at the wrong one.
+#[tokio::test]
+async fn a_corrected_address_is_tried_at_once() {
+    for told in [0, 1] {
+        let pki = Pki::new();
+        let mut nodes = [1, 2].map(|id| {
+            let mut config = pki.config(id);
+            if id == told as u64 + 1 {
+                (config.limits.dial_backoff_min, config.limits.dial_backoff_max) = (HOUR, HOUR);
+            }
+            Node::start(config)
+        });
+        let others = [NodeId(2), NodeId(1)];
+        for (node, other) in nodes.iter_mut().zip(others) {
+            node.transport.set_peers(&[(other, nowhere())].into());
+        }
+        soon("a dial fails", async {
+            while nodes[0].stats().dial_failures == 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        })
+        .await;
+        let address = nodes[1 - told].address.to_string();
+        nodes[told].transport.set_peers(&[(others[told], address)].into());
+        nodes[0].link_reset(NodeId(2)).await;
+    }
 }
 
 /// A node that has to be dialled, and has moved, knocks at its peers: so they see where it is now.
