@@ -53,6 +53,9 @@ struct State {
     dormant: BTreeMap<GroupId, Vec<NodeId>>,
     /// What the peer that was last admitted under each id has said of itself.
     present: BTreeMap<NodeId, Incarnation>,
+    /// Those of `present` that were admitted before a group took up their id. They may be long gone, so none is recorded
+    /// as a founder until it has connected again.
+    unconfirmed: BTreeSet<NodeId>,
     /// Peers, once admitted, whose data directory differs from the one that some open group has on record for their id.
     newcomers: BTreeSet<NodeId>,
     /// Newcomers that were made to reconnect: when that may be done again, and the backoff after that.
@@ -66,6 +69,8 @@ struct Known {
     /// ([`settled`](raft_core::Raft::membership_settled)).
     at: LogIndex,
     members: Vec<(NodeId, u64)>,
+    /// Whether this node is a member that has joined, and no founder.
+    has_joined: bool,
 }
 
 /// The [`Membership::identity`] of a node with this data directory that joins a running cluster.
@@ -82,12 +87,16 @@ impl Doorkeeper {
     }
 
     /// What this node tells its peers when it connects: its data directory, and groups of which that is a member.
+    ///
+    /// A node that has only founded groups names none. It has not taken anybody's place: if a peer knows its id with
+    /// another data directory, it is from a cluster that began anew, whose log indices say nothing about the peer's log.
     pub(crate) fn incarnation(&self, own: NodeId, data_dir: u128) -> OwnIncarnation {
         let (this, joined) = (self.clone(), (own, identity_of(data_dir)));
-        self.lock().own = self.known.is_some().then_some(joined);
+        self.lock().own = Some(joined);
         OwnIncarnation(Arc::new(move || {
             let state = this.lock();
-            let groups = state.groups.iter().filter(|(_, known)| known.members.contains(&joined));
+            let has_joined = state.groups.values().any(|known| known.has_joined);
+            let groups = state.groups.iter().filter(|(_, known)| has_joined && known.members.contains(&joined));
             let groups = groups.map(|(group, known)| (*group, known.at));
             // Chosen at random, since a peer may be behind in any of them, and not all may fit.
             let belongs_to = groups.choose_multiple(&mut rand::rng(), Incarnation::MAX_GROUPS);
@@ -113,7 +122,14 @@ impl Doorkeeper {
         let members: Vec<_> =
             membership.members().into_iter().map(|id| (id, member::identity(membership, id))).collect();
         let mut state = self.lock();
-        let before = state.groups.insert(group, Known { at, members: members.clone() });
+        let taken_up: Vec<NodeId> = members.iter().map(|(id, _)| *id).filter(|id| state.is_unused(*id)).collect();
+        for id in taken_up {
+            if self.known.is_some() && state.present.contains_key(&id) {
+                state.unconfirmed.insert(id);
+            }
+        }
+        let has_joined = state.own.is_some_and(|(own, identity)| membership.identity(own) == identity);
+        let before = state.groups.insert(group, Known { at, members: members.clone(), has_joined });
         let opened = before.is_none();
         for (id, identity) in &members {
             *state.named.entry(*id).or_default().entry(*identity).or_default() += 1;
@@ -127,11 +143,16 @@ impl Doorkeeper {
         let mut strangers = Vec::new();
         for (id, _) in members {
             let Some(incarnation) = state.present.get(&id) else { continue };
-            let judged = self.judge(&state, id, incarnation);
+            let is_founder = state.named.get(&id).is_some_and(|named| named.contains_key(&0));
+            let is_in_doubt = is_founder && state.unconfirmed.contains(&id);
+            let judged = if is_in_doubt { None } else { self.judge(&state, id, incarnation).ok() };
+            if judged == Some(true) {
+                state.unconfirmed.remove(&id);
+            }
             // A peer that is cut off counts as a newcomer until another is admitted under its id: its queued messages
             // are not taken for the member's, and `met` does not return its identity.
-            self.note(&mut state, id, matches!(judged, Ok(true)));
-            if judged.is_err() {
+            self.note(&mut state, id, judged == Some(true));
+            if judged.is_none() {
                 strangers.push(id);
             }
         }
@@ -141,10 +162,11 @@ impl Doorkeeper {
     /// Identity of the data directory of this node, or of the peer last admitted under `id`; `None` for a newcomer.
     pub(crate) fn met(&self, id: NodeId) -> Option<u64> {
         let state = self.lock();
+        // Where the user vouches for the peers, data directories are not checked.
+        self.known.as_ref()?;
         let own = state.own.filter(|(own, _)| *own == id).map(|(_, identity)| identity);
         own.or_else(|| {
-            // Where the user vouches for the peers, their data directories are not checked.
-            let peer = state.present.get(&id).filter(|_| self.known.is_some() && !state.newcomers.contains(&id))?;
+            let peer = state.present.get(&id).filter(|_| !state.newcomers.contains(&id))?;
             Some(identity_of(peer.data_dir))
         })
     }
@@ -227,6 +249,10 @@ impl Doorkeeper {
 
     /// Returns `true` for a peer with the right identity in every open group, `false` for a newcomer. Refuses others.
     fn judge(&self, state: &State, peer: NodeId, incarnation: &Incarnation) -> Result<bool, Unwelcome> {
+        if state.is_unused(peer) {
+            // A record would be held against the next node with this id.
+            return Ok(true);
+        }
         let founder = BTreeMap::from([(0, 0)]);
         let named = state.named.get(&peer).unwrap_or(&founder);
         // The check of identity 0, which is the last one here, records an unknown data directory. So it is only made if
@@ -292,6 +318,11 @@ enum Recognition {
 }
 
 impl State {
+    /// Whether this node has groups with members, and none of them, open or not, has this id.
+    fn is_unused(&self, id: NodeId) -> bool {
+        !self.named.is_empty() && !self.named.contains_key(&id) && !self.dormant.values().any(|ids| ids.contains(&id))
+    }
+
     /// Whether a membership that is settled at this index is newer than what the log here knows of the group.
     fn is_behind(&self, group: GroupId, at: LogIndex) -> bool {
         self.groups.get(&group).is_some_and(|own| at > own.at)
@@ -333,6 +364,7 @@ impl State {
             self.greet_again.remove(&peer);
         }
         self.present.insert(peer, incarnation);
+        self.unconfirmed.remove(&peer);
     }
 
     /// A group does not have these members any more. Returns whether it was the last one with one of these identities.
@@ -367,234 +399,5 @@ fn counts_for_a_majority(message: &Message) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use raft_core::{LogId, Term, VoteReply, VoteRequest};
-    use raft_storage::{Identity, Options, RocksStorage};
-
-    use super::*;
-
-    const G: [GroupId; 4] = [GroupId(0), GroupId(1), GroupId(2), GroupId(3)];
-
-    fn own(data_dir: u128) -> Incarnation {
-        Incarnation { data_dir, belongs_to: Vec::new() }
-    }
-
-    fn of(ids: &[u64]) -> Membership {
-        Membership::of_voters(ids.iter().map(|id| NodeId(*id)))
-    }
-
-    #[test]
-    fn of_who_joined_the_log_says_which_one_is_meant() {
-        let doorkeeper = Doorkeeper::default();
-        let check = doorkeeper.check();
-        let membership = of(&[1, 2]).with_identity(NodeId(2), identity_of(1 << 70 | 6));
-        assert!(doorkeeper.follow(G[1], (LogIndex(1), &membership)).is_empty());
-        assert_eq!((check.0)(NodeId(2), &own(1 << 70 | 6)), Ok(()));
-        let Err(Unwelcome::Another(why)) = (check.0)(NodeId(2), &own(8)) else { panic!("it is another") };
-        assert!(why.contains("raft-node member remove 2"), "it says what to do: {why}");
-        assert_eq!((check.0)(NodeId(1), &own(8)), Ok(()));
-    }
-
-    struct Bench {
-        storage: Option<RocksStorage>,
-        dir: tempfile::TempDir,
-    }
-
-    impl Bench {
-        fn new() -> Bench {
-            Bench { storage: None, dir: tempfile::tempdir().unwrap() }
-        }
-
-        /// Restarts the node, with these groups on its disk.
-        fn start(&mut self, dormant: &[(GroupId, &[u64])]) -> (Doorkeeper, PeerCheck) {
-            self.storage = None;
-            let storage =
-                RocksStorage::open(self.dir.path(), &Identity::new("test", NodeId(1)), &Options::default()).unwrap();
-            let dormant = dormant.iter().map(|(group, ids)| (*group, ids.iter().map(|id| NodeId(*id)).collect()));
-            let doorkeeper = Doorkeeper::new(storage.known_peers(GroupId::FIRST).unwrap(), dormant.collect());
-            self.storage = Some(storage);
-            (doorkeeper.clone(), doorkeeper.check())
-        }
-    }
-
-    #[test]
-    fn a_founder_of_any_group_is_known_for_as_long_as_it_belongs_to_one() {
-        let mut bench = Bench::new();
-        let (doorkeeper, check) = bench.start(&[]);
-        doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2])));
-        doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2])));
-        assert!((check.0)(NodeId(2), &own(5)).is_ok() && (check.0)(NodeId(2), &own(6)).is_err());
-        doorkeeper.follow(G[1], (LogIndex(1), &of(&[1])));
-        assert!((check.0)(NodeId(2), &own(6)).is_err(), "it belongs to the other group");
-        // A group that is stopped, or not opened yet, still has its members.
-        doorkeeper.leave(G[2]);
-        doorkeeper.follow(G[3], (LogIndex(1), &of(&[1, 3])));
-        doorkeeper.follow(G[3], (LogIndex(1), &of(&[1])));
-        assert!((check.0)(NodeId(2), &own(6)).is_err(), "it belongs to the group that is stopped");
-        let (doorkeeper, check) = bench.start(&[(G[1], &[1]), (G[2], &[1, 2]), (G[3], &[1])]);
-        assert!((check.0)(NodeId(2), &own(6)).is_err(), "also before a group is open");
-        doorkeeper.follow(G[1], (LogIndex(1), &of(&[1])));
-        doorkeeper.follow(G[3], (LogIndex(1), &of(&[1])));
-        assert!((check.0)(NodeId(2), &own(6)).is_err());
-        doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2])));
-        assert!((check.0)(NodeId(2), &own(6)).is_err());
-        doorkeeper.follow(G[2], (LogIndex(1), &of(&[1])));
-        assert!((check.0)(NodeId(2), &own(6)).is_ok(), "it belonged to none any more");
-    }
-
-    /// An operator replaces a node group by group, so at any time some group names its id. The data directory on record
-    /// for the old node must be forgotten all the same.
-    #[test]
-    fn who_was_replaced_in_all_groups_can_be_a_founder_of_the_next() {
-        let mut bench = Bench::new();
-        let (doorkeeper, check) = bench.start(&[]);
-        for group in [G[1], G[2]] {
-            doorkeeper.follow(group, (LogIndex(1), &of(&[1, 2])));
-        }
-        assert!((check.0)(NodeId(2), &own(5)).is_ok());
-        let again = of(&[1, 2]).with_identity(NodeId(2), identity_of(6));
-        for group in [G[1], G[2]] {
-            assert!((check.0)(NodeId(2), &own(6)).is_err(), "group 2 means the other");
-            doorkeeper.follow(group, (LogIndex(2), &of(&[1])));
-            doorkeeper.follow(group, (LogIndex(3), &again));
-        }
-        assert!((check.0)(NodeId(2), &own(6)).is_ok());
-        assert!(doorkeeper.follow(G[3], (LogIndex(1), &of(&[1, 2]))).is_empty());
-        assert!((check.0)(NodeId(2), &own(6)).is_ok() && (check.0)(NodeId(2), &own(5)).is_err());
-    }
-
-    #[test]
-    fn a_group_that_this_node_has_left_speaks_against_nobody() {
-        let doorkeeper = Doorkeeper::default();
-        let check = doorkeeper.check();
-        let (old, new) = ([5, 6]).map(|dir| of(&[1, 2]).with_identity(NodeId(2), identity_of(dir))).into();
-        doorkeeper.follow(G[1], (LogIndex(1), &old));
-        doorkeeper.follow(G[2], (LogIndex(1), &old));
-        assert!((check.0)(NodeId(2), &own(5)).is_ok());
-        doorkeeper.follow(G[1], (LogIndex(2), &of(&[2]).with_identity(NodeId(2), identity_of(5))));
-        doorkeeper.follow(G[2], (LogIndex(3), &new));
-        assert!((check.0)(NodeId(2), &own(6)).is_err(), "nobody knows yet that this node has left");
-        doorkeeper.removed(G[1], LogIndex(2));
-        assert!((check.0)(NodeId(2), &own(6)).is_ok());
-    }
-
-    /// Node 2 has lost its disk, and was removed and added again while this node was away.
-    #[test]
-    fn who_belongs_by_a_newer_membership_is_let_in_but_its_votes_do_not_count_yet() {
-        let mut bench = Bench::new();
-        let (doorkeeper, check) = bench.start(&[]);
-        doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2])));
-        assert_eq!((check.0)(NodeId(2), &own(5)), Ok(()));
-        let newcomer = |at| Incarnation { data_dir: 6, belongs_to: vec![(G[1], LogIndex(at))] };
-        assert!((check.0)(NodeId(2), &own(6)).is_err(), "it does not belong to the cluster");
-        assert!((check.0)(NodeId(2), &newcomer(1)).is_err(), "nobody knows better than the own log");
-        let message = |body| Envelope { from: NodeId(2), to: NodeId(1), term: Term(7), body };
-        let asks = message(Message::PreVote(VoteRequest { last_log: LogId::ZERO, transfer: false }));
-        let votes = message(Message::RequestVoteReply(VoteReply { election: Term(7), granted: true }));
-        assert!(doorkeeper.counts(G[1], &votes), "nobody else is here");
-        assert_eq!((check.0)(NodeId(2), &newcomer(9)), Ok(()));
-        assert_eq!([&asks, &votes].map(|message| doorkeeper.counts(G[1], message)), [true, false]);
-        assert!(doorkeeper.may_ask(G[1], NodeId(2)));
-
-        // The log here reaches the membership that names the new node 2.
-        assert!(doorkeeper.follow(G[1], (LogIndex(2), &of(&[1, 2, 3]))).is_empty());
-        assert!(!doorkeeper.counts(G[1], &votes));
-        doorkeeper.follow(G[1], (LogIndex(5), &of(&[1])));
-        let joined = of(&[1, 2]).with_identity(NodeId(2), identity_of(6));
-        assert!(doorkeeper.follow(G[1], (LogIndex(9), &joined)).is_empty());
-        assert!(doorkeeper.counts(G[1], &votes));
-        let former = Incarnation { data_dir: 5, belongs_to: vec![(G[1], LogIndex(2))] };
-        assert!((check.0)(NodeId(2), &former).is_err(), "the one whose place it has taken");
-    }
-
-    /// Node 2 has lost its disk, and was added again to group 1 only. In group 2 it has forgotten what it promised, and
-    /// must be ignored.
-    #[test]
-    fn who_was_replaced_in_one_group_is_nobody_in_the_others() {
-        let mut bench = Bench::new();
-        let (doorkeeper, check) = bench.start(&[]);
-        for group in [G[1], G[2]] {
-            doorkeeper.follow(group, (LogIndex(1), &of(&[1, 2, 3])));
-        }
-        assert_eq!((check.0)(NodeId(2), &own(5)), Ok(()));
-        for peer in [2, 3] {
-            // Node 3 is met for the first time.
-            let newcomer = Incarnation { data_dir: 6, belongs_to: vec![(G[1], LogIndex(9)), (G[3], LogIndex(9))] };
-            assert_eq!((check.0)(NodeId(peer), &newcomer), Ok(()));
-        }
-        let body = Message::PreVote(VoteRequest { last_log: LogId::ZERO, transfer: false });
-        let asks = Envelope { from: NodeId(2), to: NodeId(1), term: Term(7), body };
-        assert_eq!([G[1], G[2]].map(|group| doorkeeper.counts(group, &asks)), [true, false]);
-        assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, NodeId(2))), [true, false]);
-
-        // It may have opened group 2 only after it had connected: it is made to reconnect, with a backoff.
-        let asked = |ms, group| doorkeeper.is_to_greet_again(Instant::from_millis(ms), group, NodeId(2));
-        assert_eq!([5, 6, 1004, 1005, 3004, 3005].map(|ms| asked(ms, G[2])), [true, false, false, true, false, true]);
-        assert!(!asked(1_000_000, G[1]), "there it is heard");
-        // It names no new group, so the backoff goes on. Otherwise the connection would be reset again and again.
-        let same = Incarnation { data_dir: 6, belongs_to: vec![(G[1], LogIndex(9))] };
-        assert_eq!((check.0)(NodeId(2), &same), Ok(()));
-        assert!(!asked(3006, G[2]));
-
-        // With the next connection it can name the other group, too.
-        let later = Incarnation { data_dir: 6, belongs_to: vec![(G[2], LogIndex(8))] };
-        assert_eq!((check.0)(NodeId(2), &later), Ok(()));
-        assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, NodeId(2))), [true, true]);
-    }
-
-    #[test]
-    fn a_node_names_the_groups_that_it_has_joined() {
-        let doorkeeper = Doorkeeper::default();
-        let shown = doorkeeper.incarnation(NodeId(1), 6);
-        let joined = of(&[1, 2]).with_identity(NodeId(1), identity_of(6));
-        doorkeeper.follow(G[1], (LogIndex(7), &joined));
-        doorkeeper.follow(G[2], (LogIndex(8), &of(&[1, 2])));
-        assert_eq!((shown.0)(), Incarnation { data_dir: 6, belongs_to: vec![(G[1], LogIndex(7))] });
-        (10..200).for_each(|group| drop(doorkeeper.follow(GroupId(group), (LogIndex(7), &joined))));
-        assert_eq!((shown.0)().belongs_to.len(), Incarnation::MAX_GROUPS);
-    }
-
-    #[test]
-    fn who_cannot_be_judged_is_not_taken_for_another() {
-        let mut bench = Bench::new();
-        let (doorkeeper, check) = bench.start(&[]);
-        doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2])));
-        // The node stops.
-        bench.storage = None;
-        assert!(matches!((check.0)(NodeId(2), &own(5)), Err(Unwelcome::CannotTell(_))));
-    }
-
-    #[test]
-    fn a_group_that_is_deleted_knows_nobody_any_more() {
-        let mut bench = Bench::new();
-        let (doorkeeper, check) = bench.start(&[(G[1], &[1, 3]), (G[2], &[1, 2])]);
-        assert!((check.0)(NodeId(2), &own(5)).is_ok());
-        doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 3])));
-        assert!((check.0)(NodeId(2), &own(6)).is_err(), "it belongs to the group that is not open");
-        doorkeeper.delete(G[2]);
-        assert!((check.0)(NodeId(2), &own(6)).is_ok());
-    }
-
-    #[test]
-    fn who_came_in_before_a_group_was_open_is_judged_when_it_is() {
-        let mut bench = Bench::new();
-        let (doorkeeper, check) = bench.start(&[]);
-        let joined = |identity| of(&[1, 2]).with_identity(NodeId(2), identity);
-        assert!(doorkeeper.follow(G[1], (LogIndex(1), &joined(5))).is_empty());
-        assert!((check.0)(NodeId(2), &own(5)).is_ok());
-        assert!(doorkeeper.follow(G[2], (LogIndex(1), &joined(5))).is_empty());
-        assert!(doorkeeper.follow(G[3], (LogIndex(1), &of(&[1, 2]))).is_empty(), "the first that is seen");
-        // Group 3 has recorded data directory 5 for its founder 2.
-        doorkeeper.leave(G[1]);
-        doorkeeper.leave(G[2]);
-        assert!((check.0)(NodeId(2), &own(7)).is_err());
-        assert_eq!(
-            doorkeeper.follow(G[1], (LogIndex(1), &joined(7))),
-            [NodeId(2)],
-            "it is not the one that is meant there"
-        );
-        assert!(!doorkeeper.may_ask(G[1], NodeId(2)), "it may still be connected");
-        assert_eq!(doorkeeper.met(NodeId(2)), None, "its identity would be written into the log as the founder's");
-        assert!((check.0)(NodeId(2), &own(5)).is_err() && (check.0)(NodeId(2), &own(7)).is_err(), "nobody is both");
-    }
-}
+#[path = "doorkeeper_tests.rs"]
+mod tests;

@@ -7,7 +7,7 @@ use raft_node::Consistency;
 use raft_node::client::protocol::NodeStatus;
 
 use super::cluster::Cluster;
-use super::members::{add_learner_when_up, add_when_up, member};
+use super::members::{add_learner_when_up, add_when_up, catches_up, member};
 
 /// Waits until a node's status contains `part` in its reason for not being ready.
 pub(crate) async fn says(cluster: &Cluster, id: NodeId, part: &str) -> NodeStatus {
@@ -81,6 +81,38 @@ async fn two_forget(kept: NodeId, settings: &str) {
         says(&cluster, *id, "with another data directory").await;
         assert_eq!(client.status(*id).await.expect("it answers").term, 0);
     }
+}
+
+/// Two founders have lost their disks while the third was down, and have begun a new cluster. Its log may have the same
+/// terms as the old one, and is longer: the third would take its entries for the sequel of its own.
+#[tokio::test]
+async fn a_cluster_that_began_anew_does_not_take_over_the_founder_that_remembers() {
+    let (mut cluster, kept) = (Cluster::start(3).await, NodeId(1));
+    cluster.client().put(b"k", b"old").await.expect("written");
+    catches_up(&cluster.client(), kept).await;
+    for id in cluster.ids() {
+        cluster.kill(id);
+    }
+    for id in [2, 3].map(NodeId) {
+        cluster.wipe(id);
+        cluster.spawn(id);
+    }
+    cluster.leader().await;
+    let client = cluster.client();
+    for _ in 0..20 {
+        client.put(b"k", b"new").await.expect("written");
+    }
+    member(&cluster, &["update", "1", "--name", "absent"]).await.expect("the membership is newer than the old one");
+    cluster.restart(kept).await;
+    let start = Instant::now();
+    for id in [2, 3].map(NodeId) {
+        while !client.status(id).await.expect("it answers").refusals.contains_key(&kept) {
+            assert!(start.elapsed() < Duration::from_secs(30), "{id} is admitted: {:?}", client.status(kept).await);
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+    let status = client.status(kept).await.expect("it answers");
+    assert!(status.leader.is_none() && status.last_index < 20, "{status:?}");
 }
 
 #[tokio::test]
