@@ -132,7 +132,9 @@ impl Group {
                 // The caller may be gone.
                 let _ = placed.send(self.driver.start(now, command, responder).map_err(RequestError::from));
             }
-            Request::Read(reads) if self.own.applier.waiting_reads() >= MAX_WAITING_READS => {
+            Request::Read(reads)
+                if self.own.applier.waiting_reads() + self.driver.unapplied_reads() >= MAX_WAITING_READS =>
+            {
                 let retry_after = READS_AGAIN_AFTER;
                 reads.into_iter().for_each(|read| read.responder.fail(RequestError::Busy { retry_after }));
             }

@@ -19,6 +19,7 @@ use raft_core::GroupId;
 
 use crate::applier::{Applier, Failed, Job, QUERIES_WITHIN, Spent, is_small};
 use crate::farewell::Farewell;
+use crate::handle::ReadRequest;
 use crate::reply::RequestError;
 use crate::snapshot::call_off::CallOff;
 use crate::snapshot::manager::Task;
@@ -214,7 +215,14 @@ trait Served: Send + Sync {
 impl<S: StateMachine> Served for Place<S> {
     fn job(&self, job: Job) -> Option<Job> {
         let reads = reads_in(&job);
-        let rest = guard(&mut self.lock(), |applier| applier.work(job)).flatten();
+        let rest = match (self.lock(), job) {
+            (applier, Job::Query(reads)) if applier.is_over() => {
+                drop(applier);
+                refuse(reads);
+                None
+            }
+            (mut applier, job) => guard(&mut applier, |applier| applier.work(job)).flatten(),
+        };
         self.reads.fetch_sub(reads - rest.as_ref().map_or(0, reads_in), Ordering::Relaxed);
         if rest.is_none() {
             self.pending.fetch_sub(1, Ordering::AcqRel);
@@ -246,6 +254,12 @@ impl<S> Place<S> {
     /// Ignores poisoning: a machine that panicked is marked as failed, and its state is not used again.
     fn lock(&self) -> MutexGuard<'_, Applier<S>> {
         self.applier.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn refuse(reads: Vec<ReadRequest>) {
+    for read in reads {
+        read.responder.fail(RequestError::ShuttingDown);
     }
 }
 
@@ -371,7 +385,7 @@ impl Worker {
         for job in self.take_queries(whom) {
             let rest = if begin.elapsed() < QUERIES_WITHIN { whom.job(job) } else { Some(job) };
             if let Some(Job::Query(reads)) = rest {
-                reads.into_iter().for_each(|read| read.responder.fail(RequestError::ShuttingDown));
+                refuse(reads);
             }
         }
         whom.answer();

@@ -187,6 +187,29 @@ fn whoever_asks_as_a_group_ends_is_answered() {
     threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
 }
 
+/// A read has no outcome that could be unknown.
+#[test]
+fn reads_behind_the_end_of_a_machine_are_told_that_it_stops() {
+    struct Errors(Sender<bool>);
+    impl ReplySink for Errors {
+        fn reply(&self, _: u64, outcome: Outcome<'_>) {
+            self.0.send(matches!(outcome, Outcome::Failed(RequestError::ShuttingDown))).expect("the test listens");
+        }
+
+        fn flush(&self) {}
+    }
+    let (inbox, _news) = Inbox::new();
+    let mut applier = Applier::new(Start::bare(Gated(Arc::default()), &inbox));
+    let Failed = applier.fail("as asked".into());
+    let (pool, threads) = Pool::spawn(1).expect("a thread");
+    let mut submitter = pool.admit(GroupId::FIRST, applier);
+    let (sink, is_told) = channel();
+    submitter.submit(Job::Query(vec![read(&Arc::new(Errors(sink)), 0)]), &mut Spent::among(10));
+    assert_eq!(is_told.recv_timeout(Duration::from_secs(10)), Ok(true));
+    drop((submitter, pool));
+    threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
+}
+
 /// Otherwise a batch of reads that are not in memory would delay heartbeats: the loop hands the rest to the thread.
 #[test]
 fn queries_that_are_slow_against_expectation_do_not_hold_up_the_loop() {

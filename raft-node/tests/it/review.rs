@@ -209,6 +209,10 @@ impl ReplySink for Counter {
 
 /// A node without peers, and its data directory.
 async fn alone(machine: impl StateMachine) -> (Raft, tempfile::TempDir) {
+    alone_with(machine, |_| {}).await
+}
+
+async fn alone_with(machine: impl StateMachine, tune: fn(&mut raft_core::Config)) -> (Raft, tempfile::TempDir) {
     let day = Duration::from_hours(24);
     let ca = pki::CertificateAuthority::generate(day).expect("an authority");
     let own = ca.issue_node("demo", NodeId(1), day).expect("a certificate");
@@ -219,10 +223,63 @@ async fn alone(machine: impl StateMachine) -> (Raft, tempfile::TempDir) {
         .data_dir(dir.path())
         .listen("127.0.0.1:0".parse().expect("an address"))
         .tls(tls)
+        .tune(tune)
         .start()
         .await
         .expect("started");
     (raft, dir)
+}
+
+/// Applies nothing while its gate is locked.
+struct Gated(Arc<tokio::sync::Mutex<()>>, Nothing);
+
+impl StateMachine for Gated {
+    type Error = std::convert::Infallible;
+
+    fn applied(&self) -> LogIndex {
+        self.1.applied()
+    }
+
+    fn apply(&mut self, entries: &Entries, replies: &mut Replies) -> Result<(), Self::Error> {
+        drop(self.0.blocking_lock());
+        self.1.apply(entries, replies)
+    }
+
+    fn query(&mut self, _query: &[u8], _answer: &mut BytesMut) -> Result<(), Self::Error> {
+        Ok(())
+    }
+}
+
+/// These reads wait for entries that the state machine has not even been handed. They piled up without limit.
+#[tokio::test]
+async fn reads_are_refused_when_too_many_wait_for_a_machine_that_is_far_behind() {
+    let gate = Arc::new(tokio::sync::Mutex::new(()));
+    let (raft, _dir) =
+        alone_with(Gated(gate.clone(), Nothing::default()), |config| config.max_unapplied_bytes = 1).await;
+    raft.leader().wait_for(Option::is_some).await.expect("it runs");
+    raft.read("", Consistency::Linearizable).await.expect("the no-op is applied");
+    let (closed, answered) = (gate.lock().await, Arc::new(Counter::default()));
+    let responder = || Responder::new(answered.clone(), 0);
+    raft.propose_batch((0..2).map(|_| Proposal { command: "x".into(), responder: responder() }).collect());
+    while raft.status().await.expect("it runs").commit_index < LogIndex(3) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let read = |_| ReadRequest { query: Bytes::new(), consistency: Consistency::Linearizable, responder: responder() };
+    raft.read_batch((0..1 << 17).map(read).collect());
+    // Each is answered in a later turn than the one before: by then the reads are confirmed.
+    for _ in 0..3 {
+        raft.status().await.expect("it runs");
+    }
+    let refused = tokio::time::timeout(PATIENCE, raft.read("", Consistency::Linearizable)).await;
+    drop(closed);
+    assert!(matches!(refused, Ok(Err(RequestError::Busy { .. }))), "{refused:?}");
+    let served = async {
+        while answered.0.load(Ordering::Relaxed) < (1 << 17) + 2 {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        raft.read("", Consistency::Linearizable).await
+    };
+    assert!(matches!(tokio::time::timeout(PATIENCE * 3, served).await, Ok(Ok(_))));
 }
 
 #[tokio::test]
