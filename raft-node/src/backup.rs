@@ -1,12 +1,16 @@
 //! Backups: copies of a node's newest snapshot, and new clusters that start from one.
 
-use std::io;
+use std::fs::{File, TryLockError};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use raft_core::{GroupId, LogId, LogIndex, SnapshotMeta};
 use raft_storage::{Engine, Identity, RecoveredLog, Storage, Store};
 
+use crate::background::{Breather, PIECE};
 use crate::builder::{Builder, StartError};
+use crate::disk::Reserve;
 use crate::pace::Pace;
 use crate::snapshot::directory::sync_dir;
 use crate::snapshot::file::{self, FileReader};
@@ -35,30 +39,78 @@ pub struct Backup {
 /// node. [`Builder::restore`] starts a cluster from it.
 ///
 /// # Errors
-/// [`SnapshotFileError`], for example if `to` exists already or the disk is full. No partial copy is left.
+/// [`SnapshotFileError`], for example if `to` exists already or the disk is full. On the node's own disk, a backup leaves
+/// as much space for the log as a received snapshot does. No partial copy is left, unless the process is killed: that
+/// leaves `<to>.part`, which the next backup to the same file replaces.
 pub fn back_up(data_dir: &Path, to: &Path) -> Result<Option<Backup>, SnapshotFileError> {
     let dir = open::folder(data_dir, GroupId::FIRST);
     let mut tries = 0;
     loop {
         let Some(newest) = newest(&dir)? else { return Ok(None) };
         tries += 1;
-        // The node may remove the file at any moment. A second hard link keeps its contents.
-        let kept = dir.join(format!("new-{:016x}", rand::random::<u64>()));
-        let has_name = std::fs::hard_link(&newest, &kept).is_ok();
-        let copied = file::copy(if has_name { &kept } else { &newest }, to);
-        if has_name {
-            remove(&kept);
-        }
-        match copied {
-            Ok((header, bytes)) => {
-                let folder = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-                sync_dir(folder).map_err(|source| SnapshotFileError::Io { path: folder.to_owned(), source })?;
-                return Ok(Some(Backup { last: header.meta.last, bytes }));
-            }
+        match copy(&newest, to) {
+            Ok(backup) => return Ok(Some(backup)),
             Err(error) if newest.exists() || tries == TRIES => return Err(error),
             Err(_) => {}
         }
     }
+}
+
+/// Copies a snapshot into `<to>.part`, checks that, and renames it. What an interrupted copy has left there is replaced.
+fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
+    let io = |path: &Path| {
+        let path = path.to_owned();
+        move |source| SnapshotFileError::Io { path, source }
+    };
+    let source = File::open(from).map_err(io(from))?;
+    // The node may remove the file at any moment. It does not truncate one that is locked.
+    check_lock(source.try_lock_shared(), "the node is removing it").map_err(io(from))?;
+    let part = to.with_added_extension("part");
+    let target = File::options().write(true).create(true).truncate(false).open(&part).map_err(io(&part))?;
+    check_lock(target.try_lock(), "another backup is being written to it").map_err(io(&part))?;
+    let folder = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let write = || {
+        // Only with the lock: whoever had it before may have just finished.
+        check_unused(to).map_err(io(to))?;
+        fill(&source, &target, folder).map_err(io(&part))?;
+        let (header, bytes) = file::check(&part)?;
+        check_unused(to).and_then(|()| std::fs::rename(&part, to)).map_err(io(to))?;
+        Ok(Backup { last: header.meta.last, bytes })
+    };
+    let backup = write().inspect_err(|_| remove(&part))?;
+    sync_dir(folder).map_err(io(folder))?;
+    Ok(backup)
+}
+
+/// Fails if somebody else has the lock, but not on a file system that has no locks.
+fn check_lock(locked: Result<(), TryLockError>, otherwise: &str) -> io::Result<()> {
+    match locked {
+        Err(TryLockError::WouldBlock) => Err(io::Error::new(io::ErrorKind::ResourceBusy, otherwise)),
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(()),
+    }
+}
+
+fn check_unused(name: &Path) -> io::Result<()> {
+    if name.symlink_metadata().is_ok() { Err(rustix::io::Errno::EXIST.into()) } else { Ok(()) }
+}
+
+/// Makes `target`, which is in `folder`, a durable copy of `source`.
+///
+/// A node that uses this disk may be running: its writes must not be delayed, and its log must not run out of space.
+fn fill(mut source: &File, mut target: &File, folder: &Path) -> io::Result<()> {
+    target.set_len(0)?;
+    let is_shared = source.metadata()?.dev() == target.metadata()?.dev();
+    let reserve = is_shared.then(|| Reserve::full(folder)).transpose()?;
+    let (mut breather, mut piece) = (Breather::blind(Pace::new()), vec![0; PIECE]);
+    let mut left = source.metadata()?.len();
+    while left > 0 {
+        reserve.map_or(Ok(()), |reserve| reserve.check(folder, left))?;
+        let piece = &mut piece[..left.min(PIECE as u64) as usize];
+        source.read_exact(piece)?;
+        breather.work(piece.len(), || target.write_all(piece).and_then(|()| target.sync_data()))?;
+        left -= piece.len() as u64;
+    }
+    target.sync_all()
 }
 
 /// The newest complete snapshot in a directory. File names sort by log index.
@@ -125,7 +177,7 @@ impl<M: StateMachine> Builder<M> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
+    use std::fs;
 
     use raft_core::{Membership, NodeId, Term};
 
@@ -133,15 +185,57 @@ mod tests {
     use crate::Raft;
     use crate::survivor::tests::Applied;
 
+    /// Makes a snapshot of `state` in a data directory, and returns its path.
+    fn snapshot(data_dir: &Path, state: &[u8]) -> PathBuf {
+        let snapshots = open::open_directory(Some(data_dir), GroupId::FIRST, Pace::new()).unwrap().unwrap();
+        let membership = Membership::of_voters([NodeId(1)]);
+        let meta = SnapshotMeta { last: LogId::new(Term(1), LogIndex(7)), membership };
+        snapshots.make(meta, |file| file.write_all(state)).unwrap().path
+    }
+
+    /// What can be seen while a backup is made is what a kill would leave.
+    #[test]
+    fn a_backup_has_its_name_only_when_it_is_whole_and_pins_no_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, file, part] = ["from", "backup", "backup.part"].map(|name| dir.path().join(name));
+        let snapshot = snapshot(&from, &vec![7; 4 << 20]);
+        let size = fs::metadata(&snapshot).unwrap().len();
+        fs::write(&part, vec![1; 5 << 20]).unwrap();
+        std::thread::scope(|scope| {
+            let copying = scope.spawn(|| back_up(&from, &file));
+            while !copying.is_finished() {
+                assert_eq!(fs::metadata(&file).map_or(size, |file| file.len()), size);
+                assert_eq!(fs::read_dir(snapshot.parent().unwrap()).unwrap().count(), 1);
+                std::thread::yield_now();
+            }
+            assert_eq!(copying.join().unwrap().unwrap().unwrap().bytes, size);
+        });
+        assert!(!part.exists(), "what an earlier attempt has left is replaced");
+        assert!(back_up(&from, &file).is_err() && !part.exists());
+        assert!(fs::read(file).unwrap() == fs::read(snapshot).unwrap());
+    }
+
+    /// A node whose log finds no space stops.
+    #[test]
+    fn a_backup_on_the_disk_of_the_node_leaves_room_for_its_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, file] = ["from", "backup"].map(|name| dir.path().join(name));
+        let snapshot = File::options().write(true).open(snapshot(&from, b"state")).unwrap();
+        // Sparse, and larger than the disk has room for, whatever other tests free meanwhile.
+        snapshot.set_len(1 << 43).unwrap();
+        let refused = back_up(&from, &file).unwrap_err();
+        assert!(
+            matches!(&refused, SnapshotFileError::Io { source, .. } if source.to_string().contains("kept for the log"))
+        );
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
     /// An unused data directory was left with the log of this node in it.
     #[test]
     fn a_machine_that_is_not_empty_is_refused_before_a_log_is_made() {
         let dir = tempfile::tempdir().unwrap();
         let [from, to, file] = ["from", "to", "backup"].map(|name| dir.path().join(name));
-        let snapshots = open::open_directory(Some(&from), GroupId::FIRST, Pace::new()).unwrap().unwrap();
-        let membership = Membership::of_voters([NodeId(1)]);
-        let meta = SnapshotMeta { last: LogId::new(Term(1), LogIndex(7)), membership };
-        snapshots.make(meta, |file| file.write_all(b"state")).unwrap();
+        snapshot(&from, b"state");
         assert!(back_up(&from, &file).unwrap().is_some());
         let refused = Raft::builder(Applied(4)).identity(NodeId(1), "test").data_dir(&to).restore(&file).unwrap_err();
         assert!(matches!(refused, StartError::NotEmpty(_)), "{refused}");

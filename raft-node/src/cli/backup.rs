@@ -4,18 +4,22 @@ use anyhow::{Context as _, Result, bail};
 use raft_node::Backup;
 use serde_json::json;
 
-use super::{BackupArgs, Done, offline, output, serve};
+use super::{BackupArgs, Done, RestoreArgs, offline, output, serve};
 
 pub(super) fn back_up(args: &BackupArgs) -> Result<Done> {
     let config = offline::config(&args.node)?;
     let Some(backup) = raft_node::back_up(&config.data_dir, &args.file)? else {
-        bail!("node {id} has no snapshot yet: `raft-node snapshot --node {id}` makes one", id = config.id);
+        bail!(
+            "node {id} has no snapshot: `raft-node snapshot --node {id}` makes one, which stays until the log is compacted beyond it",
+            id = config.id
+        );
     };
     told(args, &backup, "a node with an empty data directory can begin a cluster with it: `raft-node restore`")
 }
 
-pub(super) fn restore(args: &BackupArgs) -> Result<Done> {
-    let config = offline::config(&args.node)?;
+pub(super) fn restore(RestoreArgs { backup: args, engine }: &RestoreArgs) -> Result<Done> {
+    let mut config = offline::config(&args.node)?;
+    config.engine = engine.map(Into::into).or(config.engine);
     let id = config.id;
     serve::create_durably(&config.data_dir).context("cannot create the data directory")?;
     let backup = offline::node(config)?.restore(&args.file).map_err(|error| offline::explain(id, error))?;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
-use raft_core::NodeId;
+use raft_core::{NodeId, Term};
 use raft_node::MemberInfo;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
 use raft_node::client::{Client, ClientConfig, Complaints, Error, Missing};
@@ -194,9 +194,9 @@ async fn list(args: &ClientArgs, client: &Client) -> Result<Done> {
 
 /// Why a node cannot be added, if there is a reason that the leader would not find.
 ///
-/// `known` is the member with its id, `found` the status of the node that answers at its address, and `leader` the
-/// cluster's leader.
-fn obstacle(id: NodeId, known: Option<&Member>, found: Option<&NodeStatus>, leader: Option<NodeId>) -> Option<String> {
+/// `known` is the member with its id, `found` the status of the node that answers at its address, and `newest` that
+/// of the cluster.
+fn obstacle(id: NodeId, known: Option<&Member>, found: Option<&NodeStatus>, newest: &NodeStatus) -> Option<String> {
     if let (Some(member), Some(found)) = (known, found)
         && found.identity != member.identity
     {
@@ -207,12 +207,20 @@ fn obstacle(id: NodeId, known: Option<&Member>, found: Option<&NodeStatus>, lead
         ));
     }
     // A node that has lost its disk has no leader: the others refuse it.
-    let is_led = found.is_some_and(|found| found.leader.is_some() && found.leader == leader);
+    let is_led = found.is_some_and(|found| found.leader.is_some() && found.leader == newest.leader);
     if let Some(member) = known.filter(|member| member.role != "learner" && !is_led) {
         return Some(format!(
             "node {id} is a member already: {}. If its disk was lost, remove it first: `raft-node member remove {id}`, \
              and start it with an empty directory and --join",
             member.role
+        ));
+    }
+    // It may have committed entries where the survivor has others. As a voter it would never acknowledge anything.
+    if found.is_some_and(|found| found.last_index > 0 && Term(found.term).recoveries() < Term(newest.term).recoveries())
+        && known.is_none()
+    {
+        return Some(format!(
+            "node {id} has a log from before the cluster was recovered: start it again with an empty directory and --join"
         ));
     }
     // It has founded a cluster of its own, whose log is no part of ours; or it has belonged to this one, and lost its
@@ -239,7 +247,7 @@ impl Operator<'_> {
         let there = Client::new(ClientConfig { nodes, ..commands::client_config(self.args)? })?;
         let answer = there.status(id).await;
         there.close().await;
-        if let Some(why) = obstacle(id, known, answer.as_ref().ok(), newest.leader) {
+        if let Some(why) = obstacle(id, known, answer.as_ref().ok(), &newest) {
             bail!(why);
         }
         let name = args.name.clone().or_else(|| known.map(|member| member.name.clone())).unwrap_or_default();
@@ -529,64 +537,5 @@ fn named(ids: &[u64]) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use raft_node::client::protocol::SnapshotTransfer;
-
-    use super::*;
-
-    #[test]
-    fn a_node_that_gets_further_is_waited_for() {
-        let transfer = |peer, bytes| SnapshotTransfer { peer: NodeId(peer), outgoing: true, bytes, total: 100 };
-        let leader = |matched, snapshots| NodeStatus {
-            node: NodeId(1),
-            applied_index: 99,
-            followers: [(NodeId(4), matched)].into(),
-            snapshots,
-            ..NodeStatus::default()
-        };
-        let mut got = Got::default();
-        let mut grows = |status: &NodeStatus| got.grows(&Got::of(NodeId(4), [status].into_iter()));
-        assert!(!grows(&leader(0, vec![transfer(5, 70)])), "that is another's");
-        for (bytes, is_more) in [(10, true), (10, false), (90, true), (0, false), (90, false)] {
-            assert_eq!(grows(&leader(0, vec![transfer(4, bytes)])), is_more, "{bytes}");
-        }
-        assert!(grows(&leader(7, vec![])) && !grows(&leader(7, vec![])));
-        assert!(grows(&NodeStatus { node: NodeId(4), applied_index: 8, ..NodeStatus::default() }));
-    }
-
-    #[test]
-    fn who_is_added_must_be_the_one_that_is_meant() {
-        let member =
-            |role: &str, identity| Member { role: role.into(), identity, address: "a:1".into(), name: String::new() };
-        let node = |identity, term| NodeStatus { identity, term, ..NodeStatus::default() };
-        let obstacle = |known: Option<Member>, found: Option<NodeStatus>| {
-            super::obstacle(NodeId(4), known.as_ref(), found.as_ref(), Some(NodeId(1))).unwrap_or_default()
-        };
-        assert_eq!(obstacle(None, Some(node(7, 0))), "");
-        assert_eq!(obstacle(Some(member("learner", 7)), Some(node(7, 3))), "", "it goes on where it was");
-        assert_eq!(obstacle(Some(member("learner", 7)), None), "", "the leader knows more");
-        for role in ["learner", "voter"] {
-            let other = obstacle(Some(member(role, 7)), Some(node(9, 0)));
-            assert!(other.contains("another data directory"), "{other}");
-            assert!(other.ends_with("remove that first: `raft-node member remove 4`"), "{other}");
-        }
-        let voter = obstacle(Some(member("voter", 0)), Some(node(0, 0)));
-        assert!(
-            voter.contains("is a member already: voter") && voter.contains("`raft-node member remove 4`"),
-            "{voter}"
-        );
-        let led = |id| NodeStatus { leader: Some(NodeId(id)), ..node(0, 3) };
-        assert_eq!(obstacle(Some(member("voter", 0)), Some(led(1))), "", "it is as it should be");
-        assert_ne!(obstacle(Some(member("voter", 0)), Some(led(4))), "", "it leads a cluster of its own");
-        let founder = NodeStatus { members: [(NodeId(4), member("voter", 0))].into(), ..NodeStatus::default() };
-        assert!(obstacle(None, Some(founder.clone())).contains("--join"));
-        let leads = NodeStatus { term: 3, leader: Some(NodeId(4)), ..founder };
-        assert!(obstacle(None, Some(leads)).contains("--join"), "it has elected itself meanwhile");
-        let removed = NodeStatus { members: [(NodeId(1), member("voter", 0))].into(), ..node(0, 3) };
-        assert_eq!(
-            obstacle(None, Some(removed)),
-            "",
-            "it has learned that it was removed, and has nothing but our log"
-        );
-    }
-}
+#[path = "member_tests.rs"]
+mod tests;

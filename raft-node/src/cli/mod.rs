@@ -90,7 +90,7 @@ enum Command {
     /// `raft-node snapshot` makes a new one before.
     Backup(BackupArgs),
     /// Begin a cluster with the state in a backup: this node, whose data directory must be empty, becomes its only voter
-    Restore(BackupArgs),
+    Restore(RestoreArgs),
 }
 
 /// Flags override the file.
@@ -150,6 +150,15 @@ struct BackupArgs {
     /// File of the backup
     #[arg(value_name = "BACKUP")]
     file: PathBuf,
+}
+
+#[derive(Debug, Args)]
+struct RestoreArgs {
+    #[command(flatten)]
+    backup: BackupArgs,
+    /// Storage engine of the log, instead of `storage.engine`
+    #[arg(long, env = "RAFT_NODE_ENGINE")]
+    engine: Option<EngineName>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -413,7 +422,7 @@ impl Command {
             Command::Serve(_) | Command::Cert(_) => false,
             Command::Recover(RecoverArgs { node, .. })
             | Command::Backup(BackupArgs { node, .. })
-            | Command::Restore(BackupArgs { node, .. }) => node.json,
+            | Command::Restore(RestoreArgs { backup: BackupArgs { node, .. }, .. }) => node.json,
             Command::Put(PutArgs { client, .. })
             | Command::Get(GetArgs { client, .. })
             | Command::Delete(DeleteArgs { client, .. })

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use raft_net::CertifiedName;
 use serde::Deserialize;
 
+use super::{ConfigError, Source};
 use crate::client::protocol::{Request, Response};
 
 /// Rights of clients, by the names in their certificates. All may read, and ask for a node's status.
@@ -17,6 +19,17 @@ pub struct Access {
 }
 
 impl Access {
+    /// Refuses names that no certificate can have: the reader that is meant by one would be allowed to write.
+    pub(super) fn validate(&self, source: &Source<'_>, cluster: &str) -> Result<(), ConfigError> {
+        let administrators = self.administrators.iter().flatten().map(|name| ("access.administrators", name));
+        for (key, name) in administrators.chain(self.readers.iter().map(|name| ("access.readers", name))) {
+            if let Err(error) = CertifiedName::client(cluster, name).dns_name() {
+                return Err(source.invalid(key, format!("has a name that no client can have: {error}")));
+            }
+        }
+        Ok(())
+    }
+
     /// Checks whether `client` may make this request.
     ///
     /// # Errors

@@ -294,6 +294,7 @@ impl NodeConfig {
         if let Err(error) = raft_net::CertifiedName::node(node.cluster.as_str(), id).dns_name() {
             return Err(source.invalid("node.cluster", format!("cannot be used: {error}")));
         }
+        access.validate(source, &node.cluster)?;
         let listen = match overrides.listen {
             Some(listen) => listen,
             None => node.listen.parse().map_err(|_| {

@@ -47,6 +47,19 @@ fn a_stalled_disk_is_waited_for_as_long_as_the_election_timeout_says_unless_the_
     assert!(with("max_write_stall_ms = 0").is_err());
 }
 
+/// No certificate can have such a name, so the client that is meant would be allowed to write.
+#[test]
+fn a_name_that_no_client_can_have_is_refused() {
+    for key in ["readers", "administrators"] {
+        let with = |name: &str| parse(&format!("{GOOD}[access]\n{key} = ['{name}']"));
+        assert!(with("dashboard").is_ok());
+        for name in ["Dashboard", "dashboard.client.demo.raft.internal", ""] {
+            let error = with(name).unwrap_err();
+            assert!(error.contains(&format!("`access.{key}`")), "{error}");
+        }
+    }
+}
+
 #[test]
 fn who_lets_more_be_on_its_way_gets_windows_for_it() {
     let window = |more: &str| parse(&format!("{GOOD}[raft]\n{more}")).unwrap().net_limits().stream_receive_window;

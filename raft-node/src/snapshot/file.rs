@@ -18,11 +18,9 @@ use std::time::{Duration, Instant};
 use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 
 use super::call_off::{CallOff, Watched};
-use super::removal::remove;
 use super::source::Growth;
 use crate::background::{BIT, Breather, PIECE, offer};
 use crate::disk::Reserve;
-use crate::pace::Pace;
 
 const MAGIC: &[u8; 8] = b"raftsnap";
 const FORMAT: u32 = 1;
@@ -93,30 +91,6 @@ pub(crate) fn check(path: &Path) -> Result<(FileHeader, u64), SnapshotFileError>
     let header = FileReader::check(path)?;
     let size = std::fs::metadata(path).map_err(|source| SnapshotFileError::Io { path: path.to_owned(), source })?.len();
     Ok((header, size))
-}
-
-/// Copies a snapshot into a new file and checks the copy. Returns its header and size. The content is durable then, but
-/// not the name of the file. After an error there is no new file.
-pub(crate) fn copy(from: &Path, to: &Path) -> Result<(FileHeader, u64), SnapshotFileError> {
-    let io = |path: &Path| {
-        let path = path.to_owned();
-        move |source| SnapshotFileError::Io { path, source }
-    };
-    let mut source = File::open(from).map_err(io(from))?;
-    let mut target = File::options().write(true).create_new(true).open(to).map_err(io(to))?;
-    // A node that uses this disk may be running: its writes must not be delayed.
-    let mut breather = Breather::blind(Pace::new());
-    let mut write = || -> io::Result<()> {
-        let mut piece = vec![0; PIECE];
-        loop {
-            let length = source.read(&mut piece)?;
-            if length == 0 {
-                return target.sync_all();
-            }
-            breather.work(length, || target.write_all(&piece[..length]).and_then(|()| target.sync_data()))?;
-        }
-    };
-    write().map_err(io(to)).and_then(|()| check(to)).inspect_err(|_| remove(to))
 }
 
 /// Writes a file, chunk by chunk.

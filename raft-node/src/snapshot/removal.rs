@@ -1,6 +1,6 @@
 //! Removing snapshot files, some of which have gigabytes.
 
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -89,8 +89,8 @@ impl Removers {
 /// (Measured: up to 0.26 s for a gigabyte.)
 fn shrink(path: &Path, is_urgent: &AtomicBool) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
-    if file.metadata()?.nlink() > 1 {
-        // A backup has a hard link to the file, and needs the content.
+    if file.metadata()?.nlink() > 1 || matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
+        // The file has another name, or a backup is copying it.
         return Ok(());
     }
     let mut size = file.metadata()?.len();
@@ -142,6 +142,13 @@ mod tests {
             std::thread::sleep(PAUSE);
         }
         assert_eq!(fs::metadata(other).unwrap().len(), size, "it has another name");
+        let copied = File::create(&path).unwrap();
+        copied.set_len(size).and_then(|()| copied.lock_shared()).unwrap();
+        removers.later(vec![Aside { path: path.clone(), is_free: true }]);
+        while path.exists() {
+            std::thread::sleep(PAUSE);
+        }
+        assert_eq!(copied.metadata().unwrap().len(), size, "a backup copies it");
         let path = tmp.path().join("enormous");
         // At the usual pace this would take hours.
         File::create(&path).unwrap().set_len(1 << 42).unwrap();

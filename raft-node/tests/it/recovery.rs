@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use raft_core::NodeId;
 use raft_node::Consistency;
+use raft_storage::Engine;
 use serde_json::Value;
 
 use super::cluster::{Cluster, program};
-use super::members::{add_when_up, catches_up};
+use super::members::{add_when_up, catches_up, member};
 use super::refusals::says;
 
 /// Settings with which the beginning of the log is soon compacted.
@@ -93,6 +94,39 @@ async fn one_is_left(kept: u64) {
     assert_eq!(&found.value[..], b"3");
 }
 
+/// Its log has parted from the survivor's in entries that it knows to be committed, so it could never acknowledge
+/// anything. As one of two voters it would stop the cluster.
+#[tokio::test]
+async fn a_node_that_had_joined_before_a_recovery_is_not_added_with_its_old_log() {
+    let (kept, joined) = (NodeId(1), NodeId(4));
+    let mut cluster = Cluster::prepare_to_grow(3, 4, "");
+    for id in (1..=4).map(NodeId) {
+        cluster.spawn(id);
+    }
+    add_when_up(&cluster, joined).await;
+    catches_up(&cluster.client(), kept).await;
+    cluster.kill(kept);
+    cluster.client().put(b"k", b"is lost").await.expect("written");
+    catches_up(&cluster.client(), joined).await;
+    cluster.terminate(joined);
+    for id in [2, 3].map(NodeId) {
+        cluster.kill(id);
+    }
+    assert_eq!(recover(&cluster, kept, &["--force"]).0, 0);
+    cluster.restart(kept).await;
+    let client = cluster.client();
+    for _ in 0..10 {
+        client.put(b"k", b"1").await.expect("it goes on alone");
+    }
+    cluster.restart(joined).await;
+    let added = member(&cluster, &["add", "4", &cluster.address(joined).to_string(), "--wait", "3s"]).await;
+    client.put(b"k", b"2").await.expect("it goes on alone");
+    assert!(
+        added.as_ref().is_err_and(|why| format!("{why:?}").contains("before the cluster was recovered")),
+        "{added:?}"
+    );
+}
+
 /// Checks that the cluster has everything that was acknowledged before the disks were lost.
 async fn has_everything(cluster: &Cluster) {
     let client = cluster.client_with(|config| config.timeout = Duration::from_secs(30));
@@ -134,6 +168,21 @@ async fn a_backup_is_where_a_new_cluster_begins() {
     assert!(code == Some(1) && text.contains("exists"), "it is not overwritten: {code:?} {text}");
     let (code, text) = backup(&old, from, "restore");
     assert!(code == Some(1) && text.contains("has to be stopped first"), "{code:?} {text}");
+
+    for (name, engine) in [("journal", Engine::Journal), ("rocksdb", Engine::RocksDb)] {
+        let other = Cluster::prepare(1, "");
+        let (config, mut program) = (other.dir().join("without-engine.toml"), program());
+        let lines = fs::read_to_string(other.file(NodeId(1), "toml")).expect("read");
+        let lines: Vec<&str> = lines.lines().filter(|line| !line.starts_with("engine")).collect();
+        fs::write(&config, lines.join("\n")).expect("written");
+        program.env("RAFT_NODE_ENGINE", name).arg("restore").arg("--config").arg(config).arg(&file);
+        assert!(program.output().expect("it runs").status.success());
+        assert_eq!(
+            Engine::found_in(other.file(NodeId(1), "data").join("log")),
+            Some(engine),
+            "as `serve` would choose"
+        );
+    }
 
     let mut new = Cluster::prepare(3, OFTEN);
     let (code, text) = backup(&new, NodeId(1), "restore");
