@@ -64,10 +64,10 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
     };
     let source = File::open(from).map_err(io(from))?;
     // The node may remove the file at any moment. It does not truncate one that is locked.
-    check_lock(source.try_lock_shared(), "the node is removing it").map_err(io(from))?;
+    check_lock(&source.try_lock_shared(), "the node is removing it").map_err(io(from))?;
     let part = to.with_added_extension("part");
     let target = File::options().write(true).create(true).truncate(false).open(&part).map_err(io(&part))?;
-    check_lock(target.try_lock(), "another backup is being written to it").map_err(io(&part))?;
+    check_lock(&target.try_lock(), "another backup is being written to it").map_err(io(&part))?;
     let folder = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let write = || {
         // Only with the lock: whoever had it before may have just finished.
@@ -83,7 +83,7 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
 }
 
 /// Fails if somebody else has the lock, but not on a file system that has no locks.
-fn check_lock(locked: Result<(), TryLockError>, otherwise: &str) -> io::Result<()> {
+fn check_lock(locked: &Result<(), TryLockError>, otherwise: &str) -> io::Result<()> {
     match locked {
         Err(TryLockError::WouldBlock) => Err(io::Error::new(io::ErrorKind::ResourceBusy, otherwise)),
         Ok(()) | Err(TryLockError::Error(_)) => Ok(()),

@@ -119,7 +119,7 @@ async fn a_node_that_had_joined_before_a_recovery_is_not_added_with_its_old_log(
         client.put(b"k", b"1").await.expect("it goes on alone");
     }
     cluster.restart(joined).await;
-    let added = member(&cluster, &["add", "4", &cluster.address(joined).to_string(), "--wait", "3s"]).await;
+    let added = member(&cluster, &["add", "4", &cluster.address(joined), "--wait", "3s"]).await;
     client.put(b"k", b"2").await.expect("it goes on alone");
     assert!(
         added.as_ref().is_err_and(|why| format!("{why:?}").contains("before the cluster was recovered")),
