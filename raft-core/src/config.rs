@@ -49,7 +49,8 @@ pub struct Config {
     pub check_quorum: bool,
     /// A new leader appends an empty entry, so that entries of earlier terms are committed and reads can be served without
     /// waiting for a command (paper, section 8). Off, commands alone take indices: the first has index 1; and after an election reads wait, and changes of the
-    /// membership are refused, until somebody proposes a command.
+    /// membership are refused, until somebody proposes a command. (A [`Driver`](crate::driver::Driver) refuses such a read
+    /// as busy after two election timeouts.)
     pub no_op_on_election: bool,
     /// Largest command, in bytes.
     pub max_entry_bytes: usize,

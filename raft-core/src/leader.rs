@@ -330,7 +330,9 @@ impl Raft {
         let (last, now) = (self.log.last_index(), self.now);
         let ascending = |w: &[LogId]| w[0].term < w[1].term && w[0].index < w[1].index;
         let sane = reject.commit_index <= last && reject.runs.windows(2).all(ascending);
-        let found = self.log.matching(&reject.runs, reject.last_index, reject.commit_index);
+        let (matched, exact) = self.log.matching(&reject.runs, reject.last_index, reject.commit_index);
+        // Only an append that is accepted lets a follower commit what it has. If it may get no entries, a probe must do.
+        let exact = exact && !(self.last_to_send(from)..last).contains(&matched);
         let Some(progress) = self.progress_mut(from).filter(|progress| progress.epoch == reject.epoch) else { return };
         progress.answered(now);
         if !progress.is_current_rejection(reject.seq) {
@@ -340,7 +342,6 @@ impl Raft {
             // Resending at once could go on for ever; the next heartbeat's reply makes replication resume.
             return self.reject(from, Anomaly::AckBeyondLog);
         }
-        let (matched, exact) = found;
         progress.rejected(matched.min(last), exact);
     }
 

@@ -258,29 +258,31 @@ async fn serve(shared: &Arc<Shared>, link: &Arc<Link>, connection: Connection) -
 /// closes such a connection. If this node is its peer, it says `WrongDirection` and dials at once; if not, the refusal
 /// says so.
 pub(crate) async fn keep_knocking(shared: Arc<Shared>, link: Arc<Link>) {
-    let limits = &shared.limits;
-    for attempt in 0.. {
-        // Before the first knock, a running peer has time to dial. It may be in backoff, if this node refused it a
-        // moment ago because it was not a peer yet.
-        let max = limits.dial_backoff_max;
-        let wait = if attempt == 0 { max / 4 } else { (max + backoff(limits.dial_backoff_min, max, HOPELESS)) / 2 };
+    // Before the first knock, a running peer has time to dial. It may be in backoff, if this node refused it a moment ago
+    // because it was not a peer yet.
+    let mut wait = shared.limits.dial_backoff_max / 4;
+    loop {
         tokio::select! {
             biased;
             () = link.stopped() => return,
-            () = link.moved() => {}
-            () = tokio::time::sleep(wait) => {}
+            () = link.moved() => wait = Duration::ZERO,
+            () = knock_again_and_again(&shared, &link, wait) => {}
         }
+    }
+}
+
+/// Knocks after `wait`, and then with pauses, at one address after the other.
+async fn knock_again_and_again(shared: &Shared, link: &Link, mut wait: Duration) {
+    let (min, max) = (shared.limits.dial_backoff_min, shared.limits.dial_backoff_max);
+    for attempt in 0.. {
+        tokio::time::sleep(wait).await;
+        wait = (max + backoff(min, max, HOPELESS)) / 2;
         if link.connection().is_some() {
             continue;
         }
-        let answer = tokio::select! {
-            biased;
-            () = link.stopped() => return,
-            answer = knock(&shared, &link, attempt) => answer,
-        };
         // Not if the peer has connected meanwhile.
-        if let Some(refusal) = answer.filter(|_| link.connection().is_none()) {
-            shared.refused(&link, refusal).await;
+        if let Some(refusal) = knock(shared, link, attempt).await.filter(|_| link.connection().is_none()) {
+            shared.refused(link, refusal).await;
         }
     }
 }

@@ -2,7 +2,6 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use raft_core::{GroupId, LogId, LogIndex, SnapshotMeta};
@@ -39,8 +38,8 @@ pub struct Backup {
 /// node. [`Builder::restore`] starts a cluster from it.
 ///
 /// # Errors
-/// [`SnapshotFileError`], for example if `to` exists already or the disk is full. On the node's own disk, a backup leaves
-/// as much space for the log as a received snapshot does. No partial copy is left, unless the process is killed: that
+/// [`SnapshotFileError`], for example if `to` exists already or the disk is full. A backup leaves
+/// as much space for a log on that disk as a received snapshot does. No partial copy is left, unless the process is killed: that
 /// leaves `<to>.part`, which the next backup to the same file replaces.
 pub fn back_up(data_dir: &Path, to: &Path) -> Result<Option<Backup>, SnapshotFileError> {
     let dir = open::folder(data_dir, GroupId::FIRST);
@@ -66,8 +65,7 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
     // The node may remove the file at any moment. It does not truncate one that is locked.
     check_lock(&source.try_lock_shared(), "the node is removing it").map_err(io(from))?;
     let part = to.with_added_extension("part");
-    let target = File::options().write(true).create(true).truncate(false).open(&part).map_err(io(&part))?;
-    check_lock(&target.try_lock(), "another backup is being written to it").map_err(io(&part))?;
+    let target = create_locked(&part).map_err(io(&part))?;
     let folder = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let write = || {
         // Only with the lock: whoever had it before may have just finished.
@@ -80,6 +78,18 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
     let backup = write().inspect_err(|_| remove(&part))?;
     sync_dir(folder).map_err(io(folder))?;
     Ok(backup)
+}
+
+/// Creates a file and locks it. One of that name that is not locked is removed first, and not written to: it may be a
+/// link, or belong to somebody else.
+fn create_locked(path: &Path) -> io::Result<File> {
+    let lock = |file: &File| check_lock(&file.try_lock(), "another backup is being written to it");
+    if let Ok(left) = File::options().write(true).open(path) {
+        lock(&left)?;
+    }
+    remove(path);
+    let file = File::create_new(path)?;
+    lock(&file).map(|()| file)
 }
 
 /// Fails if somebody else has the lock, but not on a file system that has no locks.
@@ -97,14 +107,13 @@ fn check_unused(name: &Path) -> io::Result<()> {
 /// Makes `target`, which is in `folder`, a durable copy of `source`.
 ///
 /// A node that uses this disk may be running: its writes must not be delayed, and its log must not run out of space.
+/// Whether it does cannot be told: file systems may share their space.
 fn fill(mut source: &File, mut target: &File, folder: &Path) -> io::Result<()> {
-    target.set_len(0)?;
-    let is_shared = source.metadata()?.dev() == target.metadata()?.dev();
-    let reserve = is_shared.then(|| Reserve::full(folder)).transpose()?;
+    let reserve = Reserve::full(folder)?;
     let (mut breather, mut piece) = (Breather::blind(Pace::new()), vec![0; PIECE]);
     let mut left = source.metadata()?.len();
     while left > 0 {
-        reserve.map_or(Ok(()), |reserve| reserve.check(folder, left))?;
+        reserve.check(folder, left)?;
         let piece = &mut piece[..left.min(PIECE as u64) as usize];
         source.read_exact(piece)?;
         breather.work(piece.len(), || target.write_all(piece).and_then(|()| target.sync_data()))?;
@@ -200,7 +209,8 @@ mod tests {
         let [from, file, part] = ["from", "backup", "backup.part"].map(|name| dir.path().join(name));
         let snapshot = snapshot(&from, &vec![7; 4 << 20]);
         let size = fs::metadata(&snapshot).unwrap().len();
-        fs::write(&part, vec![1; 5 << 20]).unwrap();
+        let other = dir.path().join("other");
+        fs::write(&other, "stays").and_then(|()| std::os::unix::fs::symlink(&other, &part)).unwrap();
         std::thread::scope(|scope| {
             let copying = scope.spawn(|| back_up(&from, &file));
             while !copying.is_finished() {
@@ -211,6 +221,7 @@ mod tests {
             assert_eq!(copying.join().unwrap().unwrap().unwrap().bytes, size);
         });
         assert!(!part.exists(), "what an earlier attempt has left is replaced");
+        assert!(fs::read(other).unwrap() == b"stays");
         assert!(back_up(&from, &file).is_err() && !part.exists());
         assert!(fs::read(file).unwrap() == fs::read(snapshot).unwrap());
     }

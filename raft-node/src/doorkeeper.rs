@@ -53,7 +53,7 @@ struct State {
     dormant: BTreeMap<GroupId, Vec<NodeId>>,
     /// What the peer that was last admitted under each id has said of itself.
     present: BTreeMap<NodeId, Incarnation>,
-    /// Those of `present` that were admitted before a group took up their id. They may be long gone, so none is recorded
+    /// Those of `present` whose id has been in no group since they were admitted. They may be long gone, so none is recorded
     /// as a founder until it has connected again.
     unconfirmed: BTreeSet<NodeId>,
     /// Peers, once admitted, whose data directory differs from the one that some open group has on record for their id.
@@ -122,19 +122,18 @@ impl Doorkeeper {
         let members: Vec<_> =
             membership.members().into_iter().map(|id| (id, member::identity(membership, id))).collect();
         let mut state = self.lock();
-        let taken_up: Vec<NodeId> = members.iter().map(|(id, _)| *id).filter(|id| state.is_unused(*id)).collect();
-        for id in taken_up {
-            if self.known.is_some() && state.present.contains_key(&id) {
-                state.unconfirmed.insert(id);
-            }
-        }
+        let mut in_doubt: Vec<NodeId> = members.iter().map(|(id, _)| *id).filter(|id| state.is_unused(*id)).collect();
         let has_joined = state.own.is_some_and(|(own, identity)| membership.identity(own) == identity);
         let before = state.groups.insert(group, Known { at, members: members.clone(), has_joined });
         let opened = before.is_none();
         for (id, identity) in &members {
             *state.named.entry(*id).or_default().entry(*identity).or_default() += 1;
         }
-        let gone = state.forget_naming(&before.unwrap_or_default().members);
+        let former = before.unwrap_or_default().members;
+        let gone = state.forget_naming(&former);
+        in_doubt.extend(former.iter().map(|(id, _)| *id).filter(|id| !state.named.contains_key(id)));
+        in_doubt.retain(|id| self.known.is_some() && state.present.contains_key(id));
+        state.unconfirmed.extend(in_doubt);
         let last_of_all = opened && state.dormant.remove(&group).is_some() && state.dormant.is_empty();
         // A group that this node has yet to join has no members here, and says nothing about who may be forgotten.
         if (gone || last_of_all) && !state.named.is_empty() {

@@ -233,11 +233,17 @@ fn who_came_in_before_a_group_was_open_is_judged_when_it_is() {
 /// The last that was seen under id 2 is the data directory that was lost.
 #[test]
 fn who_was_removed_from_all_groups_is_not_recorded_as_a_founder_of_the_next() {
+    founded_after_a_removal(|_| {});
+    founded_after_a_removal(|doorkeeper| doorkeeper.leave(G[1]));
+}
+
+fn founded_after_a_removal(meanwhile: fn(&Doorkeeper)) {
     let mut bench = Bench::new();
     let (doorkeeper, check) = bench.start(&[]);
     doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2])));
     assert_eq!((check.0)(NodeId(2), &own(5)), Ok(()));
     doorkeeper.follow(G[1], (LogIndex(2), &of(&[1])));
+    meanwhile(&doorkeeper);
     for group in [G[2], G[3]] {
         assert_eq!(doorkeeper.follow(group, (LogIndex(1), &of(&[1, 2]))), [NodeId(2)], "it has to show itself again");
         assert!(!doorkeeper.may_ask(group, NodeId(2)) && doorkeeper.met(NodeId(2)).is_none());

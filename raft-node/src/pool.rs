@@ -131,6 +131,7 @@ impl<S: StateMachine> Submit for Submitter<S> {
         let Place { applier, pending, reads } = &*self.place;
         if pending.load(Ordering::Acquire) == 0
             && let Ok(mut applier) = applier.try_lock()
+            && !applier.is_over()
         {
             let left = guard(&mut applier, |applier| applier.work_briefly(job, spent));
             applier.flush();

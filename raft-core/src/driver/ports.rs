@@ -50,7 +50,8 @@ pub enum RequestError {
         /// The leader of the current term, if it is known.
         hint: Option<NodeId>,
     },
-    /// Too much is in progress, or leadership is being handed over. Nothing happened: try again after a while.
+    /// Too much is in progress, leadership is being handed over, or a read has waited in vain for the
+    /// [first command](crate::Config::no_op_on_election) of a term. Nothing happened: try again after a while.
     #[error("too much in progress; retry in {} ms", retry_after.as_millis())]
     Busy {
         /// Estimated time until it is accepted: see [`ProposeError::Busy`] and [`ProposeError::Transferring`]. Wait at

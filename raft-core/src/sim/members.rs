@@ -31,7 +31,7 @@ pub(super) struct Members {
     /// They still count when a majority must hold a committed entry: losing a disk is a fault of the environment, not
     /// of Raft.
     graves: BTreeMap<(NodeId, u64), Image>,
-    /// Whether entries were written since the last search for a deadlock.
+    /// Whether a log may have changed since the last search for a deadlock.
     logs_changed: bool,
 }
 
@@ -50,6 +50,8 @@ impl Members {
     /// A server has started or stopped.
     pub(super) fn restarted(&mut self, id: NodeId) {
         self.views.remove(&id);
+        // A crash may have taken entries.
+        self.logs_changed = true;
     }
 
     /// A server has handed out a write, and `disk` has just taken it.
@@ -301,11 +303,13 @@ impl Members {
         self.logs_changed && !self.proposed.is_empty()
     }
 
-    /// The newest membership in the log of a server, if it has a vote in that or in the one before.
+    /// The newest membership in the log of a server, if it has a vote in that, or in the one before while the newest is
+    /// not committed.
     fn stands_in(&self, id: NodeId, disk: &Disk) -> Option<Membership> {
         let mut all = vec![disk.live().start_membership().unwrap_or(&self.founders).clone()];
         all.extend(disk.live().memberships().into_iter().map(|(_, members)| members));
-        let votes = all.iter().rev().take(2).any(|members| members.is_voter(id) && self.means(members, id));
+        let counted = if all.last() == Some(&*self.committed) { 1 } else { 2 };
+        let votes = all.iter().rev().take(counted).any(|members| members.is_voter(id) && self.means(members, id));
         all.pop().filter(|_| votes)
     }
 }

@@ -57,6 +57,21 @@ async fn a_corrected_address_is_tried_at_once() {
     }
 }
 
+/// Nor does it wait for the end of a handshake at the wrong address.
+#[tokio::test]
+async fn a_corrected_address_ends_the_knock_at_the_wrong_one() {
+    let pki = Pki::new();
+    let mut config = pki.config(2);
+    (config.limits.handshake_timeout, config.limits.idle_timeout) = (HOUR, HOUR);
+    let (mut one, mut two) = (Node::start(pki.config(1)), Node::start(config));
+    let silent = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    one.transport.set_peers(&[(NodeId(2), nowhere())].into());
+    two.transport.set_peers(&[(NodeId(1), silent.local_addr().unwrap().to_string())].into());
+    soon("it knocks", silent.recv(&mut [0; 1500])).await.unwrap();
+    two.transport.set_peers(&[(NodeId(1), one.address.to_string())].into());
+    one.link_reset(NodeId(2)).await;
+}
+
 /// A node that has to be dialled, and has moved, knocks at its peers: so they see where it is now.
 #[tokio::test]
 async fn who_has_moved_is_found_where_it_comes_from() {
