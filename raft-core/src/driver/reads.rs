@@ -66,7 +66,8 @@ impl<P, R> Driver<P, R> {
         self.reads.push(reader);
     }
 
-    /// Takes in a read that is linearizable as far as clocks can be trusted: see [`Raft::read_by_lease`].
+    /// Takes in a read that is linearizable as far as clocks can be trusted: see
+    /// [`Raft::read_by_lease`](crate::Raft::read_by_lease).
     pub fn read_by_lease(&mut self, reader: R) {
         self.lease_reads.push(reader);
     }

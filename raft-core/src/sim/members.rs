@@ -44,6 +44,8 @@ struct View {
     lately: Vec<Arc<Membership>>,
     /// Index of the newest membership that it has written since the last observation.
     new: Option<LogIndex>,
+    /// Whether it knows that the membership which it uses is committed.
+    is_settled: bool,
 }
 
 impl Members {
@@ -133,6 +135,7 @@ impl Members {
         // A server may stand although the newest membership in its log takes its vote away, until that one is committed
         // (thesis, Figure 4.6).
         let settled = status.membership_index <= status.commit_index;
+        view.is_settled = settled;
         let identity = self.identities.get(&status.id).copied().unwrap_or(0);
         let votes = status.membership.is_voter(status.id) && status.membership.identity(status.id) == identity;
         if matches!(status.role, Role::PreCandidate | Role::Candidate) && settled && !votes {
@@ -303,12 +306,12 @@ impl Members {
         self.logs_changed && !self.proposed.is_empty()
     }
 
-    /// The newest membership in the log of a server, if it has a vote in that, or in the one before while the newest is
-    /// not committed.
+    /// The newest membership in the log of a server, if it has a vote in that, or in the one before while it does not
+    /// know that the newest is committed.
     fn stands_in(&self, id: NodeId, disk: &Disk) -> Option<Membership> {
         let mut all = vec![disk.live().start_membership().unwrap_or(&self.founders).clone()];
         all.extend(disk.live().memberships().into_iter().map(|(_, members)| members));
-        let counted = if all.last() == Some(&*self.committed) { 1 } else { 2 };
+        let counted = if self.views.get(&id).is_some_and(|view| view.is_settled) { 1 } else { 2 };
         let votes = all.iter().rev().take(counted).any(|members| members.is_voter(id) && self.means(members, id));
         all.pop().filter(|_| votes)
     }
