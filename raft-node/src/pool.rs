@@ -19,8 +19,7 @@ use raft_core::GroupId;
 
 use crate::applier::{Applier, Failed, Job, QUERIES_WITHIN, Spent, is_small};
 use crate::farewell::Farewell;
-use crate::handle::ReadRequest;
-use crate::reply::RequestError;
+use crate::handle::{Request, refuse};
 use crate::snapshot::call_off::CallOff;
 use crate::snapshot::manager::Task;
 use crate::state_machine::StateMachine;
@@ -219,7 +218,7 @@ impl<S: StateMachine> Served for Place<S> {
         let rest = match (self.lock(), job) {
             (applier, Job::Query(reads)) if applier.is_over() => {
                 drop(applier);
-                refuse(reads);
+                refuse(Request::Read(reads.into()));
                 None
             }
             (mut applier, job) => guard(&mut applier, |applier| applier.work(job)).flatten(),
@@ -255,12 +254,6 @@ impl<S> Place<S> {
     /// Ignores poisoning: a machine that panicked is marked as failed, and its state is not used again.
     fn lock(&self) -> MutexGuard<'_, Applier<S>> {
         self.applier.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn refuse(reads: Vec<ReadRequest>) {
-    for read in reads {
-        read.responder.fail(RequestError::ShuttingDown);
     }
 }
 
@@ -386,7 +379,7 @@ impl Worker {
         for job in self.take_queries(whom) {
             let rest = if begin.elapsed() < QUERIES_WITHIN { whom.job(job) } else { Some(job) };
             if let Some(Job::Query(reads)) = rest {
-                refuse(reads);
+                refuse(Request::Read(reads.into()));
             }
         }
         whom.answer();

@@ -8,7 +8,7 @@ use super::*;
 use crate::applier::Start;
 use crate::handle::{Consistency, ReadRequest, Stopped};
 use crate::inbox::Inbox;
-use crate::reply::{Outcome, ReplySink, Responder};
+use crate::reply::{Outcome, ReplySink, RequestError, Responder};
 use crate::state_machine::{Replies, Work};
 
 /// A machine that claims to be prompt, but takes a while for each query, and answers with so many bytes.
