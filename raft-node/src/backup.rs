@@ -226,6 +226,23 @@ mod tests {
         assert!(fs::read(file).unwrap() == fs::read(snapshot).unwrap());
     }
 
+    /// The locks are all that keeps the node from truncating a snapshot that is copied, and two backups apart.
+    #[test]
+    fn a_backup_takes_no_file_that_somebody_else_has_locked() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, file, part] = ["from", "backup", "backup.part"].map(|name| dir.path().join(name));
+        for taken in [snapshot(&from, b"state"), part] {
+            let other = File::options().append(true).create(true).open(&taken).unwrap();
+            other.lock().unwrap();
+            let Err(SnapshotFileError::Io { path, source }) = back_up(&from, &file) else { panic!("{taken:?}") };
+            assert_eq!((&path, source.kind()), (&taken, io::ErrorKind::ResourceBusy));
+            assert!(taken.exists() && !file.exists());
+            // Not by closing it: a process that another test is starting may have the descriptor, too.
+            other.unlock().unwrap();
+        }
+        assert!(back_up(&from, &file).unwrap().is_some());
+    }
+
     /// A node whose log finds no space stops.
     #[test]
     fn a_backup_on_the_disk_of_the_node_leaves_room_for_its_log() {
