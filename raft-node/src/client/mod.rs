@@ -443,10 +443,7 @@ impl Client {
     /// `copies` is [`Copies::AreRecognised`] and an earlier copy may have taken effect, the second value says why.
     async fn run(&self, request: &Request, copies: Copies, span: Span) -> Result<(Bytes, Option<String>), Error> {
         let mut search = Search::new(request, copies, span);
-        if !self.is_in_touch() {
-            // If no node can be reached, the attempts below find out why, for each of them.
-            let _ = tokio::time::timeout_at(span.end, self.get_in_touch()).await;
-        }
+        self.keep_in_touch(span.end).await;
         loop {
             let node = search.next_node(self);
             let attempt = self.attempt(node, request, search.attempt_deadline(self), span.end).await;
@@ -464,7 +461,10 @@ impl Client {
                     search.pause().await;
                     self.next_contact(&search).await;
                 }
-                Verdict::AgainAfter(wait) => tokio::time::sleep(wait).await,
+                Verdict::AgainAfter(wait) => {
+                    tokio::time::sleep(wait).await;
+                    self.keep_in_touch(span.end).await;
+                }
                 Verdict::GiveUp => return Err(search.give_up()),
             }
             if span.is_over() {
@@ -484,6 +484,10 @@ impl Client {
                 Err(why) => return Attempt::NotSent(why),
             },
         };
+        if Instant::now() >= end {
+            // Its outcome would be unknown.
+            return Attempt::NotSent("there was no time left to ask it".into());
+        }
         let mut call = pin!(link.call(request));
         loop {
             return match tokio::time::timeout_at(deadline, call.as_mut()).await {

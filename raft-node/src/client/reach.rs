@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raft_core::NodeId;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 
 use super::search::Search;
 use super::{Client, Inner};
@@ -15,14 +16,18 @@ use super::{Client, Inner};
 const ALONE: Duration = Duration::from_millis(50);
 
 impl Client {
-    /// Whether the node to ask is known, and has not lost its connection.
-    pub(super) fn is_in_touch(&self) -> bool {
-        self.preferred().is_some_and(|node| !self.inner.nodes.was_lost(node))
+    /// Looks for a node to ask, until `end` at most, unless one is known and has not lost its connection.
+    ///
+    /// If no node can be reached, the attempts of the request find out why, for each of them.
+    pub(super) async fn keep_in_touch(&self, end: Instant) {
+        if self.preferred().is_none_or(|node| self.inner.nodes.was_lost(node)) {
+            let _ = tokio::time::timeout_at(end, self.get_in_touch()).await;
+        }
     }
 
-    /// Connects to any node, for a client that is not [in touch](Self::is_in_touch). Attempts overlap: a node that is
-    /// down does not answer at all, so waiting for each in turn would take a whole attempt.
-    pub(super) async fn get_in_touch(&self) {
+    /// Connects to any node. Attempts overlap: a node that is down does not answer at all, so waiting for each in turn
+    /// would take a whole attempt.
+    async fn get_in_touch(&self) {
         let nodes = &self.inner.nodes;
         while let Some(lost) = self.preferred().filter(|node| nodes.was_lost(*node)) {
             self.turn_from(lost);

@@ -513,3 +513,34 @@ async fn the_winner_of_an_election_is_not_doubted_for_what_it_said_before() {
     assert_eq!(without_sessions(&cluster, &[1, 2]).write(Bytes::new()).await.expect("it has won"), "won");
     assert_eq!(winner.connections.load(Ordering::Relaxed), 1);
 }
+
+/// Its outcome would be unknown, and its caller could not simply repeat it.
+#[tokio::test]
+async fn a_write_that_has_no_time_left_is_not_sent() {
+    let cluster = Cluster::prepare(1, "");
+    let node = Actor::start(&cluster, 1, |_| done(&[0; 8]));
+    let client = cluster.client_with(|config| (config.timeout, config.sessions) = (Duration::ZERO, false));
+    // This request has a time of its own. It connects, and later shows that nothing was on its way.
+    let ask = || client.snapshot(NodeId(1), Duration::from_secs(20));
+    ask().await.expect("it is answered");
+    let outcome = client.write(Bytes::new()).await;
+    assert!(matches!(outcome, Err(Error::Timeout { .. })), "{outcome:?}");
+    ask().await.expect("it is answered");
+    assert_eq!(node.asked(is_write), 0);
+}
+
+/// To dial a node that is gone would take a whole attempt.
+#[tokio::test]
+async fn a_leader_that_was_busy_and_has_gone_since_is_not_dialled() {
+    let (cluster, is_gone) = (Cluster::prepare(2, ""), Arc::new(AtomicBool::new(false)));
+    let goes = is_gone.clone();
+    let first = Actor::start(&cluster, 1, move |_| {
+        goes.store(true, Ordering::Relaxed);
+        SayAndHangUp(Response::Busy { retry_after: Duration::from_secs(1) })
+    });
+    let address = first.address.clone();
+    let script = move |_: &Request| if is_gone.load(Ordering::Relaxed) { done(b"2") } else { refers_to(1, &address) };
+    let _second = Actor::start(&cluster, 2, script);
+    assert_eq!(without_sessions(&cluster, &[2]).write(Bytes::new()).await.expect("the other node leads"), "2");
+    assert_eq!(first.connections.load(Ordering::Relaxed), 1);
+}
