@@ -252,9 +252,9 @@ mod tests {
         // Sparse, and larger than the disk has room for, whatever other tests free meanwhile.
         snapshot.set_len(1 << 43).unwrap();
         let refused = back_up(&from, &file).unwrap_err();
-        assert!(
-            matches!(&refused, SnapshotFileError::Io { source, .. } if source.to_string().contains("kept for the log"))
-        );
+        let SnapshotFileError::Io { source, .. } = refused else { panic!("{refused}") };
+        let why = source.to_string();
+        assert!(why.contains("MiB are kept for the log") && !why.contains(" 0 MiB are kept"), "{why}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
