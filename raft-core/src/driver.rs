@@ -95,6 +95,8 @@ pub struct Driver<P, R> {
     core: Raft,
     /// Output of the last turn, already carried out. It is kept to reuse its memory.
     output: Option<Box<Output>>,
+    /// Time of the last turn.
+    turned_at: Instant,
     /// Commands that came in since the last turn.
     proposals: Vec<Bytes>,
     proposers: Vec<P>,
@@ -129,6 +131,7 @@ impl<P, R> Driver<P, R> {
             dispatched: core.status().applied_index,
             core,
             output: None,
+            turned_at: Instant(0),
             proposals: Vec::new(),
             proposers: Vec::new(),
             proposal_bytes: 0,
@@ -293,7 +296,10 @@ impl<P, R> Driver<P, R> {
         }
         self.ask_for_reads(now);
         let mut output = self.output.take().unwrap_or_default();
-        self.core.take_output_into(&mut output);
+        // A turn that is only repeated mostly finds nothing, and the core knows that without looking.
+        if std::mem::replace(&mut self.turned_at, now) != now || self.core.has_output() {
+            self.core.take_output_into(&mut output);
+        }
         let busy = !output.is_empty();
         // The disk first: it works while the messages are being encoded.
         if let Some(write) = output.write.take() {
@@ -460,11 +466,13 @@ impl<P, R> Driver<P, R> {
     }
 
     fn tell_failed(&mut self, ports: &mut impl Ports<Proposer = P, Reader = R>) -> bool {
-        let any = !self.failed.is_empty() || !self.failed_reads.is_empty() || !self.changed.is_empty();
+        if self.failed.is_empty() && self.failed_reads.is_empty() && self.changed.is_empty() {
+            return false;
+        }
         self.changed.drain(..).for_each(|(proposer, entry)| ports.changed(proposer, entry));
         self.failed.drain(..).for_each(|(proposer, error)| ports.fail_proposal(proposer, error));
         self.failed_reads.drain(..).for_each(|(reader, error)| ports.fail_read(reader, error));
-        any
+        true
     }
 }
 

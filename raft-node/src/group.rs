@@ -77,6 +77,9 @@ impl Group {
     pub(crate) fn take_in<T: Transport>(&mut self, now: Instant, internal: Internal, node: &mut Outlets<T>) {
         match internal {
             Internal::Core(input) => {
+                if let (Input::Persisted(_), Some(timings)) = (&input, &node.timings) {
+                    timings.noticed();
+                }
                 if let Input::SnapshotSent { to, epoch, last: None } = &input {
                     self.own.snapshots.holds.failed(*to, *epoch);
                 }
@@ -258,9 +261,11 @@ impl Group {
         let is_limited = self.driver.core().config().catch_up_bytes_per_second < CATCH_UP_RATE;
         node.activity.look(now, &node.pace);
         self.driver.suspend_throttle(node.activity.is_idle(now) && !is_limited);
-        self.probe.look(self.driver.core(), false);
-        // Some outputs make room for others: entries read back, for the next to be read.
-        while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
+        self.carry_out(now, node);
+        while let Some(seq) = self.own.written.take() {
+            self.take_in(now, Internal::Core(Input::Persisted(seq)), node);
+            self.carry_out(now, node);
+        }
         // What was applied right here is still in the processor's cache, which it may not be at the next turn. If that
         // makes room for entries that were held back, the applier has asked for another turn.
         self.hear_progress(now);
@@ -269,15 +274,22 @@ impl Group {
             self.own.arrived.drain(..).for_each(|id| self.own.snapshots.ignored(id));
         }
         self.own.snapshots.has_applied(self.driver.core().applied_index());
-        self.probe.look(self.driver.core(), !self.driver.gathers());
-        if let Some(took) = self.commits.look(now, self.driver.core()) {
-            node.pace.committed(took);
-            node.commits.add(took);
-        }
         self.over |= self.handover.look(now, &self.driver);
         let known = self.driver.core().leader();
         if std::mem::replace(&mut self.told_leader, known) != known {
             self.leader.send_replace(known);
+        }
+    }
+
+    /// Carries out the outputs of the core, and measures how far writes have come.
+    fn carry_out<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
+        self.probe.look(self.driver.core(), false);
+        // Some outputs make room for others: entries read back, for the next to be read.
+        while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
+        self.probe.look(self.driver.core(), !self.driver.gathers());
+        if let Some(took) = self.commits.look(now, self.driver.core()) {
+            node.pace.committed(took);
+            node.commits.add(took);
         }
     }
 

@@ -15,7 +15,6 @@ use raft_core::driver::Budgets;
 use raft_core::{GroupId, Input, Instant, NodeId};
 use raft_net::{CloseCode, Inbound, Transport};
 use tokio::sync::{mpsc as queue, watch};
-use tokio::task::coop;
 
 use crate::alarms::Alarms;
 use crate::applier::Spent;
@@ -53,8 +52,6 @@ enum Happened {
     Internal(News),
     Network(Inbound),
     Request(Asked),
-    /// Writes of the last round were durable at once.
-    Written,
     Time,
 }
 
@@ -152,34 +149,29 @@ impl<T: Transport> Host<T> {
     /// `Err(..)` if a part has failed that all groups need.
     async fn serve(&mut self) -> Result<Result<(), Arc<Fatal>>, Fatal> {
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
-        let mut set_to = Instant::NEVER;
+        let (mut now, mut set_to) = (self.now(), Instant::NEVER);
         loop {
             let permit_at = self.budgets.as_ref().map_or(Instant::NEVER, Budgets::deadline);
             let due = self.alarms.next().unwrap_or(Instant::NEVER).min(permit_at);
             // Moving the timer costs more than waking up once too early.
             // While the machine is suspended the timer stands still, and the clock does not.
-            if due < set_to || timer.is_elapsed() || set_to <= self.now() {
-                set_to = due.min(self.now() + LONGEST_SLEEP);
+            if due < set_to || timer.is_elapsed() || set_to <= now {
+                set_to = due.min(now + LONGEST_SLEEP);
                 timer.as_mut().reset(self.tools.clock.timer(set_to));
             }
-            let first = if self.outlets.durable.is_empty() {
-                tokio::select! {
-                    biased;
-                    Some(news) = self.inlets.internal.recv() => Happened::Internal(news),
-                    Some(inbound) = self.inlets.network.recv() => Happened::Network(inbound),
-                    Some(asked) = self.inlets.requests.recv() => Happened::Request(asked),
-                    () = &mut timer => Happened::Time,
-                }
-            } else {
-                // There is no need to wait, but other tasks must get their share. And a whole round follows, so that
-                // messages that were queued meanwhile are taken in before an alarm goes off.
-                coop::consume_budget().await;
-                Happened::Written
+            let first = tokio::select! {
+                biased;
+                Some(news) = self.inlets.internal.recv() => Happened::Internal(news),
+                Some(inbound) = self.inlets.network.recv() => Happened::Network(inbound),
+                Some(asked) = self.inlets.requests.recv() => Happened::Request(asked),
+                () = &mut timer => Happened::Time,
             };
-            let now = self.now();
+            now = self.now();
             self.take_in(now, first)?;
-            self.drain(now)?;
-            self.follow_up().await;
+            if self.drain(now)? > 0 {
+                now = self.now();
+            }
+            self.follow_up(now).await;
             self.outlets.flusher.flush();
             if let Some(thread) = self.outlets.lost {
                 return Err(self.why_lost(thread));
@@ -194,11 +186,11 @@ impl<T: Transport> Host<T> {
         }
     }
 
-    /// Gives a turn to each group in which something has happened.
-    async fn follow_up(&mut self) {
-        // All groups get the same `now`. Nothing is received during their turns, and that silence must not count
-        // against any peer.
-        let now = self.now();
+    /// Gives a turn to each group in which something has happened. `now` was read after the last of that had come.
+    ///
+    /// All groups get the same `now`. Nothing is received during their turns, and that silence must not count against
+    /// any peer.
+    async fn follow_up(&mut self, now: Instant) {
         while let Some(id) = self.alarms.pop(now) {
             if let Some(group) = self.groups.get_mut(&id) {
                 group.alarm.went_off();
@@ -256,9 +248,9 @@ impl<T: Transport> Host<T> {
         self.tools.now()
     }
 
-    /// Takes in what else has come, in the order of urgency.
-    fn drain(&mut self, mut now: Instant) -> Result<(), Fatal> {
-        for _ in 0..MAX_DRAIN {
+    /// Takes in what else has come, in the order of urgency. Returns how many inputs that were.
+    fn drain(&mut self, mut now: Instant) -> Result<usize, Fatal> {
+        for taken in 0..MAX_DRAIN {
             let next = if let Ok(news) = self.inlets.internal.try_recv() {
                 Happened::Internal(news)
             } else if let Ok(inbound) = self.inlets.network.try_recv() {
@@ -266,7 +258,7 @@ impl<T: Transport> Host<T> {
             } else if let Ok(asked) = self.inlets.requests.try_recv() {
                 Happened::Request(asked)
             } else {
-                return Ok(());
+                return Ok(taken);
             };
             // No promise depends on when these have come, and there may be thousands of them.
             if !matches!(next, Happened::Request(Asked::Group(_, Request::Propose { .. } | Request::Read(_)))) {
@@ -274,7 +266,7 @@ impl<T: Transport> Host<T> {
             }
             self.take_in(now, next)?;
         }
-        Ok(())
+        Ok(MAX_DRAIN)
     }
 
     fn take_in(&mut self, now: Instant, happened: Happened) -> Result<(), Fatal> {
@@ -340,11 +332,6 @@ impl<T: Transport> Host<T> {
                 }
                 self.control(now, control);
             }
-            Happened::Written => {
-                while let Some((life, seq)) = self.outlets.durable.pop_front() {
-                    self.news(now, life, Internal::Core(Input::Persisted(seq)));
-                }
-            }
             // `follow_up` finds the groups whose alarms are due.
             Happened::Time => {}
         }
@@ -370,9 +357,6 @@ impl<T: Transport> Host<T> {
             return tracing::debug!(group = %life.group, "not while it takes no part");
         }
         activate(&mut self.active, group);
-        if let (Internal::Core(Input::Persisted(_)), Some(timings)) = (&internal, &self.outlets.timings) {
-            timings.noticed();
-        }
         group.take_in(now, internal, &mut self.outlets);
     }
 
@@ -478,7 +462,8 @@ impl<T: Transport> Host<T> {
             LocalMember { id: core.config().id, identity: core.config().identity, remembers: !depends_on_others(core) };
         let membership = (core.membership_settled(), core.membership().1);
         roster.enter(id, own, membership, published, transport);
-        if core.membership_settled() == core.membership().0 {
+        // A node that was started for one group has nothing but that group's log to go by.
+        if self.budgets.is_some() && core.membership_settled() == core.membership().0 {
             roster.entered_settled(id, core.membership_settled());
         }
         roster.led_by(id, core.current_term(), None, transport);

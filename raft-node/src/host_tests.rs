@@ -3,7 +3,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::task::{Context, Waker};
 
 use bytes::BytesMut;
-use raft_core::{Entries, Envelope, Heartbeat, LogIndex, Message, Term, WriteSeq};
+use raft_core::{Entries, Envelope, Heartbeat, LogIndex, Message, Term};
 use raft_net::memory::{MemoryNetwork, MemoryTransport};
 use raft_storage::MemoryStorage;
 use tokio::sync::oneshot;
@@ -133,14 +133,12 @@ async fn who_knows_that_a_group_has_ended_can_open_it_again() {
     assert!(is_reserved);
 }
 
-/// A round that only passed on prompt writes did not look into the queues. If the round before had taken long, a follower
-/// stood for election although its leader's heartbeat was waiting.
+/// If the round before has taken long, a follower must not stand for election while its leader's heartbeat is waiting.
 #[tokio::test]
-async fn what_is_queued_is_taken_in_before_an_alarm_goes_off_also_after_a_prompt_write() {
+async fn what_is_queued_is_taken_in_before_an_alarm_goes_off() {
     let (term, leader) = with_host(|host| {
         host.outlets.log = Box::new(|_, _| crate::writer::Taken::Durable);
         let opened = open_group(host, Leaving(channel().0));
-        let life = opened.group.life();
         host.install(opened).expect("the node runs");
         host.groups.get_mut(&GROUP).expect("installed").participation = Participation::Free;
         let (inbound, network) = queue::channel(1);
@@ -154,7 +152,6 @@ async fn what_is_queued_is_taken_in_before_an_alarm_goes_off_also_after_a_prompt
         heartbeat(host);
         let due = host.groups[&GROUP].deadline();
         std::thread::sleep(due.since(host.now()));
-        host.outlets.durable.push_back((life, WriteSeq(1)));
         heartbeat(host);
         let core = host.groups[&GROUP].driver.core();
         (core.current_term(), core.leader())

@@ -1,6 +1,6 @@
 //! Starting and stopping a node: everything opened, checked and wired, on a thread of its own.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -481,7 +481,6 @@ fn wire<S: Storage, T: Transport, H>(
         transport,
         roster,
         log: writer.scribe,
-        durable: VecDeque::new(),
         reader,
         incoming,
         lost: None,

@@ -243,6 +243,7 @@ pub(crate) fn open<M: StateMachine>(
         life,
         applier: tools.pool.admit(life.group, Applier::new(start)),
         snapshots: Manager::new(ledger, durable.is_some(), shelf.clone()),
+        written: None,
         removed: None,
         arrived: Vec::new(),
         unsettled: Some(core.membership().0),

@@ -1,6 +1,5 @@
 //! Where the outputs of the groups' cores go: parts that all groups of the node share, and parts of each group.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::mpsc;
 
@@ -29,8 +28,6 @@ pub(crate) struct Outlets<T> {
     pub(crate) transport: T,
     pub(crate) roster: Roster,
     pub(crate) log: Scribe,
-    /// Writes that were durable as soon as they were handed over, and of which their groups have yet to hear.
-    pub(crate) durable: VecDeque<(Life, WriteSeq)>,
     pub(crate) reader: mpsc::Sender<Question>,
     pub(crate) incoming: Arc<Incoming>,
     /// Name of a thread that has ended and does not take its work any more. The node stops then.
@@ -52,6 +49,8 @@ pub(crate) struct GroupState {
     pub(crate) life: Life,
     pub(crate) applier: Box<dyn Submit>,
     pub(crate) snapshots: Manager,
+    /// The last write that was durable as soon as it was handed over, until the core hears of it in the same turn.
+    pub(crate) written: Option<WriteSeq>,
     /// Index of the entry that has removed this node from the group, until it is applied. The state machine is then
     /// told to make it durable: otherwise the node would not know of its removal after a restart.
     pub(crate) removed: Option<LogIndex>,
@@ -102,7 +101,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
         let (life, seq) = (self.own.life, write.seq);
         match (self.node.log)(life, write) {
             Taken::Pending => {}
-            Taken::Durable => self.node.durable.push_back((life, seq)),
+            Taken::Durable => self.own.written = Some(seq),
             Taken::Lost => self.node.lost = Some("writer"),
         }
     }

@@ -219,12 +219,9 @@ impl Roster {
     /// The membership with which a group was opened is settled, at this index.
     ///
     /// If this node is not in it, the node was removed before it last ended, or has yet to catch up. Then that
-    /// membership must not decide who is let in: see [`Doorkeeper::removed`]. It still does in the first group, because
-    /// a node with a single group has nothing else to go by.
+    /// membership must not decide who is let in: see [`Doorkeeper::removed`].
     pub(crate) fn entered_settled(&self, group: GroupId, at: LogIndex) {
-        if group != GroupId::FIRST
-            && self.views.get(&group).is_some_and(|view| !view.belongs && !view.members.is_empty())
-        {
+        if self.views.get(&group).is_some_and(|view| !view.belongs && !view.members.is_empty()) {
             self.removed(group, at);
         }
     }
@@ -432,6 +429,17 @@ mod tests {
         assert_eq!(transport.ids(), [1, 2]);
         roster.leave(group, &mut transport);
         assert!(transport.ids().is_empty() && roster.links.is_empty());
+    }
+
+    #[test]
+    fn a_group_that_this_node_had_left_before_it_was_opened_keeps_nobody_out() {
+        let (doorkeeper, group, at) = (Doorkeeper::default(), GroupId::FIRST, LogIndex(4));
+        let mut roster = Roster::new(Addresses::new(), own(), doorkeeper.clone());
+        let admits = || (doorkeeper.check().0)(NodeId(2), &Incarnation::default()).is_ok();
+        roster.enter(group, ONE, (at, &of(&[2, 3]).with_identity(NodeId(2), 5)), seen().0, &mut Peers::default());
+        assert!(!admits());
+        roster.entered_settled(group, at);
+        assert!(admits());
     }
 
     #[test]
