@@ -45,6 +45,11 @@ const SMALL_APPEND: usize = 4096;
 /// Longest delay that is made up for. If an append leaves late, because of a timer or because entries had to be
 /// fetched, the waits after it are shorter by that delay in total.
 const MADE_UP_FOR: Duration = Duration::from_millis(10);
+/// Longest time for which an append that is due waits for the commit of newer entries. It is [made up for](MADE_UP_FOR).
+///
+/// A driver's timer is coarse, so it is often a client's write that wakes the leader when an append is due. The two would
+/// then share processors, link and disks, although all of these are idle a moment later.
+const GIVES_WAY_FOR: Duration = Duration::from_millis(2);
 /// A follower counts as throttled until this long after the end of its last wait (`held_until`).
 const LAPSES_AFTER: Duration = Duration::from_millis(100);
 
@@ -168,7 +173,13 @@ impl Raft {
     /// Whether this follower is throttled and must not get another append yet.
     pub(crate) fn is_held_back(&self, progress: &Progress) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
-        self.now < progress.held_until && Self::can_wait(leader, progress)
+        self.now < self.next_append_at(progress) && Self::can_wait(leader, progress)
+    }
+
+    /// When a follower's wait ends: a little later for one that is throttled, as long as entries wait for their commit.
+    fn next_append_at(&self, progress: &Progress) -> Instant {
+        let gives_way = progress.congestion.is_some() && self.log.commit < self.log.last_index();
+        if gives_way { progress.held_until + GIVES_WAY_FOR } else { progress.held_until }
     }
 
     /// Most bytes of entries in the next append to this follower.
@@ -206,7 +217,7 @@ impl Raft {
     pub(crate) fn note_held_back(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let held = leader.progress.values().filter(|progress| self.is_held_back(progress));
-        let until = held.map(|progress| progress.held_until).min().unwrap_or(Instant::NEVER);
+        let until = held.map(|progress| self.next_append_at(progress)).min().unwrap_or(Instant::NEVER);
         if let RoleState::Leader(leader) = &mut self.role {
             leader.held_until = until;
         }

@@ -154,6 +154,26 @@ fn a_timer_that_is_very_late_is_made_up_for_by_several_appends() {
 }
 
 #[test]
+fn an_append_that_is_due_lets_a_write_go_first_and_loses_no_time_by_that() {
+    let due_with_a_write = || {
+        let (mut leader, sent) = with_a_follower_that_lags(60_000);
+        next(&mut leader, &sent);
+        leader.now = leader.raft.deadline();
+        let (_, sent) = leader.propose(&["y"]);
+        assert_eq!(got(&sent), []);
+        (leader, appends(&sent, 2).pop().expect("server 2 gets it at once"))
+    };
+    let (mut quick, write) = due_with_a_write();
+    assert_eq!(got(&quick.receive(2, 1, ack(&write))), [3], "with the commit");
+
+    let (mut slow, write) = due_with_a_write();
+    assert_eq!(slow.raft.deadline().since(slow.now), Duration::from_millis(2));
+    assert_eq!(got(&slow.pass(2)), [3], "without it");
+    slow.receive(2, 1, ack(&write));
+    assert_eq!(slow.raft.deadline(), quick.raft.deadline());
+}
+
+#[test]
 fn a_follower_gets_all_at_once_for_as_long_as_the_throttle_is_suspended() {
     let (mut leader, sent) = with_a_follower_that_lags(60_000);
     assert_eq!(got(&next(&mut leader, &sent)), []);
