@@ -139,6 +139,7 @@ impl Breather {
             let rest = self.pace.rest(self.lane, self.bytes as u64);
             let (least, piece) = self.sight.allows(self.pace.is_alone());
             std::thread::sleep(rest.max(self.took.mul_f64(least).min(LONGEST)));
+            self.pace.give_way(rest);
             (self.piece, self.took, self.bytes) = (piece, Duration::ZERO, 0);
         }
     }
@@ -176,6 +177,16 @@ mod tests {
         let begun = Instant::now();
         Breather::fed(Pace::new()).worked(PIECE, 2 * LONGEST);
         assert!(begun.elapsed() >= LONGEST);
+    }
+
+    #[test]
+    fn the_next_piece_waits_for_a_commit_but_not_for_ever() {
+        let pace = Pace::new();
+        pace.turned(true);
+        let begun = Instant::now();
+        Breather::new(pace.clone()).worked(PIECE, Duration::ZERO);
+        let rest = Duration::from_secs_f64(PIECE as f64 / pace.rate() as f64);
+        assert!(begun.elapsed() >= rest + crate::pace::GIVES_WAY_FOR, "{:?}, {rest:?}", begun.elapsed());
     }
 
     /// Writes until the next sync, and returns the bytes since the last one.

@@ -286,8 +286,10 @@ impl Group {
         self.probe.look(self.driver.core(), false);
         // Some outputs make room for others: entries read back, for the next to be read.
         while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
-        self.probe.look(self.driver.core(), !self.driver.gathers());
-        if let Some(took) = self.commits.look(now, self.driver.core()) {
+        let core = self.driver.core();
+        self.probe.look(core, !self.driver.gathers());
+        node.pace.turned(core.is_leader() && core.commit_index() < core.last_index());
+        if let Some(took) = self.commits.look(now, core) {
             node.pace.committed(took);
             node.commits.add(took);
         }

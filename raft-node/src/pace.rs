@@ -60,6 +60,11 @@ use std::time::{Duration, Instant};
 pub(crate) use rule::Lane;
 use rule::{LONGEST, Rule, Sign};
 
+/// Longest time for which a piece of work that is due waits for a commit.
+pub(crate) const GIVES_WAY_FOR: Duration = Duration::from_millis(2);
+/// Time between two looks meanwhile. To be woken instead would cost the loop a system call before it answers.
+const LOOKS_AFTER: Duration = Duration::from_micros(150);
+
 /// Finds the rate for the background work of a node. Shared by those who report latencies and those who do the work.
 #[derive(Debug)]
 pub(crate) struct Pace {
@@ -67,6 +72,8 @@ pub(crate) struct Pace {
     rule: Mutex<Rule>,
     /// When the sync in progress began, in nanoseconds since `origin`; 0 if there is none.
     syncing: AtomicU64,
+    /// Whether entries wait for their commit in the group that had the last turn, and which this node leads.
+    committing: AtomicBool,
     /// Whether a client was served that the rule does not know of yet.
     served: AtomicBool,
 }
@@ -84,6 +91,7 @@ impl Pace {
             origin: Instant::now(),
             rule: Mutex::new(rule),
             syncing: AtomicU64::new(0),
+            committing: false.into(),
             served: false.into(),
         })
     }
@@ -107,6 +115,21 @@ impl Pace {
     /// An entry that was proposed here has been committed. `took`: how long that took.
     pub(crate) fn committed(&self, took: Duration) {
         self.see(Instant::now(), |rule, now| rule.note(now, Sign::Committed, took));
+    }
+
+    /// A group has had its turn. `is_committing`: this node leads it, and entries wait for their commit.
+    pub(crate) fn turned(&self, is_committing: bool) {
+        self.committing.store(is_committing, Ordering::Relaxed);
+    }
+
+    /// Blocks while entries wait for their commit, so that a piece of work does not get in the way of their syncs.
+    ///
+    /// That takes about as long as the `rest` before it at most, so the next rest makes up for it: the rate stays the same.
+    pub(crate) fn give_way(&self, rest: Duration) {
+        let until = Instant::now() + rest.min(GIVES_WAY_FOR);
+        while self.committing.load(Ordering::Relaxed) && Instant::now() < until {
+            std::thread::sleep(LOOKS_AFTER);
+        }
     }
 
     /// A client is served. Reads have no latency that is watched, so they only keep the rate at its limit for clients.
