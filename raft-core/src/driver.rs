@@ -307,6 +307,7 @@ impl<P, R> Driver<P, R> {
         }
         if !output.messages.is_empty() {
             ports.send(&mut output.messages);
+            output.messages.clear();
         }
         for fetch in output.fetches.drain(..) {
             ports.fetch(fetch);

@@ -15,7 +15,7 @@ pub trait Ports {
     type Proposer;
     /// Handle of a client that waits to read, with its query.
     type Reader;
-    /// Sends messages, best effort, in order for each receiver; leaves the vector empty.
+    /// Sends messages, best effort, in order for each receiver. What is left in the vector is dropped.
     fn send(&mut self, messages: &mut Vec<Envelope>);
     /// Makes a write durable after all before it, then reports [`Input::Persisted`](crate::Input::Persisted).
     fn write(&mut self, write: Write);

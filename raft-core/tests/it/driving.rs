@@ -25,13 +25,15 @@ pub(crate) struct Told {
     requests: Vec<u64>,
     /// The appends that were sent, and to whom.
     pub(crate) appends: Vec<(NodeId, AppendEntries)>,
+    /// Whether messages stay in the driver's vector when they are sent.
+    leaves_messages: bool,
 }
 
 impl Ports for Told {
     type Proposer = u32;
     type Reader = u32;
     fn send(&mut self, messages: &mut Vec<Envelope>) {
-        for message in messages.drain(..) {
+        for message in if self.leaves_messages { messages.clone() } else { std::mem::take(messages) } {
             match message.body {
                 Message::ReadIndex(request) => self.requests.push(request.id),
                 Message::AppendEntries(append) => self.appends.push((message.to, append)),
@@ -404,4 +406,15 @@ fn turns_go_on_until_nothing_follows() {
         driver.step(now, Input::Fetched { id, entries });
     }
     assert_eq!((driver.core().commit_index(), told.batches), (last, vec![vec![1], vec![2], vec![3], vec![4], vec![5]]));
+}
+
+/// Otherwise there would always be something for the next turn.
+#[test]
+fn messages_that_the_ports_leave_behind_are_not_sent_again() {
+    let (mut driver, mut told, now) = driving();
+    told.leaves_messages = true;
+    let later = driver.deadline().max(now);
+    driver.step(later, Input::Wake);
+    assert!(driver.turn(later, &mut told), "heartbeats");
+    assert!(!driver.turn(later, &mut told));
 }
