@@ -337,6 +337,7 @@ impl Group {
         }
         self.driver.stop(&mut Desk { node, own: &mut self.own });
         node.flusher.flush();
+        node.pace.turned(false);
         node.incoming.remove(group);
         // Dropped here, before the other owners of the snapshot directory: the last one frees what was staged, which
         // may take long with gigabytes.

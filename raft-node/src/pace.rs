@@ -60,8 +60,8 @@ use std::time::{Duration, Instant};
 pub(crate) use rule::Lane;
 use rule::{LONGEST, Rule, Sign};
 
-/// Longest time for which a piece of work that is due waits for a commit.
-pub(crate) const GIVES_WAY_FOR: Duration = Duration::from_millis(2);
+/// Longest time for which a piece of work that is due waits for a commit. With more, it might begin in a window of rest.
+pub(crate) const GIVES_WAY_FOR: Duration = rule::SLACK;
 /// Time between two looks meanwhile. To be woken instead would cost the loop a system call before it answers.
 const LOOKS_AFTER: Duration = Duration::from_micros(150);
 
@@ -124,11 +124,13 @@ impl Pace {
 
     /// Blocks while entries wait for their commit, so that a piece of work does not get in the way of their syncs.
     ///
-    /// That takes about as long as the `rest` before it at most, so the next rest makes up for it: the rate stays the same.
+    /// That takes half as long as the `rest` before it at most. So the next rest makes up for it, and still is one.
     pub(crate) fn give_way(&self, rest: Duration) {
-        let until = Instant::now() + rest.min(GIVES_WAY_FOR);
-        while self.committing.load(Ordering::Relaxed) && Instant::now() < until {
-            std::thread::sleep(LOOKS_AFTER);
+        let until = Instant::now() + (rest / 2).min(GIVES_WAY_FOR);
+        while self.committing.load(Ordering::Relaxed)
+            && let Some(left) = until.checked_duration_since(Instant::now())
+        {
+            std::thread::sleep(left.min(LOOKS_AFTER));
         }
     }
 

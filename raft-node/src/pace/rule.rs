@@ -57,7 +57,7 @@ const MUCH_FASTER: f64 = 1.5;
 /// Weight of the newest window in the average growth of the log.
 const NEWEST: f64 = 0.1;
 /// Tolerance for late wake-ups: a sleeping thread may overshoot, and a window is only closed at the next call.
-const SLACK: Duration = Duration::from_millis(1);
+pub(super) const SLACK: Duration = Duration::from_millis(1);
 /// Longest rest after a piece of work.
 pub(super) const LONGEST: Duration = Duration::from_millis(200);
 

@@ -524,7 +524,7 @@ async fn a_write_that_has_no_time_left_is_not_sent() {
     let ask = || client.snapshot(NodeId(1), Duration::from_secs(20));
     ask().await.expect("it is answered");
     let outcome = client.write(Bytes::new()).await;
-    assert!(matches!(outcome, Err(Error::Timeout { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(Error::Timeout { reason: Missing::Answer, .. })), "{outcome:?}");
     ask().await.expect("it is answered");
     assert_eq!(node.asked(is_write), 0);
 }
