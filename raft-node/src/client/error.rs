@@ -78,7 +78,7 @@ pub enum Missing {
         /// gave up at once.
         retry_after: Duration,
     },
-    /// A node took the request, but did not get to it in time: it is busy, stands still, or leads without a majority.
+    /// A node was reached, but did not get to the request in time: it is busy, stands still, or leads without a majority.
     Answer,
     /// The one node that was to be asked could not be reached, or did not answer.
     Node,

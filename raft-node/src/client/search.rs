@@ -147,8 +147,9 @@ impl Search {
                 self.judge_response(client, node, response)
             }
             Attempt::NotSent(why) if self.span.is_over() && client.inner.nodes.is_linked(node) => {
-                // The node is not to blame, and what it said before tells more.
+                // The node was reached, and what it said before tells more.
                 self.saw_connection = true;
+                self.failed(client, node);
                 self.nodes.0.entry(node).or_insert(why);
                 Verdict::GiveUp
             }
