@@ -26,6 +26,9 @@ const LONGEST_PAUSE: u32 = 1023;
 ///
 /// One wait in vain may cost as much as several batches, because a node's timers are coarse.
 const ENOUGH: u32 = 16;
+/// What a sync is taken to last that is reported without a new look at the clock, as that of a log in memory. With no
+/// time at all, commands that have waited for a commit would leave before any client that it answers can come back.
+const SHORTEST_SYNC: Duration = Duration::from_micros(1);
 
 /// The commands that wait at a driver, and what is known about the clients that send them.
 #[derive(Debug, Default)]
@@ -78,7 +81,7 @@ impl Gathering {
     pub(super) fn goes_on(&mut self, now: Instant, waiting: usize, core: &Raft) -> bool {
         let (last, committed) = (core.last_index(), core.commit_index());
         if let Some((begun, _)) = self.writing.take_if(|(_, end)| *end <= core.durable_index()) {
-            self.sync = now.since(begun);
+            self.sync = now.since(begun).max(SHORTEST_SYNC);
         }
         if !core.is_leader() {
             self.strategies.forget_batches();

@@ -372,3 +372,22 @@ fn what_has_come_when_a_leader_looks_after_the_others_is_in_the_log() {
     turns(&mut driver, &mut told, due);
     assert_eq!(last(&driver), 2);
 }
+
+/// A node tells of a write to a log in memory at the time at which it has made it.
+#[test]
+fn commands_wait_for_the_clients_that_are_answered_also_if_a_write_takes_no_time() {
+    let (mut driver, mut told, now) = delaying(LONGEST);
+    driver.propose(now, b"first".to_vec().into(), 1);
+    while driver.turn(now, &mut told) {}
+    told.writes.drain(..).for_each(|write| driver.step(now, Input::Persisted(write.seq)));
+    while driver.turn(now, &mut told) {}
+    let first = last(&driver);
+    driver.propose(now + micros(5), b"second".to_vec().into(), 2);
+    while driver.turn(now + micros(5), &mut told) {}
+    driver.step(now + micros(10), ack(first));
+    while driver.turn(now + micros(10), &mut told) {}
+    assert_eq!((&told.applied[..], last(&driver)), (&[1][..], first));
+    driver.propose(now + micros(12), b"third".to_vec().into(), 1);
+    while driver.turn(now + micros(12), &mut told) {}
+    assert_eq!((last(&driver), told.writes.len()), (first + 2, 1));
+}
