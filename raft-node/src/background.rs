@@ -181,12 +181,15 @@ mod tests {
 
     #[test]
     fn the_next_piece_waits_for_a_commit_but_not_for_ever() {
-        let pace = Pace::new();
-        pace.turned(true);
-        let begun = Instant::now();
-        Breather::new(pace.clone()).worked(PIECE, Duration::ZERO);
-        let rest = Duration::from_secs_f64(PIECE as f64 / pace.rate() as f64);
-        assert!(begun.elapsed() >= rest + crate::pace::GIVES_WAY_FOR, "{:?}, {rest:?}", begun.elapsed());
+        // Many times, since a single rest may end late by as much.
+        for _ in 0..50 {
+            let pace = Pace::new();
+            pace.turned(true);
+            let begun = Instant::now();
+            Breather::new(pace.clone()).worked(PIECE, Duration::ZERO);
+            let (took, rest) = (begun.elapsed(), Duration::from_secs_f64(PIECE as f64 / pace.rate() as f64));
+            assert!(took >= rest + crate::pace::GIVES_WAY_FOR, "{took:?}, {rest:?}");
+        }
     }
 
     /// Writes until the next sync, and returns the bytes since the last one.
