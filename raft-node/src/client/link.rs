@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
-use quinn::{Connection, RecvStream, SendStream, VarInt};
+use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use raft_core::GroupId;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::MissedTickBehavior;
 
 use super::protocol::{FrameError, FrameReader, Request, Response};
+use super::service::CLOSE_TOO_MANY;
 
 /// Longest response that is accepted, in bytes. Answers of our state machines stay far below.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -27,7 +28,7 @@ const MAX_UNSENT_BYTES: usize = 16 << 20;
 /// Why a call got no response, and what that means for the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LinkError {
-    /// The request has not left this program: nothing happened.
+    /// The request has not left this program, or the node has refused the connection unread: nothing happened.
     NotSent(String),
     /// It may have arrived.
     MaybeSent(String),
@@ -74,6 +75,8 @@ struct State {
     /// The watchdog makes no turns until the next request.
     dozes: bool,
     closed: Option<String>,
+    /// It was closed because the node's service has too many connections.
+    was_turned_away: bool,
 }
 
 impl State {
@@ -163,15 +166,23 @@ impl Link {
         self.lock().closed.is_some()
     }
 
+    /// Why the link is closed, if the node's service has refused it. That shows only after the link has been opened.
+    pub(super) fn refusal(&self) -> Option<String> {
+        let state = self.lock();
+        state.closed.as_ref().filter(|_| state.was_turned_away).cloned()
+    }
+
     /// Closes the connection; all waiting requests fail with `why`.
     pub(super) fn close(&self, why: &str) {
+        let is_turned_away = matches!(self.connection.close_reason(),
+            Some(ConnectionError::ApplicationClosed(close)) if close.error_code == CLOSE_TOO_MANY);
         let (waiting, sent_below) = {
             let mut state = self.lock();
             if state.closed.is_none() {
-                state.closed = Some(why.to_owned());
+                (state.closed, state.was_turned_away) = (Some(why.to_owned()), is_turned_away);
             }
             state.out = BytesMut::new();
-            (std::mem::take(&mut state.waiting), state.sent_below)
+            (std::mem::take(&mut state.waiting), if is_turned_away { 0 } else { state.sent_below })
         };
         self.room.notify_waiters();
         self.connection.close(VarInt::from_u32(0), why.as_bytes());

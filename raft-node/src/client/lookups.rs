@@ -13,6 +13,8 @@ use super::errand::Errand;
 /// Age above which the result of a lookup is not used, counted from its beginning: the node may have moved since. A
 /// lookup itself takes half a minute at most.
 const OLD: Duration = Duration::from_mins(1);
+/// Number of addresses from which those are forgotten that are not being looked up. Nodes may name ever new ones.
+const MANY: usize = 256;
 
 type Lookup = tokio::sync::Mutex<Errand<Result<Vec<SocketAddr>, String>>>;
 
@@ -30,8 +32,7 @@ impl Lookups {
     /// # Errors
     /// Why nothing was found, in words.
     pub(super) async fn find(&self, endpoint: &ClientEndpoint, address: &str) -> Result<Vec<SocketAddr>, String> {
-        let lookup =
-            self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(address.to_owned()).or_default().clone();
+        let lookup = self.of(address);
         let begin = || {
             let (endpoint, address) = (endpoint.clone(), address.to_owned());
             async move { endpoint.resolve(&address).await.map_err(|e| e.to_string()) }
@@ -49,7 +50,34 @@ impl Lookups {
     /// Whether this address is being looked up.
     pub(super) fn is_under_way(&self, address: &str) -> bool {
         let lookup = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(address).cloned();
-        // The lock is held while a request waits for the lookup.
-        lookup.is_some_and(|lookup| lookup.try_lock().map_or(true, |lookup| lookup.is_under_way()))
+        lookup.is_some_and(|lookup| is_under_way(&lookup))
+    }
+
+    fn of(&self, address: &str) -> Arc<Lookup> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() >= MANY && !all.contains_key(address) {
+            all.retain(|_, lookup| is_under_way(lookup));
+        }
+        all.entry(address.to_owned()).or_default().clone()
+    }
+}
+
+fn is_under_way(lookup: &Lookup) -> bool {
+    // The lock is held while a request waits for the lookup.
+    lookup.try_lock().map_or(true, |lookup| lookup.is_under_way())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn of_many_addresses_only_those_stay_that_are_being_looked_up() {
+        let lookups = Lookups::default();
+        let slow = lookups.of("slow:1");
+        let _waiting = slow.lock().await;
+        (0..3 * MANY).for_each(|host| drop(lookups.of(&format!("{host}:1"))));
+        assert!(lookups.0.lock().unwrap().len() <= MANY);
+        assert!(lookups.is_under_way("slow:1"));
     }
 }

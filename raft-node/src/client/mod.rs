@@ -392,7 +392,7 @@ impl Client {
     /// Tells the client where a node is. This replaces an address that was learned from other nodes. A configured
     /// address stays, and both are tried.
     pub fn add_node(&self, node: NodeId, address: impl Into<String>) {
-        self.inner.nodes.learn(node, address.into());
+        self.inner.nodes.add(node, address.into());
     }
 
     /// How long a request may take in all: [`ClientConfig::timeout`].

@@ -29,6 +29,11 @@ const BETWEEN_TRIES: Duration = Duration::from_millis(25);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// How long [`Nodes::close`] waits until the nodes know that the connections are closed.
 const FAREWELL: Duration = Duration::from_millis(200);
+/// Most nodes that are known only from what others have said, and not connected. Beyond that, the one that was named
+/// longest ago is forgotten: machines are replaced over the years, and a node may name any number of ids.
+const HEARD_OF: usize = 256;
+/// Longest address that is learned from a node, in bytes. A host's name has 253 at most.
+const LONGEST_ADDRESS: usize = 1024;
 
 pub(super) struct Nodes {
     dialler: Dialler,
@@ -70,11 +75,18 @@ struct Places {
     /// Whether `learned` comes first, because the node that answered at the other address may be another one with the
     /// same id.
     learned_first: bool,
+    /// When another node last named this one. `None` if the user has named it: then it is never forgotten.
+    heard_of: Option<Instant>,
 }
 
 struct Reached {
     address: String,
     link: Arc<Link>,
+    /// The attempt that made the link. It counts as failed after all if the node's service [refuses](Link::refusal) it.
+    begun: Instant,
+    places: Vec<String>,
+    /// The row of failures that it ended, and that goes on in that case.
+    before: Failures,
 }
 
 impl Nodes {
@@ -164,10 +176,27 @@ impl Nodes {
         self.lock().get(&node).is_some_and(|slot| slot.is_suspect())
     }
 
-    /// Notes an address of the node that was learned from elsewhere. Returns whether it is new.
-    pub(super) fn learn(&self, node: NodeId, address: String) -> bool {
+    /// Notes an address of the node that the user has given since the client was made.
+    pub(super) fn add(&self, node: NodeId, address: String) {
         let mut slots = self.lock();
         let mut places = slots.entry(node).or_insert_with(|| Slot::new(node, None)).places();
+        (places.learned, places.heard_of) = (Some(address), None);
+    }
+
+    /// Notes an address of the node that another node has given. Returns whether it is new.
+    pub(super) fn learn(&self, node: NodeId, address: String) -> bool {
+        if address.len() > LONGEST_ADDRESS {
+            return false;
+        }
+        let mut slots = self.lock();
+        let is_stranger = !slots.contains_key(&node);
+        if is_stranger {
+            make_room(&mut slots);
+        }
+        let mut places = slots.entry(node).or_insert_with(|| Slot::new(node, None)).places();
+        if is_stranger || places.heard_of.is_some() {
+            places.heard_of = Some(Instant::now());
+        }
         let is_news = !places.in_order().contains(&address);
         places.learned = Some(address);
         is_news
@@ -243,6 +272,16 @@ impl Nodes {
     }
 }
 
+/// Forgets nodes until there is room for one more of those that [`HEARD_OF`] limits.
+fn make_room(slots: &mut BTreeMap<NodeId, Arc<Slot>>) {
+    let unlinked = slots.iter().filter(|(_, slot)| slot.open_link().is_none());
+    let mut heard_of: Vec<_> = unlinked.filter_map(|(&id, slot)| Some((slot.places().heard_of?, id))).collect();
+    heard_of.sort_unstable();
+    for (_, id) in heard_of.iter().rev().skip(HEARD_OF - 1) {
+        slots.remove(id);
+    }
+}
+
 /// The links' tasks keep the links alive; only closing ends them.
 impl Drop for Nodes {
     fn drop(&mut self) {
@@ -257,18 +296,18 @@ impl Dialler {
         let outcome = self.dial(slot.node, places.clone(), timeout).await;
         slot.was_missed.store(outcome.is_err(), Ordering::Relaxed);
         match outcome {
-            Ok(reached) => {
-                let link = reached.link.clone();
-                *slot.reached() = Some(reached);
+            Ok((address, link)) => {
+                let before = std::mem::take(&mut *slot.failures());
+                *slot.reached() = Some(Reached { address, link: link.clone(), begun, places, before });
                 *slot.suspect_until() = None;
-                *slot.failures() = Failures::default();
                 Ok(link)
             }
             Err(miss) => Err(Failure { begun, ended: Instant::now(), places, miss }),
         }
     }
 
-    async fn dial(&self, node: NodeId, addresses: Vec<String>, timeout: Duration) -> Result<Reached, Miss> {
+    /// Opens a link to the first of the addresses that answers, and returns both.
+    async fn dial(&self, node: NodeId, addresses: Vec<String>, timeout: Duration) -> Result<(String, Arc<Link>), Miss> {
         let name = addresses.join(" or ");
         let dials = addresses.into_iter().map(|address| {
             let Dialler { endpoint, lookups, .. } = self.clone();
@@ -280,7 +319,7 @@ impl Dialler {
         });
         let dial = async {
             let (address, connection) = race(dials).await.map_err(Miss::everywhere)?;
-            Ok(Reached { address, link: Link::open(connection, self.silence).await.map_err(Miss::refusal)? })
+            Ok((address, Link::open(connection, self.silence).await.map_err(Miss::refusal)?))
         };
         match tokio::time::timeout(timeout, dial).await {
             Ok(outcome) => outcome,
@@ -365,8 +404,19 @@ impl Slot {
         self.suspect_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// The link, if it is open. One that the node's service has refused becomes a failure here, before anybody dials.
     fn open_link(&self) -> Option<Arc<Link>> {
-        self.reached().as_ref().map(|reached| reached.link.clone()).filter(|link| !link.is_closed())
+        let mut reached = self.reached();
+        let link = &reached.as_ref()?.link;
+        if !link.is_closed() {
+            return Some(link.clone());
+        }
+        let miss = Miss::refusal(link.refusal()?);
+        let Reached { begun, places, mut before, .. } = reached.take()?;
+        before.add(Failure { begun, ended: Instant::now(), places, miss }, rand::random());
+        *self.failures() = before;
+        self.was_missed.store(true, Ordering::Relaxed);
+        None
     }
 
     fn reached(&self) -> MutexGuard<'_, Option<Reached>> {

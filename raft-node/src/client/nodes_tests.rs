@@ -4,9 +4,11 @@ use raft_net::pki::{CertificateAuthority, Credentials};
 use raft_net::{NetConfig, QuicTransport, Reject};
 use tokio::sync::mpsc;
 
+use super::super::link::LinkError;
 use super::super::patience::Span;
 use super::super::protocol::{Request, Response};
 use super::super::search::{self, Attempt, Copies, Search, Verdict};
+use super::super::service::CLOSE_TOO_MANY;
 use super::super::{Client, ClientConfig};
 use super::*;
 
@@ -106,6 +108,65 @@ async fn a_node_that_refuses_at_once_is_not_asked_all_the_time() {
     // Requests and `seek` together: at once, after 250 and 500 ms, and each second, at most.
     let most = 3 + begin.elapsed().as_secs();
     assert!((1..=most).contains(&refused()), "{} in {:?}", refused(), begin.elapsed());
+}
+
+/// A service may take fewer connections than its transport. It refuses a link that has been opened already.
+#[tokio::test]
+async fn a_service_that_has_too_many_connections_is_not_asked_all_the_time() {
+    let ca = CertificateAuthority::generate(DAY).unwrap();
+    let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
+    let server = identity(&ca, &ca.issue_node("test", NODE, DAY).unwrap());
+    let ((inbound, _inbox), (clients, mut connections)) = (mpsc::channel(1), mpsc::channel(1));
+    let config = NetConfig::new(NODE, "test", "127.0.0.1:0".parse().unwrap(), server);
+    let transport = QuicTransport::bind(config, inbound, clients).unwrap();
+    let (count, refused) = tokio::sync::watch::channel(0);
+    tokio::spawn(async move {
+        while let Some(client) = connections.recv().await {
+            count.send_modify(|count| *count += 1);
+            // Not before a request has left the client.
+            let _stream = client.connection.accept_bi().await;
+            client.connection.close(CLOSE_TOO_MANY, b"too many connections");
+        }
+    });
+    let address = transport.local_addr().unwrap().to_string();
+    let nodes = Nodes::new([(NODE, address)].into(), &client, Duration::from_secs(5), DAY).unwrap();
+    let begin = Instant::now();
+    while begin.elapsed() < Duration::from_secs(2) {
+        let why = match nodes.link(NODE).await {
+            Ok(link) => match link.call(&Request::Status { group: raft_core::GroupId(0) }).await {
+                Err(LinkError::NotSent(why)) => why,
+                other => panic!("the service has read nothing: {other:?}"),
+            },
+            Err(why) => why,
+        };
+        assert!(why.contains("too many connections") && nodes.was_lost(NODE), "{why}");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    let (refused, most) = (*refused.borrow(), 3 + begin.elapsed().as_secs());
+    assert!((1..=most).contains(&refused), "{refused} in {:?}", begin.elapsed());
+}
+
+#[tokio::test]
+async fn nodes_that_were_only_heard_of_are_forgotten_when_there_are_too_many() {
+    let ca = CertificateAuthority::generate(DAY).unwrap();
+    let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
+    let (transport, _ends) = listening(&ca);
+    let (configured, added, named_again, named_once) = (NodeId(2), NodeId(3), NodeId(4), NodeId(5));
+    let nodes = Nodes::new([(configured, "a:1".to_owned())].into(), &client, Duration::from_secs(10), DAY).unwrap();
+    nodes.learn(NODE, transport.local_addr().unwrap().to_string());
+    nodes.link(NODE).await.expect("it is there");
+    nodes.add(added, "b:1".to_owned());
+    for id in [configured, added, named_once] {
+        nodes.learn(id, "c:1".to_owned());
+    }
+    for id in 100..100 + 2 * HEARD_OF as u64 {
+        nodes.learn(named_again, "d:1".to_owned());
+        nodes.learn(NodeId(id), "e:1".to_owned());
+        assert_eq!(nodes.ids()[..4], [NODE, configured, added, named_again]);
+    }
+    assert_eq!(nodes.count(), 3 + HEARD_OF);
+    assert!(!nodes.learn(named_once, "f".repeat(LONGEST_ADDRESS + 1)));
+    assert!(!nodes.ids().contains(&named_once));
 }
 
 /// A node that was killed may be the next leader a moment after it is back.

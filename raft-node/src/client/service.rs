@@ -30,7 +30,8 @@ const TURN_TIMEOUT: Duration = Duration::from_millis(200);
 
 const CLOSE_DONE: VarInt = VarInt::from_u32(0);
 const CLOSE_PROTOCOL: VarInt = VarInt::from_u32(1);
-const CLOSE_TOO_MANY: VarInt = VarInt::from_u32(2);
+/// The service has closed the connection without reading anything from it.
+pub(super) const CLOSE_TOO_MANY: VarInt = VarInt::from_u32(2);
 
 /// Limits of the client service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
