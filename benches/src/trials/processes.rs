@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
+use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -17,6 +18,7 @@ use raft_net::TlsIdentity;
 use raft_net::pki::{CertificateAuthority, Credentials};
 use raft_node::client::{Client, ClientConfig};
 use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
 
 use crate::cluster::{Description, Node as DescribedNode};
 use crate::leash::Leash;
@@ -40,6 +42,8 @@ pub(crate) struct Nodes {
 struct Node {
     address: SocketAddr,
     process: Option<Child>,
+    /// Where its data is, if that has been moved. Dropped after the process was killed.
+    elsewhere: Option<TempDir>,
 }
 
 impl Nodes {
@@ -56,7 +60,8 @@ impl Nodes {
         let mut nodes = BTreeMap::new();
         for id in (1..=count).map(NodeId) {
             let port = ports.next().context("no free UDP port")?;
-            nodes.insert(id, Node { address: SocketAddr::from(([127, 0, 0, 1], port)), process: None });
+            let address = SocketAddr::from(([127, 0, 0, 1], port));
+            nodes.insert(id, Node { address, process: None, elsewhere: None });
             write(&dir, &format!("node-{id}"), &ca.issue_node(CLUSTER, id, DAY)?)?;
         }
         for (&id, node) in &nodes {
@@ -172,6 +177,21 @@ impl Nodes {
         fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))
     }
 
+    /// Moves the data of a node that does not run, if it has any, into a new folder in `parent`, which may be on another
+    /// disk. A link is left in its place. The folder is removed when the nodes are dropped.
+    pub(crate) fn move_data(&mut self, id: NodeId, parent: &Path) -> Result<()> {
+        let data = self.file(id, "data");
+        let elsewhere = parent.canonicalize().and_then(|parent| TempDir::with_prefix_in("raft-load-", parent));
+        let elsewhere = elsewhere.with_context(|| format!("cannot make a folder in {}", parent.display()))?;
+        if data.exists() {
+            copy_into(&data, elsewhere.path()).with_context(|| format!("cannot copy {}", data.display()))?;
+            self.wipe(id)?;
+        }
+        std::os::unix::fs::symlink(elsewhere.path(), &data)?;
+        self.node(id)?.elsewhere = Some(elsewhere);
+        Ok(())
+    }
+
     /// Fails if a node has ended by itself, with the end of its log: figures of such a cluster mean nothing.
     pub(crate) fn check(&mut self) -> Result<()> {
         for (&id, node) in &mut self.all {
@@ -205,6 +225,21 @@ impl Drop for Nodes {
             let _ = process.wait();
         }
     }
+}
+
+/// Copies all that is in the folder `from` into the folder `to`.
+fn copy_into(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let copy = to.join(entry.file_name());
+        if entry.file_type()?.is_dir() {
+            fs::create_dir(&copy)?;
+            copy_into(&entry.path(), &copy)?;
+        } else {
+            fs::copy(entry.path(), copy)?;
+        }
+    }
+    Ok(())
 }
 
 /// In a training (`cargo xtask pgo`), gives a node time to shut down before it is killed: only then does it write its
@@ -299,6 +334,23 @@ mod tests {
         nodes.resume(NodeId(1)).unwrap();
         becomes(false);
         assert!(nodes.pause(NodeId(2)).is_err());
+    }
+
+    #[tokio::test]
+    async fn moved_data_is_found_in_its_old_place_and_goes_with_the_nodes() {
+        let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut nodes = Nodes::start(&dir.path().join("cluster"), Path::new("/bin/true"), 1, "").unwrap();
+        nodes.kill(NodeId(1)).await.unwrap();
+        let data = nodes.file(NodeId(1), "data");
+        fs::create_dir_all(data.join("log")).unwrap();
+        fs::write(data.join("log/1"), "entries").unwrap();
+        let error = nodes.move_data(NodeId(1), &other.path().join("absent")).unwrap_err().to_string();
+        assert!(error.contains("cannot make a folder in"), "{error}");
+        nodes.move_data(NodeId(1), other.path()).unwrap();
+        assert_eq!(fs::read_to_string(data.join("log/1")).unwrap(), "entries");
+        assert!(data.canonicalize().unwrap().starts_with(other.path().canonicalize().unwrap()));
+        drop(nodes);
+        assert_eq!(fs::read_dir(other.path()).unwrap().count(), 0);
     }
 
     #[test]

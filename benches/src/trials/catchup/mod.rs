@@ -4,6 +4,7 @@ mod phases;
 mod report;
 mod watch;
 
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -88,6 +89,10 @@ pub(crate) struct Args {
     /// loopback device]
     #[arg(long)]
     link: Option<String>,
+    /// Folder on another disk, in which the follower has its data when it comes back, as on a machine of its own.
+    /// `/dev/shm` stands in for a second disk [default: beside the others]
+    #[arg(long, value_name = "DIR")]
+    follower_dir: Option<PathBuf>,
 }
 
 /// Why the follower lacks the state.
@@ -155,6 +160,9 @@ impl Trial<'_> {
             refusal = Some(self.refused().await?);
             let change = MemberChange { removed: vec![self.follower], ..MemberChange::default() };
             self.operator.change_membership(change).await.context("the follower cannot be removed")?;
+        }
+        if let Some(dir) = &self.args.follower_dir {
+            self.arena.nodes.move_data(self.follower, dir)?;
         }
         self.quiet(&mut lanes, &meter, Step::QuietWithout).await?;
         let begin = Instant::now();

@@ -81,6 +81,9 @@ fn headed(args: &Args) -> Outcome {
         outcome.setting("link", link.clone());
         outcome.variant("link");
     }
+    if args.follower_dir.is_some() {
+        outcome.variant("apart");
+    }
     outcome
 }
 
@@ -205,6 +208,7 @@ mod tests {
             settle: 0.0,
             max_bytes_per_second: None,
             link: None,
+            follower_dir: None,
         }
     }
 
