@@ -38,8 +38,8 @@
 //!    rate is raised by half in each window, and is soon what the disk and the link can do. That says nothing about a
 //!    time with clients: with the first of them the rate is back at 24 MB/s.
 //! 6. While clients write or read, the rate never exceeds 40 MB/s, or 36 MB/s with the rests: the two latencies do not
-//!    show all that a client waits for. A higher limit for snapshots in the settings says that processors and disks
-//!    have more to spare, and replaces this one.
+//!    show all that a client waits for. A limit for snapshots in the settings replaces this one: a higher one says
+//!    that processors and disks have more to spare, and with a lower one the rate does not even begin above it.
 //! 7. Each [`Lane`] has the whole rate for itself: a snapshot is made and sent at the same time, and so it is written
 //!    and staged where it arrives.
 //! 8. The rate is never lower than five times the rate at which the log grows (with the rests: four and a half times).
@@ -83,7 +83,7 @@ impl Pace {
         Self::up_to(0)
     }
 
-    /// Allows `bytes` a second while clients are served, if that is more than the default.
+    /// Allows `bytes` a second while clients are served; with 0, the default.
     pub(crate) fn up_to(bytes: u64) -> Arc<Self> {
         let mut rule = Rule::new();
         rule.allow(bytes);

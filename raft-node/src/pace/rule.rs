@@ -9,9 +9,9 @@ use super::watched::{LATE, Watched};
 const SLOWEST: f64 = 10e6;
 /// Lowest rate for a link that is jammed, in bytes a second. The other lanes keep [`SLOWEST`].
 const SLOWEST_LINK: f64 = 2e6;
-/// Initial rate, in bytes a second.
+/// Initial rate, in bytes a second, unless [`Rule::allow`] has set a lower limit.
 const FIRST: f64 = 24e6;
-/// Highest rate while clients are served, in bytes a second, unless [`Rule::allow`] has set a higher one.
+/// Highest rate while clients are served, in bytes a second, unless [`Rule::allow`] has set another.
 const FASTEST_BESIDE: f64 = 40e6;
 /// Highest rate, in bytes a second. More would be no limit.
 const FASTEST: f64 = 4e9;
@@ -174,11 +174,18 @@ impl Rule {
         }
     }
 
-    /// Allows `bytes` a second while clients are served, if that is more than the default. The rate between the rests is
-    /// higher, to make up for them.
+    /// Allows `bytes` a second while clients are served; 0 leaves the default. The rate between the rests is higher, to
+    /// make up for them.
     pub(super) fn allow(&mut self, bytes: u64) {
-        let in_windows_of_work = f64::from(RESTS_EVERY) / f64::from(RESTS_EVERY - 1);
-        self.beside = self.beside.max(bytes as f64 * in_windows_of_work).min(FASTEST);
+        if bytes > 0 {
+            let in_windows_of_work = f64::from(RESTS_EVERY) / f64::from(RESTS_EVERY - 1);
+            self.beside = (bytes as f64 * in_windows_of_work).clamp(SLOWEST_LINK, FASTEST);
+        }
+    }
+
+    /// The rate with which work begins beside clients, in bytes a second.
+    fn first(&self) -> f64 {
+        FIRST.min(self.beside)
     }
 
     pub(super) fn rate(&self) -> f64 {
@@ -239,7 +246,7 @@ impl Rule {
         self.look(now);
         if self.window == Window::Quiet {
             // The rate found for other work, some time ago, is no more than a hint.
-            self.rate = self.rate.clamp(SLOWEST, FIRST);
+            self.rate = self.rate.max(SLOWEST).min(self.first());
             (self.windows, self.alone, self.owed) = (1, 0, 0.0);
             self.forget();
             self.begin(now, Window::Work);
@@ -357,7 +364,7 @@ impl Rule {
     /// Goes back to the initial rate, for the first clients after a time without any. They may have waited behind work
     /// at a far higher rate, which says nothing about this one.
     fn make_room(&mut self) {
-        (self.rate, self.alone, self.owed) = (self.rate.min(FIRST), 0, 0.0);
+        (self.rate, self.alone, self.owed) = (self.rate.min(self.first()), 0, 0.0);
         self.forget();
     }
 
@@ -366,7 +373,7 @@ impl Rule {
         self.alone = if self.seen { 0 } else { self.alone.saturating_add(1) };
         let is_blind = self.synced.without.max(self.committed.without) > BLIND;
         if self.alone == 0 {
-            self.rate = self.rate.min(if is_blind { FIRST } else { self.beside });
+            self.rate = self.rate.min(if is_blind { self.first() } else { self.beside });
         }
         self.closed(seconds, true);
         self.seconds += seconds;
@@ -464,6 +471,9 @@ impl Rule {
     }
 }
 
+#[cfg(test)]
+#[path = "link_tests.rs"]
+mod link_tests;
 #[cfg(test)]
 #[path = "rule_tests.rs"]
 mod tests;

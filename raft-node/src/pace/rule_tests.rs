@@ -1,8 +1,8 @@
 use super::super::watched::AT_MOST_LATE;
 use super::*;
 
-const MILLI: Duration = Duration::from_millis(1);
-const PIECE: u64 = 256 << 10;
+pub(super) const MILLI: Duration = Duration::from_millis(1);
+pub(super) const PIECE: u64 = 256 << 10;
 
 /// A machine on which a sync takes half a millisecond, and longer as soon as the background work takes more than the disk can spare.
 struct Machine {
@@ -114,6 +114,9 @@ fn it_takes_what_the_disk_has_to_spare_and_no_more() {
         (14e6, 0, 14e6),
         (20e6, 0, 20e6),
         (100e6, 0, FASTEST_BESIDE * works),
+        (100e6, 12_000_000, 12e6),
+        // A lower limit holds only for sending.
+        (100e6, 1_000_000, SLOWEST * works),
         (100e6, 70_000_000, 70e6),
         (100e6, 300_000_000, 100e6),
     ] {
@@ -318,81 +321,6 @@ fn a_stall_counts_once_however_many_groups_wait_for_it() {
     // The next stall is another one.
     watched.note(0.02, 0.09, false);
     assert!(watched.late > 2.0 * chance, "{}", watched.late);
-}
-
-/// Sends a snapshot for a minute over a link that has `spare` bytes a second for it, and lets bursts of 128 KiB pass.
-/// Returns the rate, and the share of the time in which others wait on the link for more than half a millisecond.
-fn over_a_link(spare: f64) -> (f64, f64) {
-    over_a_link_after(Duration::ZERO, spare)
-}
-
-/// The same after commits took longer by `busy` until the snapshot began, for another reason.
-fn over_a_link_after(busy: Duration, spare: f64) -> (f64, f64) {
-    const STEP: Duration = Duration::from_micros(100);
-    const CHUNK: u64 = 16 << 10;
-    let (burst, in_flight) = (f64::from(128 << 10), f64::from(256 << 10));
-    let (begin, end) = (Duration::from_secs(10), Duration::from_secs(70));
-    let (mut rule, mut now, mut next) = (Rule::new(), Duration::ZERO, begin);
-    let (mut queued, mut sent, mut waited) = (-burst, 0, Duration::ZERO);
-    // When the entry that is followed was proposed, and how long its commit takes.
-    let (mut proposed, mut takes) = (now, MILLI);
-    while now < end {
-        now += STEP;
-        queued = (queued - spare * STEP.as_secs_f64()).max(-burst);
-        if now >= next && queued + CHUNK as f64 <= in_flight {
-            next = now + rule.work(now, Lane::Link, CHUNK);
-            (queued, sent) = (queued + CHUNK as f64, sent + CHUNK);
-        }
-        let wait = Duration::from_secs_f64(queued.max(0.0) / spare);
-        waited += if wait > MILLI / 2 { STEP } else { Duration::ZERO };
-        if now >= proposed + takes {
-            rule.note(now, Sign::Committed, takes);
-            (proposed, takes) = (now, MILLI * 7 / 10 + wait * 2 + if now < begin { busy } else { Duration::ZERO });
-        }
-    }
-    let time = end.saturating_sub(begin);
-    (sent as f64 / time.as_secs_f64(), waited.div_duration_f64(time))
-}
-
-/// A link delays nobody until it is full, and then everybody. A rule that tried that rate again every three seconds,
-/// and took a window to notice, made writes wait for 2 to 3 % of the time.
-#[test]
-fn a_link_is_used_but_seldom_filled() {
-    for spare in [14e6, 17e6, 21e6, 25e6, 30e6, 36e6] {
-        let (rate, waited) = over_a_link(spare);
-        assert!(rate > 0.7 * spare && waited < 0.005, "{rate} of {spare}: others waited for {waited} of the time");
-    }
-}
-
-/// What was usual on the busy host held for the whole transfer. A full link seemed usual, too, and stayed full.
-#[test]
-fn a_link_does_not_stay_full_because_the_host_was_busy_before() {
-    for spare in [14e6, 21e6, 30e6] {
-        let (rate, waited) = over_a_link_after(MILLI * 12, spare);
-        assert!(rate > 0.7 * spare && waited < 0.03, "{rate} of {spare}: others waited for {waited} of the time");
-    }
-}
-
-/// With few writes, those that waited for the queue at the beginning of a rest outweighed the others.
-#[test]
-fn only_commits_that_begin_when_the_queue_is_gone_tell_what_is_usual() {
-    let mut rule = Rule::new();
-    rule.work(Duration::ZERO, Lane::Link, PIECE);
-    rule.begin(Duration::ZERO, Window::Rest);
-    rule.note(MILLI * 30, Sign::Committed, MILLI / 2);
-    let usual = rule.committed.usual_in_rests;
-    rule.note(MILLI * 35, Sign::Committed, MILLI * 23);
-    assert!(usual < 1e-3 && rule.committed.usual_in_rests <= usual, "{usual}, {:?}", rule.committed);
-}
-
-/// At the lowest rate for other work, the queue of such a link was full nearly all the time.
-#[test]
-fn a_link_that_carries_less_than_the_lowest_rate_is_seldom_filled_either() {
-    for spare in [4e6, 5e6, 6e6, 8e6, 9.5e6, 11e6] {
-        let (rate, waited) = over_a_link(spare);
-        // That includes the first seconds, in which the rate comes down from the initial one.
-        assert!(rate > 0.7 * spare && waited < 0.015, "{rate} of {spare}: others waited for {waited} of the time");
-    }
 }
 
 /// Sends a snapshot for a minute. From its fifth second on, `takes` gives the time of each commit from the present time
