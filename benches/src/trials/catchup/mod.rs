@@ -82,8 +82,9 @@ pub(crate) struct Args {
     /// written gigabytes
     #[arg(long, default_value_t = 0.0)]
     settle: f64,
-    /// Bytes of a snapshot that are sent in a second, at most (`snapshot.max_bytes_per_second`) [default: the nodes']
-    #[arg(long)]
+    /// Bytes that the follower gets in a second, at most (`snapshot.max_bytes_per_second` and
+    /// `raft.catch_up_bytes_per_second`) [default: the nodes']
+    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     max_bytes_per_second: Option<u64>,
     /// Description of the nodes' network, for the report; `cargo xtask bench catchup --link` makes one [default: the
     /// loopback device]
@@ -313,6 +314,7 @@ async fn add(operator: &Client, arena: &Arena, id: NodeId) -> Result<()> {
 /// Settings of the nodes: they compact the log often enough that it does not hold all of the state.
 fn settings(args: &Args, size: u64) -> String {
     let (bytes, keep) = ((size / 4).clamp(1, 256 << 20), (size / 16).clamp(1, 64 << 20));
-    let pace = args.max_bytes_per_second.map(|most| format!("max_bytes_per_second = {most}\n"));
+    let limits = |most| format!("max_bytes_per_second = {most}\n[raft]\ncatch_up_bytes_per_second = {most}\n");
+    let pace = args.max_bytes_per_second.map(limits);
     format!("[snapshot]\nbytes = {bytes}\nkeep_bytes = {keep}\n{}", pace.unwrap_or_default())
 }

@@ -81,7 +81,12 @@ fn headed(args: &Args) -> Outcome {
         outcome.setting("link", link.clone());
         outcome.variant("link");
     }
+    if let Some(most) = args.max_bytes_per_second {
+        outcome.setting("configured limit, MB/s", (most as f64 / 1e6).to_string());
+        outcome.variant("limited");
+    }
     if args.follower_dir.is_some() {
+        outcome.setting("the follower's data", "in another place".to_owned());
         outcome.variant("apart");
     }
     outcome
