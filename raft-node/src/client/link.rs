@@ -9,7 +9,7 @@ use foldhash::HashMap;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use raft_core::GroupId;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::MissedTickBehavior;
+use tokio::time::{Instant, MissedTickBehavior};
 
 use super::protocol::{FrameError, FrameReader, Request, Response};
 use super::service::CLOSE_TOO_MANY;
@@ -75,8 +75,8 @@ struct State {
     /// The watchdog makes no turns until the next request.
     dozes: bool,
     closed: Option<String>,
-    /// It was closed because the node's service has too many connections.
-    was_turned_away: bool,
+    /// When it was closed, if that was because the node's service has too many connections.
+    turned_away: Option<Instant>,
 }
 
 impl State {
@@ -166,10 +166,10 @@ impl Link {
         self.lock().closed.is_some()
     }
 
-    /// Why the link is closed, if the node's service has refused it. That shows only after the link has been opened.
-    pub(super) fn refusal(&self) -> Option<String> {
+    /// When and why the node's service has refused the link, if it has. That shows only after the link has been opened.
+    pub(super) fn refusal(&self) -> Option<(Instant, String)> {
         let state = self.lock();
-        state.closed.as_ref().filter(|_| state.was_turned_away).cloned()
+        Some((state.turned_away?, state.closed.clone()?))
     }
 
     /// Closes the connection; all waiting requests fail with `why`.
@@ -179,7 +179,7 @@ impl Link {
         let (waiting, sent_below) = {
             let mut state = self.lock();
             if state.closed.is_none() {
-                (state.closed, state.was_turned_away) = (Some(why.to_owned()), is_turned_away);
+                (state.closed, state.turned_away) = (Some(why.to_owned()), is_turned_away.then(Instant::now));
             }
             state.out = BytesMut::new();
             (std::mem::take(&mut state.waiting), if is_turned_away { 0 } else { state.sent_below })

@@ -411,9 +411,9 @@ impl Slot {
         if !link.is_closed() {
             return Some(link.clone());
         }
-        let miss = Miss::refusal(link.refusal()?);
+        let (ended, why) = link.refusal()?;
         let Reached { begun, places, mut before, .. } = reached.take()?;
-        before.add(Failure { begun, ended: Instant::now(), places, miss }, rand::random());
+        before.add(Failure { begun, ended, places, miss: Miss::refusal(why) }, rand::random());
         *self.failures() = before;
         self.was_missed.store(true, Ordering::Relaxed);
         None

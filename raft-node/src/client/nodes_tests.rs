@@ -144,6 +144,12 @@ async fn a_service_that_has_too_many_connections_is_not_asked_all_the_time() {
     }
     let (refused, most) = (*refused.borrow(), 3 + begin.elapsed().as_secs());
     assert!((1..=most).contains(&refused), "{refused} in {:?}", begin.elapsed());
+    // The pause counts from the refusal, also if nobody looks at the link until it is over.
+    for _ in 0..2 {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let link = nodes.link(NODE).await.expect("the longest pause is over");
+        assert!(link.call(&Request::Status { group: raft_core::GroupId(0) }).await.is_err());
+    }
 }
 
 #[tokio::test]

@@ -30,8 +30,9 @@ const TURN_TIMEOUT: Duration = Duration::from_millis(200);
 
 const CLOSE_DONE: VarInt = VarInt::from_u32(0);
 const CLOSE_PROTOCOL: VarInt = VarInt::from_u32(1);
-/// The service has closed the connection without reading anything from it.
-pub(super) const CLOSE_TOO_MANY: VarInt = VarInt::from_u32(2);
+/// The service has closed the connection without reading anything from it, so a client may repeat any request. Far from
+/// the numbers of [`raft_net::CloseCode`], with which a program may close a connection that has been served.
+pub(super) const CLOSE_TOO_MANY: VarInt = VarInt::from_u32(0x3000);
 
 /// Limits of the client service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
