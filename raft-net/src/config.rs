@@ -199,7 +199,8 @@ pub struct Limits {
     pub snapshot_stall: Duration,
     /// Most bytes a second for each snapshot that is sent. 0: no limit but the source, the network and the receiver.
     ///
-    /// `raft-node` has a limit of its own for the time in which it serves clients. Any value but 0 replaces it.
+    /// `raft-node` has a limit of its own for all work on snapshots while it serves clients. A higher value replaces it,
+    /// and so does a lower one, down to the least rate that such work needs.
     pub snapshot_bytes_per_second: u64,
 }
 

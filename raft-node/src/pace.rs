@@ -39,7 +39,7 @@
 //!    time with clients: with the first of them the rate is back at 24 MB/s.
 //! 6. While clients write or read, the rate never exceeds 40 MB/s, or 36 MB/s with the rests: the two latencies do not
 //!    show all that a client waits for. A limit for snapshots in the settings replaces this one: a higher one says
-//!    that processors and disks have more to spare, and with a lower one the rate does not even begin above it.
+//!    that processors and disks have more to spare, and a lower one holds from the beginning. Rules 8 and 9 come first.
 //! 7. Each [`Lane`] has the whole rate for itself: a snapshot is made and sent at the same time, and so it is written
 //!    and staged where it arrives.
 //! 8. The rate is never lower than five times the rate at which the log grows (with the rests: four and a half times).

@@ -95,7 +95,7 @@ impl Row<'_> {
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!((0.001..=1000.0).contains(&args.gib), "--gib must be at least 0.001 and at most 1000");
     // Three logs, and what their compactions need meanwhile.
-    check_room(&args.stage, ((args.gib * 6.0 + 2.0) * GIB) as u64, "take a smaller --gib")?;
+    check_room(&args.stage.dir, ((args.gib * 6.0 + 2.0) * GIB) as u64, "take a smaller --gib")?;
     let away = format!("{:.0}", args.gib * 1024.0);
     let defaults = [("--idle", "0"), ("--groups", "1,100,1000"), ("--seconds", "5"), ("--away", away.as_str())];
     let mut runs = Vec::new();

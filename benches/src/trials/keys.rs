@@ -35,7 +35,7 @@ pub(crate) struct Args {
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!(args.value_size <= raft_node::kv::MAX_VALUE_BYTES, "--value-size is too large");
     ensure!(args.keys.is_sorted(), "--keys must ascend: a cluster cannot forget keys");
-    check_room(&args.stage, room(args), "take fewer --keys")?;
+    check_room(&args.stage.dir, room(args), "take fewer --keys")?;
     let mut sweep = Sweep::new("keys", &args.extent)?;
     for round in 0..args.extent.repetitions {
         // Each round has a new cluster. In the same one, what remains to be compacted of a large state would slow down

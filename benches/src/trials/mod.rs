@@ -263,8 +263,8 @@ fn is_vacant(dir: &Path) -> io::Result<bool> {
 
 /// Fails if less than `needed` bytes are free on the disk: otherwise the trial would fail late. `instead` says what
 /// needs less.
-fn check_room(stage: &Stage, needed: u64, instead: &str) -> Result<()> {
-    let parent = stage.dir.ancestors().find(|dir| dir.exists());
+fn check_room(dir: &Path, needed: u64, instead: &str) -> Result<()> {
+    let parent = dir.ancestors().find(|dir| dir.exists());
     let Some(free) = parent.and_then(machine::free_bytes) else { return Ok(()) };
     let gib = |bytes: u64| bytes as f64 / GIB;
     ensure!(free > needed, "{:.1} GiB are free, but this may take {:.1} GiB; {instead}", gib(free), gib(needed));

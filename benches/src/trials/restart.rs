@@ -84,7 +84,7 @@ struct Found {
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     // Checked for all logs at once: one that does not fit would only fail after the others.
-    check_room(&args.stage, room(&args.logs, args.stage.keep), "take shorter --logs")?;
+    check_room(&args.stage.dir, room(&args.logs, args.stage.keep), "take shorter --logs")?;
     let (mut found, mut failed) = (Vec::new(), Vec::new());
     for &log in &args.logs {
         let dir = args.stage.dir.join(log.to_string());

@@ -105,7 +105,7 @@ const COLUMNS: [(&str, Better); 7] = [
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!((0.001..=1000.0).contains(&args.gib), "--gib must be at least 0.001 and at most 1000");
     ensure!(args.value_size <= raft_node::kv::MAX_VALUE_BYTES, "--value-size is too large");
-    check_room(&args.stage, ((args.gib * 3.0 + 1.0) * GIB) as u64, "take a smaller --gib")?;
+    check_room(&args.stage.dir, ((args.gib * 3.0 + 1.0) * GIB) as u64, "take a smaller --gib")?;
     let header = [&["groups", "logs", "engine"][..], &COLUMNS.map(|(heading, _)| heading)].concat();
     let mut outcome = Outcome::new("space", &args.stage.dir, &header);
     outcome.setting("appended GiB", args.gib.to_string());

@@ -44,6 +44,8 @@ impl Common {
 
 /// Flags for trials that are run a second time, with the logs in RocksDB.
 const ROCKSDB: &str = "--engine rocksdb";
+/// Flags of a catch-up at a little more than half of what a link of 200 Mbit/s carries.
+const HALF_THE_LINK: &str = "--max-bytes-per-second 12600000";
 
 /// A measurement of the load generator.
 #[derive(clap::Subcommand)]
@@ -286,6 +288,8 @@ impl Trial {
             // writes.
             catchup("behind", 2000, Link::of(200), ""),
             catchup("wiped", 2000, Link::of(200), ""),
+            catchup("behind", 500, Link::of(200), HALF_THE_LINK),
+            catchup("wiped", 500, Link::of(200), HALF_THE_LINK),
             catchup("wiped", 2000, Link::default(), ROCKSDB),
             catchup("wiped", 0, Link::default(), ""),
             Trial::Space { common: Common::with(if quick { "--gib 0.25" } else { "" }) },
@@ -482,6 +486,8 @@ mod tests {
             "catchup, wiped",
             "catchup, behind, 200 Mbit/s",
             "catchup, wiped, 200 Mbit/s",
+            "catchup, behind, 200 Mbit/s --max-bytes-per-second 12600000",
+            "catchup, wiped, 200 Mbit/s --max-bytes-per-second 12600000",
             "catchup, wiped --engine rocksdb",
             "catchup, wiped, idle",
             "space",

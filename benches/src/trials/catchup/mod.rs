@@ -57,7 +57,7 @@ const BULK: u64 = 1 << 30;
 ///
 /// The targets for the rate and for the latency of writes conflict here, where three nodes and the clients share a disk
 /// and two cores: what the transfer takes, the writes lack. The nodes favour the writes. `--max-bytes-per-second`
-/// lowers the rate further, to see what that gains.
+/// sets another rate, to see what that gains or costs.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
@@ -82,7 +82,7 @@ pub(crate) struct Args {
     /// written gigabytes
     #[arg(long, default_value_t = 0.0)]
     settle: f64,
-    /// Bytes that the follower gets in a second, at most (`snapshot.max_bytes_per_second` and
+    /// Bytes that the follower gets in a second while clients write, at most (`snapshot.max_bytes_per_second` and
     /// `raft.catch_up_bytes_per_second`) [default: the nodes']
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     max_bytes_per_second: Option<u64>,
@@ -111,7 +111,11 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!(args.quiet > 0.0 && args.quiet <= 3600.0, "--quiet must be more than 0 and at most 3600");
     let size = (args.gib * GIB) as u64;
     // State, log and snapshot files of three nodes, and what compactions need meanwhile.
-    check_room(&args.stage, size * 10 + (2 << 30), "take a smaller --gib")?;
+    check_room(&args.stage.dir, size * 10 + (2 << 30), "take a smaller --gib")?;
+    if let Some(dir) = &args.follower_dir {
+        ensure!(dir.is_dir(), "--follower-dir: {} is no folder", dir.display());
+        check_room(dir, size * 3 + (1 << 30), "take another --follower-dir, or a smaller --gib")?;
+    }
     let bulk = tokio::task::spawn_blocking(move || link::bulk_rate(size.min(BULK))).await??;
     eprintln!("catchup: the transport alone takes {:.0} MB/s", bulk / 1e6);
     let (arena, leadership) = Arena::open(&args.stage, &args.stage.dir, NODES, &settings(args, size)).await?;
