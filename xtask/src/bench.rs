@@ -69,9 +69,9 @@ enum Kind {
         #[arg(long)]
         quick: bool,
     },
-    /// Everything: throughput and latency beside peers, each of the others, and at last an hour of load (nearly three hours)
+    /// Everything: throughput and latency beside peers, each of the others, and at last an hour of load (3.5 hours)
     All {
-        /// The short form of each (forty minutes)
+        /// The short form of each (an hour)
         #[arg(long)]
         quick: bool,
         /// Minutes for which write amplification is measured; with the logs in RocksDB as long, but 10 at most

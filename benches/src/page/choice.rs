@@ -17,6 +17,8 @@ const REPETITIONS: usize = 5;
 const SCENARIOS: usize = 4;
 /// The limited link of the catch-up trials on the page.
 const LINK: &str = "200 Mbit/s";
+/// The configured limit of those that have one, in MB/s.
+const LIMIT: &str = "12.6";
 /// Name in [`WHOLE`] for the number of rows in the table, which is no setting.
 const ROWS: &str = "rows";
 /// Least size of a complete trial: prefix of the trial's name, name of a setting, and least value. All numbers in the
@@ -145,14 +147,15 @@ fn rank_of_run(file: &Value) -> Rank {
     }
 }
 
-/// Size of a trial as a share of a complete one. 0 if it was made with another number of nodes, another size of values
-/// or another link than the page's text says.
+/// Size of a trial as a share of a complete one. 0 if it was made with another number of nodes, another size of values,
+/// another link or another limit than the page's text says.
 fn part(kind: &str, file: &Value) -> f64 {
     let setting = |name: &str| file["settings"][name].as_str();
     let is_usual = |name: &str, usual: usize| setting(name).is_none_or(|value| value == usual.to_string());
     if !is_usual("nodes", NODES)
         || !is_usual("value bytes", VALUE_SIZE)
         || setting("link").is_some_and(|link| link != LINK)
+        || setting("configured limit, MB/s").is_some_and(|limit| limit != LIMIT)
     {
         return 0.0;
     }
@@ -238,6 +241,9 @@ mod tests {
         let over = |link: &str| json!({"settings": {"state GiB": "1", "link": link}});
         let files = [("1T-catchup-link.json", over("200 Mbit/s")), ("2T-catchup-link.json", over("100 Mbit/s"))];
         assert_eq!(chosen(&files), ["1T-catchup-link.json"]);
+        let at = |limit: &str| json!({"settings": {"state GiB": "1", "configured limit, MB/s": limit}});
+        let files = [("1T-catchup-link-limited.json", at("12.6")), ("2T-catchup-link-limited.json", at("5"))];
+        assert_eq!(chosen(&files), ["1T-catchup-link-limited.json"]);
     }
 
     #[test]

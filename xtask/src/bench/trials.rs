@@ -285,9 +285,9 @@ impl Trial {
             },
             catchup("wiped", 2000, Link::default(), ""),
             // The target is half the rate of the link. With this one, that is less than what a follower may get beside
-            // writes.
-            catchup("behind", 2000, Link::of(200), ""),
-            catchup("wiped", 2000, Link::of(200), ""),
+            // writes. More writes would make the quiet p99 long on a host with a quota, and its target easy to meet.
+            catchup("behind", 500, Link::of(200), ""),
+            catchup("wiped", 500, Link::of(200), ""),
             catchup("behind", 500, Link::of(200), HALF_THE_LINK),
             catchup("wiped", 500, Link::of(200), HALF_THE_LINK),
             catchup("wiped", 2000, Link::default(), ROCKSDB),
