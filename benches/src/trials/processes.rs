@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::{self, File};
-use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -183,11 +182,12 @@ impl Nodes {
         let data = self.file(id, "data");
         let elsewhere = parent.canonicalize().and_then(|parent| TempDir::with_prefix_in("raft-load-", parent));
         let elsewhere = elsewhere.with_context(|| format!("cannot make a folder in {}", parent.display()))?;
-        if data.exists() {
-            copy_into(&data, elsewhere.path()).with_context(|| format!("cannot copy {}", data.display()))?;
-            self.wipe(id)?;
-        }
-        std::os::unix::fs::symlink(elsewhere.path(), &data)?;
+        let moved = elsewhere.path().join("data");
+        fs::create_dir_all(&data)?;
+        // Unlike `fs::rename`, it moves from one file system to another.
+        let status = Command::new("mv").arg(&data).arg(&moved).status().context("cannot run mv")?;
+        ensure!(status.success(), "cannot move {} to {}", data.display(), moved.display());
+        std::os::unix::fs::symlink(&moved, &data)?;
         self.node(id)?.elsewhere = Some(elsewhere);
         Ok(())
     }
@@ -225,21 +225,6 @@ impl Drop for Nodes {
             let _ = process.wait();
         }
     }
-}
-
-/// Copies all that is in the folder `from` into the folder `to`.
-fn copy_into(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let copy = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            fs::create_dir(&copy)?;
-            copy_into(&entry.path(), &copy)?;
-        } else {
-            fs::copy(entry.path(), copy)?;
-        }
-    }
-    Ok(())
 }
 
 /// In a training (`cargo xtask pgo`), gives a node time to shut down before it is killed: only then does it write its
