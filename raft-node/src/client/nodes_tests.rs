@@ -158,10 +158,11 @@ async fn nodes_that_were_only_heard_of_are_forgotten_when_there_are_too_many() {
     let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
     let (transport, _ends) = listening(&ca);
     let (configured, added, named_again, named_once) = (NodeId(2), NodeId(3), NodeId(4), NodeId(5));
-    let nodes = Nodes::new([(configured, "a:1".to_owned())].into(), &client, Duration::from_secs(10), DAY).unwrap();
+    let client = Client::new(ClientConfig::new([(configured, "a:1".to_owned())].into(), client)).unwrap();
+    let nodes = &client.inner.nodes;
     nodes.learn(NODE, transport.local_addr().unwrap().to_string());
     nodes.link(NODE).await.expect("it is there");
-    nodes.add(added, "b:1".to_owned());
+    client.add_node(added, "b:1");
     for id in [configured, added, named_once] {
         nodes.learn(id, "c:1".to_owned());
     }

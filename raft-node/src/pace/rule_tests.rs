@@ -165,6 +165,18 @@ fn when_nobody_writes_it_soon_has_no_limit() {
 }
 
 #[test]
+fn a_low_limit_holds_as_soon_as_clients_are_back_and_on_a_machine_that_is_always_late() {
+    let mut rule = Rule::new();
+    rule.allow(9_000_000);
+    rule.rate = FASTEST;
+    rule.make_room();
+    assert!(rule.rate() <= rule.beside, "{} with the first client", rule.rate());
+    (rule.rate, rule.seen, rule.committed.without) = (FIRST, true, 1.0);
+    rule.judge(WINDOW.as_secs_f64());
+    assert!(rule.rate() <= rule.beside, "{} where the rests tell nothing", rule.rate());
+}
+
+#[test]
 fn beside_readers_it_keeps_its_limit_and_does_not_rest() {
     let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
     while now < MILLI * 5000 {
