@@ -172,11 +172,29 @@ pub(crate) fn on_path(program: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
     fn the_root_holds_the_workspace() {
         assert!(root().join("raft-core").join("Cargo.toml").is_file());
+    }
+
+    /// Otherwise `cargo xtask cluster --release` and `cargo xtask bench` compile for minutes after each other.
+    #[test]
+    fn the_load_generator_adds_no_feature_to_what_the_node_depends_on() {
+        let packages = |selection: &[&str]| {
+            let mut tree = cargo();
+            tree.args(["tree", "--locked", "--edges=no-dev", "--prefix=none", "--format={p} {f}"]).args(selection);
+            let tree = read(&mut tree).expect("the workspace resolves");
+            tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>()
+        };
+        let alone = packages(&["-p", "raft-node"]);
+        let together = packages(&["-p", "raft-node", "-p", "raft-benches", "--features", "raft-benches/etcd"]);
+        assert!(alone.len() > 1, "{alone:?}");
+        let changed: Vec<_> = alone.difference(&together).collect();
+        assert!(changed.is_empty(), "name the additional features in the workspace's Cargo.toml: {changed:?}");
     }
 
     #[test]
