@@ -3,9 +3,13 @@ use std::sync::mpsc::{Sender, channel};
 use std::task::{Context, Waker};
 
 use bytes::BytesMut;
-use raft_core::{Entries, Envelope, Heartbeat, LogIndex, Message, Term};
+use raft_core::{
+    Entries, Envelope, HardState, Heartbeat, LogId, LogIndex, Membership, Message, SnapshotMeta, Term, VoteReply,
+    Write, WriteSeq,
+};
+use raft_net::Incarnation;
 use raft_net::memory::{MemoryNetwork, MemoryTransport};
-use raft_storage::MemoryStorage;
+use raft_storage::{MemoryStorage, Storage};
 use tokio::sync::oneshot;
 
 use super::*;
@@ -19,13 +23,22 @@ use crate::writer::Begin;
 const GROUP: GroupId = GroupId(7);
 
 /// A state machine that reports the name of the thread on which it is dropped.
-struct Leaving(Sender<Option<String>>);
+struct Leaving {
+    dropped: Sender<Option<String>>,
+    applied: LogIndex,
+}
+
+impl Default for Leaving {
+    fn default() -> Self {
+        Leaving { dropped: channel().0, applied: LogIndex::ZERO }
+    }
+}
 
 impl StateMachine for Leaving {
     type Error = std::convert::Infallible;
 
     fn applied(&self) -> LogIndex {
-        LogIndex::ZERO
+        self.applied
     }
 
     fn apply(&mut self, _: &Entries, _: &mut Replies) -> Result<(), Self::Error> {
@@ -40,16 +53,24 @@ impl StateMachine for Leaving {
 impl Drop for Leaving {
     fn drop(&mut self) {
         // The test may not listen.
-        let _ = self.0.send(std::thread::current().name().map(str::to_owned));
+        let _ = self.dropped.send(std::thread::current().name().map(str::to_owned));
     }
 }
 
 /// Calls `act` on a node's own thread, with a loop that does not run. Returns when all threads of the node have ended.
 async fn with_host<R: Send + 'static>(act: impl FnOnce(&mut Host<MemoryTransport>) -> R + Send + 'static) -> R {
+    with_host_on(MemoryStorage::new(), act).await
+}
+
+/// The same, for a node that finds `storage`.
+async fn with_host_on<R: Send + 'static>(
+    storage: MemoryStorage,
+    act: impl FnOnce(&mut Host<MemoryTransport>) -> R + Send + 'static,
+) -> R {
     let (inbound, network) = queue::channel(1);
     let transport = MemoryNetwork::new().endpoint(NodeId(1), inbound);
     let start = Start { id: Some(NodeId(1)), ..Start::default() };
-    let node = start.with(MemoryStorage::new(), transport, network).expect("it has an id");
+    let node = start.with(storage, transport, network).expect("it has an id");
     let (sender, outcome) = channel();
     let begin = move |host: &mut Host<MemoryTransport>, _: launch::Ends| -> Result<(), StartError> {
         sender.send(act(host)).expect("the test listens");
@@ -70,6 +91,27 @@ fn open_group(host: &mut Host<MemoryTransport>, machine: Leaving) -> Opened {
     open::open(&tools, reservation, machine, plan).expect("nothing is wrong with it")
 }
 
+/// Installs that group, with a disk that takes no time.
+fn run_group(host: &mut Host<MemoryTransport>) {
+    host.outlets.log = Box::new(|_, _| crate::writer::Taken::Durable);
+    let opened = open_group(host, Leaving::default());
+    host.install(opened).expect("the node runs");
+    host.groups.get_mut(&GROUP).expect("installed").participation = Participation::Free;
+}
+
+/// Queues a message from node 2, and runs the loop until it waits.
+fn hear(host: &mut Host<MemoryTransport>, term: Term, body: Message) {
+    let (inbound, network) = queue::channel(1);
+    host.inlets.network = network;
+    let message = Envelope { from: NodeId(2), to: NodeId(1), term, body };
+    inbound.try_send(Inbound::Messages { group: GROUP, messages: vec![message] }).expect("there is room");
+    assert!(pin!(host.serve()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+}
+
+fn heartbeat() -> Message {
+    Message::Heartbeat(Heartbeat { epoch: 0, commit: LogIndex::ZERO, round: None, needed_after: LogIndex::ZERO })
+}
+
 /// The core learned the time when the machine failed. With pre-votes off it stood for election, and wrote its vote: at
 /// the next start the disk did not look lost any more, and the node took part although it had forgotten its votes.
 #[tokio::test]
@@ -82,7 +124,7 @@ async fn a_node_that_is_barred_from_a_group_writes_nothing_when_its_machine_fail
             crate::writer::Taken::Pending
         });
         assert!(host.reception.refused(NodeId(2), CloseCode::WrongIncarnation, "another disk".into()));
-        let opened = open_group(host, Leaving(channel().0));
+        let opened = open_group(host, Leaving::default());
         let life = opened.group.life();
         host.install(opened).expect("the node runs");
         assert_eq!(host.groups[&GROUP].participation, Participation::Barred);
@@ -104,7 +146,7 @@ async fn a_machine_that_is_opened_too_late_is_not_dropped_by_the_loop() {
     for has_ended in [false, true] {
         let (sender, dropped) = channel();
         with_host(move |host| {
-            let opened = open_group(host, Leaving(sender));
+            let opened = open_group(host, Leaving { dropped: sender, applied: LogIndex::ZERO });
             if has_ended {
                 Asked::Node(Control::Install { opened: Box::new(opened), installed: oneshot::channel().0 }).refuse();
             } else {
@@ -137,25 +179,71 @@ async fn who_knows_that_a_group_has_ended_can_open_it_again() {
 #[tokio::test]
 async fn what_is_queued_is_taken_in_before_an_alarm_goes_off() {
     let (term, leader) = with_host(|host| {
-        host.outlets.log = Box::new(|_, _| crate::writer::Taken::Durable);
-        let opened = open_group(host, Leaving(channel().0));
-        host.install(opened).expect("the node runs");
-        host.groups.get_mut(&GROUP).expect("installed").participation = Participation::Free;
-        let (inbound, network) = queue::channel(1);
-        host.inlets.network = network;
-        let heartbeat = |host: &mut Host<MemoryTransport>| {
-            let beat = Heartbeat { epoch: 0, commit: LogIndex::ZERO, round: None, needed_after: LogIndex::ZERO };
-            let message = Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), body: Message::Heartbeat(beat) };
-            inbound.try_send(Inbound::Messages { group: GROUP, messages: vec![message] }).expect("there is room");
-            assert!(pin!(host.serve()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        };
-        heartbeat(host);
+        run_group(host);
+        hear(host, Term(1), heartbeat());
         let due = host.groups[&GROUP].deadline();
         std::thread::sleep(due.since(host.now()));
-        heartbeat(host);
+        hear(host, Term(1), heartbeat());
         let core = host.groups[&GROUP].driver.core();
         (core.current_term(), core.leader())
     })
     .await;
     assert_eq!((term, leader), (Term(1), Some(NodeId(2))));
+}
+
+/// Background work gives way while the pace says so. If it went on saying so, each piece would wait in vain.
+#[tokio::test]
+async fn the_pace_knows_of_a_pending_commit_until_the_leader_steps_down_or_its_group_ends() {
+    for ends in [false, true] {
+        let told = with_host(move |host| {
+            run_group(host);
+            hear(host, Term(1), heartbeat());
+            let as_follower = host.outlets.pace.is_committing();
+            std::thread::sleep(host.groups[&GROUP].deadline().since(host.now()));
+            // The first reply only lets the loop run, and find its election timeout over.
+            for granted in [false, true] {
+                let election = host.groups[&GROUP].driver.core().current_term();
+                hear(host, election, Message::RequestVoteReply(VoteReply { election, granted }));
+            }
+            // Its first entry needs node 2.
+            let as_leader = host.outlets.pace.is_committing();
+            if ends {
+                host.end(GROUP, Ok(()));
+            } else {
+                hear(host, Term(9), heartbeat());
+            }
+            [as_follower, as_leader, host.outlets.pace.is_committing()]
+        })
+        .await;
+        assert_eq!(told, [false, true, false], "{ends}");
+    }
+}
+
+/// Node 2 may have been replaced since. A node with other groups must let its successor in.
+#[tokio::test]
+async fn a_group_that_has_removed_this_node_keeps_peers_out_only_if_it_is_the_only_one() {
+    for has_others in [false, true] {
+        let last = LogId { term: Term(1), index: LogIndex(4) };
+        let membership = Membership::of_voters([NodeId(2), NodeId(3)]).with_identity(NodeId(2), 5);
+        let write = Write {
+            seq: WriteSeq(1),
+            hard_state: Some(HardState { current_term: last.term, voted_for: None }),
+            log_start: Some(SnapshotMeta { last, membership }),
+            truncate_from: None,
+            entries: Entries::default(),
+        };
+        let mut storage = MemoryStorage::new();
+        storage.pin_founders(GROUP, &[NodeId(1), NodeId(2)]).expect("it is empty");
+        storage.write(&[(GROUP, write)]).expect("it is in memory");
+        let admits = with_host_on(storage, move |host| {
+            if has_others {
+                host.share(Budgets::new(1 << 20));
+            }
+            let opened = open_group(host, Leaving { dropped: channel().0, applied: last.index });
+            host.install(opened).expect("the node runs");
+            (host.tools.doorkeeper.check().0)(NodeId(2), &Incarnation::default()).is_ok()
+        })
+        .await;
+        assert_eq!(admits, has_others);
+    }
 }

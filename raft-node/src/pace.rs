@@ -122,12 +122,17 @@ impl Pace {
         self.committing.store(is_committing, Ordering::Relaxed);
     }
 
+    /// What [`turned`](Self::turned) was told last.
+    pub(crate) fn is_committing(&self) -> bool {
+        self.committing.load(Ordering::Relaxed)
+    }
+
     /// Blocks while entries wait for their commit, so that a piece of work does not get in the way of their syncs.
     ///
     /// That takes half as long as the `rest` before it at most. So the next rest makes up for it, and still is one.
     pub(crate) fn give_way(&self, rest: Duration) {
         let until = Instant::now() + (rest / 2).min(GIVES_WAY_FOR);
-        while self.committing.load(Ordering::Relaxed)
+        while self.is_committing()
             && let Some(left) = until.checked_duration_since(Instant::now())
         {
             std::thread::sleep(left.min(LOOKS_AFTER));
