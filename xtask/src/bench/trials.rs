@@ -46,6 +46,9 @@ impl Common {
 const ROCKSDB: &str = "--engine rocksdb";
 /// Flags of a catch-up at a little more than half of what a link of 200 Mbit/s carries.
 const HALF_THE_LINK: &str = "--max-bytes-per-second 12600000";
+/// Writes a second while a follower catches up. With more, a host with a quota makes the quiet p99 long, and the target
+/// for the p99 easy to meet.
+const CATCHUP_RATE: u64 = 500;
 
 /// A measurement of the load generator.
 #[derive(clap::Subcommand)]
@@ -218,7 +221,7 @@ pub(super) enum Trial {
         #[arg(long, default_value = "wiped")]
         mode: String,
         /// Writes by clients meanwhile, per second; 0 shows how fast an idle cluster is
-        #[arg(long, default_value_t = 2000)]
+        #[arg(long, default_value_t = CATCHUP_RATE)]
         rate: u64,
         #[command(flatten)]
         link: Link,
@@ -283,14 +286,14 @@ impl Trial {
                 repetitions: if quick { 1 } else { 2 },
                 common: Common::with(if quick { "--keys 10000,1000000" } else { "" }),
             },
-            catchup("wiped", 2000, Link::default(), ""),
+            catchup("wiped", CATCHUP_RATE, Link::default(), ""),
             // The target is half the rate of the link. With this one, that is less than what a follower may get beside
-            // writes. More writes would make the quiet p99 long on a host with a quota, and its target easy to meet.
-            catchup("behind", 500, Link::of(200), ""),
-            catchup("wiped", 500, Link::of(200), ""),
-            catchup("behind", 500, Link::of(200), HALF_THE_LINK),
-            catchup("wiped", 500, Link::of(200), HALF_THE_LINK),
-            catchup("wiped", 2000, Link::default(), ROCKSDB),
+            // writes.
+            catchup("behind", CATCHUP_RATE, Link::of(200), ""),
+            catchup("wiped", CATCHUP_RATE, Link::of(200), ""),
+            catchup("behind", CATCHUP_RATE, Link::of(200), HALF_THE_LINK),
+            catchup("wiped", CATCHUP_RATE, Link::of(200), HALF_THE_LINK),
+            catchup("wiped", CATCHUP_RATE, Link::default(), ROCKSDB),
             catchup("wiped", 0, Link::default(), ""),
             Trial::Space { common: Common::with(if quick { "--gib 0.25" } else { "" }) },
             Trial::Absence {

@@ -66,7 +66,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 1.0)]
     gib: f64,
     /// Writes a second, throughout the trial; 0 shows how fast an idle cluster is, for which there are no targets
-    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
     rate: u64,
     /// Bytes of a value in these writes
     #[arg(long, default_value_t = 256)]

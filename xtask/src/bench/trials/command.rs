@@ -111,7 +111,7 @@ mod tests {
         };
         let line = shown(&["catchup", "--gib", "0.5", "--mode", "behind", "--keep", "--", "--quiet", "3"]);
         assert!(line.contains("release/raft-load catchup --program "), "{line}");
-        assert!(line.ends_with("/bench --gib 0.5 --mode behind --rate 2000 --keep --quiet 3"), "{line}");
+        assert!(line.ends_with("/bench --gib 0.5 --mode behind --rate 500 --keep --quiet 3"), "{line}");
         let line = shown(&["catchup", "--link", "1000"]);
         assert!(line.starts_with("unshare --net ") && line.contains(" tbf rate 1000mbit burst 128kb "), "{line}");
         let wire = shown(&["catchup", "--link", "200", "--burst", "16"]);
