@@ -10,8 +10,9 @@
 //! committed. The latter includes the processor, the own disk, the network and the followers' disks. Neither includes
 //! what a client waits for before its entry is proposed and after it is committed.
 //!
-//! 1. **The usual latency** is the 90th percentile, learned while there is no background work. A sync or commit that
-//!    takes more than twice as long is *late*, by the time beyond that. This counts up to four times the usual latency,
+//! 1. **The usual latency** is the 90th percentile, learned while there is no background work; but at most its median
+//!    in the five seconds before the work. A sync or commit that takes
+//!    more than twice as long is *late*, by the time beyond that. This counts up to four times the usual latency,
 //!    unless the one before was late, too: a few syncs that take a hundred times as long as most say little about the
 //!    work. A sync that is still in progress counts whole. Time in which the commits of several groups are late counts
 //!    once. A delay that the one before did not have counts only beyond 1.75 times the *usual stall*: the latency

@@ -248,6 +248,8 @@ impl Rule {
             // The rate found for other work, some time ago, is no more than a hint.
             self.rate = self.rate.max(SLOWEST).min(self.first());
             (self.windows, self.alone, self.owed) = (1, 0, 0.0);
+            self.synced.work_begins();
+            self.committed.work_begins();
             self.forget();
             self.begin(now, Window::Work);
             self.next = [now; LANES];
@@ -316,8 +318,8 @@ impl Rule {
             self.seen = true;
         }
         if self.window == Window::Quiet {
-            self.synced.learn_stall(seconds);
-            self.committed.learn_stall(seconds);
+            self.synced.learn_from_quiet(seconds);
+            self.committed.learn_from_quiet(seconds);
         }
         let over = self.is_quiet(now);
         let works = self.window == Window::Work && !over;

@@ -275,6 +275,33 @@ fn what_is_usual_is_learned_only_while_nothing_else_goes_on() {
 
 /// Otherwise slower syncs would hold the work down to the lowest rate, although commits take no longer and nobody
 /// waits.
+/// Seen with three nodes: while a follower started and the snapshot was cut, 40 commits were slow. Those of 4 ms then
+/// passed for usual ones until the transfer was over, and it went at the highest rate.
+#[test]
+fn a_slow_moment_before_the_work_does_not_pass_for_what_is_usual() {
+    // A write every 2 ms. Its latency is `slow` in the last 300 ms before the work, and 2.5 ms beside too much of it.
+    let rate_after = |slow: Duration| {
+        let (mut rule, mut due) = (Rule::new(), Duration::from_secs(10));
+        let begin = due;
+        for now in (0..10_000).map(|write| MILLI * 2 * write) {
+            while now >= due {
+                due += rule.work(due, Lane::Disk, PIECE).max(MILLI / 10);
+            }
+            let took = match () {
+                () if rule.window == Window::Work && rule.rate() > 15e6 => MILLI * 5 / 2,
+                () if now < begin && now + MILLI * 300 >= begin => slow,
+                () => MILLI / 2,
+            };
+            rule.note(now, Sign::Committed, took);
+        }
+        rule.rate()
+    };
+    for slow in [MILLI / 2, MILLI * 2] {
+        let rate = rate_after(slow);
+        assert!((SLOWEST..16e6).contains(&rate), "{rate} after {slow:?}");
+    }
+}
+
 #[test]
 fn syncs_count_only_where_nothing_is_committed() {
     let rate = |commits: bool| {

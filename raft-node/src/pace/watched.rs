@@ -1,5 +1,7 @@
 //! One of the latencies that the [pace](super) watches: what is usual, and how much late time the work adds.
 
+use std::collections::VecDeque;
+
 use super::rule::WINDOW;
 
 /// Share of the time that may be late while the work goes on.
@@ -29,6 +31,8 @@ const NEWEST_SPREAD: f64 = 0.05;
 pub(super) struct Watched {
     /// The usual latency, in seconds: nine of ten do not exceed it while there is no background work.
     pub(super) usual: f64,
+    /// What `usual` was at the end of the last windows that had a latency and no work; [`Self::RECENT`] at most.
+    recent: VecDeque<f64>,
     /// What `usual` was when the background work began.
     usual_before_work: f64,
     /// The 90th percentile in the rests of that work, in seconds; at most `usual_before_work`.
@@ -64,6 +68,8 @@ impl Watched {
     /// `usual` is at most this many times what it is in rests. These can be calmer than a time without any work: with
     /// their own figure, a third of the one before, a transfer stayed at the lowest rate.
     const CALMER: f64 = 4.0;
+    /// Windows in `recent`: five seconds, if each has a write.
+    const RECENT: usize = 50;
     /// How far `stall` moves with each second beyond it, as a share of it. Without stalls it falls by a tenth a second.
     const STALL_STEP: f64 = 10.0;
     /// Most seconds beyond `stall` that count in a window: one stall, however long, says little about the next.
@@ -76,6 +82,7 @@ impl Watched {
     pub(super) fn new() -> Self {
         Watched {
             usual: 1e-3,
+            recent: VecDeque::with_capacity(Self::RECENT),
             usual_before_work: 1e-3,
             usual_in_rests: 1e-3,
             stall: 1e-3,
@@ -116,6 +123,27 @@ impl Watched {
         }
     }
 
+    /// Learns from a window of `seconds` without background work.
+    pub(super) fn learn_from_quiet(&mut self, seconds: f64) {
+        self.learn_stall(seconds);
+        if self.longest > 0.0 {
+            self.recent.truncate(Self::RECENT - 1);
+            self.recent.push_front(self.usual);
+        }
+    }
+
+    /// Background work begins. What has led to it was slow, as a rule: a node has started, or a state was made durable
+    /// for a snapshot. A few dozen late commits triple `usual`, which would then hold for all of the work. So it is at
+    /// most the median of the last seconds.
+    pub(super) fn work_begins(&mut self) {
+        let mut recent = Vec::from(self.recent.clone());
+        recent.sort_unstable_by(f64::total_cmp);
+        if let Some(median) = recent.get(recent.len() / 2) {
+            self.usual = self.usual.min(*median);
+            (self.usual_before_work, self.usual_in_rests) = (self.usual, self.usual);
+        }
+    }
+
     /// Learns from a latency in a rest, in case that the machine was busy before the work began.
     pub(super) fn learn_in_rest(&mut self, took: f64) {
         // It does not grow beyond what it was before: the work may still be the cause.
@@ -132,7 +160,7 @@ impl Watched {
 
     /// Learns `stall` from a window of `seconds` without background work. Only its longest latency counts, so it does not
     /// matter how many groups have seen a stall.
-    pub(super) fn learn_stall(&mut self, seconds: f64) {
+    fn learn_stall(&mut self, seconds: f64) {
         // Time without writes says nothing about stalls. It is part of the window with the last write before it.
         let seconds = if self.longest > 0.0 { seconds.min(WINDOW.as_secs_f64() + self.longest) } else { 0.0 };
         let beyond = (self.longest - self.stall).clamp(0.0, Self::STALL_AT_MOST);
