@@ -11,13 +11,13 @@
 //! what a client waits for before its entry is proposed and after it is committed.
 //!
 //! 1. **The usual latency** is the 90th percentile, learned while there is no background work; but at most its median
-//!    in the five seconds before the work. A sync or commit that takes
-//!    more than twice as long is *late*, by the time beyond that. This counts up to four times the usual latency,
-//!    unless the one before was late, too: a few syncs that take a hundred times as long as most say little about the
-//!    work. A sync that is still in progress counts whole. Time in which the commits of several groups are late counts
-//!    once. A delay that the one before did not have counts only beyond 1.75 times the *usual stall*: the latency
-//!    beyond which a hundredth of the time is spent without background work. Syncs count only while no entry that was
-//!    proposed here is committed: commits show what clients wait for.
+//!    in the five seconds before the work. A sync or commit that takes more than twice as long is *late*, by the time
+//!    beyond that. This counts up to four times the usual latency, unless the one before was late, too: a few syncs
+//!    that take a hundred times as long as most say little about the work. A sync that is still in progress counts
+//!    whole. Time in which the commits of several groups are late counts once. A delay that the one before did not have
+//!    counts only beyond 1.75 times the *usual stall*: the latency beyond which a hundredth of the time is spent
+//!    without background work. Syncs count only while no entry that was proposed here is committed: commits show what
+//!    clients wait for.
 //!    The usual latency falls during the work if it is more than four times that in its rests.
 //! 2. Time is divided into windows of 100 ms. The late time in a window, divided by its length, is about the share of
 //!    writes that had to wait for too long.
@@ -45,7 +45,7 @@
 //!    and staged where it arrives.
 //! 8. The rate is never lower than five times the rate at which the log grows (with the rests: four and a half times).
 //!    A snapshot must arrive before the log has grown by so much that another one is needed.
-//! 9. Late time does not lower the rate below 10 MB/s (with the rests: 9 MB/s): on some disks any work at all makes
+//! 9. Late time does not lower the rate below 14 MB/s (with the rests: 12.6 MB/s): on some disks any work at all makes
 //!    some syncs late. Only a [jam] does, and only for sending, down to 2 MB/s: a row of late commits that take longer
 //!    and longer while a snapshot is sent. That is a link's queue. The work then pauses for two windows. (A link
 //!    with less than 3 or 4 MB/s to spare may stay full: its queue outlasts the pauses, so it is not seen to grow.)

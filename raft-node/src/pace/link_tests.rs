@@ -71,7 +71,7 @@ fn only_commits_that_begin_when_the_queue_is_gone_tell_what_is_usual() {
 /// At the lowest rate for other work, the queue of such a link was full nearly all the time.
 #[test]
 fn a_link_that_carries_less_than_the_lowest_rate_is_seldom_filled_either() {
-    for spare in [4e6, 5e6, 6e6, 8e6, 9.5e6, 11e6] {
+    for spare in [4e6, 5e6, 6e6, 8e6, 9.5e6, 11e6, 12e6, 13e6] {
         let (rate, waited) = over_a_link(spare);
         // That includes the first seconds, in which the rate comes down from the initial one.
         assert!(rate > 0.7 * spare && waited < 0.015, "{rate} of {spare}: others waited for {waited} of the time");

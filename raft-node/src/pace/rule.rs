@@ -5,8 +5,10 @@ use std::time::Duration;
 use super::jam::Jam;
 use super::watched::{LATE, Watched};
 
-/// Lowest rate, in bytes a second, unless a link is jammed. The work rests in one window of ten, so that 9 MB/s remain.
-const SLOWEST: f64 = 10e6;
+/// Lowest rate, in bytes a second, unless a link is jammed. The work rests in one window of ten, so that 12.6 MB/s remain.
+///
+/// That is a little more than half of 200 Mbit/s. On a disk that any work disturbs, less did not make writes quicker.
+const SLOWEST: f64 = 14e6;
 /// Lowest rate for a link that is jammed, in bytes a second. The other lanes keep [`SLOWEST`].
 const SLOWEST_LINK: f64 = 2e6;
 /// Initial rate, in bytes a second, unless [`Rule::allow`] has set a lower limit.

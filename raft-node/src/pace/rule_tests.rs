@@ -197,7 +197,7 @@ fn it_is_never_slower_than_the_floor_nor_than_the_log_grows() {
     let rate = machine.rule.rate();
     assert!((SLOWEST..=FIRST).contains(&rate), "{rate}");
     let (bytes, _) = machine.run(5000, true);
-    assert!(bytes as f64 / 5.0 > 9e6 * 0.95, "{bytes}");
+    assert!(bytes as f64 / 5.0 > 12.6e6 * 0.95, "{bytes}");
     for _ in 0..100 {
         machine.now += WINDOW;
         machine.rule.grown(machine.now, 1_000_000);
@@ -344,7 +344,7 @@ fn syncs_that_are_long_by_chance_do_not_keep_the_work_down() {
     let (rate, lateness) = rate_and_lateness(1e12);
     assert!(rate > 15e6, "{rate}, {lateness}");
     let (rate, lateness) = rate_and_lateness(20e6);
-    assert!((9e6..20e6).contains(&rate) && lateness < 1.5, "{rate}, {lateness}");
+    assert!((12e6..20e6).contains(&rate) && lateness < 1.5, "{rate}, {lateness}");
 }
 
 /// A node that leads 100 groups reports 100 late commits when its disk stalls once. Their sum was more than the whole
@@ -390,7 +390,7 @@ fn a_rate_that_a_jam_has_lowered_comes_back_to_the_lowest_one_for_disks() {
     let (mut rule, mut now) = (Rule::new(), MILLI);
     rule.work(now, Lane::Disk, 0);
     rule.rate = 2e6;
-    assert_eq!([Lane::Disk, Lane::Link].map(|lane| rule.work(now, lane, 10_000)), [MILLI, MILLI * 5]);
+    assert_eq!([Lane::Disk, Lane::Link].map(|lane| rule.work(now, lane, 14_000)), [MILLI, MILLI * 7]);
     for commit in 0..20_000 {
         now += MILLI;
         let is_late = commit % 10 == 0 && rule.window != Window::Rest;
