@@ -10,15 +10,15 @@
 //! committed. The latter includes the processor, the own disk, the network and the followers' disks. Neither includes
 //! what a client waits for before its entry is proposed and after it is committed.
 //!
-//! 1. **The usual latency** is the 90th percentile, learned while there is no background work; but at most its median
-//!    in the five seconds before the work. A sync or commit that takes more than twice as long is *late*, by the time
-//!    beyond that. This counts up to four times the usual latency, unless the one before was late, too: a few syncs
-//!    that take a hundred times as long as most say little about the work. A sync that is still in progress counts
-//!    whole. Time in which the commits of several groups are late counts once. A delay that the one before did not have
-//!    counts only beyond 1.75 times the *usual stall*: the latency beyond which a hundredth of the time is spent
-//!    without background work. Syncs count only while no entry that was proposed here is committed: commits show what
-//!    clients wait for.
-//!    The usual latency falls during the work if it is more than four times that in its rests.
+//! 1. **The usual latency** is the 90th percentile, learned while there is no background work. A sync or commit that
+//!    takes more than twice as long is *late*, by the time beyond that. This counts up to four times the usual latency,
+//!    unless the one before was late, too: a few syncs that take a hundred times as long as most say little about the
+//!    work. A sync that is still in progress counts whole. Time in which the commits of several groups are late counts
+//!    once. A delay that the one before did not have counts only beyond 1.75 times the *usual stall*: the latency
+//!    beyond which a hundredth of the time is spent without background work. Syncs count only while no entry that was
+//!    proposed here is committed: commits show what clients wait for. If the usual latency has risen just before the
+//!    work, that counts only as far as the rests confirm it. It falls during the work if it is more than four times
+//!    that in the rests.
 //! 2. Time is divided into windows of 100 ms. The late time in a window, divided by its length, is about the share of
 //!    writes that had to wait for too long.
 //! 3. **In every tenth window the work rests**, unless nothing was written since the last rest. Late time in a rest has

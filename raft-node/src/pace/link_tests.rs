@@ -10,7 +10,12 @@ fn over_a_link(spare: f64) -> (f64, f64) {
 }
 
 /// The same by this `rule`, after commits took longer by `busy` until the snapshot began, for another reason.
-fn over_a_link_with(mut rule: Rule, busy: Duration, spare: f64) -> (f64, f64) {
+fn over_a_link_with(rule: Rule, busy: Duration, spare: f64) -> (f64, f64) {
+    beside_writes(rule, busy, spare, Duration::ZERO)
+}
+
+/// The same with writes that begin at least so far `apart`.
+fn beside_writes(mut rule: Rule, busy: Duration, spare: f64, apart: Duration) -> (f64, f64) {
     const STEP: Duration = Duration::from_micros(100);
     const CHUNK: u64 = 16 << 10;
     let (burst, in_flight) = (f64::from(128 << 10), f64::from(256 << 10));
@@ -18,7 +23,7 @@ fn over_a_link_with(mut rule: Rule, busy: Duration, spare: f64) -> (f64, f64) {
     let (mut now, mut next) = (Duration::ZERO, begin);
     let (mut queued, mut sent, mut waited) = (-burst, 0, Duration::ZERO);
     // When the entry that is followed was proposed, and how long its commit takes.
-    let (mut proposed, mut takes) = (now, MILLI);
+    let (mut proposed, mut takes) = (now, Some(MILLI));
     while now < end {
         now += STEP;
         queued = (queued - spare * STEP.as_secs_f64()).max(-burst);
@@ -28,9 +33,12 @@ fn over_a_link_with(mut rule: Rule, busy: Duration, spare: f64) -> (f64, f64) {
         }
         let wait = Duration::from_secs_f64(queued.max(0.0) / spare);
         waited += if wait > MILLI / 2 { STEP } else { Duration::ZERO };
-        if now >= proposed + takes {
-            rule.note(now, Sign::Committed, takes);
-            (proposed, takes) = (now, MILLI * 7 / 10 + wait * 2 + if now < begin { busy } else { Duration::ZERO });
+        if let Some(took) = takes.take_if(|takes| now >= proposed + *takes) {
+            rule.note(now, Sign::Committed, took);
+        }
+        if takes.is_none() && now >= proposed + apart {
+            let busy = if now < begin { busy } else { Duration::ZERO };
+            (proposed, takes) = (now, Some(MILLI * 7 / 10 + wait * 2 + busy));
         }
     }
     let time = end.saturating_sub(begin);
@@ -87,5 +95,14 @@ fn a_link_is_never_filled_if_the_configured_limit_leaves_room() {
         let (rate, waited) = over_a_link_with(rule, Duration::ZERO, spare);
         assert!((rate / limit as f64 - 1.0).abs() < 0.05, "{rate} with a limit of {limit}");
         assert!(waited <= 0.0, "{limit} of {spare}: others waited for {waited} of the time");
+    }
+}
+
+/// The lowest rate is more than 100 Mbit/s carry, so only a jam lowers it. That must show in few commits, too.
+#[test]
+fn a_link_a_little_below_the_lowest_rate_is_seldom_filled_beside_few_writes() {
+    for (apart, most) in [(10, 0.01), (100, 0.025)] {
+        let (rate, waited) = beside_writes(Rule::new(), Duration::ZERO, 11.5e6, MILLI * apart);
+        assert!(rate > 8e6 && waited < most, "{rate}, a write every {apart} ms: it waited for {waited} of the time");
     }
 }

@@ -114,7 +114,7 @@ fn it_takes_what_the_disk_has_to_spare_and_no_more() {
         (14e6, 0, 14e6),
         (20e6, 0, 20e6),
         (100e6, 0, FASTEST_BESIDE * works),
-        (100e6, 12_000_000, 12e6),
+        (100e6, 16_000_000, 16e6),
         // A lower limit holds only for sending.
         (100e6, 1_000_000, SLOWEST * works),
         (100e6, 70_000_000, 70e6),
@@ -222,7 +222,7 @@ fn a_disk_that_stalls_by_itself_is_not_blamed_on_the_work() {
 #[test]
 fn what_others_do_to_the_machine_is_not_blamed_on_the_work_but_what_it_adds_is() {
     // With `others` at 2, at most a third of the time is late without the work; with 8, most of it.
-    for (others, spare, least, most) in [(2, 50e6, 25e6, 75e6), (2, 20e6, 10e6, 30e6), (8, 50e6, 15e6, 25e6)] {
+    for (others, spare, least, most) in [(2, 50e6, 25e6, 75e6), (2, 20e6, 14e6, 30e6), (8, 50e6, 15e6, 25e6)] {
         let mut machine = Machine::new(spare);
         machine.run(5000, false);
         machine.run(3000, true);
@@ -275,33 +275,6 @@ fn what_is_usual_is_learned_only_while_nothing_else_goes_on() {
 
 /// Otherwise slower syncs would hold the work down to the lowest rate, although commits take no longer and nobody
 /// waits.
-/// Seen with three nodes: while a follower started and the snapshot was cut, 40 commits were slow. Those of 4 ms then
-/// passed for usual ones until the transfer was over, and it went at the highest rate.
-#[test]
-fn a_slow_moment_before_the_work_does_not_pass_for_what_is_usual() {
-    // A write every 2 ms. Its latency is `slow` in the last 300 ms before the work, and 2.5 ms beside too much of it.
-    let rate_after = |slow: Duration| {
-        let (mut rule, mut due) = (Rule::new(), Duration::from_secs(10));
-        let begin = due;
-        for now in (0..10_000).map(|write| MILLI * 2 * write) {
-            while now >= due {
-                due += rule.work(due, Lane::Disk, PIECE).max(MILLI / 10);
-            }
-            let took = match () {
-                () if rule.window == Window::Work && rule.rate() > 15e6 => MILLI * 5 / 2,
-                () if now < begin && now + MILLI * 300 >= begin => slow,
-                () => MILLI / 2,
-            };
-            rule.note(now, Sign::Committed, took);
-        }
-        rule.rate()
-    };
-    for slow in [MILLI / 2, MILLI * 2] {
-        let rate = rate_after(slow);
-        assert!((SLOWEST..16e6).contains(&rate), "{rate} after {slow:?}");
-    }
-}
-
 #[test]
 fn syncs_count_only_where_nothing_is_committed() {
     let rate = |commits: bool| {
@@ -324,9 +297,8 @@ fn syncs_count_only_where_nothing_is_committed() {
     assert_eq!((rate(true), rate(false)), (FASTEST_BESIDE, SLOWEST));
 }
 
-/// One sync in a thousand takes sixty times as long as most, as on the disks of virtual machines. Without
-/// `BEYOND_CHANCE`, each of these is blamed on the work, and a snapshot goes at the lowest rate whatever the disk has
-/// to spare.
+/// One sync in a thousand takes sixty times as long as most, as on the disks of virtual machines. If each of these
+/// were blamed on the work, a snapshot would go at the lowest rate whatever the disk has to spare.
 #[test]
 fn syncs_that_are_long_by_chance_do_not_keep_the_work_down() {
     let rate_and_lateness = |spare: f64| {
@@ -342,7 +314,7 @@ fn syncs_that_are_long_by_chance_do_not_keep_the_work_down() {
         (rate, lateness)
     };
     let (rate, lateness) = rate_and_lateness(1e12);
-    assert!(rate > 15e6, "{rate}, {lateness}");
+    assert!(rate > 20e6, "{rate}, {lateness}");
     let (rate, lateness) = rate_and_lateness(20e6);
     assert!((12e6..20e6).contains(&rate) && lateness < 1.5, "{rate}, {lateness}");
 }
@@ -555,4 +527,40 @@ fn few_writes_do_not_make_it_forget_the_usual_stalls() {
     rule.committed.stall = 0.05;
     (1..=30).for_each(|second| rule.note(Duration::from_secs(second), Sign::Committed, MILLI));
     assert!((0.03..0.05).contains(&rule.committed.stall), "{:?}", rule.committed);
+}
+
+/// A write every 2 ms for 30 s, with work from the tenth second on. `takes` gives the latency from the milliseconds since
+/// the work began, and whether it is more than the machine has to spare. Returns the rule in the end.
+fn around_the_beginning(sign: Sign, takes: impl Fn(i32, bool) -> Duration) -> Rule {
+    let (mut rule, mut due) = (Rule::new(), Duration::from_secs(10));
+    for millis in (0..30_000i32).step_by(2) {
+        let now = MILLI * millis.unsigned_abs();
+        while now >= due {
+            due += rule.work(due, Lane::Disk, PIECE).max(MILLI / 10);
+        }
+        rule.note(now, sign, takes(millis - 10_000, rule.window == Window::Work && rule.rate() > 20e6));
+    }
+    rule
+}
+
+/// Seen with three nodes: while a follower started and the snapshot was cut, 40 commits were slow. Those of 4 ms then
+/// passed for usual ones until the transfer was over, and it went at the highest rate.
+#[test]
+fn a_slow_moment_before_the_work_does_not_pass_for_what_is_usual() {
+    for sign in [Sign::Committed, Sign::Synced] {
+        let rule = around_the_beginning(sign, |millis, is_too_much| match millis {
+            // The earlier slow time is the longer one, but most of it is too long ago to count.
+            -300..0 | ..-4000 => MILLI * 2,
+            _ if is_too_much => MILLI * 3 / 2,
+            _ => MILLI / 4,
+        });
+        assert!(rule.rate() < 21e6, "{} by {sign:?}", rule.rate());
+    }
+}
+
+/// Otherwise every commit would be late, and a jam could not be told from the rest.
+#[test]
+fn latencies_that_rise_just_before_the_work_and_stay_become_the_usual_ones() {
+    let rule = around_the_beginning(Sign::Committed, |millis, _| if millis < -500 { MILLI / 2 } else { MILLI * 3 });
+    assert!(!rule.committed.is_late(3e-3) && rule.rate() > 30e6, "{}, {:?}", rule.rate(), rule.committed);
 }

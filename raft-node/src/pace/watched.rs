@@ -35,6 +35,8 @@ pub(super) struct Watched {
     recent: VecDeque<f64>,
     /// What `usual` was when the background work began.
     usual_before_work: f64,
+    /// The same, or the median of `recent` at that time if that is less.
+    usual_lately: f64,
     /// The 90th percentile in the rests of that work, in seconds; at most `usual_before_work`.
     pub(super) usual_in_rests: f64,
     /// The latency, in seconds, beyond which a hundredth of the time is spent while there is no background work: about
@@ -84,6 +86,7 @@ impl Watched {
             usual: 1e-3,
             recent: VecDeque::with_capacity(Self::RECENT),
             usual_before_work: 1e-3,
+            usual_lately: 1e-3,
             usual_in_rests: 1e-3,
             stall: 1e-3,
             late: 0.0,
@@ -118,7 +121,7 @@ impl Watched {
         }
         if quiet {
             self.usual = Self::learned(self.usual, took, Self::STEP);
-            (self.usual_before_work, self.usual_in_rests) = (self.usual, self.usual);
+            self.usual_before_work = self.usual;
             self.longest = self.longest.max(took);
         }
     }
@@ -134,21 +137,20 @@ impl Watched {
 
     /// Background work begins. What has led to it was slow, as a rule: a node has started, or a state was made durable
     /// for a snapshot. A few dozen late commits triple `usual`, which would then hold for all of the work. So it is at
-    /// most the median of the last seconds.
+    /// most the median of its recent values, until rests show that the rise has lasted.
     pub(super) fn work_begins(&mut self) {
         let mut recent = Vec::from(self.recent.clone());
         recent.sort_unstable_by(f64::total_cmp);
-        if let Some(median) = recent.get(recent.len() / 2) {
-            self.usual = self.usual.min(*median);
-            (self.usual_before_work, self.usual_in_rests) = (self.usual, self.usual);
-        }
+        let median = recent.get(recent.len() / 2).copied().unwrap_or(f64::INFINITY);
+        self.usual = self.usual.min(median);
+        (self.usual_lately, self.usual_in_rests) = (self.usual, self.usual);
     }
 
-    /// Learns from a latency in a rest, in case that the machine was busy before the work began.
+    /// Learns from a latency in a rest, in case that the machine was busy before the work began, or has been since.
     pub(super) fn learn_in_rest(&mut self, took: f64) {
         // It does not grow beyond what it was before: the work may still be the cause.
         self.usual_in_rests = Self::learned(self.usual_in_rests, took, Self::STEP_IN_RESTS).min(self.usual_before_work);
-        self.usual = self.usual_before_work.min(Self::CALMER * self.usual_in_rests);
+        self.usual = self.usual_lately.clamp(self.usual_in_rests, Self::CALMER * self.usual_in_rests);
     }
 
     /// Moves an estimate of the 90th percentile by one latency.
@@ -280,5 +282,18 @@ mod tests {
             let stall = learned(&mut Watched::new(), groups, seconds, every);
             assert!(stall < 1.3e-3, "{stall} with {groups} groups");
         }
+    }
+
+    #[test]
+    fn an_excess_may_be_chance_where_late_time_comes_in_lumps_anyway() {
+        let is_too_much = |lump: f64, excess: f64| {
+            let mut watched = Watched::new();
+            for window in 0..200 {
+                watched.late = if window % 10 == 0 { lump } else { 0.0 };
+                watched.close(0.1, false);
+            }
+            Watched { excess, ..watched }.is_too_much(1.0)
+        };
+        assert_eq!([is_too_much(0.0, 0.02), is_too_much(0.02, 0.02), is_too_much(0.02, 0.1)], [true, false, true]);
     }
 }
