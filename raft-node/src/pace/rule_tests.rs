@@ -316,7 +316,7 @@ fn syncs_that_are_long_by_chance_do_not_keep_the_work_down() {
     let (rate, lateness) = rate_and_lateness(1e12);
     assert!(rate > 20e6, "{rate}, {lateness}");
     let (rate, lateness) = rate_and_lateness(20e6);
-    assert!((12e6..20e6).contains(&rate) && lateness < 1.5, "{rate}, {lateness}");
+    assert!((14e6..20e6).contains(&rate) && lateness < 1.5, "{rate}, {lateness}");
 }
 
 /// A node that leads 100 groups reports 100 late commits when its disk stalls once. Their sum was more than the whole
