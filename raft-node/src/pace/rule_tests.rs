@@ -114,6 +114,7 @@ fn it_takes_what_the_disk_has_to_spare_and_no_more() {
         (14e6, 0, 14e6),
         (20e6, 0, 20e6),
         (100e6, 0, FASTEST_BESIDE * works),
+        (100e6, 12_000_000, 12e6),
         (100e6, 16_000_000, 16e6),
         // A lower limit holds only for sending.
         (100e6, 1_000_000, SLOWEST * works),
