@@ -19,6 +19,8 @@ const SCENARIOS: usize = 4;
 const LINK: &str = "200 Mbit/s";
 /// The configured limit of those that have one, in MB/s.
 const LIMIT: &str = "12.6";
+/// Writes a second in the catch-up trials on the page: the default, or none.
+const CATCHUP_RATES: [&str; 2] = ["500", "0"];
 /// Name in [`WHOLE`] for the number of rows in the table, which is no setting.
 const ROWS: &str = "rows";
 /// Least size of a complete trial: prefix of the trial's name, name of a setting, and least value. All numbers in the
@@ -148,7 +150,7 @@ fn rank_of_run(file: &Value) -> Rank {
 }
 
 /// Size of a trial as a share of a complete one. 0 if it was made with another number of nodes, another size of values,
-/// another link or another limit than the page's text says.
+/// another link, limit or load than the page's text says.
 fn part(kind: &str, file: &Value) -> f64 {
     let setting = |name: &str| file["settings"][name].as_str();
     let is_usual = |name: &str, usual: usize| setting(name).is_none_or(|value| value == usual.to_string());
@@ -156,6 +158,7 @@ fn part(kind: &str, file: &Value) -> f64 {
         || !is_usual("value bytes", VALUE_SIZE)
         || setting("link").is_some_and(|link| link != LINK)
         || setting("configured limit, MB/s").is_some_and(|limit| limit != LIMIT)
+        || kind.starts_with("catchup") && setting("writes a second").is_some_and(|rate| !CATCHUP_RATES.contains(&rate))
     {
         return 0.0;
     }
@@ -244,6 +247,9 @@ mod tests {
         let at = |limit: &str| json!({"settings": {"state GiB": "1", "configured limit, MB/s": limit}});
         let files = [("1T-catchup-link-limited.json", at("12.6")), ("2T-catchup-link-limited.json", at("5"))];
         assert_eq!(chosen(&files), ["1T-catchup-link-limited.json"]);
+        let beside = |rate: &str| json!({"settings": {"state GiB": "1", "writes a second": rate}});
+        let files = [("1T-catchup.json", beside("500")), ("2T-catchup.json", beside("2000"))];
+        assert_eq!(chosen(&files), ["1T-catchup.json"]);
     }
 
     #[test]
