@@ -356,9 +356,9 @@ impl Rule {
         // Syncs count only in windows without a commit. Commits show what clients wait for, and include the syncs that
         // matter.
         if !self.commits {
-            self.synced.close(seconds, worked);
+            self.synced.close(self.since.as_secs_f64(), seconds, worked);
         }
-        self.committed.close(seconds, worked);
+        self.committed.close(self.since.as_secs_f64(), seconds, worked);
     }
 
     fn is_too_much(&self) -> bool {
@@ -478,6 +478,9 @@ impl Rule {
 #[cfg(test)]
 #[path = "link_tests.rs"]
 mod link_tests;
+#[cfg(test)]
+#[path = "stall_tests.rs"]
+mod stall_tests;
 #[cfg(test)]
 #[path = "rule_tests.rs"]
 mod tests;

@@ -1,6 +1,7 @@
 //! One of the latencies that the [pace](super) watches: what is usual, and how much late time the work adds.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::rule::WINDOW;
 
@@ -25,6 +26,8 @@ const BEYOND_CHANCE: f64 = 3.0;
 const NEWEST_WITHOUT: f64 = 0.1;
 /// Weight of the newest window without work in [`Watched::spread`].
 const NEWEST_SPREAD: f64 = 0.05;
+/// Seconds after a stall in which another one shows that stalls are usual: from, and to. An earlier one may be the same.
+const STALLS_RECUR: Range<f64> = 0.5..10.0;
 
 /// What is known of one of the latencies.
 #[derive(Debug)]
@@ -56,6 +59,8 @@ pub(super) struct Watched {
     pub(super) without: f64,
     /// Mean square of the late time in a window without the work, in seconds squared.
     spread: f64,
+    /// When the first and the last window of the newest series of stalls without the work began, in seconds.
+    stalls: (f64, f64),
     /// Late time with the work beyond what is allowed, in seconds, since the rate was last changed.
     pub(super) excess: f64,
 }
@@ -96,6 +101,7 @@ impl Watched {
             last: 0.0,
             without: 0.0,
             spread: 0.0,
+            stalls: (f64::NEG_INFINITY, f64::NEG_INFINITY),
             excess: 0.0,
         }
     }
@@ -179,17 +185,30 @@ impl Watched {
         took > LATE * self.usual
     }
 
-    /// Closes a window of `seconds`. `worked`: the background work went on in it.
-    pub(super) fn close(&mut self, seconds: f64, worked: bool) {
+    /// Closes a window of `seconds` that `began` at this second. `worked`: the background work went on in it.
+    pub(super) fn close(&mut self, began: f64, seconds: f64, worked: bool) {
         let late = std::mem::take(&mut self.late);
         if worked {
             self.excess += late - self.allowed() * seconds;
-        } else {
+        } else if !self.is_lone_stall(began, late) {
             self.without += NEWEST_WITHOUT * (late / seconds - self.without);
             // A long window counts as several usual ones, each of which holds no more late time than its length.
             let window = WINDOW.as_secs_f64();
             self.spread += NEWEST_SPREAD * (late * late.min(window) * window / seconds - self.spread);
         }
+    }
+
+    /// Notes the `late` time of a window without work. Returns whether that is a stall, and the only one lately.
+    ///
+    /// It would excuse the work for half a minute. And rests see far more than their share of stalls: one that begins
+    /// during the work lowers the rate, which a rest follows.
+    fn is_lone_stall(&mut self, began: f64, late: f64) -> bool {
+        if late <= EXCESS {
+            return false;
+        }
+        let (first, last) = self.stalls;
+        self.stalls = (if began - last < STALLS_RECUR.end { first } else { began }, began);
+        began - self.stalls.0 < STALLS_RECUR.start
     }
 
     /// Share of the time that may be late while the work goes on.
@@ -285,12 +304,19 @@ mod tests {
     }
 
     #[test]
+    fn a_stall_is_usual_only_if_another_one_came_shortly_before() {
+        let mut watched = Watched::new();
+        let lone = [0.0, 0.3, 0.6, 9.0, 18.0, 29.0, 29.4].map(|began| watched.is_lone_stall(began, 0.1));
+        assert_eq!(lone, [true, true, false, false, false, true, true]);
+    }
+
+    #[test]
     fn an_excess_may_be_chance_where_late_time_comes_in_lumps_anyway() {
         let is_too_much = |lump: f64, excess: f64| {
             let mut watched = Watched::new();
             for window in 0..200 {
                 watched.late = if window % 10 == 0 { lump } else { 0.0 };
-                watched.close(0.1, false);
+                watched.close(f64::from(window) * 0.1, 0.1, false);
             }
             Watched { excess, ..watched }.is_too_much(1.0)
         };
