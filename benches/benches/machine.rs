@@ -16,6 +16,8 @@ use criterion::{BenchmarkId, Criterion, SamplingMode, Throughput, criterion_grou
 use raft_core::{Entries, EntryKind, LogIndex, NodeId, Segment, Term};
 use raft_node::kv::{Answer, Command, KvIdentity, KvOptions, KvStore, MAX_SESSIONS, Query};
 use raft_node::{Cut, Replies, StateMachine};
+use rand::rngs::SmallRng;
+use rand::{RngCore, SeedableRng};
 use tempfile::TempDir;
 
 /// Keys in the store.
@@ -122,6 +124,42 @@ fn commands(c: &mut Criterion) {
             let (entries, begin) = (Entries::from(segment), Instant::now());
             store.apply(&entries, &mut Replies::new(false)).expect("applied");
             begin.elapsed()
+        };
+        group.bench_function(name, |b| b.iter_custom(|iterations| (0..iterations).map(|_| once()).sum()));
+    }
+    group.finish();
+}
+
+/// What a key costs that is not in the buffer: its put, with the packing of its entry, and writing it out. Neither
+/// includes freeing the buffer, or compactions.
+fn new_keys(c: &mut Criterion) {
+    /// Nearly a buffer of the default size.
+    const PUTS: u64 = 80_000;
+    let batches = LazyCell::new(|| {
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut command = |_| {
+            let mut value = [0; 256];
+            rng.fill_bytes(&mut value);
+            Command::Put { key: &key(rng.next_u64() % KEYS), value: &value }.encode()
+        };
+        (0..PUTS).map(&mut command).collect::<Vec<_>>()
+    });
+    let mut group = c.benchmark_group("machine/new keys");
+    group.sampling_mode(SamplingMode::Flat).sample_size(10).throughput(Throughput::Elements(PUTS));
+    for (timed, name) in ["put", "written out"].into_iter().enumerate() {
+        let once = || {
+            let options = KvOptions { write_buffer_bytes: 64 << 20, ..KvOptions::default() };
+            let (store, _dir) = &mut new_store(&options);
+            let mut round = || {
+                let commands = batches.iter().cloned();
+                let begin = Instant::now();
+                apply(store, commands);
+                let put = begin.elapsed();
+                store.flush().expect("flushed");
+                [put, begin.elapsed().saturating_sub(put)][timed]
+            };
+            // Only later buffers get memory that others have used.
+            [round(), round(), round()][2]
         };
         group.bench_function(name, |b| b.iter_custom(|iterations| (0..iterations).map(|_| once()).sum()));
     }
@@ -305,6 +343,6 @@ mod cold {
 criterion_group! {
     name = benches;
     config = Criterion::default().warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(3));
-    targets = commands, snapshot, scan, scan_of_buffer, cold::reads
+    targets = commands, new_keys, snapshot, scan, scan_of_buffer, cold::reads
 }
 criterion_main!(benches);

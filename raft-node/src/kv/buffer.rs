@@ -4,116 +4,42 @@
 //! written a thousand times between two flushes reaches RocksDB once, in order, off the path of the writes. (Measured: inserting
 //! every change into RocksDB's own memtable took half of a node's CPU time under load.)
 
-use std::borrow::Borrow;
-use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeSet, BinaryHeap, HashMap};
-use std::hash::{Hash, Hasher};
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::hash::BuildHasher;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use foldhash::fast::RandomState;
+use hashbrown::HashTable;
 
-/// Memory that a key takes besides its bytes, roughly, as long as the buffer has no `order`.
-pub(super) const OVERHEAD: usize = 128;
-/// Half of the size, in bytes, up to which a value's memory is reused for a new value, however short that is. Larger
-/// memory is reused only if the new value fills at least half of it.
-const SMALL: usize = 512;
-/// Bytes of a key that are stored in the map itself, and not behind a pointer.
-const INLINE: usize = 24;
+use super::key::{Head, Key};
+use super::records::{Change, Place, Records, Update};
+
+/// Memory that a key takes besides its record, roughly, as long as the buffer has no `order`: its slot, its head, and a
+/// copy of that while the buffer is written out.
+pub(super) const OVERHEAD: usize = 112;
 /// Scans that go through all keys of a buffer before these are sorted. Together they take about as long as that.
 const UNSORTED_SCANS: usize = 8;
+/// Records that are prefetched together when all are read in order.
+const AT_ONCE: usize = 32;
 
-/// A key, with its first [`INLINE`] bytes in place. Most keys are short: comparing or copying them touches no other
-/// memory.
-///
-/// Invariant: `head` is the beginning of the key, filled up with zeros; `long` is the whole key if it does not fit there, and empty otherwise.
-#[derive(Clone, Debug)]
-pub(super) struct Key {
-    head: [u8; INLINE],
-    /// Bytes of `head` that are part of the key.
-    length: u8,
-    long: Box<[u8]>,
+/// A key of a buffer, and its newest change there.
+pub(super) type Changed<'a> = (&'a [u8], Change<'a>);
+
+/// What the table knows of a key. It is small, so that the table stays in the processor's cache.
+#[derive(Clone, Copy, Debug)]
+struct Slot {
+    /// Spares a look at each key when the table grows.
+    hash: u32,
+    place: Place,
+    /// Its position in `heads`.
+    number: u32,
 }
 
-impl Key {
-    pub(super) fn new(key: &[u8]) -> Self {
-        let mut head = [0; INLINE];
-        let length = key.len().min(INLINE);
-        head[..length].copy_from_slice(&key[..length]);
-        let long = if key.len() > INLINE { key.into() } else { Box::default() };
-        Key { head, length: length as u8, long }
-    }
-
-    pub(super) fn bytes(&self) -> &[u8] {
-        if self.long.is_empty() { &self.head[..usize::from(self.length)] } else { &self.long }
-    }
-
-    /// The eight bytes of `head` from `8 * at` on, as a number: it compares as they do.
-    #[inline]
-    fn word(&self, at: usize) -> u64 {
-        self.head[8 * at..].first_chunk().map_or(0, |word| u64::from_be_bytes(*word))
-    }
-
-    /// Compares as the key does. With a copy of the head, most comparisons need no look into the map, which is larger
-    /// than a processor's cache.
-    fn with_head(&self) -> ([u64; INLINE / 8], &Key) {
-        (std::array::from_fn(|at| self.word(at)), self)
-    }
-}
-
-impl Ord for Key {
-    /// Keys compare as their bytes. Two heads may be equal although one key ends earlier, and the other has zeros
-    /// there: the shorter one comes first.
-    #[inline]
-    fn cmp(&self, other: &Self) -> Ordering {
-        // Word by word, each of them a comparison of numbers.
-        for at in 0..INLINE / 8 {
-            let (own, others) = (self.word(at), other.word(at));
-            if own != others {
-                return own.cmp(&others);
-            }
-        }
-        self.length.cmp(&other.length).then_with(|| match (self.long.is_empty(), other.long.is_empty()) {
-            (true, true) => Ordering::Equal,
-            _ => self.long.cmp(&other.long),
-        })
-    }
-}
-
-impl PartialOrd for Key {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Key {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Key {}
-
-/// So a long key can be looked for without a copy of it. Keys compare and hash as their bytes.
-impl Borrow<[u8]> for Key {
-    fn borrow(&self) -> &[u8] {
-        self.bytes()
-    }
-}
-
-impl Hash for Key {
-    fn hash<H: Hasher>(&self, state: &mut H) {
-        self.bytes().hash(state);
-    }
-}
-
-/// The newest change of a key.
-#[derive(Debug)]
-pub(super) struct Change {
-    /// Log index of the command that made it.
-    pub(super) revision: u64,
-    /// The value; `None` when the key was deleted.
-    pub(super) value: Option<Vec<u8>>,
+/// The table chooses a bucket by the low bits of a hash, and tells keys apart by the highest ones.
+fn widened(hash: u32) -> u64 {
+    u64::from(hash) << 32 | u64::from(hash)
 }
 
 /// The newest change of every key that was changed.
@@ -124,13 +50,19 @@ pub(super) struct Change {
 ///
 /// Only scans need the order of the keys. It is made when there have been several, and kept up to date from then on.
 ///
-/// Invariant: `order`, once it is there, holds the keys of `changes`.
+/// Invariants: each key is once in `slots` and once in `heads`, both times with the place of its record. `order`, once
+/// it is there, holds the same keys.
 #[derive(Debug, Default)]
 pub(super) struct Buffer {
-    changes: HashMap<Key, Change, RandomState>,
+    slots: HashTable<Slot>,
+    hasher: RandomState,
+    /// Close together, for going through all keys: by their records that takes ten times as long.
+    heads: Vec<(Head, Place)>,
+    records: Records,
     order: OnceLock<BTreeSet<Key>>,
     scans: AtomicUsize,
-    bytes: usize,
+    /// Bytes of `sessions`.
+    session_bytes: usize,
     /// Sessions that have changed, encoded (`None`: ended); set when the buffer takes no more changes.
     sessions: Vec<(u64, Option<Vec<u8>>)>,
 }
@@ -139,83 +71,93 @@ impl Buffer {
     /// An empty buffer to follow this one, with room for about as many keys: to grow, all keys have to be moved, while
     /// a write waits.
     pub(super) fn next(&self) -> Self {
-        let room = self.changes.len().max(self.changes.capacity() / 2);
-        let changes = HashMap::with_capacity_and_hasher(room, RandomState::default());
+        let room = self.slots.len().max(self.slots.capacity() / 2);
+        let slots = HashTable::with_capacity(room);
+        let heads = Vec::with_capacity(slots.capacity());
         // If it is going to be sorted anyway, then key by key, and not all at once while writes wait.
         let order = if self.scans.load(Relaxed) > UNSORTED_SCANS { BTreeSet::new().into() } else { OnceLock::new() };
-        Buffer { changes, order, ..Buffer::default() }
+        Buffer { slots, heads, order, ..Buffer::default() }
     }
 
-    /// Sets a key, in place if it is already here.
+    /// Sets a key.
     pub(super) fn put(&mut self, key: &[u8], revision: u64, value: &[u8]) {
-        if let Some(change) = self.changes.get_mut(key) {
-            change.revision = revision;
-            let old = change.value.get_or_insert_default();
-            self.bytes = self.bytes - old.len() + value.len();
-            if old.capacity() / 2 > value.len().max(SMALL) {
-                // The old value's memory is much more than `bytes` would tell.
-                *old = value.to_vec();
-            } else {
-                old.clear();
-                old.extend_from_slice(value);
-            }
-        } else {
-            self.insert(Key::new(key), Change { revision, value: Some(value.to_vec()) });
-        }
+        self.update(key, Some((revision, value)));
     }
 
     /// Notes that a key is gone.
-    pub(super) fn delete(&mut self, key: &[u8], revision: u64) {
-        let gone = Change { revision, value: None };
-        if let Some(change) = self.changes.get_mut(key) {
-            let old = std::mem::replace(change, gone);
-            self.bytes -= old.value.map_or(0, |value| value.len());
+    pub(super) fn delete(&mut self, key: &[u8]) {
+        self.update(key, None);
+    }
+
+    fn update(&mut self, key: &[u8], update: Update<'_>) {
+        let hash = self.hash(key);
+        let Buffer { slots, heads, records, order, .. } = self;
+        if let Some(slot) = slots.find_mut(widened(hash), |slot| slot.hash == hash && records.key(slot.place) == key) {
+            if let Some(moved) = records.update(slot.place, key, update) {
+                (slot.place, heads[slot.number as usize].1) = (moved, moved);
+            }
         } else {
-            self.insert(Key::new(key), gone);
+            let slot = Slot { hash, place: records.add(key, update), number: heads.len() as u32 };
+            heads.push((Head::of(key), slot.place));
+            slots.insert_unique(widened(hash), slot, |slot| widened(slot.hash));
+            if let Some(order) = order.get_mut() {
+                order.insert(Key::new(key));
+            }
         }
     }
 
-    /// Adds the change of a key that has none here yet.
-    fn insert(&mut self, key: Key, change: Change) {
-        self.bytes += key.bytes().len() + change.value.as_ref().map_or(0, Vec::len) + OVERHEAD;
-        if let Some(order) = self.order.get_mut() {
-            order.insert(key.clone());
-        }
-        self.changes.insert(key, change);
+    fn hash(&self, key: &[u8]) -> u32 {
+        self.hasher.hash_one(key) as u32
     }
 
-    pub(super) fn get(&self, key: &[u8]) -> Option<&Change> {
-        self.changes.get(key)
+    /// The change of a key, if it has one here.
+    pub(super) fn get(&self, key: &[u8]) -> Option<Change<'_>> {
+        let hash = self.hash(key);
+        let slot = self.slots.find(widened(hash), |slot| slot.hash == hash && self.records.key(slot.place) == key)?;
+        Some(self.records.change(slot.place))
+    }
+
+    /// A key as it is compared.
+    #[inline]
+    fn ranked(&self, &(head, place): &(Head, Place)) -> (Head, &[u8]) {
+        (head, self.records.key(place))
     }
 
     /// Changes of the keys from `start` on and before `end`, in order.
-    pub(super) fn range(&self, start: &[u8], end: Option<&[u8]>) -> impl Iterator<Item = (&[u8], &Change)> {
-        let (start, end) = (Key::new(start), end.map(Key::new));
-        let is_before_end = move |key: &&Key| end.as_ref().is_none_or(|end| *key < end);
+    pub(super) fn range<'a>(&'a self, start: &[u8], end: Option<&'a [u8]>) -> impl Iterator<Item = Changed<'a>> {
         let is_seldom = self.scans.fetch_add(1, Relaxed) < UNSORTED_SCANS;
-        let keys: Box<dyn Iterator<Item = &Key>> = if is_seldom && self.order.get().is_none() {
-            let in_range = self.changes.keys().filter(|key| **key >= start).filter(is_before_end);
+        let keys: Box<dyn Iterator<Item = &[u8]>> = if is_seldom && self.order.get().is_none() {
+            let (start, end) = ((Head::of(start), start), end.map(|end| (Head::of(end), end)));
+            let keys = self.heads.iter().map(|head| self.ranked(head));
             // Only as many are sorted as are asked for.
-            let mut heap: BinaryHeap<_> = in_range.map(|key| Reverse(key.with_head())).collect();
+            let mut heap: BinaryHeap<_> =
+                keys.filter(|key| *key >= start && end.is_none_or(|end| *key < end)).map(Reverse).collect();
             Box::new(std::iter::from_fn(move || heap.pop().map(|Reverse((_, key))| key)))
         } else {
-            let order = self.order.get_or_init(|| self.changes.keys().cloned().collect());
-            Box::new(order.range(start..).take_while(is_before_end))
+            let all = || self.heads.iter().map(|&(_, place)| Key::new(self.records.key(place))).collect();
+            let keys = self.order.get_or_init(all).range(Key::new(start)..).map(Key::bytes);
+            Box::new(keys.take_while(move |key| end.is_none_or(|end| *key < end)))
         };
-        keys.filter_map(|key| Some((key.bytes(), self.changes.get(key)?)))
+        keys.filter_map(|key| Some((key, self.get(key)?)))
     }
 
     /// All changes, in the order of their keys. Unlike [`range`](Self::range), it never keeps that order for the next
     /// time.
-    pub(super) fn in_order(&self) -> impl Iterator<Item = (&[u8], &Change)> {
-        let mut changes: Vec<_> = self.changes.iter().map(|(key, change)| (key.with_head(), change)).collect();
-        changes.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        changes.into_iter().map(|((_, key), change)| (key.bytes(), change))
+    pub(super) fn in_order(&self) -> impl Iterator<Item = Changed<'_>> {
+        let (mut heads, records) = (self.heads.clone(), &self.records);
+        heads.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| records.key(a.1).cmp(records.key(b.1))));
+        let average = records.bytes() / heads.len().max(1);
+        (0..heads.len()).map(move |at| {
+            if at % AT_ONCE == 0 {
+                records.prefetch(heads[at..].iter().take(AT_ONCE).map(|(_, place)| *place), average);
+            }
+            (records.key(heads[at].1), records.change(heads[at].1))
+        })
     }
 
     /// Sets the sessions that are written together with the changes, as they are after the last change.
     pub(super) fn set_sessions(&mut self, sessions: Vec<(u64, Option<Vec<u8>>)>) {
-        self.bytes += sessions.iter().map(|(_, state)| 8 + state.as_ref().map_or(0, Vec::len)).sum::<usize>();
+        self.session_bytes = sessions.iter().map(|(_, state)| 8 + state.as_ref().map_or(0, Vec::len)).sum();
         self.sessions = sessions;
     }
 
@@ -225,51 +167,102 @@ impl Buffer {
 
     /// Memory it takes, in bytes, roughly.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.records.bytes() + self.heads.len() * OVERHEAD + self.session_bytes
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.changes.is_empty()
+        self.slots.is_empty()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
+    use rand::rngs::SmallRng;
+    use rand::{Rng, SeedableRng};
+
+    use super::super::key::tricky_keys;
     use super::*;
 
-    /// Keys of lengths around those of a word and of `head`, and keys that differ only where one ends.
+    fn stored(revision: u64, value: &[u8]) -> Vec<u8> {
+        [&revision.to_be_bytes(), value].concat()
+    }
+
+    /// Values grow and shrink, across the size from which they have blocks of their own.
     #[test]
-    fn keys_are_ordered_as_their_bytes() {
-        let mut keys: Vec<Vec<u8>> = Vec::new();
-        for length in [0, 1, 7, 8, 9, 23, 24, 25, 31, 40] {
-            for last in [0, 1, 0x7f, 0x80, 0xff] {
-                keys.push([vec![b'k'; length], vec![last]].concat());
-                keys.push([vec![0; length], vec![last]].concat());
-                keys.push(vec![0xff; length]);
+    fn a_buffer_holds_what_a_map_would() {
+        let (keys, mut random) = (tricky_keys(), SmallRng::seed_from_u64(1));
+        let (mut buffer, mut model) = (Buffer::default(), BTreeMap::new());
+        for revision in 1..=4000 {
+            let [key, start, end] = [(); 3].map(|()| &keys[random.random_range(0..keys.len())][..]);
+            let most = 1 << random.random_range(0..18);
+            let value = vec![revision as u8; random.random_range(0..most)];
+            let is_put = random.random_bool(0.8);
+            if is_put {
+                buffer.put(key, revision, &value);
+            } else {
+                buffer.delete(key);
+            }
+            model.insert(key, is_put.then(|| stored(revision, &value)));
+            assert_eq!(buffer.get(start), model.get(start).map(Option::as_deref));
+            if revision % 200 == 0 {
+                let all = || model.iter().map(|(key, change)| (*key, change.as_deref()));
+                assert!(buffer.in_order().eq(all()));
+                let (start, end) = (start.min(end), Some(start.max(end)).filter(|_| revision % 600 > 0));
+                let in_range = all().filter(|(key, _)| *key >= start && end.is_none_or(|end| *key < end));
+                assert!(buffer.range(start, end).eq(in_range));
+                assert_eq!(buffer.order.get().is_some(), revision / 200 > UNSORTED_SCANS as u64);
             }
         }
-        for a in &keys {
-            assert_eq!(Key::new(a).bytes(), a.as_slice());
-            for b in &keys {
-                assert_eq!(Key::new(a).cmp(&Key::new(b)), a.cmp(b), "{a:?} {b:?}");
+    }
+
+    /// A slot has only 32 bits of the hash, so a full buffer is likely to have such a pair.
+    #[test]
+    fn keys_with_the_same_hash_are_told_apart() {
+        let mut random = SmallRng::seed_from_u64(2);
+        let (mut buffer, mut seen) = (Buffer::default(), BTreeMap::new());
+        let [a, b] = loop {
+            let key: [u8; 16] = random.random();
+            if let Some(other) = seen.insert(buffer.hash(&key), key) {
+                break [other, key];
             }
-        }
-        let mut buffer = Buffer::default();
-        keys.iter().for_each(|key| buffer.put(key, 1, b""));
-        keys.sort();
-        keys.dedup();
-        assert_eq!(buffer.in_order().map(|(key, _)| key).collect::<Vec<_>>(), keys);
+        };
+        buffer.put(&a, 1, b"a");
+        assert_eq!(buffer.get(&b), None);
+        buffer.put(&b, 2, b"b");
+        assert_eq!(
+            [buffer.get(&a), buffer.get(&b)],
+            [Some(Some(&stored(1, b"a")[..])), Some(Some(&stored(2, b"b")[..]))]
+        );
     }
 
     #[test]
-    fn a_buffer_takes_no_more_memory_than_it_says() {
+    fn a_buffer_takes_about_as_much_memory_as_it_says() {
         let mut buffer = Buffer::default();
-        buffer.put(b"key", 1, &vec![7; 100_000]);
-        buffer.put(b"key", 2, b"short");
-        let capacity = |buffer: &Buffer| buffer.get(b"key").unwrap().value.as_ref().unwrap().capacity();
-        assert!(capacity(&buffer) <= 2 * SMALL + 1 && buffer.bytes() < 1000);
+        for key in 0..20_000u32 {
+            if key % 2 == 0 {
+                buffer.put(&key.to_be_bytes(), 1, b"value");
+            } else {
+                buffer.delete(&key.to_be_bytes());
+            }
+        }
+        let heads = (buffer.heads.capacity() + buffer.heads.len()) * size_of::<(Head, Place)>();
+        let (says, takes) = (buffer.bytes(), buffer.records.bytes() + buffer.slots.allocation_size() + heads);
+        assert!(says.abs_diff(takes) < takes / 10, "{says} and {takes}");
         buffer.set_sessions(vec![(1, Some(vec![0; 5000])), (2, None)]);
-        assert!(buffer.bytes() > 5000);
+        assert!(buffer.bytes() > says + 5000);
+    }
+
+    #[test]
+    fn a_key_that_is_changed_again_and_again_takes_no_more_room() {
+        let mut buffer = Buffer::default();
+        buffer.put(b"a", 1, b"eleven");
+        let before = buffer.bytes();
+        buffer.put(b"a", 2, b"one");
+        buffer.delete(b"a");
+        buffer.put(b"a", 4, b"twelve");
+        assert_eq!((buffer.bytes(), buffer.get(b"a")), (before, Some(Some(&stored(4, b"twelve")[..]))));
     }
 
     #[test]
@@ -284,19 +277,11 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_change_counts_and_bytes_are_kept() {
+    fn keys_that_come_after_a_buffer_was_sorted_are_in_order_too() {
         let mut buffer = Buffer::default();
         buffer.put(b"a", 1, b"one");
         buffer.put(b"b", 2, b"two");
-        let both = buffer.bytes();
-        buffer.put(b"a", 3, b"eleven");
-        assert_eq!(buffer.bytes(), both + 3);
-        buffer.delete(b"a", 4);
-        assert_eq!(buffer.bytes(), both - 3);
-        assert!(matches!(buffer.get(b"a"), Some(Change { revision: 4, value: None })));
-        buffer.put(b"a", 5, b"one");
-        buffer.delete(b"c", 6);
-        assert_eq!(buffer.bytes(), both + 1 + OVERHEAD);
+        buffer.delete(b"c");
         let keys = |buffer: &Buffer| buffer.range(b"b", None).map(|(key, _)| key.to_vec()).collect::<Vec<_>>();
         for _ in 0..=UNSORTED_SCANS {
             assert!(buffer.order.get().is_none(), "a few scans are not worth it");
@@ -304,9 +289,7 @@ mod tests {
         }
         assert!(buffer.order.get().is_some());
         buffer.put(b"bb", 7, b"");
-        buffer.delete(b"b", 8);
-        assert_eq!(keys(&buffer), [&b"b"[..], b"bb", b"c"], "also what came after somebody had asked for the order");
-        let in_order: Vec<_> = buffer.in_order().map(|(key, change)| (key, change.revision)).collect();
-        assert_eq!(in_order, [(&b"a"[..], 5), (b"b", 8), (b"bb", 7), (b"c", 6)]);
+        buffer.delete(b"b");
+        assert_eq!(keys(&buffer), [&b"b"[..], b"bb", b"c"]);
     }
 }

@@ -10,7 +10,7 @@ use raft_core::{GroupId, LogId};
 use rocksdb::{DB, WriteBatch};
 
 use super::buffer::Buffer;
-use super::layout::{applied_entry, data_key, session_key, stored_value, write_options};
+use super::layout::{applied_entry, data_key, session_key, write_options};
 use super::open::KvError;
 use super::spread::{Spread, Urgency};
 use crate::background::{self, BIT};
@@ -50,7 +50,7 @@ pub(super) fn brake(before: f64, after: f64) -> Brake {
 
 enum Task {
     Write(Full),
-    /// Drops the buffer. To give back the memory of so many values takes milliseconds, for which the store does not
+    /// Drops the buffer. To give so much memory back to the kernel takes milliseconds, for which the store does not
     /// have to wait.
     Forget(#[expect(dead_code, reason = "it is dropped")] Arc<Buffer>),
 }
@@ -156,18 +156,15 @@ impl Drop for Flusher {
 /// then flushes, which makes them durable.
 fn write(db: &DB, full: &Full, urgency: &Arc<Urgency>) -> Result<(), rocksdb::Error> {
     let mut batch = WriteBatch::with_capacity_bytes(full.buffer.bytes());
-    let (mut key, mut value, mut offered) = (Vec::new(), Vec::new(), 0);
+    let (mut key, mut offered) = (Vec::new(), 0);
     for (name, change) in full.buffer.in_order() {
         if batch.size_in_bytes() - offered >= BIT {
             offered = batch.size_in_bytes();
             background::offer();
         }
         data_key(full.space, name, &mut key);
-        match &change.value {
-            Some(bytes) => {
-                stored_value(change.revision, bytes, &mut value);
-                batch.put(&key, &value);
-            }
+        match change {
+            Some(stored) => batch.put(&key, stored),
             None => batch.delete(&key),
         }
     }

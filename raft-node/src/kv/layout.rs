@@ -49,13 +49,6 @@ pub(super) fn session_key(group: GroupId, session: u64) -> Vec<u8> {
     [&group_key(group, SESSION)[..], &session.to_be_bytes()].concat()
 }
 
-/// The database's value for a user's value.
-pub(super) fn stored_value(revision: u64, bytes: &[u8], value: &mut Vec<u8>) {
-    value.clear();
-    value.extend_from_slice(&revision.to_be_bytes());
-    value.extend_from_slice(bytes);
-}
-
 /// Key and value of the applied index.
 pub(super) fn applied_entry(group: GroupId, applied: LogId) -> ([u8; PREFIX], Vec<u8>) {
     (group_key(group, APPLIED), [applied.term.0.to_be_bytes(), applied.index.0.to_be_bytes()].concat())

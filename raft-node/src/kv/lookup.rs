@@ -3,9 +3,9 @@
 use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 
 use super::Command;
-use super::buffer::Change;
 use super::layout::data_key;
 use super::open::KvError;
+use super::records::Change;
 use super::store::KvStore;
 
 /// Where a key is looked for.
@@ -40,7 +40,7 @@ impl KvStore {
         found: impl FnOnce(Option<(u64, &[u8])>) -> T,
     ) -> Result<Option<T>, KvError> {
         if let Some(change) = self.changed(key) {
-            return Ok(Some(found(change.value.as_ref().map(|value| (change.revision, &value[..])))));
+            return Ok(Some(found(change.map(|stored| self.split(stored)).transpose()?)));
         }
         if let Some(known) = self.recent.get(key) {
             return Ok(Some(found(known.value())));
@@ -64,7 +64,7 @@ impl KvStore {
     }
 
     /// The newest change of a key, if it is in one of the buffers.
-    fn changed(&self, key: &[u8]) -> Option<&Change> {
+    fn changed(&self, key: &[u8]) -> Option<Change<'_>> {
         self.active.get(key).or_else(|| self.flushing.as_ref()?.get(key))
     }
 

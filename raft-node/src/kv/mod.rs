@@ -22,10 +22,12 @@ mod command;
 mod flush;
 #[cfg(test)]
 mod golden;
+mod key;
 mod layout;
 mod lookup;
 mod open;
 mod recent;
+mod records;
 mod scan;
 #[cfg(test)]
 mod simulated;

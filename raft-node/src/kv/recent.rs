@@ -7,10 +7,12 @@ use foldhash::fast::RandomState;
 use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
 
-use super::buffer::{Key, OVERHEAD};
+use super::key::Key;
 
 /// Longest value that is kept, in bytes. Finding a longer one costs little next to copying and sending it.
 const MAX_VALUE: usize = 4 << 10;
+/// Memory that an entry takes besides the bytes of its key and value, roughly.
+const OVERHEAD: usize = 128;
 /// Assumed memory for a key and its value, in bytes: for a first guess of how many there will be.
 const LIKELY_BYTES: usize = 1 << 10;
 

@@ -6,18 +6,11 @@ use std::ops::ControlFlow;
 use bytes::BytesMut;
 use rocksdb::{DBRawIterator, ReadOptions};
 
-use super::buffer::Change;
+use super::buffer::Changed;
 use super::layout::{DATA, PREFIX, data_key, group_key};
 use super::open::KvError;
 use super::store::KvStore;
 use super::{Answer, Item, MAX_SCAN_BYTES, MAX_SCAN_ITEMS};
-
-/// A key of a buffer, and its newest change there.
-type Changed<'a> = (&'a [u8], &'a Change);
-
-/// A value as the database stores it, in two parts: the revision, and the user's value. In a damaged database the first
-/// part may be too short.
-pub(super) type Stored<'a> = [&'a [u8]; 2];
 
 /// Merges the changes of two buffers, both in the order of their keys. Of a key that is in both, the `newer` one counts.
 fn newest<'a>(
@@ -34,14 +27,15 @@ fn newest<'a>(
     })
 }
 
-/// Shows `visit` each key and its value, in order and without a copy, until it breaks off; returns what it said then.
+/// Shows `visit` each key and its stored value, in order and without a copy, until it breaks off; returns what it said
+/// then.
 ///
 /// `changes` and `stored` must stand at the same starting point, and end at the same key. A change counts before what
 /// is stored, and deleted keys are left out.
 pub(super) fn walk<'a, B>(
     changes: impl Iterator<Item = Changed<'a>>,
     stored: &mut DBRawIterator<'_>,
-    mut visit: impl FnMut(&[u8], Stored<'_>) -> ControlFlow<B>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<B>,
 ) -> Result<Option<B>, rocksdb::Error> {
     let mut changes = changes.peekable();
     loop {
@@ -56,9 +50,8 @@ pub(super) fn walk<'a, B>(
             order.is_le()
         });
         let flow = match (change, old) {
-            (Some((key, Change { revision, value: Some(value) })), _) => visit(key, [&revision.to_be_bytes(), value]),
-            (Some(_), _) => ControlFlow::Continue(()),
-            (None, Some((key, value))) => visit(key, value.split_at(value.len().min(size_of::<u64>())).into()),
+            (Some((key, Some(value))), _) | (None, Some((key, value))) => visit(key, value),
+            (Some((_, None)), _) => ControlFlow::Continue(()),
             (None, None) => return Ok(None),
         };
         if let ControlFlow::Break(why) = flow {
@@ -81,14 +74,13 @@ struct Page {
 
 impl Page {
     /// Breaks off, without adding it, if the page has `limit` items or enough bytes.
-    fn add(&mut self, key: &[u8], [revision, value]: Stored<'_>, limit: usize) -> ControlFlow<()> {
+    fn add(&mut self, key: &[u8], stored: &[u8], limit: usize) -> ControlFlow<()> {
         if self.lengths.len() == limit || self.bytes.len() >= MAX_SCAN_BYTES {
             return ControlFlow::Break(());
         }
-        for part in [key, revision, value] {
-            self.bytes.extend_from_slice(part);
-        }
-        self.lengths.push((key.len(), revision.len() + value.len()));
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(stored);
+        self.lengths.push((key.len(), stored.len()));
         ControlFlow::Continue(())
     }
 

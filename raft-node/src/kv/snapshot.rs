@@ -144,7 +144,7 @@ impl Stream {
     fn write_data(&mut self, mut stored: DBRawIterator<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
         stored.seek(group_key(space, DATA));
         let changes = buffer.into_iter().flat_map(Buffer::in_order);
-        let failed = walk(changes, &mut stored, |key, value| match self.item(DATA, key, &value) {
+        let failed = walk(changes, &mut stored, |key, value| match self.item(DATA, key, value) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => ControlFlow::Break(error),
         });
@@ -172,20 +172,17 @@ impl Stream {
                 None => drop(sessions.remove(&key)),
             }
         }
-        sessions.iter().try_for_each(|(key, value)| self.item(SESSION, key, &[value]))
+        sessions.iter().try_for_each(|(key, value)| self.item(SESSION, key, value))
     }
 
-    /// `value` comes in parts.
-    fn item(&mut self, tag: u8, key: &[u8], value: &[&[u8]]) -> io::Result<()> {
+    fn item(&mut self, tag: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
         let before = self.batch.len();
         self.items += 1;
         self.batch.push(tag);
         self.batch.extend_from_slice(&(key.len() as u32).to_be_bytes());
-        self.batch.extend_from_slice(&(value.iter().map(|part| part.len()).sum::<usize>() as u32).to_be_bytes());
+        self.batch.extend_from_slice(&(value.len() as u32).to_be_bytes());
         self.batch.extend_from_slice(key);
-        for part in value {
-            self.batch.extend_from_slice(part);
-        }
+        self.batch.extend_from_slice(value);
         if self.batch.len() / BIT > before / BIT {
             offer();
         }

@@ -323,7 +323,7 @@ impl KvStore {
             Command::Delete { key } => {
                 let existed = self.revision(key)? != 0;
                 if existed {
-                    self.active.delete(key, revision);
+                    self.active.delete(key);
                 }
                 Ok(Reply::Deleted { existed })
             }
