@@ -26,9 +26,9 @@
 //!    other windows 0.5 % of the time may be late, or one and a half times the share without the work, if that is more.
 //!    (Without rests, the rate would fall to the lowest and stay there when all syncs take longer for a reason of the
 //!    host's.) When more than half of the time is late without the work, the comparison says nothing any more, least of
-//!    all whether a rest was long enough for what was begun before it: then the rate does not exceed 24 MB/s. A
-//!    window without the work that has more than 10 ms of late time is left out, unless such stalls have gone on for
-//!    half a second, with less than ten seconds between two.
+//!    all whether a rest was long enough for what was begun before it: then the rate does not exceed 24 MB/s. More
+//!    than 10 ms of late time in a window without the work count only as far as such a window had them before, between
+//!    half a second and ten seconds ago.
 //! 4. Late time beyond that is added up, window by window. When the sum exceeds 10 ms, and three standard deviations of
 //!    what is late anyway, the rate is lowered: by eight times the share of the time that is too much, but by 20 % at
 //!    least and 30 % at most. Late commits do that at once, without waiting for the window's end. The work pauses for

@@ -31,8 +31,8 @@ pub struct KvIdentity {
 /// Settings of the store's RocksDB.
 #[derive(Clone, Debug)]
 pub struct KvOptions {
-    /// Bytes of changed keys and values that are kept in memory before they are written out. A value below 4 KiB that
-    /// was deleted or has shrunk counts until then.
+    /// Bytes of changed keys and values that are kept in memory before they are written out. Room that values had
+    /// before may count until then, up to a few KiB for each key.
     ///
     /// At most twice as much accumulates while a write is under way, and four times as much while a snapshot is about
     /// to be cut. Larger buffers need fewer compactions, each of which also rewrites data that has not changed.

@@ -88,9 +88,10 @@ impl Records {
         let record = &mut block[usize::from(place.offset)..];
         let ([room, _], stored) = (lengths(record), stored_len(update));
         let is_large = HEADER + key.len() + room > LARGE;
-        if is_large && !(room / 2..=room).contains(&stored) {
+        if is_large && (stored > room || room > 2 * stored.max(LARGE)) {
             self.bytes -= std::mem::take(block).len();
-            return Some(self.add(key, update));
+            // It stays large. Otherwise a value that grows and shrinks in turn would leave a record behind each time.
+            return Some(self.add_with_room(key, update, stored.max(LARGE)));
         }
         if stored > room {
             // With room to spare, or a value that grows bit by bit would leave a record behind each time.
@@ -212,8 +213,16 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_that_is_replaced_by_a_short_one_is_freed() {
-        assert!(after([100_000, 50].into_iter()) < 100);
+    fn a_value_that_grows_and_shrinks_in_turn_leaves_little_behind() {
+        for sizes in [[2000, 3000, 3100], [50, 9000, 20], [3000, 100_000, 5000]] {
+            let [once, often] = [3, 3000].map(|puts| after(sizes.into_iter().cycle().take(puts)));
+            assert_eq!(once, often, "{sizes:?}");
+        }
+    }
+
+    #[test]
+    fn a_large_value_that_is_replaced_by_a_short_one_frees_most_of_its_room() {
+        assert!(after([100_000, 50].into_iter()) < LARGE + 100);
         assert!(after([100_000, 60_000].into_iter()) > 100_000, "half of its room is used");
     }
 }

@@ -406,6 +406,7 @@ impl StateMachine for KvStore {
     fn is_prompt(&self, work: Work<'_>) -> bool {
         match work {
             Work::Apply(entries) => {
+                // Not for certain: a value that has grown gets room to spare.
                 let fills = self.is_due(entries.byte_len() + entries.len() * OVERHEAD);
                 let mut commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
                 !fills && commands.all(|entry| Command::decode(entry.payload).map_or(true, |it| self.is_at_hand(&it)))

@@ -59,8 +59,8 @@ pub(super) struct Watched {
     pub(super) without: f64,
     /// Mean square of the late time in a window without the work, in seconds squared.
     spread: f64,
-    /// When the first and the last window of the newest series of stalls without the work began, in seconds.
-    stalls: (f64, f64),
+    /// The windows without the work that lately had more late time than [`EXCESS`]: when each ended, and that time.
+    stalls: VecDeque<(f64, f64)>,
     /// Late time with the work beyond what is allowed, in seconds, since the rate was last changed.
     pub(super) excess: f64,
 }
@@ -101,7 +101,7 @@ impl Watched {
             last: 0.0,
             without: 0.0,
             spread: 0.0,
-            stalls: (f64::NEG_INFINITY, f64::NEG_INFINITY),
+            stalls: VecDeque::new(),
             excess: 0.0,
         }
     }
@@ -190,7 +190,8 @@ impl Watched {
         let late = std::mem::take(&mut self.late);
         if worked {
             self.excess += late - self.allowed() * seconds;
-        } else if !self.is_lone_stall(began, late) {
+        } else {
+            let late = self.recurring(began + seconds, late);
             self.without += NEWEST_WITHOUT * (late / seconds - self.without);
             // A long window counts as several usual ones, each of which holds no more late time than its length.
             let window = WINDOW.as_secs_f64();
@@ -198,17 +199,20 @@ impl Watched {
         }
     }
 
-    /// Notes the `late` time of a window without work. Returns whether that is a stall, and the only one lately.
+    /// Notes the `late` time of a window without work that `ended` at this second. Returns how much of it counts: of a
+    /// stall, no more than an earlier one has had.
     ///
-    /// It would excuse the work for half a minute. And rests see far more than their share of stalls: one that begins
-    /// during the work lowers the rate, which a rest follows.
-    fn is_lone_stall(&mut self, began: f64, late: f64) -> bool {
+    /// A single one would excuse the work for half a minute. And rests see far more than their share of stalls: one that
+    /// begins during the work lowers the rate, which a rest follows.
+    fn recurring(&mut self, ended: f64, late: f64) -> f64 {
         if late <= EXCESS {
-            return false;
+            return late;
         }
-        let (first, last) = self.stalls;
-        self.stalls = (if began - last < STALLS_RECUR.end { first } else { began }, began);
-        began - self.stalls.0 < STALLS_RECUR.start
+        self.stalls.retain(|(at, _)| ended - at < STALLS_RECUR.end);
+        let earlier = self.stalls.iter().filter(|(at, _)| ended - at >= STALLS_RECUR.start);
+        let most = earlier.map(|&(_, late)| late).fold(0.0, f64::max);
+        self.stalls.push_back((ended, late));
+        late.min(most)
     }
 
     /// Share of the time that may be late while the work goes on.
@@ -304,10 +308,12 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_is_usual_only_if_another_one_came_shortly_before() {
+    fn a_stall_counts_only_as_far_as_another_one_came_shortly_before() {
         let mut watched = Watched::new();
-        let lone = [0.0, 0.3, 0.6, 9.0, 18.0, 29.0, 29.4].map(|began| watched.is_lone_stall(began, 0.1));
-        assert_eq!(lone, [true, true, false, false, false, true, true]);
+        let stalls = [(0.0, 11), (0.3, 20), (0.6, 90), (9.0, 50), (9.1, 100), (20.0, 100), (20.4, 100), (20.5, 9)];
+        let counted =
+            stalls.map(|(ended, millis)| (watched.recurring(ended, f64::from(millis) / 1e3) * 1e3).round() as u32);
+        assert_eq!(counted, [0, 0, 11, 50, 90, 0, 0, 9]);
     }
 
     #[test]
