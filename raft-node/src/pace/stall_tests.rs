@@ -29,7 +29,7 @@ fn with_a_stall(from: u32) -> (f64, f64) {
     (f64::from(delayed) / f64::from(commits), rule.rate())
 }
 
-/// When that passed for what is usual without the work, 2 to 3.5 % were delayed.
+/// When that passed for what is usual without the work, up to 3.6 % were delayed.
 #[test]
 fn one_stall_does_not_excuse_what_the_work_does_afterwards() {
     // Before the work, at its beginning, in its first rest, and later.
