@@ -316,6 +316,17 @@ mod tests {
         assert_eq!(counted, [0, 0, 11, 50, 90, 0, 0, 9]);
     }
 
+    /// A window lasts until the next write, so a stall after an idle time is at its end.
+    #[test]
+    fn a_stall_after_an_idle_time_is_not_taken_for_two() {
+        let mut watched = Watched::new();
+        for (began, seconds) in [(0.0, 5.0), (5.0, 0.1), (5.1, 0.1)] {
+            watched.late = 0.09;
+            watched.close(began, seconds, false);
+        }
+        assert!(watched.without <= 0.0, "{watched:?}");
+    }
+
     #[test]
     fn an_excess_may_be_chance_where_late_time_comes_in_lumps_anyway() {
         let is_too_much = |lump: f64, excess: f64| {
