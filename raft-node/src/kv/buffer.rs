@@ -255,6 +255,14 @@ mod tests {
     }
 
     #[test]
+    fn a_large_value_that_is_replaced_does_not_count_any_more() {
+        let mut buffer = Buffer::default();
+        buffer.put(b"key", 1, &vec![7; 100_000]);
+        buffer.put(b"key", 2, b"short");
+        assert!(buffer.bytes() < 1000);
+    }
+
+    #[test]
     fn a_key_that_is_changed_again_and_again_takes_no_more_room() {
         let mut buffer = Buffer::default();
         buffer.put(b"a", 1, b"eleven");

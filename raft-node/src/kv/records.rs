@@ -16,6 +16,8 @@ use super::MAX_KEY_BYTES;
 const BLOCK: usize = 64 << 10;
 /// A record of more bytes than this has a block to itself. So less than a sixteenth of a shared one stays unused.
 const LARGE: usize = BLOCK / 16;
+/// A record with a block to itself keeps room for twice its stored value at most, or for twice this many bytes.
+const SMALL: usize = 256;
 /// Bytes of a record before its key.
 const HEADER: usize = 8;
 /// Bytes that a processor loads into its cache at a time.
@@ -25,7 +27,7 @@ const PREFETCHED: usize = 5 * CACHE_LINE;
 
 const _: () = assert!(BLOCK <= 1 << u16::BITS && MAX_KEY_BYTES < 1 << u16::BITS, "a `Place` can hold them");
 
-/// Where a record begins. Valid for the [`Records`] that returned it, until the record is changed.
+/// Where a record begins. Valid for the [`Records`] that returned it, until the record is moved.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     block: u32,
@@ -60,12 +62,13 @@ pub(super) struct Records {
 impl Records {
     /// Adds a record with just enough room for this update.
     pub(super) fn add(&mut self, key: &[u8], update: Update<'_>) -> Place {
-        self.add_with_room(key, update, stored_len(update))
+        self.add_with_room(key, update, stored_len(update), false)
     }
 
-    fn add_with_room(&mut self, key: &[u8], update: Update<'_>, room: usize) -> Place {
+    /// `alone`: it gets a block to itself even if it is small.
+    fn add_with_room(&mut self, key: &[u8], update: Update<'_>, room: usize, alone: bool) -> Place {
         let size = HEADER + key.len() + room;
-        let number = self.block_for(size);
+        let number = if alone || size > LARGE { self.new_block(size) } else { self.shared_block_for(size) };
         let block = &mut self.blocks[number];
         let offset = block.len();
         // A value has far less than 4 GiB, and that many blocks fit into no memory.
@@ -85,18 +88,21 @@ impl Records {
     #[inline]
     pub(super) fn update(&mut self, place: Place, key: &[u8], update: Update<'_>) -> Option<Place> {
         let block = &mut self.blocks[place.block as usize];
-        let record = &mut block[usize::from(place.offset)..];
-        let ([room, _], stored) = (lengths(record), stored_len(update));
-        let is_large = HEADER + key.len() + room > LARGE;
-        if is_large && (stored > room || room > 2 * stored.max(LARGE)) {
+        let ([room, _], stored) = (lengths(&block[usize::from(place.offset)..]), stored_len(update));
+        let is_alone = HEADER + key.len() + room > LARGE || block.capacity() < BLOCK;
+        if is_alone && (stored > room || room > 2 * stored.max(SMALL)) {
             self.bytes -= std::mem::take(block).len();
-            // It stays large. Otherwise a value that grows and shrinks in turn would leave a record behind each time.
-            return Some(self.add_with_room(key, update, stored.max(LARGE)));
+            // It stays alone. Otherwise a value that grows and shrinks in turn would leave a record behind each time.
+            return Some(self.add_with_room(key, update, stored, true));
         }
         if stored > room {
-            // With room to spare, or a value that grows bit by bit would leave a record behind each time.
-            return Some(self.add_with_room(key, update, stored.max(room + room / 2)));
+            // With room to spare, or a value that grows bit by bit would leave a record behind each time. One that is
+            // alone leaves none.
+            let spacious = stored.max(room + room / 2);
+            let alone = HEADER + key.len() + spacious > LARGE;
+            return Some(self.add_with_room(key, update, if alone { stored } else { spacious }, alone));
         }
+        let record = &mut block[usize::from(place.offset)..];
         record[HEADER - size_of::<u32>()..HEADER].copy_from_slice(&(stored as u32).to_ne_bytes());
         if let Some((revision, value)) = update {
             let (for_revision, for_value) = record[HEADER + key.len()..][..stored].split_at_mut(size_of::<u64>());
@@ -113,12 +119,12 @@ impl Records {
 
     #[inline]
     pub(super) fn key(&self, place: Place) -> &[u8] {
-        &self.from(place)[HEADER..][..usize::from(place.key)]
+        &self.starting_at(place)[HEADER..][..usize::from(place.key)]
     }
 
     #[inline]
     pub(super) fn change(&self, place: Place) -> Change<'_> {
-        let record = self.from(place);
+        let record = self.starting_at(place);
         let [_, stored] = lengths(record);
         (stored > 0).then(|| &record[HEADER + usize::from(place.key)..][..stored])
     }
@@ -127,23 +133,24 @@ impl Records {
     /// once, and not for one after the other when they are used.
     pub(super) fn prefetch(&self, places: impl Iterator<Item = Place>, bytes: usize) {
         let lines = bytes.min(PREFETCHED) / CACHE_LINE + 1;
-        let bytes = places.flat_map(|place| self.from(place).iter().step_by(CACHE_LINE).take(lines));
+        let bytes = places.flat_map(|place| self.starting_at(place).iter().step_by(CACHE_LINE).take(lines));
         std::hint::black_box(bytes.fold(0, |sum, byte| sum ^ byte));
     }
 
     /// The rest of a record's block, from the record on.
     #[inline]
-    fn from(&self, place: Place) -> &[u8] {
+    fn starting_at(&self, place: Place) -> &[u8] {
         &self.blocks[place.block as usize][usize::from(place.offset)..]
     }
 
-    /// The number of a block that takes a record of this `size` without growing.
-    fn block_for(&mut self, size: usize) -> usize {
-        let number = self.blocks.len();
-        if size > LARGE {
-            self.blocks.push(Vec::with_capacity(size));
-            return number;
-        }
+    /// Returns its number.
+    fn new_block(&mut self, capacity: usize) -> usize {
+        self.blocks.push(Vec::with_capacity(capacity));
+        self.blocks.len() - 1
+    }
+
+    /// The number of a block that takes a small record of this `size` without growing.
+    fn shared_block_for(&mut self, size: usize) -> usize {
         if let Some(shared) = self.shared {
             let free = BLOCK - self.blocks[shared].len();
             if size <= free {
@@ -151,7 +158,7 @@ impl Records {
             }
             self.bytes += free;
         }
-        self.blocks.push(Vec::with_capacity(BLOCK));
+        let number = self.new_block(BLOCK);
         *self.shared.insert(number)
     }
 }
@@ -221,8 +228,8 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_that_is_replaced_by_a_short_one_frees_most_of_its_room() {
-        assert!(after([100_000, 50].into_iter()) < LARGE + 100);
+    fn a_large_value_that_is_replaced_by_a_short_one_is_freed() {
+        assert!(after([100_000, 50].into_iter()) < 100);
         assert!(after([100_000, 60_000].into_iter()) > 100_000, "half of its room is used");
     }
 }
