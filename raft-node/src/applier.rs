@@ -22,6 +22,7 @@ use crate::snapshot::keeper::{Make, Order, Shelf};
 use crate::snapshot::manager::Task;
 use crate::state_machine::{Replies, RestoreError, StateMachine, Work};
 use crate::timings::Marker;
+use crate::wakeups::Wakeups;
 
 /// Most entries of a job that runs on the loop's thread. Larger jobs go to an applier thread, because heartbeats wait meanwhile: with 1024 entries, under full load, the p99 of a
 /// heartbeat's round trip was 6.2 ms instead of 4.2, at the same throughput.
@@ -202,13 +203,13 @@ impl<S: StateMachine> Applier<S> {
         if spent.queries + reads.len() > QUERIES_AT_ONCE {
             spent.since.get_or_insert_with(Instant::now);
         }
-        let mut reads = reads.into_iter();
+        let (mut wakeups, mut reads) = (Wakeups::among(reads.len()), reads.into_iter());
         while let Some(read) = reads.as_slice().first() {
             self.answer.clear();
             if spent.is_enough() || !self.machine.query_promptly(&read.query, &mut self.answer)? {
                 return Ok(Some(Job::Query(reads.collect())));
             }
-            reads.next().into_iter().for_each(|read| self.give_answer(read.responder));
+            reads.next().into_iter().for_each(|read| self.give_answer(read.responder, &mut wakeups));
             spent.queries += 1;
             spent.bytes += self.answer.len();
         }
@@ -382,6 +383,7 @@ impl<S: StateMachine> Applier<S> {
                 "the state machine has not pushed one reply for each command: nobody gets any"
             );
         }
+        let mut wakeups = Wakeups::among(waiting.len());
         settle(entries, waiting, |responder, settled| {
             let outcome = match settled {
                 Settled::Replaced => Outcome::Failed(RequestError::NotLeader { hint: None }),
@@ -390,7 +392,7 @@ impl<S: StateMachine> Applier<S> {
                     None => Outcome::Failed(RequestError::OutcomeUnknown),
                 },
             };
-            flusher.add(responder.reply(outcome));
+            flusher.add(responder.reply_among(outcome, &mut wakeups));
         });
     }
 
@@ -403,7 +405,8 @@ impl<S: StateMachine> Applier<S> {
             }
             self.answer.clear();
             self.machine.query(&read.query, &mut self.answer)?;
-            self.give_answer(read.responder);
+            // The next query may take long, so this caller is woken at once.
+            self.give_answer(read.responder, &mut Wakeups::among(1));
             if !reads.as_slice().is_empty() && begin.elapsed() >= QUERIES_WITHIN {
                 return Ok(Some(Job::Query(reads.collect())));
             }
@@ -411,8 +414,8 @@ impl<S: StateMachine> Applier<S> {
         Ok(None)
     }
 
-    fn give_answer(&mut self, to: Responder) {
-        self.flusher.add(to.reply(Outcome::Answered { answer: &self.answer }));
+    fn give_answer(&mut self, to: Responder, wakeups: &mut Wakeups) {
+        self.flusher.add(to.reply_among(Outcome::Answered { answer: &self.answer }, wakeups));
     }
 }
 

@@ -138,6 +138,7 @@ mod standing;
 mod state_machine;
 mod survivor;
 mod timings;
+mod wakeups;
 mod writer;
 
 pub use backup::{Backup, back_up};

@@ -12,6 +12,8 @@ use raft_core::{LogId, LogIndex, Term};
 use smallvec::SmallVec;
 use tokio::task::coop;
 
+use crate::wakeups::{Sleepers, Wakeups};
+
 /// What became of a request.
 #[derive(Clone, Debug)]
 pub enum Outcome<'a> {
@@ -51,11 +53,11 @@ pub trait ReplySink: Send + Sync + 'static {
     }
 }
 
-/// Calls a sink and catches its panic: other sinks get their answers on the same thread.
-fn contain<T>(call: impl FnOnce() -> T) -> Option<T> {
+/// Calls a sink or a waker and catches its panic: others get their answers on the same thread.
+pub(crate) fn contain<T>(call: impl FnOnce() -> T) -> Option<T> {
     let outcome = catch_unwind(AssertUnwindSafe(call));
     if outcome.is_err() {
-        tracing::error!("a reply sink panicked; what it was told is lost");
+        tracing::error!("a reply sink or a waker panicked; what it was told is lost");
     }
     outcome.ok()
 }
@@ -86,7 +88,12 @@ impl Responder {
     }
 
     /// Hands over the outcome and returns the sink, if there is one, which is to be flushed when no more follow.
-    pub fn reply(mut self, outcome: Outcome<'_>) -> Option<Arc<dyn ReplySink>> {
+    pub fn reply(self, outcome: Outcome<'_>) -> Option<Arc<dyn ReplySink>> {
+        self.reply_among(outcome, &mut Wakeups::among(1))
+    }
+
+    /// Like [`reply`](Self::reply), but leaves it to `wakeups` to wake a caller.
+    pub(crate) fn reply_among(mut self, outcome: Outcome<'_>, wakeups: &mut Wakeups) -> Option<Arc<dyn ReplySink>> {
         match mem::take(&mut self.0) {
             Recipient::Nobody => None,
             Recipient::Sink(sink, token) => {
@@ -94,7 +101,7 @@ impl Responder {
                 Some(sink)
             }
             Recipient::Caller(caller) => {
-                contain(|| caller.tell(outcome));
+                caller.tell(outcome, wakeups);
                 None
             }
         }
@@ -183,7 +190,8 @@ type Reply = SmallVec<[u8; 64]>;
 enum Fate {
     /// There is no outcome yet. The waker belongs to the task that waits for it, if there is one.
     Open(Option<Waker>),
-    Known(Result<(LogId, Reply), RequestError>),
+    /// The outcome; and for the first of many callers, the others that it may wake.
+    Known(Result<(LogId, Reply), RequestError>, Option<Arc<Sleepers>>),
     /// The caller has the outcome, or has given up waiting.
     Over,
 }
@@ -198,7 +206,7 @@ impl OneShot {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tell(self: Arc<Self>, outcome: Outcome<'_>) {
+    fn tell(self: Arc<Self>, outcome: Outcome<'_>, wakeups: &mut Wakeups) {
         let result = match outcome {
             Outcome::Applied { term, index, reply } => Ok((LogId::new(term, index), Reply::from_slice(reply))),
             Outcome::Answered { answer } => Ok((LogId::ZERO, Reply::from_slice(answer))),
@@ -207,12 +215,12 @@ impl OneShot {
         let mut fate = self.fate();
         let Fate::Open(waker) = &mut *fate else { return };
         let waker = waker.take();
-        *fate = Fate::Known(result);
+        *fate = Fate::Known(result, waker.as_ref().and_then(|_| wakeups.ask_for_help()));
         drop(fate);
         // Before the caller wakes, so that its reference is the last one.
         drop(self);
         if let Some(waker) = waker {
-            waker.wake();
+            wakeups.add(waker);
         }
     }
 }
@@ -238,8 +246,9 @@ impl Future for Awaited {
             return Poll::Pending;
         }
         match mem::replace(&mut *fate, Fate::Over) {
-            Fate::Known(result) => {
+            Fate::Known(result, sleepers) => {
                 drop(fate);
+                sleepers.inspect(|sleepers| sleepers.help());
                 coop.made_progress();
                 Poll::Ready(result.map(|(LogId { term, index }, reply)| {
                     let reply = if reply.spilled() { reply.into_vec().into() } else { Bytes::copy_from_slice(&reply) };
