@@ -36,7 +36,7 @@ impl Wakeups {
     /// What the caller that is [added](Self::add) next is to [help](Sleepers::help) with, if it is the first of many.
     pub(crate) fn ask_for_help(&mut self) -> Option<Arc<Sleepers>> {
         let requests = mem::take(&mut self.requests);
-        // A node on a runtime with several threads has its callers there, too, as a rule, and these do not help.
+        // A loop on a runtime with several threads has its callers there, too, as a rule, and these do not help.
         if requests < MANY || flavor() == Some(RuntimeFlavor::MultiThread) {
             return None;
         }

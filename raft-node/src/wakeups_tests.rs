@@ -37,14 +37,19 @@ impl Wake for Caller {
 }
 
 /// Lets so many callers wait, and has `answer` give each its number. Returns how many this thread has woken, after a check
-/// that each was woken once, and has its own answer.
+/// that each was woken once, that the `first` has not failed, and that the others have their own answers.
 fn woken_here(
     callers: usize,
     answer: impl FnOnce(Vec<Responder>),
     first: impl FnOnce(Awaited) + Send + 'static,
 ) -> usize {
     let woken = Woken::default();
-    let mut first = Some(Box::new(first) as Reaction);
+    // The panic of a waker is contained, so it would go unnoticed.
+    let (done, is_done) = std::sync::mpsc::channel();
+    let mut first = Some(Box::new(move |outcome| {
+        first(outcome);
+        done.send(()).unwrap();
+    }) as Reaction);
     let (mut responders, mut others) = (Vec::new(), Vec::new());
     for number in 0..callers {
         let (responder, mut outcome) = OneShot::responder();
@@ -58,6 +63,7 @@ fn woken_here(
         responders.push(responder);
     }
     answer(responders);
+    assert!(is_done.try_recv().is_ok(), "the first caller has failed");
     let woken = woken.lock().unwrap().clone();
     assert!(woken.iter().map(|(number, _)| *number).eq(0..callers), "{woken:?}");
     let runtime = Builder::new_current_thread().build().unwrap();
@@ -69,7 +75,10 @@ fn woken_here(
 
 /// Takes the outcome on another thread, within such a runtime.
 fn takes_it_on(mut runtime: Builder) -> impl FnOnce(Awaited) + Send {
-    move |outcome| drop(thread::spawn(move || runtime.build().unwrap().block_on(outcome).unwrap()).join().unwrap())
+    move |outcome| {
+        let taken = thread::spawn(move || runtime.build().unwrap().block_on(outcome)).join().unwrap();
+        assert_eq!(taken.unwrap().reply, 0_usize.to_le_bytes()[..]);
+    }
 }
 
 fn helps(outcome: Awaited) {
@@ -189,17 +198,16 @@ fn a_request_that_nobody_waits_for_is_not_asked_to_help() {
 fn all_are_woken_whatever_becomes_of_the_first() {
     assert_eq!(woken_here(100, as_commands, drop), 100);
     assert_eq!(woken_here(100, as_commands, mem::forget), 100);
-    assert_eq!(woken_here(100, as_commands, |_| panic!("a waker that panics")), 100);
 }
 
 /// A waker may poll its future right away, and that may want to help.
 #[test]
-fn no_waker_is_called_under_the_lock() {
+fn no_waker_is_called_under_the_lock_and_each_may_panic() {
     struct Looks(Arc<Sleepers>, Arc<AtomicUsize>);
     impl Wake for Looks {
         fn wake(self: Arc<Self>) {
             self.1.fetch_add(self.0.0.try_lock().is_ok().into(), Ordering::Relaxed);
-            panic!("nor does its panic keep the next one asleep");
+            panic!("this must not keep the next one asleep");
         }
     }
     let (mut wakeups, found_it_free) = (Wakeups::among(MANY), Arc::<AtomicUsize>::default());
