@@ -217,7 +217,7 @@ fn report(args: &Args, found: &[Found]) -> Outcome {
     ];
     let mut outcome = Outcome::new("restart", &args.stage.dir, &header);
     outcome.setting("times", args.times.to_string());
-    outcome.note("times: the least and the most; MiB: memory of the node that takes most; nodes are killed, and nothing is in their caches but the system's");
+    outcome.note("times: the least and the most; MiB: memory of the node that takes most; nodes are killed; a journal is then read from the disk, other files may be in the system's cache");
     let extremes = |values: &[f64]| {
         let by = |better: fn(f64, f64) -> f64| values.iter().copied().reduce(better).map_or("-".to_owned(), short);
         format!("{} .. {}", by(f64::min), by(f64::max))

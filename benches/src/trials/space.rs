@@ -128,7 +128,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
             }
         }
     }
-    outcome.note(format!("one run each; p99: of a synced batch of {BATCH} entries; opening and reading find the files in the kernel's cache"));
+    outcome.note(format!("one run each; p99: of a synced batch of {BATCH} entries; a journal is opened from the disk; otherwise opening and reading find the files in the kernel's cache"));
     Ok(outcome)
 }
 

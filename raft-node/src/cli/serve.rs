@@ -175,6 +175,7 @@ async fn start(config: NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Result<
     let (snapshot, timings) = (config.snapshot, config.timings);
     let mut storage = raft_storage::StoreOptions::default();
     storage.engine = config.engine;
+    storage.journal.direct_io = config.direct_io;
     let first = tls.borrow().clone();
     let told = peers.get(&id).and_then(|address| address.parse::<SocketAddr>().ok());
     create_durably(&data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;

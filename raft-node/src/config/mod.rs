@@ -32,8 +32,9 @@
 //!   without slowing down the writes of clients, but with 12.6 MB a second at least. Beside clients, the limit also
 //!   holds for making, receiving and restoring snapshots, down to that rate;
 //! - `[storage]`: `engine` (keeps the log in a new data directory: `journal`, the default, or `rocksdb`; an existing
-//!   directory stays with the engine that made it), and the memory for the state: `write_buffer_bytes`,
-//!   `block_cache_bytes`, `value_cache_bytes`, with the defaults of [`KvOptions`](crate::kv::KvOptions);
+//!   directory stays with the engine that made it), `direct_io` (whether a journal's writes bypass the page cache; by
+//!   default they do), and the memory for the state: `write_buffer_bytes`, `block_cache_bytes`, `value_cache_bytes`,
+//!   with the defaults of [`KvOptions`](crate::kv::KvOptions);
 //! - `[log]`: `level` (a level, or directives), `format` (`text` or `json`);
 //! - `[metrics]`: `listen` (address at which Prometheus reads the node's metrics; absent: none), `timings` (whether to
 //!   measure where the time of writes goes, for `raft-node status --timings`; by default not).

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::{Lease, NodeId, Thrift};
-use raft_storage::Engine;
+use raft_storage::{Engine, JournalOptions};
 use serde::Deserialize;
 
 use super::{Access, ConfigError, Source, TlsFiles, beside};
@@ -58,6 +58,8 @@ pub struct NodeConfig {
     pub snapshot_bytes_per_second: u64,
     /// Storage engine of the log. Absent: the one that made the data directory; in a new one, the journal.
     pub engine: Option<Engine>,
+    /// Whether the writes of a journal bypass the kernel's page cache.
+    pub direct_io: bool,
     /// Memory for the key-value store.
     pub kv: KvOptions,
     /// Whether it is measured where the time of writes goes.
@@ -190,6 +192,7 @@ struct MetricsSection {
 #[serde(default, deny_unknown_fields)]
 struct StorageSection {
     engine: Option<EngineName>,
+    direct_io: Option<bool>,
     write_buffer_bytes: Option<usize>,
     block_cache_bytes: Option<usize>,
     value_cache_bytes: Option<usize>,
@@ -367,6 +370,7 @@ impl NodeConfig {
             snapshot: snapshot.or_default(),
             kv: storage.validate(source)?,
             engine: overrides.engine.or(storage.engine).map(Engine::from),
+            direct_io: storage.direct_io.unwrap_or(JournalOptions::default().direct_io),
             timings: metrics.timings,
             metrics_listen: metrics_listen.transpose()?,
             log,

@@ -88,7 +88,7 @@ fn every_section_is_heeded() {
         catch_up_bytes_per_second = 9000004
         [limits]\nmax_value_bytes = 5\nmax_requests_per_client = 7
         [snapshot]\nentries = 0\nbytes = 1000\nkeep_entries = 10\nlag_bytes = 7\nhold_bytes = 8\nmax_bytes_per_second = 9
-        [storage]\nwrite_buffer_bytes = 50_000_000\nblock_cache_bytes = 11\nvalue_cache_bytes = 12
+        [storage]\ndirect_io = false\nwrite_buffer_bytes = 50_000_000\nblock_cache_bytes = 11\nvalue_cache_bytes = 12
         [metrics]\nlisten = \"127.0.0.1:9464\"\ntimings = true
         [log]\nlevel = \"debug\"\nformat = \"json\"";
     let config = parse(&format!("{GOOD}{more}")).unwrap();
@@ -110,6 +110,7 @@ fn every_section_is_heeded() {
         SnapshotPolicy { entries: 0, bytes: 1000, keep_entries: 10, keep_bytes, lag_bytes: 7, hold_bytes: 8 }
     );
     assert_eq!(config.log, LogSettings { level: "debug".into(), format: LogFormat::Json });
+    assert!(!config.direct_io && parse(GOOD).unwrap().direct_io);
     assert_eq!((config.kv.write_buffer_bytes, config.kv.block_cache_bytes), (50_000_000, 11));
     assert_eq!((config.kv.value_cache_bytes, config.kv.max_replay_bytes), (12, 100_000_000));
 }

@@ -79,7 +79,7 @@ const LIMITS: [&str; 4] =
     ["max_value_bytes", "max_client_connections", "max_requests_per_client", "max_reply_bytes_per_connection"];
 const SNAPSHOT: [&str; 7] =
     ["entries", "bytes", "keep_entries", "keep_bytes", "lag_bytes", "hold_bytes", "max_bytes_per_second"];
-const STORAGE: [&str; 3] = ["write_buffer_bytes", "block_cache_bytes", "value_cache_bytes"];
+const STORAGE: [&str; 4] = ["direct_io", "write_buffer_bytes", "block_cache_bytes", "value_cache_bytes"];
 
 /// A value, mostly one that is right for the key.
 fn value(choices: &mut Choices<'_>, key: &str) -> String {
@@ -89,7 +89,7 @@ fn value(choices: &mut Choices<'_>, key: &str) -> String {
         return odd[choices.pick(odd.len())].to_owned();
     }
     match key {
-        "pre_vote" | "check_quorum" | "no_op_on_election" => choices.flip().to_string(),
+        "pre_vote" | "check_quorum" | "no_op_on_election" | "direct_io" => choices.flip().to_string(),
         _ => match choices.between(0, 3) {
             0 => choices.between(1, 3000),
             1 => choices.between(1, 1 << 31),

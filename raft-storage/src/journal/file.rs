@@ -205,7 +205,7 @@ impl SegmentFile {
     /// byte of it has changed: for each small frame a hundred times as much. What is not in the cache enters it in
     /// pieces as large as what is written.
     pub(super) fn leave_cache(&self) {
-        // Without this the journal is only slower.
+        // If this fails, the journal is only slower, unless the kernel has a second fault.
         if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
             tracing::debug!(path = %self.path.display(), %error, "the kernel keeps a segment in memory");
         }
@@ -233,20 +233,9 @@ impl SegmentFile {
         self.file.sync_all()
     }
 
-    /// Writes all `parts`, one after the other.
-    pub(super) fn write(&self, mut parts: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
-        while !parts.is_empty() {
-            match rustix::io::pwritev(&self.file, parts, offset) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => {
-                    offset += written as u64;
-                    IoSlice::advance_slices(&mut parts, written);
-                }
-                Err(Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
+    /// Writes all `parts`, one after the other, through the page cache.
+    pub(super) fn write(&self, parts: &mut [IoSlice<'_>], offset: u64) -> io::Result<()> {
+        write_all(&self.file, parts, offset)
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
@@ -279,6 +268,22 @@ impl SegmentFile {
     pub(super) fn size(&self) -> u64 {
         self.file.metadata().unwrap().len()
     }
+}
+
+/// Writes all `parts` to `file`, one after the other.
+pub(super) fn write_all(file: &File, mut parts: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+    while !parts.is_empty() {
+        match rustix::io::pwritev(file, parts, offset) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => {
+                offset += written as u64;
+                IoSlice::advance_slices(&mut parts, written);
+            }
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn path_of(dir: &Path, number: u64) -> PathBuf {

@@ -1,5 +1,7 @@
 //! A second store for production: the logs and hard states of all groups in a journal of our own, built for one purpose: small writes become durable quickly.
 
+mod active;
+mod direct;
 mod file;
 mod frame;
 #[cfg(feature = "fuzzing")]
@@ -14,7 +16,6 @@ mod spans;
 mod spares;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Instant;
@@ -23,8 +24,8 @@ use raft_core::{GroupId, LogIndex, NodeId, Write};
 use rand::TryRngCore;
 use rand::rngs::OsRng;
 
+use active::Active;
 use file::{Fill, PAGE, SegmentFile, Title};
-use frame::Place;
 use index::{Index, Location};
 use parts::Parts;
 pub use reader::JournalReader;
@@ -60,17 +61,26 @@ pub struct JournalOptions {
     pub segment_bytes: u64,
     /// Number of obsolete segments that are kept for reuse; further ones are removed. Default: 4.
     pub spare_segments: usize,
+    /// Whether writes of up to 256 KiB bypass the kernel's page cache (`O_DIRECT`), if the file system allows it and the journal has a single group. They then take less processor
+    /// time, and do not fill the machine's memory; but whatever is read of it comes from the disk at first.
+    /// Either way each write is synced, and the files are the same. Default: `true`.
+    pub direct_io: bool,
 }
 
 impl Default for JournalOptions {
     fn default() -> Self {
-        JournalOptions { segment_bytes: 64 << 20, spare_segments: 4 }
+        JournalOptions { segment_bytes: 64 << 20, spare_segments: 4, direct_io: true }
     }
 }
 
 impl JournalOptions {
     fn limit(&self) -> u64 {
         self.segment_bytes.clamp(2 * PAGE as u64, 1 << 30)
+    }
+
+    /// Whether a segment of a journal with these logs is written directly. Entries of several groups move, and the writer would wait for the disk to read them.
+    fn is_direct(&self, logs: &BTreeMap<GroupId, RecoveredLog>) -> bool {
+        self.direct_io && logs.values().filter(|log| !outline::is_deleted(log)).count() <= 1
     }
 }
 
@@ -121,25 +131,6 @@ pub struct JournalStorage {
     metrics: Arc<StorageMetrics>,
 }
 
-/// The segment that is written to.
-#[derive(Debug)]
-struct Active {
-    file: Arc<SegmentFile>,
-    /// Where the next frame begins.
-    at: u64,
-    /// Checksum of the last frame.
-    previous: u32,
-    /// Frames that were written since the segment was begun or opened, and their bytes.
-    frames: u64,
-    bytes: u64,
-}
-
-impl Active {
-    fn new(file: Arc<SegmentFile>, at: u64, previous: u32) -> Self {
-        Active { file, at, previous, frames: 0, bytes: 0 }
-    }
-}
-
 /// A write, and what it adds to the index once it is durable. The byte ranges of `pieces` count from the beginning of the frame's body.
 struct Change<'a> {
     group: GroupId,
@@ -149,7 +140,7 @@ struct Change<'a> {
 }
 
 impl JournalStorage {
-    /// Opens the directory of `owner`, creates it when it is absent or empty, and verifies everything in it: about a second for each GiB.
+    /// Opens the directory of `owner`, creates it when it is absent or empty, and verifies everything in it: about a second for each GiB, if the disk is that fast.
     ///
     /// # Errors
     /// The directory is in use, belongs to another node or cluster, was made by another store, comes from a newer version, or is damaged. The message says where, and the data are
@@ -183,11 +174,13 @@ impl JournalStorage {
             index.forget(group);
             logs.insert(group, outline::deleted());
         }
+        let active = Active::resume(active, end, previous, options.is_direct(&logs));
         tracing::info!(
             dir = %dir.display(),
             groups = logs.len(),
             bytes = logs.values().map(|log| log.bytes).sum::<u64>(),
             segments = index.segments().count(),
+            direct_io = active.is_direct(),
             millis = begin.elapsed().as_millis() as u64,
             "journal opened and verified"
         );
@@ -200,7 +193,7 @@ impl JournalStorage {
             meta,
             logs,
             index: Arc::new(RwLock::new(index)),
-            active: Active::new(active, end, previous),
+            active,
             next: spare,
             spares,
             moving: VecDeque::new(),
@@ -278,17 +271,11 @@ impl JournalStorage {
         if is_full {
             self.begin_segment(body)?;
         } else {
-            let Active { file, at, previous, .. } = &mut self.active;
-            let place = Place { journal: self.journal, segment: file.number, offset: *at };
-            let (header, checksum) = frame::seal(body, place, *previous);
-            write_pages(file, &header, body, *at)?;
-            (*at, *previous) = (*at + frame::size(body.len()) as u64, checksum);
+            self.active.append(self.journal, body)?;
         }
         let size = frame::size(body.len()) as u64;
-        let Active { file, at, frames, bytes, .. } = &mut self.active;
-        (*frames, *bytes) = (*frames + 1, *bytes + size);
         // So that no write has to wait for the next segment.
-        if *at > file.capacity / 4 * 3 {
+        if self.active.at > self.active.file.capacity / 4 * 3 {
             self.spares.hurry();
         }
         Ok((self.active.file.number, self.active.at - size + frame::HEADER as u64, size))
@@ -317,10 +304,9 @@ impl JournalStorage {
             previous: self.active.previous,
             owner: self.owner.clone(),
         };
-        let previous = write_first(&file, &title, body)?;
-        let file = Arc::new(file);
-        self.lock().add_segment(file.clone());
-        let before = std::mem::replace(&mut self.active, Active::new(file, end, previous));
+        let begun = Active::begin(file, &title, body, self.options.is_direct(&self.logs))?;
+        self.lock().add_segment(begun.file.clone());
+        let before = std::mem::replace(&mut self.active, begun);
         self.prepare(before.bytes <= before.frames * LARGE_FRAMES);
         // Segments that hold nothing but hard states are obsolete now: the new checkpoint has them.
         self.retire();
@@ -522,27 +508,6 @@ fn cuts(write: &Write) -> bool {
     write.log_start.is_some() || write.truncate_from.is_some()
 }
 
-/// Writes a frame at `offset`, with zeros up to the end of the page, and syncs. `before` is what precedes the body: the frame's header, and in a new segment the title.
-///
-/// Because of the zeros, a page is either written from its beginning or still in memory (but for the first write after an open), so the kernel need not read it first.
-fn write_pages(file: &SegmentFile, before: &[u8], body: &Parts, offset: u64) -> Result<(), StorageError> {
-    let end = offset + (before.len() + body.len()) as u64;
-    let zeros = &[0; PAGE][..(end.next_multiple_of(PAGE as u64) - end) as usize];
-    let (before, zeros) = ([IoSlice::new(before)], [IoSlice::new(zeros)]);
-    let mut parts: Vec<_> = before.into_iter().chain(body.slices()).chain(zeros).collect();
-    let failed = |action| move |error| StorageError::engine(action, format!("{}: {error}", file.path().display()));
-    file.write(&mut parts, offset).map_err(failed("write the log"))?;
-    file.sync().map_err(failed("sync the log"))
-}
-
-/// Writes the title of a segment and its first frame. Returns the checksum of the frame.
-fn write_first(file: &SegmentFile, title: &Title, body: &Parts) -> Result<u32, StorageError> {
-    let place = Place { journal: title.journal, segment: title.number, offset: PAGE as u64 };
-    let (header, checksum) = frame::seal(body, place, title.previous);
-    write_pages(file, &[&title.encode()[..], &header].concat(), body, 0)?;
-    Ok(checksum)
-}
-
 /// Options of the database in `meta`, which needs little memory.
 fn small() -> Options {
     Options {
@@ -581,10 +546,9 @@ fn create(dir: &Path, owner: &Identity, limit: u64) -> Result<Replayed, StorageE
     let journal = u128::from_be_bytes(random);
     let file = SegmentFile::create(dir, 1, FIRST_CAPACITY.min(limit), |_| Fill::On).map_err(failed)?;
     let title = Title { journal, number: 1, previous_end: 0, previous: 0, owner: owner.clone() };
-    let previous = write_first(&file, &title, &Parts::default())?;
-    let (mut index, active) = (Index::default(), Arc::new(file));
+    let Active { file: active, at: end, previous, .. } = Active::begin(file, &title, &Parts::default(), false)?;
+    let mut index = Index::default();
     index.add_segment(active.clone());
-    let end = (PAGE + frame::size(0)) as u64;
     Ok(Replayed { journal, index, logs: BTreeMap::new(), active, end, previous, spare: None })
 }
 

@@ -1,5 +1,5 @@
 //! A buffer of several parts that are written together. Entries are not copied into it, unless they are few: they stay in
-//! the memory that the network and the state machine use, too.
+//! the memory that the network and the state machine use, too, until they are copied into the pages that the disk gets.
 
 use std::io::IoSlice;
 

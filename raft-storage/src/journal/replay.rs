@@ -482,6 +482,9 @@ fn wipe(spare: &SegmentFile) -> io::Result<()> {
 }
 
 /// Reads the first page of a segment, which holds its title.
+///
+/// From here on the file is read as the disk has it. Some kernels have kept an old page in their cache beside a direct
+/// write; acknowledged frames would then look like an interrupted write, and be erased.
 fn first_page(dir: &Path, number: u64) -> Result<Vec<u8>, StorageError> {
     let file = SegmentFile::open(dir, number).map_err(read_error)?;
     if file.capacity < PAGE as u64 {
@@ -491,6 +494,7 @@ fn first_page(dir: &Path, number: u64) -> Result<Vec<u8>, StorageError> {
     if file.capacity > MAX_CAPACITY {
         return Err(damaged(dir, number, "it is longer than a segment can be"));
     }
+    file.leave_cache();
     file.read(0, PAGE).map_err(read_error)
 }
 

@@ -64,6 +64,61 @@ fn nothing_moves_along_with_a_batch_that_leaves_no_room() {
     }
 }
 
+/// Writes entries until a new segment has begun.
+fn begin_next_segment(storage: &mut JournalStorage) {
+    let segment = storage.active.file.number;
+    while storage.active.file.number == segment {
+        let next = storage.recover(GroupId::FIRST).unwrap().last_index.next();
+        storage.write(&[append(next)]).unwrap();
+    }
+}
+
+#[test]
+fn writes_are_direct_if_that_is_wanted_and_there_is_one_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |direct_io| open(dir.path(), &JournalOptions { segment_bytes: 16_384, spare_segments: 2, direct_io });
+    let mut storage = open(true);
+    let is_possible = direct::Direct::open(&storage.active.file).is_ok();
+    for direct_io in [true, false, true] {
+        drop(storage);
+        storage = open(direct_io);
+        assert_eq!(storage.active.is_direct(), direct_io && is_possible);
+        begin_next_segment(&mut storage);
+        assert_eq!(storage.active.is_direct(), direct_io && is_possible);
+    }
+    storage.write(&[(GroupId(9), append(LogIndex(1)).1)]).unwrap();
+    begin_next_segment(&mut storage);
+    assert!(!storage.active.is_direct());
+    storage.delete(GroupId(9)).unwrap();
+    begin_next_segment(&mut storage);
+    assert_eq!(storage.active.is_direct(), is_possible);
+    let last = storage.recover(GroupId::FIRST).unwrap().last_index;
+    let entries = storage.reader().entries(GroupId::FIRST, LogIndex(1), last, usize::MAX).unwrap();
+    assert_eq!(entries.len() as u64, last.0);
+}
+
+/// An old page in the cache would make acknowledged frames look like an interrupted write.
+#[test]
+fn opening_reads_the_disk_and_not_the_cache() {
+    let read_from_disks = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let storage = open(dir.path(), &JournalOptions::default());
+    let (file, at_first) = (storage.active.file.clone(), read_from_disks());
+    drop(storage);
+    file.leave_cache();
+    file.read_whole(Vec::new()).unwrap();
+    let Some(before) = read_from_disks().filter(|now| *now >= at_first.unwrap_or(0) + file.capacity) else {
+        return eprintln!("skipped: temporary files are on no disk, or reads are not counted");
+    };
+    // The second segment, if it has been prepared, would be read from the disk in any case.
+    let _ = fs::remove_file(file::path_of(dir.path(), 2));
+    let _storage = open(dir.path(), &JournalOptions::default());
+    assert!(read_from_disks() >= Some(before + file.capacity));
+}
+
 /// With large frames, the zeros would double what is written to the disk, to save a few syncs a little time.
 #[test]
 fn the_next_segment_is_filled_while_frames_are_small_and_there_is_time() {

@@ -6,12 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use raft_core::{GroupId, LogIndex, NodeId};
-use raft_storage::{Engine, Storage, StorageError, Store, StoreOptions};
+use raft_storage::{Engine, Storage, StorageError, StorageReader, Store, StoreOptions};
+use rustix::fs::{Mode, OFlags};
 
 use super::{GROUP, append, me, open};
 
 const DIR: &str = "RAFT_STORAGE_TEST_FULL_DISK";
 const SYNC_DIR: &str = "RAFT_STORAGE_TEST_FAILED_SYNC";
+const DIRECT_DIR: &str = "RAFT_STORAGE_TEST_FAILED_DIRECT_WRITE";
 const PIN_DIR: &str = "RAFT_STORAGE_TEST_FAILED_PIN";
 const MEET_DIR: &str = "RAFT_STORAGE_TEST_FAILED_MEETING";
 
@@ -101,6 +103,43 @@ fn writes_until_sync_fails(engine: Engine, nth: u32) -> Option<u64> {
     // The write whose sync failed may have arrived all the same.
     assert!(last == LogIndex(acknowledged) || last == LogIndex(acknowledged + 1), "{last} of {acknowledged}");
     Some(acknowledged)
+}
+
+/// A disk with sectors that are larger than a page refuses direct writes, and so do some file systems that open a file
+/// for them. Then the journal writes through the page cache. Any other error is final.
+#[test]
+fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
+    const WRITES: u64 = 10;
+    let payload = |index| vec![index as u8; 1500];
+    if let Some(dir) = env::var_os(DIRECT_DIR) {
+        let mut storage = open_store(Path::new(&dir));
+        let written = (1..=WRITES).filter(|&index| storage.write(&[append(index, 1, &[&payload(index)])]).is_ok());
+        return println!("acknowledged {} writes", written.count());
+    }
+    let probe = tempfile::tempdir().unwrap();
+    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::DIRECT;
+    if !strace_works() || rustix::fs::open(probe.path().join("probe"), flags, Mode::RWXU).is_err() {
+        return;
+    }
+    for (error, expected) in [("EINVAL", WRITES), ("EIO", 3)] {
+        let dir = made_with(Engine::Journal);
+        // The first write to the first segment is made by opening it.
+        let output = Command::new("strace")
+            .args(["-f", "-qq", "-e", "trace=pwritev", "-e", &format!("inject=pwritev:error={error}:when=5"), "-P"])
+            .arg(dir.path().join(format!("{:020}.journal", 1)))
+            .arg(env::current_exe().unwrap())
+            .args(["--exact", "failing_disk::a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not"])
+            .arg("--nocapture")
+            .env(DIRECT_DIR, dir.path())
+            .output()
+            .unwrap();
+        let trace = String::from_utf8_lossy(&output.stderr);
+        assert!(trace.contains("(INJECTED)"), "{trace}");
+        assert_eq!(acknowledged(&String::from_utf8_lossy(&output.stdout)), Some(expected), "{trace}");
+        let entries =
+            open_store(dir.path()).reader().entries(GROUP, LogIndex(1), LogIndex(WRITES), usize::MAX).unwrap();
+        assert!(entries.iter().map(|entry| entry.payload.to_vec()).eq((1..=expected).map(payload)), "{error}");
+    }
 }
 
 /// The groups of a node share its disk: when the founders of a new group cannot be synced, no write of any group may be

@@ -1,0 +1,157 @@
+//! Writes to a segment that bypass the kernel's page cache (`O_DIRECT`).
+//!
+//! Each frame is synced at once and hardly ever read, so the cache only costs time: for each page the kernel allocates
+//! memory, notes it as dirty, looks for it at the sync, and reclaims it later. Readers still go through the cache, and
+//! so get the kernel's read-ahead. They see every write that has returned, since the kernel drops the pages that it
+//! covers both before and after it. Should a kernel fail to, the entries fail their checksums, and the next open
+//! empties the cache before it reads.
+//!
+//! A direct write is not durable by itself: the disk has a cache, too. The caller syncs the file.
+
+use std::fs::File;
+use std::io::{self, IoSlice};
+
+use rustix::fs::{Mode, OFlags};
+
+use super::file::{self, PAGE, SegmentFile};
+
+/// Most bytes of a direct write; a larger one goes through the cache. (Measured on ext4: up to about this size direct
+/// writes are at least as fast, and beyond it the node serves up to 6 % less with them.)
+const LARGEST: usize = 256 << 10;
+
+/// A segment that is open for direct writes. Nothing else may write to its file meanwhile.
+#[derive(Debug)]
+pub(super) struct Direct {
+    file: File,
+    /// Holds [`LARGEST`] bytes that begin at the boundary of a page, as direct I/O demands.
+    memory: Box<[u8]>,
+    /// Offset in the file of the page that was written last, if those bytes begin with a copy of it.
+    last_page: Option<u64>,
+}
+
+impl Direct {
+    /// # Errors
+    /// The file system has no direct I/O, or the process may open no more files.
+    pub(super) fn open(segment: &SegmentFile) -> io::Result<Direct> {
+        let file = rustix::fs::open(segment.path(), OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?;
+        Ok(Direct { file: file.into(), memory: vec![0; LARGEST + PAGE].into(), last_page: None })
+    }
+
+    /// Writes `parts` to `segment` at `offset`; they end with a page. What lies before `offset` in its page is written
+    /// again, as the kernel would do it.
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::InvalidInput`] if the disk does not take direct writes of single pages. After any error, a part
+    /// may have been written.
+    pub(super) fn write(&mut self, segment: &SegmentFile, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
+        let address = self.memory.as_ptr().addr();
+        let pages = &mut self.memory[address.next_multiple_of(PAGE) - address..][..LARGEST];
+        let before = (offset % PAGE as u64) as usize;
+        let start = offset - before as u64;
+        if self.last_page.take() != Some(start) && before > 0 {
+            pages[..before].copy_from_slice(&segment.read(start, before)?);
+        }
+        let length = before + parts.iter().map(|part| part.len()).sum::<usize>();
+        debug_assert!(length > 0 && length.is_multiple_of(PAGE), "{length} bytes are no whole pages");
+        if length > LARGEST {
+            // Whole pages here, too: the cache does not have the first one, and would read it from the disk.
+            return segment.write(&mut [&[IoSlice::new(&pages[..before])], parts].concat(), start);
+        }
+        let mut filled = before;
+        for part in parts {
+            pages[filled..][..part.len()].copy_from_slice(part);
+            filled += part.len();
+        }
+        file::write_all(&self.file, &mut [IoSlice::new(&pages[..length])], start)?;
+        pages.copy_within(length - PAGE..length, 0);
+        self.last_page = Some(start + (length - PAGE) as u64);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use super::super::file::Fill;
+    use super::*;
+
+    /// A segment that is only allocated. `None` where temporary files cannot be written directly.
+    fn segment(capacity: usize) -> Option<(tempfile::TempDir, SegmentFile, Direct)> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = SegmentFile::create(dir.path(), 1, capacity as u64, |_| Fill::Allocate).unwrap();
+        let direct = Direct::open(&file).inspect_err(|error| eprintln!("skipped: no direct I/O: {error}")).ok()?;
+        assert!(rustix::fs::fcntl_getfl(&direct.file).unwrap().contains(OFlags::DIRECT));
+        Some((dir, file, direct))
+    }
+
+    /// What belongs at these offsets. No two pages are alike.
+    fn pattern(range: std::ops::Range<usize>) -> Vec<u8> {
+        range.map(|at| (at % 251 + at / PAGE % 5) as u8).collect()
+    }
+
+    /// Writes the pattern in several parts, and zeros up to the end of the page.
+    fn write(direct: &mut Direct, file: &SegmentFile, range: std::ops::Range<usize>) {
+        let (bytes, zeros) = (pattern(range.clone()), vec![0; range.end.next_multiple_of(PAGE) - range.end]);
+        let (one, two) = bytes.split_at(bytes.len() / 3);
+        direct.write(file, &[one, &[], two, &zeros].map(IoSlice::new), range.start as u64).unwrap();
+    }
+
+    #[test]
+    fn each_write_keeps_what_came_before_it() {
+        const MOST: usize = LARGEST;
+        let Some((_dir, file, mut direct)) = segment(4 * MOST + 10 * PAGE) else { return };
+        let mut expected = vec![1; file.capacity as usize];
+        file.write(&mut [IoSlice::new(&expected)], 0).unwrap();
+        // It begins within a page that this writer has not written, as after a restart.
+        let ends = [100, 108, 200, PAGE, PAGE + 8, 5 * PAGE - 1, 5 * PAGE, 5 * PAGE + MOST, 5 * PAGE + MOST + 24];
+        // The largest direct write, two that go through the cache, and a small one behind them.
+        let large = [5 * PAGE + 2 * MOST - 8, 5 * PAGE + 3 * MOST - 8, 6 * PAGE + 4 * MOST + 40];
+        let ends = [&ends[..], &large, &[6 * PAGE + 4 * MOST + 48]].concat();
+        for range in ends.windows(2).map(|ends| ends[0]..ends[1]) {
+            write(&mut direct, &file, range.clone());
+            expected[range.clone()].copy_from_slice(&pattern(range.clone()));
+            expected[range.end..range.end.next_multiple_of(PAGE)].fill(0);
+            assert!(std::fs::read(file.path()).unwrap() == expected, "{range:?}");
+        }
+    }
+
+    /// To read it from the disk again would make a small write take a sixth longer.
+    #[test]
+    fn the_last_page_is_not_read_again() {
+        let Some((_dir, file, mut direct)) = segment(4 * PAGE) else { return };
+        write(&mut direct, &file, 0..PAGE + 100);
+        file.write(&mut [IoSlice::new(b"not seen")], PAGE as u64).unwrap();
+        write(&mut direct, &file, PAGE + 104..PAGE + 200);
+        let expected = [pattern(0..PAGE + 100), vec![0; 4], pattern(PAGE + 104..PAGE + 200)].concat();
+        assert_eq!(file.read(0, PAGE + 200).unwrap(), expected);
+    }
+
+    /// The reader keeps bringing the page that is being written into the cache, and those behind it. Some writes
+    /// go through the cache themselves.
+    #[test]
+    fn a_reader_never_gets_an_old_page_from_the_cache() {
+        const FRAME: usize = 1000;
+        const END: usize = 8000 * FRAME;
+        let Some((_dir, file, mut direct)) = segment(END) else { return };
+        let written = AtomicUsize::new(FRAME);
+        write(&mut direct, &file, 0..FRAME);
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                let mut lengths = [FRAME; 100].into_iter().chain([LARGEST + 8]).cycle();
+                let mut at = FRAME;
+                while at < END {
+                    let end = END.min(at + lengths.next().unwrap());
+                    write(&mut direct, &file, at..end);
+                    written.store(end, Ordering::Release);
+                    at = end;
+                }
+            });
+            while !writer.is_finished() {
+                let end = written.load(Ordering::Acquire);
+                assert!(file.read((end - FRAME) as u64, FRAME).unwrap() == pattern(end - FRAME..end), "up to {end}");
+            }
+        });
+        assert!(file.read(0, END).unwrap() == pattern(0..END));
+    }
+}
