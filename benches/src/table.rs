@@ -196,7 +196,7 @@ fn remarks(report: &Report) -> String {
     for (target, scenario) in report.rows() {
         let name = titles(report, target, scenario).collect::<Vec<_>>().join(", ");
         for (kind, times) in scenario.errors() {
-            let _ = writeln!(text, "failed: {name}: {times} x {kind}");
+            let _ = writeln!(text, "failed: {name}: {times} x {kind}, {}", circumstances(scenario, kind));
         }
         if let Load::Open { rate } = scenario.load {
             let lateness = scenario.repetitions.iter().filter_map(|repetition| repetition.lateness);
@@ -231,6 +231,21 @@ fn remarks(report: &Report) -> String {
         );
     }
     text
+}
+
+/// In which rounds requests failed in this way, and how slow these were: the table has only the median of all rounds.
+///
+/// An open loop goes on sending during a pause. So a long one takes it beyond the number of requests that a node lets
+/// one client have in progress, and the rest are refused as busy.
+fn circumstances(scenario: &Scenario, kind: &str) -> String {
+    let rounds = || scenario.repetitions.iter().filter(|repetition| repetition.errors.contains_key(kind));
+    let millis = rounds().map(|repetition| repetition.latency.max / 1000.0).fold(0.0, f64::max);
+    let (some, all) = (rounds().count(), scenario.repetitions.len());
+    let text = format!("in {some} of {all} rounds, whose slowest request took {millis:.0} ms");
+    match scenario.load {
+        Load::Open { rate } => format!("{text}; {:.0} more became due in that time", rate as f64 * millis / 1000.0),
+        Load::Closed { .. } => text,
+    }
 }
 
 /// What has changed against an earlier run.
@@ -334,6 +349,20 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part} is missing in {text}");
         }
+    }
+
+    #[test]
+    fn failures_come_with_the_pause_of_their_rounds() {
+        let mut report = report(&[1000.0; 3]);
+        let scenario = &mut report.scenarios[0];
+        for (repetition, max) in scenario.repetitions.iter_mut().zip([900e3, 200e3, 150e3]) {
+            repetition.latency.max = max;
+        }
+        scenario.repetitions[1..].iter_mut().for_each(|repetition| _ = repetition.errors.insert("busy".into(), 7));
+        let expected = "14 x busy, in 2 of 3 rounds, whose slowest request took 200 ms";
+        assert!(remarks(&report).contains(&format!("{expected}\n")));
+        report.scenarios[0].load = Load::Open { rate: 90_000 };
+        assert!(remarks(&report).contains(&format!("{expected}; 18000 more became due in that time\n")));
     }
 
     #[test]
