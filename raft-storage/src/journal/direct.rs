@@ -69,6 +69,15 @@ impl Direct {
     }
 }
 
+/// Whether temporary files can be written directly, page by page.
+#[cfg(test)]
+pub(super) fn is_possible() -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let file = SegmentFile::create(dir.path(), 1, 2 * PAGE as u64, |_| file::Fill::On).unwrap();
+    let written = Direct::open(&file).and_then(|mut direct| direct.write(&file, &[IoSlice::new(&[1; PAGE])], 0));
+    written.inspect_err(|error| eprintln!("skipped: no direct I/O: {error}")).is_ok()
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
@@ -80,7 +89,7 @@ mod tests {
     fn segment(capacity: usize) -> Option<(tempfile::TempDir, SegmentFile, Direct)> {
         let dir = tempfile::tempdir().unwrap();
         let file = SegmentFile::create(dir.path(), 1, capacity as u64, |_| Fill::Allocate).unwrap();
-        let direct = Direct::open(&file).inspect_err(|error| eprintln!("skipped: no direct I/O: {error}")).ok()?;
+        let direct = is_possible().then(|| Direct::open(&file).unwrap())?;
         assert!(rustix::fs::fcntl_getfl(&direct.file).unwrap().contains(OFlags::DIRECT));
         Some((dir, file, direct))
     }

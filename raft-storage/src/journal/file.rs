@@ -205,7 +205,7 @@ impl SegmentFile {
     /// byte of it has changed: for each small frame a hundred times as much. What is not in the cache enters it in
     /// pieces as large as what is written.
     pub(super) fn leave_cache(&self) {
-        // If this fails, the journal is only slower, unless the kernel has a second fault.
+        // This is only advice: the kernel may keep pages even if it succeeds.
         if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
             tracing::debug!(path = %self.path.display(), %error, "the kernel keeps a segment in memory");
         }

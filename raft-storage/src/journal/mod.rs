@@ -78,7 +78,7 @@ impl JournalOptions {
         self.segment_bytes.clamp(2 * PAGE as u64, 1 << 30)
     }
 
-    /// Whether a segment of a journal with these logs is written directly. Entries of several groups move, and the writer would wait for the disk to read them.
+    /// Whether a segment of a journal with these logs is written directly. With several groups entries often move, and the writer would wait for the disk to read them.
     fn is_direct(&self, logs: &BTreeMap<GroupId, RecoveredLog>) -> bool {
         self.direct_io && logs.values().filter(|log| !outline::is_deleted(log)).count() <= 1
     }
@@ -107,6 +107,9 @@ impl JournalOptions {
 /// In the very last frame, a single flipped bit is corrected, but none is looked for in a body of more than 4 MiB. If that frame is the first of its segment and longer than 4 KiB,
 /// the bit is not corrected, and the journal is refused. Other damage to the last frame looks like a write that a power failure interrupted, which it nearly always is: the log
 /// ends before that frame. It is not detected when the newest segments are all missing, or replaced by older versions of themselves.
+///
+/// A write repeats the page in which the frame before it ends. The disk must leave each sector of it old or new, also if the write fails: if it loses the page instead, the
+/// acknowledged frames in it are taken for a part of the interrupted write.
 ///
 /// A batch may have at most 1 GiB. A larger one is an error, after which nothing can be written any more, as after any other. (`raft-node` writes about 64 MiB at a time.)
 ///

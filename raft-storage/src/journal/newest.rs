@@ -25,8 +25,9 @@ impl Newest {
 
     /// Writes and syncs the last frame again, and erases the header of an incomplete frame behind it.
     ///
-    /// The last frame may exist only in the kernel's memory: the process was killed before the sync, or the sync failed
-    /// and the kernel marked the pages clean all the same.
+    /// The last frame may exist only in the kernel's memory, or in the disk's: the process was killed before the sync.
+    /// Or the sync failed, and the kernel marked the pages clean all the same; opening tries to drop these, but cannot
+    /// rely on that.
     pub(super) fn settle(&self) -> io::Result<()> {
         let Newest { file, last_write, offset } = self;
         let zeros = frame::HEADER.min(file.capacity as usize - offset - last_write.len());

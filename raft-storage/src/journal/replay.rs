@@ -483,8 +483,9 @@ fn wipe(spare: &SegmentFile) -> io::Result<()> {
 
 /// Reads the first page of a segment, which holds its title.
 ///
-/// From here on the file is read as the disk has it. Some kernels have kept an old page in their cache beside a direct
-/// write; acknowledged frames would then look like an interrupted write, and be erased.
+/// Drops the file's clean pages from the cache first. Some kernels have kept an old page there beside a direct write;
+/// acknowledged frames would then look like an interrupted write, and be erased. What is read afterwards need not be
+/// durable all the same: see [`Newest::settle`].
 fn first_page(dir: &Path, number: u64) -> Result<Vec<u8>, StorageError> {
     let file = SegmentFile::open(dir, number).map_err(read_error)?;
     if file.capacity < PAGE as u64 {

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use raft_core::{GroupId, LogIndex, NodeId};
 use raft_storage::{Engine, Storage, StorageError, StorageReader, Store, StoreOptions};
-use rustix::fs::{Mode, OFlags};
 
 use super::{GROUP, append, me, open};
 
@@ -116,16 +115,14 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
         let written = (1..=WRITES).filter(|&index| storage.write(&[append(index, 1, &[&payload(index)])]).is_ok());
         return println!("acknowledged {} writes", written.count());
     }
-    let probe = tempfile::tempdir().unwrap();
-    let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::DIRECT;
-    if !strace_works() || rustix::fs::open(probe.path().join("probe"), flags, Mode::RWXU).is_err() {
+    if !strace_works() {
         return;
     }
-    for (error, expected) in [("EINVAL", WRITES), ("EIO", 3)] {
+    // The first write to the first segment is made by opening it, through the cache. Returns the descriptors of all.
+    let run = |error: &str, nth: u32, expected: u64| -> Vec<String> {
         let dir = made_with(Engine::Journal);
-        // The first write to the first segment is made by opening it.
         let output = Command::new("strace")
-            .args(["-f", "-qq", "-e", "trace=pwritev", "-e", &format!("inject=pwritev:error={error}:when=5"), "-P"])
+            .args(["-f", "-qq", "-e", "trace=pwritev", "-e", &format!("inject=pwritev:error={error}:when={nth}"), "-P"])
             .arg(dir.path().join(format!("{:020}.journal", 1)))
             .arg(env::current_exe().unwrap())
             .args(["--exact", "failing_disk::a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not"])
@@ -134,12 +131,18 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
             .output()
             .unwrap();
         let trace = String::from_utf8_lossy(&output.stderr);
-        assert!(trace.contains("(INJECTED)"), "{trace}");
         assert_eq!(acknowledged(&String::from_utf8_lossy(&output.stdout)), Some(expected), "{trace}");
-        let entries =
-            open_store(dir.path()).reader().entries(GROUP, LogIndex(1), LogIndex(WRITES), usize::MAX).unwrap();
-        assert!(entries.iter().map(|entry| entry.payload.to_vec()).eq((1..=expected).map(payload)), "{error}");
+        let entries = open_store(dir.path()).reader().entries(GROUP, LogIndex(1), LogIndex(WRITES), usize::MAX);
+        assert!(entries.unwrap().iter().map(|entry| entry.payload.to_vec()).eq((1..=expected).map(payload)), "{error}");
+        trace.split("pwritev(").skip(1).filter_map(|call| Some(call.split_once(',')?.0.to_owned())).collect()
+    };
+    let direct_writes = |descriptors: Vec<String>| descriptors.iter().filter(|one| **one != descriptors[0]).count();
+    if direct_writes(run("EIO", 1000, WRITES)) < WRITES as usize {
+        return eprintln!("skipped: temporary files cannot be written directly");
     }
+    assert_eq!(direct_writes(run("EIO", 5, 3)), 4);
+    assert_eq!(direct_writes(run("EINVAL", 5, WRITES)), 4, "it is not tried again");
+    assert_eq!(direct_writes(run("EINVAL", 2, WRITES)), 1);
 }
 
 /// The groups of a node share its disk: when the founders of a new group cannot be synced, no write of any group may be

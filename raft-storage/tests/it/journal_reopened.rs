@@ -321,7 +321,7 @@ fn a_segment_that_is_begun_twice_has_nothing_of_the_first_time() {
     assert_eq!(storage.recover(GROUP).unwrap().last_index, LogIndex(2));
 }
 
-/// The last frame may be one whose sync failed: it is in the kernel's memory only, which counts as clean. So it is
+/// The last frame may be one that was not synced, or whose sync failed: it may be in the kernel's memory only. So it is
 /// written again when the journal is opened.
 #[test]
 fn the_last_frame_is_written_again() {
