@@ -69,12 +69,15 @@ impl Direct {
     }
 }
 
-/// Whether temporary files can be written directly, page by page.
+/// Whether temporary files can be written directly, page by page. Does without [`Direct`]: a fault of that must fail
+/// the tests, and not skip them.
 #[cfg(test)]
 pub(super) fn is_possible() -> bool {
-    let dir = tempfile::tempdir().unwrap();
-    let file = SegmentFile::create(dir.path(), 1, 2 * PAGE as u64, |_| file::Fill::On).unwrap();
-    let written = Direct::open(&file).and_then(|mut direct| direct.write(&file, &[IoSlice::new(&[1; PAGE])], 0));
+    #[repr(align(4096))]
+    struct Page([u8; PAGE]);
+    let (dir, page) = (tempfile::tempdir().unwrap(), Page([1; PAGE]));
+    let file = rustix::fs::open(dir.path().join("probe"), OFlags::WRONLY | OFlags::CREATE | OFlags::DIRECT, Mode::RWXU);
+    let written = file.and_then(|file| rustix::io::pwrite(file, &page.0, PAGE as u64));
     written.inspect_err(|error| eprintln!("skipped: no direct I/O: {error}")).is_ok()
 }
 
@@ -108,15 +111,14 @@ mod tests {
 
     #[test]
     fn each_write_keeps_what_came_before_it() {
-        const MOST: usize = LARGEST;
-        let Some((_dir, file, mut direct)) = segment(4 * MOST + 10 * PAGE) else { return };
+        let Some((_dir, file, mut direct)) = segment(4 * LARGEST + 10 * PAGE) else { return };
         let mut expected = vec![1; file.capacity as usize];
         file.write(&mut [IoSlice::new(&expected)], 0).unwrap();
         // It begins within a page that this writer has not written, as after a restart.
-        let ends = [100, 108, 200, PAGE, PAGE + 8, 5 * PAGE - 1, 5 * PAGE, 5 * PAGE + MOST, 5 * PAGE + MOST + 24];
+        let ends = [100, 108, 200, PAGE, PAGE + 8, 5 * PAGE - 1, 5 * PAGE, 5 * PAGE + LARGEST, 5 * PAGE + LARGEST + 24];
         // The largest direct write, two that go through the cache, and a small one behind them.
-        let large = [5 * PAGE + 2 * MOST - 8, 5 * PAGE + 3 * MOST - 8, 6 * PAGE + 4 * MOST + 40];
-        let ends = [&ends[..], &large, &[6 * PAGE + 4 * MOST + 48]].concat();
+        let large = [5 * PAGE + 2 * LARGEST - 8, 5 * PAGE + 3 * LARGEST - 8, 6 * PAGE + 4 * LARGEST + 40];
+        let ends = [&ends[..], &large, &[6 * PAGE + 4 * LARGEST + 48]].concat();
         for range in ends.windows(2).map(|ends| ends[0]..ends[1]) {
             write(&mut direct, &file, range.clone());
             expected[range.clone()].copy_from_slice(&pattern(range.clone()));

@@ -29,24 +29,16 @@ fn a_disk_that_was_full_for_a_while_is_written_to_again() {
     let mut options = JournalOptions::default();
     (options.segment_bytes, options.spare_segments) = (16_384, 2);
     let mut storage = open(dir.path(), &options);
-    let mut index = LogIndex::ZERO;
-    let mut fill = || {
-        let segment = storage.active.file.number;
-        while storage.active.file.number == segment {
-            index = index.next();
-            storage.write(&[append(index)]).unwrap();
-        }
-    };
     // Wait for the second segment. Then block the name of the temporary file, so that the third cannot be made.
     let obstacle = dir.path().join("unfinished.tmp");
     while file::list(dir.path()).unwrap().0.len() < 2 || fs::create_dir(&obstacle).is_err() {
         thread::sleep(std::time::Duration::from_millis(1));
     }
-    fill();
+    begin_next_segment(&mut storage);
     // Leaves time for the attempt to fail. If it is still to come, the outcome is the same.
     thread::sleep(std::time::Duration::from_millis(200));
     fs::remove_dir(&obstacle).unwrap();
-    fill();
+    begin_next_segment(&mut storage);
 }
 
 /// Otherwise a batch within the limit becomes a frame beyond it: an error, after which nothing can be written any more.
