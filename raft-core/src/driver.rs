@@ -78,7 +78,7 @@ use budgets::Account;
 pub use budgets::{Budgets, Permit};
 use gathering::Gathering;
 pub use ports::{Job, Ports, RequestError, Settled, Waiting, settle};
-use reads::{Asked, Unapplied};
+use reads::{Asked, Confirmed};
 
 /// Most bytes of commands that are proposed to the core as one batch (and so become one record on disk).
 const MAX_BATCH_BYTES: usize = 4 << 20;
@@ -115,7 +115,9 @@ pub struct Driver<P, R> {
     reads: Vec<R>,
     lease_reads: Vec<R>,
     unconfirmed: BTreeMap<ReadId, Asked<R>>,
-    unapplied: Unapplied<R>,
+    unapplied: VecDeque<Confirmed<R>>,
+    /// Invariant: the number of readers in these three stages and in `failed_reads`.
+    waiting_reads: usize,
     /// Failed requests that are still to be reported.
     failed: Vec<(P, RequestError)>,
     failed_reads: Vec<(R, RequestError)>,
@@ -143,7 +145,8 @@ impl<P, R> Driver<P, R> {
             reads: Vec::new(),
             lease_reads: Vec::new(),
             unconfirmed: BTreeMap::new(),
-            unapplied: Unapplied::default(),
+            unapplied: VecDeque::new(),
+            waiting_reads: 0,
             failed: Vec::new(),
             failed_reads: Vec::new(),
             account: Account::default(),
@@ -163,11 +166,9 @@ impl<P, R> Driver<P, R> {
     /// Number of pending requests: commands and reads that were not handed to the state machine, membership changes,
     /// and failures that were not reported.
     pub fn waits(&self) -> usize {
-        let unconfirmed: usize = self.unconfirmed.values().map(|asked| asked.readers.len()).sum();
         let changers = usize::from(self.changing.is_some()) + self.changed.len();
         let proposers = self.proposers.len() + self.waiting.len() + self.failed.len() + changers;
-        let new_reads = self.reads.len() + self.lease_reads.len();
-        proposers + new_reads + self.failed_reads.len() + unconfirmed + self.unapplied_reads()
+        proposers + self.count_reads()
     }
 
     /// Whether a command is in the log that has a proposer and was not handed to the state machine.
@@ -349,7 +350,7 @@ impl<P, R> Driver<P, R> {
         self.failed.extend(queued.chain(waiting));
         self.failed.extend(self.changing.take().map(|(proposer, _)| (proposer, RequestError::OutcomeUnknown)));
         let unconfirmed = std::mem::take(&mut self.unconfirmed).into_values().flat_map(|asked| asked.readers);
-        let unapplied = std::iter::from_fn(|| self.unapplied.pop_if(|_| true)).flatten();
+        let unapplied = self.unapplied.drain(..).flat_map(|confirmed| confirmed.readers);
         let reads = unconfirmed.chain(unapplied).chain(self.reads.drain(..)).chain(self.lease_reads.drain(..));
         self.failed_reads.extend(reads.map(|reader| (reader, RequestError::ShuttingDown)));
         self.tell_failed(ports);
@@ -472,6 +473,7 @@ impl<P, R> Driver<P, R> {
         }
         self.changed.drain(..).for_each(|(proposer, entry)| ports.changed(proposer, entry));
         self.failed.drain(..).for_each(|(proposer, error)| ports.fail_proposal(proposer, error));
+        self.waiting_reads -= self.failed_reads.len();
         self.failed_reads.drain(..).for_each(|(reader, error)| ports.fail_read(reader, error));
         true
     }
@@ -483,7 +485,7 @@ impl<P, R> std::fmt::Debug for Driver<P, R> {
             .field("core", &self.core)
             .field("waiting", &self.waiting.len())
             .field("unconfirmed", &self.unconfirmed.len())
-            .field("unapplied", &self.unapplied_reads())
+            .field("waiting_reads", &self.waiting_reads)
             .finish_non_exhaustive()
     }
 }

@@ -24,8 +24,8 @@ use crate::snapshot::manager::Task;
 use crate::standing::Participation;
 use crate::timings::Probe;
 
-/// Reads that may wait for the state machine, which may be slow or busy with a snapshot. More are refused, to be
-/// repeated after [`READS_AGAIN_AFTER`].
+/// Reads that may wait: to be confirmed, or for the state machine, which may be slow or busy with a snapshot. More are
+/// refused, to be repeated after [`READS_AGAIN_AFTER`].
 const MAX_WAITING_READS: usize = 1 << 17;
 const READS_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
@@ -136,7 +136,7 @@ impl Group {
                 let _ = placed.send(self.driver.start(now, command, responder).map_err(RequestError::from));
             }
             Request::Read(reads)
-                if self.own.applier.waiting_reads() + self.driver.unapplied_reads() >= MAX_WAITING_READS =>
+                if self.own.applier.waiting_reads() + self.driver.waiting_reads() >= MAX_WAITING_READS =>
             {
                 let retry_after = READS_AGAIN_AFTER;
                 reads.into_iter().for_each(|read| read.responder.fail(RequestError::Busy { retry_after }));

@@ -246,7 +246,7 @@ impl Raft {
     ///
     /// # Errors
     /// A read has no effect, so it may be repeated after any error. After [`Busy`](RequestError::Busy) (too many reads
-    /// wait for the state machine), wait for the time that the error names.
+    /// wait already), wait for the time that the error names.
     pub async fn read(&self, query: impl Into<Bytes>, consistency: Consistency) -> Result<Bytes, RequestError> {
         let (responder, outcome) = OneShot::responder();
         self.send(Request::Read(smallvec![ReadRequest { query: query.into(), consistency, responder }]));

@@ -1,7 +1,5 @@
 //! The driver's reads: from the client, through their confirmation by the core, to the state machine.
 
-use std::collections::VecDeque;
-
 use super::{Driver, Job, Ports, RequestError};
 use crate::io::{Output, ReadError, ReadOutcome};
 use crate::types::{Instant, LogIndex, NodeId};
@@ -13,62 +11,43 @@ pub(super) struct Asked<R> {
 }
 
 /// Reads that must see everything up to `index`, and since when that is known.
-struct Confirmed<R> {
+pub(super) struct Confirmed<R> {
     index: LogIndex,
     since: Instant,
-    readers: Vec<R>,
-}
-
-/// Confirmed reads that wait for entries to be handed to the state machine.
-///
-/// Invariant: `reads` is the number of readers in `batches`.
-pub(super) struct Unapplied<R> {
-    batches: VecDeque<Confirmed<R>>,
-    reads: usize,
-}
-
-impl<R> Default for Unapplied<R> {
-    fn default() -> Self {
-        Unapplied { batches: VecDeque::new(), reads: 0 }
-    }
-}
-
-impl<R> Unapplied<R> {
-    fn push_front(&mut self, confirmed: Confirmed<R>) {
-        self.reads += confirmed.readers.len();
-        self.batches.push_front(confirmed);
-    }
-
-    fn push_back(&mut self, confirmed: Confirmed<R>) {
-        self.reads += confirmed.readers.len();
-        self.batches.push_back(confirmed);
-    }
-
-    /// Takes out the first readers, if the index that they must see is `due`.
-    pub(super) fn pop_if(&mut self, due: impl FnOnce(LogIndex) -> bool) -> Option<Vec<R>> {
-        let Confirmed { readers, .. } = self.batches.pop_front_if(|confirmed| due(confirmed.index))?;
-        self.reads -= readers.len();
-        Some(readers)
-    }
+    pub(super) readers: Vec<R>,
 }
 
 impl<P, R> Driver<P, R> {
-    /// Number of reads that are confirmed, and wait for entries that the state machine has not been handed yet.
+    /// Number of reads that were taken in, confirmed or not, and that neither the state machine nor
+    /// [`Ports::fail_read`] has been handed yet.
     ///
-    /// On a leader they wait as long as that takes: the owner of the driver has to limit them.
-    pub fn unapplied_reads(&self) -> usize {
-        self.unapplied.reads
+    /// The driver takes any number of them, and on a leader they wait for the state machine as long as that takes: the
+    /// owner of the driver has to limit them.
+    pub fn waiting_reads(&self) -> usize {
+        self.waiting_reads
+    }
+
+    /// Counts what [`waiting_reads`](Self::waiting_reads) only looks up.
+    pub(super) fn count_reads(&self) -> usize {
+        let unconfirmed = self.unconfirmed.values().map(|asked| &asked.readers);
+        let unapplied = self.unapplied.iter().map(|confirmed| &confirmed.readers);
+        let batches = [&self.reads, &self.lease_reads].into_iter().chain(unconfirmed).chain(unapplied);
+        let reads = batches.map(Vec::len).sum::<usize>() + self.failed_reads.len();
+        debug_assert_eq!(reads, self.waiting_reads);
+        reads
     }
 
     /// Takes in a linearizable read, on the leader or on a follower. All reads that come in before the next turn share
     /// one request.
     pub fn read(&mut self, reader: R) {
+        self.waiting_reads += 1;
         self.reads.push(reader);
     }
 
     /// Takes in a read that is linearizable as far as clocks can be trusted: see
     /// [`Raft::read_by_lease`](crate::Raft::read_by_lease).
     pub fn read_by_lease(&mut self, reader: R) {
+        self.waiting_reads += 1;
         self.lease_reads.push(reader);
     }
 
@@ -76,6 +55,7 @@ impl<P, R> Driver<P, R> {
     /// after the jobs that were handed out before.
     pub fn read_stale(&mut self, readers: Vec<R>) {
         if !readers.is_empty() {
+            self.waiting_reads += readers.len();
             self.unapplied.push_front(Confirmed { index: LogIndex::ZERO, since: Instant::NEVER, readers });
         }
     }
@@ -110,7 +90,7 @@ impl<P, R> Driver<P, R> {
     /// one that [waits for one](Self::waits_for_command).
     pub(super) fn oldest_read_ends_at(&self) -> Option<Instant> {
         let since = if !self.core.is_leader() {
-            self.unapplied.batches.front()?.since
+            self.unapplied.front()?.since
         } else if !self.core.config.check_quorum || self.waits_for_command() {
             self.unconfirmed.first_key_value()?.1.at
         } else {
@@ -133,8 +113,8 @@ impl<P, R> Driver<P, R> {
                 };
                 self.failed_reads.extend(oldest.readers.into_iter().map(|reader| (reader, error.clone())));
             } else {
-                let Some(oldest) = self.unapplied.pop_if(|_| true) else { return };
-                self.fail_reads(oldest, self.core.leader());
+                let Some(oldest) = self.unapplied.pop_front() else { return };
+                self.fail_reads(oldest.readers, self.core.leader());
             }
         }
     }
@@ -162,7 +142,8 @@ impl<P, R> Driver<P, R> {
             }
         }
         let mut any = false;
-        while let Some(readers) = self.unapplied.pop_if(|index| index <= self.dispatched) {
+        while let Some(Confirmed { readers, .. }) = self.unapplied.pop_front_if(|due| due.index <= self.dispatched) {
+            self.waiting_reads -= readers.len();
             ports.apply(Job::Query(readers));
             any = true;
         }

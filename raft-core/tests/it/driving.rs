@@ -288,6 +288,21 @@ fn who_reads_before_the_first_command_of_a_term_waits_for_that_and_is_then_told_
     assert_eq!(driver.waits(), 0);
 }
 
+/// The owner of a driver limits reads by this number, so no stage may hide any.
+#[test]
+fn reads_are_counted_from_when_they_come_until_they_are_handed_on() {
+    let (mut driver, mut told, now) = committed_elsewhere();
+    assert_eq!(driver.waiting_reads(), 1, "confirmed, and waits for an entry");
+    driver.read(9);
+    driver.read_by_lease(10);
+    driver.read_stale(vec![11, 12]);
+    assert_eq!(driver.waiting_reads(), 5, "before any turn");
+    while driver.turn(now, &mut told) {}
+    assert_eq!((driver.waiting_reads(), &told.read[..]), (3, &[11, 12][..]), "two are not confirmed yet");
+    driver.stop(&mut told);
+    assert_eq!((driver.waiting_reads(), told.failed_reads.len()), (0, 3));
+}
+
 #[test]
 fn commands_wait_while_leadership_is_handed_over() {
     // The transfer fails: the commands are proposed here after all.

@@ -253,26 +253,33 @@ impl StateMachine for Gated {
 /// These reads wait for entries that the state machine has not even been handed. They piled up without limit.
 #[tokio::test]
 async fn reads_are_refused_when_too_many_wait_for_a_machine_that_is_far_behind() {
+    // More than the entry in which the node records itself, which may or may not be applied before the gate closes.
+    const ROOM: usize = 1000;
     let gate = Arc::new(tokio::sync::Mutex::new(()));
     let (raft, _dir) =
-        alone_with(Gated(gate.clone(), Nothing::default()), |config| config.max_unapplied_bytes = 1).await;
+        alone_with(Gated(gate.clone(), Nothing::default()), |config| config.max_unapplied_bytes = ROOM).await;
     raft.leader().wait_for(Option::is_some).await.expect("it runs");
-    raft.read("", Consistency::Linearizable).await.expect("the no-op is applied");
     let (closed, answered) = (gate.lock().await, Arc::new(Counter::default()));
     let responder = || Responder::new(answered.clone(), 0);
-    raft.propose_batch((0..2).map(|_| Proposal { command: "x".into(), responder: responder() }).collect());
-    while raft.status().await.expect("it runs").commit_index < LogIndex(3) {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    raft.propose_batch((0..2).map(|_| Proposal { command: vec![0; ROOM].into(), responder: responder() }).collect());
+    let committed = async {
+        while raft.status().await.expect("it runs").unapplied_bytes < 2 * ROOM {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, committed).await.expect("both commands are committed");
     let read = |_| ReadRequest { query: Bytes::new(), consistency: Consistency::Linearizable, responder: responder() };
     raft.read_batch((0..1 << 17).map(read).collect());
-    // Each is answered in a later turn than the one before: by then the reads are confirmed.
-    for _ in 0..3 {
-        raft.status().await.expect("it runs");
-    }
-    let refused = tokio::time::timeout(PATIENCE, raft.read("", Consistency::Linearizable)).await;
+    let one_more = || tokio::time::timeout(PATIENCE, raft.read("", Consistency::Linearizable));
+    let at_once = one_more().await;
+    // Unlike a status, this is answered only at the end of a turn: by then the reads are confirmed.
+    let command = tokio::time::timeout(PATIENCE, raft.propose("x")).await;
+    let later = one_more().await;
     drop(closed);
-    assert!(matches!(refused, Ok(Err(RequestError::Busy { .. }))), "{refused:?}");
+    assert!(matches!(command, Ok(Err(RequestError::Busy { .. }))), "{command:?}");
+    for refused in [at_once, later] {
+        assert!(matches!(refused, Ok(Err(RequestError::Busy { .. }))), "{refused:?}");
+    }
     let served = async {
         while answered.0.load(Ordering::Relaxed) < (1 << 17) + 2 {
             tokio::time::sleep(Duration::from_millis(5)).await;
