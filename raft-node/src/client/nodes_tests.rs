@@ -187,12 +187,13 @@ async fn a_node_that_failed_is_avoided_until_it_is_back() {
     let nodes = Nodes::new([(NODE, address.to_string())].into(), &client, Duration::from_secs(5), DAY).unwrap();
     assert!(!nodes.is_suspect(NODE));
     nodes.suspect(NODE);
-    nodes.seek(NODE);
-    tokio::time::sleep(2 * BETWEEN_TRIES).await;
-    assert!(nodes.is_suspect(NODE), "nobody is there");
+    assert!(nodes.is_suspect(NODE));
     let slot = nodes.lock().get(&NODE).cloned().unwrap();
     // From now on only reaching the node can end the suspicion, however long this program is kept from running.
     *slot.suspect_until() = Some(Instant::now() + DAY);
+    nodes.seek(NODE);
+    tokio::time::sleep(2 * BETWEEN_TRIES).await;
+    assert!(nodes.is_suspect(NODE), "nobody is there");
     let (inbound, _messages) = mpsc::channel(1);
     let (clients, _connections) = mpsc::channel(1);
     let transport = QuicTransport::bind(NetConfig::new(NODE, "test", address, server), inbound, clients).unwrap();

@@ -134,7 +134,9 @@ async fn a_command_is_written_and_applied_on_the_thread_of_whoever_proposes_it()
         let (inbound, inbox) = mpsc::channel(4096);
         let builder = Raft::builder(Counter { seen: seen.clone(), ..Counter::default() })
             .identity(id, "guests")
-            .peers(NODES.map(|id| (id, format!("memory:{id}"))));
+            .peers(NODES.map(|id| (id, format!("memory:{id}"))))
+            // The leader has to stay, also after a pause of the machine.
+            .tune(|config| config.election_timeout = Duration::from_secs(2));
         let log = Log(MemoryStorage::new(), seen.clone());
         rafts.push(builder.start_here(log, network.endpoint(id, inbound), inbox).await.expect("started"));
     }

@@ -183,6 +183,20 @@ async fn a_node_with_an_emptied_disk_is_refused_until_it_is_added_anew() {
     client.put(b"k", b"3").await.expect("its vote counts again");
 }
 
+/// Once the founders have met, the leader writes their identities into the log. Waits until it is done with that.
+async fn founders_are_recorded(client: &Client) {
+    let (begin, mut known, mut since) = (Instant::now(), 0, Instant::now());
+    while known == 0 || since.elapsed() < Duration::from_secs(1) {
+        assert!(begin.elapsed() < Duration::from_secs(20), "the log says nothing about them");
+        let now = client.status_of_all().await.values().flatten().map(|status| status.membership_index).max();
+        let now = now.expect("somebody answers");
+        if std::mem::replace(&mut known, now) != now {
+            since = Instant::now();
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
 /// A node that was added while a founder was away refuses another data directory under the founder's id.
 ///
 /// It has never met that founder, which may have lost its disk meanwhile.
@@ -194,17 +208,7 @@ async fn who_was_added_later_knows_which_the_founders_are() {
     founders.iter().for_each(|id| cluster.spawn(*id));
     cluster.leader().await;
     let client = cluster.client();
-    // Once the founders have met, the log names their identities.
-    let (begin, mut known, mut since) = (Instant::now(), 0, Instant::now());
-    while known == 0 || since.elapsed() < Duration::from_secs(1) {
-        assert!(begin.elapsed() < Duration::from_secs(20), "the log says nothing about them");
-        let now = client.status_of_all().await.values().flatten().map(|status| status.membership_index).max();
-        let now = now.expect("somebody answers");
-        if std::mem::replace(&mut known, now) != now {
-            since = Instant::now();
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    founders_are_recorded(&client).await;
     let lost = founders.into_iter().find(|id| Some(*id) != client.leader()).expect("a follower");
     cluster.kill(lost);
     cluster.spawn(late);
@@ -484,6 +488,8 @@ async fn a_change_whose_leader_dies_in_the_middle_is_brought_to_its_end() {
     let mut cluster = Cluster::start_with(3, "[raft]\nelection_timeout_ms = 3000\n").await;
     let client = cluster.client();
     client.put(b"k", b"1").await.expect("written");
+    // Or that change could be taken for the removal.
+    founders_are_recorded(&client).await;
     let leader = cluster.leader().await;
     let others: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     others.iter().for_each(|id| cluster.pause(*id));

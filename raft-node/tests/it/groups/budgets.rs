@@ -55,8 +55,9 @@ async fn start(network: &MemoryNetwork) -> BTreeMap<NodeId, Node> {
 /// Writes the number, in a command of [`SIZE`] bytes.
 async fn write(nodes: &BTreeMap<NodeId, Node>, group: GroupId, number: u64) {
     let command = Numbers::command(number).repeat(SIZE / 8);
-    let raft = leader(nodes, &IDS[..2], group).await;
-    eventually("it is written", async || raft.propose(command.clone()).await.ok()).await;
+    // After a pause of the machine, the other node may lead.
+    let propose = async || leader(nodes, &IDS[..2], group).await.propose(command.clone()).await.ok();
+    eventually("it is written", propose).await;
 }
 
 #[tokio::test]
