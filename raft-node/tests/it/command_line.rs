@@ -7,6 +7,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Output, Stdio};
 
 use raft_core::NodeId;
+use rustix::fs::{Mode, OFlags};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, free_port, program};
@@ -318,4 +319,19 @@ async fn the_state_gets_as_much_memory_as_the_file_says() {
     let text: String = options.map(|path| fs::read_to_string(path).expect("text")).collect();
     // RocksDB gets room for four buffers, so that it does not begin to flush them by itself.
     assert!(text.contains("write_buffer_size=8000000"), "{text}");
+}
+
+#[tokio::test]
+async fn the_log_bypasses_the_page_cache_unless_the_file_says_otherwise() {
+    for (more, wanted) in [("", true), ("direct_io = false", false)] {
+        let mut cluster = Cluster::prepare(1, "");
+        change_config(&cluster, "engine = \"rocksdb\"", &format!("engine = \"journal\"\n{more}"));
+        cluster.spawn(NodeId(1));
+        cluster.leader().await;
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::DIRECT;
+        let is_possible = rustix::fs::open(cluster.dir().join("probe"), flags, Mode::RWXU).is_ok();
+        // As the node says when it opens the log, before a disk could refuse a write.
+        let log = cluster.log(NodeId(1));
+        assert!(log.contains(&format!("direct_io={}", wanted && is_possible)), "{log}");
+    }
 }

@@ -111,19 +111,21 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
     const WRITES: u64 = 10;
     let payload = |index| vec![index as u8; 1500];
     if let Some(dir) = env::var_os(DIRECT_DIR) {
-        let mut storage = open_store(Path::new(&dir));
+        // In a new directory, the writes do not fit into one segment.
+        let mut options = StoreOptions::default();
+        (options.engine, options.journal.segment_bytes) = (Some(Engine::Journal), 16_384);
+        let mut storage = Store::open(Path::new(&dir), &me(), &options).unwrap();
         let written = (1..=WRITES).filter(|&index| storage.write(&[append(index, 1, &[&payload(index)])]).is_ok());
         return println!("acknowledged {} writes", written.count());
     }
     if !strace_works() {
         return;
     }
-    // The first write to the first segment is made by opening it, through the cache. Returns the descriptors of all.
-    let run = |error: &str, nth: u32, expected: u64| -> Vec<String> {
-        let dir = made_with(Engine::Journal);
+    // Returns the descriptors of all writes to the segment.
+    let run_in = |dir: tempfile::TempDir, segment: u64, error: &str, nth: u32, expected: u64| -> Vec<String> {
         let output = Command::new("strace")
             .args(["-f", "-qq", "-e", "trace=pwritev", "-e", &format!("inject=pwritev:error={error}:when={nth}"), "-P"])
-            .arg(dir.path().join(format!("{:020}.journal", 1)))
+            .arg(dir.path().join(format!("{segment:020}.journal")))
             .arg(env::current_exe().unwrap())
             .args(["--exact", "failing_disk::a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not"])
             .arg("--nocapture")
@@ -136,6 +138,8 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
         assert!(entries.unwrap().iter().map(|entry| entry.payload.to_vec()).eq((1..=expected).map(payload)), "{error}");
         trace.split("pwritev(").skip(1).filter_map(|call| Some(call.split_once(',')?.0.to_owned())).collect()
     };
+    // The first write is made by opening the segment, through the cache.
+    let run = |error, nth, expected| run_in(made_with(Engine::Journal), 1, error, nth, expected);
     let direct_writes = |descriptors: Vec<String>| descriptors.iter().filter(|one| **one != descriptors[0]).count();
     if direct_writes(run("EIO", 1000, WRITES)) < WRITES as usize {
         return eprintln!("skipped: temporary files cannot be written directly");
@@ -143,6 +147,10 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
     assert_eq!(direct_writes(run("EIO", 5, 3)), 4);
     assert_eq!(direct_writes(run("EINVAL", 5, WRITES)), 4, "it is not tried again");
     assert_eq!(direct_writes(run("EINVAL", 2, WRITES)), 1);
+    // The write that begins a further segment has its title, too.
+    let descriptors = run_in(tempfile::tempdir().unwrap(), 2, "EINVAL", 1, WRITES);
+    let (refused, later) = descriptors.split_first().expect("a second segment is begun");
+    assert!(later.len() > 1 && !later.contains(refused), "{descriptors:?}");
 }
 
 /// The groups of a node share its disk: when the founders of a new group cannot be synced, no write of any group may be
