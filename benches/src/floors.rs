@@ -5,7 +5,7 @@
 //! fastest of them.
 
 use std::fs::File;
-use std::io::{self, ErrorKind, Seek as _, SeekFrom, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::net::UdpSocket;
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -18,17 +18,16 @@ use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
 use crate::meter::{self, Latency, nanos};
+use crate::prepared::Prepared;
 use crate::{relay, stream};
 
 /// Bytes of a write and of a message.
 pub(crate) const SIZE: usize = 256;
-/// Bytes of a preallocated file, which is overwritten again and again.
-const PREPARED: usize = 1 << 20;
 
 /// Reference latencies of the steps of a write, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Floors {
-    /// Sync of a lone write with a log that overwrites: each node overwrites 256 bytes that were written before, with
+    /// Sync of a lone write with a log that overwrites: each node overwrites 256 bytes of a [`Prepared`] file, with
     /// `fdatasync`, all at once, until a majority has done so. Before the next sync, nobody writes for as long as the
     /// messages in between would take. Absent in older files.
     #[serde(default)]
@@ -166,29 +165,6 @@ impl FloorMeter {
             quic_round_trip: meter::latency(&self.quic_round_trip),
             bare_write: meter::latency(&self.bare_write),
         }
-    }
-}
-
-/// A preallocated file: its blocks were written before, so that a sync writes the data but no metadata of the file
-/// system.
-pub(crate) struct Prepared {
-    file: NamedTempFile,
-    at: usize,
-}
-
-impl Prepared {
-    pub(crate) fn new(dir: &Path) -> io::Result<Self> {
-        let mut file = NamedTempFile::new_in(dir)?;
-        file.write_all(&vec![0x5A; PREPARED])?;
-        file.as_file().sync_all()?;
-        Ok(Prepared { file, at: 0 })
-    }
-
-    /// Overwrites and syncs the next [`SIZE`] bytes. Returns how long that took.
-    pub(crate) fn overwrite(&mut self) -> io::Result<Duration> {
-        self.file.seek(SeekFrom::Start(self.at as u64))?;
-        self.at = (self.at + SIZE) % PREPARED;
-        write_and_sync(self.file.as_file_mut())
     }
 }
 

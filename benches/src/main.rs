@@ -30,6 +30,7 @@ mod page;
 mod peers;
 mod pgo;
 mod plot;
+mod prepared;
 mod probe;
 mod progress;
 mod ratio;

@@ -17,7 +17,8 @@ use raft_net::{ClientEndpoint, Limits, TlsIdentity};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 
-use crate::floors::{Prepared, SIZE};
+use crate::floors::SIZE;
+use crate::prepared::Prepared;
 use crate::stream::{self, Message, Names};
 
 const LEADER: NodeId = NodeId(1);
