@@ -69,7 +69,7 @@ mod tests {
         let mut prepared = Prepared::new(dir.path()).unwrap();
         // Two writes before the end: the rest goes to the beginning.
         prepared.at = LENGTH - 2 * SIZE;
-        for _ in 0..2 + PAGE / SIZE + 1 {
+        for _ in 0..PAGE / SIZE + 3 {
             prepared.overwrite().unwrap();
         }
         let content = std::fs::read(prepared.file.path()).unwrap();
