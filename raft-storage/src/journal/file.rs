@@ -177,15 +177,16 @@ impl SegmentFile {
                     let step = (capacity - self.capacity).min(FILL as u64);
                     self.file.write_all_at(&zeros[..step as usize], self.capacity)?;
                     self.file.sync_data()?;
+                    // At once, so that the next part gets the same memory. A virtual machine may hand a whole segment's
+                    // worth of freed memory back to its host, and its disk stands still meanwhile.
+                    self.leave_cache();
                     (self.capacity, took) = (self.capacity + step, begin.elapsed());
                 }
                 Fill::Allocate => self.allocate(capacity)?,
                 Fill::Never => return Err(io::Error::other("nobody needs it any more")),
             }
         }
-        self.file.sync_all()?;
-        self.leave_cache();
-        Ok(())
+        self.file.sync_all()
     }
 
     /// Enlarges the file to `capacity` without writing. A file system that cannot reserve blocks leaves a hole.

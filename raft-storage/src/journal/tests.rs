@@ -90,28 +90,66 @@ fn writes_are_direct_if_that_is_wanted_and_there_is_one_group() {
     assert_eq!(entries.len() as u64, last.0);
 }
 
-/// An old page in the cache would make acknowledged frames look like an interrupted write.
-#[test]
-fn opening_reads_the_disk_and_not_the_cache() {
-    let read_from_disks = || {
+/// Bytes that disks have delivered for `work`, if the kernel counts them.
+fn read_from_disks(work: impl FnOnce()) -> Option<u64> {
+    let so_far = || {
         let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
         counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
     };
+    let before = so_far();
+    work();
+    Some(so_far()? - before?)
+}
+
+/// Whether [`read_from_disks`] shows that a temporary file is not in the page cache.
+fn cache_can_be_watched() -> bool {
+    const BYTES: usize = 1 << 20;
+    let probe = tempfile::NamedTempFile::new().unwrap();
+    fs::write(probe.path(), vec![0; BYTES]).unwrap();
+    probe.as_file().sync_all().unwrap();
+    let _ = rustix::fs::fadvise(&probe, 0, None, rustix::fs::Advice::DontNeed);
+    let is_counted = read_from_disks(|| drop(fs::read(probe.path()))) >= Some(BYTES as u64);
+    if !is_counted {
+        eprintln!("skipped: temporary files are on no disk, or reads are not counted");
+    }
+    is_counted
+}
+
+/// An old page in the cache would make acknowledged frames look like an interrupted write.
+#[test]
+fn opening_reads_the_disk_and_not_the_cache() {
+    if !cache_can_be_watched() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
-    let storage = open(dir.path(), &JournalOptions::default());
-    let file = storage.active.file.clone();
-    drop(storage);
-    file.leave_cache();
-    let at_first = read_from_disks();
+    let file = open(dir.path(), &JournalOptions::default()).active.file.clone();
     file.read_whole(Vec::new()).unwrap();
-    let Some(before) = read_from_disks().filter(|now| *now >= at_first.unwrap_or(0) + file.capacity) else {
-        return eprintln!("skipped: temporary files are on no disk, or reads are not counted");
-    };
     // The second segment, if it has been prepared, would be read from the disk in any case.
     let _ = fs::remove_file(file::path_of(dir.path(), 2));
-    let _storage = open(dir.path(), &JournalOptions::default());
+    let read = read_from_disks(|| drop(open(dir.path(), &JournalOptions::default())));
     // Not all of it: the kernel may keep a page that it is busy with.
-    assert!(read_from_disks() >= Some(before + file.capacity / 2));
+    assert!(read >= Some(file.capacity / 2), "{read:?}");
+}
+
+/// To drop the zeros only at the end would free as much memory as a segment has, all at once.
+#[test]
+fn zeros_leave_the_cache_while_a_segment_is_being_filled() {
+    const WATCHED: u64 = 4 << 20;
+    if !cache_can_be_watched() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut file = SegmentFile::create(dir.path(), 1, PAGE as u64, |_| Fill::On).unwrap();
+    let (path, mut read) = (file.path().to_owned(), None);
+    let rest = |_| {
+        if fs::metadata(&path).unwrap().len() < WATCHED {
+            return Fill::On;
+        }
+        read = read_from_disks(|| drop(fs::read(&path).unwrap()));
+        Fill::Allocate
+    };
+    file.extend(2 * WATCHED, rest).unwrap();
+    assert!(read >= Some(WATCHED / 2), "{read:?}");
 }
 
 /// With large frames, the zeros would double what is written to the disk, to save a few syncs a little time.
