@@ -135,23 +135,7 @@ impl Group {
                 // The caller may be gone.
                 let _ = placed.send(self.driver.start(now, command, responder).map_err(RequestError::from));
             }
-            Request::Read(reads)
-                if self.own.applier.waiting_reads() + self.driver.waiting_reads() >= MAX_WAITING_READS =>
-            {
-                let retry_after = READS_AGAIN_AFTER;
-                reads.into_iter().for_each(|read| read.responder.fail(RequestError::Busy { retry_after }));
-            }
-            Request::Read(reads) => {
-                let mut stale = Vec::new();
-                for read in reads {
-                    match read.consistency {
-                        Consistency::Linearizable => self.driver.read(read),
-                        Consistency::Lease => self.driver.read_by_lease(read),
-                        Consistency::Stale => stale.push(read),
-                    }
-                }
-                self.driver.read_stale(stale);
-            }
+            Request::Read(reads) => self.read(reads),
             Request::ChangeMembership { mut change, responder } => {
                 let core = self.driver.core();
                 node.roster.keep_founders(core.membership().1, &mut change.info);
@@ -178,6 +162,23 @@ impl Group {
             Request::SetPriority(priority) => self.driver.set_priority(now, priority),
             Request::Shutdown => self.leave(now),
         }
+    }
+
+    /// Takes in reads, unless too many wait already.
+    fn read(&mut self, reads: impl IntoIterator<Item = ReadRequest>) {
+        let queued = self.own.applier.waiting_reads();
+        let has_room = queued + self.driver.waiting_reads() < MAX_WAITING_READS;
+        let mut stale = Vec::new();
+        for read in reads {
+            match read.consistency {
+                Consistency::Linearizable if has_room => self.driver.read(read),
+                Consistency::Lease if has_room => self.driver.read_by_lease(read),
+                // These do not wait behind those in the driver, which pile up when this node is cut off.
+                Consistency::Stale if queued < MAX_WAITING_READS => stale.push(read),
+                _ => read.responder.fail(RequestError::Busy { retry_after: READS_AGAIN_AFTER }),
+            }
+        }
+        self.driver.read_stale(stale);
     }
 
     /// Answers a request while this node takes no part in the group: it does not lead, and the core must not learn the

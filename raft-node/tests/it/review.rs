@@ -268,20 +268,23 @@ async fn reads_are_refused_when_too_many_wait_for_a_machine_that_is_far_behind()
         }
     };
     tokio::time::timeout(PATIENCE, committed).await.expect("both commands are committed");
-    let read = |_| ReadRequest { query: Bytes::new(), consistency: Consistency::Linearizable, responder: responder() };
-    raft.read_batch((0..1 << 17).map(read).collect());
-    let one_more = || tokio::time::timeout(PATIENCE, raft.read("", Consistency::Linearizable));
-    let at_once = one_more().await;
-    // Unlike a status, this is answered only at the end of a turn: by then the reads are confirmed.
-    let command = tokio::time::timeout(PATIENCE, raft.propose("x")).await;
-    let later = one_more().await;
-    drop(closed);
-    assert!(matches!(command, Ok(Err(RequestError::Busy { .. }))), "{command:?}");
-    for refused in [at_once, later] {
-        assert!(matches!(refused, Ok(Err(RequestError::Busy { .. }))), "{refused:?}");
+    let read = |consistency| ReadRequest { query: Bytes::new(), consistency, responder: responder() };
+    for consistency in [Consistency::Linearizable, Consistency::Stale] {
+        // The stale reads are taken although the others have reached the limit.
+        raft.read_batch((0..1 << 17).map(|_| read(consistency)).collect());
+        let one_more = || tokio::time::timeout(PATIENCE, raft.read("", consistency));
+        let at_once = if consistency == Consistency::Stale { None } else { Some(one_more().await) };
+        // Unlike a status, this is answered only at the end of a turn: by then the reads are confirmed, or queued.
+        let command = tokio::time::timeout(PATIENCE, raft.propose("x")).await;
+        assert!(matches!(command, Ok(Err(RequestError::Busy { .. }))), "{command:?}");
+        for refused in at_once.into_iter().chain([one_more().await]) {
+            assert!(matches!(refused, Ok(Err(RequestError::Busy { .. }))), "{consistency:?}: {refused:?}");
+        }
+        assert_eq!(answered.0.load(Ordering::Relaxed), 0, "{consistency:?}");
     }
+    drop(closed);
     let served = async {
-        while answered.0.load(Ordering::Relaxed) < (1 << 17) + 2 {
+        while answered.0.load(Ordering::Relaxed) < (2 << 17) + 2 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         raft.read("", Consistency::Linearizable).await
