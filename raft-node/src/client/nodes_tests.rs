@@ -187,8 +187,8 @@ async fn a_node_that_failed_is_avoided_until_it_is_back() {
     let nodes = Nodes::new([(NODE, address.to_string())].into(), &client, Duration::from_secs(5), DAY).unwrap();
     assert!(!nodes.is_suspect(NODE));
     nodes.suspect(NODE);
-    assert!(nodes.is_suspect(NODE));
     let slot = nodes.lock().get(&NODE).cloned().unwrap();
+    assert!(slot.suspect_until().is_some());
     // From now on only reaching the node can end the suspicion, however long this program is kept from running.
     *slot.suspect_until() = Some(Instant::now() + DAY);
     nodes.seek(NODE);

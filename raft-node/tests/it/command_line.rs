@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::net::UdpSocket;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use rustix::fs::{Mode, OFlags};
@@ -327,7 +328,11 @@ async fn the_log_bypasses_the_page_cache_unless_the_file_says_otherwise() {
         let mut cluster = Cluster::prepare(1, "");
         change_config(&cluster, "engine = \"rocksdb\"", &format!("engine = \"journal\"\n{more}"));
         cluster.spawn(NodeId(1));
-        cluster.leader().await;
+        let begin = Instant::now();
+        while !cluster.log(NodeId(1)).contains(" ready ") {
+            assert!(begin.elapsed() < Duration::from_secs(30), "it does not start");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::DIRECT;
         let is_possible = rustix::fs::open(cluster.dir().join("probe"), flags, Mode::RWXU).is_ok();
         // As the node says when it opens the log, before a disk could refuse a write.

@@ -125,7 +125,7 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
     let run_in = |dir: tempfile::TempDir, segment: u64, error: &str, nth: u32, expected: u64| -> Vec<String> {
         let output = Command::new("strace")
             .args(["-f", "-qq", "-e", "trace=pwritev", "-e", &format!("inject=pwritev:error={error}:when={nth}"), "-P"])
-            .arg(dir.path().join(format!("{segment:020}.journal")))
+            .arg(dir.path().canonicalize().unwrap().join(format!("{segment:020}.journal")))
             .arg(env::current_exe().unwrap())
             .args(["--exact", "failing_disk::a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not"])
             .arg("--nocapture")
