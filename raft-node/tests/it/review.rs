@@ -282,6 +282,8 @@ async fn reads_are_refused_when_too_many_wait_for_a_machine_that_is_far_behind()
         }
         assert_eq!(answered.0.load(Ordering::Relaxed), 0, "{consistency:?}");
     }
+    let by_lease = tokio::time::timeout(PATIENCE, raft.read("", Consistency::Lease)).await;
+    assert!(matches!(by_lease, Ok(Err(RequestError::Busy { .. }))), "{by_lease:?}");
     drop(closed);
     let served = async {
         while answered.0.load(Ordering::Relaxed) < (2 << 17) + 2 {
