@@ -204,9 +204,12 @@ async fn a_transfer_that_broke_off_goes_on_where_it_was() {
     nodes.iter_mut().for_each(|node| node.transport.set_peers(&peers));
     nodes[1].link_reset(NodeId(1)).await;
     // Until the old connection has been lost, and there is a new one.
-    while nodes[0].stats().peers_connected == 0 || nodes[0].stats().connects < 2 {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    soon("they connect again", async {
+        while nodes[0].stats().peers_connected == 0 || nodes[0].stats().connects < 2 {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    })
+    .await;
     let (sent, _) = send(&mut nodes[0].transport, 2, header(1, data.len()), plain(&data));
     outcome(sent).await.unwrap();
     let offsets = receiver.offsets.lock().unwrap().clone();

@@ -116,6 +116,7 @@ pub(crate) fn remove(path: &Path) {
 
 #[cfg(test)]
 mod tests {
+    use super::super::incoming::tests::wait_until;
     use super::*;
 
     /// Removed at once, a gigabyte would make all syncs wait until the disk has freed it.
@@ -129,25 +130,19 @@ mod tests {
             let file = File::create(&path).unwrap();
             file.set_len(size).unwrap();
             removers.later(vec![Aside { path: path.clone(), is_free }]);
-            while path.exists() {
-                std::thread::sleep(PAUSE);
-            }
+            wait_until(|| !path.exists());
             assert_eq!(file.metadata().unwrap().len(), left);
         }
         let (path, other) = (tmp.path().join("large"), tmp.path().join("backed up"));
         File::create(&path).unwrap().set_len(size).unwrap();
         fs::hard_link(&path, &other).unwrap();
         removers.later(vec![Aside { path: path.clone(), is_free: true }]);
-        while path.exists() {
-            std::thread::sleep(PAUSE);
-        }
+        wait_until(|| !path.exists());
         assert_eq!(fs::metadata(other).unwrap().len(), size, "it has another name");
         let copied = File::create(&path).unwrap();
         copied.set_len(size).and_then(|()| copied.lock_shared()).unwrap();
         removers.later(vec![Aside { path: path.clone(), is_free: true }]);
-        while path.exists() {
-            std::thread::sleep(PAUSE);
-        }
+        wait_until(|| !path.exists());
         assert_eq!(copied.metadata().unwrap().len(), size, "a backup copies it");
         let path = tmp.path().join("enormous");
         // At the usual pace this would take hours.

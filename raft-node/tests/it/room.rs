@@ -15,6 +15,7 @@ use raft_node::client::{Client, ClientConfig, Error, Missing, Service, ServiceLi
 use raft_node::{Raft, Replies, StateMachine};
 
 use crate::cluster::{Cluster, free_port};
+use crate::groups::sleep::eventually;
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -168,9 +169,10 @@ async fn a_client_with_as_much_under_way_as_it_may_has_to_wait_and_others_need_n
         tokio::spawn(async move { client.write(Bytes::from_static(b"a")).await })
     };
     let received = async |count: usize| {
-        while node.asked.lock().expect("nobody panics with it").len() < count {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
+        eventually("the writes arrive", async || {
+            (node.asked.lock().expect("nobody panics with it").len() >= count).then_some(())
+        })
+        .await;
     };
     node.leads().await;
     let mut writes = vec![write(&first), write(&first), write(&second)];

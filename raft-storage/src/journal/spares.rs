@@ -276,6 +276,7 @@ fn run(
 #[cfg(test)]
 mod tests {
     use super::super::file::list;
+    use super::super::waiting::wait_until;
     use super::*;
 
     #[test]
@@ -359,9 +360,7 @@ mod tests {
         spares.prepare(1, 2 * PIECE + 4096, true);
         let file = Arc::new(spares.take().unwrap());
         spares.retired(file.clone());
-        while file.size() > 0 {
-            std::thread::sleep(PAUSE);
-        }
+        wait_until("the file is empty", || file.size() == 0);
         assert!(list(dir.path()).unwrap().0.is_empty());
     }
 
@@ -374,9 +373,7 @@ mod tests {
         // This directory does not exist, so it cannot be synced.
         let spares = Spares::start(dir.path().join("gone"), 0).unwrap();
         spares.retired(file.clone());
-        while file.path().exists() {
-            std::thread::sleep(PAUSE);
-        }
+        wait_until("the file is removed", || !file.path().exists());
         std::thread::sleep(20 * PAUSE);
         assert_eq!(file.size(), 2 * PIECE);
     }

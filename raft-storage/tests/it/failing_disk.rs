@@ -3,11 +3,11 @@
 use std::env;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
 
 use raft_core::{GroupId, LogIndex, NodeId};
 use raft_storage::{Engine, Storage, StorageError, StorageReader, Store, StoreOptions};
 
+use super::waiting::wait_until;
 use super::{GROUP, append, me, open};
 
 const DIR: &str = "RAFT_STORAGE_TEST_FULL_DISK";
@@ -48,8 +48,8 @@ fn made_with(engine: Engine) -> tempfile::TempDir {
     let mut options = StoreOptions::default();
     options.engine = Some(engine);
     let store = Store::open(dir.path(), &me(), &options).unwrap();
-    while engine == Engine::Journal && !dir.path().join(format!("{:020}.journal", 2)).exists() {
-        std::thread::sleep(Duration::from_millis(1));
+    if engine == Engine::Journal {
+        wait_until("the second segment is prepared", || dir.path().join(format!("{:020}.journal", 2)).exists());
     }
     drop(store);
     dir

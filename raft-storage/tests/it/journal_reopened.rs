@@ -8,6 +8,7 @@ use raft_core::sim::schedule::Dice;
 use raft_core::{GroupId, HardState, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term, Write};
 use raft_storage::{JournalOptions, JournalStorage, Storage, StorageError, StorageReader};
 
+use super::waiting::wait_until;
 use super::{GROUP, append, copy_dir, me};
 
 const OTHER: GroupId = GroupId(2);
@@ -34,9 +35,7 @@ fn segments(dir: &Path) -> Vec<PathBuf> {
 /// Waits until the segment after the active one is prepared. `active` counts from one.
 fn prepared(dir: &Path, active: usize) {
     let next = dir.join(format!("{:020}.journal", active + 1));
-    while !next.exists() {
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    wait_until("the next segment is prepared", || next.exists());
 }
 
 fn flip(path: &Path, at: usize) {

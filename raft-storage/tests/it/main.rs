@@ -16,6 +16,7 @@ mod journal_reopened;
 mod model;
 mod space;
 mod upgrade;
+mod waiting;
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 
 use super::IDS;
 use super::machine::Numbers;
-use super::sleep::{all_asleep, lead, leader, sleepy};
+use super::sleep::{all_asleep, eventually, lead, leader, sleepy};
 use super::threads::Gate;
 
 struct Fragile {
@@ -114,9 +114,10 @@ async fn a_node_without_others_finishes_its_writes_before_it_ends() {
     busy.close();
     let proposer = raft.clone();
     let written = tokio::spawn(async move { proposer.propose(Numbers::command(2)).await });
-    while raft.status().await.expect("it runs").last_log.index == last {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("it is in the log", async || {
+        (raft.status().await.expect("it runs").last_log.index > last).then_some(())
+    })
+    .await;
     node.shutdown();
     tokio::time::sleep(Duration::from_millis(50)).await;
     busy.open();

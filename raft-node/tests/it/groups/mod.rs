@@ -5,7 +5,7 @@ mod clients;
 mod disk;
 mod machine;
 mod nodes;
-mod sleep;
+pub(crate) mod sleep;
 mod threads;
 
 use std::collections::BTreeSet;

@@ -102,7 +102,7 @@ async fn in_memory(know_addresses: bool) -> (MemoryNetwork, BTreeMap<NodeId, Nod
     (network, nodes)
 }
 
-pub(super) async fn eventually<R>(what: &str, get: impl AsyncFn() -> Option<R>) -> R {
+pub(crate) async fn eventually<R>(what: &str, get: impl AsyncFn() -> Option<R>) -> R {
     let start = Instant::now();
     loop {
         if let Some(found) = get().await {

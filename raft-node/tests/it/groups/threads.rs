@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::nodes::PATIENCE;
+use super::sleep::eventually;
 
 /// Threads that pass it wait while it is closed.
 #[derive(Clone, Default)]
@@ -159,9 +160,10 @@ async fn group_of(node: &Node, id: u64) -> (Raft, Gated) {
 /// Has the group commit one more command, and does not wait until that is applied.
 async fn commit(raft: &Raft) {
     let placed = raft.start("b").await.expect("it leads");
-    while raft.status().await.expect("it runs").commit_index < placed.last {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("it is committed", async || {
+        (raft.status().await.expect("it runs").commit_index >= placed.last).then_some(())
+    })
+    .await;
 }
 
 async fn end(node: &Node) {
@@ -201,9 +203,10 @@ async fn an_answer_does_not_wait_for_the_work_of_other_groups() {
     let (sent, mut answers) = mpsc::unbounded_channel();
     let sink = Arc::new(Collecting { collected: AtomicUsize::new(0), sent });
     second.propose_batch(vec![Proposal { command: "c".into(), responder: Responder::new(sink, 0) }]);
-    while second.status().await.expect("it runs").commit_index == before {
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
+    eventually("it is committed", async || {
+        (second.status().await.expect("it runs").commit_index > before).then_some(())
+    })
+    .await;
     commit(&third).await;
     tokio::time::sleep(Duration::from_millis(10)).await;
     early.applying.open();
