@@ -45,11 +45,11 @@ const SMALL_APPEND: usize = 4096;
 /// Longest delay that is made up for. If an append leaves late, because of a timer or because entries had to be
 /// fetched, the waits after it are shorter by that delay in total.
 const MADE_UP_FOR: Duration = Duration::from_millis(10);
-/// Longest time for which an append that is due waits for the commit of newer entries. It is [made up for](MADE_UP_FOR).
+/// Longest time for which an append that is due waits for the next commit. It is [made up for](MADE_UP_FOR).
 ///
-/// A driver's timer is coarse, so it is often a client's write that wakes the leader when an append is due. The two would
-/// then share processors, link and disks, although all of these are idle a moment later.
-const GIVES_WAY_FOR: Duration = Duration::from_millis(2);
+/// An append keeps processors, link and disks busy for about as long as a client's write does. Right after a commit it
+/// is least likely to meet one.
+const GIVES_WAY_FOR: Duration = Duration::from_millis(3);
 /// A follower counts as throttled until this long after the end of its last wait (`held_until`).
 const LAPSES_AFTER: Duration = Duration::from_millis(100);
 
@@ -173,12 +173,18 @@ impl Raft {
     /// Whether this follower is throttled and must not get another append yet.
     pub(crate) fn is_held_back(&self, progress: &Progress) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
-        self.now < self.next_append_at(progress) && Self::can_wait(leader, progress)
+        self.now < self.next_append_at(leader, progress) && Self::can_wait(leader, progress)
     }
 
-    /// When a follower's wait ends: a little later for one that is throttled, as long as entries wait for their commit.
-    fn next_append_at(&self, progress: &Progress) -> Instant {
-        let gives_way = progress.congestion.is_some() && self.log.commit < self.log.last_index();
+    /// When a follower's wait ends: a little later for one that is throttled, as long as a commit is to be expected.
+    ///
+    /// It is while entries wait for one, or if the last one came shortly before the append was due.
+    fn next_append_at(&self, leader: &Leader, progress: &Progress) -> Instant {
+        let expects_commit = || {
+            let (last, due) = (leader.committed_at, progress.held_until);
+            self.log.commit < self.log.last_index() || last < due && due.since(last) < GIVES_WAY_FOR
+        };
+        let gives_way = progress.congestion.is_some() && expects_commit();
         if gives_way { progress.held_until + GIVES_WAY_FOR } else { progress.held_until }
     }
 
@@ -217,7 +223,7 @@ impl Raft {
     pub(crate) fn note_held_back(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let held = leader.progress.values().filter(|progress| self.is_held_back(progress));
-        let until = held.map(|progress| self.next_append_at(progress)).min().unwrap_or(Instant::NEVER);
+        let until = held.map(|progress| self.next_append_at(leader, progress)).min().unwrap_or(Instant::NEVER);
         if let RoleState::Leader(leader) = &mut self.role {
             leader.held_until = until;
         }

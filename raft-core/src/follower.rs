@@ -158,6 +158,7 @@ impl Raft {
         if leader_commit > LogIndex::MAX {
             return self.reject(from, Anomaly::OutOfRange);
         }
+        self.leader_commit = leader_commit;
         self.log.commit_to(leader_commit.min(self.verified).min(self.commit_limit()));
     }
 

@@ -27,6 +27,7 @@ impl Raft {
             reads,
             others_suffice: false,
             held_until: Instant::NEVER,
+            committed_at: self.now,
             throttle_suspended: false,
             deferred_until: Instant::NEVER,
             thrift_suspended: false,
@@ -392,7 +393,10 @@ impl Raft {
     }
 
     fn count_commit(&mut self) {
-        if let Some(index) = self.counted() {
+        if let Some(index) = self.counted()
+            && let RoleState::Leader(leader) = &mut self.role
+        {
+            leader.committed_at = self.now;
             self.log.commit_to(index);
         }
     }

@@ -85,6 +85,8 @@ pub struct Raft {
     /// As a leader: the `needed_after` that the previous leader reported. Used for followers that have acknowledged
     /// nothing in this term.
     pub(crate) inherited_need: LogIndex,
+    /// The commit index that a leader has named last. It may lie beyond this log.
+    pub(crate) leader_commit: LogIndex,
     pub(crate) rng: SmallRng,
     /// The latest time handed in.
     pub(crate) now: Instant,
@@ -146,6 +148,7 @@ impl Raft {
             owed_ack: None,
             told_match: LogIndex::ZERO,
             needed_after: log_start.index,
+            leader_commit: LogIndex::ZERO,
             inherited_need: log_start.index,
             rng: SmallRng::seed_from_u64(seed),
             now,

@@ -42,6 +42,8 @@ pub(crate) struct Leader {
     pub(crate) others_suffice: bool,
     /// When the first throttled follower gets more entries; [`Instant::NEVER`] if none is throttled.
     pub(crate) held_until: Instant,
+    /// When this leader last committed entries, or else was elected.
+    pub(crate) committed_at: Instant,
     /// No follower is throttled; see [`Raft::suspend_throttle`](crate::Raft::suspend_throttle).
     pub(crate) throttle_suspended: bool,
     /// When to decide again about the entries that are deferred (`thrift.rs`); [`Instant::NEVER`] if there are none.

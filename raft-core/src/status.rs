@@ -302,6 +302,13 @@ impl Raft {
         self.log.commit
     }
 
+    /// Whether the commit index that a leader has named last lies beyond the end of this log.
+    ///
+    /// A hint: under load that is so for moments at any follower, and one that hears no leader may lack much and not know.
+    pub fn is_catching_up(&self) -> bool {
+        self.leader_commit > self.log.last_index()
+    }
+
     /// The index after which some member still needs the log. A server that may lead next should keep those entries,
     /// too, if it can.
     ///

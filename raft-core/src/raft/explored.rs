@@ -37,6 +37,7 @@ impl Raft {
                 // Matters only where followers are throttled.
                 others_suffice,
                 held_until,
+                committed_at,
                 throttle_suspended: _,
                 // Explorations are not thrifty: they delay every message in every way anyhow.
                 deferred_until: _,
@@ -50,7 +51,7 @@ impl Raft {
             } = leader;
             *news_at = news_at.map(|_| now + self.config.commit_notification_delay);
             *heartbeat_at = now + self.config.heartbeat_interval;
-            (*busy_at, *yield_at) = (now, now);
+            (*committed_at, *busy_at, *yield_at) = (now, now, now);
             **pace = crate::room::Pace::default();
             (*others_suffice, *held_until) = (false, Instant::NEVER);
             reads.begun.clear();
@@ -100,6 +101,8 @@ impl Raft {
             // too few for that.
             needed_after: _,
             inherited_need: _,
+            // Only reported to the outside.
+            leader_commit: _,
             // Affects only timing.
             rng: _,
             now,

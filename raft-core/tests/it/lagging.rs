@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::time::Duration;
 
 use raft_core::{
-    AppendEntries, Config, Envelope, Heartbeat, Input, LogId, LogIndex, MembershipChange, Message, NodeId,
+    AppendEntries, Config, Envelope, Heartbeat, Input, Instant, LogId, LogIndex, MembershipChange, Message, NodeId,
 };
 
-use crate::hand::{Server, ack, append, appends, beat_reply, config, to, vote};
+use crate::hand::{Server, ack, append, appends, beat_reply, config, id, to, vote};
 
 /// A leader of three that has committed forty entries with server 2. Server 3 was sent the first of them, and
 /// acknowledges it only now. Also returns what the leader sends because of that.
@@ -167,10 +167,35 @@ fn an_append_that_is_due_lets_a_write_go_first_and_loses_no_time_by_that() {
     assert_eq!(got(&quick.receive(2, 1, ack(&write))), [3], "with the commit");
 
     let (mut slow, write) = due_with_a_write();
-    assert_eq!(slow.raft.deadline().since(slow.now), Duration::from_millis(2));
-    assert_eq!(got(&slow.pass(2)), [3], "without it");
+    assert_eq!(slow.raft.deadline().since(slow.now), Duration::from_millis(3));
+    assert_eq!(got(&slow.pass(3)), [3], "without it");
     slow.receive(2, 1, ack(&write));
     assert_eq!(slow.raft.deadline(), quick.raft.deadline());
+}
+
+/// Sent when it is due, it might leave just before the next write comes.
+#[test]
+fn among_frequent_writes_an_append_leaves_right_after_a_commit() {
+    let write = |leader: &mut Server| {
+        let (_, sent) = leader.propose(&["y"]);
+        assert_eq!(got(&sent), []);
+        got(&leader.receive(2, 1, ack(&appends(&sent, 2).pop().expect("server 2 gets it at once"))))
+    };
+    // The append is due, and the last commit was so many milliseconds ago.
+    let due_after_a_commit = |millis: u64| {
+        let (mut leader, sent) = with_a_follower_that_lags(60_000);
+        next(&mut leader, &sent);
+        leader.now = Instant(leader.raft.deadline().0 - millis * 1_000_000);
+        assert_eq!(write(&mut leader), []);
+        let sent = leader.pass(millis);
+        (leader, got(&sent))
+    };
+    let (mut leader, sent) = due_after_a_commit(1);
+    assert_eq!((sent, got(&leader.pass(1))), (vec![], vec![]));
+    assert_eq!(write(&mut leader), [3]);
+    let (mut leader, _) = due_after_a_commit(1);
+    assert_eq!((got(&leader.pass(2)), got(&leader.pass(1))), (vec![], vec![3]), "the write does not come");
+    assert_eq!(due_after_a_commit(3).1, [3], "writes are rare");
 }
 
 #[test]
@@ -516,4 +541,14 @@ fn a_throttled_follower_gets_a_quarter_of_the_window() {
     (0..300).for_each(|_| sent.extend(pass(&mut leader, 1, &[2])));
     let bytes: usize = appends(&sent, 3).iter().map(|append| append.entries.byte_len()).sum();
     assert!((1 << 20..(1 << 20) + 40_000).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn a_follower_knows_that_it_lacks_committed_entries() {
+    let mut follower = Server::new(3);
+    let mut receive = |after: u64, commit| {
+        follower.receive(2, 1, append(1, id(after.min(1), after), &[1], commit));
+        follower.raft.is_catching_up()
+    };
+    assert_eq!([receive(0, 0), receive(1, 4), receive(2, 4), receive(3, 4)], [false, true, true, false]);
 }
