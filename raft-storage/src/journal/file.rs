@@ -12,6 +12,8 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
+use std::num::NonZero;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -31,6 +33,9 @@ const SUFFIX: &str = "journal";
 const UNFINISHED: &str = "unfinished.tmp";
 /// Bytes of zeros that are written and synced at a time when a file is filled.
 const FILL: usize = 256 << 10;
+/// Bytes that leave the page cache at a time behind a reader. The kernel drops only whole folios, which have at most
+/// this size on most machines.
+const STRETCH: u64 = 2 << 20;
 
 /// The header of a segment, on its first page.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,8 +211,23 @@ impl SegmentFile {
     /// byte of it has changed: for each small frame a hundred times as much. What is not in the cache enters it in
     /// pieces as large as what is written.
     pub(super) fn leave_cache(&self) {
+        self.forget(0, None);
+    }
+
+    /// Drops from the page cache each [`STRETCH`] that ends in the bytes that were just `read`.
+    ///
+    /// Nothing before that: another reader may be there, and would lose what the kernel has read ahead for it.
+    pub(super) fn leave_cache_behind(&self, read: Range<u64>) {
+        let (start, end) = (read.start / STRETCH * STRETCH, read.end / STRETCH * STRETCH);
+        if let Some(length) = NonZero::new(end.saturating_sub(start)) {
+            self.forget(start, Some(length));
+        }
+    }
+
+    /// Without a `length`: up to the end.
+    fn forget(&self, offset: u64, length: Option<NonZero<u64>>) {
         // This is only advice: the kernel may keep pages even if it succeeds.
-        if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
+        if let Err(error) = rustix::fs::fadvise(&self.file, offset, length, rustix::fs::Advice::DontNeed) {
             tracing::debug!(path = %self.path.display(), %error, "the kernel keeps a segment in memory");
         }
     }

@@ -78,6 +78,12 @@ impl Index {
         self.segments.contains_key(&segment)
     }
 
+    /// Whether what a reader has passed in this segment is unlikely to be read again soon: no other group has entries
+    /// there, and followers that are only a little behind read the newest segment.
+    pub(super) fn is_read_once(&self, segment: u64) -> bool {
+        self.extents.len() == 1 && self.segments.last_key_value().is_some_and(|(newest, _)| segment < *newest)
+    }
+
     /// Index of the last entry.
     pub(super) fn last(&self, group: GroupId) -> LogIndex {
         self.extents.get(&group).map_or(LogIndex::ZERO, |extent| extent.last)

@@ -94,9 +94,21 @@ impl StorageReader for JournalReader {
             // the log has moved, or the entries have: look them up again.
             let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
             if places.iter().all(|(location, _)| index.holds(location.segment)) {
+                let passed = places.iter().take_while(|(location, _)| index.is_read_once(location.segment)).count();
+                drop(index);
+                leave_cache(&places[..passed]);
                 return result.map(|_| found.entries);
             }
         }
+    }
+}
+
+/// Lets the next reads have the same memory. A follower that catches up would otherwise push everything else out of the
+/// page cache.
+fn leave_cache(read: &[Place]) {
+    for places in read.chunk_by(|(a, _), (b, _)| a.segment == b.segment) {
+        let ((first, file), (last, _)) = (&places[0], &places[places.len() - 1]);
+        file.leave_cache_behind(u64::from(first.offset)..u64::from(last.offset + last.length));
     }
 }
 

@@ -3,6 +3,7 @@ use std::{fs, thread};
 use bytes::Bytes;
 use raft_core::{Entries, EntryKind, HardState, Segment, Term, WriteSeq};
 
+use super::cache_probe::{cache_can_be_watched, read_from_disks, uncached};
 use super::waiting::wait_until;
 use super::*;
 use crate::storage::StorageReader;
@@ -89,31 +90,6 @@ fn writes_are_direct_if_that_is_wanted_and_there_is_one_group() {
     assert_eq!(entries.len() as u64, last.0);
 }
 
-/// Bytes that disks have delivered for `work`, if the kernel counts them.
-fn read_from_disks(work: impl FnOnce()) -> Option<u64> {
-    let so_far = || {
-        let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
-        counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
-    };
-    let before = so_far();
-    work();
-    Some(so_far()? - before?)
-}
-
-/// Whether [`read_from_disks`] shows that a temporary file is not in the page cache.
-fn cache_can_be_watched() -> bool {
-    const BYTES: usize = 1 << 20;
-    let probe = tempfile::NamedTempFile::new().unwrap();
-    fs::write(probe.path(), vec![0; BYTES]).unwrap();
-    probe.as_file().sync_all().unwrap();
-    let _ = rustix::fs::fadvise(&probe, 0, None, rustix::fs::Advice::DontNeed);
-    let is_counted = read_from_disks(|| drop(fs::read(probe.path()))) >= Some(BYTES as u64);
-    if !is_counted {
-        eprintln!("skipped: temporary files are on no disk, or reads are not counted");
-    }
-    is_counted
-}
-
 /// An old page in the cache would make acknowledged frames look like an interrupted write.
 #[test]
 fn opening_reads_the_disk_and_not_the_cache() {
@@ -144,11 +120,45 @@ fn zeros_leave_the_cache_while_a_segment_is_being_filled() {
         if fs::metadata(&path).unwrap().len() < WATCHED {
             return Fill::On;
         }
-        read = read_from_disks(|| drop(fs::read(&path).unwrap()));
+        read = Some(uncached(&path));
         Fill::Allocate
     };
     file.extend(2 * WATCHED, rest).unwrap();
     assert!(read >= Some(WATCHED / 2), "{read:?}");
+}
+
+/// A follower that catches up would otherwise fill its leader's cache with gigabytes that are read once.
+#[test]
+fn old_entries_leave_the_cache_behind_their_reader_unless_other_groups_share_the_segments() {
+    const SEGMENT: u64 = 8 << 20;
+    if !cache_can_be_watched() {
+        return;
+    }
+    for is_shared in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut storage = open(dir.path(), &JournalOptions { segment_bytes: SEGMENT, ..JournalOptions::default() });
+        if is_shared {
+            storage.write(&[(GroupId(2), append(LogIndex(1)).1)]).unwrap();
+        }
+        // Until a segment of full size is complete, and the next one nearly.
+        let (mut last, mut files) = (LogIndex::ZERO, Vec::<Arc<SegmentFile>>::new());
+        while files.len() < 2 || storage.active.at < SEGMENT / 8 * 7 {
+            last = last.next();
+            storage.write(&[append_bytes(last, 60_000)]).unwrap();
+            let file = &storage.active.file;
+            if file.capacity == SEGMENT && files.last().is_none_or(|before| before.number < file.number) {
+                files.push(file.clone());
+            }
+        }
+        let read = |index| assert_eq!(storage.reader().entries(GroupId::FIRST, index, last, 1).unwrap().len(), 1);
+        (1..=last.0).map(LogIndex).for_each(read);
+        let have_left: Vec<_> = files.iter().map(|file| uncached(file.path()) > SEGMENT / 2).collect();
+        assert_eq!(have_left, [!is_shared, false], "the newest segment stays");
+        // All is in the cache now. A reader near the end of a segment leaves its beginning to others.
+        let near_end = last.0 - storage.active.frames - 50;
+        (near_end..=last.0).map(LogIndex).for_each(read);
+        assert!(uncached(files[0].path()) <= SEGMENT / 2);
+    }
 }
 
 /// With large frames, the zeros would double what is written to the disk, to save a few syncs a little time.

@@ -1,0 +1,34 @@
+//! Shows tests what is in the kernel's page cache. The tests of `raft-node` use this file, too.
+
+use std::fs;
+use std::path::Path;
+
+/// Bytes that disks have delivered for `work`, if the kernel counts them.
+pub(crate) fn read_from_disks(work: impl FnOnce()) -> Option<u64> {
+    let so_far = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").ok()?;
+        counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse::<u64>().ok())
+    };
+    let before = so_far();
+    work();
+    Some(so_far()? - before?)
+}
+
+/// Bytes of a file that were not in the cache. Now they are.
+pub(crate) fn uncached(path: &Path) -> u64 {
+    read_from_disks(|| drop(fs::read(path).unwrap())).unwrap_or(0)
+}
+
+/// Whether [`read_from_disks`] shows that a temporary file is not in the page cache.
+pub(crate) fn cache_can_be_watched() -> bool {
+    const BYTES: usize = 1 << 20;
+    let probe = tempfile::NamedTempFile::new().unwrap();
+    fs::write(probe.path(), vec![0; BYTES]).unwrap();
+    probe.as_file().sync_all().unwrap();
+    let _ = rustix::fs::fadvise(&probe, 0, None, rustix::fs::Advice::DontNeed);
+    let is_counted = uncached(probe.path()) >= BYTES as u64;
+    if !is_counted {
+        eprintln!("skipped: temporary files are on no disk, or reads are not counted");
+    }
+    is_counted
+}
