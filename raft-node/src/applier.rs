@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
@@ -52,8 +52,24 @@ const WAKE_AFTER_BYTES: usize = 1 << 20;
 /// Work for the state machine.
 pub(crate) type Job = driver::Job<Responder, ReadRequest>;
 
-/// Index up to which the state machine has applied, for the loop to look at.
-pub(crate) type Progress = Arc<AtomicU64>;
+/// What loop and applier tell each other without a message.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    applied: AtomicU64,
+    is_catching_up: AtomicBool,
+}
+
+impl Progress {
+    /// The last index that the state machine has applied.
+    pub(crate) fn applied(&self) -> LogIndex {
+        LogIndex(self.applied.load(Ordering::Acquire))
+    }
+
+    /// For [`StateMachine::set_catching_up`], before the next entries are applied.
+    pub(crate) fn set_catching_up(&self, is_catching_up: bool) {
+        self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
+    }
+}
 
 /// What the loop's thread has spent on a group's queries in one turn, in however many jobs they came.
 #[derive(Default)]
@@ -96,7 +112,7 @@ pub(crate) struct Start<S> {
     pub(crate) shelf: Shelf,
     /// To the threads that write own snapshots to files.
     pub(crate) keeper: Sender<Order>,
-    pub(crate) progress: Progress,
+    pub(crate) progress: Arc<Progress>,
     pub(crate) marker: Marker,
 }
 
@@ -126,7 +142,9 @@ pub(crate) struct Applier<S> {
     has_snapshots: Option<bool>,
     /// A snapshot is wanted, as soon as the machine [can be cut](StateMachine::can_cut).
     cutting: bool,
-    progress: Progress,
+    progress: Arc<Progress>,
+    /// What the machine was told last.
+    is_catching_up: bool,
     marker: Marker,
     replies: Replies,
     flusher: Flusher,
@@ -157,6 +175,7 @@ impl<S: StateMachine> Applier<S> {
             has_snapshots: None,
             cutting: false,
             progress,
+            is_catching_up: false,
             marker,
             replies: Replies::default(),
             flusher: Flusher::default(),
@@ -350,6 +369,10 @@ impl<S: StateMachine> Applier<S> {
 
     fn apply(&mut self, entries: &Entries, waiting: VecDeque<Waiting<Responder>>) -> Result<(), S::Error> {
         let (Some(last), Some(term)) = (entries.last_index(), entries.last_term()) else { return Ok(()) };
+        let is_catching_up = self.progress.is_catching_up.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.is_catching_up, is_catching_up) != is_catching_up {
+            self.machine.set_catching_up(is_catching_up);
+        }
         self.replies.reset(!waiting.is_empty());
         self.machine.apply(entries, &mut self.replies)?;
         if let Some((timings, mark)) = &self.marker {
@@ -362,7 +385,7 @@ impl<S: StateMachine> Applier<S> {
             self.membership =
                 Membership::decode(change.payload).unwrap_or_else(|_| std::mem::take(&mut self.membership));
         }
-        self.progress.store(last.0, Ordering::Release);
+        self.progress.applied.store(last.0, Ordering::Release);
         self.quiet_bytes += entries.byte_len();
         if self.quiet_bytes >= self.wake_after_bytes {
             self.quiet_bytes = 0;
@@ -433,11 +456,6 @@ pub(crate) fn is_small(job: &Job, entries_at_most: usize, bytes_at_most: usize) 
     }
 }
 
-/// The last index that the applier has applied.
-pub(crate) fn reached(progress: &Progress) -> LogIndex {
-    LogIndex(progress.load(Ordering::Acquire))
-}
-
 #[cfg(test)]
 impl<S> Start<S> {
     /// For a machine that has applied nothing, and without a snapshot directory.
@@ -456,7 +474,7 @@ impl<S> Start<S> {
                 presence: crate::farewell::Presence::default(),
             },
             keeper: std::sync::mpsc::channel().0,
-            progress: Progress::default(),
+            progress: Arc::default(),
             marker: None,
         }
     }

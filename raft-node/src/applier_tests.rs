@@ -163,7 +163,7 @@ fn the_core_hears_of_progress_before_it_hands_out_nothing_more_however_little_th
             driver.propose(now, vec![0; 20].into(), Responder::ignore());
         }
         until_nothing_comes(&mut driver, &mut ports, &mut news, now);
-        let reached = reached(&progress);
+        let reached = progress.applied();
         assert_eq!(reached, LogIndex(COMMANDS), "of {COMMANDS} commands, with a limit of {max_unapplied_bytes}");
     }
 }

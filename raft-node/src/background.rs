@@ -1,6 +1,8 @@
 //! Background work, such as snapshots: its priority and its throttle, which keep it from delaying writes.
 
+use std::fs::File;
 use std::io::{self, Write};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -30,6 +32,21 @@ pub(crate) fn yield_to_others() {
 /// the kernel's next tick, some milliseconds.
 pub(crate) fn offer() {
     std::thread::yield_now();
+}
+
+/// Drops `bytes` of a file from the kernel's page cache, as far as they are on the disk. Only on Linux.
+///
+/// For gigabytes that pass once. Called often, it lets them use the same memory again and again. Otherwise they push
+/// everything else out of the cache; and a virtual machine that gives memory back to its host stands still whenever the
+/// cache is trimmed.
+pub(crate) fn leave_cache(file: &File, bytes: Range<u64>) {
+    #[cfg(target_os = "linux")]
+    if let Some(length) = std::num::NonZero::new(bytes.end.saturating_sub(bytes.start)) {
+        // It is only advice.
+        let _ = rustix::fs::fadvise(file, bytes.start, Some(length), rustix::fs::Advice::DontNeed);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (file, bytes);
 }
 
 /// Bytes of background work between two calls of [`offer`].

@@ -11,7 +11,7 @@ use raft_net::Transport;
 use tokio::sync::watch;
 
 use crate::alarms::Alarm;
-use crate::applier::{self, Progress};
+use crate::applier::Progress;
 use crate::commits::Commits;
 use crate::farewell::Farewell;
 use crate::handle::{Consistency, Raft, ReadRequest, Request, Stopped};
@@ -35,7 +35,7 @@ pub(crate) struct Group {
     pub(crate) own: GroupState,
     /// Leadership transfers that somebody waits for.
     pub(crate) handover: Handover,
-    pub(crate) progress: Progress,
+    pub(crate) progress: Arc<Progress>,
     /// The applied index that the core was last told.
     pub(crate) seen: LogIndex,
     /// Up to where the state machine's own state is known to be durable.
@@ -285,6 +285,7 @@ impl Group {
     /// Carries out the outputs of the core, and measures how far writes have come.
     fn carry_out<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
         self.probe.look(self.driver.core(), false);
+        self.progress.set_catching_up(self.driver.core().is_catching_up());
         // Some outputs make room for others: entries read back, for the next to be read.
         while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
         let core = self.driver.core();
@@ -351,7 +352,7 @@ impl Group {
         if self.seen >= self.driver.dispatched() {
             return;
         }
-        let applied = applier::reached(&self.progress);
+        let applied = self.progress.applied();
         if applied > self.seen {
             self.seen = applied;
             self.driver.step(now, Input::Applied(applied));

@@ -227,7 +227,7 @@ pub(crate) fn open<M: StateMachine>(
     let metrics = Metrics { snapshots: Arc::default(), ..tools.metrics.clone() };
     let (inbox, stager) = (tools.inbox.of(life), machine.stager());
     let shelf = Shelf { directory, inbox, metrics: metrics.snapshots.clone(), stager, presence: Presence::default() };
-    let progress = Progress::default();
+    let progress = Arc::new(Progress::default());
     let marker = metrics.timings.clone().map(|timings| (timings, Arc::default()));
     let start = applier::Start {
         machine,

@@ -76,6 +76,15 @@ pub trait StateMachine: Send + 'static {
         Ok(is_prompt)
     }
 
+    /// Says that the node [lacks committed entries](raft_core::Raft::is_catching_up), or that it no longer does. Called
+    /// before [`apply`](Self::apply) when that has changed; at first it lacks none.
+    ///
+    /// A hint, on which neither the state nor a reply may depend. A machine need not keep caches warm with what it
+    /// applies meanwhile. Under load the hint may change with each batch.
+    fn set_catching_up(&mut self, is_catching_up: bool) {
+        let _ = is_catching_up;
+    }
+
     /// Index of the last entry whose effects survive a crash of the computer. `None`, the default, if the machine keeps
     /// nothing on a disk itself.
     fn durable(&mut self) -> Option<LogIndex> {

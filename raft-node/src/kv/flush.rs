@@ -10,8 +10,9 @@ use raft_core::{GroupId, LogId};
 use rocksdb::{DB, WriteBatch};
 
 use super::buffer::Buffer;
+use super::eviction::Eviction;
 use super::layout::{applied_entry, data_key, session_key, write_options};
-use super::open::KvError;
+use super::open::{KvError, LARGE_VALUE_BYTES};
 use super::spread::{Spread, Urgency};
 use crate::background::{self, BIT};
 
@@ -20,6 +21,8 @@ pub(super) struct Full {
     pub(super) space: GroupId,
     pub(super) buffer: Arc<Buffer>,
     pub(super) applied: LogId,
+    /// Its large values are not to stay in the page cache.
+    pub(super) is_cold: bool,
 }
 
 /// How long a batch waits for the flush that is under way.
@@ -156,13 +159,14 @@ impl Drop for Flusher {
 /// then flushes, which makes them durable.
 fn write(db: &DB, full: &Full, urgency: &Arc<Urgency>) -> Result<(), rocksdb::Error> {
     let mut batch = WriteBatch::with_capacity_bytes(full.buffer.bytes());
-    let (mut key, mut offered) = (Vec::new(), 0);
+    let (mut key, mut offered, mut has_large_values) = (Vec::new(), 0, false);
     for (name, change) in full.buffer.in_order() {
         if batch.size_in_bytes() - offered >= BIT {
             offered = batch.size_in_bytes();
             background::offer();
         }
         data_key(full.space, name, &mut key);
+        has_large_values |= change.is_some_and(|stored| stored.len() >= LARGE_VALUE_BYTES);
         match change {
             Some(stored) => batch.put(&key, stored),
             None => batch.delete(&key),
@@ -177,7 +181,8 @@ fn write(db: &DB, full: &Full, urgency: &Arc<Urgency>) -> Result<(), rocksdb::Er
     }
     let (key, value) = applied_entry(full.space, full.applied);
     batch.put(key, value);
-    let _spread = Spread::begin(urgency, batch.len(), batch.size_in_bytes());
+    let eviction = (full.is_cold && has_large_values).then(|| Eviction::begin(db.path()));
+    let _spread = Spread::begin(urgency, batch.len(), batch.size_in_bytes(), eviction);
     db.write_opt(batch, &write_options())?;
     db.flush()
 }
@@ -223,7 +228,7 @@ mod tests {
         let options = super::super::open::database_options(&super::super::KvOptions::default());
         let (db, mut buffer) = (DB::open(&options, dir.path()).unwrap(), Buffer::default());
         (0..100u8).for_each(|key| buffer.put(&[key], 1, &[key; 5000]));
-        let full = Full { space: GroupId::FIRST, buffer: Arc::new(buffer), applied: LogId::ZERO };
+        let full = Full { space: GroupId::FIRST, buffer: Arc::new(buffer), applied: LogId::ZERO, is_cold: false };
         write(&db, &full, &Arc::default()).unwrap();
         let ended = super::super::spread::ENDED.take();
         assert!(matches!(ended[..], [(101, 101..)]), "the keys and the applied index: {ended:?}");

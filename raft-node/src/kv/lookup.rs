@@ -45,6 +45,7 @@ impl KvStore {
         if let Some(known) = self.recent.get(key) {
             return Ok(Some(found(known.value())));
         }
+        self.is_cold = false;
         data_key(self.space, key, &mut self.key);
         let stored = match reach {
             Reach::Disk => self.db.get_pinned(&self.key),

@@ -19,6 +19,7 @@
 mod buffer;
 mod collector;
 mod command;
+mod eviction;
 mod flush;
 #[cfg(test)]
 mod golden;

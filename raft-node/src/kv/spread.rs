@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use rocksdb::{Options, SliceTransform};
 
+use super::eviction::Eviction;
 use crate::background::PIECE;
 
 /// Rate of a flush that nothing waits for, in bytes of the buffer a second.
@@ -69,6 +70,9 @@ impl Urgency {
     }
 }
 
+/// Has a lock of its own: its system calls must not hold up the flushes of other stores.
+type SharedEviction = Arc<Mutex<Eviction>>;
+
 /// The progress of one flush. Only keys can be counted, so all are taken to have values of the same size.
 #[derive(Debug)]
 struct Flush {
@@ -79,6 +83,8 @@ struct Flush {
     time_per_piece: Duration,
     /// When the present piece was begun.
     piece_began: Instant,
+    bytes_per_piece: usize,
+    eviction: Option<SharedEviction>,
 }
 
 impl Flush {
@@ -86,8 +92,10 @@ impl Flush {
         let bytes_per_key = (bytes / keys.max(1)).max(1);
         let keys_per_piece = PIECE.div_ceil(bytes_per_key);
         let rate = BYTES_PER_SECOND.max(bytes as f64 / LONGEST.as_secs_f64());
-        let time_per_piece = Duration::from_secs_f64((keys_per_piece * bytes_per_key) as f64 / rate);
-        Flush { urgency, keys, written: 0, keys_per_piece, time_per_piece, piece_began: now }
+        let bytes_per_piece = keys_per_piece * bytes_per_key;
+        let time_per_piece = Duration::from_secs_f64(bytes_per_piece as f64 / rate);
+        let (written, piece_began, eviction) = (0, now, None);
+        Flush { urgency, keys, written, keys_per_piece, time_per_piece, piece_began, bytes_per_piece, eviction }
     }
 
     /// What is left of the rest after a piece. Time that a piece took too long is not made up for.
@@ -108,6 +116,12 @@ impl Flushes {
         matches!(&self.0[..], [flush] if flush.written.is_multiple_of(flush.keys_per_piece))
     }
 
+    /// The eviction of the only flush, and the bytes of its pieces.
+    fn eviction(&self) -> Option<(SharedEviction, usize)> {
+        let [flush] = &self.0[..] else { return None };
+        Some((flush.eviction.clone()?, flush.bytes_per_piece))
+    }
+
     /// After a piece: how long to sleep before asking again. `None`: the next piece begins.
     fn nap(&mut self, now: Instant) -> Option<Duration> {
         let [flush] = &mut self.0[..] else { return None };
@@ -120,32 +134,42 @@ impl Flushes {
     }
 }
 
-fn flushes() -> MutexGuard<'static, Flushes> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Nothing panics half-way through a change.
-    FLUSHES.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn flushes() -> MutexGuard<'static, Flushes> {
+    lock(&FLUSHES)
 }
 
 /// A flush is spread as long as this lives.
-pub(super) struct Spread(Arc<Urgency>);
+pub(super) struct Spread {
+    urgency: Arc<Urgency>,
+    /// So that it is dropped after [`FLUSHES`] is unlocked.
+    _eviction: Option<SharedEviction>,
+}
 
 impl Spread {
-    /// For a flush of so many `keys`, which have so many `bytes` with their values.
-    pub(super) fn begin(urgency: &Arc<Urgency>, keys: usize, bytes: usize) -> Self {
-        flushes().0.push(Flush::new(urgency.clone(), keys, bytes, Instant::now()));
-        Spread(urgency.clone())
+    /// For a flush of so many `keys`, which have so many `bytes` with their values. The `eviction` follows it piece by piece.
+    pub(super) fn begin(urgency: &Arc<Urgency>, keys: usize, bytes: usize, eviction: Option<Eviction>) -> Self {
+        let eviction = eviction.map(|eviction| Arc::new(Mutex::new(eviction)));
+        let flush = Flush::new(urgency.clone(), keys, bytes, Instant::now());
+        flushes().0.push(Flush { eviction: eviction.clone(), ..flush });
+        Spread { urgency: urgency.clone(), _eviction: eviction }
     }
 
     /// For flushes that the caller waits for. They do not rest, nor does that of another store, which may be in their
     /// way.
     pub(super) fn none() -> Self {
-        Spread::begin(&Arc::default(), 0, 0)
+        Spread::begin(&Arc::default(), 0, 0, None)
     }
 }
 
 impl Drop for Spread {
     fn drop(&mut self) {
         let mut flushes = flushes();
-        let is_ours = |flush: &Flush| Arc::ptr_eq(&flush.urgency, &self.0);
+        let is_ours = |flush: &Flush| Arc::ptr_eq(&flush.urgency, &self.urgency);
         #[cfg(test)]
         ENDED.with_borrow_mut(|all| {
             all.extend(flushes.0.iter().filter(|it| is_ours(it)).map(|it| (it.keys, it.written)));
@@ -160,13 +184,32 @@ pub(super) fn enable(options: &mut Options) {
 }
 
 fn has_prefix(_key: &[u8]) -> bool {
-    if IS_FLUSHING.with(|is| *is) && flushes().count() {
-        let next_nap = || flushes().nap(Instant::now());
-        while let Some(nap) = next_nap() {
-            std::thread::sleep(nap);
-        }
+    if IS_FLUSHING.with(|is| *is) {
+        after_key(&FLUSHES);
     }
     false
+}
+
+fn after_key(flushes: &Mutex<Flushes>) {
+    if !lock(flushes).count() {
+        return;
+    }
+    let eviction = lock(flushes).eviction();
+    if let Some((eviction, bytes)) = eviction {
+        lock(&eviction).follow(bytes);
+    }
+    let next_nap = || lock(flushes).nap(Instant::now());
+    while let Some(nap) = next_nap() {
+        std::thread::sleep(nap);
+    }
+}
+
+/// A flush that knows of no others, and never rests. Each call is for a key with so many `bytes`.
+#[cfg(all(test, target_os = "linux"))]
+pub(super) fn flush_alone(bytes: usize, eviction: Eviction) -> impl FnMut() {
+    let eviction = Some(Arc::new(Mutex::new(eviction)));
+    let flushes = Mutex::new(Flushes(vec![Flush { eviction, ..Flush::new(Arc::default(), 1, bytes, Instant::now()) }]));
+    move || after_key(&flushes)
 }
 
 #[cfg(test)]
@@ -227,7 +270,7 @@ mod tests {
     #[test]
     fn a_flush_that_has_ended_is_forgotten() {
         let urgency = Arc::default();
-        drop(Spread::begin(&urgency, 0, 0));
+        drop(Spread::begin(&urgency, 0, 0, None));
         assert_eq!(Arc::strong_count(&urgency), 1);
     }
 }

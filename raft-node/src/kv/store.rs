@@ -53,6 +53,9 @@ pub struct KvStore {
     pub(super) recent: Recent,
     /// A snapshot is to be cut as soon as no buffer is being written: see `can_cut`.
     cut_is_wanted: bool,
+    is_catching_up: bool,
+    /// Ever since `active` began, the node has been catching up, and nothing was looked for in the database.
+    pub(super) is_cold: bool,
     sessions: Sessions<Reply>,
     /// Bytes of log entries that a crash would have to replay, `flushing` not counted.
     replay_bytes: usize,
@@ -97,6 +100,8 @@ impl KvStore {
             collector,
             recent: Recent::new(options.value_cache_bytes),
             cut_is_wanted: false,
+            is_catching_up: false,
+            is_cold: false,
             sessions: Sessions::new(SessionLimits {
                 sessions: MAX_SESSIONS,
                 replies: MAX_SESSION_REPLIES,
@@ -153,7 +158,8 @@ impl KvStore {
         let buffer = Arc::new(std::mem::replace(&mut self.active, next));
         self.replay_bytes = 0;
         self.flushing_to = self.applied.index;
-        self.flusher.begin(Full { space: self.space, buffer: buffer.clone(), applied: self.applied });
+        let is_cold = std::mem::replace(&mut self.is_cold, self.is_catching_up);
+        self.flusher.begin(Full { space: self.space, buffer: buffer.clone(), applied: self.applied, is_cold });
         self.flushing = Some(buffer);
     }
 
@@ -423,6 +429,11 @@ impl StateMachine for KvStore {
         }
     }
 
+    fn set_catching_up(&mut self, is_catching_up: bool) {
+        self.is_catching_up = is_catching_up;
+        self.is_cold &= is_catching_up;
+    }
+
     fn durable(&mut self) -> Option<LogIndex> {
         if let Err(error) = self.poll_flush() {
             // The flusher's thread has ended, so the next `apply` fails as well.
@@ -491,7 +502,10 @@ impl StateMachine for KvStore {
                 Ok(()) => drop(self.get(key, Reach::Disk, answer)?),
                 Err(refusal) => Answer::Refused(refusal).encode_to(answer),
             },
-            Ok(Query::Scan { start, end, limit }) => self.scan(start, end.map(|end| &**end), limit, answer)?,
+            Ok(Query::Scan { start, end, limit }) => {
+                self.is_cold = false;
+                self.scan(start, end.map(|end| &**end), limit, answer)?;
+            }
             Err(_) => Answer::Refused(Refusal::Malformed).encode_to(answer),
         }
         Ok(())

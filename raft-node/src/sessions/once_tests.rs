@@ -13,6 +13,7 @@ struct List {
     applied: LogIndex,
     commands: Vec<Vec<u8>>,
     durable: Option<LogIndex>,
+    is_catching_up: bool,
 }
 
 impl StateMachine for List {
@@ -36,6 +37,10 @@ impl StateMachine for List {
 
     fn is_prompt(&self, work: Work<'_>) -> bool {
         matches!(work, Work::Apply(entries) if entries.iter().all(|entry| entry.payload == b"quick"))
+    }
+
+    fn set_catching_up(&mut self, is_catching_up: bool) {
+        self.is_catching_up = is_catching_up;
     }
 
     fn durable(&mut self) -> Option<LogIndex> {
@@ -233,4 +238,11 @@ fn commands_are_as_prompt_with_a_session_as_without() {
 #[should_panic(expected = "durable state")]
 fn a_machine_that_a_restart_would_leave_without_its_sessions_is_not_wrapped() {
     Once::new(List { durable: Some(LogIndex::ZERO), ..List::default() });
+}
+
+#[test]
+fn the_machine_hears_that_its_node_catches_up() {
+    let mut once = Once::new(List::default());
+    once.set_catching_up(true);
+    assert!(once.machine.is_catching_up);
 }

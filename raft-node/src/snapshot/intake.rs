@@ -127,7 +127,8 @@ impl Drop for Intake {
 
 fn take_in(growth: &Arc<Growth>, stager: Option<&dyn Stager>, breather: Breather, counter: &AtomicU64) -> Checked {
     let path = &growth.path;
-    let mut file = FileReader::read(Reading::new(growth.clone()), path)?.in_background(breather);
+    // Without a stager, the state machine will be restored from the file.
+    let mut file = FileReader::read(Reading::new(growth.clone(), stager.is_some()), path)?.in_background(breather);
     if file.header != growth.header {
         return Err(SnapshotFileError::Damaged { path: path.clone(), what: "it is not what was announced".into() });
     }

@@ -16,6 +16,7 @@ use raft_net::snapshot::SnapshotSource;
 use super::directory::Stored;
 use super::file::{FileHeader, Origin};
 use super::lock;
+use crate::background::leave_cache;
 use crate::pace::{Lane, Pace};
 
 /// Why a snapshot was given up: the state machine panicked.
@@ -25,6 +26,9 @@ pub(super) const PANICKED: &str = "the state machine panicked while its state wa
 ///
 /// Each read wakes a thread and then the node's loop. But what has been read is sent, even if the pace gives way meanwhile.
 const AHEAD: Duration = Duration::from_millis(5);
+
+/// Bytes that leave the page cache at a time. As many stay behind a reader: the writer may not have synced them yet.
+const STRETCH: u64 = 2 << 20;
 
 /// A snapshot file, and how many of its bytes can be read. Shared by the thread that makes or receives the file and by
 /// all its readers.
@@ -158,8 +162,19 @@ impl Growth {
     }
 }
 
+/// Drops each [`STRETCH`] from the page cache once, when a reader has passed the one after it. Nothing before that:
+/// another reader may be there.
+fn leave_cache_behind(file: Option<&File>, offset: u64, read: usize) {
+    let behind = |offset: u64| (offset / STRETCH).saturating_sub(1) * STRETCH;
+    if let Some(file) = file {
+        leave_cache(file, behind(offset)..behind(offset + read as u64));
+    }
+}
+
 /// Reads a growing file from its beginning to its end.
 pub(super) struct Reading {
+    /// Nobody will read the file again soon, so it leaves the page cache.
+    is_last: bool,
     growth: Arc<Growth>,
     file: Option<File>,
     offset: u64,
@@ -168,8 +183,8 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    pub(super) fn new(growth: Arc<Growth>) -> Self {
-        Reading { growth, file: None, offset: 0, waited: Duration::ZERO }
+    pub(super) fn new(growth: Arc<Growth>, is_last: bool) -> Self {
+        Reading { is_last, growth, file: None, offset: 0, waited: Duration::ZERO }
     }
 }
 
@@ -179,6 +194,7 @@ impl Read for Reading {
         self.growth.wait(self.offset, &mut self.file)?;
         self.waited += begin.elapsed();
         let read = self.growth.read_at(self.offset, buf, &mut self.file)?;
+        leave_cache_behind(self.file.as_ref().filter(|_| self.is_last), self.offset, read);
         self.offset += read as u64;
         Ok(read)
     }
@@ -244,6 +260,7 @@ impl SnapshotSource for Source {
         let rate = self.pace.rate() as f64;
         let most = ((rate * AHEAD.as_secs_f64()) as usize).min(buf.len());
         let read = self.growth.read_at(offset, &mut buf[..most], &mut self.file)?;
+        leave_cache_behind(self.file.as_ref(), offset, read);
         self.outset.0.get_or_init(|| (Instant::now(), offset));
         let rest = self.pace.rest(Lane::Link, read as u64);
         self.due = Instant::now() + rest;
@@ -288,6 +305,23 @@ mod tests {
                 0 => return Ok(all),
                 n => all.extend_from_slice(&buf[..n]),
             }
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn what_has_been_sent_or_read_for_the_last_time_leaves_the_page_cache() {
+        use crate::cache_probe::{cache_can_be_watched, uncached};
+        if !cache_can_be_watched() {
+            return;
+        }
+        let (_dir, directory, meta) = directory();
+        let stored = directory.make(meta, |file| file.write_all(&vec![7; 5 * STRETCH as usize])).unwrap();
+        assert_eq!(read_all(Source::new(Growth::of(stored.clone()), Pace::new())).unwrap().len() as u64, stored.size);
+        assert!(uncached(&stored.path) > stored.size / 2);
+        for is_last in [false, true] {
+            io::copy(&mut Reading::new(Growth::of(stored.clone()), is_last), &mut io::sink()).unwrap();
+            assert_eq!(uncached(&stored.path) > stored.size / 2, is_last);
         }
     }
 

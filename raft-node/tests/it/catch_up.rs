@@ -67,9 +67,19 @@ async fn start(id: NodeId, dir: &Path, network: &MemoryNetwork, appends: Appends
     builder.start_here(MemoryStorage::new(), network.endpoint(id, tapped), inbox).await.expect("it starts")
 }
 
-/// Cuts a follower off while entries are written, and lets it come back after a rest. Returns whether the follower got
-/// most of the entries in small appends.
+struct CaughtUp {
+    /// Whether the follower got most of the entries in small appends.
+    was_throttled: bool,
+    /// What its state machine was told about catching up: 1 for yes.
+    hints: Vec<u8>,
+}
+
 async fn is_throttled(client: Client, lack: Lack, tune: fn(&mut Config)) -> bool {
+    catch_up(client, lack, tune).await.was_throttled
+}
+
+/// Cuts a follower off while entries are written, and lets it come back after a rest.
+async fn catch_up(client: Client, lack: Lack, tune: fn(&mut Config)) -> CaughtUp {
     let dir = tempfile::tempdir().expect("there is room");
     let (network, appends, mut rafts) = (MemoryNetwork::new(), Appends::default(), Vec::new());
     for id in NODES {
@@ -107,13 +117,21 @@ async fn is_throttled(client: Client, lack: Lack, tune: fn(&mut Config)) -> bool
         caught_up = timeout(PATIENCE, comes_back) => caught_up.expect("it catches up"),
         () = asks => {}
     }
+    let hints = away.read("hints", Consistency::Stale).await.expect("it runs").to_vec();
     for raft in &rafts {
         raft.shutdown();
         raft.stopped().await.expect("nothing has failed");
     }
     let appends = appends.lock().expect("nobody panics");
     let sizes = appends.iter().filter(|(to, _)| *to == away.id()).map(|(_, bytes)| *bytes);
-    sizes.clone().filter(|bytes| *bytes <= THROTTLED).sum::<usize>() > sizes.sum::<usize>() / 2
+    let small: usize = sizes.clone().filter(|bytes| *bytes <= THROTTLED).sum();
+    CaughtUp { was_throttled: small > sizes.sum::<usize>() / 2, hints }
+}
+
+#[tokio::test]
+async fn the_state_machine_is_told_when_its_node_begins_to_catch_up_and_when_that_ends() {
+    let hints = catch_up(Client::Reads, Lack::Much, |_| {}).await.hints;
+    assert!(hints.ends_with(&[1, 0]), "{hints:?}");
 }
 
 #[tokio::test]

@@ -33,6 +33,8 @@ fn note(threads: &Mutex<Vec<ThreadId>>) {
 pub(crate) struct Counter {
     applied: LogIndex,
     count: u8,
+    /// What `set_catching_up` was told. The query `hints` returns it.
+    hints: Vec<u8>,
     seen: Seen,
 }
 
@@ -59,9 +61,13 @@ impl StateMachine for Counter {
         true
     }
 
-    fn query(&mut self, _: &[u8], answer: &mut BytesMut) -> Result<(), Infallible> {
+    fn set_catching_up(&mut self, is_catching_up: bool) {
+        self.hints.push(is_catching_up.into());
+    }
+
+    fn query(&mut self, query: &[u8], answer: &mut BytesMut) -> Result<(), Infallible> {
         note(&self.seen.answering);
-        answer.extend_from_slice(&[self.count]);
+        answer.extend_from_slice(if query == b"hints" { &self.hints } else { std::slice::from_ref(&self.count) });
         Ok(())
     }
 
