@@ -28,15 +28,17 @@ const RESTS: u32 = 4;
 /// Longest such pause: after the disk has stalled, filling should go on.
 const LONGEST_REST: Duration = Duration::from_millis(100);
 
-/// Bytes of a removed file that are freed at a time, unless much is waiting. A [`PAUSE`] follows each piece.
+/// Bytes of a removed file that are freed at a time, unless much is waiting. At least a [`PAUSE`] follows each.
 ///
 /// With the mount option `discard`, the disk is told at once to discard what is freed, and lets all syncs wait
 /// meanwhile. (Measured: 0.3 ms for such a piece, about as long as a sync takes; 1.5 ms for 4 MiB, 50 ms for 64 MiB.)
 const PIECE: u64 = 512 << 10;
 const PAUSE: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// Bytes that are freed at a time instead, while more than [`MUCH`] is waiting, or a sixteenth of the free space.
 const LARGE_PIECE: u64 = 4 << 20;
-const MUCH: u64 = 512 << 20;
+/// The log that was kept for a follower goes all at once, while that still catches up. It should not count as much.
+const MUCH: u64 = 2 << 30;
 
 /// Whether a file is filled further, as the writer's thread sets it.
 #[derive(Debug, Default)]
@@ -162,14 +164,16 @@ impl Leaving {
     /// Frees one piece after the other until the next order arrives. `None` when the storage is being closed: then the
     /// files are dropped, which frees the rest at once.
     fn until_next(&mut self, queue: &Receiver<Order>, room: impl Fn() -> u64) -> Option<Order> {
+        let mut pause = PAUSE;
         while !self.0.is_empty() {
-            match queue.recv_timeout(PAUSE) {
+            match queue.recv_timeout(pause) {
                 Ok(order) => return Some(order),
                 Err(RecvTimeoutError::Disconnected) => return None,
                 Err(RecvTimeoutError::Timeout) => {
                     let room = room();
                     self.make_room(room);
                     self.give_back(self.piece(room));
+                    pause = self.pause(room);
                 }
             }
         }
@@ -187,10 +191,20 @@ impl Leaving {
         }
     }
 
-    /// Bytes to free next, when `room` bytes are free. Others may be refused for lack of what is only waiting here.
-    fn piece(&self, room: u64) -> u64 {
+    /// What is waiting, as a multiple of what is much when `room` bytes are free. Others may be refused for lack of it.
+    fn urgency(&self, room: u64) -> f64 {
         let waiting: u64 = self.0.iter().map(|(_, size)| size).sum();
-        if waiting > MUCH.min(room / 16) { LARGE_PIECE } else { PIECE }
+        waiting as f64 / (room / 16).clamp(1, MUCH) as f64
+    }
+
+    /// Bytes to free next.
+    fn piece(&self, room: u64) -> u64 {
+        if self.urgency(room) > 1.0 { LARGE_PIECE } else { PIECE }
+    }
+
+    /// The less is waiting, the fewer syncs have to meet a piece in a second.
+    fn pause(&self, room: u64) -> Duration {
+        PAUSE.div_f64(self.urgency(room).clamp(PAUSE.div_duration_f64(LONGEST_PAUSE), 1.0))
     }
 
     /// Frees `piece` bytes of a file.
@@ -337,6 +351,15 @@ mod tests {
         assert_eq!([16 * MUCH, 15 * MUCH].map(|room| leaving.piece(room)), [PIECE, LARGE_PIECE]);
         leaving.add(file);
         assert_eq!(leaving.piece(u64::MAX), LARGE_PIECE);
+    }
+
+    #[test]
+    fn the_less_is_waiting_and_the_more_room_there_is_the_longer_are_the_pauses() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = Arc::new(SegmentFile::create(dir.path(), 1, 4096, |_| Fill::Allocate).unwrap());
+        let millis = |(waiting, room)| (Leaving(vec![(file.clone(), waiting)]).pause(room).as_secs_f64() * 1e3).round();
+        let cases = [(0, u64::MAX), (MUCH / 4, u64::MAX), (MUCH / 4, 8 * MUCH), (2 * MUCH, u64::MAX), (1, 0)];
+        assert_eq!(cases.map(millis), [100.0, 40.0, 20.0, 10.0, 10.0]);
     }
 
     #[test]
