@@ -357,9 +357,9 @@ mod tests {
     fn the_less_is_waiting_and_the_more_room_there_is_the_longer_are_the_pauses() {
         let dir = tempfile::tempdir().unwrap();
         let file = Arc::new(SegmentFile::create(dir.path(), 1, 4096, |_| Fill::Allocate).unwrap());
-        let millis = |(waiting, room)| (Leaving(vec![(file.clone(), waiting)]).pause(room).as_secs_f64() * 1e3).round();
+        let millis = |(waiting, room)| (Leaving(vec![(file.clone(), waiting)]).pause(room).as_micros() + 500) / 1000;
         let cases = [(0, u64::MAX), (MUCH / 4, u64::MAX), (MUCH / 4, 8 * MUCH), (2 * MUCH, u64::MAX), (1, 0)];
-        assert_eq!(cases.map(millis), [100.0, 40.0, 20.0, 10.0, 10.0]);
+        assert_eq!(cases.map(millis), [100, 40, 20, 10, 10]);
     }
 
     #[test]
