@@ -37,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// Bytes that are freed at a time instead, while more than [`MUCH`] is waiting, or a sixteenth of the free space.
 const LARGE_PIECE: u64 = 4 << 20;
-/// The log that was kept for a follower goes all at once, while that still catches up. It should not count as much.
+/// A log that was kept for a follower becomes obsolete all at once, before that has caught up. It is to be freed slowly.
 const MUCH: u64 = 2 << 30;
 
 /// Whether a file is filled further, as the writer's thread sets it.
