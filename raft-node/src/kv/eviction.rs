@@ -3,8 +3,8 @@
 //! This is for a node that catches up. It writes gigabytes that nobody reads soon, and that would push everything else
 //! out of the cache; see [`leave_cache`]. The files of keys and small values stay: a compaction will read them.
 //!
-//! RocksDB says neither which files it writes, nor has it an option for this but direct I/O, with which the syncs of a
-//! log on the same disk took three times as long (p90). So the files are found by their numbers, which only grow.
+//! RocksDB says neither which files it writes, nor has it an option for this but direct I/O, with which writes to a
+//! cluster on the same disk took twice as long (p90). So the files are found by their numbers, which only grow.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -107,7 +107,7 @@ impl Trickle {
 mod kernel {
     use std::os::fd::AsRawFd as _;
 
-    use rustix::fs::{Advice, FallocateFlags, MemfdFlags, fadvise, fallocate, memfd_create};
+    use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, memfd_create};
 
     use super::{File, PathBuf, io};
 
@@ -123,7 +123,7 @@ mod kernel {
     pub(super) fn let_go(memory: &File, disk: &File, copied: u64) {
         // If these fail, the same happens later, in one go.
         let _ = fallocate(memory, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, copied);
-        let _ = fadvise(disk, 0, None, Advice::DontNeed);
+        crate::background::leave_cache(disk, 0..copied);
     }
 }
 
