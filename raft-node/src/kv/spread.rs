@@ -270,7 +270,10 @@ mod tests {
     #[test]
     fn a_flush_that_has_ended_is_forgotten() {
         let urgency = Arc::default();
-        drop(Spread::begin(&urgency, 0, 0, None));
+        let dir = tempfile::tempdir().unwrap();
+        let spread = Spread::begin(&urgency, 0, 0, Some(Eviction::begin(dir.path())));
+        assert!(flushes().0.iter().any(|flush| Arc::ptr_eq(&flush.urgency, &urgency) && flush.eviction.is_some()));
+        drop(spread);
         assert_eq!(Arc::strong_count(&urgency), 1);
     }
 }

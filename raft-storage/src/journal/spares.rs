@@ -362,6 +362,25 @@ mod tests {
         assert_eq!(cases.map(millis), [100, 40, 20, 10, 10]);
     }
 
+    /// A slow machine only makes the pause longer.
+    #[test]
+    fn a_small_file_is_freed_with_the_longest_pauses() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = Arc::new(SegmentFile::create(dir.path(), 1, 2 * PIECE, |_| Fill::Allocate).unwrap());
+        let (mut leaving, (orders, queue)) = (Leaving::default(), channel());
+        leaving.add(file.clone());
+        let begin = std::time::Instant::now();
+        // An order ends the call after the second piece.
+        let room = || {
+            if file.size() == PIECE {
+                orders.send(Order::Retired(file.clone())).unwrap();
+            }
+            u64::MAX
+        };
+        leaving.until_next(&queue, room);
+        assert!(file.size() == 0 && begin.elapsed() >= LONGEST_PAUSE);
+    }
+
     #[test]
     fn the_room_decides_how_much_is_freed_between_two_pauses() {
         const SIZE: u64 = 2 * LARGE_PIECE;
