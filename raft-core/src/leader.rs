@@ -213,7 +213,8 @@ impl Raft {
             return self.offer_snapshot(peer, progress);
         };
         let last = entries.last_index().unwrap_or(prev);
-        let seq = progress.sent(last, entries.byte_len(), self.now);
+        let round = if let RoleState::Leader(leader) = &self.role { leader.reads.round } else { 0 };
+        let seq = progress.sent(last, entries.byte_len(), round, self.now);
         // If it was needed before its wait was over, the rest must not hold it up when it has all and counts in a majority.
         progress.held_until = progress.held_until.min(self.now);
         if last < self.log.last_index() {
@@ -365,7 +366,7 @@ impl Raft {
         if reply.round > progress.acked_round {
             (progress.acked_round, progress.acked_round_at) = (reply.round, now);
             progress.vigil = Some(reply.vigil);
-            progress.heard(reply.received.min(last), now, limit);
+            progress.heard(reply.received.min(last), reply.round, now, limit);
         }
         self.confirm_reads();
     }

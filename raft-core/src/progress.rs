@@ -143,6 +143,8 @@ struct Inflight {
     bytes: usize,
     /// The follower's `match_index`, as known when the append was sent.
     matched: LogIndex,
+    /// The newest heartbeat round when it was sent.
+    round: u64,
     sent_at: Instant,
 }
 
@@ -334,11 +336,12 @@ impl Progress {
     }
 
     /// Notes an append of `next_index ..= last` (empty when `last < next_index`) as sent; returns its number.
-    pub(crate) fn sent(&mut self, last: LogIndex, bytes: usize, now: Instant) -> u64 {
+    /// `round` is the newest heartbeat round.
+    pub(crate) fn sent(&mut self, last: LogIndex, bytes: usize, round: u64, now: Instant) -> u64 {
         let seq = self.seq;
         self.seq += 1;
         let (prev, matched) = (self.next_index.prev(), self.match_index);
-        self.inflight.push_back(Inflight { seq, prev, last, bytes, matched, sent_at: now });
+        self.inflight.push_back(Inflight { seq, prev, last, bytes, matched, round, sent_at: now });
         self.inflight_bytes += bytes;
         if matches!(self.permit, PermitState::Granted(_)) && bytes > 0 {
             self.permit = PermitState::Used { last, bytes };
@@ -458,15 +461,18 @@ impl Progress {
     ///
     /// An append counts as lost if it was sent long enough ago, is not received, and nothing new has arrived since
     /// either. Then sending resumes from there. A large append, and those before it, take their time on a slow link:
-    /// repeating them too early would only make the link slower.
+    /// repeating them too early would only make the link slower. Only the answer to a `round` that began after an append
+    /// can tell: over a distance, those to earlier ones come long after it was sent.
     ///
     /// `received` may go back: a follower that restarted has lost what was not durable.
-    pub(crate) fn heard(&mut self, received: LogIndex, now: Instant, max_patience: Duration) {
+    pub(crate) fn heard(&mut self, received: LogIndex, round: u64, now: Instant, max_patience: Duration) {
         if received > self.received {
             self.advanced_at = now;
         }
         self.received = received.max(self.match_index);
-        let Some(missing) = self.inflight.iter().find(|sent| sent.last > self.received) else {
+        let Some(missing) =
+            self.inflight.iter().find(|sent| sent.last > self.received).filter(|sent| sent.round < round)
+        else {
             return;
         };
         let begun_at = missing.sent_at.max(self.advanced_at);
@@ -540,7 +546,9 @@ impl Progress {
             *failures = 0;
         }
         for append in inflight {
-            let Inflight { seq: _, prev: _, last: _, bytes: _, matched: _, sent_at } = append;
+            let Inflight { seq: _, prev: _, last: _, bytes: _, matched: _, round, sent_at } = append;
+            // Like its age, this only decides when an append counts as lost.
+            *round = 0;
             *sent_at = now;
         }
         (*advanced_at, *last_contact, *patience) = (now, now, Duration::from_nanos(1));

@@ -233,10 +233,10 @@ impl Raft {
     /// [`Instant::NEVER`] while the group [sleeps](Config::quiesce_after), except on a leader that is writing: its disk
     /// may hang. Ask again after every [`take_output`](Self::take_output).
     pub fn deadline(&self) -> Instant {
-        self.timer_due_at().min(self.deferred_until())
+        self.timer_due_at().min(self.deferred_until()).min(self.reads_wait_until())
     }
 
-    /// The deadline, apart from entries that are deferred.
+    /// The deadline, apart from entries that are deferred and reads that wait for a round.
     pub(crate) fn timer_due_at(&self) -> Instant {
         match &self.role {
             RoleState::Follower if self.quiesced => Instant::NEVER,
@@ -429,7 +429,7 @@ impl Raft {
     pub(crate) fn leave_role(&mut self, reason: StepDownReason) {
         let role = std::mem::replace(&mut self.role, RoleState::Follower);
         if let RoleState::Leader(leader) = role {
-            let readers = leader.reads.waiting.iter().map(|(reader, ..)| *reader).chain(leader.reads.arrived);
+            let readers = leader.reads.waiting.iter().map(|read| read.reader).chain(leader.reads.arrived);
             // Followers notice by themselves, and ask the next leader.
             self.out.reads.extend(readers.filter_map(|reader| match reader {
                 Reader::Own(id) => Some(ReadOutcome::Lost { id }),

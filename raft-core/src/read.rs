@@ -1,19 +1,27 @@
 //! Linearizable reads without a log entry (ReadIndex and leases; thesis, section 6.4).
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use crate::io::{ReadError, ReadId, ReadOutcome, WakeReason};
 use crate::message::{Message, ReadIndexReply};
 use crate::progress::Progress;
 use crate::raft::Raft;
-use crate::role::{Reader, RoleState};
+use crate::role::{Covered, Reader, Reads, RoleState};
 use crate::types::{Instant, NodeId};
 
-/// Most unanswered heartbeat rounds for reads.
+/// Unanswered heartbeat rounds up to which reads get one at once.
 ///
 /// With one, a read that comes during it would wait for its end and then for a round of its own: one and a half rounds
-/// on average. With two, it need not wait for the round before. More would only make each batch smaller.
-const ROUNDS_UNDER_WAY: u64 = 2;
+/// on average. Where a round takes little more than the processors' work on it, more than two only make each batch
+/// smaller.
+const ROUNDS_AT_ONCE: u64 = 2;
+/// Time after the beginning of the newest round at which reads get a further one.
+///
+/// Over a distance, a round costs no more than nearby, and to wait for one of the two costs up to a round trip.
+const ROUNDS_APART: Duration = Duration::from_millis(2);
+/// Unanswered rounds up to which that holds: enough for round trips of a quarter of a second.
+const MOST_ROUNDS: u64 = 128;
 /// Divisor of the heartbeat interval: if the few followers that were asked on behalf of reads have not answered within
 /// that fraction of it, all are asked.
 const ASKS_ALL_AFTER: u32 = 8;
@@ -28,12 +36,23 @@ fn promptness(id: NodeId, progress: &Progress) -> Promptness {
     (progress.is_in_touch(), progress.acked_round, Reverse(progress.acked_round_at), Reverse(id))
 }
 
+impl Reads {
+    /// From when on a round may begin on behalf of reads, unless one is confirmed before.
+    fn free_from(&self) -> Instant {
+        match self.round.saturating_sub(self.confirmed) {
+            ..ROUNDS_AT_ONCE => Instant(0),
+            ROUNDS_AT_ONCE..MOST_ROUNDS => self.newest_at + ROUNDS_APART,
+            _ => Instant::NEVER,
+        }
+    }
+}
+
 impl Raft {
     /// Asks for a linearizable read, or a batch of them. The answer is a [`ReadOutcome`] with the same id.
     ///
     /// A leader answers once a majority has confirmed that it still leads. Reads that arrive while two rounds are in
-    /// flight share the next one. A follower asks its leader; if it gets no answer for two election timeouts, the read
-    /// is lost.
+    /// flight share the next one, which begins after 2 ms at most while followers answer. A follower asks its leader; if
+    /// it gets no answer for two election timeouts, the read is lost.
     ///
     /// # Errors
     /// When this server neither leads nor knows a leader. A read has no effect, so it may be repeated anywhere.
@@ -75,7 +94,7 @@ impl Raft {
     pub(crate) fn forget_read(&mut self, id: ReadId) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let (reads, oldest) = (&mut leader.reads, Reader::Own(id));
-        if let Some(at) = reads.waiting.iter().position(|(reader, ..)| *reader == oldest) {
+        if let Some(at) = reads.waiting.iter().position(|read| read.reader == oldest) {
             // The requests before it are from followers, which repeat them as long as somebody waits.
             reads.waiting.drain(..=at);
         } else {
@@ -104,10 +123,19 @@ impl Raft {
         self.log.term_at(self.log.commit) == Some(self.hard_state.current_term)
     }
 
+    /// When reads that no round covers get one, if none is confirmed before.
+    #[inline]
+    pub(crate) fn reads_wait_until(&self) -> Instant {
+        match &self.role {
+            RoleState::Leader(leader) if !leader.reads.arrived.is_empty() => leader.reads.next_at,
+            _ => Instant::NEVER,
+        }
+    }
+
     /// Begins a heartbeat round if reads need one or a heartbeat is due.
     ///
-    /// At most [`ROUNDS_UNDER_WAY`] are in flight for reads, so that many reads share a round. If none is answered, the
-    /// next regular heartbeat begins another.
+    /// Beyond [`ROUNDS_AT_ONCE`] in flight, rounds are [`ROUNDS_APART`], so that many reads share one. Beyond
+    /// [`MOST_ROUNDS`], reads wait for an answer or for the next regular heartbeat.
     pub(crate) fn begin_read_round(&mut self) {
         if self.config.quiesce_after.is_some() && self.quiesces() {
             return;
@@ -135,12 +163,12 @@ impl Raft {
         let heartbeat_due = now >= leader.heartbeat_at;
         let reads = &mut leader.reads;
         // Before an entry of its own term is committed, a leader does not know what is committed.
-        let free = reads.round < reads.confirmed + ROUNDS_UNDER_WAY;
-        let wanted = own_term_committed && !reads.arrived.is_empty() && free;
-        if !heartbeat_due && !wanted {
+        let wanted = own_term_committed && !reads.arrived.is_empty();
+        reads.next_at = if wanted { reads.free_from() } else { Instant::NEVER };
+        if !heartbeat_due && now < reads.next_at {
             return;
         }
-        reads.round += 1;
+        (reads.round, reads.newest_at, reads.next_at) = (reads.round + 1, now, Instant::NEVER);
         if let Some(keep) = keep {
             // Promises given in older rounds have ended.
             while reads.begun.pop_front_if(|begun| now.since(*begun) >= keep).is_some() {}
@@ -148,7 +176,8 @@ impl Raft {
         }
         if own_term_committed {
             let round = reads.round;
-            reads.waiting.extend(reads.arrived.drain(..).map(|reader| (reader, commit, round)));
+            let covered = |reader| Covered { reader, index: commit, round, since: now };
+            reads.waiting.extend(reads.arrived.drain(..).map(covered));
         }
         if heartbeat_due {
             self.forget_old_requests();
@@ -160,17 +189,16 @@ impl Raft {
         self.confirm_reads();
     }
 
-    /// Forgets the requests of followers that have waited for more heartbeats than fit into two election timeouts.
+    /// Forgets the requests of followers that have waited for more than two election timeouts.
     ///
-    /// A leader without a majority would otherwise keep one for each heartbeat. A follower repeats its request as long as
-    /// somebody waits, and the answer to a later one covers the earlier reads, too.
+    /// A leader without a majority would otherwise keep all of them. A follower repeats its request as long as somebody
+    /// waits, and the answer to a later one covers the earlier reads, too.
     fn forget_old_requests(&mut self) {
-        let beats = 2 * self.config.election_timeout.as_nanos() / self.config.heartbeat_interval.as_nanos().max(1);
-        let kept = u64::try_from(beats).unwrap_or(u64::MAX).saturating_add(ROUNDS_UNDER_WAY);
+        let (now, patience) = (self.now, self.config.election_timeout.saturating_mul(2));
         let RoleState::Leader(leader) = &mut self.role else { return };
-        let oldest = leader.reads.round.saturating_sub(kept);
-        if leader.reads.confirmed < oldest {
-            leader.reads.waiting.retain(|(reader, _, round)| *round >= oldest || matches!(reader, Reader::Own(_)));
+        let (waiting, is_old) = (&mut leader.reads.waiting, |read: &Covered| now.since(read.since) > patience);
+        if waiting.front().is_some_and(is_old) {
+            waiting.retain(|read| !is_old(read) || matches!(read.reader, Reader::Own(_)));
         }
     }
 
@@ -232,7 +260,7 @@ impl Raft {
     pub(crate) fn finish_reads(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
         let reads = &leader.reads;
-        if reads.waiting.front().is_some_and(|(.., round)| *round <= reads.confirmed) {
+        if reads.waiting.front().is_some_and(|read| read.round <= reads.confirmed) {
             self.finish_confirmed_reads();
         }
     }
@@ -242,11 +270,11 @@ impl Raft {
         let soon = self.now + self.config.heartbeat_interval / ASKS_ALL_AFTER;
         let RoleState::Leader(leader) = &mut self.role else { return };
         let reads = &mut leader.reads;
-        let free = reads.waiting.partition_point(|(.., round)| *round <= reads.confirmed);
+        let free = reads.waiting.partition_point(|read| read.round <= reads.confirmed);
         let free: Vec<_> = reads.waiting.drain(..free).collect();
         // The followers that were asked do answer. The remaining reads have just begun to wait.
         reads.all_asked_at = if reads.waiting.is_empty() { Instant::NEVER } else { soon };
-        for (reader, index, _) in free {
+        for Covered { reader, index, .. } in free {
             match reader {
                 Reader::Own(id) => self.out.reads.push(ReadOutcome::Ready { id, index }),
                 Reader::Follower(to, id) => self.send(to, Message::ReadIndexReply(ReadIndexReply { id, index })),

@@ -78,18 +78,23 @@ impl Leader {
 
 /// Linearizable reads in progress (ReadIndex; thesis, section 6.4).
 ///
-/// Invariants: `waiting` ascends in round; a read's round began after the read arrived.
+/// Invariants: `waiting` ascends in round and in time; a read's round began after the read arrived.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
 pub(crate) struct Reads {
     /// The newest heartbeat round. Rounds begin at 1.
     pub(crate) round: u64,
+    /// When that round began.
+    pub(crate) newest_at: Instant,
     /// The newest round that a majority has answered.
     pub(crate) confirmed: u64,
     /// Reads that no round covers yet.
     pub(crate) arrived: Vec<Reader>,
-    /// Reads that wait for their round to be confirmed: reader, read index, round.
-    pub(crate) waiting: VecDeque<(Reader, LogIndex, u64)>,
+    /// When these get a round, if none is confirmed before; [`Instant::NEVER`] if time alone will not give them one. Of no
+    /// meaning while there are none.
+    pub(crate) next_at: Instant,
+    /// Reads that wait for their round to be confirmed.
+    pub(crate) waiting: VecDeque<Covered>,
     /// Start times of the newest rounds, oldest first; the last is that of `round`. Kept only with leases, for as long
     /// as a promise not to vote can last.
     pub(crate) begun: VecDeque<Instant>,
@@ -101,8 +106,21 @@ pub(crate) struct Reads {
 impl Reads {
     pub(crate) fn new(arrived: Vec<Reader>) -> Self {
         let (waiting, begun, all_asked_at) = (VecDeque::new(), VecDeque::new(), Instant::NEVER);
-        Reads { round: 0, confirmed: 0, arrived, waiting, begun, all_asked_at }
+        let (newest_at, next_at) = (Instant(0), Instant::NEVER);
+        Reads { round: 0, newest_at, confirmed: 0, arrived, next_at, waiting, begun, all_asked_at }
     }
+}
+
+/// A read that a heartbeat round covers.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(feature = "sim", derive(Hash))]
+pub(crate) struct Covered {
+    pub(crate) reader: Reader,
+    /// The read index: the commit index when the round began.
+    pub(crate) index: LogIndex,
+    pub(crate) round: u64,
+    /// When the round began.
+    pub(crate) since: Instant,
 }
 
 /// The origin of a read.

@@ -55,7 +55,8 @@ impl Raft {
             **pace = crate::room::Pace::default();
             (*others_suffice, *held_until) = (false, Instant::NEVER);
             reads.begun.clear();
-            reads.all_asked_at = Instant::NEVER;
+            (reads.newest_at, reads.next_at, reads.all_asked_at) = (now, Instant::NEVER, Instant::NEVER);
+            reads.waiting.iter_mut().for_each(|read| read.since = now);
             if let Some(crate::transfer::Transfer { to: _, until, told_at }) = transfer {
                 *until = now + self.config.election_timeout;
                 *told_at = told_at.map(|_| now);

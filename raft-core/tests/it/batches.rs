@@ -356,6 +356,27 @@ fn a_transfer_that_fails_does_not_make_the_disk_seem_slow() {
     assert_eq!((last(&driver), driver.deadline()), (2, committed + SYNC / 4));
 }
 
+#[test]
+fn commands_go_on_waiting_when_a_round_for_reads_is_due() {
+    let (mut driver, mut told, begin) = delaying(5 * LONGEST);
+    // A leader begins rounds for reads once an entry of its term is committed.
+    driver.propose(begin, b"x".to_vec().into(), 1);
+    turns(&mut driver, &mut told, begin);
+    driver.step(begin, ack(1));
+    turns(&mut driver, &mut told, begin);
+    let now = begin + 10 * LONGEST;
+    for client in [2, 3, 4] {
+        driver.propose(now, b"x".to_vec().into(), client);
+        driver.read(client);
+        while driver.turn(now, &mut told) {}
+    }
+    let due = now + 2 * LONGEST;
+    assert_eq!((last(&driver), driver.deadline()), (2, due));
+    driver.step(due, Input::Wake);
+    while driver.turn(due, &mut told) {}
+    assert_eq!((last(&driver), driver.deadline()), (2, now + 5 * LONGEST));
+}
+
 /// Commands that wait are proposed before the leader's next heartbeat. With that, it may begin to hand over to a
 /// preferred server, which would hold them up.
 #[test]

@@ -1,8 +1,9 @@
 //! Heartbeat rounds that confirm reads: which followers a leader asks, and when.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use raft_core::{Config, Envelope, Heartbeat, Input, Message, NodeId, ReadId, ReadIndex, ReadOutcome};
+use raft_core::{Config, Envelope, Heartbeat, Input, Instant, Message, NodeId, ReadId, ReadIndex, ReadOutcome};
 
 use crate::hand::{Server, ack, appends, beat_reply, config};
 
@@ -35,10 +36,19 @@ fn read(leader: &mut Server) -> (ReadId, Vec<(u64, u64)>) {
 /// A follower answers a round. Returns the reads that are confirmed by that.
 fn answer(leader: &mut Server, from: u64, round: u64) -> Vec<ReadId> {
     leader.now = leader.now + Duration::from_micros(10);
+    hear(leader, from, round);
+    ready(leader.raft.take_output().reads)
+}
+
+/// Delivers a follower's answer to a round, and leaves the output where it is.
+fn hear(leader: &mut Server, from: u64, round: u64) {
     let reply = beat_reply(from - 1, round, 1);
     let (from, to, term) = (NodeId(from), NodeId(1), leader.raft.current_term());
     leader.raft.step(leader.now, Input::Message(Envelope { from, to, term, body: Message::HeartbeatReply(reply) }));
-    let ready = leader.raft.take_output().reads.into_iter().filter_map(|read| match read {
+}
+
+fn ready(reads: Vec<ReadOutcome>) -> Vec<ReadId> {
+    let ready = reads.into_iter().filter_map(|read| match read {
         ReadOutcome::Ready { id, .. } => Some(id),
         ReadOutcome::Lost { .. } => None,
     });
@@ -73,6 +83,89 @@ fn who_does_not_answer_holds_up_a_read_for_a_moment_and_is_not_asked_again() {
     // While no read waits, the next round begins with the next regular heartbeat.
     assert_eq!(asked(&leader.pass(80)), []);
     assert_eq!(asked(&leader.pass(20)).len(), 2);
+}
+
+#[test]
+fn a_third_round_begins_when_one_is_answered_or_after_two_milliseconds() {
+    for is_answered in [true, false] {
+        let mut leader = leader(3);
+        let [(first, sent), (second, more)] = [(); 2].map(|()| read(&mut leader));
+        let round = sent[0].1;
+        assert_eq!(more, [(3, round + 1)]);
+        let [(third, none), (fourth, nor)] = [(); 2].map(|()| read(&mut leader));
+        assert_eq!([none, nor, asked(&leader.pass(1))].concat(), []);
+        if is_answered {
+            let reply = Message::HeartbeatReply(beat_reply(2, round, 1));
+            assert_eq!(asked(&leader.receive(3, 1, reply)), [(3, round + 2)]);
+        } else {
+            assert_eq!(asked(&leader.pass(1)), [(3, round + 2)]);
+            assert_eq!(answer(&mut leader, 3, round), [first]);
+        }
+        assert_eq!(answer(&mut leader, 3, round + 1), [second]);
+        assert_eq!(answer(&mut leader, 3, round + 2), [third, fourth]);
+        assert!(leader.raft.deadline() > leader.now + Duration::from_millis(50), "nothing is due but the heartbeat");
+    }
+}
+
+/// Reads at a leader whose followers answer after `trip`, one each `apart`, for a second. Returns how long each read
+/// took that was confirmed, and how many rounds there were.
+fn reads_over(trip: Duration, apart: Duration) -> (Vec<Duration>, u64) {
+    let mut leader = leader(3);
+    let (mut next_read, end) = (leader.now, leader.now + Duration::from_secs(1));
+    let (mut begun, mut took, mut rounds) = (BTreeMap::new(), Vec::new(), None);
+    let mut answers = VecDeque::<(Instant, u64, u64)>::new();
+    while leader.now < end {
+        let now = answers.front().map_or(end, |(at, ..)| *at).min(next_read).min(leader.raft.deadline());
+        assert!(now > leader.now || begun.is_empty() && took.is_empty(), "a timer is due, and nothing comes of it");
+        leader.now = now;
+        while let Some((_, from, round)) = answers.pop_front_if(|(at, ..)| *at <= now) {
+            hear(&mut leader, from, round);
+        }
+        if next_read <= now {
+            begun.insert(leader.raft.read_index(now).expect("it leads"), now);
+            next_read = now + apart;
+        }
+        leader.raft.step(now, Input::Wake);
+        let output = leader.raft.take_output();
+        took.extend(ready(output.reads).iter().map(|id| now.since(begun[id])));
+        for (to, round) in asked(&output.messages) {
+            answers.push_back((now + trip, to, round));
+            rounds.get_or_insert((round, round)).1 = round;
+        }
+    }
+    (took, rounds.map_or(0, |(first, last)| last - first + 1))
+}
+
+#[test]
+fn over_a_distance_a_read_takes_one_round_trip_however_many_there_are() {
+    for trip in [5, 30, 70, 250].map(Duration::from_millis) {
+        for apart in [100, 1700, 9000].map(Duration::from_micros) {
+            let (took, rounds) = reads_over(trip, apart);
+            let longest = took.iter().max().expect("some are confirmed");
+            assert!(*longest <= trip + Duration::from_millis(2), "{longest:?} over {trip:?}, {apart:?} apart");
+            assert!(took.len() as u128 >= 700_000 / apart.as_micros(), "only {} are confirmed", took.len());
+            // One each 2 ms, the regular heartbeats, and the one more that may begin at once.
+            assert!(rounds <= 500 + 11 + 1, "{rounds} rounds over {trip:?}, {apart:?} apart");
+        }
+    }
+}
+
+#[test]
+fn followers_that_do_not_answer_get_a_limited_number_of_rounds() {
+    let (took, rounds) = reads_over(Duration::from_mins(1), Duration::from_micros(100));
+    assert!(took.is_empty() && (128..=128 + 8).contains(&rounds), "{rounds}");
+}
+
+/// With many reads over a distance, answers to rounds from before an append keep coming for a whole round trip.
+#[test]
+fn only_a_round_that_began_after_an_append_shows_that_it_is_lost() {
+    let mut leader = leader(3);
+    let (_, sent) = read(&mut leader);
+    assert_eq!(appends(&leader.propose(&["x"]).1, 3).len(), 1);
+    let (earlier, later) = (sent[0].1, asked(&leader.pass(150)).last().expect("a heartbeat is due").1);
+    let mut repeated =
+        |round| appends(&leader.receive(3, 1, Message::HeartbeatReply(beat_reply(2, round, 1))), 3).len();
+    assert_eq!([repeated(earlier), repeated(later)], [0, 1]);
 }
 
 #[test]
