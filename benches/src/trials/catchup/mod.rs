@@ -28,8 +28,8 @@ use crate::run::Bench;
 use crate::workload::Workload;
 
 const NODES: u64 = 3;
-/// Bytes of each value in the state.
-const FILL_VALUE: usize = 4096;
+/// Bytes of each value in the state, by default.
+const FILL_VALUE: u32 = 4096;
 /// First key of the state. Keys that clients write during the trial are below it.
 const FILL_FROM: u64 = 1_000_000;
 const FILL_CLIENTS: u32 = 64;
@@ -65,6 +65,9 @@ pub(crate) struct Args {
     /// Size of the state, in GiB
     #[arg(long, default_value_t = 1.0)]
     gib: f64,
+    /// Bytes of a value in the state. With small ones it has more keys, and the nodes have more to compact
+    #[arg(long, default_value_t = FILL_VALUE, value_parser = clap::value_parser!(u32).range(64..=65_536))]
+    state_value_size: u32,
     /// Writes a second, throughout the trial; 0 shows how fast an idle cluster is, for which there are no targets
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
     rate: u64,
@@ -220,11 +223,12 @@ impl Trial<'_> {
 
     /// Writes the state, and waits until the nodes have nothing more to do with it.
     async fn fill(&mut self, size: u64) -> Result<()> {
-        let count = size / FILL_VALUE as u64;
+        let value = self.args.state_value_size;
+        let count = size / u64::from(value);
         let step = u64::from(CONNECTIONS);
-        let workload = |lane: u32| Workload::ascending(FILL_FROM + u64::from(lane), step, FILL_VALUE);
+        let workload = |lane: u32| Workload::ascending(FILL_FROM + u64::from(lane), step, value as usize);
         let (done, took) = self.bench.fill(self.leader, (CONNECTIONS, FILL_CLIENTS), count, workload).await?;
-        let (gib, seconds) = (done as f64 * FILL_VALUE as f64 / GIB, took.as_secs_f64());
+        let (gib, seconds) = (done as f64 * f64::from(value) / GIB, took.as_secs_f64());
         eprintln!("catchup: {gib:.2} GiB of state in {seconds:.0} s");
         tokio::time::sleep(Duration::from_secs_f64(self.args.settle)).await;
         self.is_idle = self.arena.idle().await;

@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::phases::Recorder;
-use super::{Args, Mode};
+use super::{Args, FILL_VALUE, Mode};
 use crate::trials::outcome::{Better, Outcome, short};
 
 /// Increase in stolen CPU time above which it counts as a reason for slow writes, in percent of one core.
@@ -84,6 +84,10 @@ fn headed(args: &Args) -> Outcome {
     if let Some(most) = args.max_bytes_per_second {
         outcome.setting("configured limit, MB/s", (most as f64 / 1e6).to_string());
         outcome.variant("limited");
+    }
+    outcome.setting("bytes of a value in the state", args.state_value_size.to_string());
+    if args.state_value_size != FILL_VALUE {
+        outcome.variant("values");
     }
     if args.follower_dir.is_some() {
         outcome.setting("the follower's data", "in another place".to_owned());
