@@ -49,6 +49,25 @@ pub(crate) fn leave_cache(file: &File, bytes: Range<u64>) {
     let _ = (file, bytes);
 }
 
+/// Bytes by which a large file is truncated at a time before it goes. With the mount option `discard`, syncs wait
+/// meanwhile: 0.5 ms for a MiB, as measured.
+pub(crate) const FREED: u64 = 1 << 20;
+/// Pause between two such truncations.
+pub(crate) const FREES_AFTER: Duration = Duration::from_millis(4);
+
+/// Cuts [`FREED`] bytes off a file that nobody reads any more. Returns `false` if it is too short for that.
+///
+/// If a large file is freed at once, all syncs wait until the disk has done so. (Measured: up to 0.26 s for a gigabyte.)
+pub(crate) fn free_piece(file: &File) -> io::Result<bool> {
+    let size = file.metadata()?.len();
+    if size > FREED {
+        file.set_len(size - FREED)?;
+        // Without a sync, a journaling file system would collect the pieces and free them all at once.
+        file.sync_all()?;
+    }
+    Ok(size > FREED)
+}
+
 /// Bytes of background work between two calls of [`offer`].
 pub(crate) const BIT: usize = 16 << 10;
 

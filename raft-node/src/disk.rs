@@ -75,6 +75,11 @@ impl Shortage {
     }
 }
 
+/// The free bytes on the disk of `path`, if they are so many that obsolete files need not go at once.
+pub(crate) fn plenty(path: &Path) -> Option<u64> {
+    free_bytes(path).ok().filter(|free| *free >= 4 * RESERVE)
+}
+
 fn free_bytes(path: &Path) -> io::Result<u64> {
     let disk = rustix::fs::statvfs(path)?;
     // Some in-memory file systems do not report their size.

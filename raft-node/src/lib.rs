@@ -140,6 +140,8 @@ mod snapshot;
 mod standing;
 mod state_machine;
 mod survivor;
+#[cfg(test)]
+mod testing;
 mod timings;
 mod wakeups;
 mod writer;
@@ -158,6 +160,11 @@ pub use standing::{Refusal, Standing};
 pub use state_machine::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
 pub use survivor::Survivor;
 pub use timings::{Stage, StageTimes, Timings};
+
+/// Locks `mutex`, even if it is poisoned. For values that no code leaves half changed when it panics.
+fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}
 
 /// Compiles and runs the examples of `docs/library.md`.
 #[cfg(doctest)]

@@ -20,6 +20,7 @@ use std::time::{Duration, Instant};
 use raft_core::GroupId;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
+use super::backlog::Backlog;
 use super::open::{BLOB_FILE_BYTES, KvOptions};
 use crate::disk::Reserve;
 
@@ -172,6 +173,7 @@ fn compact(db: &DB, before: Option<GroupId>, last_level: BottommostLevelCompacti
         Ok((property(db, "rocksdb.background-errors")?, property(db, "rocksdb.current-super-version-number")?))
     };
     let (errors, version) = counts()?;
+    let _at_once = Backlog::urgent();
     // Space 0 is no space.
     db.compact_range_opt(before.map(|_| 1u64.to_be_bytes()), before.map(|space| space.0.to_be_bytes()), &options);
     let (errors_now, version_now) = counts()?;
@@ -324,4 +326,4 @@ impl Drop for Collector {
 
 #[cfg(test)]
 #[path = "collector_tests.rs"]
-mod tests;
+pub(super) mod tests;

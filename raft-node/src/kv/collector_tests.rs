@@ -12,6 +12,7 @@ use super::super::open::LARGE_VALUE_BYTES;
 use super::super::{Answer, Command, KvError, KvIdentity, KvStore, Query};
 use super::*;
 use crate::state_machine::{Replies, StateMachine};
+use crate::testing::wait_until;
 
 const MIB: u64 = 1 << 20;
 const ROOMY: u64 = u64::MAX;
@@ -138,7 +139,7 @@ fn try_open(dir: &Path) -> Result<KvStore, KvError> {
     KvStore::open(dir, &KvIdentity { cluster: "test".into(), node: NodeId(1) }, &options)
 }
 
-fn open(dir: &Path) -> KvStore {
+pub(in super::super) fn open(dir: &Path) -> KvStore {
     try_open(dir).unwrap()
 }
 
@@ -150,7 +151,7 @@ fn value(key: u64, version: u64) -> Vec<u8> {
 }
 
 /// Applies the commands as one batch, which becomes one file of keys.
-fn write(store: &mut KvStore, commands: impl Iterator<Item = Bytes>) {
+pub(in super::super) fn write(store: &mut KvStore, commands: impl Iterator<Item = Bytes>) {
     let commands: Vec<_> = commands.collect();
     let entries = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &commands).unwrap();
     store.apply(&entries.into(), &mut Replies::new(false)).unwrap();
@@ -188,12 +189,16 @@ fn live(store: &KvStore) -> u64 {
     Usage::of(&store.db).unwrap().blobs
 }
 
-fn wait_until(what: &str, is_so: impl Fn() -> bool) {
-    let begin = Instant::now();
-    while !is_so() {
-        assert!(begin.elapsed() < Duration::from_mins(1), "never: {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[test]
+fn a_sweep_does_not_rest() {
+    use super::super::backlog::tests::{KEYS, flush};
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    flush(&mut store, 2);
+    let before = KEYS[1].load(Ordering::Relaxed);
+    Job::Sweep.run(&store.db).unwrap();
+    assert!(KEYS[1].load(Ordering::Relaxed) >= before + 100);
 }
 
 fn snapshot(cut: Box<dyn crate::state_machine::Cut>) -> Vec<u8> {

@@ -7,10 +7,10 @@
 //! cluster on the same disk took twice as long (p90). So the files are found by their numbers, which only grow.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use super::open::BLOB_FILE_BYTES;
+use super::open::{BLOB_FILE_BYTES, numbered_files};
 use crate::background::leave_cache;
 
 /// Bytes of a flush between two looks at its files.
@@ -78,8 +78,7 @@ fn size(file: &File) -> u64 {
 
 /// Their numbers and paths.
 fn blob_files(dir: &Path) -> impl Iterator<Item = (u64, PathBuf)> + use<> {
-    let files = fs::read_dir(dir).into_iter().flatten().flatten();
-    files.filter_map(|file| Some((file.file_name().to_str()?.strip_suffix(".blob")?.parse().ok()?, file.path())))
+    numbered_files(dir, &["blob"])
 }
 
 #[cfg(all(test, target_os = "linux"))]

@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::sync::{Arc, OnceLock};
 use std::thread::{Builder, JoinHandle};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, LogId};
 use rocksdb::{DB, WriteBatch};
 
+use super::backlog::Backlog;
 use super::buffer::Buffer;
 use super::eviction::Eviction;
 use super::layout::{applied_entry, data_key, session_key, write_options};
@@ -82,12 +83,13 @@ impl Flusher {
         let (place, remember, its_urgency) = (dir.clone(), failure.clone(), urgency.clone());
         let thread = Builder::new().name("kv-flusher".into()).spawn(move || {
             background::yield_to_others();
-            for task in tasks {
-                let Task::Write(full) = task else { continue };
+            let backlog = Backlog::of(&db);
+            while let Some(full) = next_buffer(&tasks, || backlog.update(&db)) {
                 let result = write(&db, &full, &its_urgency).map_err(|source| {
                     remember.get_or_init(|| source.to_string());
                     KvError::Database { dir: place.clone(), doing: "flushing", source }
                 });
+                backlog.update(&db);
                 let failed = result.is_err();
                 if report.send(result).is_err() || failed {
                     return;
@@ -151,6 +153,18 @@ impl Drop for Flusher {
         if let Some(thread) = self.thread.take() {
             // If it panicked, `poll` and `wait` have said so.
             let _ = thread.join();
+        }
+    }
+}
+
+/// Waits for a buffer to write, and calls `meanwhile` once a second. `None`: the store is closed.
+fn next_buffer(tasks: &Receiver<Task>, meanwhile: impl Fn()) -> Option<Full> {
+    loop {
+        match tasks.recv_timeout(Duration::from_secs(1)) {
+            Ok(Task::Write(full)) => return Some(full),
+            Ok(Task::Forget(_)) => {}
+            Err(RecvTimeoutError::Timeout) => meanwhile(),
+            Err(RecvTimeoutError::Disconnected) => return None,
         }
     }
 }

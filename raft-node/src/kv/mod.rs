@@ -16,9 +16,11 @@
 //! Limits on keys, values and sessions are constants of the format, because every node must come to the same verdict on the same
 //! command. A node may refuse more at its edge (see [`Command::check`]), before a command gets into the log.
 
+mod backlog;
 mod buffer;
 mod collector;
 mod command;
+mod disposal;
 mod eviction;
 mod flush;
 #[cfg(test)]

@@ -225,6 +225,15 @@ fn blob_files(dir: &Path) -> io::Result<(u64, u64)> {
     Ok((files, bytes))
 }
 
+/// Numbers and paths of RocksDB's files in `dir` that have one of these `extensions`, as far as `dir` can be read.
+pub(super) fn numbered_files(dir: &Path, extensions: &'static [&str]) -> impl Iterator<Item = (u64, PathBuf)> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|file| {
+        let name = file.file_name();
+        let (number, _) = name.to_str()?.split_once('.').filter(|(_, extension)| extensions.contains(extension))?;
+        Some((number.parse().ok()?, file.path()))
+    })
+}
+
 /// Refuses a directory without a database that contains files of others. A crash while RocksDB makes a new database
 /// leaves files of its own; anything else is somebody's data.
 fn refuse_foreign_files(dir: &Path) -> Result<(), KvError> {
@@ -311,7 +320,7 @@ fn max_open_files() -> i32 {
 /// RocksDB's rate limiter is not used, although it would spread a compaction over more time. A thread that waits in it
 /// waits by the wall clock: when that is set back meanwhile, writes stand still until it has caught up. And on a slow
 /// machine it cost a tenth of the throughput.
-const BUFFERS_AT_ONCE: i32 = 12;
+pub(super) const BUFFERS_AT_ONCE: i32 = 12;
 
 /// Size of the files in the first two levels below level 0, in bytes; it doubles with each further level. (In level 0,
 /// each file is a flushed buffer.)

@@ -8,13 +8,14 @@
 //! time to say so.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use rocksdb::{Options, SliceTransform};
 
 use super::eviction::Eviction;
 use crate::background::PIECE;
+use crate::lock;
 
 /// Rate of a flush that nothing waits for, in bytes of the buffer a second.
 const BYTES_PER_SECOND: f64 = 24e6;
@@ -31,10 +32,21 @@ const PARTS: u32 = 1 << 16;
 static FLUSHES: Mutex<Flushes> = Mutex::new(Flushes(Vec::new()));
 
 thread_local! {
-    /// Whether RocksDB flushes on this thread. Compactions and reads use the prefix extractor, too. RocksDB names its
-    /// threads only with glibc; elsewhere no flush is spread.
-    static IS_FLUSHING: bool =
-        std::fs::read_to_string("/proc/thread-self/comm").is_ok_and(|name| name.starts_with("rocksdb:high"));
+    /// RocksDB names its threads only with glibc; elsewhere nothing is spread.
+    static WORK: Work = match std::fs::read_to_string("/proc/thread-self/comm") {
+        Ok(name) if name.starts_with("rocksdb:high") => Work::Flush,
+        Ok(name) if name.starts_with("rocksdb:low") => Work::Compaction,
+        _ => Work::Other,
+    };
+}
+
+/// What a thread does that uses the prefix extractor.
+#[derive(Clone, Copy)]
+enum Work {
+    Flush,
+    Compaction,
+    /// Reads, writes to the memtable, restores.
+    Other,
 }
 
 #[cfg(test)]
@@ -134,11 +146,6 @@ impl Flushes {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics half-way through a change.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn flushes() -> MutexGuard<'static, Flushes> {
     lock(&FLUSHES)
 }
@@ -178,14 +185,16 @@ impl Drop for Spread {
     }
 }
 
-/// Lets the flushes of a database be spread.
+/// Lets the flushes and [compactions](super::backlog) of a database be spread.
 pub(super) fn enable(options: &mut Options) {
     options.set_prefix_extractor(SliceTransform::create("raft.NoPrefix", |key| key, Some(has_prefix)));
 }
 
 fn has_prefix(_key: &[u8]) -> bool {
-    if IS_FLUSHING.with(|is| *is) {
-        after_key(&FLUSHES);
+    match WORK.with(|work| *work) {
+        Work::Flush => after_key(&FLUSHES),
+        Work::Compaction => super::backlog::after_key(),
+        Work::Other => {}
     }
     false
 }

@@ -13,6 +13,7 @@ use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 use super::buffer::{Buffer, OVERHEAD};
 use super::collector::{Collector, Usage};
 use super::command::check_key;
+use super::disposal::Disposal;
 use super::flush::{Brake, Flusher, Full, brake};
 use super::layout::{APPLIED, PREFIX, SESSION, group_key};
 use super::lookup::{self, Reach};
@@ -50,6 +51,7 @@ pub struct KvStore {
     flusher: Flusher,
     /// Is dropped after `flusher`, which could not flush without it.
     pub(super) collector: Collector,
+    _disposal: Option<Disposal>,
     pub(super) recent: Recent,
     /// A snapshot is to be cut as soon as no buffer is being written: see `can_cut`.
     cut_is_wanted: bool,
@@ -98,6 +100,7 @@ impl KvStore {
             flushing: None,
             flusher,
             collector,
+            _disposal: Disposal::where_needed(dir),
             recent: Recent::new(options.value_cache_bytes),
             cut_is_wanted: false,
             is_catching_up: false,

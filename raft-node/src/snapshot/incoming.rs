@@ -365,4 +365,4 @@ fn arrived(
 
 #[cfg(test)]
 #[path = "incoming_tests.rs"]
-pub(super) mod tests;
+mod tests;

@@ -1,6 +1,5 @@
 use std::io::{self, Read, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 
 use raft_core::{LogId, Membership, SnapshotMeta, Term};
 use raft_net::snapshot::SnapshotSource;
@@ -12,6 +11,7 @@ use crate::farewell::Presence;
 use crate::inbox::{Inbox, Life, News};
 use crate::pace::Pace;
 use crate::state_machine::Stager;
+use crate::testing::wait_until;
 
 /// The bytes of a snapshot, and a node that receives it.
 struct Bench {
@@ -125,14 +125,6 @@ fn what_the_core_has_ignored_is_still_staged_when_the_same_leader_offers_it_agai
     assert_eq!(directory.find(id), None, "it makes room for another");
 }
 
-pub(in super::super) fn wait_until(is_so: impl Fn() -> bool) {
-    let begin = Instant::now();
-    while !is_so() {
-        assert!(begin.elapsed() < Duration::from_mins(1));
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
-
 /// Otherwise the staging thread and its files would stay for as long as the node runs, and a stopped group would never
 /// come to its end.
 #[test]
@@ -157,10 +149,10 @@ fn nothing_is_staged_any_more_when_the_group_is_stopped_or_another_snapshot_come
         let (_, mut sink) = bench.incoming.begin(NodeId(1), &bench.header).unwrap();
         sink.write(&bench.bytes[..900]).unwrap();
         let _sink = Some(sink).filter(|_| goes_on);
-        wait_until(|| machine.begun.load(Ordering::Relaxed));
+        wait_until("begun", || machine.begun.load(Ordering::Relaxed));
         assert!(lock(&machine.found).is_empty(), "it waits for the rest");
         let _other = end(&bench);
-        wait_until(|| !lock(&machine.found).is_empty());
+        wait_until("ended", || !lock(&machine.found).is_empty());
     }
 }
 
@@ -235,7 +227,7 @@ fn nothing_is_kept_of_a_former_leader_whose_connection_ends_after_the_next_one_h
     let users = Arc::strong_count(&machine);
     drop(old);
     assert!(!part.exists());
-    wait_until(|| Arc::strong_count(&machine) < users);
+    wait_until("let go", || Arc::strong_count(&machine) < users);
 }
 
 /// Otherwise both snapshots would arrive, and there would be no disk space left to restore either of them.
@@ -301,7 +293,7 @@ fn what_is_not_what_was_announced_is_thrown_away() {
     // When another snapshot is offered, the part file of this one is removed.
     drop(bench.incoming.begin(NodeId(1), &header).unwrap());
     drop(bench.incoming.begin(NodeId(1), &other).unwrap());
-    wait_until(|| bench.dir.path().join("receiver").read_dir().unwrap().count() == 1);
+    wait_until("removed", || bench.dir.path().join("receiver").read_dir().unwrap().count() == 1);
 }
 
 /// Disk space that is reserved for one transfer is not given to another: otherwise both would run into a full disk.

@@ -181,12 +181,12 @@ mod tests {
     use tokio::sync::watch;
 
     use super::super::directory::{Directory, Stored};
-    use super::super::incoming::tests::wait_until;
     use super::super::lock;
     use super::*;
     use crate::farewell::Farewell;
     use crate::handle::Stopped;
     use crate::inbox::Inbox;
+    use crate::testing::wait_until;
 
     /// A stager that reads up to `reads` bytes, tells the test how many it got, and then returns or panics as `does`
     /// says.
@@ -265,7 +265,7 @@ mod tests {
             bench.write(bench.original.size);
             intake.grows(300_000);
             assert_eq!(seen.recv_timeout(Duration::from_mins(1)).unwrap(), 1000);
-            wait_until(|| intake.handle().staged() == 0);
+            wait_until("unstaged", || intake.handle().staged() == 0);
             assert!(intake.finish(bench.original.size).unwrap().is_none());
         }
     }
@@ -286,7 +286,7 @@ mod tests {
         bench.write(500_000);
         intake.grows(500_000);
         // It has read all that is there.
-        wait_until(|| intake.handle().staged() >= 1 << 18);
+        wait_until("staged", || intake.handle().staged() >= 1 << 18);
         assert!(intake.can_wait() && intake.fits(&bench.original.header, 500_000));
         assert!(!intake.fits(&bench.original.header, 400_000), "something was cut off");
         let (stopped, seen_stopped) = watch::channel(Stopped::default());

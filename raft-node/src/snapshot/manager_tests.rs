@@ -3,12 +3,12 @@ use raft_core::{Envelope, GroupId, LogId, Membership, NodeId, SnapshotMeta, Term
 use super::super::directory::tests::arrive;
 use super::super::file::FileWriter;
 use super::super::holds::tests::follower;
-use super::super::incoming::tests::wait_until;
 use super::super::policy::SnapshotPolicy;
 use super::*;
 use crate::farewell::Presence;
 use crate::inbox::{Inbox, Life};
 use crate::pace::Pace;
+use crate::testing::wait_until;
 
 /// A transport that sends nothing.
 struct Nowhere;
@@ -87,7 +87,7 @@ fn what_was_staged_and_ignored_goes_when_that_much_is_applied() {
     manager.has_applied(LogIndex(49));
     assert!(directory.find(id).is_some() && left.strong_count() == 1);
     manager.has_applied(LogIndex(50));
-    wait_until(|| left.strong_count() == 0);
+    wait_until("dropped", || left.strong_count() == 0);
     assert_eq!(directory.find(id), None);
 }
 

@@ -21,7 +21,7 @@ pub(crate) mod source;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 pub use file::SnapshotFileError;
 pub use policy::SnapshotPolicy;
@@ -29,6 +29,7 @@ use raft_core::NodeId;
 use raft_net::snapshot::SnapshotProgress;
 
 pub(crate) use self::removal::remove;
+use crate::lock;
 
 /// Why there is no snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -110,9 +111,4 @@ impl SnapshotMetrics {
 
 fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
-}
-
-/// Locks `mutex`, even if it is poisoned: no code panics half-way through a change here, so the value is sound.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

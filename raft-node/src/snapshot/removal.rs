@@ -7,16 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
 
 use super::lock;
+use crate::background::{FREES_AFTER, free_piece};
 use crate::state_machine::Staged;
-
-/// Bytes by which a large file is truncated at a time before it is removed. With the mount option `discard`, syncs wait
-/// meanwhile: 0.5 ms for a MiB, as measured.
-const PIECE: u64 = 1 << 20;
-/// Pause between two truncations.
-const PAUSE: Duration = Duration::from_millis(4);
 
 /// A file to be removed, usually renamed already so that nobody begins to use it.
 #[derive(Debug)]
@@ -85,21 +79,15 @@ impl Removers {
     }
 }
 
-/// Truncates a file piece by piece. If a large file is removed at once, all syncs wait until the disk has freed it.
-/// (Measured: up to 0.26 s for a gigabyte.)
+/// Truncates a file piece by piece, unless somebody may still want what is in it.
 fn shrink(path: &Path, is_urgent: &AtomicBool) -> io::Result<()> {
     let file = File::options().write(true).open(path)?;
     if file.metadata()?.nlink() > 1 || matches!(file.try_lock(), Err(TryLockError::WouldBlock)) {
         // The file has another name, or a backup is copying it.
         return Ok(());
     }
-    let mut size = file.metadata()?.len();
-    while size > PIECE && !is_urgent.load(Ordering::Relaxed) {
-        size -= PIECE;
-        file.set_len(size)?;
-        // Without a sync, a journaling file system would collect the pieces and free them all at once.
-        file.sync_all()?;
-        std::thread::sleep(PAUSE);
+    while !is_urgent.load(Ordering::Relaxed) && free_piece(&file)? {
+        std::thread::sleep(FREES_AFTER);
     }
     Ok(())
 }
@@ -116,33 +104,33 @@ pub(crate) fn remove(path: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::incoming::tests::wait_until;
     use super::*;
+    use crate::testing::wait_until;
 
     /// Removed at once, a gigabyte would make all syncs wait until the disk has freed it.
     #[test]
     fn a_large_file_goes_in_pieces_unless_somebody_reads_it_or_waits() {
         let tmp = tempfile::tempdir().unwrap();
         let removers = Removers::default();
-        let size = 3 * PIECE + 1;
+        let size = 3 * crate::background::FREED + 1;
         for (is_free, left) in [(true, 1), (false, size)] {
             let path = tmp.path().join("large");
             let file = File::create(&path).unwrap();
             file.set_len(size).unwrap();
             removers.later(vec![Aside { path: path.clone(), is_free }]);
-            wait_until(|| !path.exists());
+            wait_until("removed", || !path.exists());
             assert_eq!(file.metadata().unwrap().len(), left);
         }
         let (path, other) = (tmp.path().join("large"), tmp.path().join("backed up"));
         File::create(&path).unwrap().set_len(size).unwrap();
         fs::hard_link(&path, &other).unwrap();
         removers.later(vec![Aside { path: path.clone(), is_free: true }]);
-        wait_until(|| !path.exists());
+        wait_until("removed", || !path.exists());
         assert_eq!(fs::metadata(other).unwrap().len(), size, "it has another name");
         let copied = File::create(&path).unwrap();
         copied.set_len(size).and_then(|()| copied.lock_shared()).unwrap();
         removers.later(vec![Aside { path: path.clone(), is_free: true }]);
-        wait_until(|| !path.exists());
+        wait_until("removed", || !path.exists());
         assert_eq!(copied.metadata().unwrap().len(), size, "a backup copies it");
         let path = tmp.path().join("enormous");
         // At the usual pace this would take hours.

@@ -1,0 +1,183 @@
+//! Lets compactions rest, as long as few flushed buffers wait for them.
+//!
+//! At full speed a compaction takes a processor and much of the disk for seconds, and half of the writes meet it. So its
+//! thread works in short [slices](SLICE). It is asked to rest in the same way as that of a [flush](super::spread).
+//!
+//! A low priority would not do: it cannot be raised again when compactions fall behind.
+
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use rocksdb::DB;
+
+use super::open::BUFFERS_AT_ONCE;
+use crate::lock;
+
+/// Work between two rests.
+const SLICE: Duration = Duration::from_micros(250);
+/// Most work that one rest is for. A longer time since the last key was spent waiting: for the disk, or for a compaction.
+const LONGEST_SLICE: Duration = Duration::from_millis(1);
+/// A rest as a multiple of the work before it, while no more buffers wait than a compaction begins with.
+const RESTS: f64 = 4.0;
+/// With so many more, compactions do not rest at all. RocksDB slows writes down at three times as many more.
+const SPARE: u64 = 8;
+
+/// Those of all stores in this process. They share RocksDB's threads, so the largest counts for all.
+static BACKLOGS: Backlogs = Backlogs::new();
+
+thread_local! {
+    /// When the present slice of this thread began.
+    static BEGAN: Cell<Instant> = Cell::new(Instant::now());
+}
+
+#[derive(Debug)]
+struct Backlogs {
+    all: Mutex<Vec<Arc<AtomicU64>>>,
+    /// Held during a rest. If several compactions run, one goes on: a log in RocksDB shares their threads.
+    resting: Mutex<()>,
+}
+
+impl Backlogs {
+    const fn new() -> Self {
+        Backlogs { all: Mutex::new(Vec::new()), resting: Mutex::new(()) }
+    }
+
+    fn add(&'static self, buffers: u64) -> Backlog {
+        let buffers = Arc::new(AtomicU64::new(buffers));
+        lock(&self.all).push(buffers.clone());
+        Backlog { buffers, among: self }
+    }
+
+    /// The rest that is due after so much `work`.
+    fn rest_after(&self, work: Duration) -> Duration {
+        let largest = lock(&self.all).iter().map(|buffers| buffers.load(Relaxed)).max().unwrap_or(0);
+        let spare = (u64::from(BUFFERS_AT_ONCE.unsigned_abs()) + SPARE).saturating_sub(largest).min(SPARE);
+        work.min(LONGEST_SLICE).mul_f64(RESTS * spare as f64 / SPARE as f64)
+    }
+
+    /// Rests if the present slice is over by `now`. Returns for how long.
+    fn after_key(&self, now: Instant) -> Duration {
+        let work = now.saturating_duration_since(BEGAN.get());
+        if work < SLICE {
+            return Duration::ZERO;
+        }
+        let alone = self.resting.try_lock();
+        let rest = if alone.is_ok() { self.rest_after(work) } else { Duration::ZERO };
+        std::thread::sleep(rest);
+        BEGAN.set(Instant::now());
+        rest
+    }
+}
+
+/// A compaction on this thread has written a key. Rests if a slice is over.
+pub(super) fn after_key() {
+    let _rest = BACKLOGS.after_key(Instant::now());
+    #[cfg(test)]
+    tests::count_key(_rest);
+}
+
+/// The flushed buffers of a store that have not been compacted. They count as long as this lives.
+#[derive(Debug)]
+pub(super) struct Backlog {
+    buffers: Arc<AtomicU64>,
+    among: &'static Backlogs,
+}
+
+impl Backlog {
+    /// That of `db`, as it is now.
+    pub(super) fn of(db: &DB) -> Self {
+        BACKLOGS.add(counted(db))
+    }
+
+    /// For a compaction that the caller waits for. It does not rest, nor does another one, which may be in its way.
+    pub(super) fn urgent() -> Self {
+        BACKLOGS.add(u64::MAX)
+    }
+
+    /// To be called after each flush, and now and then.
+    pub(super) fn update(&self, db: &DB) {
+        self.buffers.store(counted(db), Relaxed);
+    }
+}
+
+impl Drop for Backlog {
+    fn drop(&mut self) {
+        lock(&self.among.all).retain(|buffers| !Arc::ptr_eq(buffers, &self.buffers));
+    }
+}
+
+/// On a disk with little room any backlog is too large: compactions free space.
+fn counted(db: &DB) -> u64 {
+    crate::disk::plenty(db.path()).map_or(u64::MAX, |_| waiting(db))
+}
+
+/// The files of level 0. If RocksDB does not tell, there are taken to be too many.
+fn waiting(db: &DB) -> u64 {
+    db.property_int_value("rocksdb.num-files-at-level0").ok().flatten().unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::super::collector::tests::{open, write};
+    use super::super::{Command, KvStore};
+    use super::*;
+    use crate::testing::wait_until;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    /// Keys that compactions have written: all, and those while one was urgent. Other tests can only add to them.
+    pub(in super::super) static KEYS: [AtomicU64; 2] = [const { AtomicU64::new(0) }; 2];
+
+    pub(super) fn count_key(rest: Duration) {
+        KEYS[0].fetch_add(1, Relaxed);
+        KEYS[1].fetch_add(u64::from(rest.is_zero() && is_listed(u64::MAX)), Relaxed);
+    }
+
+    fn is_listed(buffers: u64) -> bool {
+        lock(&BACKLOGS.all).iter().any(|backlog| backlog.load(Relaxed) == buffers)
+    }
+
+    #[test]
+    fn rests_become_shorter_with_the_largest_backlog() {
+        static OWN: Backlogs = Backlogs::new();
+        let _other = OWN.add(3);
+        let rest_with = |buffers| (OWN.add(buffers), OWN.rest_after(MS)).1.as_micros();
+        assert_eq!([0, 12, 13, 16, 19, 20, u64::MAX].map(rest_with), [4000, 4000, 3500, 2000, 500, 0, 0]);
+        assert_eq!(OWN.rest_after(Duration::from_hours(1)), 4 * MS, "it was idle, and the others are forgotten");
+    }
+
+    #[test]
+    fn a_compaction_rests_after_a_slice_unless_another_does() {
+        static OWN: Backlogs = Backlogs::new();
+        let after = |work| OWN.after_key(BEGAN.get() + work);
+        let before = Instant::now();
+        assert_eq!([SLICE / 2, SLICE].map(after), [Duration::ZERO, MS]);
+        assert!(BEGAN.get() >= before + MS, "the next slice begins after the rest");
+        let _resting = lock(&OWN.resting);
+        assert_eq!(after(SLICE), Duration::ZERO);
+    }
+
+    /// Flushes buffers with the same 100 keys.
+    pub(in super::super) fn flush(store: &mut KvStore, buffers: u64) {
+        for _ in 0..buffers {
+            write(store, (0..100u64).map(|key| Command::Put { key: &key.to_be_bytes(), value: b"v" }.encode()));
+        }
+    }
+
+    #[test]
+    fn a_store_tells_its_backlog_after_each_flush_and_its_compactions_ask() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = open(dir.path());
+        store.db.set_options(&[("disable_auto_compactions", "true")]).unwrap();
+        flush(&mut store, 60);
+        assert!(waiting(&store.db) >= 60 && is_listed(counted(&store.db)));
+        let large = waiting(&store.db);
+        let before = KEYS[0].load(Relaxed);
+        store.db.set_options(&[("disable_auto_compactions", "false")]).unwrap();
+        wait_until("compacted", || waiting(&store.db) < 12);
+        wait_until("noticed without a flush", || !is_listed(large));
+        assert!(KEYS[0].load(Relaxed) >= before + 100 || !cfg!(all(target_os = "linux", target_env = "gnu")));
+    }
+}

@@ -1,0 +1,260 @@
+//! Frees the space of the files that RocksDB removes piece by piece.
+//!
+//! A compaction ends by removing hundreds of megabytes. With the mount option `discard`, the disk takes them back at
+//! once, and all syncs wait meanwhile. RocksDB's own remedy, its `SstFileManager`, is not in its bindings. But a removed
+//! file keeps its space as long as it is open. So a thread holds the database's files open, and shrinks those that have
+//! lost their name.
+//!
+//! RocksDB removes a file only when it does not read it any more. Another program that copies the directory of an open
+//! store may get a short file; such a copy is of no use anyway. After a crash the file system frees what is left.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, LazyLock};
+use std::thread::{Builder, JoinHandle};
+use std::time::{Duration, Instant};
+
+use rustix::fs::{Dev, major, minor};
+use rustix::process::{Resource, getrlimit};
+
+use super::open::numbered_files;
+use crate::background::{FREES_AFTER, free_piece};
+use crate::disk::plenty;
+
+/// Time between two looks at the directory. A file that does not live as long may be freed at once.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Most bytes that wait to be freed. More go at once.
+const MOST_BYTES: u64 = 1 << 30;
+/// Nor does more wait than one part in so many of the free space.
+const PART_OF_FREE: u64 = 16;
+/// A process must be allowed so many open files, or none is held: a store that cannot open one stops.
+const LEAST_LIMIT: u64 = 1 << 14;
+/// Most files that all stores together hold. These are their newest, which are compacted soonest.
+const MOST_FILES: usize = 1024;
+
+/// Each store that holds files has a reference to this.
+static STORES: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+
+/// What a store may hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Limits {
+    /// Files that have a name.
+    files: usize,
+    /// Bytes of removed files.
+    bytes: u64,
+}
+
+impl Limits {
+    /// For one of so many `stores`. Nothing unless [`plenty`] of bytes are `free`: a compaction may need the room of the
+    /// one before at once.
+    fn of(free: Option<u64>, stores: usize) -> Self {
+        let Some(free) = free else { return Limits::default() };
+        let stores = stores.max(1);
+        Limits { files: MOST_FILES / stores, bytes: MOST_BYTES.min(free / PART_OF_FREE) / stores as u64 }
+    }
+}
+
+/// The thread that frees the space. When this is dropped, the rest is freed at once.
+pub(super) struct Disposal {
+    /// `None` once it is being stopped.
+    running: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Disposal {
+    /// For the database in `dir`. `None` where that is of no use, or not possible.
+    pub(super) fn where_needed(dir: &Path) -> Option<Self> {
+        let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
+        let has_plenty = getrlimit(Resource::Nofile).current.is_none_or(|limit| limit >= LEAST_LIMIT);
+        (has_plenty && discards(&mounts, rustix::fs::stat(dir).ok()?.st_dev)).then(|| Disposal::start(dir).ok())?
+    }
+
+    fn start(dir: &Path) -> io::Result<Self> {
+        let (running, stopped) = channel();
+        let (mut files, share) = (Files::new(dir), STORES.clone());
+        let look = move |files: &mut Files| files.look(Limits::of(plenty(&files.dir), Arc::strong_count(&share) - 1));
+        look(&mut files);
+        let thread = Builder::new().name("kv-disposal".into()).spawn(move || {
+            crate::background::yield_to_others();
+            let (mut looked, mut pause) = (Instant::now(), INTERVAL);
+            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                if looked.elapsed() >= INTERVAL {
+                    look(&mut files);
+                    looked = Instant::now();
+                }
+                pause = if files.free_piece() { FREES_AFTER } else { INTERVAL };
+            }
+        })?;
+        Ok(Disposal { running: Some(running), thread: Some(thread) })
+    }
+}
+
+impl Drop for Disposal {
+    fn drop(&mut self) {
+        self.running = None;
+        // If it has panicked, that has been printed.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+/// Whether the file system of this `device` has the option `discard`, by the text of `/proc/self/mountinfo`.
+fn discards(mounts: &str, device: Dev) -> bool {
+    let device = format!("{}:{}", major(device), minor(device));
+    let options = mounts.lines().find(|line| line.split(' ').nth(2) == Some(&device));
+    options.and_then(|line| line.rsplit(' ').next()).is_some_and(|all| all.split(',').any(|one| one == "discard"))
+}
+
+/// The open files. Errors are ignored: then a file is freed at once, as it would be otherwise.
+struct Files {
+    dir: PathBuf,
+    /// Those that had a name at the last look, by their numbers. RocksDB uses no number twice.
+    held: BTreeMap<u64, File>,
+    /// Those that have no name any more, oldest first.
+    removed: VecDeque<File>,
+}
+
+impl Files {
+    fn new(dir: &Path) -> Self {
+        Files { dir: dir.to_owned(), held: BTreeMap::new(), removed: VecDeque::new() }
+    }
+
+    /// Opens new files, and notes which are gone.
+    fn look(&mut self, most: Limits) {
+        let mut named: BTreeMap<_, _> = numbered_files(&self.dir, &["sst", "blob"]).collect();
+        while named.len() > most.files {
+            named.pop_first();
+        }
+        let gone = self.held.extract_if(.., |number, _| !named.contains_key(number));
+        // One that has a name anywhere must stay as it is: it is only old, or somebody has linked it.
+        self.removed.extend(gone.map(|(_, file)| file).filter(|file| file.metadata().is_ok_and(|it| it.nlink() == 0)));
+        named.retain(|number, _| !self.held.contains_key(number));
+        let open = |(number, path)| Some((number, File::options().write(true).open(path).ok()?));
+        self.held.extend(named.into_iter().filter_map(open));
+        self.keep_at_most(most.bytes);
+    }
+
+    /// Frees removed files at once, until they have no more than these `bytes`.
+    fn keep_at_most(&mut self, mut bytes: u64) {
+        self.removed.retain(|file| {
+            let left = file.metadata().ok().and_then(|file| bytes.checked_sub(file.len()));
+            left.inspect(|left| bytes = *left).is_some()
+        });
+    }
+
+    /// Frees the next piece. Returns whether there was one.
+    fn free_piece(&mut self) -> bool {
+        let Some(file) = self.removed.front() else { return false };
+        if !free_piece(file).unwrap_or(false) {
+            self.removed.pop_front();
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use rand::RngCore as _;
+
+    use super::super::collector::tests::{open, write};
+    use super::super::{Answer, Command, Query};
+    use super::*;
+    use crate::background::FREED;
+    use crate::state_machine::StateMachine as _;
+    use crate::testing::wait_until;
+
+    const SIZE: u64 = 3 * FREED + 1;
+    const MANY: Limits = Limits { files: 10, bytes: u64::MAX };
+
+    /// Makes files of [`SIZE`] bytes. They stay open, to show their sizes.
+    fn make<const N: usize>(dir: &Path, names: [&str; N]) -> [File; N] {
+        let files = names.map(|name| File::create(dir.join(name)).unwrap());
+        files.iter().for_each(|file| file.set_len(SIZE).unwrap());
+        files
+    }
+
+    fn size(file: &File) -> u64 {
+        file.metadata().unwrap().len()
+    }
+
+    #[test]
+    fn only_files_without_any_name_are_shrunk_and_a_piece_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let names = ["000001.sst", "000002.blob", "000003.log", "000004.sst", "000005.sst"];
+        let (made, mut files) = (make(dir.path(), names), Files::new(dir.path()));
+        files.look(MANY);
+        fs::hard_link(dir.path().join(names[3]), dir.path().join("linked")).unwrap();
+        names[..4].iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
+        files.look(MANY);
+        assert!(files.free_piece());
+        assert_eq!(made.each_ref().map(size), [SIZE - FREED, SIZE, SIZE, SIZE, SIZE]);
+        assert_eq!((0..100).take_while(|_| files.free_piece()).count(), 7);
+        assert_eq!(made.each_ref().map(size), [1, 1, SIZE, SIZE, SIZE]);
+        assert!(files.held.keys().eq(&[5]) && files.removed.is_empty(), "the others are closed");
+    }
+
+    #[test]
+    fn neither_too_many_files_are_held_nor_too_many_bytes() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut files, three) = (Files::new(dir.path()), Limits { files: 3, ..MANY });
+        let [oldest] = make(dir.path(), ["000001.sst"]);
+        files.look(three);
+        let names = ["000002.sst", "000003.sst", "000004.sst"];
+        make(dir.path(), names);
+        files.look(three);
+        assert!(files.held.keys().eq(&[2, 3, 4]) && !files.free_piece() && size(&oldest) == SIZE);
+        names.iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
+        for (bytes, left) in [(3 * SIZE, 3), (3 * SIZE - 1, 2), (0, 0)] {
+            files.look(Limits { bytes, ..three });
+            assert_eq!(files.removed.len(), left);
+        }
+    }
+
+    #[test]
+    fn stores_share_the_limits_and_hold_nothing_on_a_disk_with_little_room() {
+        assert_eq!(Limits::of(Some(1 << 40), 1), Limits { files: 1024, bytes: 1 << 30 });
+        assert_eq!(Limits::of(Some(8 << 30), 4), Limits { files: 256, bytes: 128 << 20 });
+        assert_eq!(Limits::of(None, 1), Limits { files: 0, bytes: 0 });
+    }
+
+    #[test]
+    fn what_a_compaction_removes_is_shrunk_but_not_while_a_cut_reads_it() {
+        let dir = tempfile::tempdir().unwrap();
+        if plenty(dir.path()).is_none() {
+            return eprintln!("skipped: there is too little room for temporary files");
+        }
+        let (mut store, mut value) = (open(dir.path()), [0; 2000]);
+        let mut put = |key: u64| {
+            rand::rng().fill_bytes(&mut value);
+            Command::Put { key: &key.to_be_bytes(), value: &value }.encode()
+        };
+        write(&mut store, (0..1000).map(&mut put));
+        let old = File::open(numbered_files(dir.path(), &["sst"]).max().unwrap().1).unwrap();
+        // Where one is needed the store has its own, and nothing else must do the work.
+        let _disposal = Disposal::where_needed(dir.path()).is_none().then(|| Disposal::start(dir.path()).unwrap());
+        let whole = size(&old);
+        let cut = store.cut().unwrap().unwrap();
+        write(&mut store, (0..1000).map(&mut put));
+        store.db.compact_range(None::<&[u8]>, None::<&[u8]>);
+        std::thread::sleep(INTERVAL * 3 / 2);
+        assert!(size(&old) == whole && whole > FREED);
+        cut.write_to(&mut io::sink()).unwrap();
+        wait_until("shrunk", || size(&old) <= FREED);
+        let mut answer = BytesMut::new();
+        store.query(&Query::Get { key: &999u64.to_be_bytes() }.encode(), &mut answer).unwrap();
+        assert!(matches!(Answer::decode(&answer), Ok(Answer::Value { value: found, .. }) if found == value));
+    }
+
+    #[test]
+    fn only_a_file_system_that_discards_at_once_needs_it() {
+        let mounts = "32 2 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw,discard,errors=remount-ro\n\
+                      33 32 254:16 / /discard rw,relatime - ext4 /dev/vdb rw,nodiscard\n\
+                      34 32 0:41 / /data rw - btrfs /dev/vdc rw,discard=async\n";
+        let devices = [(254, 0), (254, 16), (0, 41), (8, 0)].map(|(major, minor)| rustix::fs::makedev(major, minor));
+        assert_eq!(devices.map(|device| discards(mounts, device)), [true, false, false, false]);
+    }
+}
