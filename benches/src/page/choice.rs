@@ -19,6 +19,8 @@ const SCENARIOS: usize = 4;
 const LINK: &str = "200 Mbit/s";
 /// The configured limit of those that have one, in MB/s.
 const LIMIT: &str = "12.6";
+/// Bytes of a value in their state: the default, or small ones.
+const STATE_VALUES: [&str; 2] = ["4096", "256"];
 /// Writes a second in the catch-up trials on the page: the default, or none.
 const CATCHUP_RATES: [&str; 2] = ["500", "0"];
 /// Name in [`WHOLE`] for the number of rows in the table, which is no setting.
@@ -158,6 +160,7 @@ fn part(kind: &str, file: &Value) -> f64 {
         || !is_usual("value bytes", VALUE_SIZE)
         || setting("link").is_some_and(|link| link != LINK)
         || setting("configured limit, MB/s").is_some_and(|limit| limit != LIMIT)
+        || setting("bytes of a value in the state").is_some_and(|bytes| !STATE_VALUES.contains(&bytes))
         || kind.starts_with("catchup") && setting("writes a second").is_some_and(|rate| !CATCHUP_RATES.contains(&rate))
     {
         return 0.0;
@@ -247,6 +250,9 @@ mod tests {
         let at = |limit: &str| json!({"settings": {"state GiB": "1", "configured limit, MB/s": limit}});
         let files = [("1T-catchup-link-limited.json", at("12.6")), ("2T-catchup-link-limited.json", at("5"))];
         assert_eq!(chosen(&files), ["1T-catchup-link-limited.json"]);
+        let of = |bytes: &str| json!({"settings": {"state GiB": "1", "bytes of a value in the state": bytes}});
+        let files = [("1T-catchup-values.json", of("256")), ("2T-catchup-values.json", of("1000"))];
+        assert_eq!(chosen(&files), ["1T-catchup-values.json"]);
         let beside = |rate: &str| json!({"settings": {"state GiB": "1", "writes a second": rate}});
         let files = [("1T-catchup.json", beside("500")), ("2T-catchup.json", beside("2000"))];
         assert_eq!(chosen(&files), ["1T-catchup.json"]);

@@ -45,7 +45,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     pub(super) stage: Stage,
     /// Numbers of clients
-    #[arg(long, value_delimiter = ',', default_value = "1,16,256", value_parser = clap::value_parser!(u32).range(1..=16_000))]
+    #[arg(long, value_delimiter = ',', default_value = "1,16,256,1024", value_parser = clap::value_parser!(u32).range(1..=16_000))]
     clients: Vec<u32>,
     /// Seconds that each repetition measures
     #[arg(long, default_value_t = 0.7)]

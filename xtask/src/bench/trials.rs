@@ -46,6 +46,8 @@ impl Common {
 const ROCKSDB: &str = "--engine rocksdb";
 /// Flags of a catch-up at a little more than half of what a link of 200 Mbit/s carries.
 const HALF_THE_LINK: &str = "--max-bytes-per-second 12600000";
+/// Flags of a catch-up with a state of values that the nodes have to compact.
+const SMALL_VALUES: &str = "--state-value-size 256";
 /// Writes a second while a follower catches up. With more, a host with a quota makes the quiet p99 long, and the target
 /// for the p99 easy to meet.
 const CATCHUP_RATE: u64 = 500;
@@ -107,10 +109,10 @@ pub(super) enum Trial {
         #[command(flatten)]
         common: Common,
     },
-    /// Reads beside writes, in turn: ReadIndex, by a lease, at followers, stale, and mixed with writes (3 minutes)
+    /// Reads beside writes, in turn: ReadIndex, by a lease, at followers, stale, and mixed with writes (4 minutes)
     Reads {
         /// Numbers of clients
-        #[arg(long, value_delimiter = ',', value_name = "N,N,...", default_value = "1,16,256")]
+        #[arg(long, value_delimiter = ',', value_name = "N,N,...", default_value = "1,16,256,1024")]
         clients: Vec<u32>,
         #[command(flatten)]
         common: Common,
@@ -252,7 +254,7 @@ impl Trial {
     /// First come those that a disturbance would spoil most, last those that write gigabytes, after which a disk or a
     /// host may need minutes of rest.
     pub(super) fn all(quick: bool) -> Vec<Trial> {
-        let clients = if quick { vec![1, 256] } else { vec![1, 16, 256] };
+        let clients = if quick { vec![1, 256] } else { vec![1, 16, 256, 1024] };
         let failover = |kills, mode: &str| Trial::Failover { kills, mode: mode.to_owned(), common: Common::with("") };
         let flame =
             |library| Trial::Flame { clients: vec![1, 64, 256], seconds: 10.0, library, common: Common::with("") };
@@ -291,6 +293,7 @@ impl Trial {
             // writes.
             catchup("behind", CATCHUP_RATE, Link::of(200), ""),
             catchup("wiped", CATCHUP_RATE, Link::of(200), ""),
+            catchup("behind", CATCHUP_RATE, Link::of(200), SMALL_VALUES),
             catchup("behind", CATCHUP_RATE, Link::of(200), HALF_THE_LINK),
             catchup("wiped", CATCHUP_RATE, Link::of(200), HALF_THE_LINK),
             catchup("wiped", CATCHUP_RATE, Link::default(), ROCKSDB),
@@ -489,6 +492,7 @@ mod tests {
             "catchup, wiped",
             "catchup, behind, 200 Mbit/s",
             "catchup, wiped, 200 Mbit/s",
+            "catchup, behind, 200 Mbit/s --state-value-size 256",
             "catchup, behind, 200 Mbit/s --max-bytes-per-second 12600000",
             "catchup, wiped, 200 Mbit/s --max-bytes-per-second 12600000",
             "catchup, wiped --engine rocksdb",
