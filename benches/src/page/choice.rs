@@ -44,7 +44,7 @@ const WHOLE: [(&str, &str, f64); 22] = [
     ("log", "turns", 2000.0),
     ("nodes", "repetitions", 3.0),
     ("payload", "repetitions", 3.0),
-    ("reads", ROWS, 18.0),
+    ("reads", ROWS, 28.0),
     ("restart", "longest log", 1e7),
     ("saturation", "minutes", 10.0),
     ("space", "appended GiB", 1.0),

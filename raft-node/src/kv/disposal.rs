@@ -27,7 +27,7 @@ use crate::disk::plenty;
 
 /// Time between two looks at the directory. A file that does not live as long may be freed at once.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Most bytes that wait to be freed. More go at once.
+/// Most bytes that wait to be freed. More go at once, at the next look.
 const MOST_BYTES: u64 = 1 << 30;
 /// Nor does more wait than one part in so many of the free space.
 const PART_OF_FREE: u64 = 16;
@@ -42,7 +42,7 @@ static STORES: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 /// What a store may hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Limits {
-    /// Files that have a name.
+    /// Files, with a name or without.
     files: usize,
     /// Bytes of removed files.
     bytes: u64,
@@ -86,7 +86,7 @@ impl Disposal {
                     look(&mut files);
                     looked = Instant::now();
                 }
-                pause = if files.free_piece() { FREES_AFTER } else { INTERVAL };
+                pause = if files.free_piece() { FREES_AFTER } else { INTERVAL.saturating_sub(looked.elapsed()) };
             }
         })?;
         Ok(Disposal { running: Some(running), thread: Some(thread) })
@@ -125,16 +125,17 @@ impl Files {
     /// Opens new files, and notes which are gone.
     fn look(&mut self, most: Limits) {
         let mut named: BTreeMap<_, _> = numbered_files(&self.dir, &["sst", "blob"]).collect();
-        while named.len() > most.files {
+        let gone = self.held.extract_if(.., |number, _| !named.contains_key(number));
+        // One that has a name anywhere must stay as it is: somebody has linked it, or the listing has failed.
+        self.removed.extend(gone.map(|(_, file)| file).filter(|file| file.metadata().is_ok_and(|it| it.nlink() == 0)));
+        self.keep_at_most(most.bytes);
+        while named.len() > most.files.saturating_sub(self.removed.len()) {
             named.pop_first();
         }
-        let gone = self.held.extract_if(.., |number, _| !named.contains_key(number));
-        // One that has a name anywhere must stay as it is: it is only old, or somebody has linked it.
-        self.removed.extend(gone.map(|(_, file)| file).filter(|file| file.metadata().is_ok_and(|it| it.nlink() == 0)));
+        self.held.retain(|number, _| named.contains_key(number));
         named.retain(|number, _| !self.held.contains_key(number));
         let open = |(number, path)| Some((number, File::options().write(true).open(path).ok()?));
         self.held.extend(named.into_iter().filter_map(open));
-        self.keep_at_most(most.bytes);
     }
 
     /// Frees removed files at once, until they have no more than these `bytes`.
@@ -208,9 +209,10 @@ mod tests {
         files.look(three);
         assert!(files.held.keys().eq(&[2, 3, 4]) && !files.free_piece() && size(&oldest) == SIZE);
         names.iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
+        make(dir.path(), ["000005.sst", "000006.sst", "000007.sst"]);
         for (bytes, left) in [(3 * SIZE, 3), (3 * SIZE - 1, 2), (0, 0)] {
             files.look(Limits { bytes, ..three });
-            assert_eq!(files.removed.len(), left);
+            assert_eq!((files.removed.len(), files.held.len()), (left, 3 - left));
         }
     }
 
@@ -233,6 +235,9 @@ mod tests {
             Command::Put { key: &key.to_be_bytes(), value: &value }.encode()
         };
         write(&mut store, (0..1000).map(&mut put));
+        // A disposal has its first look when it starts.
+        drop(store);
+        let mut store = open(dir.path());
         let old = File::open(numbered_files(dir.path(), &["sst"]).max().unwrap().1).unwrap();
         // Where one is needed the store has its own, and nothing else must do the work.
         let _disposal = Disposal::where_needed(dir.path()).is_none().then(|| Disposal::start(dir.path()).unwrap());
