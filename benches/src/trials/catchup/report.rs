@@ -210,6 +210,7 @@ mod tests {
         Args {
             stage: Stage::nowhere(),
             gib: 1.0,
+            state_value_size: FILL_VALUE,
             rate: 2000,
             value_size: 256,
             mode: Mode::Wiped,
