@@ -73,9 +73,10 @@ impl Backlogs {
 
 /// A compaction on this thread has written a key. Rests if a slice is over.
 pub(super) fn after_key() {
-    let _rest = BACKLOGS.after_key(Instant::now());
+    #[cfg_attr(not(test), expect(unused_variables, reason = "only tests look at it"))]
+    let rest = BACKLOGS.after_key(Instant::now());
     #[cfg(test)]
-    tests::count_key(_rest);
+    tests::count_key(rest);
 }
 
 /// The flushed buffers of a store that have not been compacted. They count as long as this lives.
