@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use raft_core::driver::{self, Settled, Waiting, settle};
 use raft_core::{Entries, EntryKind, Input, LogId, LogIndex, Membership, Restore, SnapshotMeta};
+use smallvec::SmallVec;
 
 use crate::background::Breather;
 use crate::farewell::Farewell;
@@ -33,6 +34,8 @@ const MAX_INLINE_ENTRIES_IN_MEMORY: usize = 1024;
 const MAX_INLINE_BYTES: usize = 512 << 10;
 /// Queries that the loop's thread answers between two looks at the clock.
 const QUERIES_AT_ONCE: usize = 16;
+/// Queries that are [announced](StateMachine::prefetch) together.
+const QUERIES_AHEAD: usize = 32;
 /// Time in a round of the loop after which its thread leaves the remaining queries to an applier thread. The groups that get a turn share it. (Measured with 1024 clients: a
 /// fifth more reads by ReadIndex than with 100 µs, and a lower p99.)
 const MAX_INLINE_TIME: Duration = Duration::from_millis(1);
@@ -222,17 +225,24 @@ impl<S: StateMachine> Applier<S> {
         if spent.queries + reads.len() > QUERIES_AT_ONCE {
             spent.since.get_or_insert_with(Instant::now);
         }
-        let (mut wakeups, mut reads) = (Wakeups::among(reads.len()), reads.into_iter());
-        while let Some(read) = reads.as_slice().first() {
+        let all = reads.len();
+        let (mut wakeups, mut reads) = (Wakeups::among(all), reads.into_iter());
+        while let Some(read) = reads.as_slice().first()
+            && !spent.is_enough()
+        {
+            if (all - reads.len()).is_multiple_of(QUERIES_AHEAD) && reads.len() > 1 {
+                let next = reads.as_slice().iter().take(QUERIES_AHEAD).map(|read| &read.query[..]);
+                self.machine.prefetch(&next.collect::<SmallVec<[_; QUERIES_AHEAD]>>());
+            }
             self.answer.clear();
-            if spent.is_enough() || !self.machine.query_promptly(&read.query, &mut self.answer)? {
-                return Ok(Some(Job::Query(reads.collect())));
+            if !self.machine.query_promptly(&read.query, &mut self.answer)? {
+                break;
             }
             reads.next().into_iter().for_each(|read| self.give_answer(read.responder, &mut wakeups));
             spent.queries += 1;
             spent.bytes += self.answer.len();
         }
-        Ok(None)
+        Ok((reads.len() > 0).then(|| Job::Query(reads.collect())))
     }
 
     /// Does a job. Commands wait behind queries, which can take long: those that are left after [`QUERIES_WITHIN`] are returned.

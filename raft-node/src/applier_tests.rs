@@ -175,3 +175,52 @@ fn the_groups_of_a_round_share_the_time_for_queries() {
     let since = std::time::Instant::now().checked_sub(Duration::from_micros(100));
     assert!(Spent { queries: QUERIES_AT_ONCE, since, ..Spent::among(10) }.is_enough());
 }
+
+/// Its queries are single bytes.
+#[derive(Default)]
+struct Foresighted {
+    answered: u8,
+    /// For each announcement: how many queries had been answered, and those that were announced.
+    announced: std::cell::RefCell<Vec<(u8, Vec<u8>)>>,
+}
+
+impl StateMachine for Foresighted {
+    type Error = std::convert::Infallible;
+
+    fn applied(&self) -> LogIndex {
+        LogIndex::ZERO
+    }
+
+    fn apply(&mut self, _: &Entries, _: &mut Replies) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
+    fn is_prompt(&self, _: Work<'_>) -> bool {
+        true
+    }
+
+    fn query(&mut self, _: &[u8], _: &mut BytesMut) -> Result<(), Self::Error> {
+        self.answered += 1;
+        Ok(())
+    }
+
+    fn prefetch(&self, queries: &[&[u8]]) {
+        self.announced.borrow_mut().push((self.answered, queries.concat()));
+    }
+}
+
+#[test]
+fn several_queries_are_announced_right_before_they_are_asked() {
+    let announced = |queries: u8, bytes: usize| {
+        let mut applier = Applier::new(Start::bare(Foresighted::default(), &Inbox::new().0));
+        let consistency = crate::Consistency::Stale;
+        let read = |number| ReadRequest { query: vec![number].into(), consistency, responder: Responder::ignore() };
+        // Time does not run out.
+        let mut spent = Spent { bytes, since: Some(Instant::now() + Duration::from_hours(1)), ..Spent::among(1) };
+        applier.work_briefly(Job::Query((0..queries).map(read).collect()), &mut spent).expect("it cannot fail");
+        applier.machine.announced.take()
+    };
+    assert_eq!(announced(70, 0), [0..32, 32..64, 64..70].map(|next| (next.start, next.collect())));
+    assert_eq!(announced(1, 0), []);
+    assert_eq!(announced(70, MAX_INLINE_ANSWER_BYTES), [], "they are left to another thread");
+}

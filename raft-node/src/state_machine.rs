@@ -76,6 +76,15 @@ pub trait StateMachine: Send + 'static {
         Ok(is_prompt)
     }
 
+    /// Announces the queries that [`query_promptly`](Self::query_promptly) is likely to get next, if there are several.
+    ///
+    /// A hint, on which neither the state nor an answer may depend. A machine can read what they will need from memory
+    /// in one short loop: the processor then waits for all of it at once, and not for one query after the other. This
+    /// runs on the thread of the node's loop, so it must not wait for a disk or a lock. The queries have not been checked.
+    fn prefetch(&self, queries: &[&[u8]]) {
+        let _ = queries;
+    }
+
     /// Says that the node [lacks committed entries](raft_core::Raft::is_catching_up), or that it no longer does. Called
     /// before [`apply`](Self::apply) when that has changed; at first it lacks none.
     ///

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
+use smallvec::SmallVec;
 
 use super::key::{Head, Key};
 use super::records::{Change, Place, Records, Update};
@@ -21,8 +22,14 @@ use super::records::{Change, Place, Records, Update};
 pub(super) const OVERHEAD: usize = 112;
 /// Scans that go through all keys of a buffer before these are sorted. Together they take about as long as that.
 const UNSORTED_SCANS: usize = 8;
-/// Records that are prefetched together when all are read in order.
-const AT_ONCE: usize = 32;
+/// Records that are prefetched together.
+pub(super) const AT_ONCE: usize = 32;
+
+#[cfg(test)]
+thread_local! {
+    /// For each call of [`Buffer::prefetch`] on this thread: the records that it found.
+    pub(super) static PREFETCHED: std::cell::RefCell<Vec<usize>> = const { std::cell::RefCell::new(Vec::new()) };
+}
 
 /// A key of a buffer, and its newest change there.
 pub(super) type Changed<'a> = (&'a [u8], Change<'a>);
@@ -117,6 +124,25 @@ impl Buffer {
         Some(self.records.change(slot.place))
     }
 
+    /// Brings the records of these keys into the processor's cache. For up to about [`AT_ONCE`] that are needed next.
+    ///
+    /// A lookup waits for memory three times in a row: for slot, key and value. Here each step is a short loop over all
+    /// keys, so that the processor waits for many of them at the same time.
+    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let hashes: SmallVec<[u32; AT_ONCE]> = keys.map(|key| self.hash(key)).collect();
+        // To compare the keys would wait for their records. A wrong one is only loaded in vain.
+        let slots = hashes.iter().filter_map(|&hash| self.slots.find(widened(hash), |slot| slot.hash == hash));
+        let places: SmallVec<[Place; AT_ONCE]> = slots.map(|slot| slot.place).collect();
+        #[cfg(test)]
+        PREFETCHED.with_borrow_mut(|all| all.push(places.len()));
+        self.records.prefetch(places.iter().copied(), self.average_record());
+    }
+
+    /// In bytes.
+    fn average_record(&self) -> usize {
+        self.records.bytes() / self.heads.len().max(1)
+    }
+
     /// A key as it is compared.
     #[inline]
     fn ranked(&self, &(head, place): &(Head, Place)) -> (Head, &[u8]) {
@@ -146,7 +172,7 @@ impl Buffer {
     pub(super) fn in_order(&self) -> impl Iterator<Item = Changed<'_>> {
         let (mut heads, records) = (self.heads.clone(), &self.records);
         heads.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| records.key(a.1).cmp(records.key(b.1))));
-        let average = records.bytes() / heads.len().max(1);
+        let average = self.average_record();
         (0..heads.len()).map(move |at| {
             if at % AT_ONCE == 0 {
                 records.prefetch(heads[at..].iter().take(AT_ONCE).map(|(_, place)| *place), average);

@@ -2,11 +2,11 @@
 
 use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 
-use super::Command;
 use super::layout::data_key;
 use super::open::KvError;
 use super::records::Change;
 use super::store::KvStore;
+use super::{Command, Query};
 
 /// Where a key is looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +25,20 @@ pub(super) fn at_hand() -> ReadOptions {
 
 fn is_out_of_reach(error: &rocksdb::Error) -> bool {
     error.kind() == ErrorKind::Incomplete
+}
+
+/// The key that an encoded command concerns, in a session or not.
+pub(super) fn key_of_command(command: &[u8]) -> Option<&[u8]> {
+    let command = match Command::decode(command).ok()? {
+        Command::InSession { command, .. } => Command::decode(command).ok()?,
+        command => command,
+    };
+    command.key_and_value().map(|(key, _)| key)
+}
+
+/// The key of an encoded get.
+pub(super) fn key_of_query(query: &[u8]) -> Option<&[u8]> {
+    if let Ok(Query::Get { key }) = Query::decode(query) { Some(key) } else { None }
 }
 
 impl KvStore {
@@ -90,5 +104,50 @@ impl KvStore {
         let mut name = Vec::new();
         data_key(self.space, key, &mut name);
         !self.db.get_pinned_opt(&name, &self.at_hand).is_err_and(|error| is_out_of_reach(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use raft_core::{EntryKind, Segment, Term};
+
+    use super::super::buffer::{AT_ONCE, PREFETCHED};
+    use super::super::collector::tests::open;
+    use super::*;
+    use crate::state_machine::{Replies, StateMachine};
+
+    fn put(key: usize) -> Bytes {
+        Command::Put { key: &key.to_be_bytes(), value: b"value" }.encode()
+    }
+
+    /// Returns the number of records in each prefetch.
+    fn apply(store: &mut KvStore, commands: &[Bytes]) -> Vec<usize> {
+        let entries = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, commands).unwrap().into();
+        store.apply(&entries, &mut Replies::new(false)).unwrap();
+        PREFETCHED.take()
+    }
+
+    #[test]
+    fn the_records_of_a_batch_are_prefetched_a_few_at_a_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = &mut open(dir.path());
+        let mut commands: Vec<_> = (0..2 * AT_ONCE + 5).map(put).collect();
+        assert_eq!(apply(store, &commands), [0; 3], "the keys are new");
+        commands[0] = Command::InSession { session: 1, serial: 1, first_unanswered: 1, command: &put(0) }.encode();
+        commands[AT_ONCE] = "no command".into();
+        assert_eq!(apply(store, &commands), [AT_ONCE, AT_ONCE - 1, 5]);
+        assert!(apply(store, &[put(1)]).is_empty(), "a lone command has no other to wait with");
+    }
+
+    #[test]
+    fn the_records_of_gets_are_prefetched() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = &mut open(dir.path());
+        apply(store, &[put(1), put(2), put(3)]);
+        let get = |key: usize| Query::Get { key: &key.to_be_bytes() }.encode();
+        let scan = Query::Scan { start: &3usize.to_be_bytes(), end: None, limit: 1 }.encode();
+        store.prefetch(&[&get(1), b"no query", b"", &scan, &get(2), &get(4)]);
+        assert_eq!(PREFETCHED.take(), [2]);
     }
 }

@@ -10,7 +10,7 @@ use raft_core::{Entries, EntryKind, EntryRef, GroupId, LogId, LogIndex, Snapshot
 use raft_storage::head_start;
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 
-use super::buffer::{Buffer, OVERHEAD};
+use super::buffer::{AT_ONCE, Buffer, OVERHEAD};
 use super::collector::{Collector, Usage};
 use super::command::check_key;
 use super::disposal::Disposal;
@@ -396,7 +396,13 @@ impl StateMachine for KvStore {
         }
         let before = self.fill();
         self.torn = true;
-        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Command) {
+        let commands = || entries.iter().filter(|entry| entry.kind == EntryKind::Command);
+        let mut ahead = commands();
+        for (number, entry) in commands().enumerate() {
+            if number % AT_ONCE == 0 && entry.index < index {
+                let next = ahead.by_ref().take(AT_ONCE);
+                self.active.prefetch(next.filter_map(|entry| lookup::key_of_command(entry.payload)));
+            }
             let reply = self.apply_command(&entry)?;
             replies.push_with(|buf| reply.encode_to(buf));
         }
@@ -429,6 +435,12 @@ impl StateMachine for KvStore {
             Ok(Query::Get { key }) if check_key(key).is_ok() => self.get(key, Reach::Memory, answer),
             Ok(Query::Scan { .. }) => Ok(false),
             _ => self.query(query, answer).map(|()| true),
+        }
+    }
+
+    fn prefetch(&self, queries: &[&[u8]]) {
+        if !self.active.is_empty() {
+            self.active.prefetch(queries.iter().filter_map(|query| lookup::key_of_query(query)));
         }
     }
 

@@ -126,6 +126,10 @@ impl<M: StateMachine> StateMachine for Once<M> {
         self.machine.query_promptly(query, answer)
     }
 
+    fn prefetch(&self, queries: &[&[u8]]) {
+        self.machine.prefetch(queries);
+    }
+
     fn set_catching_up(&mut self, is_catching_up: bool) {
         self.machine.set_catching_up(is_catching_up);
     }

@@ -14,6 +14,7 @@ struct List {
     commands: Vec<Vec<u8>>,
     durable: Option<LogIndex>,
     is_catching_up: bool,
+    announced: std::cell::Cell<usize>,
 }
 
 impl StateMachine for List {
@@ -37,6 +38,10 @@ impl StateMachine for List {
 
     fn is_prompt(&self, work: Work<'_>) -> bool {
         matches!(work, Work::Apply(entries) if entries.iter().all(|entry| entry.payload == b"quick"))
+    }
+
+    fn prefetch(&self, queries: &[&[u8]]) {
+        self.announced.set(queries.len());
     }
 
     fn set_catching_up(&mut self, is_catching_up: bool) {
@@ -241,8 +246,10 @@ fn a_machine_that_a_restart_would_leave_without_its_sessions_is_not_wrapped() {
 }
 
 #[test]
-fn the_machine_hears_that_its_node_catches_up() {
+fn the_machine_gets_the_hints_of_its_node() {
     let mut once = Once::new(List::default());
     once.set_catching_up(true);
     assert!(once.machine.is_catching_up);
+    once.prefetch(&[b"a", b"b"]);
+    assert_eq!(once.machine.announced.get(), 2);
 }
