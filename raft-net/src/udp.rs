@@ -134,6 +134,10 @@ struct Writable {
 
 impl UdpPoller for Writable {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // QUIC asks before each send, and nearly always there is room: that needs no future, and no allocation.
+        if self.waiting.is_none() && self.socket.socket.try_io(Interest::WRITABLE, || Ok(())).is_ok() {
+            return Poll::Ready(Ok(()));
+        }
         let socket = self.socket.clone();
         let waiting = self.waiting.get_or_insert_with(|| Box::pin(async move { socket.socket.writable().await }));
         let result = ready!(waiting.as_mut().poll(cx));
