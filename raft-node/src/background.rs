@@ -71,6 +71,11 @@ pub(crate) fn free_piece(file: &File) -> io::Result<bool> {
 /// Bytes of background work between two calls of [`offer`].
 pub(crate) const BIT: usize = 16 << 10;
 
+/// Time between two calls of [`offer`] on a thread that has the usual priority, as RocksDB's have.
+///
+/// A write wakes threads about ten times, and each time one may have to wait this long for its processor.
+pub(crate) const OFFERS_AFTER: Duration = Duration::from_micros(30);
+
 /// Bytes of background work between two rests, and between two syncs of a file that is written, beside clients.
 ///
 /// Small, because a sync of the log may have to wait until one piece is done. With four times as many bytes, at 32

@@ -2,6 +2,7 @@
 //!
 //! At full speed a compaction takes a processor and much of the disk for seconds, and half of the writes meet it. So its
 //! thread works in short [slices](SLICE). It is asked to rest in the same way as that of a [flush](super::spread).
+//! Within a slice it offers its processor to other threads. The time that they take is a part of its rest.
 //!
 //! A low priority would not do: it cannot be raised again when compactions fall behind.
 
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 use rocksdb::DB;
 
 use super::open::BUFFERS_AT_ONCE;
+use crate::background::{OFFERS_AFTER, offer};
 use crate::lock;
 
 /// Work between two rests.
@@ -28,14 +30,30 @@ const SPARE: u64 = 8;
 static BACKLOGS: Backlogs = Backlogs::new();
 
 thread_local! {
-    /// When the present slice of this thread began.
-    static BEGAN: Cell<Instant> = Cell::new(Instant::now());
+    static PRESENT: Cell<Slice> = Cell::new(Slice::begin());
+}
+
+/// A thread's work since its last rest.
+#[derive(Clone, Copy, Debug)]
+struct Slice {
+    began: Instant,
+    /// When to think of other threads next.
+    offers_at: Instant,
+    /// Time for which it has left the processor to them.
+    yielded: Duration,
+}
+
+impl Slice {
+    fn begin() -> Self {
+        let began = Instant::now();
+        Slice { began, offers_at: began + OFFERS_AFTER, yielded: Duration::ZERO }
+    }
 }
 
 #[derive(Debug)]
 struct Backlogs {
     all: Mutex<Vec<Arc<AtomicU64>>>,
-    /// Held during a rest. If several compactions run, one goes on: a log in RocksDB shares their threads.
+    /// Held during a rest or an offer. If several compactions run, one goes on: a log in RocksDB shares their threads.
     resting: Mutex<()>,
 }
 
@@ -57,16 +75,24 @@ impl Backlogs {
         work.min(LONGEST_SLICE).mul_f64(RESTS * spare as f64 / SPARE as f64)
     }
 
-    /// Rests if the present slice is over by `now`. Returns for how long.
-    fn after_key(&self, now: Instant) -> Duration {
-        let work = now.saturating_duration_since(BEGAN.get());
-        if work < SLICE {
+    /// Rests if the present slice is over by `now`, and returns for how long. Before that, calls `offer` now and then,
+    /// which returns when it has the processor again.
+    fn after_key(&self, now: Instant, offer: impl FnOnce() -> Instant) -> Duration {
+        let slice = PRESENT.get();
+        if now < slice.offers_at {
             return Duration::ZERO;
         }
+        let work = now.saturating_duration_since(slice.began + slice.yielded);
         let alone = self.resting.try_lock();
-        let rest = if alone.is_ok() { self.rest_after(work) } else { Duration::ZERO };
+        let due = if alone.is_ok() { self.rest_after(work.max(SLICE)) } else { Duration::ZERO };
+        let rest = due.saturating_sub(slice.yielded);
+        if work < SLICE {
+            let back = if rest.is_zero() { now } else { offer() };
+            PRESENT.set(Slice { offers_at: back + OFFERS_AFTER, yielded: slice.yielded + (back - now), ..slice });
+            return Duration::ZERO;
+        }
         std::thread::sleep(rest);
-        BEGAN.set(Instant::now());
+        PRESENT.set(Slice::begin());
         rest
     }
 }
@@ -74,7 +100,10 @@ impl Backlogs {
 /// A compaction on this thread has written a key. Rests if a slice is over.
 pub(super) fn after_key() {
     #[cfg_attr(not(test), expect(unused_variables, reason = "only tests look at it"))]
-    let rest = BACKLOGS.after_key(Instant::now());
+    let rest = BACKLOGS.after_key(Instant::now(), || {
+        offer();
+        Instant::now()
+    });
     #[cfg(test)]
     tests::count_key(rest);
 }
@@ -152,12 +181,37 @@ pub(super) mod tests {
     #[test]
     fn a_compaction_rests_after_a_slice_unless_another_does() {
         static OWN: Backlogs = Backlogs::new();
-        let after = |work| OWN.after_key(BEGAN.get() + work);
+        let after = |work| {
+            let now = PRESENT.get().began + work;
+            OWN.after_key(now, || now)
+        };
         let before = Instant::now();
         assert_eq!([SLICE / 2, SLICE].map(after), [Duration::ZERO, MS]);
-        assert!(BEGAN.get() >= before + MS, "the next slice begins after the rest");
+        assert!(PRESENT.get().began >= before + MS, "the next slice begins after the rest");
         let _resting = lock(&OWN.resting);
         assert_eq!(after(SLICE), Duration::ZERO);
+    }
+
+    #[test]
+    fn what_other_threads_take_during_a_slice_is_a_part_of_the_rest() {
+        static OWN: Backlogs = Backlogs::new();
+        // Keys take 10 µs each, and other threads take `taken` µs of each offer. Returns offers and rest.
+        let slice = |taken: u64| {
+            PRESENT.set(Slice::begin());
+            let (mut now, mut offers, mut rest) = (PRESENT.get().began, 0, Duration::ZERO);
+            for _ in 0..27 {
+                now += Duration::from_micros(10);
+                let at = now;
+                rest += OWN.after_key(at, || {
+                    (now, offers) = (now + Duration::from_micros(taken), offers + 1);
+                    now
+                });
+            }
+            (offers, rest.as_micros())
+        };
+        assert_eq!([0, 100, 500, 5000].map(slice), [(8, 1080), (8, 280), (2, 80), (1, 0)]);
+        let _urgent = OWN.add(u64::MAX);
+        assert_eq!(slice(0), (0, 0));
     }
 
     /// Flushes buffers with the same 100 keys.

@@ -2,6 +2,7 @@
 //!
 //! RocksDB writes a buffer as fast as it can. For that tenth of a second, each step of a sync of the log finds the disk
 //! busy with another piece. So RocksDB's thread rests after each [`PIECE`], unless the flush is [needed](Urgency) sooner.
+//! Within a piece it offers its processor to other threads, as long as that only shortens the rest.
 //!
 //! RocksDB's rate limiter is no way to do that: its rate is fixed, and it waits by the wall clock. But a flush asks the
 //! *prefix extractor* about each key that it writes. The one of this module finds no prefix in any key, and takes its
@@ -14,7 +15,7 @@ use std::time::{Duration, Instant};
 use rocksdb::{Options, SliceTransform};
 
 use super::eviction::Eviction;
-use crate::background::PIECE;
+use crate::background::{OFFERS_AFTER, PIECE, offer};
 use crate::lock;
 
 /// Rate of a flush that nothing waits for, in bytes of the buffer a second.
@@ -95,6 +96,8 @@ struct Flush {
     time_per_piece: Duration,
     /// When the present piece was begun.
     piece_began: Instant,
+    /// When the processor was last offered to other threads.
+    offered: Instant,
     bytes_per_piece: usize,
     eviction: Option<SharedEviction>,
 }
@@ -106,8 +109,18 @@ impl Flush {
         let rate = BYTES_PER_SECOND.max(bytes as f64 / LONGEST.as_secs_f64());
         let bytes_per_piece = keys_per_piece * bytes_per_key;
         let time_per_piece = Duration::from_secs_f64(bytes_per_piece as f64 / rate);
-        let (written, piece_began, eviction) = (0, now, None);
-        Flush { urgency, keys, written, keys_per_piece, time_per_piece, piece_began, bytes_per_piece, eviction }
+        let (written, piece_began, offered, eviction) = (0, now, now, None);
+        Flush {
+            urgency,
+            keys,
+            written,
+            keys_per_piece,
+            time_per_piece,
+            piece_began,
+            offered,
+            bytes_per_piece,
+            eviction,
+        }
     }
 
     /// What is left of the rest after a piece. Time that a piece took too long is not made up for.
@@ -126,6 +139,16 @@ impl Flushes {
     fn count(&mut self) -> bool {
         self.0.iter_mut().for_each(|flush| flush.written += 1);
         matches!(&self.0[..], [flush] if flush.written.is_multiple_of(flush.keys_per_piece))
+    }
+
+    /// Within a piece: whether to offer the processor now.
+    fn offers(&mut self, now: Instant) -> bool {
+        let [flush] = &mut self.0[..] else { return false };
+        let offers = now >= flush.offered + OFFERS_AFTER && !flush.rest(now).is_zero();
+        if offers {
+            flush.offered = now;
+        }
+        offers
     }
 
     /// The eviction of the only flush, and the bytes of its pieces.
@@ -201,6 +224,9 @@ fn has_prefix(_key: &[u8]) -> bool {
 
 fn after_key(flushes: &Mutex<Flushes>) {
     if !lock(flushes).count() {
+        if lock(flushes).offers(Instant::now()) {
+            offer();
+        }
         return;
     }
     let eviction = lock(flushes).eviction();
@@ -273,6 +299,20 @@ mod tests {
         });
         assert!((150..=160).contains(&took), "{took} ms");
         assert_eq!(run(2, 6000, |_, _| {}), (60, 6000));
+    }
+
+    #[test]
+    fn a_flush_offers_its_processor_only_while_it_has_time_to_spare() {
+        let (urgency, begin) = (Arc::<Urgency>::default(), Instant::now());
+        let offers = |flushes: usize| {
+            let mut all = Flushes((0..flushes).map(|_| Flush::new(urgency.clone(), 1000, 1 << 20, begin)).collect());
+            all.count();
+            [10, 30, 50, 60, 10_000].map(|micros| all.offers(begin + Duration::from_micros(micros)))
+        };
+        assert_eq!(offers(1), [false, true, false, true, false], "in the end, others have had the time of its piece");
+        assert_eq!(offers(2), [false; 5]);
+        urgency.hurry();
+        assert_eq!(offers(1), [false; 5]);
     }
 
     /// One that stayed would keep all later ones from resting.
