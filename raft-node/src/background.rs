@@ -31,7 +31,15 @@ pub(crate) fn yield_to_others() {
 /// Yields the processor to any thread that waits for it. Even a thread with a high niceness may otherwise keep it until
 /// the kernel's next tick, some milliseconds.
 pub(crate) fn offer() {
+    #[cfg(test)]
+    OFFERS.set(OFFERS.get() + 1);
     std::thread::yield_now();
+}
+
+#[cfg(test)]
+thread_local! {
+    /// Calls of [`offer`] on this thread.
+    pub(crate) static OFFERS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
 /// Drops `bytes` of a file from the kernel's page cache, as far as they are on the disk. Only on Linux.

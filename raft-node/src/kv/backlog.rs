@@ -21,6 +21,8 @@ use crate::lock;
 const SLICE: Duration = Duration::from_micros(250);
 /// Most work that one rest is for. A longer time since the last key was spent waiting: for the disk, or for a compaction.
 const LONGEST_SLICE: Duration = Duration::from_millis(1);
+/// Most time that other threads have taken beyond a rest, and by which the next ones are shorter.
+const MOST_SURPLUS: Duration = Duration::from_millis(20);
 /// A rest as a multiple of the work before it, while no more buffers wait than a compaction begins with.
 const RESTS: f64 = 4.0;
 /// With so many more, compactions do not rest at all. RocksDB slows writes down at three times as many more.
@@ -41,12 +43,14 @@ struct Slice {
     offers_at: Instant,
     /// Time for which it has left the processor to them.
     yielded: Duration,
+    /// What they took beyond the rests of earlier slices: a busy thread keeps the processor for milliseconds.
+    surplus: Duration,
 }
 
 impl Slice {
     fn begin() -> Self {
         let began = Instant::now();
-        Slice { began, offers_at: began + OFFERS_AFTER, yielded: Duration::ZERO }
+        Slice { began, offers_at: began + OFFERS_AFTER, yielded: Duration::ZERO, surplus: Duration::ZERO }
     }
 }
 
@@ -85,14 +89,15 @@ impl Backlogs {
         let work = now.saturating_duration_since(slice.began + slice.yielded);
         let alone = self.resting.try_lock();
         let due = if alone.is_ok() { self.rest_after(work.max(SLICE)) } else { Duration::ZERO };
-        let rest = due.saturating_sub(slice.yielded);
+        let rested = slice.surplus + slice.yielded;
+        let rest = due.saturating_sub(rested);
         if work < SLICE {
             let back = if rest.is_zero() { now } else { offer() };
             PRESENT.set(Slice { offers_at: back + OFFERS_AFTER, yielded: slice.yielded + (back - now), ..slice });
             return Duration::ZERO;
         }
         std::thread::sleep(rest);
-        PRESENT.set(Slice::begin());
+        PRESENT.set(Slice { surplus: rested.saturating_sub(due).min(MOST_SURPLUS), ..Slice::begin() });
         rest
     }
 }
@@ -197,7 +202,6 @@ pub(super) mod tests {
         static OWN: Backlogs = Backlogs::new();
         // Keys take 10 µs each, and other threads take `taken` µs of each offer. Returns offers and rest.
         let slice = |taken: u64| {
-            PRESENT.set(Slice::begin());
             let (mut now, mut offers, mut rest) = (PRESENT.get().began, 0, Duration::ZERO);
             for _ in 0..27 {
                 now += Duration::from_micros(10);
@@ -210,6 +214,10 @@ pub(super) mod tests {
             (offers, rest.as_micros())
         };
         assert_eq!([0, 100, 500, 5000].map(slice), [(8, 1080), (8, 280), (2, 80), (1, 0)]);
+        assert_eq!([0; 4].map(slice), [(0, 0), (0, 0), (0, 0), (8, 400)], "5 ms were the rests of further slices");
+        let resting = lock(&OWN.resting);
+        assert_eq!(slice(0), (0, 0));
+        drop(resting);
         let _urgent = OWN.add(u64::MAX);
         assert_eq!(slice(0), (0, 0));
     }

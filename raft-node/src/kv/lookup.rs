@@ -2,6 +2,7 @@
 
 use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 
+use super::command::check_key;
 use super::layout::data_key;
 use super::open::KvError;
 use super::records::Change;
@@ -36,9 +37,9 @@ pub(super) fn key_of_command(command: &[u8]) -> Option<&[u8]> {
     command.key_and_value().map(|(key, _)| key)
 }
 
-/// The key of an encoded get.
+/// The key of an encoded get, unless that will be refused.
 pub(super) fn key_of_query(query: &[u8]) -> Option<&[u8]> {
-    if let Ok(Query::Get { key }) = Query::decode(query) { Some(key) } else { None }
+    if let Ok(Query::Get { key }) = Query::decode(query) { check_key(key).is_ok().then_some(key) } else { None }
 }
 
 impl KvStore {

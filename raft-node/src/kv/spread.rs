@@ -2,7 +2,7 @@
 //!
 //! RocksDB writes a buffer as fast as it can. For that tenth of a second, each step of a sync of the log finds the disk
 //! busy with another piece. So RocksDB's thread rests after each [`PIECE`], unless the flush is [needed](Urgency) sooner.
-//! Within a piece it offers its processor to other threads, as long as that only shortens the rest.
+//! Within a piece it offers its processor to other threads, until the time for that piece is over.
 //!
 //! RocksDB's rate limiter is no way to do that: its rate is fixed, and it waits by the wall clock. But a flush asks the
 //! *prefix extractor* about each key that it writes. The one of this module finds no prefix in any key, and takes its
@@ -96,7 +96,7 @@ struct Flush {
     time_per_piece: Duration,
     /// When the present piece was begun.
     piece_began: Instant,
-    /// When the processor was last offered to other threads.
+    /// When the last offer of the processor to other threads ended.
     offered: Instant,
     bytes_per_piece: usize,
     eviction: Option<SharedEviction>,
@@ -125,8 +125,12 @@ impl Flush {
 
     /// What is left of the rest after a piece. Time that a piece took too long is not made up for.
     fn rest(&self, now: Instant) -> Duration {
-        let is_ahead = self.written < self.keys && self.written as f64 > self.urgency.share() * self.keys as f64;
-        if is_ahead { (self.piece_began + self.time_per_piece).saturating_duration_since(now) } else { Duration::ZERO }
+        let left = (self.piece_began + self.time_per_piece).saturating_duration_since(now);
+        if self.is_ahead() { left } else { Duration::ZERO }
+    }
+
+    fn is_ahead(&self) -> bool {
+        self.written < self.keys && self.written as f64 > self.urgency.share() * self.keys as f64
     }
 }
 
@@ -142,13 +146,9 @@ impl Flushes {
     }
 
     /// Within a piece: whether to offer the processor now.
-    fn offers(&mut self, now: Instant) -> bool {
-        let [flush] = &mut self.0[..] else { return false };
-        let offers = now >= flush.offered + OFFERS_AFTER && !flush.rest(now).is_zero();
-        if offers {
-            flush.offered = now;
-        }
-        offers
+    fn offers(&self, clock: impl FnOnce() -> Instant) -> bool {
+        let [flush] = &self.0[..] else { return false };
+        flush.is_ahead() && (flush.offered + OFFERS_AFTER..flush.piece_began + flush.time_per_piece).contains(&clock())
     }
 
     /// The eviction of the only flush, and the bytes of its pieces.
@@ -223,13 +223,17 @@ fn has_prefix(_key: &[u8]) -> bool {
 }
 
 fn after_key(flushes: &Mutex<Flushes>) {
-    if !lock(flushes).count() {
-        if lock(flushes).offers(Instant::now()) {
+    let mut all = lock(flushes);
+    if !all.count() {
+        if all.offers(Instant::now) {
+            drop(all);
             offer();
+            lock(flushes).0.iter_mut().for_each(|flush| flush.offered = Instant::now());
         }
         return;
     }
-    let eviction = lock(flushes).eviction();
+    let eviction = all.eviction();
+    drop(all);
     if let Some((eviction, bytes)) = eviction {
         lock(&eviction).follow(bytes);
     }
@@ -307,12 +311,23 @@ mod tests {
         let offers = |flushes: usize| {
             let mut all = Flushes((0..flushes).map(|_| Flush::new(urgency.clone(), 1000, 1 << 20, begin)).collect());
             all.count();
-            [10, 30, 50, 60, 10_000].map(|micros| all.offers(begin + Duration::from_micros(micros)))
+            [10, 30, 2000, 10_000].map(|micros| all.offers(|| begin + Duration::from_micros(micros)))
         };
-        assert_eq!(offers(1), [false, true, false, true, false], "in the end, others have had the time of its piece");
-        assert_eq!(offers(2), [false; 5]);
+        assert_eq!(offers(1), [false, true, true, false], "in the end, others have had the time of its piece");
+        assert_eq!(offers(2), [false; 4]);
         urgency.hurry();
-        assert_eq!(offers(1), [false; 5]);
+        assert_eq!(offers(1), [false; 4]);
+    }
+
+    #[test]
+    fn the_time_until_the_next_offer_counts_from_the_last() {
+        let flush = Flush::new(Arc::default(), 1000, 1 << 20, Instant::now());
+        let flushes = Mutex::new(Flushes(vec![Flush { time_per_piece: Duration::from_hours(1), ..flush }]));
+        std::thread::sleep(OFFERS_AFTER);
+        let before = Instant::now();
+        after_key(&flushes);
+        assert_eq!(crate::background::OFFERS.get(), 1);
+        assert!(lock(&flushes).0[0].offered >= before);
     }
 
     /// One that stayed would keep all later ones from resting.
