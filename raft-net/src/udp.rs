@@ -219,4 +219,17 @@ mod tests {
             assert_eq!(received, usize::from(burst));
         }
     }
+
+    /// Otherwise QUIC would try to send again and again.
+    #[tokio::test]
+    async fn a_socket_that_was_found_full_is_waited_for() {
+        let socket = QuicSocket::new(std::net::UdpSocket::bind("127.0.0.1:0").unwrap(), 1200).unwrap();
+        let mut poller = socket.clone().create_io_poller();
+        std::future::poll_fn(|cx| poller.as_mut().poll_writable(cx)).await.unwrap();
+        let mut has_room =
+            || poller.as_mut().poll_writable(&mut Context::from_waker(std::task::Waker::noop())).is_ready();
+        assert!(has_room());
+        socket.socket.try_io(Interest::WRITABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into())).unwrap_err();
+        assert!(!has_room());
+    }
 }
