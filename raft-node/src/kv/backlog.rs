@@ -218,8 +218,11 @@ pub(super) mod tests {
         let resting = lock(&OWN.resting);
         assert_eq!(slice(0), (0, 0));
         drop(resting);
-        let _urgent = OWN.add(u64::MAX);
+        let urgent = OWN.add(u64::MAX);
         assert_eq!(slice(0), (0, 0));
+        drop(urgent);
+        slice(1_000_000);
+        assert_eq!(PRESENT.get().surplus, MOST_SURPLUS, "one stall does not cost it the rests of a second");
     }
 
     /// Flushes buffers with the same 100 keys.

@@ -150,5 +150,7 @@ mod tests {
         let scan = Query::Scan { start: &3usize.to_be_bytes(), end: None, limit: 1 }.encode();
         store.prefetch(&[&get(1), b"no query", b"", &scan, &get(2), &get(4)]);
         assert_eq!(PREFETCHED.take(), [2]);
+        let too_long = Query::Get { key: &[0; super::super::MAX_KEY_BYTES + 1] }.encode();
+        assert!(key_of_query(&too_long).is_none(), "it is not even hashed");
     }
 }
