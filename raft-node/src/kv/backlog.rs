@@ -79,9 +79,9 @@ impl Backlogs {
         work.min(LONGEST_SLICE).mul_f64(RESTS * spare as f64 / SPARE as f64)
     }
 
-    /// Rests if the present slice is over by `now`, and returns for how long. Before that, calls `offer` now and then,
-    /// which returns when it has the processor again.
-    fn after_key(&self, now: Instant, offer: impl FnOnce() -> Instant) -> Duration {
+    /// Rests if the present slice is over by `now`, and returns for how long. Before that, offers the processor now
+    /// and then, and asks the `clock` when it has it again.
+    fn after_key(&self, now: Instant, clock: impl FnOnce() -> Instant) -> Duration {
         let slice = PRESENT.get();
         if now < slice.offers_at {
             return Duration::ZERO;
@@ -92,7 +92,12 @@ impl Backlogs {
         let rested = slice.surplus + slice.yielded;
         let rest = due.saturating_sub(rested);
         if work < SLICE {
-            let back = if rest.is_zero() { now } else { offer() };
+            let back = if rest.is_zero() {
+                now
+            } else {
+                offer();
+                clock()
+            };
             PRESENT.set(Slice { offers_at: back + OFFERS_AFTER, yielded: slice.yielded + (back - now), ..slice });
             return Duration::ZERO;
         }
@@ -105,10 +110,7 @@ impl Backlogs {
 /// A compaction on this thread has written a key. Rests if a slice is over.
 pub(super) fn after_key() {
     #[cfg_attr(not(test), expect(unused_variables, reason = "only tests look at it"))]
-    let rest = BACKLOGS.after_key(Instant::now(), || {
-        offer();
-        Instant::now()
-    });
+    let rest = BACKLOGS.after_key(Instant::now(), Instant::now);
     #[cfg(test)]
     tests::count_key(rest);
 }
@@ -158,6 +160,7 @@ pub(super) mod tests {
     use super::super::collector::tests::{open, write};
     use super::super::{Command, KvStore};
     use super::*;
+    use crate::background::OFFERS;
     use crate::testing::wait_until;
 
     const MS: Duration = Duration::from_millis(1);
@@ -202,16 +205,16 @@ pub(super) mod tests {
         static OWN: Backlogs = Backlogs::new();
         // Keys take 10 µs each, and other threads take `taken` µs of each offer. Returns offers and rest.
         let slice = |taken: u64| {
-            let (mut now, mut offers, mut rest) = (PRESENT.get().began, 0, Duration::ZERO);
+            let (mut now, mut rest) = (PRESENT.get().began, Duration::ZERO);
             for _ in 0..27 {
                 now += Duration::from_micros(10);
                 let at = now;
                 rest += OWN.after_key(at, || {
-                    (now, offers) = (now + Duration::from_micros(taken), offers + 1);
+                    now += Duration::from_micros(taken);
                     now
                 });
             }
-            (offers, rest.as_micros())
+            (OFFERS.take(), rest.as_micros())
         };
         assert_eq!([0, 100, 500, 5000].map(slice), [(8, 1080), (8, 280), (2, 80), (1, 0)]);
         assert_eq!([0; 4].map(slice), [(0, 0), (0, 0), (0, 0), (8, 400)], "5 ms were the rests of further slices");
