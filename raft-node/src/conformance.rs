@@ -57,7 +57,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Checks that a state machine keeps its contract, with these commands and queries.
 ///
 /// All machines that have applied `commands` must give the same replies, and the same answers to `queries`: however the
-/// log is split into batches, and also when they start from a snapshot.
+/// log is split into batches, and also when they start from a snapshot. Nor may it matter whether a query is answered
+/// [promptly](StateMachine::query_promptly) or [announced](StateMachine::prefetch), or whether the machine is
+/// [catching up](StateMachine::set_catching_up).
 ///
 /// `create` returns a new, empty machine. One with a disk needs an empty directory each time. Use commands and queries
 /// of all kinds, also invalid ones.
@@ -76,6 +78,7 @@ pub fn run<M: StateMachine>(create: impl FnMut() -> M, commands: &[impl AsRef<[u
     let queries = queries.iter().map(|query| query.as_ref().to_vec()).collect();
     let mut suite = Suite { create, log, queries };
     suite.batches_make_no_difference();
+    suite.hints_make_no_difference();
     suite.what_is_applied_becomes_durable();
     suite.a_snapshot_holds_one_moment();
 }
@@ -138,6 +141,19 @@ impl<M: StateMachine, F: FnMut() -> M> Suite<F> {
         self.queries.iter().map(ask).collect()
     }
 
+    /// Asks as the node's loop does: what is not answered promptly is asked in the ordinary way.
+    fn ask_promptly(&self, machine: &mut M) -> Vec<BytesMut> {
+        let ask = |query: &Vec<u8>| {
+            let mut answer = BytesMut::new();
+            if !done(machine.query_promptly(query, &mut answer), "answer a query promptly") {
+                answer.clear();
+                done(machine.query(query, &mut answer), "answer a query");
+            }
+            answer
+        };
+        self.queries.iter().map(ask).collect()
+    }
+
     fn batches_make_no_difference(&mut self) {
         let [mut whole, mut single, mut silent] = [self.create(), self.create(), self.create()];
         let expected = self.feed(&mut whole, self.log.len(), true);
@@ -147,6 +163,26 @@ impl<M: StateMachine, F: FnMut() -> M> Suite<F> {
         let answers = self.ask(&mut whole);
         assert_eq!(self.ask(&mut single), answers, "other answers where each entry was a batch");
         assert_eq!(self.ask(&mut silent), answers, "other answers where nobody waited for replies");
+    }
+
+    /// Asks after each entry, so that a cache that is not kept up to date shows.
+    fn hints_make_no_difference(&mut self) {
+        let [mut plain, mut prompt, mut announced, mut behind] = std::array::from_fn(|_| self.create());
+        // An announced query need not come, nor come next.
+        let queries: Vec<&[u8]> = self.queries.iter().rev().chain(&self.queries).map(Vec::as_slice).collect();
+        behind.set_catching_up(true);
+        for end in 1..=self.log.len() {
+            let expected = (self.feed(&mut plain, end, true), self.ask(&mut plain));
+            let found = (self.feed(&mut prompt, end, true), self.ask_promptly(&mut prompt));
+            assert_eq!(found, expected, "after entry {end}: `query_promptly` differs from `query`");
+            if !queries.is_empty() {
+                announced.prefetch(&queries);
+            }
+            let found = (self.feed(&mut announced, end, true), self.ask_promptly(&mut announced));
+            assert_eq!(found, expected, "after entry {end}: `prefetch` makes a difference");
+            let found = (self.feed(&mut behind, end, true), self.ask_promptly(&mut behind));
+            assert_eq!(found, expected, "after entry {end}: `set_catching_up` makes a difference");
+        }
     }
 
     fn what_is_applied_becomes_durable(&mut self) {

@@ -1,3 +1,4 @@
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,6 +23,12 @@ enum Fault {
     KnowsBatches,
     /// It applies commands only if somebody waits for the replies.
     Lazy,
+    /// It gives its first prompt answer again and again.
+    CachesForEver,
+    /// It makes an answer when the query is announced, and gives that even if an entry is applied in between.
+    AnswersEarly,
+    /// It skips commands while it catches up.
+    Hurries,
     /// Its snapshot holds the state at the time of writing, not of the cut.
     CutsLate,
     CannotBeRestored,
@@ -35,6 +42,8 @@ struct Sum {
     fault: Fault,
     applied: LogIndex,
     total: Arc<AtomicU64>,
+    cached: Cell<Option<u64>>,
+    skips: bool,
 }
 
 impl Sum {
@@ -57,7 +66,7 @@ impl StateMachine for Sum {
     fn apply(&mut self, entries: &Entries, replies: &mut Replies) -> Result<(), Infallible> {
         for entry in entries.iter() {
             let is_command = entry.kind == EntryKind::Command;
-            if is_command && (self.fault != Fault::Lazy || replies.wanted()) {
+            if is_command && !self.skips && (self.fault != Fault::Lazy || replies.wanted()) {
                 self.add(entry.payload.len() as u64);
             }
             if is_command || self.fault == Fault::RepliesToAll {
@@ -74,6 +83,24 @@ impl StateMachine for Sum {
     fn query(&mut self, _: &[u8], answer: &mut BytesMut) -> Result<(), Infallible> {
         answer.extend_from_slice(&self.sum().to_be_bytes());
         Ok(())
+    }
+
+    fn query_promptly(&mut self, _: &[u8], answer: &mut BytesMut) -> Result<bool, Infallible> {
+        let cached = self.cached.take();
+        if self.fault == Fault::CachesForEver {
+            self.cached.set(cached.or(Some(self.sum())));
+        }
+        Ok(cached.inspect(|sum| answer.extend_from_slice(&sum.to_be_bytes())).is_some())
+    }
+
+    fn prefetch(&self, _: &[&[u8]]) {
+        if self.fault == Fault::AnswersEarly {
+            self.cached.set(Some(self.sum()));
+        }
+    }
+
+    fn set_catching_up(&mut self, is_catching_up: bool) {
+        self.skips = is_catching_up && self.fault == Fault::Hurries;
     }
 
     fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, Infallible> {
@@ -114,6 +141,9 @@ fn each_rule_is_found_broken() {
         (Fault::LosesCount, "`applied` must be the last entry"),
         (Fault::KnowsBatches, "where each entry is a batch"),
         (Fault::Lazy, "nobody waited"),
+        (Fault::CachesForEver, "`query_promptly` differs"),
+        (Fault::AnswersEarly, "`prefetch` makes a difference"),
+        (Fault::Hurries, "`set_catching_up` makes a difference"),
         (Fault::CutsLate, "than before the snapshot"),
         (Fault::CannotBeRestored, "as every machine must that can be cut"),
         (Fault::RestoresOnTop, "one that had a state"),
