@@ -75,7 +75,8 @@ pub fn run<M: StateMachine>(create: impl FnMut() -> M, commands: &[impl AsRef<[u
             log.push((EntryKind::NoOp, Vec::new()));
         }
     }
-    let queries = queries.iter().map(|query| query.as_ref().to_vec()).collect();
+    // There and back: a machine that caches only its last answer is asked for that one next.
+    let queries = queries.iter().chain(queries.iter().rev()).map(|query| query.as_ref().to_vec()).collect();
     let mut suite = Suite { create, log, queries };
     suite.batches_make_no_difference();
     suite.hints_make_no_difference();
@@ -167,22 +168,46 @@ impl<M: StateMachine, F: FnMut() -> M> Suite<F> {
 
     /// Asks after each entry, so that a cache that is not kept up to date shows.
     fn hints_make_no_difference(&mut self) {
-        let [mut plain, mut prompt, mut announced, mut behind] = std::array::from_fn(|_| self.create());
-        // An announced query need not come, nor come next.
-        let queries: Vec<&[u8]> = self.queries.iter().rev().chain(&self.queries).map(Vec::as_slice).collect();
-        behind.set_catching_up(true);
+        let [mut plain, mut prompt, mut announced, mut even, mut odd] = std::array::from_fn(|_| self.create());
         for end in 1..=self.log.len() {
             let expected = (self.feed(&mut plain, end, true), self.ask(&mut plain));
-            let found = (self.feed(&mut prompt, end, true), self.ask_promptly(&mut prompt));
-            assert_eq!(found, expected, "after entry {end}: `query_promptly` differs from `query`");
-            if !queries.is_empty() {
-                announced.prefetch(&queries);
+            let step = |machine: &mut M| (self.feed(machine, end, true), self.ask_promptly(machine));
+            assert_eq!(step(&mut prompt), expected, "after entry {end}: `query_promptly` differs from `query`");
+
+            self.announce(&announced);
+            assert_eq!(step(&mut announced), expected, "`prefetch` before entry {end} makes a difference");
+            self.announce(&announced);
+            assert_eq!(
+                self.ask_promptly(&mut announced),
+                expected.1,
+                "`prefetch` after entry {end} makes a difference"
+            );
+
+            // Each entry is applied by one of the two while it catches up.
+            for (machine, turn) in [(&mut odd, end), (&mut even, end - 1)] {
+                if turn > 0 {
+                    machine.set_catching_up(turn % 2 == 1);
+                }
+                assert_eq!(step(machine), expected, "after entry {end}: `set_catching_up` makes a difference");
             }
-            let found = (self.feed(&mut announced, end, true), self.ask_promptly(&mut announced));
-            assert_eq!(found, expected, "after entry {end}: `prefetch` makes a difference");
-            let found = (self.feed(&mut behind, end, true), self.ask_promptly(&mut behind));
-            assert_eq!(found, expected, "after entry {end}: `set_catching_up` makes a difference");
         }
+    }
+
+    /// Announces more queries than will come, and in another order.
+    fn announce(&self, machine: &M) {
+        let queries: Vec<_> = self.queries.iter().skip(1).chain(&self.queries).map(Vec::as_slice).collect();
+        if !queries.is_empty() {
+            machine.prefetch(&queries);
+        }
+    }
+
+    /// A machine that has applied so many entries, and whose caches hold the answers after them.
+    fn used(&mut self, entries: usize) -> M {
+        let mut machine = self.create();
+        (1..=entries).for_each(|end| _ = self.feed(&mut machine, end, false));
+        self.ask(&mut machine);
+        self.ask_promptly(&mut machine);
+        machine
     }
 
     fn what_is_applied_becomes_durable(&mut self) {
@@ -219,21 +244,20 @@ impl<M: StateMachine, F: FnMut() -> M> Suite<F> {
 
         let membership = Membership::of_voters([NodeId(1)]);
         let meta = SnapshotMeta { last: LogId::new(TERM, LogIndex(half as u64)), membership };
-        let mut used = self.create();
-        // This one stops short of the snapshot: a node is never restored to an earlier state than it has.
-        (1..half).for_each(|end| _ = self.feed(&mut used, end, false));
-        for (mut machine, what) in [(self.create(), "a new machine"), (used, "one that had a state")] {
+        // Both stop short of the snapshot: a node is never restored to an earlier state than it has.
+        for (entries, what) in [(0, "a new machine"), (half.saturating_sub(1), "one that had a state")] {
+            let mut machine = self.used(entries);
             done(machine.restore(&meta, &mut &bytes[..]), "be restored, as every machine must that can be cut");
             self.compare(&mut machine, &meta, &then, &later, what);
-        }
-        let mut machine = self.create();
-        if let Some(stager) = machine.stager() {
+
+            let mut machine = self.used(entries);
+            let Some(stager) = machine.stager() else { continue };
             let staged = done(stager.stage(&mut &bytes[..]), "stage its snapshot");
             match machine.restore_staged(&meta, staged) {
                 Err(RestoreError::Unsupported) => {}
                 restored => {
                     done(restored, "take over what was staged");
-                    self.compare(&mut machine, &meta, &then, &later, "one that was staged");
+                    self.compare(&mut machine, &meta, &then, &later, &format!("{what}, staged"));
                 }
             }
         }
@@ -253,6 +277,7 @@ impl<M: StateMachine, F: FnMut() -> M> Suite<F> {
         if machine.durable().is_some() {
             assert_eq!(machine.restored().as_ref(), Some(meta), "{what}: `restored` after it was restored");
         }
+        assert_eq!(self.ask_promptly(machine), then, "{what}: other prompt answers than before the snapshot");
         assert_eq!(self.ask(machine), then, "{what}: other answers than before the snapshot");
         let on = (self.feed(machine, self.log.len(), true), self.ask(machine));
         assert_eq!(&on, later, "{what}: it goes on in another way");
