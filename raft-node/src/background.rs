@@ -6,27 +6,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub(crate) use raft_storage::background::yield_to_others;
+
 use crate::pace::{Lane, Pace};
-
-/// Niceness of background threads: they get a tenth of a processor that other threads want all the time.
-///
-/// At the maximum of 19 it would be a seventieth, and a snapshot would never be done while clients keep all processors
-/// busy.
-const NICENESS: i32 = 10;
-
-/// Lowers the priority of the calling thread for good, so that a snapshot of gigabytes does not delay a write.
-///
-/// Only on Linux: elsewhere priorities belong to processes, and nothing is done.
-pub(crate) fn yield_to_others() {
-    #[cfg(target_os = "linux")]
-    {
-        // The whole process may have a higher niceness already.
-        let own = rustix::process::getpriority_process(None).unwrap_or(NICENESS);
-        if let Err(error) = rustix::process::setpriority_process(None, own.max(NICENESS)) {
-            tracing::debug!(%error, "a thread keeps its priority");
-        }
-    }
-}
 
 /// Yields the processor to any thread that waits for it. Even a thread with a high niceness may otherwise keep it until
 /// the kernel's next tick, some milliseconds.
@@ -55,25 +37,6 @@ pub(crate) fn leave_cache(file: &File, bytes: Range<u64>) {
     }
     #[cfg(not(target_os = "linux"))]
     let _ = (file, bytes);
-}
-
-/// Bytes by which a large file is truncated at a time before it goes. With the mount option `discard`, syncs wait
-/// meanwhile: 0.5 ms for a MiB, as measured.
-pub(crate) const FREED: u64 = 1 << 20;
-/// Pause between two such truncations.
-pub(crate) const FREES_AFTER: Duration = Duration::from_millis(4);
-
-/// Cuts [`FREED`] bytes off a file that nobody reads any more. Returns `false` if it is too short for that.
-///
-/// If a large file is freed at once, all syncs wait until the disk has done so. (Measured: up to 0.26 s for a gigabyte.)
-pub(crate) fn free_piece(file: &File) -> io::Result<bool> {
-    let size = file.metadata()?.len();
-    if size > FREED {
-        file.set_len(size - FREED)?;
-        // Without a sync, a journaling file system would collect the pieces and free them all at once.
-        file.sync_all()?;
-    }
-    Ok(size > FREED)
 }
 
 /// Bytes of background work between two calls of [`offer`].
@@ -279,18 +242,5 @@ mod tests {
         let least = Duration::from_secs_f64(32.0 * PIECE as f64 / rate as f64);
         // The rate may have grown meanwhile, since nothing is written: by half in each window of 100 ms.
         assert!(begun.elapsed() >= least / 2, "{:?}, {least:?}", begun.elapsed());
-    }
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn only_this_thread_becomes_nicer() {
-        let own = || rustix::process::getpriority_process(None).unwrap();
-        let before = own();
-        let other = std::thread::spawn(move || {
-            yield_to_others();
-            own()
-        });
-        assert_eq!(other.join().unwrap(), before.max(NICENESS));
-        assert_eq!(own(), before);
     }
 }

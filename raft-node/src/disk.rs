@@ -7,6 +7,8 @@ use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use raft_storage::background::free_bytes;
+
 /// Bytes that stay free. On a disk of less than 20 GiB, one part in [`PART`] of its size.
 const RESERVE: u64 = 1 << 30;
 const PART: u64 = 20;
@@ -73,17 +75,6 @@ impl Shortage {
     pub(crate) fn check(self, path: &Path, now: Instant) -> io::Result<()> {
         if now >= self.lapses_at { Ok(()) } else { Reserve::fair(path)?.check(path, self.bytes) }
     }
-}
-
-/// The free bytes on the disk of `path`, if they are so many that obsolete files need not go at once.
-pub(crate) fn plenty(path: &Path) -> Option<u64> {
-    free_bytes(path).ok().filter(|free| *free >= 4 * RESERVE)
-}
-
-fn free_bytes(path: &Path) -> io::Result<u64> {
-    let disk = rustix::fs::statvfs(path)?;
-    // Some in-memory file systems do not report their size.
-    Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
 }
 
 fn no_room(free: u64, bytes: u64, reserve: u64) -> io::Error {

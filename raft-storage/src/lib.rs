@@ -113,6 +113,8 @@
 
 #![forbid(unsafe_code)]
 
+#[doc(hidden)]
+pub mod background;
 pub mod conformance;
 mod error;
 mod fold;

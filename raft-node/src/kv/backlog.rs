@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use raft_storage::background::plenty;
 use rocksdb::DB;
 
 use super::open::BUFFERS_AT_ONCE;
@@ -147,7 +148,7 @@ impl Drop for Backlog {
 
 /// On a disk with little room any backlog is too large: compactions free space.
 fn counted(db: &DB) -> u64 {
-    crate::disk::plenty(db.path()).map_or(u64::MAX, |_| waiting(db))
+    plenty(db.path()).map_or(u64::MAX, |_| waiting(db))
 }
 
 /// The files of level 0. If RocksDB does not tell, there are taken to be too many.

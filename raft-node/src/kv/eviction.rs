@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use super::open::{BLOB_FILE_BYTES, numbered_files};
+use raft_storage::background::numbered_files;
+
+use super::open::BLOB_FILE_BYTES;
 use crate::background::leave_cache;
 
 /// Bytes of a flush between two looks at its files.

@@ -20,7 +20,6 @@ mod backlog;
 mod buffer;
 mod collector;
 mod command;
-mod disposal;
 mod eviction;
 mod flush;
 #[cfg(test)]

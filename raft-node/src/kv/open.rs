@@ -225,15 +225,6 @@ fn blob_files(dir: &Path) -> io::Result<(u64, u64)> {
     Ok((files, bytes))
 }
 
-/// Numbers and paths of RocksDB's files in `dir` that have one of these `extensions`, as far as `dir` can be read.
-pub(super) fn numbered_files(dir: &Path, extensions: &'static [&str]) -> impl Iterator<Item = (u64, PathBuf)> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|file| {
-        let name = file.file_name();
-        let (number, _) = name.to_str()?.split_once('.').filter(|(_, extension)| extensions.contains(extension))?;
-        Some((number.parse().ok()?, file.path()))
-    })
-}
-
 /// Refuses a directory without a database that contains files of others. A crash while RocksDB makes a new database
 /// leaves files of its own; anything else is somebody's data.
 fn refuse_foreign_files(dir: &Path) -> Result<(), KvError> {

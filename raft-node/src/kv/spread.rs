@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use raft_storage::background::Work;
 use rocksdb::{Options, SliceTransform};
 
 use super::eviction::Eviction;
@@ -31,24 +32,6 @@ const PARTS: u32 = 1 << 16;
 
 /// The flushes of all stores in this process. The bindings let a prefix extractor have no state of its own.
 static FLUSHES: Mutex<Flushes> = Mutex::new(Flushes(Vec::new()));
-
-thread_local! {
-    /// RocksDB names its threads only with glibc; elsewhere nothing is spread.
-    static WORK: Work = match std::fs::read_to_string("/proc/thread-self/comm") {
-        Ok(name) if name.starts_with("rocksdb:high") => Work::Flush,
-        Ok(name) if name.starts_with("rocksdb:low") => Work::Compaction,
-        _ => Work::Other,
-    };
-}
-
-/// What a thread does that uses the prefix extractor.
-#[derive(Clone, Copy)]
-enum Work {
-    Flush,
-    Compaction,
-    /// Reads, writes to the memtable, restores.
-    Other,
-}
 
 #[cfg(test)]
 thread_local! {
@@ -214,7 +197,7 @@ pub(super) fn enable(options: &mut Options) {
 }
 
 fn has_prefix(_key: &[u8]) -> bool {
-    match WORK.with(|work| *work) {
+    match Work::here() {
         Work::Flush => after_key(&FLUSHES),
         Work::Compaction => super::backlog::after_key(),
         Work::Other => {}

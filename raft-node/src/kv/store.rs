@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use raft_core::{Entries, EntryKind, EntryRef, GroupId, LogId, LogIndex, SnapshotMeta, Term};
+use raft_storage::background::Disposal;
 use raft_storage::head_start;
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 
 use super::buffer::{AT_ONCE, Buffer, OVERHEAD};
 use super::collector::{Collector, Usage};
 use super::command::check_key;
-use super::disposal::Disposal;
 use super::flush::{Brake, Flusher, Full, brake};
 use super::layout::{APPLIED, PREFIX, SESSION, group_key};
 use super::lookup::{self, Reach};

@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 
+use raft_storage::background::{FREES_AFTER, free_piece};
+
 use super::lock;
-use crate::background::{FREES_AFTER, free_piece};
 use crate::state_machine::Staged;
 
 /// A file to be removed, usually renamed already so that nobody begins to use it.
@@ -112,7 +113,7 @@ mod tests {
     fn a_large_file_goes_in_pieces_unless_somebody_reads_it_or_waits() {
         let tmp = tempfile::tempdir().unwrap();
         let removers = Removers::default();
-        let size = 3 * crate::background::FREED + 1;
+        let size = 3 * raft_storage::background::FREED + 1;
         for (is_free, left) in [(true, 1), (false, size)] {
             let path = tmp.path().join("large");
             let file = File::create(&path).unwrap();

@@ -95,11 +95,7 @@ pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
 
 /// Free bytes on the disk; `u64::MAX` if that is not known.
 pub(crate) fn room(dir: &Path) -> u64 {
-    match rustix::fs::statvfs(dir) {
-        // Some file systems in memory do not say how large they are.
-        Ok(disk) if disk.f_blocks > 0 => disk.f_bavail.saturating_mul(disk.f_frsize),
-        _ => u64::MAX,
-    }
+    crate::background::free_bytes(dir).unwrap_or(u64::MAX)
 }
 
 fn not_a_log(dir: &Path, found: impl Into<String>) -> StorageError {

@@ -21,12 +21,8 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Dev, major, minor};
 use rustix::process::{Resource, getrlimit};
 
-use super::open::numbered_files;
-use crate::background::{FREES_AFTER, free_piece};
-use crate::disk::plenty;
+use super::{FREES_AFTER, free_piece, numbered_files, plenty, yield_to_others};
 
-/// Time between two looks at the directory. A file that does not live as long may be freed at once.
-const INTERVAL: Duration = Duration::from_secs(1);
 /// Most bytes that wait to be freed. More go at once, at the next look.
 const MOST_BYTES: u64 = 1 << 30;
 /// Nor does more wait than one part in so many of the free space.
@@ -59,34 +55,42 @@ impl Limits {
 }
 
 /// The thread that frees the space. When this is dropped, the rest is freed at once.
-pub(super) struct Disposal {
+#[derive(Debug)]
+pub struct Disposal {
     /// `None` once it is being stopped.
     running: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Disposal {
+    /// Time between two looks at the directory. A file that does not live as long may be freed at once.
+    pub const INTERVAL: Duration = Duration::from_secs(1);
+
     /// For the database in `dir`. `None` where that is of no use, or not possible.
-    pub(super) fn where_needed(dir: &Path) -> Option<Self> {
+    pub fn where_needed(dir: &Path) -> Option<Self> {
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
         let has_plenty = getrlimit(Resource::Nofile).current.is_none_or(|limit| limit >= LEAST_LIMIT);
         (has_plenty && discards(&mounts, rustix::fs::stat(dir).ok()?.st_dev)).then(|| Disposal::start(dir).ok())?
     }
 
-    fn start(dir: &Path) -> io::Result<Self> {
+    /// For the database in `dir`, on any file system.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start(dir: &Path) -> io::Result<Self> {
         let (running, stopped) = channel();
         let (mut files, share) = (Files::new(dir), STORES.clone());
         let look = move |files: &mut Files| files.look(Limits::of(plenty(&files.dir), Arc::strong_count(&share) - 1));
         look(&mut files);
-        let thread = Builder::new().name("kv-disposal".into()).spawn(move || {
-            crate::background::yield_to_others();
-            let (mut looked, mut pause) = (Instant::now(), INTERVAL);
+        let thread = Builder::new().name("raft-disposal".into()).spawn(move || {
+            yield_to_others();
+            let (mut looked, mut pause) = (Instant::now(), Self::INTERVAL);
             while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
-                if looked.elapsed() >= INTERVAL {
+                if looked.elapsed() >= Self::INTERVAL {
                     look(&mut files);
                     looked = Instant::now();
                 }
-                pause = if files.free_piece() { FREES_AFTER } else { INTERVAL.saturating_sub(looked.elapsed()) };
+                pause = if files.free_piece() { FREES_AFTER } else { Self::INTERVAL.saturating_sub(looked.elapsed()) };
             }
         })?;
         Ok(Disposal { running: Some(running), thread: Some(thread) })
@@ -158,15 +162,8 @@ impl Files {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
-    use rand::RngCore as _;
-
-    use super::super::collector::tests::{open, write};
-    use super::super::{Answer, Command, Query};
+    use super::super::FREED;
     use super::*;
-    use crate::background::FREED;
-    use crate::state_machine::StateMachine as _;
-    use crate::testing::wait_until;
 
     const SIZE: u64 = 3 * FREED + 1;
     const MANY: Limits = Limits { files: 10, bytes: u64::MAX };
@@ -221,37 +218,6 @@ mod tests {
         assert_eq!(Limits::of(Some(1 << 40), 1), Limits { files: 1024, bytes: 1 << 30 });
         assert_eq!(Limits::of(Some(8 << 30), 4), Limits { files: 256, bytes: 128 << 20 });
         assert_eq!(Limits::of(None, 1), Limits { files: 0, bytes: 0 });
-    }
-
-    #[test]
-    fn what_a_compaction_removes_is_shrunk_but_not_while_a_cut_reads_it() {
-        let dir = tempfile::tempdir().unwrap();
-        if plenty(dir.path()).is_none() {
-            return eprintln!("skipped: there is too little room for temporary files");
-        }
-        let (mut store, mut value) = (open(dir.path()), [0; 2000]);
-        let mut put = |key: u64| {
-            rand::rng().fill_bytes(&mut value);
-            Command::Put { key: &key.to_be_bytes(), value: &value }.encode()
-        };
-        write(&mut store, (0..1000).map(&mut put));
-        // A disposal has its first look when it starts.
-        drop(store);
-        let mut store = open(dir.path());
-        let old = File::open(numbered_files(dir.path(), &["sst"]).max().unwrap().1).unwrap();
-        // Where one is needed the store has its own, and nothing else must do the work.
-        let _disposal = Disposal::where_needed(dir.path()).is_none().then(|| Disposal::start(dir.path()).unwrap());
-        let whole = size(&old);
-        let cut = store.cut().unwrap().unwrap();
-        write(&mut store, (0..1000).map(&mut put));
-        store.db.compact_range(None::<&[u8]>, None::<&[u8]>);
-        std::thread::sleep(INTERVAL * 3 / 2);
-        assert!(size(&old) == whole && whole > FREED);
-        cut.write_to(&mut io::sink()).unwrap();
-        wait_until("shrunk", || size(&old) <= FREED);
-        let mut answer = BytesMut::new();
-        store.query(&Query::Get { key: &999u64.to_be_bytes() }.encode(), &mut answer).unwrap();
-        assert!(matches!(Answer::decode(&answer), Ok(Answer::Value { value: found, .. }) if found == value));
     }
 
     #[test]

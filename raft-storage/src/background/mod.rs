@@ -1,0 +1,122 @@
+//! Keeps RocksDB's background work out of the way of the log's syncs.
+//!
+//! Shared by the log and the key-value store of `raft-node`; not a stable part of this crate's interface.
+
+mod disposal;
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub use disposal::Disposal;
+
+/// Niceness of background threads: they get a tenth of a processor that other threads want all the time.
+///
+/// At the maximum of 19 it would be a seventieth, and a snapshot would never be done while clients keep all processors
+/// busy.
+const NICENESS: i32 = 10;
+
+/// Lowers the priority of the calling thread for good, so that a snapshot of gigabytes does not delay a write.
+///
+/// Only on Linux: elsewhere priorities belong to processes, and nothing is done.
+pub fn yield_to_others() {
+    #[cfg(target_os = "linux")]
+    {
+        // The whole process may have a higher niceness already.
+        let own = rustix::process::getpriority_process(None).unwrap_or(NICENESS);
+        if let Err(error) = rustix::process::setpriority_process(None, own.max(NICENESS)) {
+            tracing::debug!(%error, "a thread keeps its priority");
+        }
+    }
+}
+
+/// Bytes by which a large file is truncated at a time before it goes. With the mount option `discard`, syncs wait
+/// meanwhile: 0.5 ms for a MiB, as measured.
+pub const FREED: u64 = 1 << 20;
+/// Pause between two such truncations.
+pub const FREES_AFTER: Duration = Duration::from_millis(4);
+
+/// Cuts [`FREED`] bytes off a file that nobody reads any more. Returns `false` if it is too short for that.
+///
+/// If a large file is freed at once, all syncs wait until the disk has done so. (Measured: up to 0.26 s for a gigabyte.)
+///
+/// # Errors
+/// The file cannot be shortened. Its rest is freed when it is closed.
+pub fn free_piece(file: &File) -> io::Result<bool> {
+    let size = file.metadata()?.len();
+    if size > FREED {
+        file.set_len(size - FREED)?;
+        // Without a sync, a journaling file system would collect the pieces and free them all at once.
+        file.sync_all()?;
+    }
+    Ok(size > FREED)
+}
+
+/// Numbers and paths of RocksDB's files in `dir` that have one of these `extensions`, as far as `dir` can be read.
+pub fn numbered_files(dir: &Path, extensions: &'static [&str]) -> impl Iterator<Item = (u64, PathBuf)> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|file| {
+        let name = file.file_name();
+        let (number, _) = name.to_str()?.split_once('.').filter(|(_, extension)| extensions.contains(extension))?;
+        Some((number.parse().ok()?, file.path()))
+    })
+}
+
+/// Free bytes from which on obsolete files need not go at once: four times what a node reserves for its log.
+const PLENTY: u64 = 4 << 30;
+
+/// The free bytes on the disk of `path`, if they are known to be so many that obsolete files need not go at once.
+pub fn plenty(path: &Path) -> Option<u64> {
+    free_bytes(path).ok().filter(|free| *free >= PLENTY)
+}
+
+/// The free bytes on the disk of `path`; `u64::MAX` for a file system in memory that does not report its size.
+///
+/// # Errors
+/// The operating system does not tell.
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    let disk = rustix::fs::statvfs(path)?;
+    Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
+}
+
+/// What a thread does from which RocksDB calls back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Work {
+    /// Writes a memtable to a file.
+    Flush,
+    /// Merges files.
+    Compaction,
+    /// Reads, writes to the memtable, restores.
+    Other,
+}
+
+impl Work {
+    /// That of the calling thread. RocksDB names its threads only with glibc; elsewhere all work is [`Work::Other`].
+    pub fn here() -> Self {
+        thread_local! {
+            static WORK: Work = match fs::read_to_string("/proc/thread-self/comm") {
+                Ok(name) if name.starts_with("rocksdb:high") => Work::Flush,
+                Ok(name) if name.starts_with("rocksdb:low") => Work::Compaction,
+                _ => Work::Other,
+            };
+        }
+        WORK.with(|work| *work)
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_this_thread_becomes_nicer() {
+        let own = || rustix::process::getpriority_process(None).unwrap();
+        let before = own();
+        let other = std::thread::spawn(move || {
+            yield_to_others();
+            own()
+        });
+        assert_eq!(other.join().unwrap(), before.max(NICENESS));
+        assert_eq!(own(), before);
+    }
+}
