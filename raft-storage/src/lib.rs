@@ -129,6 +129,8 @@ mod rocks;
 mod rot;
 mod storage;
 mod store;
+#[cfg(test)]
+mod testing;
 mod turns;
 
 pub use error::{RecordDamage, StorageError};

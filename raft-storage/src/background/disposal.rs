@@ -1,9 +1,9 @@
 //! Frees the space of the files that RocksDB removes piece by piece.
 //!
-//! A compaction ends by removing hundreds of megabytes. With the mount option `discard`, the disk takes them back at
-//! once, and all syncs wait meanwhile. RocksDB's own remedy, its `SstFileManager`, is not in its bindings. But a removed
-//! file keeps its space as long as it is open. So a thread holds the database's files open, and shrinks those that have
-//! lost their name.
+//! A compaction ends by removing hundreds of megabytes, and as much of a write-ahead log may go at a time. With the mount
+//! option `discard`, the disk takes them back at once, and all syncs wait meanwhile. RocksDB's own remedy, its
+//! `SstFileManager`, is not in its bindings. But a removed file keeps its space as long as it is open. So a thread holds
+//! the database's files open, and shrinks those that have lost their name.
 //!
 //! RocksDB removes a file only when it does not read it any more. Another program that copies the directory of an open
 //! store may get a short file; such a copy is of no use anyway. After a crash the file system frees what is left.
@@ -29,11 +29,20 @@ const MOST_BYTES: u64 = 1 << 30;
 const PART_OF_FREE: u64 = 16;
 /// A process must be allowed so many open files, or none is held: a store that cannot open one stops.
 const LEAST_LIMIT: u64 = 1 << 14;
-/// Most files that all stores together hold. These are their newest, which are compacted soonest.
+/// Most files that all stores with the same [`Role`] hold together.
 const MOST_FILES: usize = 1024;
 
-/// Each store that holds files has a reference to this.
-static STORES: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
+/// What a database is for. Logs have limits of their own: one of them takes the writes of a thousand states.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// Its oldest files go first, and those of the write-ahead log, which are among the newest.
+    Log,
+    /// Its newest files are compacted soonest.
+    State,
+}
+
+/// Each store that holds files has a reference to the one for its [`Role`].
+static STORES: LazyLock<[Arc<()>; 2]> = LazyLock::new(Default::default);
 
 /// What a store may hold.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,19 +76,20 @@ impl Disposal {
     pub const INTERVAL: Duration = Duration::from_secs(1);
 
     /// For the database in `dir`. `None` where that is of no use, or not possible.
-    pub fn where_needed(dir: &Path) -> Option<Self> {
+    pub fn where_needed(dir: &Path, role: Role) -> Option<Self> {
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
         let has_plenty = getrlimit(Resource::Nofile).current.is_none_or(|limit| limit >= LEAST_LIMIT);
-        (has_plenty && discards(&mounts, rustix::fs::stat(dir).ok()?.st_dev)).then(|| Disposal::start(dir).ok())?
+        (has_plenty && discards(&mounts, rustix::fs::stat(dir).ok()?.st_dev))
+            .then(|| Disposal::start(dir, role).ok())?
     }
 
     /// For the database in `dir`, on any file system.
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub fn start(dir: &Path) -> io::Result<Self> {
+    pub fn start(dir: &Path, role: Role) -> io::Result<Self> {
         let (running, stopped) = channel();
-        let (mut files, share) = (Files::new(dir), STORES.clone());
+        let (mut files, share) = (Files::new(dir, role), STORES[role as usize].clone());
         let look = move |files: &mut Files| files.look(Limits::of(plenty(&files.dir), Arc::strong_count(&share) - 1));
         look(&mut files);
         let thread = Builder::new().name("raft-disposal".into()).spawn(move || {
@@ -115,6 +125,7 @@ fn discards(mounts: &str, device: Dev) -> bool {
 /// The open files. Errors are ignored: then a file is freed at once, as it would be otherwise.
 struct Files {
     dir: PathBuf,
+    role: Role,
     /// Those that had a name at the last look, by their numbers. RocksDB uses no number twice.
     held: BTreeMap<u64, File>,
     /// Those that have no name any more, oldest first.
@@ -122,20 +133,27 @@ struct Files {
 }
 
 impl Files {
-    fn new(dir: &Path) -> Self {
-        Files { dir: dir.to_owned(), held: BTreeMap::new(), removed: VecDeque::new() }
+    fn new(dir: &Path, role: Role) -> Self {
+        Files { dir: dir.to_owned(), role, held: BTreeMap::new(), removed: VecDeque::new() }
     }
 
     /// Opens new files, and notes which are gone.
     fn look(&mut self, most: Limits) {
-        let mut named: BTreeMap<_, _> = numbered_files(&self.dir, &["sst", "blob"]).collect();
+        let named: BTreeMap<_, _> = numbered_files(&self.dir, &["sst", "blob", "log"]).collect();
         let gone = self.held.extract_if(.., |number, _| !named.contains_key(number));
         // One that has a name anywhere must stay as it is: somebody has linked it, or the listing has failed.
-        self.removed.extend(gone.map(|(_, file)| file).filter(|file| file.metadata().is_ok_and(|it| it.nlink() == 0)));
-        self.keep_at_most(most.bytes);
-        while named.len() > most.files.saturating_sub(self.removed.len()) {
-            named.pop_first();
+        let gone: Vec<_> =
+            gone.map(|(_, file)| file).filter(|file| file.metadata().is_ok_and(|it| it.nlink() == 0)).collect();
+        // No power failure may bring the name back to a file that was shrunk.
+        if !gone.is_empty() && File::open(&self.dir).and_then(|dir| dir.sync_all()).is_ok() {
+            self.removed.extend(gone);
         }
+        self.keep_at_most(most.bytes);
+        let room = most.files.saturating_sub(self.removed.len());
+        let oldest = if self.role == Role::Log { room / 2 } else { 0 };
+        let left_out = oldest..oldest + named.len().saturating_sub(room);
+        let mut named: BTreeMap<_, _> =
+            named.into_iter().enumerate().filter(|(at, _)| !left_out.contains(at)).map(|(_, file)| file).collect();
         self.held.retain(|number, _| named.contains_key(number));
         named.retain(|number, _| !self.held.contains_key(number));
         let open = |(number, path)| Some((number, File::options().write(true).open(path).ok()?));
@@ -182,8 +200,8 @@ mod tests {
     #[test]
     fn only_files_without_any_name_are_shrunk_and_a_piece_at_a_time() {
         let dir = tempfile::tempdir().unwrap();
-        let names = ["000001.sst", "000002.blob", "000003.log", "000004.sst", "000005.sst"];
-        let (made, mut files) = (make(dir.path(), names), Files::new(dir.path()));
+        let names = ["000001.sst", "000002.blob", "000003.dbtmp", "000004.sst", "000005.sst"];
+        let (made, mut files) = (make(dir.path(), names), Files::new(dir.path(), Role::State));
         files.look(MANY);
         fs::hard_link(dir.path().join(names[3]), dir.path().join("linked")).unwrap();
         names[..4].iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
@@ -198,7 +216,7 @@ mod tests {
     #[test]
     fn neither_too_many_files_are_held_nor_too_many_bytes() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut files, three) = (Files::new(dir.path()), Limits { files: 3, ..MANY });
+        let (mut files, three) = (Files::new(dir.path(), Role::State), Limits { files: 3, ..MANY });
         let [oldest] = make(dir.path(), ["000001.sst"]);
         files.look(three);
         let names = ["000002.sst", "000003.sst", "000004.sst"];
@@ -214,10 +232,48 @@ mod tests {
     }
 
     #[test]
+    fn of_a_long_log_both_ends_are_held() {
+        let dir = tempfile::tempdir().unwrap();
+        make(dir.path(), ["1.sst", "2.sst", "3.sst", "4.sst", "5.log", "6.sst"]);
+        let mut files = Files::new(dir.path(), Role::Log);
+        files.look(Limits { files: 4, ..MANY });
+        assert!(files.held.keys().eq(&[1, 2, 5, 6]));
+    }
+
+    #[test]
     fn stores_share_the_limits_and_hold_nothing_on_a_disk_with_little_room() {
         assert_eq!(Limits::of(Some(1 << 40), 1), Limits { files: 1024, bytes: 1 << 30 });
         assert_eq!(Limits::of(Some(8 << 30), 4), Limits { files: 256, bytes: 128 << 20 });
         assert_eq!(Limits::of(None, 1), Limits { files: 0, bytes: 0 });
+    }
+
+    #[test]
+    fn the_write_ahead_log_of_a_store_is_shrunk_when_it_is_obsolete() {
+        use raft_core::{GroupId, LogIndex, NodeId};
+
+        use crate::{Identity, Options, RocksStorage, Storage as _};
+
+        let (dir, begun) = (tempfile::tempdir().unwrap(), Instant::now());
+        if plenty(dir.path()).is_none() {
+            return eprintln!("skipped: there is too little room for temporary files");
+        }
+        let options = Options { write_buffer_bytes: 1 << 20, max_wal_bytes: 1 << 20, ..Options::default() };
+        let open = || RocksStorage::open(dir.path(), &Identity::new("test", NodeId(1)), &options).unwrap();
+        let mut storage = open();
+        // Where one is needed the store has its own, and nothing else must do the work.
+        let _disposal = Disposal::where_needed(dir.path(), Role::Log)
+            .is_none()
+            .then(|| Disposal::start(dir.path(), Role::Log).unwrap());
+        let old = File::open(numbered_files(dir.path(), &["log"]).max().unwrap().1).unwrap();
+        for index in 1..=4 {
+            storage.write(&[(GroupId(1), crate::testing::append(index, SIZE as usize))]).unwrap();
+        }
+        while size(&old) > FREED {
+            assert!(begun.elapsed() < Duration::from_secs(30), "it is not shrunk");
+            std::thread::sleep(FREES_AFTER);
+        }
+        drop(storage);
+        assert_eq!(open().recover(GroupId(1)).unwrap().last_index, LogIndex(4));
     }
 
     #[test]

@@ -16,6 +16,7 @@ mod positions;
 mod purge;
 mod reader;
 mod record;
+mod rests;
 mod scan;
 mod torn;
 mod upgrade;
@@ -46,6 +47,7 @@ use record::Key;
 use scan::{GroupState, Scanned};
 pub use torn::cut_unfinished_write;
 
+use crate::background::{Disposal, Role};
 use crate::error::StorageError;
 use crate::fold::Effect;
 use crate::metrics::StorageMetrics;
@@ -61,6 +63,8 @@ const META: &str = "meta";
 ///
 /// The directory stays locked until the storage *and* all its readers are dropped.
 pub struct RocksStorage {
+    /// Dropped first, which ends the leave of its flush to rest: closing waits for that flush.
+    buffer: Buffer,
     db: Arc<DB>,
     dir: PathBuf,
     incarnation: u128,
@@ -71,8 +75,8 @@ pub struct RocksStorage {
     catalog: Arc<Catalog>,
     begun: Arc<Begun>,
     purger: Purger,
+    _disposal: Option<Disposal>,
     synced: WriteOptions,
-    buffer: Buffer,
     poison: Poison,
     /// What [`known_peers`](Self::known_peers) has returned for each group.
     known_peers: Mutex<BTreeMap<GroupId, KnownPeers>>,
@@ -138,6 +142,11 @@ impl RocksStorage {
         purger.offer(&mut ledger, generation);
         Ok(RocksStorage {
             purger,
+            _disposal: if format == meta::FORMAT_WITHOUT_RECORDS {
+                None
+            } else {
+                Disposal::where_needed(dir, Role::Log)
+            },
             catalog,
             begun: Arc::default(),
             db,
@@ -147,7 +156,7 @@ impl RocksStorage {
             head: Head { generation, ledger, scratch: Vec::new(), record_limit: options.record_limit() },
             groups,
             synced,
-            buffer: Buffer::new(identity.node, options),
+            buffer: Buffer::new(identity.node, options, generation),
             poison: Poison::default(),
             known_peers: Mutex::default(),
             metrics: Arc::default(),
@@ -291,7 +300,7 @@ impl RocksStorage {
         cut.into_iter().for_each(|group| self.begun.forget(group));
         if self.buffer.fill(bytes, keys, relisted.len() as u64) {
             self.head.generation = self.head.generation.next();
-            self.buffer.flush(&self.db, column(&self.db, RECORDS)?);
+            self.buffer.flush(&self.db, column(&self.db, RECORDS)?, self.head.generation);
         }
         self.purger.offer(&mut self.head.ledger, self.head.generation);
         Ok(())

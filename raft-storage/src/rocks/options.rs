@@ -34,7 +34,8 @@ pub struct Options {
     /// written. So a sync does not have to wait behind much. Zero: each file at once. Default: 256 KiB.
     pub bytes_per_sync: u64,
     /// Threads in the background, half of them for flushes and the rest for compactions. All databases of a process share
-    /// them: with fewer than 4, the log waits while a single state machine's database flushes or compacts. Default: 4.
+    /// them: with fewer than 4, the log waits while a single state machine's database flushes or compacts,
+    /// and its own flushes do not rest between their pieces. Default: 4.
     pub background_jobs: u32,
     /// Files at level 0 from which on writes stop. Default: 60.
     pub level0_stop_files: u32,
@@ -71,12 +72,17 @@ impl Options {
         self.write_buffer_bytes.clamp(64 << 10, 1 << 30)
     }
 
+    pub(super) fn flush_threads(&self) -> c_int {
+        (int(self.background_jobs) / 2).max(1)
+    }
+
     pub(crate) fn database(&self) -> rocksdb::Options {
-        let flushes = (int(self.background_jobs) / 2).max(1);
+        let flushes = self.flush_threads();
         let compactions = (int(self.background_jobs) - flushes).max(1);
         // These options have no setters, or deprecated ones. A test checks that RocksDB knows them.
         let named = format!(
-            "strict_bytes_per_sync=true;max_background_flushes={flushes};max_background_compactions={compactions}"
+            "strict_bytes_per_sync=true;prefix_seek_opt_in_only=true;\
+             max_background_flushes={flushes};max_background_compactions={compactions}"
         );
         let mut db = rocksdb::Options::default().get_options_from_string(named).unwrap_or_default();
         db.create_if_missing(true);
@@ -110,7 +116,10 @@ impl Options {
         // The memtable remembers where the last record of each generation and group went, which are the first 16 bytes of
         // a key: the next one belongs right behind it. This option has no setter either.
         let hint = "memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.16";
-        let mut cf = self.column_family(rocksdb::Options::default().get_options_from_string(hint).unwrap_or_default());
+        let mut cf = rocksdb::Options::default().get_options_from_string(hint).unwrap_or_default();
+        let mut blocks = BlockBasedOptions::default();
+        super::rests::enable(&mut cf, &mut blocks);
+        let mut cf = self.column_family(cf, blocks);
         // The store flushes before that: see `Buffer`.
         cf.set_write_buffer_size(self.buffer_limit() / 2 * 3);
         // RocksDB makes such a flush wait while one buffer is still free.
@@ -127,10 +136,10 @@ impl Options {
     }
 
     pub(crate) fn meta_family(&self) -> rocksdb::Options {
-        self.column_family(rocksdb::Options::default())
+        self.column_family(rocksdb::Options::default(), BlockBasedOptions::default())
     }
 
-    fn column_family(&self, mut cf: rocksdb::Options) -> rocksdb::Options {
+    fn column_family(&self, mut cf: rocksdb::Options, mut blocks: BlockBasedOptions) -> rocksdb::Options {
         cf.set_compression_type(DBCompressionType::None);
         cf.set_write_buffer_size(self.buffer_limit());
         cf.set_max_write_buffer_number(int(self.max_write_buffers.max(2)));
@@ -138,7 +147,6 @@ impl Options {
         // Writes are never slowed down: a flush that would lead to that waits. Below 4 it might wait for ever.
         cf.set_level_zero_slowdown_writes_trigger(int(self.level0_stop_files.max(4)));
         cf.set_level_zero_stop_writes_trigger(int(self.level0_stop_files.max(4)));
-        let mut blocks = BlockBasedOptions::default();
         // What one of a thousand groups has in a file. A reader of its log would read the rest of a larger block in vain.
         blocks.set_block_size(16 << 10);
         blocks.set_block_cache(&Cache::new_lru_cache(self.block_cache_bytes));
@@ -166,6 +174,7 @@ mod tests {
         let saved = files.filter(|file| file.file_name().to_string_lossy().starts_with("OPTIONS-"));
         let saved = fs::read_to_string(saved.map(|file| file.path()).max().unwrap()).unwrap();
         assert!(saved.contains("strict_bytes_per_sync=true") && saved.contains("max_background_flushes=2"));
+        assert!(saved.contains("prefix_seek_opt_in_only=true"));
         let log = saved.split("[CFOptions").find(|family| family.starts_with(" \"default\"")).unwrap();
         assert!(log.contains("memtable_insert_with_hint_prefix_extractor=rocksdb.FixedPrefix.16"), "{log}");
     }
