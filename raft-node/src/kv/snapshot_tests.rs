@@ -349,7 +349,7 @@ fn a_cut_outlives_a_restore_and_leaves_nothing_of_the_old_state() {
 
 #[test]
 fn what_a_compaction_removes_is_shrunk_but_not_while_a_cut_reads_it() {
-    use raft_storage::background::{Disposal, FREED, Role, numbered_files, plenty};
+    use raft_storage::background::{Disposal, FREED, Purpose, numbered_files, plenty};
     use rand::RngCore as _;
 
     use crate::kv::collector::tests::{open, write};
@@ -371,9 +371,9 @@ fn what_a_compaction_removes_is_shrunk_but_not_while_a_cut_reads_it() {
     let mut store = open(dir.path());
     let old = std::fs::File::open(numbered_files(dir.path(), &["sst"]).max().unwrap().1).unwrap();
     // Where one is needed the store has its own, and nothing else must do the work.
-    let _disposal = Disposal::where_needed(dir.path(), Role::State)
+    let _disposal = Disposal::where_needed(dir.path(), Purpose::State)
         .is_none()
-        .then(|| Disposal::start(dir.path(), Role::State).unwrap());
+        .then(|| Disposal::start(dir.path(), Purpose::State).unwrap());
     let whole = size(&old);
     let cut = store.cut().unwrap().unwrap();
     write(&mut store, (0..1000).map(&mut put));

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use raft_core::{Entries, EntryKind, EntryRef, GroupId, LogId, LogIndex, SnapshotMeta, Term};
-use raft_storage::background::{Disposal, Role};
+use raft_storage::background::{Disposal, Purpose};
 use raft_storage::head_start;
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 
@@ -100,7 +100,7 @@ impl KvStore {
             flushing: None,
             flusher,
             collector,
-            _disposal: Disposal::where_needed(dir, Role::State),
+            _disposal: Disposal::where_needed(dir, Purpose::State),
             recent: Recent::new(options.value_cache_bytes),
             cut_is_wanted: false,
             is_catching_up: false,

@@ -29,19 +29,19 @@ const MOST_BYTES: u64 = 1 << 30;
 const PART_OF_FREE: u64 = 16;
 /// A process must be allowed so many open files, or none is held: a store that cannot open one stops.
 const LEAST_LIMIT: u64 = 1 << 14;
-/// Most files that all stores with the same [`Role`] hold together.
+/// Most files that all stores with the same [`Purpose`] hold together.
 const MOST_FILES: usize = 1024;
 
 /// What a database is for. Logs have limits of their own: one of them takes the writes of a thousand states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum Purpose {
     /// Its oldest files go first, and those of the write-ahead log, which are among the newest.
     Log,
     /// Its newest files are compacted soonest.
     State,
 }
 
-/// Each store that holds files has a reference to the one for its [`Role`].
+/// Each store that holds files has a reference to the one for its [`Purpose`].
 static STORES: LazyLock<[Arc<()>; 2]> = LazyLock::new(Default::default);
 
 /// What a store may hold.
@@ -76,20 +76,20 @@ impl Disposal {
     pub const INTERVAL: Duration = Duration::from_secs(1);
 
     /// For the database in `dir`. `None` where that is of no use, or not possible.
-    pub fn where_needed(dir: &Path, role: Role) -> Option<Self> {
+    pub fn where_needed(dir: &Path, purpose: Purpose) -> Option<Self> {
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
         let has_plenty = getrlimit(Resource::Nofile).current.is_none_or(|limit| limit >= LEAST_LIMIT);
         (has_plenty && discards(&mounts, rustix::fs::stat(dir).ok()?.st_dev))
-            .then(|| Disposal::start(dir, role).ok())?
+            .then(|| Disposal::start(dir, purpose).ok())?
     }
 
     /// For the database in `dir`, on any file system.
     ///
     /// # Errors
     /// The thread cannot be started.
-    pub fn start(dir: &Path, role: Role) -> io::Result<Self> {
+    pub fn start(dir: &Path, purpose: Purpose) -> io::Result<Self> {
         let (running, stopped) = channel();
-        let (mut files, share) = (Files::new(dir, role), STORES[role as usize].clone());
+        let (mut files, share) = (Files::new(dir, purpose), STORES[purpose as usize].clone());
         let look = move |files: &mut Files| files.look(Limits::of(plenty(&files.dir), Arc::strong_count(&share) - 1));
         look(&mut files);
         let thread = Builder::new().name("raft-disposal".into()).spawn(move || {
@@ -125,7 +125,7 @@ fn discards(mounts: &str, device: Dev) -> bool {
 /// The open files. Errors are ignored: then a file is freed at once, as it would be otherwise.
 struct Files {
     dir: PathBuf,
-    role: Role,
+    purpose: Purpose,
     /// Those that had a name at the last look, by their numbers. RocksDB uses no number twice.
     held: BTreeMap<u64, File>,
     /// Those that have no name any more, oldest first.
@@ -133,8 +133,8 @@ struct Files {
 }
 
 impl Files {
-    fn new(dir: &Path, role: Role) -> Self {
-        Files { dir: dir.to_owned(), role, held: BTreeMap::new(), removed: VecDeque::new() }
+    fn new(dir: &Path, purpose: Purpose) -> Self {
+        Files { dir: dir.to_owned(), purpose, held: BTreeMap::new(), removed: VecDeque::new() }
     }
 
     /// Opens new files, and notes which are gone.
@@ -150,7 +150,7 @@ impl Files {
         }
         self.keep_at_most(most.bytes);
         let room = most.files.saturating_sub(self.removed.len());
-        let oldest = if self.role == Role::Log { room / 2 } else { 0 };
+        let oldest = if self.purpose == Purpose::Log { room / 2 } else { 0 };
         let left_out = oldest..oldest + named.len().saturating_sub(room);
         let mut named: BTreeMap<_, _> =
             named.into_iter().enumerate().filter(|(at, _)| !left_out.contains(at)).map(|(_, file)| file).collect();
@@ -201,7 +201,7 @@ mod tests {
     fn only_files_without_any_name_are_shrunk_and_a_piece_at_a_time() {
         let dir = tempfile::tempdir().unwrap();
         let names = ["000001.sst", "000002.blob", "000003.dbtmp", "000004.sst", "000005.sst"];
-        let (made, mut files) = (make(dir.path(), names), Files::new(dir.path(), Role::State));
+        let (made, mut files) = (make(dir.path(), names), Files::new(dir.path(), Purpose::State));
         files.look(MANY);
         fs::hard_link(dir.path().join(names[3]), dir.path().join("linked")).unwrap();
         names[..4].iter().for_each(|name| fs::remove_file(dir.path().join(name)).unwrap());
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn neither_too_many_files_are_held_nor_too_many_bytes() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut files, three) = (Files::new(dir.path(), Role::State), Limits { files: 3, ..MANY });
+        let (mut files, three) = (Files::new(dir.path(), Purpose::State), Limits { files: 3, ..MANY });
         let [oldest] = make(dir.path(), ["000001.sst"]);
         files.look(three);
         let names = ["000002.sst", "000003.sst", "000004.sst"];
@@ -235,7 +235,7 @@ mod tests {
     fn of_a_long_log_both_ends_are_held() {
         let dir = tempfile::tempdir().unwrap();
         make(dir.path(), ["1.sst", "2.sst", "3.sst", "4.sst", "5.log", "6.sst"]);
-        let mut files = Files::new(dir.path(), Role::Log);
+        let mut files = Files::new(dir.path(), Purpose::Log);
         files.look(Limits { files: 4, ..MANY });
         assert!(files.held.keys().eq(&[1, 2, 5, 6]));
     }
@@ -261,9 +261,9 @@ mod tests {
         let open = || RocksStorage::open(dir.path(), &Identity::new("test", NodeId(1)), &options).unwrap();
         let mut storage = open();
         // Where one is needed the store has its own, and nothing else must do the work.
-        let _disposal = Disposal::where_needed(dir.path(), Role::Log)
+        let _disposal = Disposal::where_needed(dir.path(), Purpose::Log)
             .is_none()
-            .then(|| Disposal::start(dir.path(), Role::Log).unwrap());
+            .then(|| Disposal::start(dir.path(), Purpose::Log).unwrap());
         let old = File::open(numbered_files(dir.path(), &["log"]).max().unwrap().1).unwrap();
         for index in 1..=4 {
             storage.write(&[(GroupId(1), crate::testing::append(index, SIZE as usize))]).unwrap();

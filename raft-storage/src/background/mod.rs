@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-pub use disposal::{Disposal, Role};
+pub use disposal::{Disposal, Purpose};
 
 /// Niceness of background threads: they get a tenth of a processor that other threads want all the time.
 ///

@@ -47,7 +47,7 @@ use record::Key;
 use scan::{GroupState, Scanned};
 pub use torn::cut_unfinished_write;
 
-use crate::background::{Disposal, Role};
+use crate::background::{Disposal, Purpose};
 use crate::error::StorageError;
 use crate::fold::Effect;
 use crate::metrics::StorageMetrics;
@@ -145,7 +145,7 @@ impl RocksStorage {
             _disposal: if format == meta::FORMAT_WITHOUT_RECORDS {
                 None
             } else {
-                Disposal::where_needed(dir, Role::Log)
+                Disposal::where_needed(dir, Purpose::Log)
             },
             catalog,
             begun: Arc::default(),
