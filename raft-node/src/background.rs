@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) use raft_storage::background::yield_to_others;
+pub(crate) use raft_storage::background::{OFFERS_AFTER, yield_to_others};
 
 use crate::pace::{Lane, Pace};
 
@@ -41,11 +41,6 @@ pub(crate) fn leave_cache(file: &File, bytes: Range<u64>) {
 
 /// Bytes of background work between two calls of [`offer`].
 pub(crate) const BIT: usize = 16 << 10;
-
-/// Time between two calls of [`offer`] on a thread that has the usual priority, as RocksDB's have.
-///
-/// A write wakes threads about ten times, and each time one may have to wait this long for its processor.
-pub(crate) const OFFERS_AFTER: Duration = Duration::from_micros(30);
 
 /// Bytes of background work between two rests, and between two syncs of a file that is written, beside clients.
 ///

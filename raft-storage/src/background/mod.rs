@@ -3,6 +3,7 @@
 //! Shared by the log and the key-value store of `raft-node`; not a stable part of this crate's interface.
 
 mod disposal;
+mod slices;
 
 use std::fs::{self, File};
 use std::io;
@@ -10,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub use disposal::{Disposal, Purpose};
+pub use slices::{OFFERS_AFTER, Slices};
 
 /// Niceness of background threads: they get a tenth of a processor that other threads want all the time.
 ///

@@ -6,7 +6,6 @@
 //!
 //! The extractor sees no values, and records differ too much in size to count them. So rests follow the time worked.
 
-use std::cell::Cell;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -15,12 +14,11 @@ use std::time::{Duration, Instant};
 use rocksdb::{BlockBasedOptions, SliceTransform};
 
 use super::record::{Generation, Key};
-use crate::background::Work;
+use crate::background::{Slices, Work};
 
 /// Work between two rests.
 const SLICE: Duration = Duration::from_micros(150);
-/// Most work that one rest is for. A longer time since the last key was spent waiting: for the disk, or for a flush.
-const LONGEST_SLICE: Duration = Duration::from_micros(500);
+static SLICES: Slices = Slices::new(SLICE, Duration::from_micros(500));
 /// A rest as a multiple of the work before it, while the next buffer is empty.
 const RESTS: f64 = 16.0;
 /// Rests become shorter while the next buffer fills, and end when it is this full.
@@ -30,11 +28,6 @@ const LONGEST: Duration = Duration::from_secs(1);
 
 /// Those of all logs in this process. The bindings let a prefix extractor have no state of its own.
 static LEAVES: Leaves = Leaves::new();
-
-thread_local! {
-    /// When this thread's present slice began.
-    static BEGAN: Cell<Instant> = Cell::new(Instant::now());
-}
 
 /// Permission to rest, for the newest flush of a log. It ends when this is dropped.
 #[derive(Debug)]
@@ -58,22 +51,20 @@ impl Leave {
         self.next.store(fill.to_bits(), Relaxed);
     }
 
-    fn rest_after(&self, work: Duration) -> Duration {
+    fn rests(&self) -> f64 {
         let spare = 1.0 - f64::from_bits(self.next.load(Relaxed)) / DONE_AT;
-        work.min(LONGEST_SLICE).mul_f64(RESTS * spare.max(0.0))
+        RESTS * spare.max(0.0)
     }
 }
 
 #[derive(Debug)]
 struct Leaves {
     all: Mutex<Vec<Weak<Leave>>>,
-    /// Held during a rest, so that the logs of a process never put more than one thread to sleep.
-    resting: Mutex<()>,
 }
 
 impl Leaves {
     const fn new() -> Self {
-        Leaves { all: Mutex::new(Vec::new()), resting: Mutex::new(()) }
+        Leaves { all: Mutex::new(Vec::new()) }
     }
 
     fn all(&self) -> MutexGuard<'_, Vec<Weak<Leave>>> {
@@ -88,24 +79,11 @@ impl Leaves {
         leave
     }
 
-    /// The rest that is due after so much `work` on this `generation`.
-    fn rest(&self, generation: Generation, work: Duration, now: Instant) -> Duration {
+    /// A rest as a multiple of the work before it, on this `generation`.
+    fn rests(&self, generation: Generation, now: Instant) -> f64 {
         let fits = |leave: &Arc<Leave>| leave.generations.contains(&generation) && now < leave.until;
         let all = self.all();
-        all.iter().filter_map(Weak::upgrade).filter(fits).map(|leave| leave.rest_after(work)).min().unwrap_or_default()
-    }
-
-    /// Rests if the present slice is over by `now`, and returns for how long.
-    fn after_key(&self, generation: Generation, now: Instant) -> Duration {
-        let work = now.saturating_duration_since(BEGAN.get());
-        if work < SLICE {
-            return Duration::ZERO;
-        }
-        let alone = self.resting.try_lock();
-        let rest = if alone.is_ok() { self.rest(generation, work, now) } else { Duration::ZERO };
-        std::thread::sleep(rest);
-        BEGAN.set(Instant::now());
-        rest
+        all.iter().filter_map(Weak::upgrade).filter(fits).map(|leave| leave.rests()).reduce(f64::min).unwrap_or(0.0)
     }
 }
 
@@ -122,7 +100,7 @@ fn has_prefix(key: &[u8]) -> bool {
         && let Ok(key) = Key::parse(key)
     {
         #[cfg_attr(not(test), expect(unused_variables, reason = "only tests look at it"))]
-        let rest = LEAVES.after_key(key.generation, Instant::now());
+        let rest = SLICES.after_key(|| LEAVES.rests(key.generation, Instant::now()));
         #[cfg(test)]
         tests::note(key, rest);
     }
@@ -150,26 +128,14 @@ mod tests {
     fn rests_end_when_the_next_buffer_fills_or_the_time_is_up() {
         let (leaves, now) = (Leaves::new(), Instant::now());
         let leave = leaves.grant(Generation(3)..Generation(5), now);
-        let rest = |generation, at| leaves.rest(Generation(generation), SLICE, at).as_micros();
+        let rest = |generation, at| SLICE.mul_f64(leaves.rests(Generation(generation), at)).as_micros();
         assert_eq!([2, 3, 4, 5].map(|generation| rest(generation, now)), [0, 2400, 2400, 0]);
         assert_eq!(rest(3, now + LONGEST), 0);
-        assert_eq!(leaves.rest(Generation(3), Duration::from_hours(1), now).as_millis(), 8, "the thread was idle");
         let _of_another_log = leaves.grant(Generation(3)..Generation(4), now);
         assert_eq!([0.375, 0.75, 1.0].map(|fill| (leave.next_is(fill), rest(3, now)).1), [1200, 0, 0]);
         drop(leave);
         leaves.grant(Generation(5)..Generation(6), now);
         assert_eq!(leaves.all().len(), 2, "the first is forgotten");
-    }
-
-    #[test]
-    fn a_flush_rests_after_a_slice_unless_another_does() {
-        let (leaves, before) = (Leaves::new(), Instant::now());
-        let _leave = leaves.grant(Generation(0)..Generation(1), before + Duration::from_hours(1));
-        let after = |work| leaves.after_key(Generation(0), BEGAN.get() + work);
-        assert_eq!([SLICE / 2, SLICE].map(after), [Duration::ZERO, 16 * SLICE]);
-        assert!(BEGAN.get() >= before + 16 * SLICE, "the next slice begins after the rest");
-        let _resting = leaves.resting.lock().unwrap();
-        assert_eq!(after(SLICE), Duration::ZERO);
     }
 
     #[test]
@@ -180,7 +146,7 @@ mod tests {
         let generation = |number: u64| Generation((1 << 40) + number);
         let records = storage.db.cf_handle(super::super::RECORDS).unwrap();
         let flush = |buffer: &mut Buffer, next| buffer.flush(&storage.db, records, generation(next));
-        let rests = || [0, 1].map(|number| LEAVES.rest(generation(number), SLICE, now).as_micros());
+        let rests = || [0, 1].map(|number| SLICE.mul_f64(LEAVES.rests(generation(number), now)).as_micros());
         let mut buffer = Buffer::new(NodeId(1), &Options::default(), generation(0));
         flush(&mut buffer, 1);
         assert_eq!(rests(), [2400, 0]);
