@@ -109,7 +109,7 @@ impl Raft {
             if let Some(deferral) = progress.deferral {
                 progress.deferrals += u64::from(before.is_none());
                 first_ends = first_ends.min(deferral.until);
-            } else if is_voter && !is_spare {
+            } else if is_voter && !is_spare && least.is_some() {
                 let asked_at = progress.oldest_sent_at().or(has_news.then_some(now));
                 patience_ends = asked_at.map_or(patience_ends, |at| patience_ends.min(at + thrift.patience));
             }

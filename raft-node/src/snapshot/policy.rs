@@ -71,14 +71,19 @@ struct Positions {
     step: u64,
     /// How far back the positions reach, in bytes.
     reach: u64,
+    /// Below so many bytes, no position comes or goes. With many groups, `known` is not in the processor's cache.
+    changes_at: u64,
 }
 
 impl Positions {
     fn new(first: (LogIndex, u64), step: u64, reach: u64) -> Self {
-        Positions { known: VecDeque::from([first]), step: step.max(1), reach }
+        Positions { known: VecDeque::from([first]), step: step.max(1), reach, changes_at: 0 }
     }
 
     fn note(&mut self, index: LogIndex, bytes: u64) {
+        if bytes < self.changes_at {
+            return;
+        }
         let newest = self.known.back().map_or(0, |(_, position)| *position);
         if bytes - newest >= self.step {
             self.known.push_back((index, bytes));
@@ -87,6 +92,8 @@ impl Positions {
         while self.known.len() > 1 && self.known[1].1 <= oldest_of_use {
             self.known.pop_front();
         }
+        let beyond = |known: Option<&(LogIndex, u64)>, by| known.map_or(u64::MAX, |(_, at)| at.saturating_add(by));
+        self.changes_at = beyond(self.known.back(), self.step).min(beyond(self.known.get(1), self.reach));
     }
 
     /// Bytes that had been applied at the newest position that is not after `index`.
@@ -267,6 +274,17 @@ mod tests {
     fn ledger(entries: u64, bytes: u64, keep_entries: u64, keep_bytes: u64) -> Ledger {
         let policy = SnapshotPolicy { entries, bytes, keep_entries, keep_bytes, ..KEEPS_NOTHING };
         Ledger::new(policy, LogIndex::ZERO, LogIndex::ZERO, 0)
+    }
+
+    #[test]
+    fn positions_come_and_go_as_if_each_note_looked_at_them() {
+        let [mut quick, mut thorough] = [(); 2].map(|()| Positions::new((LogIndex::ZERO, 0), 7, 30));
+        for bytes in 1..100 {
+            thorough.changes_at = 0;
+            thorough.note(LogIndex(bytes), bytes);
+            quick.note(LogIndex(bytes), bytes);
+            assert!(quick.known == thorough.known && quick.changes_at > bytes, "{quick:?} at {bytes}");
+        }
     }
 
     #[test]
