@@ -54,6 +54,9 @@ struct Latency {
     p50_us: f64,
     p99_us: f64,
     failures: u64,
+    /// Of the time of all processors.
+    busy_percent: f64,
+    stolen_percent: f64,
 }
 
 /// A column of the table: its heading, its name in the file, and the figure. Less is better in all.
@@ -115,6 +118,7 @@ fn report(args: &Args, runs: &[Vec<Absence>]) -> Result<Outcome> {
     ensure!(!rows.is_empty(), "the example has measured no absence");
     let header: Vec<&str> = ["groups"].into_iter().chain(COLUMNS.map(|(heading, ..)| heading)).collect();
     let mut outcome = Outcome::new("absence", &args.stage.dir, &header);
+    args.example.describe(&mut outcome);
     let first = rows[0].all[0];
     outcome.setting("missed GiB", format!("{:.2}", first.missed / GIB));
     outcome.setting("writes a second", first.rate.to_string());
@@ -143,7 +147,16 @@ fn aim(outcome: &mut Outcome, row: &Row<'_>) {
     let most = row.values(AWAY).chain(row.values(BACK)).fold(0.0, f64::max);
     outcome.at_most(format!("{groups}: memory of any process"), "MiB", most, MEMORY);
     let what = format!("{groups}: p99 while the node catches up, as a multiple of the quiet one");
-    outcome.at_most(what, "", row.median(P99) / row.median(QUIET_P99).max(1.0), NOTICED);
+    let median = |figure| row.median(("", "", figure));
+    outcome.at_most(what, "", row.median(P99) / row.median(QUIET_P99).max(1.0), NOTICED).because(format!(
+        "it got {:.0} MB/s; the processors worked for {:.0} % of the time instead of {:.0}, \
+         and the host took {:.1} % instead of {:.1}",
+        median(|one| one.missed / one.seconds / 1e6),
+        median(|one| one.catching_up.busy_percent),
+        median(|one| one.quiet.busy_percent),
+        median(|one| one.catching_up.stolen_percent),
+        median(|one| one.quiet.stolen_percent),
+    ));
 }
 
 fn charts(outcome: &mut Outcome, rows: &[Row<'_>]) {
@@ -172,7 +185,10 @@ mod tests {
     }
 
     fn absence(groups: u64, p99_us: u64, mib: u64) -> Absence {
-        let latency = |p99_us| serde_json::json!({"p50_us": 500, "p99_us": p99_us, "failures": 0});
+        let latency = |p99_us: u64| {
+            serde_json::json!({"p50_us": 500, "p99_us": p99_us, "failures": 0,
+            "busy_percent": p99_us / 100, "stolen_percent": p99_us / 1000})
+        };
         let json = serde_json::json!({"groups": groups, "missed": 1 << 29, "rate": 2000, "seconds": 30.0,
             "quiet": latency(1000), "catching_up": latency(p99_us), "resident": [50 << 20, mib << 20, 60 << 20]});
         serde_json::from_value(json).unwrap()
@@ -187,6 +203,13 @@ mod tests {
         assert_eq!(found, [100.0, 2.5, 1500.0, 1.5, 0.0].map(Some));
         assert_eq!(json["samples"]["100 groups, resident_mib_away"], serde_json::json!([200.0, 1500.0, 300.0]));
         assert_eq!(json["settings"]["missed GiB"], "0.50");
+        let why = json["targets"][1]["why"].as_str().unwrap();
+        assert!(
+            ["18 MB/s", "25 % of the time instead of 10,", "2.0 % instead of 1.0"]
+                .iter()
+                .all(|part| why.contains(part)),
+            "{why}"
+        );
     }
 
     #[test]

@@ -95,6 +95,7 @@ fn report(args: &Args, rounds: &[Found], floors: &Floors) -> Outcome {
         "MB, all nodes",
     ];
     let mut outcome = Outcome::new("embedded", &args.stage.dir, &header);
+    args.example.describe(&mut outcome);
     outcome.setting("bytes of a command", found.size.to_string());
     outcome.setting("seconds", format!("median of {} x {}", rounds.len(), found.seconds));
     for (at, one) in found.spread.iter().enumerate() {

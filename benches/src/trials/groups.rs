@@ -190,6 +190,14 @@ pub(super) fn samples(outcome: &mut Outcome, name: &str, runs: &[Found], at: usi
 }
 
 impl Example {
+    /// Adds the settings that its figures do not show.
+    pub(super) fn describe(&self, outcome: &mut Outcome) {
+        if self.rest.iter().any(|word| word == "--not-prompt") {
+            outcome.setting("state machines", "not prompt");
+            outcome.variant("not-prompt");
+        }
+    }
+
     /// Runs the example with these arguments, unless its own say otherwise.
     ///
     /// It gives up when a leader was elected meanwhile, and is then run again, at most [`TRIES`] times in all.
@@ -261,6 +269,7 @@ fn report(args: &Args, runs: &[Found]) -> Outcome {
     ];
     let found = &Found::median(runs);
     let mut outcome = Outcome::new("groups", &args.stage.dir, &header);
+    args.example.describe(&mut outcome);
     outcome.setting("bytes of a command", found.size.to_string());
     outcome.setting("seconds", format!("median of {} x {}", runs.len(), found.seconds));
     for (at, one) in found.spread.iter().enumerate() {

@@ -94,9 +94,10 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
     outcome.note(format!("{count} writes, {:.0} a second with all transfers", count as f64 / seconds));
     let quantile = |values: &[f64], share| Quantiles::of(values.iter().copied()).at(share);
     let why = format!(
-        "until the next leader led it took {} ms (p50) and {} ms (p99): it has to have all of the log first, while {clients} clients write",
+        "until the next leader led it took {} ms (p50) and {} ms (p99); without a transfer, the p99 of the pause was {} ms",
         short(quantile(&took, 0.5)),
-        short(quantile(&took, 0.99))
+        short(quantile(&took, 0.99)),
+        short(quantile(&quiet, 0.99))
     );
     outcome.at_most("p99 of the pause", "ms", quantile(&pauses, 0.99), 100.0).because(&*why);
     outcome.at_most("p99 of the longest write of a transfer", "ms", quantile(&longest, 0.99), 100.0).because(why);

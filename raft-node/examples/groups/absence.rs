@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use raft_node::config::EngineName;
 use serde::Serialize;
 
@@ -33,17 +33,34 @@ pub(crate) struct Absence {
     resident: [u64; 3],
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Latency {
     p50_us: u64,
     p99_us: u64,
     failures: u64,
+    /// Parts of the time of all processors meanwhile: at work, and taken by the host of a virtual machine.
+    busy_percent: f64,
+    stolen_percent: f64,
 }
 
-impl From<Loaded> for Latency {
-    fn from(loaded: Loaded) -> Self {
-        Latency { p50_us: loaded.median, p99_us: loaded.slowest, failures: loaded.failures }
+impl Latency {
+    fn during(load: impl FnOnce() -> Result<Loaded>) -> Result<Self> {
+        let (before, loaded, after) = (ticks()?, load()?, ticks()?);
+        let spent: [f64; 8] = std::array::from_fn(|at| after[at] - before[at]);
+        let [_, _, _, idle, iowait, _, _, stolen] = spent;
+        let all: f64 = spent.iter().sum();
+        let [busy_percent, stolen_percent] =
+            [all - idle - iowait - stolen, stolen].map(|part| 100.0 * part / all.max(1.0));
+        let Loaded { median: p50_us, slowest: p99_us, failures, .. } = loaded;
+        Ok(Latency { p50_us, p99_us, failures, busy_percent, stolen_percent })
     }
+}
+
+/// What the machine's processors have spent their time on: see `proc_stat(5)`.
+fn ticks() -> Result<[f64; 8]> {
+    let stat = std::fs::read_to_string("/proc/stat").context("/proc/stat")?;
+    let numbers: Vec<f64> = stat.split_whitespace().skip(1).map_while(|word| word.parse().ok()).collect();
+    numbers.first_chunk().copied().context("/proc/stat makes no sense")
 }
 
 pub(crate) fn print_header() {
@@ -55,13 +72,13 @@ pub(crate) fn print_header() {
 
 /// Measures an absence in which about `args.away` MiB are written to this many groups.
 pub(crate) fn measure(args: &Args, engine: EngineName, groups: u64) -> Result<Absence> {
-    let mut cluster = Cluster::start(engine)?;
+    let mut cluster = Cluster::start(engine, !args.not_prompt)?;
     cluster.open(1..=groups, false)?;
     cluster.spread_leaders(1..=groups, Cluster::STAY)?;
     // Each of the leaders gets its share.
     let rate = args.rate / groups.min(Cluster::STAY);
-    let phases = (0..QUIET_PHASES).map(|_| cluster.pace(rate, args.size, args.seconds)).collect::<Result<Vec<_>>>()?;
-    let quiet = phases.into_iter().min_by_key(|phase| phase.slowest).unwrap_or_default().into();
+    let phases = (0..QUIET_PHASES).map(|_| Latency::during(|| cluster.pace(rate, args.size, args.seconds)));
+    let quiet = phases.collect::<Result<Vec<_>>>()?.into_iter().min_by_key(|phase| phase.p99_us).unwrap_or_default();
     let before = cluster.peak()?;
     cluster.kill_last();
     let each = (args.away << 20).div_ceil(groups * MISSED_SIZE as u64);
@@ -70,7 +87,7 @@ pub(crate) fn measure(args: &Args, engine: EngineName, groups: u64) -> Result<Ab
     cluster.pace(rate, args.size, args.seconds)?;
     let away = cluster.peak()?;
     let start = Instant::now();
-    let catching_up = cluster.bring_back(1..=groups, rate, args.size)?.into();
+    let catching_up = Latency::during(|| cluster.bring_back(1..=groups, rate, args.size))?;
     let seconds = start.elapsed().as_secs_f64();
     let resident = [before, away, cluster.peak()?];
     cluster.stop()?;

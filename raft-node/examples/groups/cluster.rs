@@ -66,6 +66,8 @@ impl Loaded {
 pub(crate) struct Cluster {
     members: Vec<Member>,
     engine: EngineName,
+    /// Whether the state machines say that their work is prompt.
+    prompt: bool,
     dir: tempfile::TempDir,
 }
 
@@ -110,7 +112,7 @@ impl Cluster {
     pub(crate) const STAY: u64 = NODES - 1;
 
     /// Starts the processes, with their logs in this engine.
-    pub(crate) fn start(engine: EngineName) -> Result<Cluster> {
+    pub(crate) fn start(engine: EngineName, prompt: bool) -> Result<Cluster> {
         let dir = tempfile::tempdir()?;
         let day = Duration::from_hours(24);
         let ca = CertificateAuthority::generate(day)?;
@@ -126,7 +128,7 @@ impl Cluster {
         fs::write(dir.path().join("peers"), peers)?;
         drop(sockets);
         let members = (1..=NODES).map(|id| Member::start(id, dir.path(), engine)).collect::<Result<Vec<_>>>()?;
-        Ok(Cluster { members, engine, dir })
+        Ok(Cluster { members, engine, prompt, dir })
     }
 
     /// Asks all members the same question at the same time. Returns the numbers in their answers.
@@ -148,7 +150,7 @@ impl Cluster {
     /// Opens these groups everywhere, and waits until each has a leader that all know. Returns how long that took.
     pub(crate) fn open(&mut self, groups: RangeInclusive<u64>, awake: bool) -> Result<Duration> {
         let start = Instant::now();
-        self.ask(&format!("open {} {} {awake}", groups.start(), groups.end()))?;
+        self.ask(&format!("open {} {} {awake} {}", groups.start(), groups.end(), self.prompt))?;
         let count = groups.count() as u64;
         loop {
             let figures = self.figures()?;
@@ -208,7 +210,7 @@ impl Cluster {
     /// caught up.
     pub(crate) fn bring_back(&mut self, groups: RangeInclusive<u64>, rate: u64, size: usize) -> Result<Loaded> {
         let mut back = Member::start(NODES, self.dir.path(), self.engine)?;
-        let open = format!("open {} {} false", groups.start(), groups.end());
+        let open = format!("open {} {} false {}", groups.start(), groups.end(), self.prompt);
         writeln!(back.input, "{open}")?;
         let loaded = Loaded::of(self.ask(&format!("await {rate} {size} {NODES}"))?)?;
         back.answer(&open)?;

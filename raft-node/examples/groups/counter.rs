@@ -4,10 +4,16 @@ use bytes::BytesMut;
 use raft_core::{Entries, EntryKind, LogIndex};
 use raft_node::{Replies, StateMachine, Work};
 
-#[derive(Default)]
 pub(crate) struct Counter {
     applied: LogIndex,
     count: u64,
+    is_prompt: bool,
+}
+
+impl Counter {
+    pub(crate) fn new(is_prompt: bool) -> Self {
+        Counter { applied: LogIndex::ZERO, count: 0, is_prompt }
+    }
 }
 
 impl StateMachine for Counter {
@@ -30,7 +36,7 @@ impl StateMachine for Counter {
     }
 
     fn is_prompt(&self, _: Work<'_>) -> bool {
-        true
+        self.is_prompt
     }
 
     fn query(&mut self, _query: &[u8], answer: &mut BytesMut) -> Result<(), Self::Error> {

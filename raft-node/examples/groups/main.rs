@@ -4,6 +4,7 @@
 //! cargo xtask bench groups
 //! cargo xtask bench groups --repetitions 1 -- --idle 200   # a short one
 //! cargo xtask bench groups -- --awake --groups 1           # what idle groups would cost if they did not sleep
+//! cargo xtask bench groups -- --not-prompt                 # state machines that may not work on the loop's thread
 //! cargo xtask bench embedded                               # one group, with 1 to 1024 clients
 //! cargo xtask bench absence                                # a node misses a gigabyte, and comes back
 //! ```
@@ -39,6 +40,9 @@ struct Args {
     /// Idle groups do not go to sleep
     #[arg(long)]
     awake: bool,
+    /// The state machines work on the applier's thread, as those do that may wait for a disk
+    #[arg(long)]
+    not_prompt: bool,
     /// Groups over which the load is spread, one measurement each
     #[arg(long, value_delimiter = ',', default_value = "1,10,100")]
     groups: Vec<u64>,
@@ -167,7 +171,7 @@ struct Spread {
 /// Measures a cluster whose groups are idle.
 fn idle(args: &Args, engine: EngineName) -> Result<Idle> {
     let seconds = Duration::from_secs(args.seconds);
-    let mut cluster = Cluster::start(engine)?;
+    let mut cluster = Cluster::start(engine, !args.not_prompt)?;
     let none = cluster.figures()?;
     let took = cluster.open(1..=args.idle, args.awake)?;
     // The work that follows the elections is not measured.
@@ -220,7 +224,7 @@ fn idle(args: &Args, engine: EngineName) -> Result<Idle> {
 
 /// Measures the clients' load, spread over this many groups.
 fn spread(args: &Args, engine: EngineName, groups: u64, clients: u64) -> Result<Spread> {
-    let mut cluster = Cluster::start(engine)?;
+    let mut cluster = Cluster::start(engine, !args.not_prompt)?;
     cluster.open(1..=groups, false)?;
     cluster.spread_leaders(1..=groups, NODES)?;
     let each = (clients / groups).max(1);

@@ -32,8 +32,8 @@ pub(crate) fn run(id: u64, dir: &Path, engine: EngineName) -> Result<()> {
         let words: Vec<&str> = line.split_whitespace().collect();
         let answer: Vec<u64> = match words[..] {
             ["figures"] => runtime.block_on(figures(&node))?,
-            ["open", first, last, awake] => {
-                runtime.block_on(open(&node, first.parse()?, last.parse()?, awake.parse()?))?
+            ["open", first, last, awake, prompt] => {
+                runtime.block_on(open(&node, first.parse()?, last.parse()?, awake.parse()?, prompt.parse()?))?
             }
             ["peak"] => peak()?,
             ["spread", nodes] => runtime.block_on(spread(&node, nodes.parse()?))?,
@@ -106,7 +106,7 @@ async fn start(id: NodeId, dir: &Path, engine: EngineName) -> Result<Node> {
     Ok(node.listen(listen).tls(tls).peers(peers).start().await?)
 }
 
-async fn open(node: &Node, first: u64, last: u64, awake: bool) -> Result<Vec<u64>> {
+async fn open(node: &Node, first: u64, last: u64, awake: bool, prompt: bool) -> Result<Vec<u64>> {
     let mut opening = JoinSet::new();
     for id in first..=last {
         if opening.len() >= AT_A_TIME
@@ -116,7 +116,7 @@ async fn open(node: &Node, first: u64, last: u64, awake: bool) -> Result<Vec<u64
         }
         let node = node.clone();
         opening.spawn(async move {
-            node.create_group(GroupId(id), Counter::default(), GroupOptions::new().quiesce(!awake)).await.map(drop)
+            node.create_group(GroupId(id), Counter::new(prompt), GroupOptions::new().quiesce(!awake)).await.map(drop)
         });
     }
     while let Some(done) = opening.join_next().await {
