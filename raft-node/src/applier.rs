@@ -208,25 +208,34 @@ impl<S: StateMachine> Applier<S> {
     }
 
     /// Does a job on the loop's thread as far as that is quick. Returns what is left for an applier thread.
-    pub(crate) fn work_briefly(&mut self, job: Job, spent: &mut Spent) -> Result<Option<Job>, Failed> {
+    pub(crate) fn work_briefly(
+        &mut self,
+        job: Job,
+        spent: &mut Spent,
+        wakeups: &mut Wakeups,
+    ) -> Result<Option<Job>, Failed> {
         match job {
             Job::Apply { ref entries, .. }
                 if is_small(&job, self.max_inline_entries, MAX_INLINE_BYTES)
                     && self.machine.is_prompt(Work::Apply(entries)) =>
             {
-                self.work(job)
+                self.work_among(job, wakeups)
             }
-            Job::Query(reads) => self.query_briefly(reads, spent).map_err(|error| self.fail(error.into())),
+            Job::Query(reads) => self.query_briefly(reads, spent, wakeups).map_err(|error| self.fail(error.into())),
             job => Ok(Some(job)),
         }
     }
 
-    fn query_briefly(&mut self, reads: Vec<ReadRequest>, spent: &mut Spent) -> Result<Option<Job>, S::Error> {
+    fn query_briefly(
+        &mut self,
+        reads: Vec<ReadRequest>,
+        spent: &mut Spent,
+        wakeups: &mut Wakeups,
+    ) -> Result<Option<Job>, S::Error> {
         if spent.queries + reads.len() > QUERIES_AT_ONCE {
             spent.since.get_or_insert_with(Instant::now);
         }
-        let all = reads.len();
-        let (mut wakeups, mut reads) = (Wakeups::among(all), reads.into_iter());
+        let (all, mut reads) = (reads.len(), reads.into_iter());
         while let Some(read) = reads.as_slice().first()
             && !spent.is_enough()
         {
@@ -238,7 +247,7 @@ impl<S: StateMachine> Applier<S> {
             if !self.machine.query_promptly(&read.query, &mut self.answer)? {
                 break;
             }
-            reads.next().into_iter().for_each(|read| self.give_answer(read.responder, &mut wakeups));
+            reads.next().into_iter().for_each(|read| self.give_answer(read.responder, wakeups));
             spent.queries += 1;
             spent.bytes += self.answer.len();
         }
@@ -247,8 +256,15 @@ impl<S: StateMachine> Applier<S> {
 
     /// Does a job. Commands wait behind queries, which can take long: those that are left after [`QUERIES_WITHIN`] are returned.
     pub(crate) fn work(&mut self, job: Job) -> Result<Option<Job>, Failed> {
+        let mut wakeups = Wakeups::among(requests_in(&job));
+        self.work_among(job, &mut wakeups)
+    }
+
+    fn work_among(&mut self, job: Job, wakeups: &mut Wakeups) -> Result<Option<Job>, Failed> {
         let done = match job {
-            Job::Apply { entries, waiting } => self.apply(&entries, waiting).map(|()| None).map_err(Cause::from),
+            Job::Apply { entries, waiting } => {
+                self.apply(&entries, waiting, wakeups).map(|()| None).map_err(Cause::from)
+            }
             Job::Query(reads) => self.query(reads).map_err(Cause::from),
             Job::Restore(restore) => self.restore(&restore).map(|()| None),
         };
@@ -377,7 +393,12 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    fn apply(&mut self, entries: &Entries, waiting: VecDeque<Waiting<Responder>>) -> Result<(), S::Error> {
+    fn apply(
+        &mut self,
+        entries: &Entries,
+        waiting: VecDeque<Waiting<Responder>>,
+        wakeups: &mut Wakeups,
+    ) -> Result<(), S::Error> {
         let (Some(last), Some(term)) = (entries.last_index(), entries.last_term()) else { return Ok(()) };
         let is_catching_up = self.progress.is_catching_up.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.is_catching_up, is_catching_up) != is_catching_up {
@@ -388,7 +409,7 @@ impl<S: StateMachine> Applier<S> {
         if let Some((timings, mark)) = &self.marker {
             mark.applied(timings, last);
         }
-        self.answer_waiting(entries, waiting);
+        self.answer_waiting(entries, waiting, wakeups);
         self.applied = LogId::new(term, last);
         // Decoding does not fail: the core has decoded each of them before.
         for change in entries.segments().iter().flat_map(|segment| segment.of_kind(EntryKind::Membership)) {
@@ -404,7 +425,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(())
     }
 
-    fn answer_waiting(&mut self, entries: &Entries, waiting: VecDeque<Waiting<Responder>>) {
+    fn answer_waiting(&mut self, entries: &Entries, waiting: VecDeque<Waiting<Responder>>, wakeups: &mut Wakeups) {
         let Applier { replies, flusher, .. } = self;
         let commands = || entries.iter().filter(|entry| entry.kind == EntryKind::Command).count();
         if !waiting.is_empty() && replies.len() != commands() {
@@ -416,7 +437,6 @@ impl<S: StateMachine> Applier<S> {
                 "the state machine has not pushed one reply for each command: nobody gets any"
             );
         }
-        let mut wakeups = Wakeups::among(waiting.len());
         settle(entries, waiting, |responder, settled| {
             let outcome = match settled {
                 Settled::Replaced => Outcome::Failed(RequestError::NotLeader { hint: None }),
@@ -425,7 +445,7 @@ impl<S: StateMachine> Applier<S> {
                     None => Outcome::Failed(RequestError::OutcomeUnknown),
                 },
             };
-            flusher.add(responder.reply_among(outcome, &mut wakeups));
+            flusher.add(responder.reply_among(outcome, wakeups));
         });
     }
 
@@ -455,6 +475,15 @@ impl<S: StateMachine> Applier<S> {
 /// Most entries of a job that runs on the loop's thread, for a log that is [prompt](raft_storage::Storage::is_prompt) or not.
 pub(crate) fn max_inline_entries(log_is_prompt: bool) -> usize {
     if log_is_prompt { MAX_INLINE_ENTRIES_IN_MEMORY } else { MAX_INLINE_ENTRIES }
+}
+
+/// The requests that a job answers.
+pub(crate) fn requests_in(job: &Job) -> usize {
+    match job {
+        Job::Apply { waiting, .. } => waiting.len(),
+        Job::Query(reads) => reads.len(),
+        Job::Restore(_) => 0,
+    }
 }
 
 /// Whether a job has no more than these entries and bytes, or no more than [`QUERIES_AT_ONCE`] queries. A restore is never small.

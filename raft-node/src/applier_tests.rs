@@ -217,7 +217,9 @@ fn several_queries_are_announced_right_before_they_are_asked() {
         let read = |number| ReadRequest { query: vec![number].into(), consistency, responder: Responder::ignore() };
         // Time does not run out.
         let mut spent = Spent { bytes, since: Some(Instant::now() + Duration::from_hours(1)), ..Spent::among(1) };
-        applier.work_briefly(Job::Query((0..queries).map(read).collect()), &mut spent).expect("it cannot fail");
+        applier
+            .work_briefly(Job::Query((0..queries).map(read).collect()), &mut spent, &mut Wakeups::among(1))
+            .expect("it cannot fail");
         applier.machine.announced.take()
     };
     assert_eq!(announced(70, 0), [0..32, 32..64, 64..70].map(|next| (next.start, next.collect())));

@@ -36,6 +36,8 @@ pub(crate) struct Group {
     /// Leadership transfers that somebody waits for.
     pub(crate) handover: Handover,
     pub(crate) progress: Arc<Progress>,
+    /// What `progress` was last told. It lies elsewhere, and with many groups is not in the processor's cache.
+    pub(crate) told_catching_up: bool,
     /// The applied index that the core was last told.
     pub(crate) seen: LogIndex,
     /// Up to where the state machine's own state is known to be durable.
@@ -285,7 +287,10 @@ impl Group {
     /// Carries out the outputs of the core, and measures how far writes have come.
     fn carry_out<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
         self.probe.look(self.driver.core(), false);
-        self.progress.set_catching_up(self.driver.core().is_catching_up());
+        let is_catching_up = self.driver.core().is_catching_up();
+        if std::mem::replace(&mut self.told_catching_up, is_catching_up) != is_catching_up {
+            self.progress.set_catching_up(is_catching_up);
+        }
         // Some outputs make room for others: entries read back, for the next to be read.
         while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
         let core = self.driver.core();
@@ -338,7 +343,8 @@ impl Group {
             tracing::error!(%group, %error, "the group stops");
         }
         self.driver.stop(&mut Desk { node, own: &mut self.own });
-        node.flusher.flush();
+        // Jobs in the outbox must reach the state machine before its end does.
+        node.flush();
         node.pace.turned(false);
         node.incoming.remove(group);
         // Dropped here, before the other owners of the snapshot directory: the last one frees what was staged, which

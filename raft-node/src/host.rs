@@ -5,7 +5,7 @@
 //!
 //! The work of a turn is proportional to the groups in which something has happened. The others are not even looked at.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,9 +31,9 @@ use crate::writer::Order;
 
 /// Most inputs taken in before their consequences are carried out.
 const MAX_DRAIN: usize = 4096;
-/// Groups that get a turn before the loop yields to the network, which runs on the same thread. It also yields after
-/// [`TIME_AT_A_TIME`].
-const GROUPS_AT_A_TIME: usize = 64;
+/// Groups that get a turn before the loop empties its outbox, and yields to the network, which runs on the same thread. It
+/// also does so after [`TIME_AT_A_TIME`].
+const GROUPS_AT_A_TIME: usize = 256;
 const TIME_AT_A_TIME: Duration = Duration::from_millis(2);
 /// Logged for a group in which this node takes no part, because it has forgotten what it promised there.
 const BARRED: &str = "nothing is on the disk, and others know this node with another data directory: it takes no part";
@@ -64,11 +64,13 @@ pub(crate) struct Ended<T> {
     pub(crate) sole: Option<watch::Receiver<Stopped>>,
 }
 
+/// Open groups, looked up for every message. They have kilobytes: in boxes, they do not spread the table over hundreds of
+/// pages.
+type Groups = foldhash::HashMap<GroupId, Box<Group>>;
+
 /// A node with its groups.
 pub(crate) struct Host<T> {
-    /// Open groups, looked up for every message. With few groups a B-tree is faster than a hash map, and with many as
-    /// fast. Groups have kilobytes: in boxes, they do not spread the tree over hundreds of pages.
-    groups: BTreeMap<GroupId, Box<Group>>,
+    groups: Groups,
     /// Groups that are being opened, or that were stopped and of which something is still in memory.
     taken: HashSet<GroupId>,
     /// Groups in which something has happened, and which get the next turn.
@@ -101,7 +103,7 @@ impl<T: Transport> Host<T> {
         strays: Arc<AtomicU64>,
     ) -> Self {
         Host {
-            groups: BTreeMap::new(),
+            groups: Groups::default(),
             taken: HashSet::new(),
             active: Vec::new(),
             alarms: Alarms::default(),
@@ -172,7 +174,7 @@ impl<T: Transport> Host<T> {
                 now = self.now();
             }
             self.follow_up(now).await;
-            self.outlets.flusher.flush();
+            self.outlets.flush();
             if let Some(thread) = self.outlets.lost {
                 return Err(self.why_lost(thread));
             }
@@ -210,6 +212,7 @@ impl<T: Transport> Host<T> {
             if self.active.is_empty() {
                 return;
             }
+            self.outlets.flush();
         }
     }
 
@@ -218,8 +221,9 @@ impl<T: Transport> Host<T> {
         let mut active = std::mem::take(&mut self.active);
         let groups = active.len();
         for (number, id) in active.drain(..).enumerate() {
-            if number > 0 && (number % GROUPS_AT_A_TIME == 0 || self.now().since(*since) >= TIME_AT_A_TIME) {
-                self.outlets.flusher.flush();
+            let is_enough = number % GROUPS_AT_A_TIME == 0 || self.outlets.outbox.is_full();
+            if number > 0 && (is_enough || self.now().since(*since) >= TIME_AT_A_TIME) {
+                self.outlets.flush();
                 tokio::task::yield_now().await;
                 *since = self.now();
             }
@@ -229,6 +233,7 @@ impl<T: Transport> Host<T> {
                 group.driver.restart_election_timer(now);
             }
             self.outlets.spent = Spent::among(groups);
+            self.outlets.outbox.open(groups);
             group.turn(now, &mut self.outlets);
             if group.over {
                 self.end(id, Ok(()));
@@ -270,8 +275,14 @@ impl<T: Transport> Host<T> {
     }
 
     fn take_in(&mut self, now: Instant, happened: Happened) -> Result<(), Fatal> {
+        debug_assert!(self.outlets.outbox.batch().is_none(), "the outbox is open");
         match happened {
             Happened::Internal(News::Group(life, internal)) => self.news(now, life, internal),
+            Happened::Internal(News::Persisted(writes)) => {
+                for (life, seq) in writes {
+                    self.news(now, life, Internal::Core(Input::Persisted(seq)));
+                }
+            }
             Happened::Internal(News::Gone(group)) => drop(self.taken.remove(&group)),
             Happened::Internal(News::Fatal(fatal)) => return Err(fatal),
             Happened::Network(Inbound::Messages { group: id, messages }) => match self.groups.get_mut(&id) {
@@ -412,7 +423,9 @@ impl<T: Transport> Host<T> {
                 drop(found.send(self.groups.get(&group).map(|group| group.raft.clone())));
             }
             Control::List(list) => {
-                drop(list.send(self.groups.values().map(|group| GroupStatus::of(group)).collect()));
+                let mut all: Vec<_> = self.groups.values().map(|group| GroupStatus::of(group)).collect();
+                all.sort_unstable_by_key(|status| status.group);
+                drop(list.send(all));
             }
             // If the writer is gone, the loop will hear of that.
             Control::Stored(list) => drop(self.tools.writer.send(Order::List(list))),
@@ -509,7 +522,7 @@ impl<T: Transport> Host<T> {
     }
 }
 
-fn find(groups: &mut BTreeMap<GroupId, Box<Group>>, life: Life) -> Option<&mut Group> {
+fn find(groups: &mut Groups, life: Life) -> Option<&mut Group> {
     groups.get_mut(&life.group).map(Box::as_mut).filter(|group| group.life() == life)
 }
 

@@ -3,9 +3,10 @@ use std::sync::mpsc::{Sender, channel};
 use std::task::{Context, Waker};
 
 use bytes::BytesMut;
+use raft_core::driver::Ports;
 use raft_core::{
-    Entries, Envelope, HardState, Heartbeat, LogId, LogIndex, Membership, Message, SnapshotMeta, Term, VoteReply,
-    Write, WriteSeq,
+    AppendEntries, Entries, EntryKind, Envelope, HardState, Heartbeat, LogId, LogIndex, Membership, Message, Segment,
+    SnapshotMeta, Term, VoteReply, Write, WriteSeq,
 };
 use raft_net::Incarnation;
 use raft_net::memory::{MemoryNetwork, MemoryTransport};
@@ -13,10 +14,16 @@ use raft_storage::{MemoryStorage, Storage};
 use tokio::sync::oneshot;
 
 use super::*;
+use crate::applier::Job;
 use crate::builder::StartError;
+use crate::farewell::Farewell;
 use crate::launch::{self, Start};
 use crate::open::{self, Plan};
+use crate::outbox::Outbox;
+use crate::pool::{Batch, Submit};
+use crate::ports::Desk;
 use crate::snapshot::SnapshotPolicy;
+use crate::snapshot::manager::Task;
 use crate::state_machine::{Replies, StateMachine};
 use crate::writer::Begin;
 
@@ -83,8 +90,12 @@ async fn with_host_on<R: Send + 'static>(
 
 /// Opens a group that nodes 1 and 2 have founded, without pre-votes, and does not install it.
 fn open_group(host: &mut Host<MemoryTransport>, machine: Leaving) -> Opened {
-    let (tools, reservation) = host.reserve(GROUP).expect("it is not here yet");
-    let mut config = open::config(NodeId(1), GROUP);
+    open_as(GROUP, host, machine)
+}
+
+fn open_as(group: GroupId, host: &mut Host<MemoryTransport>, machine: Leaving) -> Opened {
+    let (tools, reservation) = host.reserve(group).expect("it is not here yet");
+    let mut config = open::config(NodeId(1), group);
     config.pre_vote = false;
     let begin = Begin::Named(vec![NodeId(1), NodeId(2)]);
     let plan = Plan { config, begin, policy: SnapshotPolicy::default() };
@@ -246,4 +257,83 @@ async fn a_group_that_has_removed_this_node_keeps_peers_out_only_if_it_is_the_on
         .await;
         assert_eq!(admits, has_others);
     }
+}
+
+/// Lets so many `groups` get an entry of so many `bytes`, and polls the loop so often. Returns the writes that have left
+/// the outbox.
+async fn collected(groups: usize, bytes: usize, polls: usize) -> usize {
+    let entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &[vec![0; bytes]]).expect("one entry").into();
+    let append = AppendEntries { epoch: 0, seq: 1, prev_log: LogId::ZERO, leader_commit: LogIndex::ZERO, entries };
+    let message = Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), body: Message::AppendEntries(append) };
+    with_host(move |host| {
+        let (writer, orders) = channel();
+        host.outlets.outbox = Outbox::new(Some(writer));
+        let (inbound, network) = queue::channel(groups);
+        host.inlets.network = network;
+        for group in (1..).map(GroupId).take(groups) {
+            let opened = open_as(group, host, Leaving::default());
+            host.install(opened).expect("the node runs");
+            host.groups.get_mut(&group).expect("installed").participation = Participation::Free;
+            let messages = vec![message.clone()];
+            inbound.try_send(Inbound::Messages { group, messages }).expect("there is room");
+        }
+        let mut serving = pin!(host.serve());
+        assert!((0..polls).all(|_| serving.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()));
+        orders.try_iter().map(|order| if let Order::Writes(writes) = order { writes.len() } else { 0 }).sum()
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_outbox_is_emptied_before_the_loop_waits_or_yields() {
+    assert_eq!(collected(2, 1, 2).await, 0);
+    assert_eq!(collected(20, 1, 20).await, 20);
+    assert_eq!(collected(20, 256 << 10, 1).await, 1, "it is full");
+    assert!((1..=GROUPS_AT_A_TIME).contains(&collected(GROUPS_AT_A_TIME + 1, 1, 1).await));
+}
+
+/// Otherwise the job would come after the end, and the machine would be dropped where other groups wait for that.
+#[tokio::test]
+async fn the_end_of_a_group_does_not_overtake_its_jobs_in_the_outbox() {
+    let (sender, dropped) = channel();
+    let thread = with_host(move |host| {
+        let mut opened = open_group(host, Leaving { dropped: sender, applied: LogIndex::ZERO });
+        host.outlets.outbox.open(usize::MAX);
+        assert!(opened.group.own.applier.order(Task::Persist, host.outlets.outbox.batch()));
+        host.install(opened).expect("the node runs");
+        host.end(GROUP, Ok(()));
+        dropped.recv_timeout(Duration::from_secs(30))
+    });
+    assert_eq!(thread.await, Ok(Some("raft-farewell".into())));
+}
+
+/// Is gone for whoever comes without a batch.
+struct OnlyBatches;
+
+impl Submit for OnlyBatches {
+    fn submit(&mut self, _: Job, _: &mut Spent, batch: Option<&mut Batch>) -> bool {
+        batch.is_some()
+    }
+    fn order(&mut self, _: Task, batch: Option<&mut Batch>) -> bool {
+        batch.is_some()
+    }
+    fn waiting_reads(&self) -> usize {
+        0
+    }
+    fn end(self: Box<Self>, _: Farewell) {}
+}
+
+/// Otherwise a snapshot could be cut before entries that were handed over earlier.
+#[tokio::test]
+async fn tasks_go_through_the_outbox_as_jobs_do() {
+    let lost = with_host(|host| {
+        let mut opened = open_group(host, Leaving::default());
+        opened.group.own.applier = Box::new(OnlyBatches);
+        host.outlets.outbox.open(usize::MAX);
+        let mut desk = Desk { node: &mut host.outlets, own: &mut opened.group.own };
+        desk.apply(Job::Query(Vec::new()));
+        desk.order(Some(Task::Cut));
+        host.outlets.lost
+    });
+    assert_eq!(lost.await, None);
 }

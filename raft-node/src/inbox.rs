@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotId};
+use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotId, WriteSeq};
 use raft_storage::StorageError;
+use smallvec::SmallVec;
 use tokio::sync::mpsc as queue;
 
 use crate::snapshot::SnapshotError;
@@ -64,6 +65,8 @@ impl Drop for Guard<'_> {
 #[derive(Debug)]
 pub(crate) enum News {
     Group(Life, Internal),
+    /// A sync is done: the newest write of each group in it.
+    Persisted(SmallVec<[(Life, WriteSeq); 2]>),
     /// A group that was stopped, or was reserved and not opened, may be opened again: nothing of it is in memory, and
     /// no thread works for it.
     Gone(GroupId),

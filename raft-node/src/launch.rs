@@ -481,6 +481,7 @@ fn wire<S: Storage, T: Transport, H>(
         transport,
         roster,
         log: writer.scribe,
+        outbox: writer.outbox,
         reader,
         incoming,
         lost: None,

@@ -129,6 +129,7 @@ mod launch;
 mod member;
 mod node;
 mod open;
+mod outbox;
 mod pace;
 mod pool;
 mod ports;

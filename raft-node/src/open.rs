@@ -271,6 +271,7 @@ pub(crate) fn open<M: StateMachine>(
         durable: LogIndex::ZERO,
         leader,
         told_leader: None,
+        told_catching_up: false,
         stopped,
         probe: Probe::new(marker),
         commits: Commits::default(),

@@ -5,9 +5,10 @@
 //! queries. The loop does a job itself only when all earlier ones are done.
 //!
 //! A long job holds up the other groups on its thread. So batches of entries are bounded, and a state machine that is
-//! restored from a snapshot gets a thread of its own for that time. Answers leave before a job of another group begins.
+//! restored from a snapshot gets a thread of its own for that time. On these threads, answers leave before a job of
+//! another group begins.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -16,13 +17,15 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use raft_core::GroupId;
+use smallvec::{SmallVec, smallvec};
 
-use crate::applier::{Applier, Failed, Job, QUERIES_WITHIN, Spent, is_small};
+use crate::applier::{Applier, Failed, Job, QUERIES_WITHIN, Spent, is_small, requests_in};
 use crate::farewell::Farewell;
 use crate::handle::{Request, refuse};
 use crate::snapshot::call_off::CallOff;
 use crate::snapshot::manager::Task;
 use crate::state_machine::StateMachine;
+use crate::wakeups::Wakeups;
 
 /// Interval at which a state machine is polled: whether its state has become durable, or a snapshot can be cut.
 const POLL: Duration = Duration::from_millis(5);
@@ -39,7 +42,28 @@ const FEW_BYTES: usize = 128 << 10;
 /// The queues of the threads. Each group belongs to one of them.
 #[derive(Clone)]
 pub(crate) struct Pool {
-    queues: Vec<Sender<Item>>,
+    queues: Vec<Sender<Items>>,
+}
+
+/// What a thread gets with one wake-up.
+type Items = SmallVec<[Item; 1]>;
+
+/// Jobs of many groups, and the callers that the loop has answered itself, in the [outbox](crate::outbox).
+pub(crate) struct Batch {
+    /// By the number of the thread.
+    items: BTreeMap<usize, (Sender<Items>, Items)>,
+    wakeups: Wakeups,
+}
+
+impl Batch {
+    pub(crate) fn new() -> Self {
+        Batch { items: BTreeMap::new(), wakeups: Wakeups::among_many() }
+    }
+
+    /// Queues the jobs, and wakes the callers. `false` when a thread is gone.
+    pub(crate) fn send(self) -> bool {
+        self.items.into_values().fold(true, |are_there, (queue, items)| queue.send(items).is_ok() && are_there)
+    }
 }
 
 /// Queued work for a state machine.
@@ -52,7 +76,7 @@ enum What {
     Job(Job),
     Task(Task),
     /// Restore the machine from a snapshot, on a thread of its own, which then sends [`What::Restored`] to this queue.
-    Restore(Job, Sender<Item>),
+    Restore(Job, Sender<Items>),
     /// The restore has ended.
     Restored,
     /// The group ends: drop the machine.
@@ -82,26 +106,28 @@ impl Pool {
         // Spreads the groups even if their ids have a common factor (multiplicative hashing; Knuth, The Art of Computer
         // Programming, section 6.4).
         let mixed = group.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
-        let queue = self.queues[(mixed % self.queues.len() as u64) as usize].clone();
+        let thread = (mixed % self.queues.len() as u64) as usize;
         let call_off = applier.call_off();
         let place =
             Arc::new(Place { applier: Mutex::new(applier), pending: AtomicUsize::new(0), reads: AtomicUsize::new(0) });
-        Box::new(Submitter { place, queue, call_off })
+        Box::new(Submitter { place, thread, queue: self.queues[thread].clone(), call_off })
     }
 }
 
 /// The loop's access to a group's state machine.
+///
+/// What is put into a [`Batch`] must be sent before any call without that batch.
 pub(crate) trait Submit: Send {
     /// Does the job, or queues it. `false` when the thread is gone.
     ///
     /// `spent` begins anew with each turn of the group: in each, the loop has only so much time for queries.
-    fn submit(&mut self, job: Job, spent: &mut Spent) -> bool;
+    fn submit(&mut self, job: Job, spent: &mut Spent, batch: Option<&mut Batch>) -> bool;
 
     /// How many reads are queued.
     fn waiting_reads(&self) -> usize;
 
     /// Queues a task for a snapshot, behind the jobs. `false` when the thread is gone.
-    fn order(&mut self, task: Task) -> bool;
+    fn order(&mut self, task: Task, batch: Option<&mut Batch>) -> bool;
 
     /// Drops the machine when all queued jobs are done, and then passes on the farewell.
     ///
@@ -120,19 +146,24 @@ struct Place<S> {
 
 struct Submitter<S> {
     place: Arc<Place<S>>,
-    queue: Sender<Item>,
+    /// The number of the thread that has this `queue`.
+    thread: usize,
+    queue: Sender<Items>,
     /// Breaks off a restore of the machine.
     call_off: CallOff,
 }
 
 impl<S: StateMachine> Submit for Submitter<S> {
-    fn submit(&mut self, mut job: Job, spent: &mut Spent) -> bool {
+    fn submit(&mut self, mut job: Job, spent: &mut Spent, mut batch: Option<&mut Batch>) -> bool {
         let Place { applier, pending, reads } = &*self.place;
         if pending.load(Ordering::Acquire) == 0
             && let Ok(mut applier) = applier.try_lock()
             && !applier.is_over()
         {
-            let left = guard(&mut applier, |applier| applier.work_briefly(job, spent));
+            let mut own = Wakeups::among(requests_in(&job));
+            let wakeups = batch.as_mut().map_or(&mut own, |batch| &mut batch.wakeups);
+            let left = guard(&mut applier, |applier| applier.work_briefly(job, spent, wakeups));
+            drop(own);
             applier.flush();
             let Some(Some(rest)) = left else { return true };
             job = rest;
@@ -143,16 +174,16 @@ impl<S: StateMachine> Submit for Submitter<S> {
             Job::Restore(_) => What::Restore(job, self.queue.clone()),
             _ => What::Job(job),
         };
-        self.send(what)
+        self.send(what, batch)
     }
 
     fn waiting_reads(&self) -> usize {
         self.place.reads.load(Ordering::Relaxed)
     }
 
-    fn order(&mut self, task: Task) -> bool {
+    fn order(&mut self, task: Task, batch: Option<&mut Batch>) -> bool {
         self.place.pending.fetch_add(1, Ordering::AcqRel);
-        self.send(What::Task(task))
+        self.send(What::Task(task), batch)
     }
 
     fn end(self: Box<Self>, farewell: Farewell) {
@@ -161,7 +192,7 @@ impl<S: StateMachine> Submit for Submitter<S> {
         // which has other things to do. If the thread is gone, nothing is queued, and both machine and farewell are
         // dropped right here.
         let Submitter { place, queue, .. } = *self;
-        let _ = queue.send(Item { whom: place, what: What::End(farewell) });
+        let _ = queue.send(smallvec![Item { whom: place, what: What::End(farewell) }]);
     }
 }
 
@@ -173,8 +204,12 @@ fn reads_in(job: &Job) -> usize {
 }
 
 impl<S: StateMachine> Submitter<S> {
-    fn send(&self, what: What) -> bool {
-        self.queue.send(Item { whom: self.place.clone(), what }).is_ok()
+    fn send(&self, what: What, batch: Option<&mut Batch>) -> bool {
+        let item = Item { whom: self.place.clone(), what };
+        let Some(batch) = batch else { return self.queue.send(smallvec![item]).is_ok() };
+        let (_, items) = batch.items.entry(self.thread).or_insert_with(|| (self.queue.clone(), Items::new()));
+        items.push(item);
+        true
     }
 }
 
@@ -282,34 +317,30 @@ fn guard<S: StateMachine, R>(
 
 /// The loop of an applier thread. Each round does queued jobs, then queries, and then sends the answers and polls the
 /// machines that have to be polled.
-fn run(items: &Receiver<Item>, leaving: Sender<Leaving>) {
-    let mut worker = Worker::new(leaving);
+fn run(queue: &Receiver<Items>, leaving: Sender<Leaving>) {
+    let (mut worker, mut items) = (Worker::new(leaving), VecDeque::new());
     loop {
-        // Waits for the next item, but not while queries are left, and no longer than `POLL` while machines are polled.
-        let first = if !worker.queries.is_empty() {
-            items.try_recv().ok()
-        } else if worker.busy.is_empty() {
-            let Ok(item) = items.recv() else { return };
-            Some(item)
-        } else {
-            match items.recv_timeout(POLL) {
-                Ok(item) => Some(item),
-                Err(RecvTimeoutError::Timeout) => None,
+        // Waits for the next items, but not while queries are left, and no longer than `POLL` while machines are polled.
+        if items.is_empty() && worker.queries.is_empty() {
+            let next = if worker.busy.is_empty() { queue.recv().map_err(Into::into) } else { queue.recv_timeout(POLL) };
+            match next {
+                Ok(next) => items.extend(next),
+                Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-        };
-        worker.answered = Instant::now();
-        if let Some(item) = first {
-            worker.take(item);
         }
-        let begin = Instant::now();
+        worker.answered = Instant::now();
+        let begin = worker.answered;
         for _ in 0..MAX_JOBS {
+            if items.is_empty() {
+                items.extend(queue.try_recv().unwrap_or_default());
+            }
+            let Some(item) = items.pop_front() else { break };
+            worker.take(item);
             // Queries get their share of the time even under a steady stream of commands.
             if !worker.queries.is_empty() && begin.elapsed() >= QUERIES_WITHIN * 4 {
                 break;
             }
-            let Ok(item) = items.try_recv() else { break };
-            worker.take(item);
         }
         worker.query();
         worker.unanswered = None;
@@ -432,7 +463,7 @@ impl Worker {
     }
 
     /// Restores a machine on a thread of its own: a snapshot can be large, and other groups must not wait for it.
-    fn send_away(&mut self, whom: Arc<dyn Served>, job: Job, back: Sender<Item>) {
+    fn send_away(&mut self, whom: Arc<dyn Served>, job: Job, back: Sender<Items>) {
         self.answer();
         let (hand_over, given) = channel();
         let own = whom.clone();
@@ -443,7 +474,7 @@ impl Worker {
                 own.job(job);
                 own.answer();
                 // Moves the last reference that this thread has. The receiver lives as long as there are senders.
-                let _ = back.send(Item { whom: own, what: What::Restored });
+                let _ = back.send(smallvec![Item { whom: own, what: What::Restored }]);
             }
         });
         if let Err(error) = spawned {

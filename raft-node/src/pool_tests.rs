@@ -132,9 +132,9 @@ fn commands_do_not_wait_for_all_queries_that_came_before() {
     let sink = Arc::new(Answers(sink));
     let closed = gate.lock();
     for token in 0..COMMAND {
-        assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut Spent::among(10)));
+        assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut Spent::among(10), None));
     }
-    assert!(submitter.submit(command(Responder::new(sink.clone(), COMMAND)), &mut Spent::among(10)));
+    assert!(submitter.submit(command(Responder::new(sink.clone(), COMMAND)), &mut Spent::among(10), None));
     drop(closed);
     let answered: Vec<u64> =
         (0..=COMMAND).map(|_| answers.recv_timeout(Duration::from_secs(10)).expect("an answer").0).collect();
@@ -172,9 +172,9 @@ fn whoever_asks_as_a_group_ends_is_answered() {
     let closed = gate.lock();
     // Keeps the thread busy, so that the queries and the end are queued together. Three queries are few enough to be
     // answered. A refusal would be flushed at once; answers have to be flushed by the thread.
-    assert!(submitter.submit(command(Responder::ignore()), &mut Spent::among(10)));
+    assert!(submitter.submit(command(Responder::ignore()), &mut Spent::among(10), None));
     for token in 0..3 {
-        assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut Spent::among(10)));
+        assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut Spent::among(10), None));
     }
     let stopped = tokio::sync::watch::channel(Stopped::default()).0;
     submitter.end(Farewell { group: GroupId::FIRST, result: Ok(()), stopped, inbox });
@@ -204,7 +204,7 @@ fn reads_behind_the_end_of_a_machine_are_told_that_it_stops() {
     let (pool, threads) = Pool::spawn(1).expect("a thread");
     let mut submitter = pool.admit(GroupId::FIRST, applier);
     let (sink, is_told) = channel();
-    submitter.submit(Job::Query(vec![read(&Arc::new(Errors(sink)), 0)]), &mut Spent::among(10));
+    submitter.submit(Job::Query(vec![read(&Arc::new(Errors(sink)), 0)]), &mut Spent::among(10), None);
     assert_eq!(is_told.recv_timeout(Duration::from_secs(10)), Ok(true));
     drop((submitter, pool));
     threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
@@ -229,7 +229,11 @@ fn answered_by_the_loop(machine: Slow) -> usize {
     let mut submitter = pool.admit(GroupId::FIRST, applier);
     let (sink, answers) = channel();
     let sink = Arc::new(Answers(sink));
-    assert!(submitter.submit(Job::Query((0..100).map(|token| read(&sink, token)).collect()), &mut Spent::among(10)));
+    assert!(submitter.submit(
+        Job::Query((0..100).map(|token| read(&sink, token)).collect()),
+        &mut Spent::among(10),
+        None
+    ));
     let answer = |_| answers.recv_timeout(Duration::from_secs(10)).expect("an answer");
     let answered: Vec<_> = (0..100).map(answer).collect();
     assert!(answered.iter().map(|(token, _)| *token).eq(0..100), "each once, in order: {answered:?}");
@@ -254,7 +258,7 @@ fn the_jobs_of_a_turn_share_what_the_loop_may_spend() {
             if new_turns {
                 spent = Spent::among(10);
             }
-            assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut spent));
+            assert!(submitter.submit(Job::Query(vec![read(&sink, token)]), &mut spent, None));
         }
         let answered = (0..100).map(|_| answers.recv_timeout(Duration::from_secs(10)).expect("an answer"));
         let here = answered.filter(|(_, thread)| *thread == thread::current().id()).count();
@@ -263,4 +267,37 @@ fn the_jobs_of_a_turn_share_what_the_loop_may_spend() {
         drop((submitter, pool));
         threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
     }
+}
+
+#[test]
+fn each_thread_gets_its_part_of_a_batch_in_one_message_and_in_order() {
+    let (inbox, _news) = Inbox::new();
+    let (queues, threads): (Vec<_>, Vec<_>) = (0..2).map(|_| channel()).unzip();
+    let (pool, mut batch) = (Pool { queues }, Batch::new());
+    let admit = |group| pool.admit(GroupId(group), Applier::new(Start::bare(Gated(Arc::default()), &inbox)));
+    for mut group in (0..10).map(admit) {
+        assert!(group.submit(command(Responder::ignore()), &mut Spent::among(10), Some(&mut batch)));
+        assert!(group.order(Task::Cut, Some(&mut batch)));
+    }
+    assert!(batch.send());
+    let items: Vec<Item> = threads.into_iter().flat_map(|thread| thread.try_recv().expect("it has groups")).collect();
+    assert!(items.iter().map(|item| matches!(item.what, What::Job(_))).eq([true, false].repeat(10)));
+    let mut batch = Batch::new();
+    assert!(admit(0).order(Task::Cut, Some(&mut batch)) && !batch.send(), "the threads are gone");
+}
+
+#[test]
+fn a_thread_does_all_of_a_batch_that_is_too_large_for_one_round() {
+    let ((inbox, _news), (sink, answers)) = (Inbox::new(), channel());
+    let (sink, mut batch) = (Arc::new(Answers(sink)), Batch::new());
+    let (pool, threads) = Pool::spawn(1).expect("a thread");
+    let mut group = pool.admit(GroupId::FIRST, Applier::new(Start::bare(Gated(Arc::default()), &inbox)));
+    let tokens = 0..3 * MAX_JOBS as u64;
+    for token in tokens.clone() {
+        assert!(group.submit(command(Responder::new(sink.clone(), token)), &mut Spent::among(10), Some(&mut batch)));
+    }
+    assert!(batch.send());
+    drop((group, pool));
+    threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
+    assert!(answers.try_iter().map(|(token, _)| token).eq(tokens));
 }

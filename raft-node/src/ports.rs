@@ -8,11 +8,12 @@ use raft_core::{Envelope, Event, Fetch, Instant, LogId, LogIndex, SendSnapshot, 
 use raft_net::Transport;
 
 use crate::activity::Activity;
-use crate::applier::{Job, Spent};
+use crate::applier::{Job, Spent, requests_in};
 use crate::courtesy::Courtesy;
 use crate::durations::Durations;
 use crate::handle::ReadRequest;
 use crate::inbox::Life;
+use crate::outbox::Outbox;
 use crate::pace::Pace;
 use crate::pool::Submit;
 use crate::reader::Question;
@@ -28,6 +29,7 @@ pub(crate) struct Outlets<T> {
     pub(crate) transport: T,
     pub(crate) roster: Roster,
     pub(crate) log: Scribe,
+    pub(crate) outbox: Outbox,
     pub(crate) reader: mpsc::Sender<Question>,
     pub(crate) incoming: Arc<Incoming>,
     /// Name of a thread that has ended and does not take its work any more. The node stops then.
@@ -42,6 +44,14 @@ pub(crate) struct Outlets<T> {
     pub(crate) courtesy: Courtesy,
     /// What the loop has spent on queries in the present turn of a group.
     pub(crate) spent: Spent,
+}
+
+impl<T> Outlets<T> {
+    /// Sends what turns have collected for other threads and for clients.
+    pub(crate) fn flush(&mut self) {
+        self.lost = self.lost.or(self.outbox.close().err());
+        self.flusher.flush();
+    }
 }
 
 /// The parts of one group.
@@ -74,7 +84,7 @@ impl<T> Desk<'_, T> {
     /// Gives the state machine a task for a snapshot.
     pub(crate) fn order(&mut self, task: Option<Task>) {
         if let Some(task) = task
-            && !self.own.applier.order(task)
+            && !self.own.applier.order(task, self.node.outbox.batch())
         {
             self.node.lost = Some("applier");
         }
@@ -99,6 +109,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
         }
         self.node.activity.writes(&write);
         let (life, seq) = (self.own.life, write.seq);
+        let Some(write) = self.node.outbox.write(life, write) else { return };
         match (self.node.log)(life, write) {
             Taken::Pending => {}
             Taken::Durable => self.own.written = Some(seq),
@@ -113,10 +124,9 @@ impl<T: Transport> Ports for Desk<'_, T> {
 
     fn apply(&mut self, job: Job) {
         self.node.activity.applies(&job);
-        match &job {
-            Job::Apply { waiting, .. } => self.node.courtesy.answers(waiting.len()),
-            Job::Query(reads) => self.node.courtesy.answers(reads.len()),
-            Job::Restore(restore) => self.own.snapshots.restores(restore.id),
+        self.node.courtesy.answers(requests_in(&job));
+        if let Job::Restore(restore) = &job {
+            self.own.snapshots.restores(restore.id);
         }
         if let Job::Apply { entries, .. } = &job
             && let Some(last) = entries.last_index()
@@ -124,7 +134,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
             self.own.snapshots.ledger.applied(last, entries.byte_len() as u64);
         }
         // If the state machine has failed, the job is dropped, and its requests are answered with an unknown outcome.
-        if !self.own.applier.submit(job, &mut self.node.spent) {
+        if !self.own.applier.submit(job, &mut self.node.spent, self.node.outbox.batch()) {
             self.node.lost = Some("applier");
         }
     }

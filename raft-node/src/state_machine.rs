@@ -56,7 +56,8 @@ pub trait StateMachine: Send + 'static {
     /// Whether this work would take only microseconds for each entry or query now, and wait for nobody.
     ///
     /// Then the node may do it on the thread of its loop, which saves two switches of threads for each write or read.
-    /// The loop stands still meanwhile, so a wrong "yes" delays heartbeats. "No", the default, is always right.
+    /// The loop stands still meanwhile, so a wrong "yes" delays heartbeats, and the writes and replies of other groups.
+    /// "No", the default, is always right.
     fn is_prompt(&self, work: Work<'_>) -> bool {
         let _ = work;
         false

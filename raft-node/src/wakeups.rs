@@ -33,6 +33,11 @@ impl Wakeups {
         Wakeups { requests, wakers: Vec::new(), sleepers: None }
     }
 
+    /// For the batches of many groups.
+    pub(crate) fn among_many() -> Self {
+        Wakeups::among(MANY)
+    }
+
     /// What the caller that is [added](Self::add) next is to [help](Sleepers::help) with, if it is the first of many.
     pub(crate) fn ask_for_help(&mut self) -> Option<Arc<Sleepers>> {
         let requests = mem::take(&mut self.requests);

@@ -5,13 +5,14 @@ use std::thread::{self, ThreadId};
 
 use bytes::{Bytes, BytesMut};
 use raft_core::driver::Waiting;
-use raft_core::{Entries, EntryKind, LogIndex, Segment, Term};
+use raft_core::{Entries, EntryKind, GroupId, LogIndex, Segment, Term};
 use tokio::runtime::Builder;
 
 use super::*;
 use crate::applier::{Applier, Job, Spent, Start};
 use crate::handle::{Consistency, ReadRequest};
 use crate::inbox::Inbox;
+use crate::pool::{Batch, Pool};
 use crate::reply::{Awaited, OneShot, Outcome, Responder};
 use crate::state_machine::{Replies, StateMachine, Work};
 
@@ -142,11 +143,25 @@ fn the_first_of_many_callers_wakes_the_others_on_its_own_thread() {
 
 #[test]
 fn so_does_the_first_of_many_that_read() {
-    let on_the_loop = |responders| {
-        let left = applier(Echo::default()).work_briefly(queries(responders), &mut Spent::among(1));
-        assert!(left.unwrap().is_none());
+    assert_eq!(woken_here(MANY, |responders| on_the_loop(queries(responders), None), helps), 1);
+}
+
+#[test]
+fn so_does_the_first_caller_of_many_groups() {
+    let each_in_its_group = |responders: Vec<Responder>| {
+        let mut batch = Batch::new();
+        let Job::Query(reads) = queries(responders) else { panic!("they are queries") };
+        reads.into_iter().for_each(|read| on_the_loop(Job::Query(vec![read]), Some(&mut batch)));
+        assert!(batch.send());
     };
-    assert_eq!(woken_here(MANY, on_the_loop, helps), 1);
+    assert_eq!(woken_here(MANY, each_in_its_group, helps), 1);
+}
+
+/// Has a new group answer queries promptly.
+fn on_the_loop(queries: Job, batch: Option<&mut Batch>) {
+    let (pool, _) = Pool::spawn(1).unwrap();
+    let mut group = pool.admit(GroupId::FIRST, applier(Echo::default()));
+    assert!(group.submit(queries, &mut Spent::among(1), batch));
 }
 
 #[test]

@@ -1,23 +1,27 @@
 //! The writer: one thread that makes the writes of all groups durable. Everything that is queued shares one sync. If
 //! the storage does not wait for a disk, the loop writes by itself.
 
+use std::cmp::Reverse;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Instant;
 
-use raft_core::{GroupId, Input, Membership, NodeId, Write, WriteSeq};
+use raft_core::{GroupId, Membership, NodeId, Write, WriteSeq};
 use raft_storage::{RecoveredLog, Storage, StorageError};
 use tokio::sync::oneshot;
 
 use crate::durations::Durations;
-use crate::inbox::{Fatal, Guard, Inbox, Internal, Life, News};
+use crate::inbox::{Fatal, Guard, Inbox, Life, News};
+use crate::outbox::Outbox;
 use crate::pace::Pace;
 use crate::timings::Timings;
 
 /// A request to the writer.
 pub(crate) enum Order {
     Write(Life, Write),
+    /// What the [outbox](crate::outbox) has collected.
+    Writes(Vec<(Life, Write)>),
     Open(Open),
     /// Delete everything of a group. The answer says whether there was anything.
     Delete(GroupId, Sender<Result<bool, StorageError>>),
@@ -104,6 +108,8 @@ pub(crate) enum Taken {
 pub(crate) struct Writer {
     /// Takes the loop's writes.
     pub(crate) scribe: Scribe,
+    /// Takes them instead while many groups get a turn.
+    pub(crate) outbox: Outbox,
     /// Takes all requests, from any thread.
     pub(crate) orders: Sender<Order>,
     pub(crate) thread: JoinHandle<()>,
@@ -130,7 +136,8 @@ pub(crate) fn spawn<S: Storage>(storage: S, inbox: Inbox, watch: Watch) -> std::
         Box::new(move |life, write| orders.send(Order::Write(life, write)).map_or(Taken::Lost, |()| Taken::Pending))
     };
     let thread = Builder::new().name("raft-writer".into()).spawn(move || run(&storage, &queue, &inbox, &watch))?;
-    Ok(Writer { scribe, orders, thread })
+    let outbox = Outbox::new((!is_prompt).then(|| orders.clone()));
+    Ok(Writer { scribe, outbox, orders, thread })
 }
 
 /// Ignores poisoning: a thread that panics while it holds the storage ends the node, and only cleaning up follows.
@@ -153,19 +160,18 @@ fn run<S: Storage>(storage: &Mutex<S>, queue: &Receiver<Order>, inbox: &Inbox, w
         let (mut question, mut bytes) = (None, 0);
         // Group commit: whatever has come in since the last sync, for any group, shares the next one.
         for order in std::iter::once(first).chain(queue.try_iter()) {
+            let mut add = |(life, write): (Life, Write)| {
+                last.push((life, write.seq));
+                bytes += write.entries.byte_len();
+                batch.push((life.group, write));
+            };
             match order {
-                Order::Write(life, write) => {
-                    last.push((life, write.seq));
-                    bytes += write.entries.byte_len();
-                    batch.push((life.group, write));
-                    if bytes >= MAX_BATCH_BYTES {
-                        break;
-                    }
-                }
-                other => {
-                    question = Some(other);
-                    break;
-                }
+                Order::Write(life, write) => add((life, write)),
+                Order::Writes(writes) => writes.into_iter().for_each(add),
+                other => question = Some(other),
+            }
+            if question.is_some() || bytes >= MAX_BATCH_BYTES {
+                break;
             }
         }
         let storage = &mut *lock(storage);
@@ -208,19 +214,15 @@ fn answer<S: Storage>(storage: &mut S, question: Order) -> bool {
             drop(list.send(storage.groups()));
             true
         }
-        Order::Write(..) => true,
+        Order::Write(..) | Order::Writes(_) => true,
     }
 }
 
-/// Tells each group once how far its log is durable.
+/// Tells each group once how far its log is durable. All in one message: the loop may run as soon as it has the first.
 fn report(last: &mut Vec<(Life, WriteSeq)>, inbox: &Inbox) {
-    last.sort_unstable();
-    let mut last = last.drain(..).peekable();
-    while let Some((life, seq)) = last.next() {
-        if last.peek().is_none_or(|(next, _)| *next != life) {
-            inbox.send(News::Group(life, Internal::Core(Input::Persisted(seq))));
-        }
-    }
+    last.sort_unstable_by_key(|&(life, seq)| (life, Reverse(seq)));
+    last.dedup_by_key(|(life, _)| *life);
+    inbox.send(News::Persisted(last.drain(..).collect()));
 }
 
 /// Reads what the log holds, and the voters with which the group began.
@@ -251,7 +253,7 @@ fn look<S: Storage>(storage: &mut S, group: GroupId, begin: &Begin) -> Result<Fo
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use raft_core::{Entries, EntryKind, HardState, LogIndex, Segment, Term};
     use raft_storage::{Identity, MemoryReader, MemoryStorage, Options, RocksStorage};
     use tokio::sync::mpsc::UnboundedReceiver;
@@ -324,15 +326,16 @@ mod tests {
         let (answer, answer_receiver) = channel();
         let disk = Disk { storage: MemoryStorage::new(), asked: asked_sender, answer: answer_receiver, is_prompt };
         let (sender, inbox) = Inbox::new();
-        let Writer { scribe, orders, thread } = spawn(disk, sender, watch()).expect("a thread");
+        let Writer { scribe, orders, thread, .. } = spawn(disk, sender, watch()).expect("a thread");
         Bench { scribe: Some(scribe), writer: orders, thread, inbox, asked, answer }
     }
 
     fn write(seq: u64) -> Order {
-        write_of(GroupId::FIRST, seq)
+        let (life, write) = write_of(GroupId::FIRST, seq);
+        Order::Write(life, write)
     }
 
-    fn write_of(group: GroupId, seq: u64) -> Order {
+    pub(crate) fn write_of(group: GroupId, seq: u64) -> (Life, Write) {
         let entries = Segment::pack(LogIndex(seq), Term(1), EntryKind::Command, &["x"]).map(Entries::from);
         let write = Write {
             seq: WriteSeq(seq),
@@ -341,14 +344,14 @@ mod tests {
             truncate_from: None,
             entries: entries.expect("one entry"),
         };
-        Order::Write(Life { group, number: 7 }, write)
+        (Life { group, number: 7 }, write)
     }
 
     /// Which group is told of which write.
-    fn persisted(news: Option<&News>) -> (u64, u64) {
-        let Some(News::Group(life, Internal::Core(Input::Persisted(seq)))) = news else { panic!("{news:?}") };
-        assert_eq!(life.number, 7);
-        (life.group.0, seq.0)
+    fn persisted(news: Option<&News>) -> Vec<(u64, u64)> {
+        let Some(News::Persisted(writes)) = news else { panic!("{news:?}") };
+        assert!(writes.iter().all(|(life, _)| life.number == 7));
+        writes.iter().map(|(life, seq)| (life.group.0, seq.0)).collect()
     }
 
     #[test]
@@ -360,11 +363,11 @@ mod tests {
         bench.writer.send(write(3)).expect("runs");
         assert!(bench.inbox.try_recv().is_err(), "the disk is at it");
         bench.answer.send(true).expect("it waits");
-        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), (1, 1));
+        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(1, 1)]);
         assert_eq!(bench.asked.recv(), Ok(2));
         assert!(bench.inbox.try_recv().is_err(), "the disk is at it");
         bench.answer.send(true).expect("it waits");
-        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), (1, 3));
+        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(1, 3)]);
         drop(bench.writer);
         bench.thread.join().expect("it ends");
     }
@@ -391,25 +394,24 @@ mod tests {
         let mut bench = bench();
         bench.writer.send(write(1)).expect("runs");
         assert_eq!(bench.asked.recv(), Ok(1));
-        for (group, seq) in [(9, 1), (1, 2), (9, 2), (5, 1), (1, 3)] {
-            bench.writer.send(write_of(GroupId(group), seq)).expect("runs");
-        }
+        let writes = [(9, 1), (1, 2), (9, 2), (5, 1)].map(|(group, seq)| write_of(GroupId(group), seq));
+        bench.writer.send(Order::Writes(writes.into())).expect("runs");
+        bench.writer.send(write(3)).expect("runs");
         let (found, answer) = channel();
         let open = Open { group: GroupId(9), begin: Begin::Named(vec![NodeId(1)]), found };
         bench.writer.send(Order::Open(open)).expect("runs");
-        bench.writer.send(write_of(GroupId(9), 3)).expect("runs");
+        bench.writer.send(Order::Writes(vec![write_of(GroupId(9), 3)])).expect("runs");
         bench.answer.send(true).expect("it waits");
-        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), (1, 1));
+        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(1, 1)]);
         assert_eq!(bench.asked.recv(), Ok(5));
         assert!(answer.try_recv().is_err(), "what is being written belongs to what is found");
         bench.answer.send(true).expect("it waits");
-        let told: Vec<_> = (0..3).map(|_| persisted(bench.inbox.blocking_recv().as_ref())).collect();
-        assert_eq!(told, [(1, 3), (5, 1), (9, 2)]);
+        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(1, 3), (5, 1), (9, 2)]);
         let found = answer.recv().expect("an answer").expect("a log");
         assert_eq!((found.log.last_index, found.founders), (LogIndex(2), vec![NodeId(1)]));
         assert_eq!(bench.asked.recv(), Ok(1));
         bench.answer.send(true).expect("it waits");
-        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), (9, 3));
+        assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(9, 3)]);
         drop(bench.writer);
         bench.thread.join().expect("it ends");
     }
