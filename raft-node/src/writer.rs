@@ -277,7 +277,7 @@ pub(crate) mod tests {
 
         fn write(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
             self.asked.send(batch.len()).expect("the test listens");
-            if self.answer.recv() == Ok(true) {
+            if self.answer.recv_timeout(std::time::Duration::from_secs(30)) == Ok(true) {
                 return self.storage.write(batch);
             }
             Err(StorageError::engine("sync", "a failure was asked for"))
