@@ -121,7 +121,8 @@ pub(super) mod tests {
         let _other = OWN.add(3);
         let rest_with = |buffers| (OWN.add(buffers), MS.mul_f64(OWN.rests())).1.as_micros();
         assert_eq!([0, 12, 13, 16, 19, 20, u64::MAX].map(rest_with), [4000, 4000, 3500, 2000, 500, 0, 0]);
-        assert_eq!(rest_with(0), 4000, "the others are forgotten");
+        let rests = [Duration::ZERO, Duration::from_hours(1)].map(|work| SLICES.rest_after(work, OWN.rests()));
+        assert_eq!(rests, [MS, 4 * MS], "the shortest and the longest; the others are forgotten");
     }
 
     /// Flushes buffers with the same 100 keys.

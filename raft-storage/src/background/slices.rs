@@ -60,6 +60,11 @@ impl Slices {
         self.after_key_at(Instant::now(), rests, Instant::now)
     }
 
+    /// The rest that is due for a slice with so much `work`.
+    pub fn rest_after(&self, work: Duration, rests: f64) -> Duration {
+        work.clamp(self.length, self.longest).mul_f64(rests)
+    }
+
     /// Asks the `clock` when it has the processor again after an offer.
     fn after_key_at(&self, now: Instant, rests: impl FnOnce() -> f64, clock: impl FnOnce() -> Instant) -> Duration {
         let slice = PRESENT.get();
@@ -68,7 +73,7 @@ impl Slices {
         }
         let work = now.saturating_duration_since(slice.began + slice.yielded);
         let alone = self.resting.try_lock();
-        let due = if alone.is_ok() { work.clamp(self.length, self.longest).mul_f64(rests()) } else { Duration::ZERO };
+        let due = if alone.is_ok() { self.rest_after(work, rests()) } else { Duration::ZERO };
         let rested = slice.surplus + slice.yielded;
         let rest = due.saturating_sub(rested);
         if work < self.length {

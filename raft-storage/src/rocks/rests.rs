@@ -131,6 +131,8 @@ mod tests {
         let rest = |generation, at| SLICE.mul_f64(leaves.rests(Generation(generation), at)).as_micros();
         assert_eq!([2, 3, 4, 5].map(|generation| rest(generation, now)), [0, 2400, 2400, 0]);
         assert_eq!(rest(3, now + LONGEST), 0);
+        let longest = SLICES.rest_after(Duration::from_hours(1), leaves.rests(Generation(3), now));
+        assert_eq!(longest.as_millis(), 8, "the thread was idle");
         let _of_another_log = leaves.grant(Generation(3)..Generation(4), now);
         assert_eq!([0.375, 0.75, 1.0].map(|fill| (leave.next_is(fill), rest(3, now)).1), [1200, 0, 0]);
         drop(leave);
