@@ -1,4 +1,3 @@
-use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{Sender, channel};
 use std::task::{Context, Waker};
 
@@ -25,7 +24,7 @@ use crate::ports::Desk;
 use crate::snapshot::SnapshotPolicy;
 use crate::snapshot::manager::Task;
 use crate::state_machine::{Replies, StateMachine};
-use crate::writer::Begin;
+use crate::writer::{Begin, Scribe};
 
 const GROUP: GroupId = GroupId(7);
 
@@ -104,7 +103,7 @@ fn open_as(group: GroupId, host: &mut Host<MemoryTransport>, machine: Leaving) -
 
 /// Installs that group, with a disk that takes no time.
 fn run_group(host: &mut Host<MemoryTransport>) {
-    host.outlets.log = Box::new(|_, _| crate::writer::Taken::Durable);
+    host.outlets.outbox = Outbox::new(Scribe::Loop(Box::new(|_, _| true)));
     let opened = open_group(host, Leaving::default());
     host.install(opened).expect("the node runs");
     host.groups.get_mut(&GROUP).expect("installed").participation = Participation::Free;
@@ -128,12 +127,8 @@ fn heartbeat() -> Message {
 #[tokio::test]
 async fn a_node_that_is_barred_from_a_group_writes_nothing_when_its_machine_fails() {
     let has_written = with_host(|host| {
-        let has_written = Arc::new(AtomicBool::new(false));
-        let written = has_written.clone();
-        host.outlets.log = Box::new(move |_, _| {
-            written.store(true, Ordering::Relaxed);
-            crate::writer::Taken::Pending
-        });
+        let (writer, orders) = channel();
+        host.outlets.outbox = Outbox::new(Scribe::Thread(writer));
         assert!(host.reception.refused(NodeId(2), CloseCode::WrongIncarnation, "another disk".into()));
         let opened = open_group(host, Leaving::default());
         let life = opened.group.life();
@@ -144,7 +139,7 @@ async fn a_node_that_is_barred_from_a_group_writes_nothing_when_its_machine_fail
         let failed = Internal::Failed(Arc::new(Fatal::StateMachine("as asked".into())));
         host.take_in(late, Happened::Internal(News::Group(life, failed))).expect("only the group has failed");
         assert!(host.groups.is_empty());
-        has_written.load(Ordering::Relaxed)
+        orders.try_recv().is_ok()
     })
     .await;
     assert!(!has_written);
@@ -259,15 +254,15 @@ async fn a_group_that_has_removed_this_node_keeps_peers_out_only_if_it_is_the_on
     }
 }
 
-/// Lets so many `groups` get an entry of so many `bytes`, and polls the loop so often. Returns the writes that have left
-/// the outbox.
-async fn collected(groups: usize, bytes: usize, polls: usize) -> usize {
+/// Lets so many `groups` get an entry of so many `bytes`, and polls the loop so often. Returns the number of writes in each
+/// order to the writer.
+async fn collected(groups: usize, bytes: usize, polls: usize) -> Vec<usize> {
     let entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &[vec![0; bytes]]).expect("one entry").into();
     let append = AppendEntries { epoch: 0, seq: 1, prev_log: LogId::ZERO, leader_commit: LogIndex::ZERO, entries };
     let message = Envelope { from: NodeId(2), to: NodeId(1), term: Term(1), body: Message::AppendEntries(append) };
     with_host(move |host| {
         let (writer, orders) = channel();
-        host.outlets.outbox = Outbox::new(Some(writer));
+        host.outlets.outbox = Outbox::new(Scribe::Thread(writer));
         let (inbound, network) = queue::channel(groups);
         host.inlets.network = network;
         for group in (1..).map(GroupId).take(groups) {
@@ -279,17 +274,18 @@ async fn collected(groups: usize, bytes: usize, polls: usize) -> usize {
         }
         let mut serving = pin!(host.serve());
         assert!((0..polls).all(|_| serving.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()));
-        orders.try_iter().map(|order| if let Order::Writes(writes) = order { writes.len() } else { 0 }).sum()
+        orders.try_iter().map(|order| if let Order::Write(writes) = order { writes.len() } else { 0 }).collect()
     })
     .await
 }
 
 #[tokio::test]
 async fn the_outbox_is_emptied_before_the_loop_waits_or_yields() {
-    assert_eq!(collected(2, 1, 2).await, 0);
-    assert_eq!(collected(20, 1, 20).await, 20);
-    assert_eq!(collected(20, 256 << 10, 1).await, 1, "it is full");
-    assert!((1..=GROUPS_AT_A_TIME).contains(&collected(GROUPS_AT_A_TIME + 1, 1, 1).await));
+    assert_eq!(collected(2, 1, 2).await, [1, 1]);
+    let orders = collected(20, 1, 20).await;
+    assert!(orders.iter().sum::<usize>() == 20 && orders.len() < 20, "{orders:?}");
+    assert_eq!(collected(20, 256 << 10, 1).await, [1], "it is full");
+    assert!(matches!(collected(GROUPS_AT_A_TIME + 1, 1, 1).await[..], [1..=GROUPS_AT_A_TIME]));
 }
 
 /// Otherwise the job would come after the end, and the machine would be dropped where other groups wait for that.

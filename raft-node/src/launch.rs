@@ -30,6 +30,7 @@ use crate::inbox::{Fatal, Inbox};
 use crate::member::MemberInfo;
 use crate::node::Metrics;
 use crate::open::{self, Room, Tools};
+use crate::outbox::Outbox;
 use crate::pace::Pace;
 use crate::pool::Pool;
 use crate::ports::Outlets;
@@ -480,8 +481,7 @@ fn wire<S: Storage, T: Transport, H>(
     let outlets = Outlets {
         transport,
         roster,
-        log: writer.scribe,
-        outbox: writer.outbox,
+        outbox: Outbox::new(writer.scribe),
         reader,
         incoming,
         lost: None,

@@ -13,7 +13,7 @@ use crate::courtesy::Courtesy;
 use crate::durations::Durations;
 use crate::handle::ReadRequest;
 use crate::inbox::Life;
-use crate::outbox::Outbox;
+use crate::outbox::{Outbox, Taken};
 use crate::pace::Pace;
 use crate::pool::Submit;
 use crate::reader::Question;
@@ -22,13 +22,11 @@ use crate::roster::Roster;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::manager::{Manager, Task};
 use crate::timings::{Pulse, Timings};
-use crate::writer::{Scribe, Taken};
 
 /// What all groups share: one log, one connection to each peer.
 pub(crate) struct Outlets<T> {
     pub(crate) transport: T,
     pub(crate) roster: Roster,
-    pub(crate) log: Scribe,
     pub(crate) outbox: Outbox,
     pub(crate) reader: mpsc::Sender<Question>,
     pub(crate) incoming: Arc<Incoming>,
@@ -108,9 +106,8 @@ impl<T: Transport> Ports for Desk<'_, T> {
             timings.ordered();
         }
         self.node.activity.writes(&write);
-        let (life, seq) = (self.own.life, write.seq);
-        let Some(write) = self.node.outbox.write(life, write) else { return };
-        match (self.node.log)(life, write) {
+        let seq = write.seq;
+        match self.node.outbox.write(self.own.life, write) {
             Taken::Pending => {}
             Taken::Durable => self.own.written = Some(seq),
             Taken::Lost => self.node.lost = Some("writer"),

@@ -9,19 +9,20 @@ use std::time::Instant;
 
 use raft_core::{GroupId, Membership, NodeId, Write, WriteSeq};
 use raft_storage::{RecoveredLog, Storage, StorageError};
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::durations::Durations;
 use crate::inbox::{Fatal, Guard, Inbox, Life, News};
-use crate::outbox::Outbox;
 use crate::pace::Pace;
 use crate::timings::Timings;
 
+/// Writes that are handed over together. A single one needs no allocation.
+pub(crate) type Writes = SmallVec<[(Life, Write); 1]>;
+
 /// A request to the writer.
 pub(crate) enum Order {
-    Write(Life, Write),
-    /// What the [outbox](crate::outbox) has collected.
-    Writes(Vec<(Life, Write)>),
+    Write(Writes),
     Open(Open),
     /// Delete everything of a group. The answer says whether there was anything.
     Delete(GroupId, Sender<Result<bool, StorageError>>),
@@ -89,27 +90,18 @@ impl Watch {
     }
 }
 
-/// Takes a write of a group.
-pub(crate) type Scribe = Box<dyn FnMut(Life, Write) -> Taken + Send>;
-
-/// What has become of a write that the loop has handed over.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Taken {
-    /// The loop will hear through its inbox that it is durable, or that it has failed.
-    Pending,
-    /// It is durable already. The inbox is not told: that would wake the loop while it runs, and on a runtime with
-    /// several threads another thread with it.
-    Durable,
-    /// The writer is gone, or this write or an earlier one has failed: the node stops.
-    Lost,
+/// Who carries out the loop's writes.
+pub(crate) enum Scribe {
+    /// The writer's thread, which tells the inbox when they are durable.
+    Thread(Sender<Order>),
+    /// The loop itself, by this call. It returns `false` if this write or an earlier one has failed.
+    Loop(Box<dyn FnMut(GroupId, Write) -> bool + Send>),
 }
 
 /// Access to the log's storage.
 pub(crate) struct Writer {
     /// Takes the loop's writes.
     pub(crate) scribe: Scribe,
-    /// Takes them instead while many groups get a turn.
-    pub(crate) outbox: Outbox,
     /// Takes all requests, from any thread.
     pub(crate) orders: Sender<Order>,
     pub(crate) thread: JoinHandle<()>,
@@ -123,21 +115,19 @@ pub(crate) fn spawn<S: Storage>(storage: S, inbox: Inbox, watch: Watch) -> std::
     let (orders, queue) = channel();
     let is_prompt = storage.is_prompt();
     let (storage, watch) = (Arc::new(Mutex::new(storage)), Arc::new(watch));
-    let scribe: Scribe = if is_prompt {
+    let scribe = if is_prompt {
         let (storage, inbox, watch) = (storage.clone(), inbox.clone(), watch.clone());
         let mut has_failed = false;
-        Box::new(move |life, write| {
+        Scribe::Loop(Box::new(move |group, write| {
             // A later write that succeeds would vouch for the one that has failed.
-            has_failed = has_failed || !write_at_once(&mut *lock(&storage), &inbox, &watch, life.group, write);
-            if has_failed { Taken::Lost } else { Taken::Durable }
-        })
+            has_failed = has_failed || !write_at_once(&mut *lock(&storage), &inbox, &watch, group, write);
+            !has_failed
+        }))
     } else {
-        let orders = orders.clone();
-        Box::new(move |life, write| orders.send(Order::Write(life, write)).map_or(Taken::Lost, |()| Taken::Pending))
+        Scribe::Thread(orders.clone())
     };
     let thread = Builder::new().name("raft-writer".into()).spawn(move || run(&storage, &queue, &inbox, &watch))?;
-    let outbox = Outbox::new((!is_prompt).then(|| orders.clone()));
-    Ok(Writer { scribe, outbox, orders, thread })
+    Ok(Writer { scribe, orders, thread })
 }
 
 /// Ignores poisoning: a thread that panics while it holds the storage ends the node, and only cleaning up follows.
@@ -160,17 +150,16 @@ fn run<S: Storage>(storage: &Mutex<S>, queue: &Receiver<Order>, inbox: &Inbox, w
         let (mut question, mut bytes) = (None, 0);
         // Group commit: whatever has come in since the last sync, for any group, shares the next one.
         for order in std::iter::once(first).chain(queue.try_iter()) {
-            let mut add = |(life, write): (Life, Write)| {
+            let Order::Write(writes) = order else {
+                question = Some(order);
+                break;
+            };
+            for (life, write) in writes {
                 last.push((life, write.seq));
                 bytes += write.entries.byte_len();
                 batch.push((life.group, write));
-            };
-            match order {
-                Order::Write(life, write) => add((life, write)),
-                Order::Writes(writes) => writes.into_iter().for_each(add),
-                other => question = Some(other),
             }
-            if question.is_some() || bytes >= MAX_BATCH_BYTES {
+            if bytes >= MAX_BATCH_BYTES {
                 break;
             }
         }
@@ -214,7 +203,7 @@ fn answer<S: Storage>(storage: &mut S, question: Order) -> bool {
             drop(list.send(storage.groups()));
             true
         }
-        Order::Write(..) | Order::Writes(_) => true,
+        Order::Write(_) => true,
     }
 }
 
@@ -326,13 +315,12 @@ pub(crate) mod tests {
         let (answer, answer_receiver) = channel();
         let disk = Disk { storage: MemoryStorage::new(), asked: asked_sender, answer: answer_receiver, is_prompt };
         let (sender, inbox) = Inbox::new();
-        let Writer { scribe, orders, thread, .. } = spawn(disk, sender, watch()).expect("a thread");
+        let Writer { scribe, orders, thread } = spawn(disk, sender, watch()).expect("a thread");
         Bench { scribe: Some(scribe), writer: orders, thread, inbox, asked, answer }
     }
 
     fn write(seq: u64) -> Order {
-        let (life, write) = write_of(GroupId::FIRST, seq);
-        Order::Write(life, write)
+        Order::Write([write_of(GroupId::FIRST, seq)].into())
     }
 
     pub(crate) fn write_of(group: GroupId, seq: u64) -> (Life, Write) {
@@ -375,17 +363,16 @@ pub(crate) mod tests {
     #[test]
     fn what_is_prompt_is_written_by_the_caller_and_nothing_after_a_failure() {
         let mut bench = bench_with(true);
-        let mut scribe = bench.scribe.take().expect("it has one");
+        let Some(Scribe::Loop(mut scribe)) = bench.scribe.take() else { panic!("the thread would write") };
         let mut hand_over = |seq, succeeds| {
             bench.answer.send(succeeds).expect("the disk listens");
-            let Order::Write(life, write) = write(seq) else { panic!("it is a write") };
-            scribe(life, write)
+            scribe(GroupId::FIRST, write_of(GroupId::FIRST, seq).1)
         };
-        assert_eq!(hand_over(1, true), Taken::Durable);
+        assert!(hand_over(1, true));
         assert!(bench.inbox.is_empty(), "the loop is not woken");
-        assert_eq!(hand_over(2, false), Taken::Lost);
+        assert!(!hand_over(2, false));
         assert!(matches!(bench.inbox.try_recv(), Ok(News::Fatal(Fatal::Storage(_)))));
-        assert_eq!(hand_over(2, true), Taken::Lost, "although this disk would take it");
+        assert!(!hand_over(2, true), "although this disk would take it");
         assert_eq!(bench.asked.try_iter().count(), 2);
     }
 
@@ -395,12 +382,12 @@ pub(crate) mod tests {
         bench.writer.send(write(1)).expect("runs");
         assert_eq!(bench.asked.recv(), Ok(1));
         let writes = [(9, 1), (1, 2), (9, 2), (5, 1)].map(|(group, seq)| write_of(GroupId(group), seq));
-        bench.writer.send(Order::Writes(writes.into())).expect("runs");
+        bench.writer.send(Order::Write(Writes::from_iter(writes))).expect("runs");
         bench.writer.send(write(3)).expect("runs");
         let (found, answer) = channel();
         let open = Open { group: GroupId(9), begin: Begin::Named(vec![NodeId(1)]), found };
         bench.writer.send(Order::Open(open)).expect("runs");
-        bench.writer.send(Order::Writes(vec![write_of(GroupId(9), 3)])).expect("runs");
+        bench.writer.send(Order::Write([write_of(GroupId(9), 3)].into())).expect("runs");
         bench.answer.send(true).expect("it waits");
         assert_eq!(persisted(bench.inbox.blocking_recv().as_ref()), [(1, 1)]);
         assert_eq!(bench.asked.recv(), Ok(5));
@@ -449,7 +436,7 @@ pub(crate) mod tests {
             matches!(founders(&mut storage, &[1, 2, 3, 4], false), Err(StorageError::WrongFounders { .. })),
             "it has not begun"
         );
-        let Order::Write(_, write) = write(1) else { panic!("a write") };
+        let (_, write) = write_of(GroupId(1), 1);
         storage.write(&[(GroupId(1), write)]).expect("written");
         assert_eq!(founders(&mut storage, &[1, 2, 3, 4], false).expect("the same group"), first);
         assert!(matches!(founders(&mut storage, &[1, 2, 3, 4], true), Err(StorageError::WrongFounders { .. })));
