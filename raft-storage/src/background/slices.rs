@@ -57,7 +57,10 @@ impl Slices {
     ///
     /// `rests` gives a rest as a multiple of the work before it. With zero, the processor is not offered either.
     pub fn after_key(&self, rests: impl FnOnce() -> f64) -> Duration {
-        self.after_key_at(Instant::now(), rests, Instant::now)
+        self.after_key_at(Instant::now(), rests, || {
+            std::thread::yield_now();
+            Instant::now()
+        })
     }
 
     /// The rest that is due for a slice with so much `work`.
@@ -65,8 +68,8 @@ impl Slices {
         work.clamp(self.length, self.longest).mul_f64(rests)
     }
 
-    /// Asks the `clock` when it has the processor again after an offer.
-    fn after_key_at(&self, now: Instant, rests: impl FnOnce() -> f64, clock: impl FnOnce() -> Instant) -> Duration {
+    /// `offer` leaves the processor to other threads, and returns the time at which this one has it again.
+    fn after_key_at(&self, now: Instant, rests: impl FnOnce() -> f64, offer: impl FnOnce() -> Instant) -> Duration {
         let slice = PRESENT.get();
         if now < slice.offers_at {
             return Duration::ZERO;
@@ -77,14 +80,7 @@ impl Slices {
         let rested = slice.surplus + slice.yielded;
         let rest = due.saturating_sub(rested);
         if work < self.length {
-            let back = if rest.is_zero() {
-                now
-            } else {
-                #[cfg(test)]
-                tests::OFFERS.set(tests::OFFERS.get() + 1);
-                std::thread::yield_now();
-                clock()
-            };
+            let back = if rest.is_zero() { now } else { offer() };
             PRESENT.set(Slice { offers_at: back + OFFERS_AFTER, yielded: slice.yielded + (back - now), ..slice });
             return Duration::ZERO;
         }
@@ -100,10 +96,6 @@ mod tests {
 
     const SLICE: Duration = Duration::from_micros(250);
     const MS: Duration = Duration::from_millis(1);
-
-    thread_local! {
-        pub(super) static OFFERS: Cell<usize> = const { Cell::new(0) };
-    }
 
     #[test]
     fn a_thread_rests_after_a_slice_unless_another_does() {
@@ -125,7 +117,7 @@ mod tests {
         let (slices, rests) = (Slices::new(SLICE, MS), Cell::new(4.0));
         // Keys take 10 µs each, and other threads take `taken` µs of each offer. Returns offers and rest.
         let slice = |taken: u64| {
-            let (mut now, mut rest) = (PRESENT.get().began, Duration::ZERO);
+            let (mut now, mut offers, mut rest) = (PRESENT.get().began, 0, Duration::ZERO);
             for _ in 0..27 {
                 now += Duration::from_micros(10);
                 let at = now;
@@ -133,12 +125,13 @@ mod tests {
                     at,
                     || rests.get(),
                     || {
+                        offers += 1;
                         now += Duration::from_micros(taken);
                         now
                     },
                 );
             }
-            (OFFERS.take(), rest.as_micros())
+            (offers, rest.as_micros())
         };
         assert_eq!([0, 100, 500, 5000].map(slice), [(8, 1080), (8, 280), (2, 80), (1, 0)]);
         assert_eq!([0; 4].map(slice), [(0, 0), (0, 0), (0, 0), (8, 400)], "5 ms were the rests of further slices");
