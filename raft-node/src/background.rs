@@ -39,7 +39,9 @@ pub(crate) fn leave_cache(file: &File, bytes: Range<u64>) {
     let _ = (file, bytes);
 }
 
-/// Bytes of background work between two calls of [`offer`].
+/// Bytes that are encoded or decoded in the background between two calls of [`offer`].
+///
+/// Writes are not divided like this: the kernel needs little more time for a [`PIECE`] than for a part of one.
 pub(crate) const BIT: usize = 16 << 10;
 
 /// Bytes of background work between two rests, and between two syncs of a file that is written, beside clients.
@@ -115,6 +117,11 @@ impl Breather {
         Breather { lane, ..self }
     }
 
+    /// Bytes of the present piece when it is complete: a multiple of [`PIECE`].
+    pub(crate) fn piece(&self) -> usize {
+        self.piece
+    }
+
     /// Runs `work`, which handles so many `bytes`. Rests afterwards if a piece is complete.
     pub(crate) fn work<T>(&mut self, bytes: usize, work: impl FnOnce() -> T) -> T {
         let begun = Instant::now();
@@ -132,7 +139,8 @@ impl Breather {
     ) -> io::Result<()> {
         let completes = self.bytes + bytes.len() >= self.piece;
         self.work(bytes.len(), || {
-            write_in_bits(bytes, |bit, _| file.write_all(bit))?;
+            offer();
+            file.write_all(bytes)?;
             if completes { sync(file) } else { Ok(()) }
         })
     }
@@ -150,16 +158,6 @@ impl Breather {
             (self.piece, self.took, self.bytes) = (piece, Duration::ZERO, 0);
         }
     }
-}
-
-/// Writes `bytes` in steps of a [`BIT`], and offers the processor to other threads before each. `write` gets the bytes
-/// of a step, and their offset.
-pub(crate) fn write_in_bits(bytes: &[u8], mut write: impl FnMut(&[u8], u64) -> io::Result<()>) -> io::Result<()> {
-    for (number, bit) in bytes.chunks(BIT).enumerate() {
-        offer();
-        write(bit, (number * BIT) as u64)?;
-    }
-    Ok(())
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@
 //! formats: its checksum tells a newer format from a damaged one.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,13 +19,15 @@ use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 
 use super::call_off::{CallOff, Watched};
 use super::source::Growth;
-use crate::background::{BIT, Breather, PIECE, offer};
+use crate::background::{BIT, Breather, offer};
 use crate::disk::Reserve;
 
 const MAGIC: &[u8; 8] = b"raftsnap";
 const FORMAT: u32 = 1;
-/// Bytes of data in a chunk; the last one may have fewer.
+/// Most bytes of data in a chunk.
 const CHUNK: usize = 256 << 10;
+/// Bytes of a chunk before its data.
+const HEAD: usize = 8;
 /// Longest encoded membership that is accepted, in bytes.
 const MAX_MEMBERSHIP: u32 = 1 << 20;
 /// Bytes of the header before the membership.
@@ -94,11 +96,19 @@ pub(crate) fn check(path: &Path) -> Result<(FileHeader, u64), SnapshotFileError>
 }
 
 /// Writes a file, chunk by chunk.
+///
+/// Each chunk is one write, and all but the last end at a multiple of a [piece](Breather::piece) or of [`CHUNK`]. So no
+/// page goes to the disk twice, and the kernel can keep a chunk in one large page.
 pub(crate) struct FileWriter {
     file: File,
     /// Tells readers how much of the file is there while it is being written.
     pub(super) growth: Arc<Growth>,
+    /// Room for the head of the next chunk, and its data so far.
     chunk: Vec<u8>,
+    /// Length of `chunk` when it is complete.
+    full: usize,
+    /// Bytes in the file.
+    size: u64,
     chunks: u64,
     data: u64,
     breather: Breather,
@@ -130,9 +140,10 @@ impl FileWriter {
         let mut file = File::create(path).map_err(io)?;
         file.write_all(&encoded).map_err(io)?;
         let reserve = Reserve::fair(path).map_err(io)?;
-        growth.grows(encoded.len() as u64);
-        let chunk = Vec::with_capacity(CHUNK);
-        Ok(FileWriter { file, growth, chunk, chunks: 0, data: 0, breather, reserve, failure: None })
+        let size = encoded.len() as u64;
+        growth.grows(size);
+        let (chunk, full) = (vec![0; HEAD], chunk_length(size, breather.piece()));
+        Ok(FileWriter { file, growth, chunk, full, size, chunks: 0, data: 0, breather, reserve, failure: None })
     }
 
     /// Writes the rest of the data and the footer, and syncs the file. Returns its size.
@@ -149,30 +160,34 @@ impl FileWriter {
     }
 
     fn write_chunk(&mut self) -> io::Result<()> {
-        if self.chunk.is_empty() {
+        let (head, data) = self.chunk.split_at_mut(HEAD);
+        if data.is_empty() {
             return Ok(());
         }
-        let FileWriter { file, growth, chunk, chunks, data, breather, reserve, .. } = self;
-        reserve.check(&growth.path, chunk.len() as u64)?;
-        let head = chunk_head(*chunks, chunk);
-        file.write_all(&head)?;
-        growth.grows(head.len() as u64);
-        for part in chunk.chunks(PIECE) {
-            breather.write(file, part, File::sync_data)?;
-            growth.grows(part.len() as u64);
-        }
-        *chunks += 1;
-        *data += chunk.len() as u64;
-        chunk.clear();
+        head.copy_from_slice(&chunk_head(self.chunks, data));
+        let length = self.chunk.len() as u64;
+        self.reserve.check(&self.growth.path, length)?;
+        self.breather.write(&mut self.file, &self.chunk, File::sync_data)?;
+        self.growth.grows(length);
+        self.size += length;
+        self.chunks += 1;
+        self.data += length - HEAD as u64;
+        self.chunk.truncate(HEAD);
+        self.full = chunk_length(self.size, self.breather.piece());
         Ok(())
     }
 }
 
+/// Bytes of the chunk that begins at `offset`, with its head. It has at least one byte of data, and at most [`CHUNK`].
+fn chunk_length(offset: u64, piece: usize) -> usize {
+    ((offset + HEAD as u64 + 1).next_multiple_of(piece.min(CHUNK) as u64) - offset) as usize
+}
+
 impl Write for FileWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = bytes.len().min(CHUNK - self.chunk.len());
+        let room = bytes.len().min(self.full - self.chunk.len());
         self.chunk.extend_from_slice(&bytes[..room]);
-        if self.chunk.len() == CHUNK {
+        if self.chunk.len() == self.full {
             self.write_chunk().inspect_err(|error| {
                 self.failure.get_or_insert(error.kind());
             })?;
@@ -186,7 +201,7 @@ impl Write for FileWriter {
 }
 
 /// What precedes the `data` of the chunk with this `number`.
-pub(crate) fn chunk_head(number: u64, data: &[u8]) -> [u8; 8] {
+pub(crate) fn chunk_head(number: u64, data: &[u8]) -> [u8; HEAD] {
     ((data.len() as u64) << 32 | u64::from(checksum(number, data))).to_be_bytes()
 }
 
@@ -215,7 +230,7 @@ impl Origin for Watched<File> {}
 /// that nothing follows it.
 #[derive(Debug)]
 pub(crate) struct FileReader<R = File> {
-    file: BufReader<R>,
+    file: R,
     path: PathBuf,
     pub(crate) header: FileHeader,
     chunk: Vec<u8>,
@@ -252,8 +267,7 @@ impl FileReader {
 
 impl<R: Origin> FileReader<R> {
     /// Reads the header from `file`. `path` is only for error messages.
-    pub(crate) fn read(file: R, path: &Path) -> Result<Self, SnapshotFileError> {
-        let mut file = BufReader::with_capacity(64 << 10, file);
+    pub(crate) fn read(mut file: R, path: &Path) -> Result<Self, SnapshotFileError> {
         let header = read_header(&mut file, path)?;
         Ok(FileReader {
             file,
@@ -291,7 +305,7 @@ impl<R: Origin> FileReader<R> {
     /// Counts `bytes` more, and the time since the last call, as work. Rests if it is time.
     fn breathe(&mut self, bytes: usize) {
         if let Some((breather, since)) = &mut self.breather {
-            breather.worked(bytes, since.elapsed().saturating_sub(self.file.get_mut().take_waited()));
+            breather.worked(bytes, since.elapsed().saturating_sub(self.file.take_waited()));
             *since = Instant::now();
         }
     }
@@ -301,7 +315,7 @@ impl<R: Origin> FileReader<R> {
     }
 
     fn next_chunk(&mut self) -> Result<(), SnapshotFileError> {
-        let mut head = [0; 8];
+        let mut head = [0; HEAD];
         fill(&mut self.file, &mut head, &self.path)?;
         let (length, crc) = (be_u32(&head[..4]) as usize, be_u32(&head[4..]));
         self.chunk.clear();
@@ -411,6 +425,7 @@ mod tests {
     use raft_core::NodeId;
 
     use super::*;
+    use crate::background::PIECE;
     use crate::pace::Pace;
 
     fn breather() -> Breather {
@@ -437,7 +452,8 @@ mod tests {
     fn what_was_written_comes_back() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        for size in [0, 1, CHUNK - 1, CHUNK, CHUNK + 1, 3 * CHUNK + 5] {
+        let first = PIECE - header().encode().len() - HEAD;
+        for size in [0, 1, first - 1, first, first + 1, 3 * CHUNK + 5] {
             let data: Vec<u8> = (0..size).map(|n| (n ^ n >> 9) as u8).collect();
             assert_eq!(write(&path, &data), std::fs::metadata(&path).unwrap().len());
             assert_eq!(FileReader::check(&path).unwrap(), header());
@@ -445,6 +461,46 @@ mod tests {
             reader.read_to_end(&mut found).unwrap();
             assert_eq!((reader.header, found == data), (header(), true), "{size}");
         }
+    }
+
+    #[test]
+    fn a_file_grows_by_whole_pieces() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = writer(&dir.path().join("file"));
+        for pieces in 1..=3 {
+            writer.write_all(&vec![7; PIECE]).unwrap();
+            let size = writer.file.metadata().unwrap().len();
+            assert_eq!((size, writer.growth.reached()), (pieces * PIECE as u64, Some(size)));
+        }
+    }
+
+    /// The header may have any length. A chunk without data would be taken for the footer, and a longer one for damage.
+    #[test]
+    fn a_chunk_is_neither_empty_nor_too_long_wherever_it_begins() {
+        for piece in [PIECE, CHUNK, 4 * CHUNK] {
+            for offset in 0..=CHUNK {
+                let length = chunk_length(offset as u64, piece);
+                assert!((1..=piece.min(CHUNK)).contains(&(length - HEAD)), "{length} bytes at {offset}");
+                assert_eq!((offset + length) % piece.min(CHUNK), 0);
+            }
+        }
+    }
+
+    /// Header, two chunks and footer.
+    fn parts_with_longest_chunks() -> [Vec<u8>; 4] {
+        let chunk = |number: u8| {
+            let data = vec![number; CHUNK];
+            [&chunk_head(number.into(), &data)[..], &data].concat()
+        };
+        [header().encode(), chunk(0), chunk(1), footer(2, 2 * CHUNK as u64)]
+    }
+
+    #[test]
+    fn the_longer_chunks_of_earlier_versions_are_read() {
+        let (file, mut found) = (tempfile::NamedTempFile::new().unwrap(), Vec::new());
+        std::fs::write(&file, parts_with_longest_chunks().concat()).unwrap();
+        FileReader::open(file.path()).unwrap().read_to_end(&mut found).unwrap();
+        assert!(found == [vec![0; CHUNK], vec![1; CHUNK]].concat());
     }
 
     #[test]
@@ -481,19 +537,9 @@ mod tests {
         std::fs::write(&path, [&good[..], b"x"].concat()).unwrap();
         assert!(FileReader::check(&path).unwrap_err().to_string().contains("behind the footer"));
         // Chunks that change places, each of them whole.
-        let mut writer = writer(&path);
-        writer.write_all(&vec![1; CHUNK]).unwrap();
-        writer.write_all(&vec![2; CHUNK]).unwrap();
-        writer.finish().unwrap();
-        let whole = std::fs::read(&path).unwrap();
-        let (begin, size) = (header().encode().len(), CHUNK + 8);
-        let swapped = [
-            &whole[..begin],
-            &whole[begin + size..begin + 2 * size],
-            &whole[begin..begin + size],
-            &whole[begin + 2 * size..],
-        ];
-        std::fs::write(&path, swapped.concat()).unwrap();
+        let mut parts = parts_with_longest_chunks();
+        parts.swap(1, 2);
+        std::fs::write(&path, parts.concat()).unwrap();
         assert!(FileReader::check(&path).unwrap_err().to_string().contains("chunk 0 fails"));
         let mut reader = FileReader::open(&path).unwrap();
         for _ in 0..2 {

@@ -16,7 +16,7 @@ use super::keeper::Shelf;
 use super::removal::remove;
 use super::source::Growth;
 use super::{SnapshotMetrics, count, lock};
-use crate::background::{Breather, write_in_bits};
+use crate::background::{Breather, offer};
 use crate::disk::Reserve;
 use crate::inbox::{GroupInbox, Internal};
 use crate::state_machine::Staged;
@@ -311,7 +311,8 @@ impl SnapshotSink for Sink {
             breather
                 .work(piece.len(), || {
                     let Some(file) = file else { return Ok(()) };
-                    write_in_bits(piece, |bit, at| file.write_all_at(bit, *offset + at))?;
+                    offer();
+                    file.write_all_at(piece, *offset)?;
                     file.sync_data()
                 })
                 .inspect_err(give_up)?;
