@@ -1,5 +1,7 @@
 //! Tests of the rule on a link of limited bandwidth.
 
+use std::ops::Range;
+
 use super::tests::{MILLI, PIECE};
 use super::*;
 
@@ -16,23 +18,37 @@ fn over_a_link_with(rule: Rule, busy: Duration, spare: f64) -> (f64, f64) {
 
 /// The same with writes that begin at least so far `apart`.
 fn beside_writes(mut rule: Rule, busy: Duration, spare: f64, apart: Duration) -> (f64, f64) {
+    let sent = send(&mut rule, busy, |_| spare, apart, 0..70);
+    (sent.rate, sent.waited)
+}
+
+struct Sent {
+    rate: f64,
+    waited: f64,
+    /// Whole seconds between the times at which the link was full.
+    calm: Vec<u64>,
+}
+
+/// Runs for these `seconds`, of which the first ten have only writes. What is `spare` depends on the second.
+fn send(rule: &mut Rule, busy: Duration, spare: impl Fn(u64) -> f64, apart: Duration, seconds: Range<u64>) -> Sent {
     const STEP: Duration = Duration::from_micros(100);
     const CHUNK: u64 = 16 << 10;
     let (burst, in_flight) = (f64::from(128 << 10), f64::from(256 << 10));
-    let (begin, end) = (Duration::from_secs(10), Duration::from_secs(70));
-    let (mut now, mut next) = (Duration::ZERO, begin);
-    let (mut queued, mut sent, mut waited) = (-burst, 0, Duration::ZERO);
+    let [mut now, begin, end] = [seconds.start, seconds.start + 10, seconds.end].map(Duration::from_secs);
+    let (mut next, mut full) = (begin, Vec::new());
+    let (mut queued, mut sent) = (-burst, 0);
     // When the entry that is followed was proposed, and how long its commit takes.
     let (mut proposed, mut takes) = (now, Some(MILLI));
     while now < end {
         now += STEP;
+        let spare = spare(now.as_secs());
         queued = (queued - spare * STEP.as_secs_f64()).max(-burst);
         if now >= next && queued + CHUNK as f64 <= in_flight {
             next = now + rule.work(now, Lane::Link, CHUNK);
             (queued, sent) = (queued + CHUNK as f64, sent + CHUNK);
         }
         let wait = Duration::from_secs_f64(queued.max(0.0) / spare);
-        waited += if wait > MILLI / 2 { STEP } else { Duration::ZERO };
+        full.extend((wait > MILLI / 2).then_some(now.as_secs()));
         if let Some(took) = takes.take_if(|takes| now >= proposed + *takes) {
             rule.note(now, Sign::Committed, took);
         }
@@ -42,7 +58,8 @@ fn beside_writes(mut rule: Rule, busy: Duration, spare: f64, apart: Duration) ->
         }
     }
     let time = end.saturating_sub(begin);
-    (sent as f64 / time.as_secs_f64(), waited.div_duration_f64(time))
+    let calm = full.windows(2).map(|pair| pair[1] - pair[0]).filter(|seconds| *seconds > 1).collect();
+    Sent { rate: sent as f64 / time.as_secs_f64(), waited: (STEP * full.len() as u32).div_duration_f64(time), calm }
 }
 
 /// A link delays nobody until it is full, and then everybody. A rule that tried that rate again every three seconds,
@@ -53,6 +70,28 @@ fn a_link_is_used_but_seldom_filled() {
         let (rate, waited) = over_a_link(spare);
         assert!(rate > 0.7 * spare && waited < 0.005, "{rate} of {spare}: others waited for {waited} of the time");
     }
+}
+
+/// Whether the link was left alone for so many `seconds` in turn, and for the few that the rate takes to rise.
+fn was_calm(sent: &Sent, seconds: &[u64]) -> bool {
+    sent.calm.len() == seconds.len()
+        && sent.calm.iter().zip(seconds).all(|(calm, least)| (*least..least * 9 / 8 + 8).contains(calm))
+}
+
+#[test]
+fn a_limit_that_stays_is_tried_less_and_less_often_but_anew_by_the_next_snapshot() {
+    let mut rule = Rule::new();
+    for seconds in [0..300, 300..600] {
+        let sent = send(&mut rule, Duration::ZERO, |_| 25e6, Duration::ZERO, seconds);
+        assert!(was_calm(&sent, &[20, 45, 80, 80]) && sent.rate > 17e6, "{:?} at {}", sent.calm, sent.rate);
+    }
+}
+
+#[test]
+fn a_limit_that_has_moved_is_found_and_soon_tried_again() {
+    let spare = |second| if second < 100 { 25e6 } else { 36e6 };
+    let sent = send(&mut Rule::new(), Duration::ZERO, spare, Duration::ZERO, 0..300);
+    assert!(was_calm(&sent, &[20, 45, 80, 20, 45]), "{:?}", sent.calm);
 }
 
 /// What was usual on the busy host held for the whole transfer. A full link seemed usual, too, and stayed full.

@@ -48,7 +48,12 @@ const NEAR: (f64, f64) = (0.8, 1.2);
 /// Late time that it costs to find out that a rate is too much, in seconds. The rate stays away from that one until as
 /// much late time would have been allowed: 20 s on a calm machine.
 const PROBE_COSTS: f64 = 0.1;
-/// The same below [`SLOWEST`], where it takes a jam to find that out.
+/// If a try finds the same rate to be too much, that wait is taken once for each such time since the rate was last
+/// lowered. So it doubles on a calm machine, and not where the rate is often lowered by chance.
+const CALM: Duration = Duration::from_secs(10);
+/// Most times that it is taken.
+const MOST_PATIENCE: f64 = 4.0;
+/// [`PROBE_COSTS`] below [`SLOWEST`], where it takes a jam to find that out.
 const JAM_COSTS: f64 = 0.25;
 /// The work pauses for this long when the rate is lowered, so that what has piled up goes away. A full window of a
 /// stream (256 KiB) takes as long on a link of 100 Mbit/s. After a jam, or a commit that took longer, it pauses for
@@ -138,6 +143,8 @@ pub(super) struct Rule {
     wall: f64,
     /// What is left of [`PROBE_COSTS`], in seconds. While there is some, the rate is not raised to near `wall`.
     owed: f64,
+    /// When the rate was last too much, or the work began.
+    calm_since: Duration,
     /// Whether the rate was free to rise since it was last lowered.
     has_risen: bool,
     /// Bytes a second, before the lower limits: see [`rate`](Self::rate).
@@ -169,6 +176,7 @@ impl Rule {
             done: [0; LANES],
             wall: 0.0,
             owed: 0.0,
+            calm_since: Duration::ZERO,
             has_risen: false,
             rate: FIRST,
             next: [Duration::ZERO; LANES],
@@ -249,7 +257,7 @@ impl Rule {
         if self.window == Window::Quiet {
             // The rate found for other work, some time ago, is no more than a hint.
             self.rate = self.rate.max(SLOWEST).min(self.first());
-            (self.windows, self.alone, self.owed) = (1, 0, 0.0);
+            (self.windows, self.alone, self.owed, self.calm_since) = (1, 0, 0.0, now);
             self.synced.work_begins();
             self.committed.work_begins();
             self.forget();
@@ -389,12 +397,22 @@ impl Rule {
             // Only jams count below the lowest rate. The excess would keep it there, on a disk that any work disturbs.
             () if self.excess() > 0.0 && self.rate >= SLOWEST => return,
             () if !is_used || (is_blind && self.rate >= FIRST) => 1.0,
-            () if (NEAR.0 * self.wall..NEAR.1 * self.wall).contains(&self.rate) => LITTLE_FASTER,
+            () if self.is_near_wall() => LITTLE_FASTER,
             () => FASTER,
         };
         self.rate = (self.rate * faster).min(self.ceiling()).max(SLOWEST.min(self.rate));
         self.has_risen = true;
         self.forget();
+    }
+
+    fn is_near_wall(&self) -> bool {
+        (NEAR.0 * self.wall..NEAR.1 * self.wall).contains(&self.rate)
+    }
+
+    /// Factor of [`PROBE_COSTS`] if the present rate is too much.
+    fn patience(&self) -> f64 {
+        let calm = self.since.saturating_sub(self.calm_since);
+        if self.is_near_wall() { calm.div_duration_f64(CALM).clamp(1.0, MOST_PATIENCE) } else { 1.0 }
     }
 
     /// Highest rate to which it may be raised, in bytes a second.
@@ -441,7 +459,7 @@ impl Rule {
         } else {
             // The lowest rate cannot be too much: it need not be approached slowly.
             let costs = match () {
-                () if self.rate > SLOWEST => PROBE_COSTS,
+                () if self.rate > SLOWEST => PROBE_COSTS * self.patience(),
                 () if self.has_risen => JAM_COSTS,
                 // Still on the way down: the jam may be somebody else's, and soon over.
                 () => 0.0,
@@ -451,7 +469,7 @@ impl Rule {
         let slower = (1.0 - GIVES_WAY * too_much).clamp(AT_MOST, AT_LEAST);
         self.rate = (self.rate * slower).clamp(floor, FASTEST);
         self.forget();
-        self.has_risen = false;
+        (self.has_risen, self.calm_since) = (false, self.since);
         self.rate() < before
     }
 
