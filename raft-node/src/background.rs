@@ -39,9 +39,9 @@ pub(crate) fn leave_cache(file: &File, bytes: Range<u64>) {
     let _ = (file, bytes);
 }
 
-/// Bytes that are encoded or decoded in the background between two calls of [`offer`].
+/// Bytes between two calls of [`offer`], where a snapshot is read, and where the key-value store encodes one.
 ///
-/// Writes are not divided like this: the kernel needs little more time for a [`PIECE`] than for a part of one.
+/// A write to a file has one offer before it, whatever its size: to divide it delayed clients more than it spared them.
 pub(crate) const BIT: usize = 16 << 10;
 
 /// Bytes of background work between two rests, and between two syncs of a file that is written, beside clients.

@@ -235,6 +235,8 @@ pub(crate) struct FileReader<R = File> {
     pub(crate) header: FileHeader,
     chunk: Vec<u8>,
     at: usize,
+    /// Bytes that were returned, and not yet counted as work: less than a [`BIT`].
+    uncounted: usize,
     chunks: u64,
     data: u64,
     ended: bool,
@@ -275,6 +277,7 @@ impl<R: Origin> FileReader<R> {
             header,
             chunk: Vec::new(),
             at: 0,
+            uncounted: 0,
             chunks: 0,
             data: 0,
             ended: false,
@@ -297,7 +300,7 @@ impl<R: Origin> FileReader<R> {
         }
         while !self.ended {
             self.next_chunk()?;
-            self.breathe(self.chunk.len());
+            self.breathe(HEAD + self.chunk.len());
         }
         Ok(())
     }
@@ -367,10 +370,11 @@ impl<R: Origin> Read for FileReader<R> {
             None => {}
         }
         let n = buf.len().min(self.chunk.len() - self.at);
-        let bits = (self.at + n) / BIT - self.at / BIT;
-        if bits > 0 {
+        self.uncounted += n;
+        if self.uncounted >= BIT {
             offer();
-            self.breathe(bits * BIT);
+            self.breathe(self.uncounted / BIT * BIT);
+            self.uncounted %= BIT;
         }
         buf[..n].copy_from_slice(&self.chunk[self.at..self.at + n]);
         self.at += n;
@@ -425,7 +429,7 @@ mod tests {
     use raft_core::NodeId;
 
     use super::*;
-    use crate::background::PIECE;
+    use crate::background::{OFFERS, PIECE};
     use crate::pace::Pace;
 
     fn breather() -> Breather {
@@ -472,6 +476,35 @@ mod tests {
             let size = writer.file.metadata().unwrap().len();
             assert_eq!((size, writer.growth.reached()), (pieces * PIECE as u64, Some(size)));
         }
+    }
+
+    #[test]
+    fn a_file_is_whole_although_the_size_of_its_pieces_changes() {
+        let (file, pace, mut written) = (tempfile::NamedTempFile::new().unwrap(), Pace::new(), 0);
+        let growth = Growth::begin(file.path().to_owned(), header());
+        let mut writer = FileWriter::create(growth, Breather::new(pace.clone())).unwrap();
+        for (has_clients, full) in [(false, CHUNK), (true, PIECE)] {
+            while writer.full != full {
+                if has_clients {
+                    pace.serves();
+                }
+                written += writer.write(&[7; 10_000]).unwrap() as u64;
+                assert!(written < 1 << 30, "no chunk has {full} bytes");
+            }
+        }
+        writer.finish().unwrap();
+        assert_eq!(io::copy(&mut FileReader::open(file.path()).unwrap(), &mut io::sink()).unwrap(), written);
+    }
+
+    /// When it counted within each chunk, it missed a quarter of the bytes.
+    #[test]
+    fn a_reader_pauses_after_each_bit_wherever_chunks_end() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write(file.path(), &vec![7; 40 * BIT]);
+        let mut reader = FileReader::open(file.path()).unwrap();
+        OFFERS.set(0);
+        while reader.read(&mut [0; 1000]).unwrap() > 0 {}
+        assert_eq!(OFFERS.get(), 40);
     }
 
     /// The header may have any length. A chunk without data would be taken for the footer, and a longer one for damage.
