@@ -94,6 +94,17 @@ fn a_limit_that_has_moved_is_found_and_soon_tried_again() {
     assert!(was_calm(&sent, &[20, 45, 80, 20, 45]), "{:?}", sent.calm);
 }
 
+#[test]
+fn stalls_that_meet_the_highest_rate_do_not_prolong_the_wait() {
+    let mut rule = Rule::new();
+    (rule.wall, rule.since) = (FASTEST_BESIDE, Duration::from_secs(100));
+    let factors = [0.9, 1.0].map(|share| {
+        rule.rate = share * FASTEST_BESIDE;
+        rule.patience() as u32
+    });
+    assert_eq!(factors, [4, 1]);
+}
+
 /// What was usual on the busy host held for the whole transfer. A full link seemed usual, too, and stayed full.
 #[test]
 fn a_link_does_not_stay_full_because_the_host_was_busy_before() {

@@ -53,7 +53,7 @@ const PROBE_COSTS: f64 = 0.1;
 const CALM: Duration = Duration::from_secs(10);
 /// Most times that it is taken.
 const MOST_PATIENCE: f64 = 4.0;
-/// [`PROBE_COSTS`] below [`SLOWEST`], where it takes a jam to find that out.
+/// [`PROBE_COSTS`] below [`SLOWEST`], where it takes a jam to find that out. That wait does not grow.
 const JAM_COSTS: f64 = 0.25;
 /// The work pauses for this long when the rate is lowered, so that what has piled up goes away. A full window of a
 /// stream (256 KiB) takes as long on a link of 100 Mbit/s. After a jam, or a commit that took longer, it pauses for
@@ -141,7 +141,7 @@ pub(super) struct Rule {
     done: [u64; LANES],
     /// The rate that was last too much, or 0.
     wall: f64,
-    /// What is left of [`PROBE_COSTS`], in seconds. While there is some, the rate is not raised to near `wall`.
+    /// What is left of the costs of the last try, in seconds. While there is some, the rate is not raised to near `wall`.
     owed: f64,
     /// When the rate was last too much, or the work began.
     calm_since: Duration,
@@ -412,7 +412,9 @@ impl Rule {
     /// Factor of [`PROBE_COSTS`] if the present rate is too much.
     fn patience(&self) -> f64 {
         let calm = self.since.saturating_sub(self.calm_since);
-        if self.is_near_wall() { calm.div_duration_f64(CALM).clamp(1.0, MOST_PATIENCE) } else { 1.0 }
+        // At its upper limit the rate stays for long, and meets any stall that comes by chance.
+        let was_try = self.is_near_wall() && self.rate < self.beside;
+        if was_try { calm.div_duration_f64(CALM).clamp(1.0, MOST_PATIENCE) } else { 1.0 }
     }
 
     /// Highest rate to which it may be raised, in bytes a second.
