@@ -18,12 +18,13 @@ pub struct Config {
     pub election_timeout: Duration,
     /// Time between heartbeats. At most half of `election_timeout`.
     pub heartbeat_interval: Duration,
-    /// Heartbeats are due only at whole multiples of a quarter of `heartbeat_interval`, counted from [`Instant`] zero:
-    /// at the last one within an interval of the heartbeat before. Off by default.
+    /// For groups that share a clock and links: what a leader sends after a delay leaves together for all of them, and so
+    /// shares packets, wake-ups and the followers' syncs. Nothing leaves later than it would otherwise. Off by default.
     ///
-    /// For groups that share a clock and links: their heartbeats then leave together, so that they also share packets
-    /// and wake-ups.
-    pub align_heartbeats: bool,
+    /// - Heartbeats are due only at whole multiples of a quarter of `heartbeat_interval`, counted from [`Instant`] zero:
+    ///   at the last one within an interval of the heartbeat before.
+    /// - Entries are deferred only until the next multiple of [`Thrift::max_delay`].
+    pub align_timers: bool,
     /// Longest delay before a leader tells a follower of a commit in a message of its own. Zero, the default: no delay.
     ///
     /// The delay applies while no append is on its way to that follower. The next append carries the news, too, and
@@ -150,7 +151,7 @@ impl Config {
             identity: 0,
             election_timeout: Duration::from_millis(400),
             heartbeat_interval: Duration::from_millis(100),
-            align_heartbeats: false,
+            align_timers: false,
             commit_notification_delay: Duration::ZERO,
             batch_delay: Duration::ZERO,
             thrift: None,
@@ -184,7 +185,7 @@ impl Config {
 
     /// By how much a heartbeat may come before its interval is over.
     fn heartbeat_slack(&self) -> Duration {
-        if self.align_heartbeats { self.heartbeat_interval / 4 } else { Duration::ZERO }
+        if self.align_timers { self.heartbeat_interval / 4 } else { Duration::ZERO }
     }
 
     /// Least time from one heartbeat that is due to the next.
@@ -194,8 +195,16 @@ impl Config {
 
     /// When the heartbeat is due that follows one at `now`.
     pub(crate) fn heartbeat_after(&self, now: Instant) -> Instant {
-        let (Instant(latest), Instant(slack)) = (now + self.heartbeat_interval, Instant(0) + self.heartbeat_slack());
-        Instant(latest - latest.checked_rem(slack).unwrap_or(0))
+        self.aligned(now + self.heartbeat_interval, self.heartbeat_slack())
+    }
+
+    /// The last multiple of `step` up to `latest` if [timers are aligned](Self::align_timers); otherwise `latest`.
+    pub(crate) fn aligned(&self, latest: Instant, step: Duration) -> Instant {
+        if !self.align_timers {
+            return latest;
+        }
+        let (Instant(latest), Instant(step)) = (latest, Instant(0) + step);
+        Instant(latest - latest.checked_rem(step).unwrap_or(0))
     }
 
     /// How long a leader's own disk may take for a write: [`max_write_stall`](Self::max_write_stall), or else two election timeouts.

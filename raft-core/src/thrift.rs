@@ -88,7 +88,8 @@ impl Raft {
         let memory = self.config.max_cached_bytes.min(self.cache_share.unwrap_or(usize::MAX));
         let most_bytes = thrift.max_bytes.min(memory / GOOD_PART);
         let most_appended = uncommitted.done.saturating_add(most_bytes as u64);
-        let fresh = Deferral { until: now + thrift.max_delay.min(self.config.election_timeout), most_appended };
+        let delay = thrift.max_delay.min(self.config.election_timeout);
+        let fresh = Deferral { until: self.config.aligned(now + delay, delay), most_appended };
         let RoleState::Leader(leader) = &mut self.role else { return };
         let (mut first_ends, mut patience_ends) = (Instant::NEVER, Instant::NEVER);
         for (id, progress) in leader.progress.iter_mut() {

@@ -87,7 +87,7 @@ impl GroupOptions {
     }
 
     pub(crate) fn plan(self, id: NodeId, group: GroupId, configured: &BTreeMap<NodeId, String>) -> Plan {
-        let mut config = Config { align_heartbeats: true, keep_spare_entries: false, ..open::config(id, group) };
+        let mut config = Config { align_timers: true, keep_spare_entries: false, ..open::config(id, group) };
         (self.tune)(&mut config);
         if self.quiesce {
             config.quiesce_after.get_or_insert(QUIESCE_AFTER.max(config.heartbeat_interval.saturating_mul(4)));

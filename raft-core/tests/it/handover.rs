@@ -451,7 +451,7 @@ fn groups_hand_over_to_different_servers_among_equals() {
 /// An aligned heartbeat that is on time follows a late one after less than an interval.
 #[test]
 fn the_next_leader_is_told_again_with_an_aligned_heartbeat() {
-    let mut leader = leading(Config { align_heartbeats: true, ..config() });
+    let mut leader = leading(Config { align_timers: true, ..config() });
     let due = leader.raft.deadline();
     leader.now = due + Duration::from_millis(3);
     leader.raft.transfer_leadership(leader.now, Some(NodeId(2))).expect("it leads");

@@ -211,7 +211,7 @@ fn without_the_setting_nobody_ever_sleeps() {
 fn aligned_heartbeats_fall_on_the_same_instants_whenever_a_group_wakes_and_are_not_more() {
     const MS: Duration = Duration::from_millis(1);
     for (woken_at, first) in [(10_000, 10_100), (10_007, 10_100), (10_024, 10_100), (10_025, 10_125)] {
-        let mut group = Group::new(3, |config| config.align_heartbeats = true);
+        let mut group = Group::new(3, |config| config.align_timers = true);
         group.run(woken_at * MS);
         assert!(group.sleeps());
         let leader = group.leader();

@@ -69,6 +69,20 @@ fn a_majority_gets_each_batch_at_once_and_the_spares_get_all_in_one_append() {
 }
 
 #[test]
+fn with_aligned_timers_the_spares_of_all_groups_get_their_entries_at_the_same_moment() {
+    let step = THRIFT.max_delay.as_nanos() as u64;
+    for written_after in 0..10 {
+        let (mut leader, sent) = Server::leading_with(Config { align_timers: true, ..thrifty() }, 3);
+        (2..=3).for_each(|follower| drop(answer(&mut leader, follower, &sent)));
+        leader.now.0 = leader.now.0.next_multiple_of(step);
+        leader.pass(written_after);
+        assert_eq!(write(&mut leader, "x"), [(2, 1)]);
+        assert_eq!(got(&leader.pass(9 - written_after)), []);
+        assert_eq!(got(&leader.pass(1)), [(3, 1)], "written after {written_after} ms");
+    }
+}
+
+#[test]
 fn a_spare_hears_of_commits_with_its_next_append_only() {
     let mut leader = leader_of(3);
     let (_, first) = leader.propose(&["x"]);

@@ -302,7 +302,7 @@ fn naps(seed: u64, config: &mut Config) -> Option<Naps> {
     let mut dice = Dice::new(seed, NAPS);
     let after = config.heartbeat_interval * dice.between(2, 6) as u32;
     config.quiesce_after = Some(after);
-    (config.align_heartbeats, config.keep_spare_entries) = (seed % 8 == 1, seed % 8 != 1);
+    (config.align_timers, config.keep_spare_entries) = (seed % 8 == 1, seed % 8 != 1);
     let length = after * 2 + dice.time(millis(500), millis(12_000));
     let every = length + dice.time(millis(300), millis(4000));
     Some(Naps { every, length, noticed_within: dice.time(millis(1), millis(3000)) })

@@ -16,7 +16,7 @@ use super::{IDS, group};
 /// Options of a group that sleeps after two idle heartbeat intervals.
 pub(super) fn sleepy() -> GroupOptions {
     GroupOptions::new().founders(IDS).tune(|config| {
-        assert!(config.align_heartbeats && !config.keep_spare_entries, "the defaults for one of many groups");
+        assert!(config.align_timers && !config.keep_spare_entries, "the defaults for one of many groups");
         config.quiesce_after = Some(config.heartbeat_interval * 2);
     })
 }
