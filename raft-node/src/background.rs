@@ -39,7 +39,7 @@ pub(crate) fn leave_cache(file: &File, bytes: Range<u64>) {
     let _ = (file, bytes);
 }
 
-/// Bytes between two calls of [`offer`], where a snapshot is read, and where the key-value store encodes one.
+/// Bytes between two calls of [`offer`], where small values are restored, or encoded by the key-value store.
 ///
 /// A write to a file has one offer before it, whatever its size: to divide it delayed clients more than it spared them.
 pub(crate) const BIT: usize = 16 << 10;

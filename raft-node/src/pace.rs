@@ -36,8 +36,8 @@
 //!    such excess after 400 ms of work or more, and the rate has been made use of, it is raised by a seventh; but by 4 %
 //!    only around the rate that was last too much. Each try at that rate makes writes wait, so the rate first stays a
 //!    fifth below it: for 20 s, and the shorter the more may be late. After a try with the same result it waits for
-//!    twice the time since the last one, up to 80 s (not after a jam of rule 9). If the rate is too much even there,
-//!    that may be chance, and it is free to rise again.
+//!    twice the time since the last one, up to 80 s (between the limits of rules 6 and 9). If the rate is too
+//!    much even there, that may be chance, and it is free to rise again.
 //! 5. When no client has written or read for half a second, and no sync is in progress, nobody can be disturbed: the
 //!    rate is raised by half in each window, and is soon what the disk and the link can do. That says nothing about a
 //!    time with clients: with the first of them the rate is back at 24 MB/s.

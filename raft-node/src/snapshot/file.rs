@@ -483,13 +483,14 @@ mod tests {
         let (file, pace, mut written) = (tempfile::NamedTempFile::new().unwrap(), Pace::new(), 0);
         let growth = Growth::begin(file.path().to_owned(), header());
         let mut writer = FileWriter::create(growth, Breather::new(pace.clone())).unwrap();
+        let begun = Instant::now();
         for (has_clients, full) in [(false, CHUNK), (true, PIECE)] {
             while writer.full != full {
                 if has_clients {
                     pace.serves();
                 }
                 written += writer.write(&[7; 10_000]).unwrap() as u64;
-                assert!(written < 1 << 30, "no chunk has {full} bytes");
+                assert!(written < 1 << 30 && begun.elapsed().as_secs() < 300, "no chunk has {full} bytes");
             }
         }
         writer.finish().unwrap();
