@@ -122,6 +122,12 @@ impl Breather {
         self.piece
     }
 
+    /// Bytes of work since the last rest.
+    #[cfg(test)]
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Runs `work`, which handles so many `bytes`. Rests afterwards if a piece is complete.
     pub(crate) fn work<T>(&mut self, bytes: usize, work: impl FnOnce() -> T) -> T {
         let begun = Instant::now();

@@ -501,11 +501,12 @@ mod tests {
     #[test]
     fn a_reader_pauses_after_each_bit_wherever_chunks_end() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        write(file.path(), &vec![7; 40 * BIT]);
-        let mut reader = FileReader::open(file.path()).unwrap();
+        write(file.path(), &vec![7; 43 * BIT]);
+        let mut reader = FileReader::open(file.path()).unwrap().in_background(Breather::fed(Pace::new()));
         OFFERS.set(0);
         while reader.read(&mut [0; 1000]).unwrap() > 0 {}
-        assert_eq!(OFFERS.get(), 40);
+        assert_eq!(OFFERS.get(), 43);
+        assert_eq!(reader.breather.unwrap().0.bytes(), 43 * BIT % PIECE, "the throttle hears of each");
     }
 
     /// The header may have any length. A chunk without data would be taken for the footer, and a longer one for damage.
