@@ -139,7 +139,7 @@ pub use memory::{MemoryReader, MemoryStorage};
 pub use metrics::StorageMetrics;
 pub use rocks::{
     Acquaintance, FramingError, Health, Identity, KnownPeers, Options, RocksReader, RocksStorage, check_framing,
-    cut_unfinished_write,
+    cut_unfinished_write, ingested_paths,
 };
 pub use storage::{RecoveredLog, Storage, StorageReader};
 pub use store::{Engine, Store, StoreOptions, StoreReader};

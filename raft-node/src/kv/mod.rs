@@ -21,6 +21,7 @@ mod buffer;
 mod collector;
 mod command;
 mod eviction;
+mod files;
 mod flush;
 #[cfg(test)]
 mod golden;

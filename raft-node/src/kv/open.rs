@@ -11,6 +11,7 @@ use rocksdb::{
 };
 
 use super::collector::Usage;
+use super::files;
 use super::layout::{PREFIX, group_key, write_options};
 use super::spread::{self, Spread};
 
@@ -167,6 +168,7 @@ fn is_damage(error: &KvError) -> bool {
 fn open_database(dir: &Path, options: &KvOptions) -> Result<DB, KvError> {
     if dir.join("CURRENT").exists() {
         check_frames(dir)?;
+        files::put_back(dir).map_err(|source| KvError::Directory { dir: dir.to_owned(), source })?;
     } else {
         refuse_foreign_files(dir)?;
     }

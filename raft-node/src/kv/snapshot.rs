@@ -19,11 +19,12 @@ use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
 use super::buffer::Buffer;
 use super::collector::Hold;
+use super::files::Files;
 use super::layout::{DATA, PREFIX, SESSION, applied_entry, group_key, write_options};
 use super::open::{self, KvError, KvIdentity, KvOptions, encode_identity, identity_key};
 use super::scan::walk;
 use super::store::{KvStore, load_session};
-use super::tables::{FILE_BYTES, Files, TableError, Tables};
+use super::tables::{FILE_BYTES, TableError, Tables};
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::background::{BIT, offer};
 use crate::sessions::{SessionLimits, Sessions};

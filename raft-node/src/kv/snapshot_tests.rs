@@ -176,7 +176,7 @@ fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
 /// Names of what a restore has in the store's directory.
 fn restoring(dir: &Path) -> Vec<String> {
     let names = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
-    names.filter(|name| name.starts_with("restoring")).collect()
+    names.filter(|name| name.starts_with("restoring") || name.starts_with("ingesting")).collect()
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn no_flush_of_another_store_rests_in_the_way_of_a_new_store_or_of_a_restore() {
 fn the_files_of_a_restore_that_a_crash_ended_are_cleared_away() {
     let (dir, store, _) = bench();
     // The first is what earlier versions made.
-    for place in ["restoring", "restoring-7"].map(|name| dir.path().join(name)) {
+    for place in ["restoring", "restoring-7", "ingesting-7"].map(|name| dir.path().join(name)) {
         fs::create_dir(&place).unwrap();
         fs::write(place.join("000000.sst"), b"half of a file").unwrap();
     }

@@ -7,9 +7,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use raft_core::GroupId;
 
+use super::files::Files;
 use super::open::{KvError, KvOptions};
 use super::snapshot::{next_space, read};
-use super::tables::Files;
 use crate::state_machine::{RestoreError, Staged, Stager};
 
 /// Shared by the store and the threads that receive snapshots.

@@ -14,6 +14,7 @@ use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 use super::buffer::{AT_ONCE, Buffer, OVERHEAD};
 use super::collector::{Collector, Usage};
 use super::command::check_key;
+use super::files;
 use super::flush::{Brake, Flusher, Full, brake};
 use super::layout::{APPLIED, PREFIX, SESSION, group_key};
 use super::lookup::{self, Reach};
@@ -22,7 +23,6 @@ use super::recent::Recent;
 use super::snapshot::{self, KvCut, NoCut};
 use super::spread::Spread;
 use super::staging::{Content, Staging};
-use super::tables;
 use super::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
 use crate::sessions::{SessionLimits, Sessions, Ticket};
 use crate::state_machine::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
@@ -82,7 +82,7 @@ impl KvStore {
         let dir = dir.as_ref();
         let db = Arc::new(open::open(dir, identity, options)?);
         // Only now: the open database locks the directory.
-        tables::clear_away(dir);
+        files::clear_away(dir);
         let no_thread = |source| KvError::Directory { dir: dir.to_owned(), source };
         let flusher = Flusher::start(db.clone(), dir.to_owned()).map_err(no_thread)?;
         let collector = Collector::start(db.clone(), options).map_err(no_thread)?;

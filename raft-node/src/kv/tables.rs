@@ -1,19 +1,16 @@
-//! Makes database files of sorted items, and adds all of them to the database at once.
+//! Makes database files of sorted items.
 //!
 //! What a snapshot holds is sorted already. Through the write path it would be written three times (buffer, first level, the levels below) and sorted again; as files it is
 //! written once, and until it is complete the database does not know of it.
 
-use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use rocksdb::{DB, IngestExternalFileOptions, Options, SstFileWriter};
+use rocksdb::{Options, SstFileWriter};
 
+use super::files::Files;
 use super::trickle::Trickle;
 
-/// Prefix of the names of the directories that hold the files until the database takes them over. They are inside the
-/// database's own directory.
-const PLACE: &str = "restoring-";
 /// Size at which a file is complete, in bytes.
 pub(super) const FILE_BYTES: u64 = 16 << 20;
 
@@ -50,10 +47,7 @@ pub(super) struct Tables<'a> {
 
 impl<'a> Tables<'a> {
     pub(super) fn create(options: &'a Options, dir: &Path, file_bytes: u64) -> io::Result<Self> {
-        // The name is random, since several snapshots may be arriving at a time.
-        let place = dir.join(format!("{PLACE}{:016x}", rand::random::<u64>()));
-        fs::create_dir(&place)?;
-        let files = Files { place, paths: Vec::new() };
+        let files = Files::create(dir)?;
         Ok(Tables { options, file_bytes, writer: None, trickle: Trickle::default(), files, last: Vec::new() })
     }
 
@@ -67,11 +61,8 @@ impl<'a> Tables<'a> {
         let writer = match &mut self.writer {
             Some(writer) => writer,
             none => {
-                let Files { place, paths } = &mut self.files;
-                let path = place.join(format!("{:06}.sst", paths.len()));
                 let writer = SstFileWriter::create(self.options);
-                writer.open(self.trickle.begin(&path)?)?;
-                paths.push(path);
+                writer.open(self.trickle.begin(&self.files.add())?)?;
                 none.insert(writer)
             }
         };
@@ -96,52 +87,11 @@ impl<'a> Tables<'a> {
     }
 }
 
-/// Complete files, for the database to take over. Those that it has not taken over are removed when this is dropped.
-#[derive(Debug)]
-pub(super) struct Files {
-    place: PathBuf,
-    paths: Vec<PathBuf>,
-}
-
-impl Files {
-    /// Makes the files a part of the database, durably. After a crash in between, all of them are in it, or none.
-    pub(super) fn ingest(mut self, db: &DB) -> Result<(), rocksdb::Error> {
-        if self.paths.is_empty() {
-            return Ok(());
-        }
-        let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(true);
-        db.ingest_external_file_opts(&options, std::mem::take(&mut self.paths))
-    }
-}
-
-impl Drop for Files {
-    fn drop(&mut self) {
-        remove(&self.place);
-    }
-}
-
-fn remove(place: &Path) {
-    match fs::remove_dir_all(place) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            // The next start removes them.
-            tracing::warn!(place = %place.display(), %error, "files of a restore stay");
-        }
-        _ => {}
-    }
-}
-
-/// Removes what a crash has left of a restore into the database in `dir`.
-pub(super) fn clear_away(dir: &Path) {
-    let names = fs::read_dir(dir).into_iter().flatten().flatten();
-    // Earlier versions had one place, without a number.
-    let is_place = |name: &str| name.starts_with(PLACE.trim_end_matches('-'));
-    names.filter(|entry| is_place(&entry.file_name().to_string_lossy())).for_each(|entry| remove(&entry.path()));
-}
-
 #[cfg(test)]
 mod tests {
-    use rocksdb::IteratorMode;
+    use std::fs;
+
+    use rocksdb::{DB, IteratorMode};
 
     use super::*;
 
@@ -153,7 +103,7 @@ mod tests {
     }
 
     fn has_place(dir: &Path) -> bool {
-        fs::read_dir(dir).unwrap().any(|entry| entry.unwrap().file_name().to_string_lossy().starts_with(PLACE))
+        super::super::files::places(dir).next().is_some()
     }
 
     fn keys(db: &DB) -> Vec<u32> {

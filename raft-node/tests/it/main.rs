@@ -9,6 +9,7 @@ mod command_line;
 #[path = "../../../raft-core/tests/it/corpus.rs"]
 mod corpus;
 mod documentation;
+mod failing_store;
 mod failover;
 #[path = "../../../raft-net/tests/it/frugal.rs"]
 mod frugal;

@@ -210,7 +210,7 @@ pub(super) fn frame_at(file: &[u8], at: usize) -> Frame {
 
 /// Offset at which the frame at `at` really begins: with the next block, if the rest of this one is too short for a
 /// header.
-fn begin_of(at: usize) -> usize {
+pub(super) fn begin_of(at: usize) -> usize {
     let room = BLOCK - at % BLOCK;
     if room < HEADER { at + room } else { at }
 }

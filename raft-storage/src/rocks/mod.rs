@@ -8,6 +8,7 @@ mod changes;
 mod framing;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
+mod manifest;
 mod meta;
 mod open;
 mod options;
@@ -37,6 +38,7 @@ use buffer::Buffer;
 use catalog::Catalog;
 use changes::{Changes, Head};
 pub use framing::{FramingError, check_framing};
+pub use manifest::ingested_paths;
 pub use meta::Identity;
 pub(crate) use open::{create_dir, room};
 pub use options::Options;

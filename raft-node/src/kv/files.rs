@@ -1,0 +1,125 @@
+//! Files that were made for the database, until it has *ingested* them: made them its own, all at once.
+//!
+//! RocksDB links them into its directory, and names them in its MANIFEST. If it cannot sync that, it removes the links,
+//! but the names may stay: the database would be lost. So the files stay then, too, and the next start links them again.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use raft_storage::background::numbered_files;
+use raft_storage::ingested_paths;
+use rocksdb::{DB, IngestExternalFileOptions};
+
+/// Prefix of the names of the directories that hold such files. They are inside the database's own directory.
+const PLACE: &str = "ingesting-";
+/// That of earlier versions.
+const OLD_PLACE: &str = "restoring";
+
+/// Files in a directory of their own, which is removed when this is dropped.
+#[derive(Debug)]
+pub(super) struct Files {
+    place: PathBuf,
+    pub(super) paths: Vec<PathBuf>,
+    /// The next start may need them.
+    must_stay: bool,
+}
+
+impl Files {
+    /// None yet, for the database in `dir`.
+    pub(super) fn create(dir: &Path) -> io::Result<Self> {
+        // The name is random, since several snapshots may be arriving at a time.
+        let place = dir.join(format!("{PLACE}{:016x}", rand::random::<u64>()));
+        fs::create_dir(&place)?;
+        Ok(Files { place, paths: Vec::new(), must_stay: false })
+    }
+
+    /// The path of one more file.
+    pub(super) fn add(&mut self) -> PathBuf {
+        let path = self.place.join(format!("{:06}.sst", self.paths.len()));
+        self.paths.push(path.clone());
+        path
+    }
+
+    /// Makes the files a part of the database, durably. After a crash or an error, the next start finds all of them in
+    /// it, or none.
+    pub(super) fn ingest(mut self, db: &DB) -> Result<(), rocksdb::Error> {
+        if self.paths.is_empty() {
+            return Ok(());
+        }
+        let mut options = IngestExternalFileOptions::default();
+        options.set_move_files(true);
+        db.ingest_external_file_opts(&options, self.paths.clone()).inspect_err(|_| {
+            // Not in any case: the disk may be full.
+            self.must_stay = !matches!(names_of(db.path(), &self.paths), Ok(None));
+            // As far as this disk still can.
+            let _ = sync(&self.place);
+        })
+    }
+}
+
+impl Drop for Files {
+    fn drop(&mut self) {
+        if !self.must_stay {
+            remove(&self.place);
+        }
+    }
+}
+
+/// The paths that the database in `dir` has given to these files, if it has.
+fn names_of(dir: &Path, paths: &[PathBuf]) -> io::Result<Option<Vec<PathBuf>>> {
+    let sizes = paths.iter().map(|path| Ok(fs::metadata(path)?.len())).collect::<io::Result<Vec<_>>>()?;
+    ingested_paths(dir, &sizes)
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+fn remove(place: &Path) {
+    match fs::remove_dir_all(place) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(place = %place.display(), %error, "needless files stay until the next start");
+        }
+        _ => {}
+    }
+}
+
+/// The directories of such files in `dir`.
+pub(super) fn places(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let is_place = |name: &str| name.starts_with(PLACE) || name.starts_with(OLD_PLACE);
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(move |entry| is_place(&entry.file_name().to_string_lossy())).map(|entry| entry.path())
+}
+
+/// Gives the database in `dir` back the files of an ingestion that failed. Before it is opened.
+///
+/// Other files may have had the same sizes. That does no harm: either they are still there, and stay as they are, or
+/// their names are obsolete, and RocksDB removes them again.
+pub(super) fn put_back(dir: &Path) -> io::Result<()> {
+    places(dir).try_for_each(|place| match link_again(dir, &place) {
+        // Another process has the database open, or it has no MANIFEST. RocksDB will report either.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        done => done,
+    })
+}
+
+fn link_again(dir: &Path, place: &Path) -> io::Result<()> {
+    let mut paths: Vec<_> = numbered_files(place, &["sst"]).map(|(_, path)| path).collect();
+    paths.sort_unstable();
+    let Some(names) = names_of(dir, &paths)? else { return Ok(()) };
+    for (path, name) in paths.iter().zip(names) {
+        match fs::hard_link(path, &name) {
+            Ok(()) => tracing::info!(path = %name.display(), "a file that was being ingested is put back"),
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error),
+        }
+        sync(&name)?;
+    }
+    sync(dir)
+}
+
+/// Removes what a crash or an error has left of such files. After the database in `dir` has been opened.
+pub(super) fn clear_away(dir: &Path) {
+    places(dir).for_each(|place| remove(&place));
+}

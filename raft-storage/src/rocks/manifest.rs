@@ -1,0 +1,136 @@
+//! Reads from RocksDB's MANIFEST which numbers it has given to new files.
+//!
+//! A record is a row of fields, each with a tag. Numbers are LEB128 and bytes have their length before them, as in
+//! postcard. (RocksDB, `db/version_edit.cc`.)
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use postcard::take_from_bytes;
+
+use super::framing::{Frame, HEADER, begin_of, frame_at};
+
+/// Tags of the fields that hold one number, and may come before the new files of a record.
+const COUNTERS: [u64; 6] = [2, 3, 4, 9, 10, 203];
+const NEW_FILE: u64 = 103;
+/// The tag that ends the optional properties of a new file.
+const NO_MORE: u64 = 1;
+
+/// The paths by which the RocksDB database in `dir` knows files that it was asked to ingest together.
+///
+/// The files are recognised by their `sizes`, in bytes and in order: the result is from the last record of the MANIFEST
+/// that adds just such files, and removes none. `None`: there is no such record before the end, or the first damage.
+///
+/// If the sync of that record fails, RocksDB removes the files from `dir`, although the record may stay. The database
+/// cannot be used again until they are put back. It refuses wrong ones by their unique ids.
+///
+/// # Errors
+/// The MANIFEST, or the file `CURRENT` that names it, cannot be read.
+pub fn ingested_paths(dir: &Path, sizes: &[u64]) -> io::Result<Option<Vec<PathBuf>>> {
+    let numbers = numbers_of(&fs::read(current(dir)?)?, sizes);
+    Ok(numbers.map(|all| all.iter().map(|number| dir.join(format!("{number:06}.sst"))).collect()))
+}
+
+/// Path of the MANIFEST that counts.
+pub(super) fn current(dir: &Path) -> io::Result<PathBuf> {
+    Ok(dir.join(String::from_utf8_lossy(&fs::read(dir.join("CURRENT"))?).trim_end()))
+}
+
+fn numbers_of(manifest: &[u8], sizes: &[u64]) -> Option<Vec<u64>> {
+    let (mut at, mut record, mut found) = (0, Vec::new(), None);
+    while let Frame::Whole { begins_record, ends_record, end } = frame_at(manifest, at) {
+        if begins_record {
+            record.clear();
+        }
+        record.extend_from_slice(&manifest[begin_of(at) + HEADER..end]);
+        if ends_record {
+            let mut rest = &record[..];
+            let (numbers, added): (Vec<_>, Vec<_>) = std::iter::from_fn(|| next_file(&mut rest)).unzip();
+            if !added.is_empty() && added == sizes {
+                found = Some(numbers);
+            }
+        }
+        at = end;
+    }
+    found
+}
+
+/// Takes the next new file off a record, and returns its number and size. `None` at any other field but a counter.
+fn next_file(record: &mut &[u8]) -> Option<(u64, u64)> {
+    let mut tag = number(record)?;
+    while COUNTERS.contains(&tag) {
+        number(record)?;
+        tag = number(record)?;
+    }
+    if tag != NEW_FILE {
+        return None;
+    }
+    let (_level, file, size) = (number(record)?, number(record)?, number(record)?);
+    let (_keys, _sequence_numbers) = ([bytes(record)?, bytes(record)?], [number(record)?, number(record)?]);
+    while number(record)? != NO_MORE {
+        bytes(record)?;
+    }
+    Some((file, size))
+}
+
+fn number(record: &mut &[u8]) -> Option<u64> {
+    let (number, rest) = take_from_bytes(record).ok()?;
+    *record = rest;
+    Some(number)
+}
+
+fn bytes<'a>(record: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(number(record)?).ok()?;
+    record.split_off(..length)
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::{DB, Options, SstFileWriter};
+
+    use super::super::framing::{BLOCK, frame};
+    use super::*;
+
+    /// Ingests a file for each of `keys`, and returns their contents.
+    fn ingest(db: &DB, keys: std::ops::Range<u8>) -> Vec<Vec<u8>> {
+        let (place, options) = (tempfile::tempdir().unwrap(), Options::default());
+        let make = |key: u8| {
+            let (path, mut writer) = (place.path().join(key.to_string()), SstFileWriter::create(&options));
+            writer.open(&path).and_then(|()| writer.put([key; 4000], b"")).and_then(|()| writer.finish()).unwrap();
+            path
+        };
+        let paths: Vec<_> = keys.map(make).collect();
+        db.ingest_external_file(paths.clone()).unwrap();
+        paths.iter().map(|path| fs::read(path).unwrap()).collect()
+    }
+
+    #[test]
+    fn the_last_files_of_these_sizes_are_found_also_in_a_record_of_several_frames() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = DB::open_default(dir.path()).unwrap();
+        let sizes = |files: &[Vec<u8>]| files.iter().map(|file| file.len() as u64).collect::<Vec<_>>();
+        let [earlier, many, last] = [1..2, 10..20, 1..2].map(|keys| ingest(&db, keys));
+        assert!(sizes(&earlier) == sizes(&last) && earlier != last);
+        assert!(fs::read(current(dir.path()).unwrap()).unwrap().len() > 2 * BLOCK);
+        for files in [&many, &last] {
+            let paths = ingested_paths(dir.path(), &sizes(files)).unwrap().unwrap();
+            assert!(paths.iter().map(|path| fs::read(path).unwrap()).eq(files.iter().cloned()));
+        }
+        for others in [&[][..], &[7], &sizes(&many[..9])] {
+            assert_eq!(ingested_paths(dir.path(), others).unwrap(), None);
+        }
+    }
+
+    #[test]
+    fn a_record_that_is_cut_short_or_senseless_names_no_file() {
+        let record = [3, 9, 103, 0, 8, 77, 1, b'a', 1, b'b', 0, 0, 5, 2, 0, 0, 1];
+        let found = |record: &[u8]| numbers_of(&frame(1, record), &[77]);
+        assert_eq!(found(&record), Some(vec![8]));
+        for length in 0..record.len() {
+            assert_eq!(found(&record[..length]), None);
+            assert_eq!(found(&[&record[..length], &[0xff; 9]].concat()), None);
+        }
+        assert_eq!(found(&[&[6, 0, 7][..], &record].concat()), None, "a compaction");
+    }
+}
