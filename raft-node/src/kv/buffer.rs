@@ -15,6 +15,7 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::key::{Head, Key};
+use super::open::LARGE_VALUE_BYTES;
 use super::records::{Change, Place, Records, Update};
 
 /// Memory that a key takes besides its record, roughly, as long as the buffer has no `order`: its slot, its head, and a
@@ -68,6 +69,8 @@ pub(super) struct Buffer {
     records: Records,
     order: OnceLock<BTreeSet<Key>>,
     scans: AtomicUsize,
+    had_large_values: bool,
+    had_deletes: bool,
     /// Bytes of `sessions`.
     session_bytes: usize,
     /// Sessions that have changed, encoded (`None`: ended); set when the buffer takes no more changes.
@@ -88,11 +91,13 @@ impl Buffer {
 
     /// Sets a key.
     pub(super) fn put(&mut self, key: &[u8], revision: u64, value: &[u8]) {
+        self.had_large_values |= size_of_val(&revision) + value.len() >= LARGE_VALUE_BYTES;
         self.update(key, Some((revision, value)));
     }
 
     /// Notes that a key is gone.
     pub(super) fn delete(&mut self, key: &[u8]) {
+        self.had_deletes = true;
         self.update(key, None);
     }
 
@@ -181,7 +186,8 @@ impl Buffer {
         })
     }
 
-    /// Sets the sessions that are written together with the changes, as they are after the last change.
+    /// Sets the sessions that are written together with the changes, as they are after the last change, in the order
+    /// of their ids.
     pub(super) fn set_sessions(&mut self, sessions: Vec<(u64, Option<Vec<u8>>)>) {
         self.session_bytes = sessions.iter().map(|(_, state)| 8 + state.as_ref().map_or(0, Vec::len)).sum();
         self.sessions = sessions;
@@ -193,7 +199,38 @@ impl Buffer {
 
     /// Memory it takes, in bytes, roughly.
     pub(super) fn bytes(&self) -> usize {
-        self.records.bytes() + self.heads.len() * OVERHEAD + self.session_bytes
+        self.stored_bytes() + self.len() * OVERHEAD
+    }
+
+    /// The part of [`bytes`](Self::bytes) that is keys and values.
+    pub(super) fn record_bytes(&self) -> usize {
+        self.records.bytes()
+    }
+
+    /// That, and the sessions.
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.record_bytes() + self.session_bytes
+    }
+
+    /// Whether a value for a blob file was put. It may have been replaced since.
+    pub(super) fn had_large_values(&self) -> bool {
+        self.had_large_values
+    }
+
+    /// Whether a key was deleted. It may have been put again since.
+    pub(super) fn had_deletes(&self) -> bool {
+        self.had_deletes
+    }
+
+    /// Number of the keys that do not come after `last`.
+    pub(super) fn keys_up_to(&self, last: &[u8]) -> usize {
+        let last = (Head::of(last), last);
+        self.heads.iter().filter(|head| self.ranked(head) <= last).count()
+    }
+
+    /// Number of keys.
+    pub(super) fn len(&self) -> usize {
+        self.heads.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {

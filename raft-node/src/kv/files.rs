@@ -66,6 +66,15 @@ impl Drop for Files {
     }
 }
 
+/// Whether the database in `dir` can ingest files without a copy: not every file system has hard links.
+pub(super) fn can_be_linked(dir: &Path) -> bool {
+    let link = |mut files: Files| {
+        let (path, other) = (files.add(), files.add());
+        File::create(&path).and_then(|_| fs::hard_link(path, other))
+    };
+    Files::create(dir).and_then(link).is_ok()
+}
+
 /// The paths that the database in `dir` has given to these files, if it has.
 fn names_of(dir: &Path, paths: &[PathBuf]) -> io::Result<Option<Vec<PathBuf>>> {
     let sizes = paths.iter().map(|path| Ok(fs::metadata(path)?.len())).collect::<io::Result<Vec<_>>>()?;

@@ -13,8 +13,10 @@ use super::backlog::Backlog;
 use super::buffer::Buffer;
 use super::eviction::Eviction;
 use super::layout::{applied_entry, data_key, session_key, write_options};
-use super::open::{KvError, LARGE_VALUE_BYTES};
+use super::open::{KvError, KvOptions, database_options};
 use super::spread::{Spread, Urgency};
+use super::tables::TableError;
+use super::{files, ingestion, trickle};
 use crate::background::{self, BIT};
 
 /// A buffer that takes no more changes, and the last entry that it contains.
@@ -75,7 +77,8 @@ pub(super) struct Flusher {
 }
 
 impl Flusher {
-    pub(super) fn start(db: Arc<DB>, dir: PathBuf) -> std::io::Result<Self> {
+    pub(super) fn start(db: Arc<DB>, dir: PathBuf, options: &KvOptions) -> std::io::Result<Self> {
+        let for_files = (trickle::is_possible() && files::can_be_linked(&dir)).then(|| database_options(options));
         let (queue, tasks) = channel::<Task>();
         let (report, done) = channel();
         let failure = Arc::new(OnceLock::new());
@@ -85,9 +88,15 @@ impl Flusher {
             background::yield_to_others();
             let backlog = Backlog::of(&db);
             while let Some(full) = next_buffer(&tasks, || backlog.update(&db)) {
-                let result = write(&db, &full, &its_urgency).map_err(|source| {
-                    remember.get_or_init(|| source.to_string());
-                    KvError::Database { dir: place.clone(), doing: "flushing", source }
+                let written = match &for_files {
+                    Some(options) if ingestion::suits(&db, &full) => {
+                        ingestion::write(&db, options, &full, &its_urgency)
+                    }
+                    _ => write_batch(&db, &full, &its_urgency).map_err(TableError::from),
+                };
+                let result = written.map_err(|error| {
+                    remember.get_or_init(|| error.to_string());
+                    error.of_store(&place, "flushing")
                 });
                 backlog.update(&db);
                 let failed = result.is_err();
@@ -171,16 +180,15 @@ fn next_buffer(tasks: &Receiver<Task>, meanwhile: impl Fn()) -> Option<Full> {
 
 /// Writes the changes, the sessions and the applied index in one batch, so that a crash leaves all of them or none;
 /// then flushes, which makes them durable.
-fn write(db: &DB, full: &Full, urgency: &Arc<Urgency>) -> Result<(), rocksdb::Error> {
+fn write_batch(db: &DB, full: &Full, urgency: &Arc<Urgency>) -> Result<(), rocksdb::Error> {
     let mut batch = WriteBatch::with_capacity_bytes(full.buffer.bytes());
-    let (mut key, mut offered, mut has_large_values) = (Vec::new(), 0, false);
+    let (mut key, mut offered) = (Vec::new(), 0);
     for (name, change) in full.buffer.in_order() {
         if batch.size_in_bytes() - offered >= BIT {
             offered = batch.size_in_bytes();
             background::offer();
         }
         data_key(full.space, name, &mut key);
-        has_large_values |= change.is_some_and(|stored| stored.len() >= LARGE_VALUE_BYTES);
         match change {
             Some(stored) => batch.put(&key, stored),
             None => batch.delete(&key),
@@ -195,7 +203,7 @@ fn write(db: &DB, full: &Full, urgency: &Arc<Urgency>) -> Result<(), rocksdb::Er
     }
     let (key, value) = applied_entry(full.space, full.applied);
     batch.put(key, value);
-    let eviction = (full.is_cold && has_large_values).then(|| Eviction::begin(db.path()));
+    let eviction = (full.is_cold && full.buffer.had_large_values()).then(|| Eviction::begin(db.path()));
     let _spread = Spread::begin(urgency, batch.len(), batch.size_in_bytes(), eviction);
     db.write_opt(batch, &write_options())?;
     db.flush()
@@ -239,11 +247,11 @@ mod tests {
     #[test]
     fn a_buffer_is_spread_key_by_key_while_it_is_flushed() {
         let dir = tempfile::tempdir().unwrap();
-        let options = super::super::open::database_options(&super::super::KvOptions::default());
+        let options = database_options(&KvOptions::default());
         let (db, mut buffer) = (DB::open(&options, dir.path()).unwrap(), Buffer::default());
         (0..100u8).for_each(|key| buffer.put(&[key], 1, &[key; 5000]));
         let full = Full { space: GroupId::FIRST, buffer: Arc::new(buffer), applied: LogId::ZERO, is_cold: false };
-        write(&db, &full, &Arc::default()).unwrap();
+        write_batch(&db, &full, &Arc::default()).unwrap();
         let ended = super::super::spread::ENDED.take();
         assert!(matches!(ended[..], [(101, 101..)]), "the keys and the applied index: {ended:?}");
     }

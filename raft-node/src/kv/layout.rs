@@ -1,6 +1,6 @@
 //! The keys and values of the store's database.
 //!
-//! One column family, written by one batch for each full buffer: what a crash leaves is always a prefix of the commands,
+//! One column family, which gets each full buffer as a whole: what a crash leaves is always a prefix of the commands,
 //! together with the applied index of exactly that prefix. There is no write-ahead log; the Raft log replays the rest.
 //!
 //! ```text

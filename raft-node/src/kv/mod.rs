@@ -25,6 +25,7 @@ mod files;
 mod flush;
 #[cfg(test)]
 mod golden;
+mod ingestion;
 mod key;
 mod layout;
 mod lookup;

@@ -116,7 +116,7 @@ pub enum KvError {
         /// Index of the last entry that the store contains.
         applied: LogIndex,
     },
-    /// The directory cannot be read or made.
+    /// The directory, or a file in it, cannot be read or written.
     #[error("{}: {source}", dir.display())]
     Directory {
         /// The directory.
@@ -129,7 +129,7 @@ pub enum KvError {
     FlushFailed {
         /// The directory.
         dir: PathBuf,
-        /// What RocksDB said then.
+        /// What RocksDB or the operating system said then.
         why: String,
     },
     /// RocksDB failed.
@@ -339,6 +339,13 @@ fn writing_in_pieces() -> Options {
     db
 }
 
+/// Makes compactions put the applied index, the user's keys and the sessions into different files. A file that reached
+/// from the last key to a session would be in the way of each [tail](super::ingestion).
+fn with_kinds_apart(mut db: Options) -> Options {
+    let option = format!("sst_partitioner_factory={{id=SstPartitionerFixedPrefixFactory;length={PREFIX}}}");
+    db.get_options_from_string(option).unwrap_or(db)
+}
+
 /// Size from which a value is stored in a blob file, apart from its key, in bytes. It would have a block to itself
 /// anyway.
 pub(super) const LARGE_VALUE_BYTES: usize = 4 << 10;
@@ -367,11 +374,11 @@ pub(super) fn database_options(options: &KvOptions) -> Options {
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_format_version(5);
-    let mut db = writing_in_pieces();
+    let mut db = with_kinds_apart(writing_in_pieces());
     db.create_if_missing(true);
     db.set_block_based_table_factory(&blocks);
     db.set_max_open_files(max_open_files());
-    // A buffer arrives as one batch and is flushed at once. RocksDB's own limit is higher, so that it does not flush by
+    // A buffer that arrives as a batch is flushed at once. RocksDB's own limit is higher, so that it does not flush by
     // itself.
     db.set_write_buffer_size(options.write_buffer_bytes.saturating_mul(4));
     db.set_max_write_buffer_number(2);

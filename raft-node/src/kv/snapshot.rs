@@ -25,6 +25,7 @@ use super::open::{self, KvError, KvIdentity, KvOptions, encode_identity, identit
 use super::scan::walk;
 use super::store::{KvStore, load_session};
 use super::tables::{FILE_BYTES, TableError, Tables};
+use super::trickle::Caching;
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::background::{BIT, offer};
 use crate::sessions::{SessionLimits, Sessions};
@@ -219,15 +220,12 @@ pub(super) fn read(
     data: &mut dyn Read,
 ) -> Result<Files, RestoreError<KvError>> {
     let options = open::database_options(options);
-    let directory = |source| RestoreError::Machine(KvError::Directory { dir: dir.to_owned(), source });
-    let mut tables = Tables::create(&options, dir, FILE_BYTES).map_err(directory)?;
     let failed = |error| match error {
-        TableError::NotAscending => senseless("the keys do not ascend".into()),
-        TableError::Disk(source) => directory(source),
-        TableError::Database(source) => {
-            RestoreError::Machine(KvError::Database { dir: dir.to_owned(), doing: "restoring", source })
-        }
+        TableError::NotAscending => senseless(error.to_string()),
+        _ => RestoreError::Machine(error.of_store(dir, "restoring")),
     };
+    let mut tables =
+        Tables::create(&options, dir, FILE_BYTES, Caching::Dropped).map_err(|error| failed(error.into()))?;
     let mut items = 0u64;
     let (mut key, mut value) = (Vec::new(), Vec::new());
     loop {
@@ -263,7 +261,7 @@ pub(super) fn read(
     if data.read(&mut [0])? > 0 {
         return Err(senseless("something behind the end".into()));
     }
-    tables.finish().map_err(failed)
+    tables.finish(|| ()).map_err(failed)
 }
 
 fn number(data: &mut dyn Read) -> io::Result<usize> {

@@ -191,6 +191,30 @@ impl Drop for Spread {
     }
 }
 
+/// Spreads a buffer that this thread writes [by itself](super::ingestion). It is in the way of no other flush.
+pub(super) struct OwnFlush {
+    flushes: Mutex<Flushes>,
+    keys_per_piece: usize,
+}
+
+impl OwnFlush {
+    /// For so many `keys`, which have so many `bytes` with their values, and then up to so many more `pieces`.
+    pub(super) fn begin(urgency: &Arc<Urgency>, keys: usize, bytes: usize, pieces: usize) -> Self {
+        let flush = Flush::new(urgency.clone(), keys, bytes, Instant::now());
+        let keys_per_piece = flush.keys_per_piece;
+        let keys = keys + keys.min(pieces * keys_per_piece);
+        OwnFlush { flushes: Mutex::new(Flushes(vec![Flush { keys, ..flush }])), keys_per_piece }
+    }
+
+    pub(super) fn after_key(&mut self) {
+        after_key(&self.flushes);
+    }
+
+    pub(super) fn after_piece(&mut self) {
+        (0..self.keys_per_piece).for_each(|_| self.after_key());
+    }
+}
+
 /// Lets the flushes and [compactions](super::backlog) of a database be spread.
 pub(super) fn enable(options: &mut Options) {
     options.set_prefix_extractor(SliceTransform::create("raft.NoPrefix", |key| key, Some(has_prefix)));

@@ -84,7 +84,7 @@ impl KvStore {
         // Only now: the open database locks the directory.
         files::clear_away(dir);
         let no_thread = |source| KvError::Directory { dir: dir.to_owned(), source };
-        let flusher = Flusher::start(db.clone(), dir.to_owned()).map_err(no_thread)?;
+        let flusher = Flusher::start(db.clone(), dir.to_owned(), options).map_err(no_thread)?;
         let collector = Collector::start(db.clone(), options).map_err(no_thread)?;
         let mut store = KvStore {
             db,

@@ -9,29 +9,33 @@ use std::path::Path;
 use rocksdb::{Options, SstFileWriter};
 
 use super::files::Files;
-use super::trickle::Trickle;
+use super::open::KvError;
+use super::trickle::{Caching, Trickle};
 
 /// Size at which a file is complete, in bytes.
 pub(super) const FILE_BYTES: u64 = 16 << 20;
 
 /// Why there are no files.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum TableError {
     /// The item does not come after the one before it.
+    #[error("the keys do not ascend")]
     NotAscending,
-    Database(rocksdb::Error),
-    Disk(io::Error),
+    #[error(transparent)]
+    Database(#[from] rocksdb::Error),
+    #[error(transparent)]
+    Disk(#[from] io::Error),
 }
 
-impl From<io::Error> for TableError {
-    fn from(error: io::Error) -> Self {
-        TableError::Disk(error)
-    }
-}
-
-impl From<rocksdb::Error> for TableError {
-    fn from(error: rocksdb::Error) -> Self {
-        TableError::Database(error)
+impl TableError {
+    /// As an error of the store in `dir`.
+    pub(super) fn of_store(self, dir: &Path, doing: &'static str) -> KvError {
+        let dir = dir.to_owned();
+        match self {
+            TableError::NotAscending => KvError::Damaged { dir, what: self.to_string() },
+            TableError::Database(source) => KvError::Database { dir, doing, source },
+            TableError::Disk(source) => KvError::Directory { dir, source },
+        }
     }
 }
 
@@ -39,6 +43,8 @@ impl From<rocksdb::Error> for TableError {
 pub(super) struct Tables<'a> {
     options: &'a Options,
     file_bytes: u64,
+    /// Of the next file that is begun.
+    caching: Caching,
     writer: Option<SstFileWriter<'a>>,
     trickle: Trickle,
     files: Files,
@@ -46,13 +52,18 @@ pub(super) struct Tables<'a> {
 }
 
 impl<'a> Tables<'a> {
-    pub(super) fn create(options: &'a Options, dir: &Path, file_bytes: u64) -> io::Result<Self> {
+    pub(super) fn create(options: &'a Options, dir: &Path, file_bytes: u64, caching: Caching) -> io::Result<Self> {
         let files = Files::create(dir)?;
-        Ok(Tables { options, file_bytes, writer: None, trickle: Trickle::default(), files, last: Vec::new() })
+        Ok(Tables { options, file_bytes, caching, writer: None, trickle: Trickle::default(), files, last: Vec::new() })
     }
 
     /// Keys must ascend.
     pub(super) fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), TableError> {
+        self.change(key, Some(value))
+    }
+
+    /// Like [`put`](Self::put). Without a `value` it deletes the key.
+    pub(super) fn change(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), TableError> {
         if !self.last.is_empty() && key <= &self.last[..] {
             return Err(TableError::NotAscending);
         }
@@ -62,19 +73,29 @@ impl<'a> Tables<'a> {
             Some(writer) => writer,
             none => {
                 let writer = SstFileWriter::create(self.options);
-                writer.open(self.trickle.begin(&self.files.add())?)?;
+                writer.open(self.trickle.begin(&self.files.add(), self.caching)?)?;
                 none.insert(writer)
             }
         };
-        writer.put(key, value)?;
-        self.trickle.grew_to(writer.file_size())?;
-        if writer.file_size() >= self.file_bytes { self.finish_file() } else { Ok(()) }
+        match value {
+            Some(value) => writer.put(key, value)?,
+            None => writer.delete(key)?,
+        }
+        let size = writer.file_size();
+        self.trickle.grew_to(size)?;
+        if size >= self.file_bytes { self.finish_file() } else { Ok(()) }
     }
 
-    /// Finishes the last file. All items are durable then.
-    pub(super) fn finish(mut self) -> Result<Files, TableError> {
+    /// Further items go into another file.
+    pub(super) fn next_file(&mut self, caching: Caching) -> Result<(), TableError> {
+        self.caching = caching;
+        self.finish_file()
+    }
+
+    /// Finishes the last file, and calls `rest` between the pieces that are left. All items are durable then.
+    pub(super) fn finish(mut self, rest: impl FnMut()) -> Result<Files, TableError> {
         self.finish_file()?;
-        self.trickle.finish()?;
+        self.trickle.finish(rest)?;
         Ok(self.files)
     }
 
@@ -116,12 +137,12 @@ mod tests {
     fn many_files_become_part_of_the_database_at_once_and_last() {
         let dir = tempfile::tempdir().unwrap();
         let (options, db) = open(dir.path());
-        let mut tables = Tables::create(&options, dir.path(), 10 << 10).unwrap();
+        let mut tables = Tables::create(&options, dir.path(), 10 << 10, Caching::Dropped).unwrap();
         for n in 0..10_000u32 {
             tables.put(&n.to_be_bytes(), &[n as u8; 100]).unwrap();
         }
         assert!(tables.files.paths.len() > 5, "{}", tables.files.paths.len());
-        let files = tables.finish().unwrap();
+        let files = tables.finish(|| ()).unwrap();
         assert!(keys(&db).is_empty());
         files.ingest(&db).unwrap();
         assert!(!has_place(dir.path()));
@@ -135,7 +156,7 @@ mod tests {
     #[test]
     fn files_reach_the_disk_while_they_are_written() {
         let (dir, options) = (tempfile::tempdir().unwrap(), Options::default());
-        let mut tables = Tables::create(&options, dir.path(), 2 << 20).unwrap();
+        let mut tables = Tables::create(&options, dir.path(), 2 << 20, Caching::Dropped).unwrap();
         let mut value = [0u8; 4096];
         for n in 0..2048u32 {
             rand::fill(&mut value[..]);
@@ -149,14 +170,19 @@ mod tests {
     fn what_is_given_up_leaves_nothing_and_nothing_at_all_is_no_file() {
         let dir = tempfile::tempdir().unwrap();
         let (options, db) = open(dir.path());
-        let mut tables = Tables::create(&options, dir.path(), FILE_BYTES).unwrap();
+        let mut tables = Tables::create(&options, dir.path(), FILE_BYTES, Caching::Dropped).unwrap();
         tables.put(b"bbbb", b"").unwrap();
         for bad in [&b"bbbb"[..], b"aaaa"] {
             assert!(matches!(tables.put(bad, b""), Err(TableError::NotAscending)));
         }
         assert!(has_place(dir.path()));
         drop(tables);
-        Tables::create(&options, dir.path(), FILE_BYTES).unwrap().finish().unwrap().ingest(&db).unwrap();
+        Tables::create(&options, dir.path(), FILE_BYTES, Caching::Dropped)
+            .unwrap()
+            .finish(|| ())
+            .unwrap()
+            .ingest(&db)
+            .unwrap();
         assert!(keys(&db).is_empty() && !has_place(dir.path()));
     }
 }

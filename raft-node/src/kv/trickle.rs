@@ -1,4 +1,4 @@
-//! Brings the files that RocksDB makes of a snapshot to the disk in small pieces, evenly.
+//! Brings the files that RocksDB makes of a snapshot or a buffer to the disk in small pieces, evenly.
 //!
 //! RocksDB's writer of such files hands the disk a MiB at a time, and its bindings have no way to change that. Each sync
 //! of a log on that disk then waits for more than a millisecond. So RocksDB writes a *draft* in memory, and for each
@@ -16,6 +16,23 @@ use crate::background::{self, PIECE};
 
 /// Bytes that RocksDB may have counted, and not yet written to the draft. Copying stays behind by as many.
 const BUFFERED: u64 = 1 << 20;
+/// Pieces that are left for [`Trickle::finish`], roughly.
+pub(super) const HELD_BACK: usize = BUFFERED as usize / PIECE;
+/// Most bytes of a file that are not synced. On a slow disk they are in the queue, and a sync of the log waits for them.
+const UNSYNCED: u64 = 2 << 20;
+
+/// What becomes of a file in the kernel's page cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Caching {
+    Kept,
+    /// It [leaves](background::leave_cache) the cache while it is written.
+    Dropped,
+}
+
+/// Whether there are drafts on this system. Otherwise RocksDB drops each file from the cache.
+pub(super) fn is_possible() -> bool {
+    kernel::file_in_memory().is_ok()
+}
 
 /// Files that are written one after the other.
 ///
@@ -33,19 +50,21 @@ struct Draft {
     size: u64,
     copied: u64,
     is_complete: bool,
+    caching: Caching,
 }
 
 impl Trickle {
     /// Begins the file at `path`, after the one before is [complete](Self::complete). Returns the path to write to.
-    pub(super) fn begin(&mut self, path: &Path) -> io::Result<PathBuf> {
+    pub(super) fn begin(&mut self, path: &Path, caching: Caching) -> io::Result<PathBuf> {
         let (memory, name) = match kernel::file_in_memory() {
             Ok(made) => made,
             Err(error) => {
-                tracing::debug!(%error, "a file of a restore goes to the disk in large pieces");
+                tracing::debug!(%error, "a file goes to the disk in large pieces");
                 return Ok(path.to_owned());
             }
         };
-        self.drafts.push_back(Draft { memory, disk: File::create(path)?, size: 0, copied: 0, is_complete: false });
+        let disk = File::create(path)?;
+        self.drafts.push_back(Draft { memory, disk, size: 0, copied: 0, is_complete: false, caching });
         Ok(name)
     }
 
@@ -66,10 +85,13 @@ impl Trickle {
         Ok(())
     }
 
-    /// Completes the present file, and copies all that is left. The content of all files is durable then.
-    pub(super) fn finish(mut self) -> io::Result<()> {
+    /// Completes the present file, and copies all that is left, with a call of `rest` between two pieces. The content of
+    /// all files is durable then.
+    pub(super) fn finish(mut self, mut rest: impl FnMut()) -> io::Result<()> {
         self.complete()?;
-        while self.copy_piece()? {}
+        while self.copy_piece()? && !self.drafts.is_empty() {
+            rest();
+        }
         Ok(())
     }
 
@@ -83,7 +105,9 @@ impl Trickle {
 
     /// Copies the next piece, and syncs a file that it ends. Returns `false` if there is none yet.
     fn copy_piece(&mut self) -> io::Result<bool> {
-        let Some(Draft { memory, disk, size, copied, is_complete }) = self.drafts.front_mut() else { return Ok(false) };
+        let Some(Draft { memory, disk, size, copied, is_complete, caching }) = self.drafts.front_mut() else {
+            return Ok(false);
+        };
         let length = if *is_complete { size.saturating_sub(*copied).min(PIECE as u64) } else { PIECE as u64 };
         self.piece.resize(length as usize, 0);
         background::offer();
@@ -97,7 +121,19 @@ impl Trickle {
             disk.sync_all()?;
             self.drafts.pop_front();
         } else {
-            kernel::let_go(memory, disk, *copied);
+            kernel::free(memory, *copied);
+            // This has the disk begin to write.
+            background::leave_cache(
+                disk,
+                match caching {
+                    Caching::Dropped => 0..*copied,
+                    // The kernel drops neither what is being written, nor a folio that lies partly outside.
+                    Caching::Kept => *copied - length + 1..*copied - 1,
+                },
+            );
+            if copied.is_multiple_of(UNSYNCED) {
+                disk.sync_data()?;
+            }
         }
         Ok(true)
     }
@@ -113,17 +149,16 @@ mod kernel {
 
     /// A file that vanishes when it is closed, and a path by which it can be opened until then.
     pub(super) fn file_in_memory() -> io::Result<(File, PathBuf)> {
-        let file = File::from(memfd_create("raft-restoring", MemfdFlags::CLOEXEC)?);
+        let file = File::from(memfd_create("raft-draft", MemfdFlags::CLOEXEC)?);
         let name = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
         File::options().write(true).open(&name)?;
         Ok((file, name))
     }
 
-    /// Frees the memory of the first `copied` bytes, and has the disk begin to write them.
-    pub(super) fn let_go(memory: &File, disk: &File, copied: u64) {
-        // If these fail, the same happens later, in one go.
+    /// Frees the memory of the first `copied` bytes.
+    pub(super) fn free(memory: &File, copied: u64) {
+        // If this fails, the same happens later, in one go.
         let _ = fallocate(memory, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, copied);
-        crate::background::leave_cache(disk, 0..copied);
     }
 }
 
@@ -135,7 +170,7 @@ mod kernel {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub(super) fn let_go(_memory: &File, _disk: &File, _copied: u64) {}
+    pub(super) fn free(_memory: &File, _copied: u64) {}
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -157,7 +192,8 @@ mod tests {
         let on_disk = || paths.iter().filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum::<u64>();
         let (mut trickle, mut step, mut memory) = (Trickle::default(), 0, 0);
         for (path, &items) in paths.iter().zip(items) {
-            let mut writer = BufWriter::with_capacity(buffer, File::create(trickle.begin(path).unwrap()).unwrap());
+            let mut writer =
+                BufWriter::with_capacity(buffer, File::create(trickle.begin(path, Caching::Dropped).unwrap()).unwrap());
             for (number, item) in content(items).chunks(ITEM).enumerate() {
                 let before = on_disk();
                 writer.write_all(item).unwrap();
@@ -169,7 +205,7 @@ mod tests {
             writer.flush().unwrap();
             trickle.complete().unwrap();
         }
-        trickle.finish().unwrap();
+        trickle.finish(|| ()).unwrap();
         for (path, &items) in paths.iter().zip(items) {
             assert!(fs::read(path).unwrap() == content(items), "the file of {items} items");
         }

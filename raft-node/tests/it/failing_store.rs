@@ -12,8 +12,8 @@ use raft_node::{Replies, StateMachine};
 
 /// Tells the process under strace where its store is.
 const DIR: &str = "RAFT_TEST_FAILING_STORE";
-const OLD: Range<u32> = 0..10;
-const NEW: Range<u32> = 5..2000;
+/// The keys of one buffer after the other. A store begins with the first. The last one becomes several files.
+const STEPS: [Range<u32>; 7] = [0..10, 1..11, 2..12, 3..13, 4..14, 5..15, 6..2000];
 
 fn try_open(dir: &Path) -> Result<KvStore, impl std::error::Error> {
     KvStore::open(dir, &KvIdentity { cluster: "test".into(), node: NodeId(1) }, &KvOptions::default())
@@ -33,13 +33,13 @@ fn snapshot(store: &mut KvStore) -> (SnapshotMeta, Vec<u8>) {
     (SnapshotMeta { last: store.applied_id(), membership: Membership::of_voters([NodeId(1)]) }, bytes)
 }
 
-/// Lets each call fail in turn while `work` takes a store from the [`OLD`] keys to the [`NEW`] ones, of which it gets a
-/// snapshot. Afterwards the store must have one state or the other; the new one if `work` has returned `true`.
-fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> bool) {
+/// Lets each call fail in turn while `work` takes a store through the [`STEPS`]. It gets a snapshot of their end, and
+/// returns the last step that it has made durable. Afterwards the store must have the state of that one, or of a later one.
+fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> usize) {
     if let Some(dir) = env::var_os(DIR) {
         let new = std::fs::read(Path::new(&dir).with_file_name("snapshot")).unwrap();
-        let done = try_open(Path::new(&dir)).map(|mut store| work(&mut store, &new));
-        return println!("done: {:?}", done.ok());
+        let store = try_open(Path::new(&dir));
+        return store.map_or_else(|_| println!("not opened"), |mut store| println!("done: {}", work(&mut store, &new)));
     }
     let strace = || process::Command::new("strace");
     if !strace().args(["-qq", "-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success()) {
@@ -47,13 +47,13 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> bool) {
     }
     let all = tempfile::tempdir().unwrap();
     let mut model = try_open(&all.path().join("model")).unwrap();
-    let [old, new] = [OLD, NEW].map(|keys| (put(&mut model, keys), snapshot(&mut model)).1);
-    std::fs::write(all.path().join("snapshot"), &new.1).unwrap();
-    // strace counts the calls of each thread by itself. So opening would always fail first, but for the paths.
+    let states = STEPS.map(|keys| (put(&mut model, keys), snapshot(&mut model)).1);
+    std::fs::write(all.path().join("snapshot"), &states[STEPS.len() - 1].1).unwrap();
+    // strace counts the calls of each thread by itself. So the first few can only fail while the store is opened.
     let failures = |call: &str, paths: &dyn Fn(u32) -> String| {
         let run = |nth: u32| {
             let dir = tempfile::tempdir_in(all.path().canonicalize().unwrap()).unwrap();
-            put(&mut try_open(dir.path()).unwrap(), OLD);
+            put(&mut try_open(dir.path()).unwrap(), STEPS[0].clone());
             let output = strace()
                 .args([
                     "-f",
@@ -70,10 +70,11 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> bool) {
                 .output()
                 .unwrap();
             let (said, trace) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-            assert!(said.contains("done: "), "{said}{trace}");
+            let done = (0..STEPS.len()).find(|step| said.contains(&format!("done: {step}")));
+            assert!(done.is_some() || said.contains("not opened"), "{said}{trace}");
             let found = snapshot(&mut try_open(dir.path()).unwrap_or_else(|error| panic!("{call} {nth}: {error}")));
-            assert!(found == new || (found == old && !said.contains("Some(true)")), "{call} {nth}: {:?}", found.0);
-            trace.contains("(INJECTED)").then(|| said.contains("Some(false)"))
+            assert!(states[done.unwrap_or(0)..].contains(&found), "{call} {nth}: {:?}", found.0);
+            trace.contains("(INJECTED)").then(|| done.is_some_and(|step| step < STEPS.len() - 1))
         };
         (1..).map_while(run).filter(|has_failed| *has_failed).count()
     };
@@ -87,7 +88,14 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> bool) {
 fn a_restore_that_fails_leaves_the_old_state_or_the_new() {
     survives("a_restore_that_fails_leaves_the_old_state_or_the_new", |store, mut new| {
         let (mut meta, _) = snapshot(store);
-        meta.last.index.0 += NEW.len() as u64;
-        store.restore(&meta, &mut new).is_ok()
+        meta.last.index.0 = STEPS.iter().map(|keys| keys.len() as u64).sum();
+        store.restore(&meta, &mut new).map_or(0, |()| STEPS.len() - 1)
+    });
+}
+
+#[test]
+fn a_flush_that_fails_leaves_all_of_its_buffer_or_nothing() {
+    survives("a_flush_that_fails_leaves_all_of_its_buffer_or_nothing", |store, _| {
+        STEPS.into_iter().skip(1).take_while(|keys| (put(store, keys.clone()), store.flush().is_ok()).1).count()
     });
 }

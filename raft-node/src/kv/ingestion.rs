@@ -1,0 +1,91 @@
+//! Writes a full buffer straight into files, which the database then ingests.
+//!
+//! A batch is the other way. It copies the buffer twice into fresh memory before RocksDB makes a file of it, and the
+//! second copy is sorted anew. But only a batch gets large values into blob files, and only a batch is slowed down when
+//! compactions fall behind.
+//!
+//! RocksDB puts an ingested file into the lowest level where nothing is in its way. The applied index and the sessions
+//! always are. So a *tail*, the keys behind all that the database has, gets a file of its own, which no compaction need
+//! touch. That is for keys that ascend, such as times and sequence numbers.
+
+use std::sync::Arc;
+
+use raft_core::GroupId;
+use rocksdb::{DB, Options, ReadOptions};
+
+use super::flush::Full;
+use super::layout::{DATA, PREFIX, applied_entry, data_key, group_key, session_key};
+use super::spread::{OwnFlush, Urgency};
+use super::tables::{TableError, Tables};
+use super::trickle::{self, Caching};
+
+/// Smallest buffer that may have a tail, in bytes of its keys and values. Nothing merges the files of tails, so there
+/// must not be millions of them.
+const LEAST_WITH_TAIL: usize = 4 << 20;
+/// A tail has all keys of its buffer but one in so many. It puts the others and the sessions into two files instead of
+/// one, and so makes their compactions more frequent.
+const ALL_BUT_ONE_IN: usize = 16;
+/// Most deleted and replaced keys that are skipped in the search for the last key.
+const MOST_SKIPPED: u64 = 1000;
+
+/// Properties of the database that must be zero: it slows writes down, it stops them, it has some that wait for a flush.
+const OBSTACLES: [&str; 3] =
+    ["rocksdb.actual-delayed-write-rate", "rocksdb.is-write-stopped", "rocksdb.num-entries-active-mem-table"];
+
+/// Whether a buffer is better ingested than written as a batch.
+pub(super) fn suits(db: &DB, full: &Full) -> bool {
+    !full.buffer.had_large_values() && OBSTACLES.iter().all(|name| db.property_int_value(*name) == Ok(Some(0)))
+}
+
+/// Makes the changes, the sessions and the applied index durable. A crash leaves all of them or none.
+pub(super) fn write(db: &DB, options: &Options, full: &Full, urgency: &Arc<Urgency>) -> Result<(), TableError> {
+    let Full { space, buffer, applied, is_cold } = full;
+    let tail = tail_of(db, full);
+    let mut tables = Tables::create(options, db.path(), u64::MAX, Caching::Kept)?;
+    let (keys, bytes) = (buffer.len() + buffer.sessions().len(), buffer.stored_bytes());
+    let mut flush = OwnFlush::begin(urgency, keys, bytes, trickle::HELD_BACK);
+    let (key, value) = applied_entry(*space, *applied);
+    tables.put(&key, &value)?;
+    let mut key = Vec::new();
+    for (position, (name, change)) in buffer.in_order().enumerate() {
+        if tail == Some(position) {
+            // The other files are compacted soon, and read for that.
+            tables.next_file(if *is_cold { Caching::Dropped } else { Caching::Kept })?;
+        }
+        data_key(*space, name, &mut key);
+        tables.change(&key, change)?;
+        flush.after_key();
+    }
+    if tail.is_some() {
+        tables.next_file(Caching::Kept)?;
+    }
+    for (session, state) in buffer.sessions() {
+        tables.change(&session_key(*space, *session), state.as_deref())?;
+        flush.after_key();
+    }
+    Ok(tables.finish(|| flush.after_piece())?.ingest(db)?)
+}
+
+/// The number of keys that come before the tail of a buffer, if that is worth a file. Only costs depend on this.
+///
+/// Not where keys are deleted, as in a queue. A key and its tombstone would meet only in the last level, and scans would
+/// have to skip both until then.
+fn tail_of(db: &DB, Full { space, buffer, .. }: &Full) -> Option<usize> {
+    if buffer.had_deletes() || buffer.record_bytes() < LEAST_WITH_TAIL {
+        return None;
+    }
+    let before = buffer.keys_up_to(&last_key(db, *space)?);
+    (before <= buffer.len() / ALL_BUT_ONE_IN).then_some(before)
+}
+
+/// The last of the user's keys in the database; empty if there is none. `None`: it is not easily found.
+fn last_key(db: &DB, space: GroupId) -> Option<Vec<u8>> {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options.set_max_skippable_internal_keys(MOST_SKIPPED);
+    options.set_iterate_range(group_key(space, DATA)..group_key(space, DATA + 1));
+    let mut stored = db.raw_iterator_opt(options);
+    stored.seek_to_last();
+    stored.status().ok()?;
+    Some(stored.key().and_then(|key| key.get(PREFIX..)).unwrap_or_default().to_vec())
+}
