@@ -561,7 +561,13 @@ impl Raft {
 
     /// Whether all these entries are in the log as it is now.
     pub(crate) fn is_own(&self, entries: &Entries) -> bool {
-        entries.iter().all(|entry| self.log.contains(entry.id()))
+        entries.segments().iter().all(|segment| match segment.one_term() {
+            // Terms never decrease in a log, so all entries between these two have that term, too.
+            Some(term) => {
+                [segment.first_index(), segment.last_index()].iter().all(|&end| self.log.term_at(end) == Some(term))
+            }
+            None => segment.iter().all(|entry| self.log.contains(entry.id())),
+        })
     }
 
     pub(crate) fn next_read_id(&mut self) -> ReadId {

@@ -423,6 +423,28 @@ fn turns_go_on_until_nothing_follows() {
     assert_eq!((driver.core().commit_index(), told.batches), (last, vec![vec![1], vec![2], vec![3], vec![4], vec![5]]));
 }
 
+#[test]
+fn entries_from_the_disk_are_applied_only_if_each_has_the_term_that_the_log_knows() {
+    let is_applied = |entries| {
+        let hard_state = HardState { current_term: Term(3), voted_for: None };
+        let fresh = Recovered::fresh(Membership::of_voters([1, 2, 3].map(NodeId)));
+        let recovered = Recovered { hard_state, runs: vec![id(1, 1), id(3, 3)], last_index: LogIndex(4), ..fresh };
+        let core = Raft::new(config(), recovered, Instant(0)).expect("a possible past");
+        let (mut driver, mut told, now) = (Driver::new(core), Told::default(), Instant(1));
+        driver.step(now, message(2, 3, append(1, id(3, 4), &[], 4)));
+        turns(&mut driver, &mut told, now);
+        driver.step(now, Input::Fetched { id: told.fetches[0].id, entries });
+        turns(&mut driver, &mut told, now);
+        !told.batches.is_empty()
+    };
+    for terms in [&[1, 1][..], &[1, 1, 3, 3], &[1, 1, 1], &[3, 3, 3], &[1, 2, 3], &[1, 1, 1, 3]] {
+        let apart = entries(1, terms);
+        let bytes = apart.segments().iter().flat_map(raft_core::Segment::bytes).collect();
+        let together = raft_core::Segment::unpack(LogIndex(1), bytes).expect("they are valid").expect("there are some");
+        assert_eq!([apart, together.into()].map(is_applied), [[1, 1, 3, 3].starts_with(terms); 2], "{terms:?}");
+    }
+}
+
 /// Otherwise there would always be something for the next turn.
 #[test]
 fn messages_that_the_ports_leave_behind_are_not_sent_again() {
