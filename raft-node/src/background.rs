@@ -4,18 +4,35 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 pub(crate) use raft_storage::background::{OFFERS_AFTER, yield_to_others};
 
 use crate::pace::{Lane, Pace};
 
+/// Does `work` on another thread of the same name, and waits for it: a thread cannot raise its priority again. If no
+/// thread can be started, this one does it.
+pub(crate) fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let mut work = Some(work);
+    let mut once = || work.take().expect("only one of the threads does it")();
+    let builder = thread::Builder::new().name(thread::current().name().unwrap_or_default().to_owned());
+    let done = thread::scope(|scope| {
+        let other = builder.spawn_scoped(scope, || {
+            yield_to_others();
+            once()
+        });
+        other.map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+    });
+    done.unwrap_or_else(|_| once())
+}
+
 /// Yields the processor to any thread that waits for it. Even a thread with a high niceness may otherwise keep it until
 /// the kernel's next tick, some milliseconds.
 pub(crate) fn offer() {
     #[cfg(test)]
     OFFERS.set(OFFERS.get() + 1);
-    std::thread::yield_now();
+    thread::yield_now();
 }
 
 #[cfg(test)]
@@ -159,7 +176,7 @@ impl Breather {
             // The pace has subtracted the time that the work took.
             let rest = self.pace.rest(self.lane, self.bytes as u64);
             let (least, piece) = self.sight.allows(self.pace.is_alone());
-            std::thread::sleep(rest.max(self.took.mul_f64(least).min(LONGEST)));
+            thread::sleep(rest.max(self.took.mul_f64(least).min(LONGEST)));
             self.pace.give_way(rest);
             (self.piece, self.took, self.bytes) = (piece, Duration::ZERO, 0);
         }
@@ -170,13 +187,22 @@ impl Breather {
 mod tests {
     use super::*;
 
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_low_priority_ends_with_its_work() {
+        let niceness = || rustix::process::getpriority_process(None).unwrap();
+        let before = niceness();
+        assert!(at_low_priority(niceness) > before.min(9));
+        assert_eq!(niceness(), before);
+    }
+
     #[test]
     fn there_is_a_rest_after_each_piece_and_without_sight_it_is_as_long() {
         let mut breather = Breather::blind(Pace::new());
         let (begun, piece, work) = (Instant::now(), PIECE, Duration::from_millis(20));
-        breather.work(piece - 1, || std::thread::sleep(work));
+        breather.work(piece - 1, || thread::sleep(work));
         // Time between two parts of the work does not count.
-        std::thread::sleep(work);
+        thread::sleep(work);
         let took = breather.took;
         assert_eq!((breather.work(1, || 7), breather.bytes), (7, 0));
         assert!(took >= work && begun.elapsed() >= took + took.min(LONGEST) + work);

@@ -11,10 +11,14 @@ use raft_storage::background::numbered_files;
 use raft_storage::ingested_paths;
 use rocksdb::{DB, IngestExternalFileOptions};
 
+use super::tables::TableError;
+
 /// Prefix of the names of the directories that hold such files. They are inside the database's own directory.
 const PLACE: &str = "ingesting-";
 /// That of earlier versions.
 const OLD_PLACE: &str = "restoring";
+/// An empty file in such a directory: the database was asked to ingest the others.
+const ASKED: &str = "asked";
 
 /// Files in a directory of their own, which is removed when this is dropped.
 #[derive(Debug)]
@@ -43,17 +47,18 @@ impl Files {
 
     /// Makes the files a part of the database, durably. After a crash or an error, the next start finds all of them in
     /// it, or none.
-    pub(super) fn ingest(mut self, db: &DB) -> Result<(), rocksdb::Error> {
+    pub(super) fn ingest(mut self, db: &DB) -> Result<(), TableError> {
         if self.paths.is_empty() {
             return Ok(());
         }
+        File::create(self.place.join(ASKED))?;
+        sync(&self.place)?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        db.ingest_external_file_opts(&options, self.paths.clone()).inspect_err(|_| {
+        db.ingest_external_file_opts(&options, self.paths.clone()).map_err(|error| {
             // Not in any case: the disk may be full.
             self.must_stay = !matches!(names_of(db.path(), &self.paths), Ok(None));
-            // As far as this disk still can.
-            let _ = sync(&self.place);
+            error.into()
         })
     }
 }
@@ -106,7 +111,7 @@ pub(super) fn places(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// Other files may have had the same sizes. That does no harm: either they are still there, and stay as they are, or
 /// their names are obsolete, and RocksDB removes them again.
 pub(super) fn put_back(dir: &Path) -> io::Result<()> {
-    places(dir).try_for_each(|place| match link_again(dir, &place) {
+    places(dir).filter(|place| place.join(ASKED).exists()).try_for_each(|place| match link_again(dir, &place) {
         // Another process has the database open, or it has no MANIFEST. RocksDB will report either.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         done => done,
@@ -118,10 +123,12 @@ fn link_again(dir: &Path, place: &Path) -> io::Result<()> {
     paths.sort_unstable();
     let Some(names) = names_of(dir, &paths)? else { return Ok(()) };
     for (path, name) in paths.iter().zip(names) {
-        match fs::hard_link(path, &name) {
-            Ok(()) => tracing::info!(path = %name.display(), "a file that was being ingested is put back"),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            Err(error) => return Err(error),
+        if !name.try_exists()? {
+            tracing::info!(path = %name.display(), "a file that was being ingested is put back");
+            fs::hard_link(path, &name).or_else(|_| {
+                let copy = place.join("copy");
+                fs::copy(path, &copy).and_then(|_| sync(&copy)).and_then(|()| fs::rename(&copy, &name))
+            })?;
         }
         sync(&name)?;
     }
@@ -131,4 +138,36 @@ fn link_again(dir: &Path, place: &Path) -> io::Result<()> {
 /// Removes what a crash or an error has left of such files. After the database in `dir` has been opened.
 pub(super) fn clear_away(dir: &Path) {
     places(dir).for_each(|place| remove(&place));
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::Options;
+
+    use super::super::tables::Tables;
+    use super::super::trickle::Caching;
+    use super::*;
+
+    /// As when a snapshot has arrived several times.
+    #[test]
+    fn the_files_that_the_database_was_asked_for_are_put_back_and_no_others_of_their_size() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), Options::default());
+        let db = DB::open_default(dir.path()).unwrap();
+        let make = |value: u8| {
+            let mut tables = Tables::create(&options, dir.path(), u64::MAX, Caching::Kept).unwrap();
+            tables.put(b"k", &[value]).unwrap();
+            tables.finish(|| ()).unwrap()
+        };
+        let mut all: Vec<_> = (0..30).map(make).collect();
+        let mut asked = all.remove(15);
+        let path = asked.paths[0].clone();
+        asked.must_stay = true;
+        asked.ingest(&db).unwrap();
+        drop(db);
+        fs::rename(numbered_files(dir.path(), &["sst"]).next().unwrap().1, path).unwrap();
+        assert!(DB::open_default(dir.path()).is_err());
+        // The first start may crash.
+        (0..2).for_each(|_| put_back(dir.path()).unwrap());
+        assert_eq!(DB::open_default(dir.path()).unwrap().get(b"k").unwrap(), Some(vec![15]));
+    }
 }

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use raft_core::GroupId;
 use rocksdb::{DB, Options, ReadOptions};
 
+use super::files::Files;
 use super::flush::Full;
-use super::layout::{DATA, PREFIX, applied_entry, data_key, group_key, session_key};
+use super::layout::{DATA, PREFIX, SESSION, applied_entry, data_key, group_key, session_key};
 use super::spread::{OwnFlush, Urgency};
 use super::tables::{TableError, Tables};
 use super::trickle::{self, Caching};
@@ -25,6 +26,9 @@ const LEAST_WITH_TAIL: usize = 4 << 20;
 /// A tail has all keys of its buffer but one in so many. It puts the others and the sessions into two files instead of
 /// one, and so makes their compactions more frequent.
 const ALL_BUT_ONE_IN: usize = 16;
+/// Most bytes of a buffer's memory for each file of its tail. RocksDB cannot cache a filter or an index of more than
+/// half a MiB, which is that of 400 000 keys or 100 MB.
+const MOST_PER_FILE: usize = 40 << 20;
 /// Most deleted and replaced keys that are skipped in the search for the last key.
 const MOST_SKIPPED: u64 = 1000;
 
@@ -37,10 +41,11 @@ pub(super) fn suits(db: &DB, full: &Full) -> bool {
     !full.buffer.had_large_values() && OBSTACLES.iter().all(|name| db.property_int_value(*name) == Ok(Some(0)))
 }
 
-/// Makes the changes, the sessions and the applied index durable. A crash leaves all of them or none.
-pub(super) fn write(db: &DB, options: &Options, full: &Full, urgency: &Arc<Urgency>) -> Result<(), TableError> {
+/// Makes files of the changes, the sessions and the applied index.
+pub(super) fn files_of(db: &DB, options: &Options, full: &Full, urgency: &Arc<Urgency>) -> Result<Files, TableError> {
     let Full { space, buffer, applied, is_cold } = full;
     let tail = tail_of(db, full);
+    let keys_per_file = buffer.len().div_ceil(buffer.bytes().div_ceil(MOST_PER_FILE).max(1));
     let mut tables = Tables::create(options, db.path(), u64::MAX, Caching::Kept)?;
     let (keys, bytes) = (buffer.len() + buffer.sessions().len(), buffer.stored_bytes());
     let mut flush = OwnFlush::begin(urgency, keys, bytes, trickle::HELD_BACK);
@@ -48,7 +53,7 @@ pub(super) fn write(db: &DB, options: &Options, full: &Full, urgency: &Arc<Urgen
     tables.put(&key, &value)?;
     let mut key = Vec::new();
     for (position, (name, change)) in buffer.in_order().enumerate() {
-        if tail == Some(position) {
+        if tail.and_then(|tail| position.checked_sub(tail)).is_some_and(|at| at.is_multiple_of(keys_per_file)) {
             // The other files are compacted soon, and read for that.
             tables.next_file(if *is_cold { Caching::Dropped } else { Caching::Kept })?;
         }
@@ -56,14 +61,16 @@ pub(super) fn write(db: &DB, options: &Options, full: &Full, urgency: &Arc<Urgen
         tables.change(&key, change)?;
         flush.after_key();
     }
-    if tail.is_some() {
+    if tail.is_some() && !buffer.sessions().is_empty() {
         tables.next_file(Caching::Kept)?;
+        // This is no key, and comes before all sessions. Without it new sessions would be a tail, too, in a tiny file.
+        tables.change(&group_key(*space, SESSION), None)?;
     }
     for (session, state) in buffer.sessions() {
         tables.change(&session_key(*space, *session), state.as_deref())?;
         flush.after_key();
     }
-    Ok(tables.finish(|| flush.after_piece())?.ingest(db)?)
+    tables.finish(|| flush.after_piece())
 }
 
 /// The number of keys that come before the tail of a buffer, if that is worth a file. Only costs depend on this.
@@ -89,3 +96,7 @@ fn last_key(db: &DB, space: GroupId) -> Option<Vec<u8>> {
     stored.status().ok()?;
     Some(stored.key().and_then(|key| key.get(PREFIX..)).unwrap_or_default().to_vec())
 }
+
+#[cfg(test)]
+#[path = "ingestion_tests.rs"]
+mod tests;

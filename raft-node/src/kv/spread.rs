@@ -57,7 +57,12 @@ impl Urgency {
 
     /// Somebody waits for the flush.
     pub(super) fn hurry(&self) {
-        self.0.store(PARTS, Relaxed);
+        self.0.fetch_max(PARTS, Relaxed);
+    }
+
+    /// Whether the next buffer has become more than full, so that writes were slowed down.
+    pub(super) fn has_braked(&self) -> bool {
+        self.share() * DONE_AT > 1.0
     }
 
     /// From 0 on; 1 and more mean all of it.
@@ -282,6 +287,15 @@ mod tests {
             }
         }
         (time.as_millis(), longest_row)
+    }
+
+    #[test]
+    fn an_own_flush_rests_after_its_keys_and_between_the_pieces_behind_them() {
+        let begin = Instant::now();
+        let mut flush = OwnFlush::begin(&Arc::default(), 40, 10 * PIECE, 10);
+        (0..40).for_each(|_| flush.after_key());
+        (0..10).for_each(|_| flush.after_piece());
+        assert!(begin.elapsed().as_secs_f64() > 18.0 * PIECE as f64 / BYTES_PER_SECOND);
     }
 
     #[test]

@@ -50,7 +50,7 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> usize) {
     let states = STEPS.map(|keys| (put(&mut model, keys), snapshot(&mut model)).1);
     std::fs::write(all.path().join("snapshot"), &states[STEPS.len() - 1].1).unwrap();
     // strace counts the calls of each thread by itself. So the first few can only fail while the store is opened.
-    let failures = |call: &str, paths: &dyn Fn(u32) -> String| {
+    let failures = |call: &str, paths: &[String]| {
         let run = |nth: u32| {
             let dir = tempfile::tempdir_in(all.path().canonicalize().unwrap()).unwrap();
             put(&mut try_open(dir.path()).unwrap(), STEPS[0].clone());
@@ -63,7 +63,7 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> usize) {
                     "-e",
                     &format!("inject={call}:error=EIO:when={nth}"),
                 ])
-                .args((1..40).flat_map(|number| ["-P".into(), dir.path().join(paths(number))]))
+                .args(paths.iter().flat_map(|path| ["-P".into(), dir.path().join(path)]))
                 .arg(env::current_exe().unwrap())
                 .args(["--exact", &format!("failing_store::{test}"), "--nocapture"])
                 .env(DIR, dir.path())
@@ -78,10 +78,18 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> usize) {
         };
         (1..).map_while(run).filter(|has_failed| *has_failed).count()
     };
-    for call in ["write", "fdatasync"] {
-        assert!(failures(call, &|number| format!("MANIFEST-{number:06}")) > 0, "{call}");
+    let manifests: Vec<_> = (1..40).map(|number| format!("MANIFEST-{number:06}")).collect();
+    let tables: Vec<_> = (1..40).map(|number| format!("{number:06}.sst")).collect();
+    let calls = [
+        ("write", &manifests[..]),
+        ("fdatasync", &manifests),
+        ("fdatasync", &tables),
+        ("fsync", &[]),
+        ("pwrite64", &[]),
+    ];
+    for (call, paths) in calls {
+        assert!(failures(call, paths) > 0, "{call} of {:?}", paths.first());
     }
-    assert!(failures("fdatasync", &|number| format!("{number:06}.sst")) > 0);
 }
 
 #[test]

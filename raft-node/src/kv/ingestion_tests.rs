@@ -1,0 +1,135 @@
+use std::ops::Range;
+
+use raft_core::{LogId, LogIndex, Term};
+use rand::rngs::SmallRng;
+use rand::{RngCore as _, SeedableRng as _};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
+
+use super::super::buffer::Buffer;
+use super::super::layout::write_options;
+use super::super::open::{BUFFERS_AT_ONCE, KvOptions, LARGE_VALUE_BYTES, database_options};
+use super::*;
+
+const SPACE: GroupId = GroupId::FIRST;
+const LAST_LEVEL: i32 = 6;
+
+fn open() -> (tempfile::TempDir, DB) {
+    let dir = tempfile::tempdir().unwrap();
+    let db = DB::open(&database_options(&KvOptions::default()), dir.path()).unwrap();
+    (dir, db)
+}
+
+/// A little more than 1000 keys are enough for a tail. The buffer has one session, which is new.
+fn buffer(keys: Range<u64>) -> Buffer {
+    let (mut buffer, mut value) = (Buffer::default(), [0; 4000]);
+    let mut random = SmallRng::seed_from_u64(1);
+    buffer.set_sessions(vec![(keys.end, Some(vec![1]))]);
+    for key in keys {
+        random.fill_bytes(&mut value);
+        buffer.put(&key.to_be_bytes(), 1, &value);
+    }
+    buffer
+}
+
+fn full(buffer: Buffer) -> Full {
+    Full { space: SPACE, buffer: Arc::new(buffer), applied: LogId::new(Term(1), LogIndex(1)), is_cold: false }
+}
+
+/// Returns the new files, in the order of their keys.
+fn ingest(db: &DB, full: &Full) -> Vec<LiveFile> {
+    let (old, urgency) = (db.live_files().unwrap(), Arc::<Urgency>::default());
+    urgency.hurry();
+    files_of(db, &database_options(&KvOptions::default()), full, &urgency).unwrap().ingest(db).unwrap();
+    let mut new = db.live_files().unwrap();
+    new.retain(|file| old.iter().all(|old| old.name != file.name));
+    new.sort_by_key(|file| file.start_key.clone());
+    new
+}
+
+#[test]
+fn only_a_tail_goes_to_the_last_level_also_behind_keys_that_were_compacted_with_sessions() {
+    let (_dir, db) = open();
+    assert_eq!(ingest(&db, &full(buffer(0..10))).len(), 1);
+    let mut all = CompactOptions::default();
+    all.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
+    db.compact_range_opt(None::<&[u8]>, None::<&[u8]>, &all);
+    for keys in [5..1200, 1195..2390] {
+        let files = ingest(&db, &full(buffer(keys)));
+        let files: Vec<_> = files.iter().map(|file| (file.level, file.num_entries)).collect();
+        assert_eq!(files, [(0, 1 + 5), (LAST_LEVEL, 1190), (0, 2)]);
+    }
+    let kinds: Vec<_> = db.iterator(rocksdb::IteratorMode::Start).map(|item| item.unwrap().0[PREFIX - 1]).collect();
+    assert_eq!(kinds[1..], [vec![DATA; 2390], vec![SESSION; 3]].concat());
+}
+
+#[test]
+fn a_tail_is_large_and_nearly_all_of_a_buffer_that_deletes_nothing() {
+    let (_dir, db) = open();
+    let tail = |buffer| tail_of(&db, &full(buffer));
+    assert_eq!(tail(buffer(0..1600)), Some(0));
+    ingest(&db, &full(buffer(0..200)));
+    assert_eq!([100..1700, 99..1699, 200..1100].map(buffer).map(tail), [Some(100), None, None]);
+    let mut queue = buffer(200..1800);
+    queue.delete(&0u64.to_be_bytes());
+    assert_eq!(tail(queue), None);
+}
+
+#[test]
+fn a_long_tail_becomes_files_of_the_same_size() {
+    let (_dir, db) = open();
+    let files = ingest(&db, &full(buffer(0..11_001)));
+    assert_eq!(files.iter().map(|file| file.num_entries).collect::<Vec<_>>(), [1, 5501, 5500, 2]);
+}
+
+#[test]
+fn large_values_and_writes_that_wait_for_a_flush_need_a_batch() {
+    let (_dir, db) = open();
+    let suits_with = |stored: usize| {
+        let mut buffer = buffer(0..1);
+        buffer.put(b"k", 1, &vec![0; stored - 8]);
+        buffer.put(b"l", 1, b"");
+        suits(&db, &full(buffer))
+    };
+    assert_eq!([LARGE_VALUE_BYTES - 1, LARGE_VALUE_BYTES].map(suits_with), [true, false]);
+    let mut clearing = rocksdb::WriteBatch::default();
+    clearing.delete_range(b"x", b"y");
+    db.write_opt(clearing, &write_options()).unwrap();
+    assert!(!suits_with(8));
+}
+
+#[test]
+fn nothing_is_ingested_while_compactions_are_far_behind() {
+    let (_dir, db) = open();
+    // With a limit of one byte, any compaction that is due is too much.
+    for limit in ["soft_pending_compaction_bytes_limit", "hard_pending_compaction_bytes_limit"] {
+        db.set_options(&[(limit, "1")]).unwrap();
+        let next = full(buffer(0..200));
+        assert!((0..10 * BUFFERS_AT_ONCE).any(|_| (ingest(&db, &next), !suits(&db, &next)).1), "{limit}");
+        crate::testing::wait_until("compacted", || suits(&db, &next));
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn only_the_tail_of_a_cold_buffer_leaves_the_page_cache() {
+    if !crate::cache_probe::cache_can_be_watched() || !trickle::is_possible() {
+        return;
+    }
+    let (dir, db) = open();
+    let leaves = |keys, is_cold| {
+        let files = ingest(&db, &Full { is_cold, ..full(buffer(keys)) });
+        let largest = files.iter().max_by_key(|file| file.size).unwrap();
+        crate::cache_probe::uncached(&dir.path().join(&largest.name[1..])) > largest.size as u64 / 2
+    };
+    assert_eq!([leaves(0..2000, true), leaves(0..2000, true), leaves(2000..4000, false)], [true, false, false]);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_store_ingests_its_buffers() {
+    use super::super::collector::tests::{open, write};
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    write(&mut store, (0..100).map(|key| super::super::Command::Put { key: &[key], value: b"v" }.encode()));
+    assert!(store.db.latest_sequence_number() < 100 || !trickle::is_possible(), "a batch takes one for each key");
+}
