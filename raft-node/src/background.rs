@@ -1,5 +1,6 @@
 //! Background work, such as snapshots: its priority and its throttle, which keep it from delaying writes.
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, Write};
 use std::ops::Range;
@@ -29,16 +30,41 @@ pub(crate) fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
 
 /// Yields the processor to any thread that waits for it. Even a thread with a high niceness may otherwise keep it until
 /// the kernel's next tick, some milliseconds.
+///
+/// Not for a while after a thread has taken it for [long](HOGGED). The kernel does not give that time back: beside a
+/// program that computes all the time, each offer would cost a whole time slice.
 pub(crate) fn offer() {
     #[cfg(test)]
     OFFERS.set(OFFERS.get() + 1);
-    thread::yield_now();
+    offer_at(Instant::now(), || {
+        thread::yield_now();
+        Instant::now()
+    });
+}
+
+/// No step of a write keeps a processor for so long.
+const HOGGED: Duration = Duration::from_millis(2);
+/// After an offer that took longer, there is none for so many times as long.
+const WITHHELD: u32 = 8;
+/// But at most for this time: the whole machine may have stood still.
+const LONGEST_WITHHELD: Duration = Duration::from_millis(200);
+
+/// `give_way` returns the time at which this thread has the processor again.
+fn offer_at(now: Instant, give_way: impl FnOnce() -> Instant) {
+    thread_local! {
+        static NOT_BEFORE: Cell<Option<Instant>> = const { Cell::new(None) };
+    }
+    if NOT_BEFORE.get().is_none_or(|then| now >= then) {
+        let back = give_way();
+        let took = back - now;
+        NOT_BEFORE.set((took > HOGGED).then(|| back + (took * WITHHELD).min(LONGEST_WITHHELD)));
+    }
 }
 
 #[cfg(test)]
 thread_local! {
     /// Calls of [`offer`] on this thread.
-    pub(crate) static OFFERS: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    pub(crate) static OFFERS: Cell<usize> = const { Cell::new(0) };
 }
 
 /// Drops `bytes` of a file from the kernel's page cache, as far as they are on the disk. Only on Linux.
@@ -186,6 +212,25 @@ impl Breather {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn offers_leave_most_of_the_time_beside_a_hog_and_never_cease_beside_writes() {
+        let mut now = Instant::now();
+        // A second of work, with an offer every 100 µs.
+        let taken = [1, 4, 25, 1000].map(|takes_ms| {
+            let mut taken = 0;
+            now += LONGEST_WITHHELD;
+            for _ in 0..10_000 {
+                offer_at(now, || {
+                    (now, taken) = (now + Duration::from_millis(takes_ms), taken + 1);
+                    now
+                });
+                now += Duration::from_micros(100);
+            }
+            taken
+        });
+        assert_eq!(taken, [10_000, 32, 5, 5]);
+    }
 
     #[cfg(target_os = "linux")]
     #[test]
