@@ -12,22 +12,6 @@ pub(crate) use raft_storage::background::{OFFERS_AFTER, yield_to_others};
 
 use crate::pace::{Lane, Pace};
 
-/// Does `work` on another thread of the same name, and waits for it: a thread cannot raise its priority again. If no
-/// thread can be started, this one does it.
-pub(crate) fn at_low_priority<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    let mut work = Some(work);
-    let mut once = || work.take().expect("only one of the threads does it")();
-    let builder = thread::Builder::new().name(thread::current().name().unwrap_or_default().to_owned());
-    let done = thread::scope(|scope| {
-        let other = builder.spawn_scoped(scope, || {
-            yield_to_others();
-            once()
-        });
-        other.map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
-    });
-    done.unwrap_or_else(|_| once())
-}
-
 /// Yields the processor to any thread that waits for it. Even a thread with a high niceness may otherwise keep it until
 /// the kernel's next tick, some milliseconds.
 ///
@@ -230,15 +214,6 @@ mod tests {
             taken
         });
         assert_eq!(taken, [10_000, 32, 5, 5]);
-    }
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn a_low_priority_ends_with_its_work() {
-        let niceness = || rustix::process::getpriority_process(None).unwrap();
-        let before = niceness();
-        assert!(at_low_priority(niceness) > before.min(9));
-        assert_eq!(niceness(), before);
     }
 
     #[test]

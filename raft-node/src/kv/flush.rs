@@ -17,7 +17,7 @@ use super::open::{KvError, KvOptions, database_options};
 use super::spread::{Spread, Urgency};
 use super::tables::TableError;
 use super::{files, ingestion, trickle};
-use crate::background::{self, BIT, at_low_priority};
+use crate::background::{self, BIT};
 
 /// A buffer that takes no more changes, and the last entry that it contains.
 pub(super) struct Full {
@@ -58,7 +58,7 @@ enum Task {
     Write(Full),
     /// Drops the buffer. To give so much memory back to the kernel takes milliseconds, for which the store does not
     /// have to wait.
-    Forget(Arc<Buffer>),
+    Forget(#[expect(dead_code, reason = "it is dropped")] Arc<Buffer>),
 }
 
 /// Hands full buffers to the thread that writes them, one at a time. The thread ends when a buffer cannot be written. A
@@ -85,6 +85,7 @@ impl Flusher {
         let (place, remember) = (dir.clone(), failure.clone());
         let mut writer = BufferWriter::new(options, urgency.clone());
         let thread = Builder::new().name("kv-flusher".into()).spawn(move || {
+            background::yield_to_others();
             let backlog = Backlog::of(&db);
             while let Some(full) = next_buffer(&tasks, || backlog.update(&db)) {
                 let result = writer.write(&db, &full).map_err(|error| {
@@ -164,43 +165,35 @@ fn next_buffer(tasks: &Receiver<Task>, meanwhile: impl Fn()) -> Option<Full> {
     loop {
         match tasks.recv_timeout(Duration::from_secs(1)) {
             Ok(Task::Write(full)) => return Some(full),
-            Ok(Task::Forget(buffer)) => at_low_priority(|| drop(buffer)),
+            Ok(Task::Forget(_)) => {}
             Err(RecvTimeoutError::Timeout) => meanwhile(),
             Err(RecvTimeoutError::Disconnected) => return None,
         }
     }
 }
 
-/// Chooses how each buffer is written, and at which priority.
+/// Chooses how each buffer is written.
 struct BufferWriter {
     options: Options,
     urgency: Arc<Urgency>,
     /// Whether the system was found to have what ingestion needs. If not, the disk may just have been full.
     can_ingest: bool,
-    /// Whether the last buffer was not written when the next was full. Beside other programs that want all processors, a low
-    /// priority would leave next to no time for writes.
-    was_late: bool,
 }
 
 impl BufferWriter {
     fn new(options: &KvOptions, urgency: Arc<Urgency>) -> Self {
-        BufferWriter { options: database_options(options), urgency, can_ingest: false, was_late: false }
+        BufferWriter { options: database_options(options), urgency, can_ingest: false }
     }
 
     fn write(&mut self, db: &DB, full: &Full) -> Result<(), TableError> {
         self.can_ingest = self.can_ingest || (trickle::is_possible() && files::can_be_linked(db.path()));
         let ingests = self.can_ingest && ingestion::suits(db, full);
-        tracing::debug!(ingests, self.can_ingest, self.was_late, keys = full.buffer.len(), "a buffer is written out");
+        tracing::debug!(ingests, self.can_ingest, keys = full.buffer.len(), "a buffer is written out");
         if ingests {
-            let make = || ingestion::files_of(db, &self.options, full, &self.urgency);
-            let files = if self.was_late { make() } else { at_low_priority(make) }?;
-            // Never at a low priority: this holds a lock that reads may need.
-            files.ingest(db)?;
+            ingestion::files_of(db, &self.options, full, &self.urgency)?.ingest(db)
         } else {
-            at_low_priority(|| write_batch(db, full, &self.urgency))?;
+            Ok(write_batch(db, full, &self.urgency)?)
         }
-        self.was_late = self.urgency.has_braked();
-        Ok(())
     }
 }
 
@@ -280,23 +273,6 @@ mod tests {
         write_batch(&db, &full, &Arc::default()).unwrap();
         let ended = super::super::spread::ENDED.take();
         assert!(matches!(ended[..], [(101, 101..)]), "the keys and the applied index: {ended:?}");
-    }
-
-    #[cfg(target_os = "linux")]
-    #[test]
-    fn files_are_made_at_a_low_priority_unless_writes_had_to_wait_for_the_buffer_before() {
-        let (dir, urgency) = (tempfile::tempdir().unwrap(), Arc::<Urgency>::default());
-        let mut writer = BufferWriter::new(&KvOptions::default(), urgency.clone());
-        let db = DB::open(&writer.options, dir.path()).unwrap();
-        let full = Full { space: GroupId::FIRST, buffer: Arc::default(), applied: LogId::ZERO, is_cold: false };
-        let on_this_thread = [0.9, 1.1, 0.0, 0.0].map(|fill| {
-            urgency.reset();
-            urgency.next_is(fill);
-            urgency.hurry();
-            writer.write(&db, &full).unwrap();
-            background::OFFERS.take() > 0
-        });
-        assert_eq!(on_this_thread, [false, false, writer.can_ingest, false]);
     }
 
     #[test]

@@ -57,12 +57,7 @@ impl Urgency {
 
     /// Somebody waits for the flush.
     pub(super) fn hurry(&self) {
-        self.0.fetch_max(PARTS, Relaxed);
-    }
-
-    /// Whether the next buffer has become more than full, so that writes were slowed down.
-    pub(super) fn has_braked(&self) -> bool {
-        self.share() * DONE_AT > 1.0
+        self.0.store(PARTS, Relaxed);
     }
 
     /// From 0 on; 1 and more mean all of it.
