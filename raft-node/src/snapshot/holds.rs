@@ -23,6 +23,8 @@ struct Hold {
     behind: LogIndex,
     /// Bytes that had been applied when the log began to be held there.
     since: u64,
+    /// The same for when this follower first asked. It is later than `since` if the place was held already.
+    asked: u64,
     /// Epoch of the transfer. A failure that is reported for another epoch is ignored.
     epoch: u64,
     /// Whether the transfer broke off and has not been retried.
@@ -51,10 +53,10 @@ impl Holds {
     pub(crate) fn begin(&mut self, to: NodeId, epoch: u64, behind: LogIndex, applied_bytes: u64) {
         // A place that is held already keeps its clock: otherwise two followers whose transfers fail in turn would hold
         // the log for ever.
-        let held = self.0.values().filter(|hold| hold.behind >= behind).map(|hold| hold.since).min();
-        let since = held.unwrap_or(applied_bytes);
-        let hold = self.0.entry(to).or_insert(Hold { behind, since, epoch, failed: false, struck: false });
-        (hold.behind, hold.epoch, hold.failed, hold.struck) = (behind, epoch, false, false);
+        // A follower that moves on to a newer snapshot takes only its own clock along.
+        let asked = self.0.get(&to).map_or(applied_bytes, |hold| hold.asked);
+        let since = self.0.values().filter(|hold| hold.behind >= behind).map(|hold| hold.since).fold(asked, u64::min);
+        self.0.insert(to, Hold { behind, since, asked, epoch, failed: false, struck: false });
     }
 
     /// The transfer to `to` broke off.
@@ -200,6 +202,16 @@ pub(super) mod tests {
         assert_eq!(held().limit(wish(1000), &[follower(3, 0, true)]), WANTED, "it was removed");
         let gone = Wish { start: LogIndex(50), ..wish(1000) };
         assert_eq!(held().limit(gone, &sent), WANTED, "the log does not have it any more");
+    }
+
+    /// It asks for a snapshot of anything that is no longer in the log, and gets one of the present.
+    #[test]
+    fn a_new_snapshot_does_not_inherit_the_clock_of_an_older_one() {
+        let (mut holds, both) = (Holds::default(), [follower(2, 0, true), follower(3, 0, true)]);
+        holds.begin(NodeId(2), 1, LogIndex(10), 0);
+        holds.begin(NodeId(3), 1, LogIndex(10), 90);
+        holds.begin(NodeId(3), 1, LogIndex(900), 95);
+        assert_eq!([100, 101, 190, 191].map(|now| holds.limit(wish(now), &both).0), [10, 900, 900, 1000]);
     }
 
     #[test]
