@@ -95,14 +95,16 @@ fn a_limit_that_has_moved_is_found_and_soon_tried_again() {
 }
 
 #[test]
-fn stalls_that_meet_the_highest_rate_do_not_prolong_the_wait() {
+fn stalls_that_meet_a_steady_rate_do_not_prolong_the_wait() {
     let mut rule = Rule::new();
     (rule.wall, rule.since) = (FASTEST_BESIDE, Duration::from_secs(100));
-    let factors = [0.9, 1.0].map(|share| {
-        rule.rate = share * FASTEST_BESIDE;
+    // It rises; it is at its limit; something else keeps the work from using it.
+    let factors = [(0.9, u64::MAX), (1.0, u64::MAX), (0.9, 0)].map(|(share, done)| {
+        (rule.rate, rule.done, rule.seen) = (share * FASTEST_BESIDE, [done; LANES], true);
+        rule.judge(1.0);
         rule.patience() as u32
     });
-    assert_eq!(factors, [4, 1]);
+    assert_eq!(factors, [4, 1, 1]);
 }
 
 /// What was usual on the busy host held for the whole transfer. A full link seemed usual, too, and stayed full.

@@ -147,6 +147,8 @@ pub(super) struct Rule {
     calm_since: Duration,
     /// Whether the rate was free to rise since it was last lowered.
     has_risen: bool,
+    /// Whether it did rise when it last was. A rate that stays for long meets any stall that comes by chance.
+    is_rising: bool,
     /// Bytes a second, before the lower limits: see [`rate`](Self::rate).
     rate: f64,
     /// When the rate allows more work, by lane.
@@ -178,6 +180,7 @@ impl Rule {
             owed: 0.0,
             calm_since: Duration::ZERO,
             has_risen: false,
+            is_rising: false,
             rate: FIRST,
             next: [Duration::ZERO; LANES],
             beside: FASTEST_BESIDE,
@@ -400,8 +403,8 @@ impl Rule {
             () if self.is_near_wall() => LITTLE_FASTER,
             () => FASTER,
         };
-        self.rate = (self.rate * faster).min(self.ceiling()).max(SLOWEST.min(self.rate));
-        self.has_risen = true;
+        let rate = (self.rate * faster).min(self.ceiling()).max(SLOWEST.min(self.rate));
+        (self.has_risen, self.is_rising, self.rate) = (true, rate > self.rate, rate);
         self.forget();
     }
 
@@ -412,8 +415,7 @@ impl Rule {
     /// Factor of [`PROBE_COSTS`] if the present rate is too much.
     fn patience(&self) -> f64 {
         let calm = self.since.saturating_sub(self.calm_since);
-        // At its upper limit the rate stays for long, and meets any stall that comes by chance.
-        let was_try = self.is_near_wall() && self.rate < self.beside;
+        let was_try = self.is_rising && self.is_near_wall();
         if was_try { calm.div_duration_f64(CALM).clamp(1.0, MOST_PATIENCE) } else { 1.0 }
     }
 
@@ -471,7 +473,7 @@ impl Rule {
         let slower = (1.0 - GIVES_WAY * too_much).clamp(AT_MOST, AT_LEAST);
         self.rate = (self.rate * slower).clamp(floor, FASTEST);
         self.forget();
-        (self.has_risen, self.calm_since) = (false, self.since);
+        (self.has_risen, self.is_rising, self.calm_since) = (false, false, self.since);
         self.rate() < before
     }
 
