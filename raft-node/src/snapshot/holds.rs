@@ -23,7 +23,7 @@ struct Hold {
     behind: LogIndex,
     /// Bytes that had been applied when the log began to be held there.
     since: u64,
-    /// The same for when this follower first asked. It is later than `since` if the place was held already.
+    /// The same for when this follower first asked. The earlier of the two counts; only `since` is inherited.
     asked: u64,
     /// Epoch of the transfer. A failure that is reported for another epoch is ignored.
     epoch: u64,
@@ -55,7 +55,8 @@ impl Holds {
         // the log for ever.
         // A follower that moves on to a newer snapshot takes only its own clock along.
         let asked = self.0.get(&to).map_or(applied_bytes, |hold| hold.asked);
-        let since = self.0.values().filter(|hold| hold.behind >= behind).map(|hold| hold.since).fold(asked, u64::min);
+        let since =
+            self.0.values().filter(|hold| hold.behind >= behind).map(|hold| hold.since).fold(applied_bytes, u64::min);
         self.0.insert(to, Hold { behind, since, asked, epoch, failed: false, struck: false });
     }
 
@@ -94,7 +95,7 @@ impl Holds {
             // then the follower has time to come back. Further attempts at a compaction that was put off do not count.
             let gone = wish.is_new && hold.failed && hold.struck;
             hold.struck = if wish.is_new { hold.failed } else { hold.struck };
-            if !gone && wish.applied_bytes.saturating_sub(hold.since) <= wish.most_bytes {
+            if !gone && wish.applied_bytes.saturating_sub(hold.since.min(hold.asked)) <= wish.most_bytes {
                 limit = limit.min(hold.behind);
             }
             true
@@ -207,11 +208,16 @@ pub(super) mod tests {
     /// It asks for a snapshot of anything that is no longer in the log, and gets one of the present.
     #[test]
     fn a_new_snapshot_does_not_inherit_the_clock_of_an_older_one() {
-        let (mut holds, both) = (Holds::default(), [follower(2, 0, true), follower(3, 0, true)]);
-        holds.begin(NodeId(2), 1, LogIndex(10), 0);
-        holds.begin(NodeId(3), 1, LogIndex(10), 90);
-        holds.begin(NodeId(3), 1, LogIndex(900), 95);
-        assert_eq!([100, 101, 190, 191].map(|now| holds.limit(wish(now), &both).0), [10, 900, 900, 1000]);
+        let both = [follower(2, 0, true), follower(3, 0, true)];
+        for (movers, first) in [(&[3][..], 10), (&[2, 3], 900), (&[3, 2, 3], 900)] {
+            let mut holds = Holds::default();
+            holds.begin(NodeId(2), 1, LogIndex(10), 0);
+            holds.begin(NodeId(3), 1, LogIndex(10), 90);
+            for id in movers {
+                holds.begin(NodeId(*id), 1, LogIndex(900), 95);
+            }
+            assert_eq!([100, 101, 190, 191].map(|now| holds.limit(wish(now), &both).0), [first, 900, 900, 1000]);
+        }
     }
 
     #[test]
