@@ -26,7 +26,7 @@ pub(crate) fn offer() {
     });
 }
 
-/// No step of a write keeps a processor for so long.
+/// A few writes do not keep a processor for so long. A node under full load may, and is then treated likewise.
 const HOGGED: Duration = Duration::from_millis(2);
 /// After an offer that took longer, there is none for so many times as long.
 const WITHHELD: u32 = 8;
@@ -198,7 +198,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn offers_leave_most_of_the_time_beside_a_hog_and_never_cease_beside_writes() {
+    fn offers_leave_most_of_the_time_beside_a_hog_and_go_on_while_they_are_short() {
         let mut now = Instant::now();
         // A second of work, with an offer every 100 µs.
         let taken = [1, 4, 25, 1000].map(|takes_ms| {

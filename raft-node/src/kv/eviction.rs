@@ -1,7 +1,7 @@
-//! Drops the large values of a flush from the kernel's page cache, right behind their writer.
+//! Drops the large values of a batch from the kernel's page cache, right behind their writer.
 //!
 //! This is for a node that catches up. It writes gigabytes that nobody reads soon, and that would push everything else
-//! out of the cache; see [`leave_cache`]. The files of keys and small values stay: a compaction will read them.
+//! out of the cache; see [`leave_cache`]. The batch's file of keys stays: a compaction will read it.
 //!
 //! RocksDB says neither which files it writes, nor has it an option for this but direct I/O, with which writes to a
 //! cluster on the same disk took twice as long (p90). So the files are found by their numbers, which only grow.

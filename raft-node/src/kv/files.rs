@@ -56,7 +56,7 @@ impl Files {
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         db.ingest_external_file_opts(&options, self.paths.clone()).map_err(|error| {
-            // Not in any case: the disk may be full.
+            // Only if needed: the disk may be full.
             self.must_stay = !matches!(names_of(db.path(), &self.paths), Ok(None));
             error.into()
         })
@@ -147,6 +147,15 @@ mod tests {
     use super::super::tables::Tables;
     use super::super::trickle::Caching;
     use super::*;
+
+    #[test]
+    fn files_that_the_database_has_refused_do_not_stay() {
+        let dir = tempfile::tempdir().unwrap();
+        let (db, mut files) = (DB::open_default(dir.path()).unwrap(), Files::create(dir.path()).unwrap());
+        fs::write(files.add(), b"no table").unwrap();
+        assert!(matches!(files.ingest(&db), Err(TableError::Database(_))));
+        assert_eq!(places(dir.path()).count(), 0);
+    }
 
     /// As when a snapshot has arrived several times.
     #[test]

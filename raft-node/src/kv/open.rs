@@ -304,7 +304,8 @@ fn max_open_files() -> i32 {
     }
 }
 
-/// Number of flushed buffers (files of level 0) that RocksDB compacts together.
+/// Number of flushed buffers (files of level 0) that RocksDB compacts together. Of a buffer with a
+/// [tail](super::ingestion), two small files count instead.
 ///
 /// Together they are then about as large as the level that they are compacted into, which is written anew each time.
 /// Measured with buffers of 16 MiB, while a follower got 16 MB of log in a second: other writes on its disk took 34 to

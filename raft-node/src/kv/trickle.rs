@@ -11,6 +11,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use crate::background::{self, PIECE};
 
@@ -18,8 +19,11 @@ use crate::background::{self, PIECE};
 const BUFFERED: u64 = 1 << 20;
 /// Pieces that are left for [`Trickle::finish`], roughly.
 pub(super) const HELD_BACK: usize = BUFFERED as usize / PIECE;
-/// Most bytes of a file that are not synced. On a slow disk they are in the queue, and a sync of the log waits for them.
-const UNSYNCED: u64 = 2 << 20;
+/// Most bytes of a file that are not synced. A sync of the log may have to wait for them.
+const MOST_UNSYNCED: u64 = 2 << 20;
+/// Bytes after which a file that stays in the cache is synced, unless that takes more than half of the time. The other way
+/// to have the disk begin is to drop it from the cache.
+const SYNCED_AT_ONCE: u64 = 256 << 10;
 
 /// What becomes of a file in the kernel's page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +31,13 @@ pub(super) enum Caching {
     Kept,
     /// It [leaves](background::leave_cache) the cache while it is written.
     Dropped,
+}
+
+impl Caching {
+    /// Whether a file is synced when so many bytes of it have been `copied`.
+    fn syncs_at(self, copied: u64, has_time: bool) -> bool {
+        copied.is_multiple_of(if self == Caching::Kept && has_time { SYNCED_AT_ONCE } else { MOST_UNSYNCED })
+    }
 }
 
 /// Whether there are drafts on this system. Otherwise RocksDB drops each file from the cache.
@@ -41,6 +52,8 @@ pub(super) fn is_possible() -> bool {
 pub(super) struct Trickle {
     drafts: VecDeque<Draft>,
     piece: Vec<u8>,
+    /// When as much time will have passed since the last sync as that took.
+    has_time_from: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -122,17 +135,13 @@ impl Trickle {
             self.drafts.pop_front();
         } else {
             kernel::free(memory, *copied);
-            // This has the disk begin to write.
-            background::leave_cache(
-                disk,
-                match caching {
-                    Caching::Dropped => 0..*copied,
-                    // The kernel drops neither what is being written, nor a folio that lies partly outside.
-                    Caching::Kept => *copied - length + 1..*copied - 1,
-                },
-            );
-            if copied.is_multiple_of(UNSYNCED) {
+            if *caching == Caching::Dropped {
+                background::leave_cache(disk, 0..*copied);
+            }
+            let now = Instant::now();
+            if caching.syncs_at(*copied, Some(now) >= self.has_time_from) {
                 disk.sync_data()?;
+                self.has_time_from = Some(now + 2 * now.elapsed());
             }
         }
         Ok(true)
@@ -210,6 +219,14 @@ mod tests {
             assert!(fs::read(path).unwrap() == content(items), "the file of {items} items");
         }
         (step, memory)
+    }
+
+    #[test]
+    fn only_a_file_that_stays_in_the_cache_of_a_quick_disk_is_synced_often() {
+        let syncs = |(caching, has_time): (Caching, _)| {
+            (1..=64).filter(|piece| caching.syncs_at(piece * PIECE as u64, has_time)).count()
+        };
+        assert_eq!([(Caching::Kept, true), (Caching::Kept, false), (Caching::Dropped, true)].map(syncs), [16, 2, 2]);
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! The key-value store on a disk that fails. Each test runs itself again under strace, once for each system call that
-//! may fail.
+//! The key-value store on a disk that fails. Each test runs itself again under strace, and lets one write or sync
+//! after the other fail.
 
 use std::env;
 use std::ops::Range;
@@ -50,7 +50,7 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> usize) {
     let states = STEPS.map(|keys| (put(&mut model, keys), snapshot(&mut model)).1);
     std::fs::write(all.path().join("snapshot"), &states[STEPS.len() - 1].1).unwrap();
     // strace counts the calls of each thread by itself. So the first few can only fail while the store is opened.
-    let failures = |call: &str, paths: &[String]| {
+    let failures = |call: &str, error: &str, paths: &[String]| {
         let run = |nth: u32| {
             let dir = tempfile::tempdir_in(all.path().canonicalize().unwrap()).unwrap();
             put(&mut try_open(dir.path()).unwrap(), STEPS[0].clone());
@@ -61,7 +61,7 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> usize) {
                     "-e",
                     &format!("trace={call}"),
                     "-e",
-                    &format!("inject={call}:error=EIO:when={nth}"),
+                    &format!("inject={call}:error={error}:when={nth}"),
                 ])
                 .args(paths.iter().flat_map(|path| ["-P".into(), dir.path().join(path)]))
                 .arg(env::current_exe().unwrap())
@@ -71,7 +71,7 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> usize) {
                 .unwrap();
             let (said, trace) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
             let done = (0..STEPS.len()).find(|step| said.contains(&format!("done: {step}")));
-            assert!(done.is_some() || said.contains("not opened"), "{said}{trace}");
+            assert!(output.status.success() && (done.is_some() || said.contains("not opened")), "{said}{trace}");
             let found = snapshot(&mut try_open(dir.path()).unwrap_or_else(|error| panic!("{call} {nth}: {error}")));
             assert!(states[done.unwrap_or(0)..].contains(&found), "{call} {nth}: {:?}", found.0);
             trace.contains("(INJECTED)").then(|| done.is_some_and(|step| step < STEPS.len() - 1))
@@ -88,8 +88,10 @@ fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> usize) {
         ("pwrite64", &[]),
     ];
     for (call, paths) in calls {
-        assert!(failures(call, paths) > 0, "{call} of {:?}", paths.first());
+        assert!(failures(call, "EIO", paths) > 0, "{call} of {:?}", paths.first());
     }
+    // RocksDB tries to recover from this by itself.
+    assert!(failures("fdatasync", "ENOSPC", &manifests) > 0);
 }
 
 #[test]
