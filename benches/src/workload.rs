@@ -45,6 +45,16 @@ enum Keys {
     Random(u64),
     /// Every `step`-th key, from `next` on.
     Ascending { next: u64, step: u64 },
+    /// The same, each one [scattered](scatter).
+    Scattered { next: u64, step: u64 },
+}
+
+/// Gives each number below 2^38 a key of its own between 2^38 and 2^39, far from those of its neighbours.
+fn scatter(number: u64) -> u64 {
+    const KEYS: u64 = 1 << 38;
+    /// `KEYS` divided by the golden ratio. It is odd, so no two products have the same remainder.
+    const STRIDE: u64 = 169_883_889_247;
+    KEYS + number.wrapping_mul(STRIDE) % KEYS
 }
 
 /// Makes a frame of a key and a value.
@@ -121,6 +131,11 @@ impl Workload {
         Ok(Workload::over(Keys::Ascending { next: first, step }, value_size, first, encode)?.with_ids())
     }
 
+    /// Like [`ascending`](Self::ascending), but each of these keys stands for a far larger one, in no order.
+    pub(crate) fn scattered(first: u64, step: u64, value_size: usize) -> Result<Self> {
+        Ok(Workload { keys: Keys::Scattered { next: first, step }, ..Workload::ascending(first, step, value_size)? })
+    }
+
     /// Length in bytes of an encoded put: key, value, and a few bytes around them.
     pub(crate) fn command_bytes(value_size: usize) -> Result<u64> {
         let (key, value) = (format!("{PREFIX}{:0DIGITS$}", 0), vec![0; value_size]);
@@ -153,6 +168,7 @@ impl Workload {
         match &mut self.keys {
             Keys::Random(keys) => self.rng.random_range(0..*keys),
             Keys::Ascending { next, step } => std::mem::replace(next, *next + *step),
+            Keys::Scattered { next, step } => scatter(std::mem::replace(next, *next + *step)),
         }
     }
 
@@ -190,6 +206,18 @@ mod tests {
 
     fn key_of(workload: &Workload) -> std::ops::Range<usize> {
         workload.put.key_at..workload.put.key_at + DIGITS
+    }
+
+    #[test]
+    fn scattered_keys_differ_and_any_few_of_them_span_nearly_all() {
+        let mut lanes = [0, 1, 2, 3].map(|lane| Workload::scattered(1000 + lane, 4, 1).unwrap());
+        let keys: Vec<_> = (0..100_000).map(|number| lanes[number % 4].draw().0).collect();
+        let mut sorted = keys.clone();
+        sorted.sort_unstable();
+        assert!(sorted.is_sorted_by(|one, next| one < next));
+        for few in keys.chunks(100) {
+            assert!(few.iter().min() < sorted.get(5000) && few.iter().max() > sorted.get(95_000));
+        }
     }
 
     #[test]

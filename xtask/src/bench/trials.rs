@@ -46,8 +46,10 @@ impl Common {
 const ROCKSDB: &str = "--engine rocksdb";
 /// Flags of a catch-up at a little more than half of what a link of 200 Mbit/s carries.
 const HALF_THE_LINK: &str = "--max-bytes-per-second 12600000";
-/// Flags of a catch-up with a state of values that the nodes have to compact.
+/// Flags of a catch-up with a state of small values.
 const SMALL_VALUES: &str = "--state-value-size 256";
+/// The same, with keys that the nodes have to compact.
+const SCATTERED: &str = "--state-value-size 256 --scattered";
 /// Writes a second while a follower catches up. With more, a host with a quota makes the quiet p99 long, and the target
 /// for the p99 easy to meet.
 const CATCHUP_RATE: u64 = 500;
@@ -294,6 +296,7 @@ impl Trial {
             catchup("behind", CATCHUP_RATE, Link::of(200), ""),
             catchup("wiped", CATCHUP_RATE, Link::of(200), ""),
             catchup("behind", CATCHUP_RATE, Link::of(200), SMALL_VALUES),
+            catchup("behind", CATCHUP_RATE, Link::of(200), SCATTERED),
             catchup("behind", CATCHUP_RATE, Link::of(200), HALF_THE_LINK),
             catchup("wiped", CATCHUP_RATE, Link::of(200), HALF_THE_LINK),
             catchup("wiped", CATCHUP_RATE, Link::default(), ROCKSDB),
@@ -493,6 +496,7 @@ mod tests {
             "catchup, behind, 200 Mbit/s",
             "catchup, wiped, 200 Mbit/s",
             "catchup, behind, 200 Mbit/s --state-value-size 256",
+            "catchup, behind, 200 Mbit/s --state-value-size 256 --scattered",
             "catchup, behind, 200 Mbit/s --max-bytes-per-second 12600000",
             "catchup, wiped, 200 Mbit/s --max-bytes-per-second 12600000",
             "catchup, wiped --engine rocksdb",

@@ -68,6 +68,9 @@ pub(crate) struct Args {
     /// Bytes of a value in the state. With small ones it has more keys, and the nodes have more to compact
     #[arg(long, default_value_t = FILL_VALUE, value_parser = clap::value_parser!(u32).range(64..=65_536))]
     state_value_size: u32,
+    /// Write the keys of the state in no order. Small values need compactions then, and hardly any if their keys ascend
+    #[arg(long)]
+    scattered: bool,
     /// Writes a second, throughout the trial; 0 shows how fast an idle cluster is, for which there are no targets
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
     rate: u64,
@@ -226,7 +229,8 @@ impl Trial<'_> {
         let value = self.args.state_value_size;
         let count = size / u64::from(value);
         let step = u64::from(CONNECTIONS);
-        let workload = |lane: u32| Workload::ascending(FILL_FROM + u64::from(lane), step, value as usize);
+        let keys = if self.args.scattered { Workload::scattered } else { Workload::ascending };
+        let workload = |lane: u32| keys(FILL_FROM + u64::from(lane), step, value as usize);
         let (done, took) = self.bench.fill(self.leader, (CONNECTIONS, FILL_CLIENTS), count, workload).await?;
         let (gib, seconds) = (done as f64 * f64::from(value) / GIB, took.as_secs_f64());
         eprintln!("catchup: {gib:.2} GiB of state in {seconds:.0} s");

@@ -89,6 +89,10 @@ fn headed(args: &Args) -> Outcome {
     if args.state_value_size != FILL_VALUE {
         outcome.variant("values");
     }
+    if args.scattered {
+        outcome.setting("keys of the state", "scattered".to_owned());
+        outcome.variant("scattered");
+    }
     if args.follower_dir.is_some() {
         outcome.setting("the follower's data", "in another place".to_owned());
         outcome.variant("apart");
@@ -211,6 +215,7 @@ mod tests {
             stage: Stage::nowhere(),
             gib: 1.0,
             state_value_size: FILL_VALUE,
+            scattered: false,
             rate: 2000,
             value_size: 256,
             mode: Mode::Wiped,
