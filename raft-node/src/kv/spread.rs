@@ -106,10 +106,24 @@ impl Flush {
         }
     }
 
-    /// What is left of the rest after a piece. Time that a piece took too long is not made up for.
-    fn rest(&self, now: Instant) -> Duration {
+    fn ends_piece(&self) -> bool {
+        self.written.is_multiple_of(self.keys_per_piece)
+    }
+
+    /// Within a piece: whether to offer the processor now.
+    fn offers(&self, clock: impl FnOnce() -> Instant) -> bool {
+        self.is_ahead() && (self.offered + OFFERS_AFTER..self.piece_began + self.time_per_piece).contains(&clock())
+    }
+
+    /// After a piece: how long to sleep before asking again. `None`: the next piece begins. Time that a piece took too
+    /// long is not made up for.
+    fn nap(&mut self, now: Instant) -> Option<Duration> {
         let left = (self.piece_began + self.time_per_piece).saturating_duration_since(now);
-        if self.is_ahead() { left } else { Duration::ZERO }
+        if left.is_zero() || !self.is_ahead() {
+            self.piece_began = now;
+            return None;
+        }
+        Some(left.min(NAP))
     }
 
     fn is_ahead(&self) -> bool {
@@ -125,13 +139,12 @@ impl Flushes {
     /// Counts a key, for each flush that it may belong to. Returns whether it ends a piece of the only one.
     fn count(&mut self) -> bool {
         self.0.iter_mut().for_each(|flush| flush.written += 1);
-        matches!(&self.0[..], [flush] if flush.written.is_multiple_of(flush.keys_per_piece))
+        matches!(&self.0[..], [flush] if flush.ends_piece())
     }
 
-    /// Within a piece: whether to offer the processor now.
+    /// Whether the only flush [offers](Flush::offers) the processor now.
     fn offers(&self, clock: impl FnOnce() -> Instant) -> bool {
-        let [flush] = &self.0[..] else { return false };
-        flush.is_ahead() && (flush.offered + OFFERS_AFTER..flush.piece_began + flush.time_per_piece).contains(&clock())
+        matches!(&self.0[..], [flush] if flush.offers(clock))
     }
 
     /// The eviction of the only flush, and the bytes of its pieces.
@@ -140,15 +153,10 @@ impl Flushes {
         Some((flush.eviction.clone()?, flush.bytes_per_piece))
     }
 
-    /// After a piece: how long to sleep before asking again. `None`: the next piece begins.
+    /// The next [nap](Flush::nap) of the only flush.
     fn nap(&mut self, now: Instant) -> Option<Duration> {
         let [flush] = &mut self.0[..] else { return None };
-        let rest = flush.rest(now);
-        if rest.is_zero() {
-            flush.piece_began = now;
-            return None;
-        }
-        Some(rest.min(NAP))
+        flush.nap(now)
     }
 }
 
@@ -192,26 +200,33 @@ impl Drop for Spread {
 }
 
 /// Spreads a buffer that this thread writes [by itself](super::ingestion). It is in the way of no other flush.
-pub(super) struct OwnFlush {
-    flushes: Mutex<Flushes>,
-    keys_per_piece: usize,
-}
+pub(super) struct OwnFlush(Flush);
 
 impl OwnFlush {
     /// For so many `keys`, which have so many `bytes` with their values, and then up to so many more `pieces`.
     pub(super) fn begin(urgency: &Arc<Urgency>, keys: usize, bytes: usize, pieces: usize) -> Self {
         let flush = Flush::new(urgency.clone(), keys, bytes, Instant::now());
-        let keys_per_piece = flush.keys_per_piece;
-        let keys = keys + keys.min(pieces * keys_per_piece);
-        OwnFlush { flushes: Mutex::new(Flushes(vec![Flush { keys, ..flush }])), keys_per_piece }
+        OwnFlush(Flush { keys: keys + keys.min(pieces * flush.keys_per_piece), ..flush })
     }
 
     pub(super) fn after_key(&mut self) {
-        after_key(&self.flushes);
+        self.0.written += 1;
+        if self.0.ends_piece() {
+            self.rest();
+        } else if self.0.offers(Instant::now) {
+            offer();
+            self.0.offered = Instant::now();
+        }
     }
 
+    /// For the pieces behind the last key. Each is as much progress as the keys of a piece.
     pub(super) fn after_piece(&mut self) {
-        (0..self.keys_per_piece).for_each(|_| self.after_key());
+        self.0.written += self.0.keys_per_piece;
+        self.rest();
+    }
+
+    fn rest(&mut self) {
+        std::iter::from_fn(|| self.0.nap(Instant::now())).for_each(std::thread::sleep);
     }
 }
 
@@ -337,13 +352,16 @@ mod tests {
 
     #[test]
     fn the_time_until_the_next_offer_counts_from_the_last() {
-        let flush = Flush::new(Arc::default(), 1000, 1 << 20, Instant::now());
-        let flushes = Mutex::new(Flushes(vec![Flush { time_per_piece: Duration::from_hours(1), ..flush }]));
+        let flush = || Flush::new(Arc::default(), 1000, 1 << 20, Instant::now());
+        let slow = || Flush { time_per_piece: Duration::from_hours(1), ..flush() };
+        let (flushes, mut own) = (Mutex::new(Flushes(vec![slow()])), OwnFlush(slow()));
         std::thread::sleep(OFFERS_AFTER);
         let before = Instant::now();
         after_key(&flushes);
         assert_eq!(crate::background::OFFERS.get(), 1);
-        assert!(lock(&flushes).0[0].offered >= before);
+        own.after_key();
+        assert_eq!(crate::background::OFFERS.get(), 2);
+        assert!(lock(&flushes).0[0].offered >= before && own.0.offered >= before);
     }
 
     /// One that stayed would keep all later ones from resting.
