@@ -6,12 +6,13 @@
 pub use raft_core::fuzzing::Target;
 
 pub use crate::journal::fuzzing::journal;
-pub use crate::rocks::fuzzing::{framing, meta, records};
+pub use crate::rocks::fuzzing::{framing, manifest, meta, records};
 
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[
     Target { name: "records", run: records },
     Target { name: "meta", run: meta },
     Target { name: "framing", run: framing },
+    Target { name: "manifest", run: manifest },
     Target { name: "journal", run: journal },
 ];

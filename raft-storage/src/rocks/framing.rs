@@ -44,6 +44,14 @@ pub enum FramingError {
     },
 }
 
+/// The file that names the MANIFEST that counts.
+const CURRENT: &str = "CURRENT";
+
+/// Path of the MANIFEST that counts.
+pub(super) fn current_manifest(dir: &Path) -> io::Result<PathBuf> {
+    Ok(dir.join(String::from_utf8_lossy(&fs::read(dir.join(CURRENT))?).trim_end()))
+}
+
 /// Checks the files of a RocksDB database for damage that RocksDB would not notice.
 ///
 /// Looks at every write-ahead log of the database in `dir`, and at its current MANIFEST. Call this before RocksDB opens
@@ -63,12 +71,10 @@ pub fn check_framing(dir: &Path) -> Result<(), FramingError> {
         let path = path.to_owned();
         move |source| FramingError::Unreadable { path, source }
     };
-    let current = dir.join("CURRENT");
-    let manifest = String::from_utf8_lossy(&fs::read(&current).map_err(unreadable(&current))?).trim_end().to_owned();
+    let manifest = current_manifest(dir).map_err(unreadable(&dir.join(CURRENT)))?;
     for entry in fs::read_dir(dir).map_err(unreadable(dir))? {
         let path = entry.map_err(unreadable(dir))?.path();
-        let is_manifest = path.file_name().is_some_and(|name| *name == *manifest);
-        if !is_manifest && path.extension().is_none_or(|extension| extension != "log") {
+        if path != manifest && path.extension().is_none_or(|extension| extension != "log") {
             continue;
         }
         match File::open(&path).and_then(check_file) {

@@ -5,6 +5,8 @@ use std::path::Path;
 use raft_core::fuzzing::{Choices, with_checksums};
 use raft_core::{GroupId, LogIndex, NodeId, Segment};
 
+use super::framing::{BLOCK, frame};
+use super::manifest::{NEW_FILE, NO_MORE, numbers_of};
 use super::meta::{self, Identity, Tag};
 use super::record::{self, Generation, HEADER, Key, Record};
 use crate::error::StorageError;
@@ -133,7 +135,7 @@ pub fn framing(data: &[u8]) -> bool {
         };
         payload.truncate(room);
         starts.push((file.len(), payload.len()));
-        file.extend(super::framing::frame(kind, &payload));
+        file.extend(frame(kind, &payload));
     }
     let look = |file: &[u8]| super::framing::check_file(file).expect("memory can be read");
     let torn = file.len().saturating_sub(cut);
@@ -151,7 +153,40 @@ pub fn framing(data: &[u8]) -> bool {
 /// Whether the first bytes of a torn frame match the checksum of the whole one: then it cannot be recognised as torn.
 fn has_its_checksum_by_chance(torn: &[u8]) -> bool {
     let (header, payload) = torn.split_at(super::framing::HEADER);
-    (0..=payload.len()).any(|length| super::framing::frame(header[6], &payload[..length])[..4] == header[..4])
+    (0..=payload.len()).any(|length| frame(header[6], &payload[..length])[..4] == header[..4])
+}
+
+/// Looks for ingested files in a MANIFEST. Any bytes must be handled, as a file and as a record. A record that adds the
+/// files must be found behind them, in however many frames, unless it is torn.
+pub fn manifest(data: &[u8]) -> bool {
+    let mut choices = Choices::new(data);
+    let (mut record, mut numbers, mut sizes) = (vec![3, 9], Vec::new(), Vec::new());
+    for _ in 0..choices.between(1, 4) {
+        let (number, size) = (choices.number(7), choices.number(1000));
+        let (keys, property) = ([choices.bytes(8), choices.bytes(8)], (choices.between(2, 70), choices.bytes(8)));
+        let field = (NEW_FILE, 0u64, number, size, keys, [0u64; 2], property, NO_MORE);
+        record = postcard::to_extend(&field, record).expect("a vector has room");
+        numbers.push(number);
+        sizes.push(size);
+    }
+    let parts: Vec<_> = record.chunks(1 + choices.pick(record.len())).collect();
+    let torn = 1 + choices.pick(record.len());
+    let junk = choices.rest();
+    numbers_of(junk, &sizes);
+    let mut file = frame(1, &junk[..junk.len().min(BLOCK / 2)]);
+    let before = numbers_of(&file, &sizes);
+    for (at, part) in parts.iter().enumerate() {
+        let kind = match (at == 0, at + 1 == parts.len()) {
+            (true, true) => 1,
+            (true, false) => 2,
+            (false, false) => 3,
+            (false, true) => 4,
+        };
+        file.extend(frame(kind, part));
+    }
+    assert_eq!(numbers_of(&file, &sizes), Some(numbers));
+    assert_eq!(numbers_of(&file[..file.len() - torn], &sizes), before);
+    parts.len() > 1 && !junk.is_empty()
 }
 
 /// The owner that the bytes of an identity name, so that it can be accepted.

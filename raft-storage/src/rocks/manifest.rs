@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 
 use postcard::take_from_bytes;
 
-use super::framing::{Frame, HEADER, begin_of, frame_at};
+use super::framing::{Frame, HEADER, begin_of, current_manifest, frame_at};
 
 /// Tags of the fields that hold one number, and may come before the new files of a record.
 const COUNTERS: [u64; 6] = [2, 3, 4, 9, 10, 203];
-const NEW_FILE: u64 = 103;
+pub(super) const NEW_FILE: u64 = 103;
 /// The tag that ends the optional properties of a new file.
-const NO_MORE: u64 = 1;
+pub(super) const NO_MORE: u64 = 1;
 
 /// The paths by which the RocksDB database in `dir` knows files that it was asked to ingest together.
 ///
@@ -28,16 +28,12 @@ const NO_MORE: u64 = 1;
 /// # Errors
 /// The MANIFEST, or the file `CURRENT` that names it, cannot be read.
 pub fn ingested_paths(dir: &Path, sizes: &[u64]) -> io::Result<Option<Vec<PathBuf>>> {
-    let numbers = numbers_of(&fs::read(current(dir)?)?, sizes);
+    let numbers = numbers_of(&fs::read(current_manifest(dir)?)?, sizes);
     Ok(numbers.map(|all| all.iter().map(|number| dir.join(format!("{number:06}.sst"))).collect()))
 }
 
-/// Path of the MANIFEST that counts.
-pub(super) fn current(dir: &Path) -> io::Result<PathBuf> {
-    Ok(dir.join(String::from_utf8_lossy(&fs::read(dir.join("CURRENT"))?).trim_end()))
-}
-
-fn numbers_of(manifest: &[u8], sizes: &[u64]) -> Option<Vec<u64>> {
+/// The numbers of the files for [`ingested_paths`], from the bytes of the MANIFEST.
+pub(super) fn numbers_of(manifest: &[u8], sizes: &[u64]) -> Option<Vec<u64>> {
     let (mut at, mut record, mut found) = (0, Vec::new(), None);
     while let Frame::Whole { begins_record, ends_record, end } = frame_at(manifest, at) {
         if begins_record {
@@ -112,7 +108,7 @@ mod tests {
         let sizes = |files: &[Vec<u8>]| files.iter().map(|file| file.len() as u64).collect::<Vec<_>>();
         let [earlier, many, last] = [1..2, 10..20, 1..2].map(|keys| ingest(&db, keys));
         assert!(sizes(&earlier) == sizes(&last) && earlier != last);
-        assert!(fs::read(current(dir.path()).unwrap()).unwrap().len() > 2 * BLOCK);
+        assert!(fs::read(current_manifest(dir.path()).unwrap()).unwrap().len() > 2 * BLOCK);
         for files in [&many, &last] {
             let paths = ingested_paths(dir.path(), &sizes(files)).unwrap().unwrap();
             assert!(paths.iter().map(|path| fs::read(path).unwrap()).eq(files.iter().cloned()));

@@ -42,7 +42,7 @@ pub fn cut_unfinished_write(dir: &Path) -> io::Result<bool> {
 
 /// The files that a power failure may have caught during a write: the newest write-ahead log, and the MANIFEST.
 fn last_written(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let manifest = super::manifest::current(dir)?;
+    let manifest = super::framing::current_manifest(dir)?;
     let mut logs = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
