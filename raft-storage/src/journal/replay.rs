@@ -59,6 +59,24 @@ struct Replay<'a> {
     deleted: &'a BTreeSet<GroupId>,
 }
 
+/// Why some segments could not be replayed.
+enum Failure {
+    /// One is damaged, or cannot be read. The later ones may do without it.
+    Unusable(StorageError),
+    /// A write or a sync failed. That is final: the next sync may succeed without having written anything.
+    Unwritten(StorageError),
+}
+
+impl From<StorageError> for Failure {
+    fn from(error: StorageError) -> Self {
+        Failure::Unusable(error)
+    }
+}
+
+fn unwritten(action: &'static str) -> impl FnOnce(io::Error) -> Failure {
+    move |error| Failure::Unwritten(StorageError::engine(action, error))
+}
+
 /// Segments by their numbers.
 type Files<'a> = BTreeMap<u64, &'a SegmentFile>;
 
@@ -79,7 +97,7 @@ struct Ends {
 /// together with all older ones.
 ///
 /// # Errors
-/// The journal belongs to another node or cluster, comes from a newer version, or is damaged.
+/// The journal belongs to another node or cluster, comes from a newer version, or is damaged; or the disk fails.
 pub(super) fn replay(
     dir: &Path,
     owner: &Identity,
@@ -143,7 +161,8 @@ pub(super) fn replay(
                 return Ok(Some(found));
             }
             Ok(None) => break,
-            Err(error) => {
+            Err(Failure::Unwritten(error)) => return Err(error),
+            Err(Failure::Unusable(error)) => {
                 refused.get_or_insert(error);
                 from += reached.max(1);
             }
@@ -163,13 +182,13 @@ fn remove(dir: &Path, segments: &[u64]) -> io::Result<()> {
 impl Replay<'_> {
     /// Replays the segments `begun`, and checks that those in `later` are unused. `reached` is set to the position in
     /// `begun` of the segment that was read last, also if that fails.
-    fn run(mut self, begun: &[Title], later: &[u64], reached: &mut usize) -> Result<Option<Replayed>, StorageError> {
+    fn run(mut self, begun: &[Title], later: &[u64], reached: &mut usize) -> Result<Option<Replayed>, Failure> {
         let (mut end, mut previous) = (begun[0].previous_end, begun[0].previous);
         let (mut active, mut spare, mut buffer) = (None, None, Vec::new());
         for (at, title) in begun.iter().enumerate() {
             *reached = at;
             if (title.previous_end, title.previous) != (end, previous) {
-                return Err(damaged(self.dir, title.number - 1, "it does not end where the next one says"));
+                return Err(damaged(self.dir, title.number - 1, "it does not end where the next one says").into());
             }
             let file = self.open(title.number)?;
             let mut bytes = file.read_whole(std::mem::take(&mut buffer)).map_err(read_error)?;
@@ -179,7 +198,7 @@ impl Replay<'_> {
                     .map_err(|at| damaged(self.dir, title.number, &format!("one bit of the frame at {at} is wrong")))?;
                 // Correct the file, too: entries may be read from it again below.
                 let write = |at: usize| file.write(&mut [IoSlice::new(&bytes[at..=at])], at as u64);
-                righted.map_or(Ok(()), write).map_err(|error| StorageError::engine("right the log", error))?;
+                righted.map_or(Ok(()), write).map_err(unwritten("right the log"))?;
             }
             let bytes = Bytes::from(bytes);
             // Title and first frame are written with one sync. If the frame is missing, that sync never returned.
@@ -203,12 +222,14 @@ impl Replay<'_> {
             // A segment is prepared only once the first frame of the one before it is durable. So the one before it
             // must be the active one.
             if active.as_ref().is_none_or(|active| *number != active.file.number + 1) {
-                return Err(damaged(self.dir, number - 1, "it has been written to, since the next one was prepared"));
+                return Err(
+                    damaged(self.dir, number - 1, "it has been written to, since the next one was prepared").into()
+                );
             }
             let file = self.open(*number)?;
             buffer = file.read_whole(buffer).map_err(read_error)?;
             if !self.unused(journal, *number, &buffer)? {
-                return Err(damaged(self.dir, *number, "it does not say which one it is, but holds frames"));
+                return Err(damaged(self.dir, *number, "it does not say which one it is, but holds frames").into());
             }
             spare = Some(file);
         }
@@ -216,8 +237,8 @@ impl Replay<'_> {
         let Some(newest) = active else { return Ok(None) };
         self.index.complete();
         let logs = self.outlines()?;
-        newest.settle().map_err(|error| StorageError::engine("write the log", error))?;
-        spare.as_ref().map_or(Ok(()), wipe).map_err(|error| StorageError::engine("wipe a segment", error))?;
+        newest.settle().map_err(unwritten("write the log"))?;
+        spare.as_ref().map_or(Ok(()), wipe).map_err(unwritten("wipe a segment"))?;
         Ok(Some(Replayed { journal, index: self.index, logs, active: newest.file, end, previous, spare }))
     }
 
