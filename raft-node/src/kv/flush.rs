@@ -7,7 +7,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, LogId};
-use rocksdb::{DB, Options, WriteBatch};
+use rocksdb::{DB, ErrorKind, Options, WriteBatch};
 
 use super::backlog::Backlog;
 use super::buffer::Buffer;
@@ -62,7 +62,8 @@ enum Task {
 }
 
 /// Hands full buffers to the thread that writes them, one at a time. The thread ends when a buffer cannot be written. A
-/// later one must not be written then, since its applied index would include the changes that are missing.
+/// later one must not be written then, since its applied index would include the changes that are missing. It also ends
+/// after a [compaction has failed](check_compactions).
 pub(super) struct Flusher {
     dir: PathBuf,
     /// `None` once it is being stopped.
@@ -86,17 +87,9 @@ impl Flusher {
         let mut writer = BufferWriter::new(options, urgency.clone());
         let thread = Builder::new().name("kv-flusher".into()).spawn(move || {
             background::yield_to_others();
-            let backlog = Backlog::of(&db);
-            while let Some(full) = next_buffer(&tasks, || backlog.update(&db)) {
-                let result = writer.write(&db, &full).map_err(|error| {
-                    remember.get_or_init(|| error.to_string());
-                    error.of_store(&place, "flushing")
-                });
-                backlog.update(&db);
-                let failed = result.is_err();
-                if report.send(result).is_err() || failed {
-                    return;
-                }
+            if let Err((doing, error)) = serve(&db, &tasks, &mut writer, || drop(report.send(Ok(())))) {
+                remember.get_or_init(|| error.to_string());
+                let _ = report.send(Err(error.of_store(&place, doing)));
             }
         })?;
         Ok(Flusher { dir, queue: Some(queue), done, failure, began: Instant::now(), urgency, thread: Some(thread) })
@@ -117,6 +110,11 @@ impl Flusher {
     /// Drops a buffer that nobody needs any more.
     pub(super) fn forget(&self, buffer: Option<Arc<Buffer>>) {
         let _ = self.queue.as_ref().zip(buffer).map(|(queue, buffer)| queue.send(Task::Forget(buffer)));
+    }
+
+    /// Fails if the thread has. For when no flush is under way.
+    pub(super) fn check(&self) -> Result<(), KvError> {
+        self.failure.get().map_or(Ok(()), |_| self.wait())
     }
 
     /// The outcome of the flush that was begun, if there is one yet.
@@ -160,15 +158,45 @@ impl Drop for Flusher {
     }
 }
 
-/// Waits for a buffer to write, and calls `meanwhile` once a second. `None`: the store is closed.
-fn next_buffer(tasks: &Receiver<Task>, meanwhile: impl Fn()) -> Option<Full> {
+/// Writes buffers until the store is closed, and calls `written` after each. An error comes with what was being done.
+fn serve(
+    db: &DB,
+    tasks: &Receiver<Task>,
+    writer: &mut BufferWriter,
+    written: impl Fn(),
+) -> Result<(), (&'static str, TableError)> {
+    let backlog = Backlog::of(db);
     loop {
         match tasks.recv_timeout(Duration::from_secs(1)) {
-            Ok(Task::Write(full)) => return Some(full),
+            Ok(Task::Write(full)) => {
+                writer.write(db, &full).map_err(|error| ("flushing", error))?;
+                backlog.update(db);
+                written();
+            }
             Ok(Task::Forget(_)) => {}
-            Err(RecvTimeoutError::Timeout) => meanwhile(),
-            Err(RecvTimeoutError::Disconnected) => return None,
+            Err(RecvTimeoutError::Timeout) => {
+                check_compactions(db).map_err(|error| ("compacting", error.into()))?;
+                backlog.update(db);
+            }
+            Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
+    }
+}
+
+/// Fails if a compaction has put the database out of service. RocksDB only tells that to somebody who writes.
+fn check_compactions(db: &DB) -> Result<(), rocksdb::Error> {
+    if db.property_int_value("rocksdb.background-errors")? == Some(0) {
+        return Ok(());
+    }
+    let mut options = write_options();
+    options.set_no_slowdown(true);
+    match db.write_opt(WriteBatch::default(), &options) {
+        // It gets over a backlog and over a full disk by itself.
+        Err(error) if error.kind() != ErrorKind::Incomplete && !error.as_ref().contains("No space left on device") => {
+            tracing::error!(%error, "a compaction has failed: no more entries can be applied");
+            Err(error)
+        }
+        _ => Ok(()),
     }
 }
 

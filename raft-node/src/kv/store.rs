@@ -202,7 +202,7 @@ impl KvStore {
     /// [`fill`](Self::fill) before the last batch.
     fn keep_step(&mut self, before: f64) -> Result<(), KvError> {
         if self.flushing.is_none() {
-            return Ok(());
+            return self.flusher.check();
         }
         let after = self.fill();
         self.flusher.urgency().next_is(after);
