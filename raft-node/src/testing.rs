@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 /// Polls until something is so. Fails after a minute, and says `what` never happened.
 #[track_caller]
-pub(crate) fn wait_until(what: &str, is_so: impl Fn() -> bool) {
+pub(crate) fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !is_so() {
         assert!(begin.elapsed() < Duration::from_mins(1), "never: {what}");

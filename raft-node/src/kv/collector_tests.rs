@@ -350,6 +350,36 @@ fn a_relocation_that_fails_is_known_to_have_failed() {
     }
 }
 
+/// In a quiet cluster, the next flush may be days away.
+#[test]
+fn after_a_failed_compaction_nothing_more_is_applied() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    put(&mut store, 0..3, 0);
+    fs::remove_file(blob_files(dir.path()).pop_first().unwrap()).unwrap();
+    assert!(Job::Relocate { files: 2, all: 1 }.run(&store.db).is_err());
+    let mut fails = || {
+        let entries = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &[b""]).unwrap();
+        store.apply(&entries.into(), &mut Replies::new(false)).is_err_and(|error| error.to_string().contains(".blob"))
+    };
+    wait_until("it is noticed", &mut fails);
+    assert!(fails(), "for good");
+}
+
+/// For a file that is missing, the advice may be to replace the node.
+#[test]
+fn a_file_that_cannot_be_looked_at_is_not_taken_to_be_missing() {
+    for file in ["CURRENT", "ingesting-1/asked"] {
+        let dir = tempfile::tempdir().unwrap();
+        drop(open(dir.path()));
+        fs::create_dir(dir.path().join("ingesting-1")).unwrap();
+        // Unlike permissions, a link to itself stops root, too.
+        let (path, link) = (dir.path().join(file), dir.path().join("link"));
+        std::os::unix::fs::symlink(&path, &link).and_then(|()| fs::rename(link, path)).unwrap();
+        assert!(matches!(try_open(dir.path()), Err(KvError::Directory { .. })), "{file}");
+    }
+}
+
 #[test]
 fn a_store_without_all_its_large_values_is_refused() {
     let dir = tempfile::tempdir().unwrap();

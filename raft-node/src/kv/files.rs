@@ -7,7 +7,6 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use raft_storage::background::numbered_files;
 use raft_storage::ingested_paths;
 use rocksdb::{DB, IngestExternalFileOptions};
 
@@ -17,6 +16,8 @@ use super::tables::TableError;
 const PLACE: &str = "ingesting-";
 /// That of earlier versions.
 const OLD_PLACE: &str = "restoring";
+/// Suffix of the names of the files.
+const SUFFIX: &str = ".sst";
 /// An empty file in such a directory: the database was asked to ingest the others.
 const ASKED: &str = "asked";
 
@@ -40,7 +41,7 @@ impl Files {
 
     /// The path of one more file.
     pub(super) fn add(&mut self) -> PathBuf {
-        let path = self.place.join(format!("{:06}.sst", self.paths.len()));
+        let path = self.place.join(format!("{:06}{SUFFIX}", self.paths.len()));
         self.paths.push(path.clone());
         path
     }
@@ -52,9 +53,11 @@ impl Files {
             return Ok(());
         }
         File::create(self.place.join(ASKED))?;
+        // RocksDB makes copies by itself after some errors, but not after the one that Linux has for this.
+        let has_links = fs::hard_link(self.place.join(ASKED), self.place.join("linked")).is_ok();
         sync(&self.place)?;
         let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(true);
+        options.set_move_files(has_links);
         db.ingest_external_file_opts(&options, self.paths.clone()).map_err(|error| {
             // Only if needed: the disk may be full.
             self.must_stay = !matches!(names_of(db.path(), &self.paths), Ok(None));
@@ -99,11 +102,17 @@ fn remove(place: &Path) {
     }
 }
 
+/// The paths in `dir` whose names are wanted, in order.
+fn list(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+    paths.retain(|path| path.file_name().is_some_and(|name| is_wanted(&name.to_string_lossy())));
+    paths.sort_unstable();
+    Ok(paths)
+}
+
 /// The directories of such files in `dir`.
-pub(super) fn places(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let is_place = |name: &str| name.starts_with(PLACE) || name.starts_with(OLD_PLACE);
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter(move |entry| is_place(&entry.file_name().to_string_lossy())).map(|entry| entry.path())
+pub(super) fn places(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    list(dir, |name| name.starts_with(PLACE) || name.starts_with(OLD_PLACE))
 }
 
 /// Gives the database in `dir` back the files of an ingestion that failed. Before it is opened.
@@ -111,7 +120,7 @@ pub(super) fn places(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
 /// Other files may have had the same sizes. That does no harm: either they are still there, and stay as they are, or
 /// their names are obsolete, and RocksDB removes them again.
 pub(super) fn put_back(dir: &Path) -> io::Result<()> {
-    places(dir).filter(|place| place.join(ASKED).exists()).try_for_each(|place| match link_again(dir, &place) {
+    places(dir)?.iter().try_for_each(|place| match link_again(dir, place) {
         // Another process has the database open, or it has no MANIFEST. RocksDB will report either.
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         done => done,
@@ -119,8 +128,10 @@ pub(super) fn put_back(dir: &Path) -> io::Result<()> {
 }
 
 fn link_again(dir: &Path, place: &Path) -> io::Result<()> {
-    let mut paths: Vec<_> = numbered_files(place, &["sst"]).map(|(_, path)| path).collect();
-    paths.sort_unstable();
+    if !place.join(ASKED).try_exists()? {
+        return Ok(());
+    }
+    let paths = list(place, |name| name.ends_with(SUFFIX))?;
     let Some(names) = names_of(dir, &paths)? else { return Ok(()) };
     for (path, name) in paths.iter().zip(names) {
         if !name.try_exists()? {
@@ -137,11 +148,12 @@ fn link_again(dir: &Path, place: &Path) -> io::Result<()> {
 
 /// Removes what a crash or an error has left of such files. After the database in `dir` has been opened.
 pub(super) fn clear_away(dir: &Path) {
-    places(dir).for_each(|place| remove(&place));
+    places(dir).iter().flatten().for_each(|place| remove(place));
 }
 
 #[cfg(test)]
 mod tests {
+    use raft_storage::background::numbered_files;
     use rocksdb::Options;
 
     use super::super::tables::Tables;
@@ -154,7 +166,7 @@ mod tests {
         let (db, mut files) = (DB::open_default(dir.path()).unwrap(), Files::create(dir.path()).unwrap());
         fs::write(files.add(), b"no table").unwrap();
         assert!(matches!(files.ingest(&db), Err(TableError::Database(_))));
-        assert_eq!(places(dir.path()).count(), 0);
+        assert_eq!(places(dir.path()).unwrap().len(), 0);
     }
 
     /// As when a snapshot has arrived several times.

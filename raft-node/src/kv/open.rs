@@ -124,8 +124,8 @@ pub enum KvError {
         /// What the operating system says.
         source: io::Error,
     },
-    /// An earlier flush failed: what was applied since then can never be written out.
-    #[error("{}: an earlier flush failed: {why}", dir.display())]
+    /// An earlier flush or compaction failed: what was applied since then can never be written out.
+    #[error("{}: an earlier flush or compaction failed: {why}", dir.display())]
     FlushFailed {
         /// The directory.
         dir: PathBuf,
@@ -166,9 +166,10 @@ fn is_damage(error: &KvError) -> bool {
 }
 
 fn open_database(dir: &Path, options: &KvOptions) -> Result<DB, KvError> {
-    if dir.join("CURRENT").exists() {
+    let directory = |source| KvError::Directory { dir: dir.to_owned(), source };
+    if dir.join("CURRENT").try_exists().map_err(directory)? {
         check_frames(dir)?;
-        files::put_back(dir).map_err(|source| KvError::Directory { dir: dir.to_owned(), source })?;
+        files::put_back(dir).map_err(directory)?;
     } else {
         refuse_foreign_files(dir)?;
     }

@@ -124,7 +124,7 @@ mod tests {
     }
 
     fn has_place(dir: &Path) -> bool {
-        super::super::files::places(dir).next().is_some()
+        !super::super::files::places(dir).unwrap().is_empty()
     }
 
     fn keys(db: &DB) -> Vec<u32> {

@@ -14,14 +14,18 @@ use raft_node::{Replies, StateMachine};
 const DIR: &str = "RAFT_TEST_FAILING_STORE";
 /// The keys of one buffer after the other. A store begins with the first. The last one becomes several files.
 const STEPS: [Range<u32>; 7] = [0..10, 1..11, 2..12, 3..13, 4..14, 5..15, 6..2000];
+const LAST: usize = STEPS.len() - 1;
+/// Buffers with such values are ingested.
+const SMALL: &[u8] = &[7; 3000];
+/// Buffers with such values are written as batches.
+const LARGE: &[u8] = &[7; 5000];
 
 fn try_open(dir: &Path) -> Result<KvStore, impl std::error::Error> {
     KvStore::open(dir, &KvIdentity { cluster: "test".into(), node: NodeId(1) }, &KvOptions::default())
 }
 
-fn put(store: &mut KvStore, keys: Range<u32>) {
-    let commands: Vec<_> =
-        keys.map(|key| Command::Put { key: &key.to_be_bytes(), value: &[7; 3000] }.encode()).collect();
+fn put(store: &mut KvStore, keys: Range<u32>, value: &[u8]) {
+    let commands: Vec<_> = keys.map(|key| Command::Put { key: &key.to_be_bytes(), value }.encode()).collect();
     let entries = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &commands).unwrap();
     store.apply(&entries.into(), &mut Replies::new(false)).unwrap();
 }
@@ -33,79 +37,147 @@ fn snapshot(store: &mut KvStore) -> (SnapshotMeta, Vec<u8>) {
     (SnapshotMeta { last: store.applied_id(), membership: Membership::of_voters([NodeId(1)]) }, bytes)
 }
 
-/// Lets each call fail in turn while `work` takes a store through the [`STEPS`]. It gets a snapshot of their end, and
-/// returns the last step that it has made durable. Afterwards the store must have the state of that one, or of a later one.
-fn survives(test: &str, work: impl Fn(&mut KvStore, &[u8]) -> usize) {
-    if let Some(dir) = env::var_os(DIR) {
-        let new = std::fs::read(Path::new(&dir).with_file_name("snapshot")).unwrap();
-        let store = try_open(Path::new(&dir));
-        return store.map_or_else(|_| println!("not opened"), |mut store| println!("done: {}", work(&mut store, &new)));
+/// Takes a store through the [`STEPS`]. It gets their value and a snapshot of their end, and returns the last step that
+/// it has made durable.
+type Work = fn(&mut KvStore, &[u8], &[u8]) -> usize;
+
+fn restore(store: &mut KvStore, _value: &[u8], mut new: &[u8]) -> usize {
+    let (mut meta, _) = snapshot(store);
+    meta.last.index.0 = STEPS.iter().map(|keys| keys.len() as u64).sum();
+    store.restore(&meta, &mut new).map_or(0, |()| LAST)
+}
+
+fn flush(store: &mut KvStore, value: &[u8], _new: &[u8]) -> usize {
+    STEPS.into_iter().skip(1).take_while(|keys| (put(store, keys.clone(), value), store.flush().is_ok()).1).count()
+}
+
+/// A test that can run itself again.
+struct Trial {
+    test: &'static str,
+    value: &'static [u8],
+    all: tempfile::TempDir,
+    /// Those after each step.
+    states: [(SnapshotMeta, Vec<u8>); STEPS.len()],
+}
+
+impl Trial {
+    /// `None` if there is no strace; and in the process under strace, once that has done the `work`.
+    fn begin(test: &'static str, value: &'static [u8], work: Work) -> Option<Self> {
+        if let Some(dir) = env::var_os(DIR) {
+            let new = std::fs::read(Path::new(&dir).with_file_name("snapshot")).unwrap();
+            match try_open(Path::new(&dir)) {
+                Ok(mut store) => println!("done: {}", work(&mut store, value, &new)),
+                Err(_) => println!("not opened"),
+            }
+            return None;
+        }
+        if !strace().args(["-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success()) {
+            eprintln!("skipped: strace is not installed (`cargo xtask setup` installs it), or may not trace");
+            return None;
+        }
+        let all = tempfile::tempdir().unwrap();
+        let mut model = try_open(&all.path().join("model")).unwrap();
+        let states = STEPS.map(|keys| (put(&mut model, keys, value), snapshot(&mut model)).1);
+        std::fs::write(all.path().join("snapshot"), &states[LAST].1).unwrap();
+        Some(Trial { test, value, all, states })
     }
-    let strace = || process::Command::new("strace");
-    if !strace().args(["-qq", "-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success()) {
-        return eprintln!("skipped: strace is not installed (`cargo xtask setup` installs it), or may not trace");
+
+    /// Has the work done while `calls` fail as `how` says: those for one of the `paths`, or without any, all. Afterwards
+    /// the store must have the state of the step that was made durable, or of a later one.
+    ///
+    /// Returns whether a call has failed, and that step, unless the store was not opened.
+    fn run(&self, calls: &str, how: &str, paths: &[String]) -> (bool, Option<usize>) {
+        let dir = tempfile::tempdir_in(self.all.path().canonicalize().unwrap()).unwrap();
+        put(&mut try_open(dir.path()).unwrap(), STEPS[0].clone(), self.value);
+        let output = strace()
+            .args(["-e", &format!("trace={calls}"), "-e", &format!("inject={calls}:error={how}")])
+            .args(paths.iter().flat_map(|path| ["-P".into(), dir.path().join(path)]))
+            .arg(env::current_exe().unwrap())
+            .args(["--exact", &format!("failing_store::{}", self.test), "--nocapture"])
+            .env(DIR, dir.path())
+            .output()
+            .unwrap();
+        let (said, trace) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+        let done = (0..=LAST).find(|step| said.contains(&format!("done: {step}")));
+        assert!(output.status.success() && (done.is_some() || said.contains("not opened")), "{said}{trace}");
+        let found = snapshot(&mut try_open(dir.path()).unwrap_or_else(|error| panic!("{calls} {how}: {error}")));
+        assert!(self.states[done.unwrap_or(0)..].contains(&found), "{calls} {how}: {:?}", found.0);
+        (trace.contains("(INJECTED)"), done)
     }
-    let all = tempfile::tempdir().unwrap();
-    let mut model = try_open(&all.path().join("model")).unwrap();
-    let states = STEPS.map(|keys| (put(&mut model, keys), snapshot(&mut model)).1);
-    std::fs::write(all.path().join("snapshot"), &states[STEPS.len() - 1].1).unwrap();
-    // strace counts the calls of each thread by itself. So the first few can only fail while the store is opened.
-    let failures = |call: &str, error: &str, paths: &[String]| {
-        let run = |nth: u32| {
-            let dir = tempfile::tempdir_in(all.path().canonicalize().unwrap()).unwrap();
-            put(&mut try_open(dir.path()).unwrap(), STEPS[0].clone());
-            let output = strace()
-                .args([
-                    "-f",
-                    "-qq",
-                    "-e",
-                    &format!("trace={call}"),
-                    "-e",
-                    &format!("inject={call}:error={error}:when={nth}"),
-                ])
-                .args(paths.iter().flat_map(|path| ["-P".into(), dir.path().join(path)]))
-                .arg(env::current_exe().unwrap())
-                .args(["--exact", &format!("failing_store::{test}"), "--nocapture"])
-                .env(DIR, dir.path())
-                .output()
-                .unwrap();
-            let (said, trace) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-            let done = (0..STEPS.len()).find(|step| said.contains(&format!("done: {step}")));
-            assert!(output.status.success() && (done.is_some() || said.contains("not opened")), "{said}{trace}");
-            let found = snapshot(&mut try_open(dir.path()).unwrap_or_else(|error| panic!("{call} {nth}: {error}")));
-            assert!(states[done.unwrap_or(0)..].contains(&found), "{call} {nth}: {:?}", found.0);
-            trace.contains("(INJECTED)").then(|| done.is_some_and(|step| step < STEPS.len() - 1))
-        };
-        (1..).map_while(run).filter(|has_failed| *has_failed).count()
-    };
-    let manifests: Vec<_> = (1..40).map(|number| format!("MANIFEST-{number:06}")).collect();
-    let tables: Vec<_> = (1..40).map(|number| format!("{number:06}.sst")).collect();
-    let calls = [
-        ("write", &manifests[..]),
-        ("fdatasync", &manifests),
-        ("fdatasync", &tables),
-        ("fsync", &[]),
-        ("pwrite64", &[]),
-    ];
-    for (call, paths) in calls {
-        assert!(failures(call, "EIO", paths) > 0, "{call} of {:?}", paths.first());
+
+    /// Lets each such call fail in turn. At least one must make the work fail.
+    ///
+    /// strace counts the calls of each thread by itself. So the first few can only fail while the store is opened.
+    fn fail_each(&self, call: &str, error: &str, paths: &[String]) {
+        let runs = (1..).map(|nth| self.run(call, &format!("{error}:when={nth}"), paths));
+        let steps = runs.take_while(|(has_failed, _)| *has_failed).filter_map(|(_, done)| done);
+        assert!(steps.filter(|step| *step < LAST).count() > 0, "{call} of {:?}", paths.first());
     }
-    // RocksDB tries to recover from this by itself.
-    assert!(failures("fdatasync", "ENOSPC", &manifests) > 0);
+
+    /// The calls by which new files become a part of the database.
+    fn fail_each_commit(&self) {
+        let manifests = numbered("MANIFEST-", "");
+        self.fail_each("write", "EIO", &manifests);
+        self.fail_each("fdatasync", "EIO", &manifests);
+        // RocksDB tries to recover from this by itself.
+        self.fail_each("fdatasync", "ENOSPC", &manifests);
+        self.fail_each("fdatasync", "EIO", &numbered("", ".sst"));
+        self.fail_each("fsync", "EIO", &[]);
+    }
+
+    /// File systems differ in how they refuse a hard link.
+    fn do_without_links_and_drafts(&self) {
+        for (calls, error) in [("?link,linkat", "EOPNOTSUPP"), ("?link,linkat", "EPERM"), ("memfd_create", "ENOSYS")] {
+            assert_eq!(self.run(calls, error, &[]), (true, Some(LAST)), "{calls} {error}");
+        }
+    }
+}
+
+fn strace() -> process::Command {
+    let mut strace = process::Command::new("strace");
+    strace.args(["-f", "-qq"]);
+    strace
+}
+
+fn numbered(before: &str, behind: &str) -> Vec<String> {
+    (1..40).map(|number| format!("{before}{number:06}{behind}")).collect()
 }
 
 #[test]
 fn a_restore_that_fails_leaves_the_old_state_or_the_new() {
-    survives("a_restore_that_fails_leaves_the_old_state_or_the_new", |store, mut new| {
-        let (mut meta, _) = snapshot(store);
-        meta.last.index.0 = STEPS.iter().map(|keys| keys.len() as u64).sum();
-        store.restore(&meta, &mut new).map_or(0, |()| STEPS.len() - 1)
-    });
+    if let Some(trial) = Trial::begin("a_restore_that_fails_leaves_the_old_state_or_the_new", SMALL, restore) {
+        trial.fail_each_commit();
+        trial.fail_each("pwrite64", "EIO", &[]);
+    }
 }
 
 #[test]
 fn a_flush_that_fails_leaves_all_of_its_buffer_or_nothing() {
-    survives("a_flush_that_fails_leaves_all_of_its_buffer_or_nothing", |store, _| {
-        STEPS.into_iter().skip(1).take_while(|keys| (put(store, keys.clone()), store.flush().is_ok()).1).count()
-    });
+    if let Some(trial) = Trial::begin("a_flush_that_fails_leaves_all_of_its_buffer_or_nothing", SMALL, flush) {
+        trial.fail_each_commit();
+        trial.fail_each("pwrite64", "EIO", &[]);
+    }
+}
+
+#[test]
+fn a_batch_that_fails_leaves_all_of_its_buffer_or_nothing() {
+    if let Some(trial) = Trial::begin("a_batch_that_fails_leaves_all_of_its_buffer_or_nothing", LARGE, flush) {
+        trial.fail_each_commit();
+        trial.fail_each("fdatasync", "EIO", &numbered("", ".blob"));
+        trial.fail_each("write", "ENOSPC", &numbered("", ".sst"));
+    }
+}
+
+#[test]
+fn a_restore_needs_neither_hard_links_nor_files_in_memory() {
+    if let Some(trial) = Trial::begin("a_restore_needs_neither_hard_links_nor_files_in_memory", SMALL, restore) {
+        trial.do_without_links_and_drafts();
+    }
+}
+
+#[test]
+fn a_flush_needs_neither_hard_links_nor_files_in_memory() {
+    if let Some(trial) = Trial::begin("a_flush_needs_neither_hard_links_nor_files_in_memory", SMALL, flush) {
+        trial.do_without_links_and_drafts();
+    }
 }

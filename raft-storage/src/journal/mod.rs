@@ -38,7 +38,7 @@ use spares::Spares;
 use crate::error::StorageError;
 use crate::metrics::StorageMetrics;
 use crate::outline;
-use crate::rocks::{Identity, KnownPeers, Options, RocksStorage, create_dir};
+use crate::rocks::{Identity, KnownPeers, Options, RocksStorage, create_dir, has_database};
 use crate::storage::{RecoveredLog, Storage};
 
 /// Subdirectory of the [`RocksStorage`] that holds what is rarely written.
@@ -527,7 +527,7 @@ fn small() -> Options {
 /// Refuses a directory that holds anything but the files of a journal.
 fn check_dir(dir: &Path) -> Result<(), StorageError> {
     let (numbers, others) = file::list(dir).map_err(|error| StorageError::engine("list the log's directory", error))?;
-    if !numbers.is_empty() && !dir.join(META).join("CURRENT").exists() {
+    if !numbers.is_empty() && !has_database(&dir.join(META))? {
         let what = format!("its folder `{META}` is missing; which groups were deleted is not known any more");
         return Err(StorageError::Damaged { place: dir.display().to_string(), what });
     }

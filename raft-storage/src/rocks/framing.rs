@@ -45,7 +45,7 @@ pub enum FramingError {
 }
 
 /// The file that names the MANIFEST that counts.
-const CURRENT: &str = "CURRENT";
+pub(super) const CURRENT: &str = "CURRENT";
 
 /// Path of the MANIFEST that counts.
 pub(super) fn current_manifest(dir: &Path) -> io::Result<PathBuf> {

@@ -40,7 +40,7 @@ use changes::{Changes, Head};
 pub use framing::{FramingError, check_framing};
 pub use manifest::ingested_paths;
 pub use meta::Identity;
-pub(crate) use open::{create_dir, room};
+pub(crate) use open::{create_dir, has_database, room};
 pub use options::Options;
 pub use peers::{Acquaintance, KnownPeers};
 use purge::Purger;

@@ -10,7 +10,7 @@ use rand::rngs::OsRng;
 use rocksdb::{ColumnFamilyDescriptor, DB, ErrorKind, IteratorMode, WriteOptions};
 
 use super::catalog::Catalog;
-use super::framing::{FramingError, check_framing};
+use super::framing::{CURRENT, FramingError, check_framing};
 use super::purge::Sieves;
 use super::upgrade::{self, OLD_RECORDS};
 use super::{Identity, META, Options, RECORDS, column, cut_unfinished_write, meta, read_error};
@@ -60,7 +60,7 @@ fn open_database(dir: &Path, options: &Options, catalog: &Arc<Catalog>) -> Resul
     let mut records = options.records_family();
     records.set_compaction_filter_factory(Sieves(catalog.clone()));
     let mut families = vec![(RECORDS, records), (META, options.meta_family())];
-    if dir.join("CURRENT").exists() {
+    if has_database(dir)? {
         check_framing(dir).map_err(|error| match error {
             FramingError::Damaged { file, what } => StorageError::Damaged { place: file.display().to_string(), what },
             error => StorageError::engine("look at the files of the log", error),
@@ -75,6 +75,14 @@ fn open_database(dir: &Path, options: &Options, catalog: &Arc<Catalog>) -> Resul
     }
     let families = families.into_iter().map(|(name, options)| ColumnFamilyDescriptor::new(name, options));
     DB::open_cf_descriptors(&options.database(), dir, families).map_err(|error| open_error(dir, error))
+}
+
+/// Whether RocksDB has created a database in `dir`.
+pub(crate) fn has_database(dir: &Path) -> Result<bool, StorageError> {
+    let current = dir.join(CURRENT);
+    let unknown =
+        |error| StorageError::engine("look at the files of the log", format!("{}: {error}", current.display()));
+    current.try_exists().map_err(unknown)
 }
 
 fn cut(dir: &Path) -> Result<bool, StorageError> {

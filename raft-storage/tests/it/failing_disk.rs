@@ -1,10 +1,10 @@
 //! A write that the disk refuses poisons the storage, and loses nothing that was acknowledged before.
 
 use std::env;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use raft_core::{GroupId, LogIndex, NodeId};
+use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term, Write};
 use raft_storage::{Engine, Storage, StorageError, StorageReader, Store, StoreOptions};
 
 use super::waiting::wait_until;
@@ -14,6 +14,7 @@ const DIR: &str = "RAFT_STORAGE_TEST_FULL_DISK";
 const SYNC_DIR: &str = "RAFT_STORAGE_TEST_FAILED_SYNC";
 const DIRECT_DIR: &str = "RAFT_STORAGE_TEST_FAILED_DIRECT_WRITE";
 const PIN_DIR: &str = "RAFT_STORAGE_TEST_FAILED_PIN";
+const OPEN_DIR: &str = "RAFT_STORAGE_TEST_FAILED_OPENING";
 const MEET_DIR: &str = "RAFT_STORAGE_TEST_FAILED_MEETING";
 
 /// The operating system refuses to let a file of this process grow beyond a limit, as a full disk would. The limit cannot be taken
@@ -151,6 +152,73 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
     let descriptors = run_in(tempfile::tempdir().unwrap(), 2, "EINVAL", 1, WRITES);
     let (refused, later) = descriptors.split_first().expect("a second segment is begun");
     assert!(later.len() > 1 && !later.contains(refused), "{descriptors:?}");
+}
+
+/// A journal that cannot be read is tried again without its obsolete segments. One that cannot be written is not.
+#[test]
+fn a_failed_write_or_sync_is_final_while_a_journal_is_opened() {
+    if let Some(dir) = env::var_os(OPEN_DIR) {
+        let opened = Store::open(Path::new(&dir), &me(), &StoreOptions::default());
+        return println!("{}", opened.map_or_else(|error| error.to_string(), |_| "opened".to_owned()));
+    }
+    if !strace_works() {
+        return;
+    }
+    let cases = [
+        ("pwritev", 1, false, "write the log"),
+        ("fdatasync", 1, false, "write the log"),
+        ("pwritev", 2, false, "wipe a segment"),
+        ("fdatasync", 2, false, "wipe a segment"),
+        ("pwritev", 1, true, "right the log"),
+    ];
+    for (call, nth, has_wrong_bit, action) in cases {
+        let dir = tempfile::tempdir().unwrap();
+        let segments = obsolete_active_and_spare(dir.path());
+        if has_wrong_bit {
+            let mut bytes = std::fs::read(&segments[1]).unwrap();
+            let at = bytes.windows(4).position(|bytes| bytes == b"last").unwrap();
+            bytes[at] ^= 1;
+            std::fs::write(&segments[1], bytes).unwrap();
+        }
+        let output = Command::new("strace")
+            .args(["-f", "-qq", "-e", &format!("trace={call}"), "-e", &format!("inject={call}:error=EIO:when={nth}")])
+            .args(segments.iter().flat_map(|path| [Path::new("-P"), path]))
+            .arg(env::current_exe().unwrap())
+            .args(["--exact", "failing_disk::a_failed_write_or_sync_is_final_while_a_journal_is_opened", "--nocapture"])
+            .env(OPEN_DIR, dir.path())
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&output.stdout);
+        assert!(said.contains(&format!("cannot {action}: Input/output error")), "{call} {nth}: {said}");
+        assert!(segments.iter().all(|path| path.exists()));
+        assert_eq!(open_store(dir.path()).recover(GROUP).unwrap().last_index, LogIndex(3));
+    }
+}
+
+/// Makes a journal of three such segments, whose last entry is `last`.
+fn obsolete_active_and_spare(dir: &Path) -> [PathBuf; 3] {
+    let segments = [1, 2, 3].map(|number| dir.canonicalize().unwrap().join(format!("{number:020}.journal")));
+    let mut options = StoreOptions::default();
+    (options.engine, options.journal.segment_bytes) = (Some(Engine::Journal), 16_384);
+    let mut storage = Store::open(dir, &me(), &options).unwrap();
+    (1..=2).for_each(|index| storage.write(&[append(index, 1, &[&[7; 7000]])]).unwrap());
+    wait_until("the third segment is prepared", || segments[2].exists());
+    let start = SnapshotMeta { last: LogId::new(Term(1), LogIndex(2)), membership: Membership::of_voters([NodeId(1)]) };
+    storage.write(&[(GROUP, Write { log_start: Some(start), ..append(3, 1, &[b"last"]).1 })]).unwrap();
+    segments
+}
+
+/// For a file that is missing, the advice is to replace the node.
+#[test]
+fn a_file_that_cannot_be_looked_at_is_not_taken_to_be_missing() {
+    for (engine, file) in [(Engine::RocksDb, "CURRENT"), (Engine::Journal, "meta/CURRENT")] {
+        let dir = made_with(engine);
+        let path = dir.path().join(file);
+        // Unlike permissions, a link to itself stops root, too.
+        std::fs::remove_file(&path).and_then(|()| std::os::unix::fs::symlink(&path, &path)).unwrap();
+        let error = Store::open(dir.path(), &me(), &StoreOptions::default()).unwrap_err();
+        assert!(matches!(error, StorageError::Engine { .. }) && error.to_string().contains("os error"), "{error}");
+    }
 }
 
 /// The groups of a node share its disk: when the founders of a new group cannot be synced, no write of any group may be
