@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use raft_core::{Envelope, GroupId, Instant, LogIndex, Membership, Message, NodeId};
 use raft_net::{Incarnation, OwnIncarnation, PeerCheck, Unwelcome};
-use raft_storage::{Acquaintance, KnownPeers};
+use raft_storage::{Acquaintance, KnownPeers, StorageError};
 use rand::seq::IteratorRandom;
 
+use crate::inbox::{Fatal, Inbox, News};
 use crate::member;
 
 /// Backoff between two reconnects by which a peer is made to name its groups again: doubles from the first value to the
@@ -36,6 +37,8 @@ pub(crate) struct Doorkeeper {
     /// The data directories that were seen first, for ids whose identity is not in a log. `None` with a storage of the
     /// user's, who then vouches for the peers.
     known: Option<KnownPeers>,
+    /// Is told when `known` cannot be written.
+    inbox: Option<Inbox>,
     /// Whether there are newcomers: messages are checked only then.
     newcomers: Arc<AtomicBool>,
     state: Arc<Mutex<State>>,
@@ -81,9 +84,9 @@ pub(crate) fn identity_of(data_dir: u128) -> u64 {
 
 impl Doorkeeper {
     /// `known`: the recorded data directories. `dormant`: the members of all groups on the disk.
-    pub(crate) fn new(known: KnownPeers, dormant: BTreeMap<GroupId, Vec<NodeId>>) -> Self {
+    pub(crate) fn new(known: KnownPeers, dormant: BTreeMap<GroupId, Vec<NodeId>>, inbox: Inbox) -> Self {
         let state = Arc::new(Mutex::new(State { dormant, ..State::default() }));
-        Doorkeeper { known: Some(known), state, newcomers: Arc::default() }
+        Doorkeeper { known: Some(known), inbox: Some(inbox), state, newcomers: Arc::default() }
     }
 
     /// What this node tells its peers when it connects: its data directory, and groups of which that is a member.
@@ -278,7 +281,11 @@ impl Doorkeeper {
             _ if identity != 0 => Ok(identity == identity_of(data_dir)),
             Some(known) => match known.meet(peer, data_dir) {
                 Ok(acquaintance) => Ok(acquaintance == Acquaintance::Known),
-                Err(error) => Err(Unwelcome::CannotTell(format!("cannot tell who it is: {error}"))),
+                Err(error) => {
+                    let why = format!("cannot tell who it is: {error}");
+                    self.stop_node(error);
+                    Err(Unwelcome::CannotTell(why))
+                }
             },
             None => Ok(true),
         }
@@ -294,8 +301,15 @@ impl Doorkeeper {
                 || named.is_some_and(|named| named.contains_key(&0) || named.contains_key(&identity_of(data_dir)))
         };
         if let Err(error) = known.retain(is_meant) {
-            // Harmless: if the id is added again, the log has the identity of the new node.
-            tracing::warn!(%error, "cannot forget former members");
+            self.stop_node(error);
+        }
+    }
+
+    /// The storage is out of service. The next write to the log would show that, but a node that admits no peer may never
+    /// have one.
+    fn stop_node(&self, error: StorageError) {
+        if let Some(inbox) = &self.inbox {
+            inbox.send(News::Fatal(Fatal::Storage(error)));
         }
     }
 

@@ -30,11 +30,12 @@ fn of_who_joined_the_log_says_which_one_is_meant() {
 struct Bench {
     storage: Option<RocksStorage>,
     dir: tempfile::TempDir,
+    inbox: (Inbox, tokio::sync::mpsc::UnboundedReceiver<News>),
 }
 
 impl Bench {
     fn new() -> Bench {
-        Bench { storage: None, dir: tempfile::tempdir().unwrap() }
+        Bench { storage: None, dir: tempfile::tempdir().unwrap(), inbox: Inbox::new() }
     }
 
     /// Restarts the node, with these groups on its disk.
@@ -43,10 +44,26 @@ impl Bench {
         let storage =
             RocksStorage::open(self.dir.path(), &Identity::new("test", NodeId(1)), &Options::default()).unwrap();
         let dormant = dormant.iter().map(|(group, ids)| (*group, ids.iter().map(|id| NodeId(*id)).collect()));
-        let doorkeeper = Doorkeeper::new(storage.known_peers(GroupId::FIRST).unwrap(), dormant.collect());
+        let doorkeeper =
+            Doorkeeper::new(storage.known_peers(GroupId::FIRST).unwrap(), dormant.collect(), self.inbox.0.clone());
         self.storage = Some(storage);
         (doorkeeper.clone(), doorkeeper.check())
     }
+}
+
+#[test]
+fn the_node_stops_when_a_peer_cannot_be_recorded_or_forgotten() {
+    let mut bench = Bench::new();
+    let (doorkeeper, check) = bench.start(&[]);
+    let mut stops = || matches!(bench.inbox.1.try_recv(), Ok(News::Fatal(Fatal::Storage(_))));
+    doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2, 3])));
+    assert!((check.0)(NodeId(2), &own(5)).is_ok() && (check.0)(NodeId(2), &own(6)).is_err());
+    assert!(!stops());
+    bench.storage = None;
+    assert!(matches!((check.0)(NodeId(3), &own(7)), Err(Unwelcome::CannotTell(_))));
+    assert_eq!([stops(), stops()], [true, false]);
+    doorkeeper.follow(G[1], (LogIndex(2), &of(&[1, 3])));
+    assert!(stops());
 }
 
 #[test]

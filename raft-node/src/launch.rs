@@ -26,7 +26,7 @@ use crate::courtesy::Courtesy;
 use crate::doorkeeper::Doorkeeper;
 use crate::handle::{Asked, Stopped};
 use crate::host::{Ended, Host, Inlets};
-use crate::inbox::{Fatal, Inbox};
+use crate::inbox::{Fatal, Inbox, News};
 use crate::member::MemberInfo;
 use crate::node::Metrics;
 use crate::open::{self, Room, Tools};
@@ -168,6 +168,8 @@ pub(crate) struct Parts<S, T> {
     metrics: Metrics,
     incarnation: u128,
     doorkeeper: Doorkeeper,
+    /// Both ends of the queue to the loop.
+    inbox: (Inbox, mpsc::UnboundedReceiver<News>),
     room: Room,
     /// How long to wait for each of the other founders before taking part, if nothing was ever written here: see
     /// [`Reception`].
@@ -241,7 +243,8 @@ impl Start {
             // or its connection to this node from before a restart, first had to time out.
             let patience = limits.handshake_timeout.max(limits.idle_timeout).saturating_add(limits.dial_backoff_max);
             let patience = is_blank.then_some(patience);
-            let doorkeeper = Doorkeeper::new(storage.known_peers(GroupId::FIRST)?, dormant);
+            let inbox = Inbox::new();
+            let doorkeeper = Doorkeeper::new(storage.known_peers(GroupId::FIRST)?, dormant, inbox.0.clone());
             let incarnation = storage.incarnation();
             let (inbound, network) = mpsc::channel(INBOUND_QUEUE);
             let (client_sender, clients) = mpsc::channel(CLIENT_QUEUE);
@@ -269,6 +272,7 @@ impl Start {
                 metrics,
                 incarnation,
                 doorkeeper,
+                inbox,
                 room,
                 patience,
             })
@@ -297,6 +301,7 @@ impl Start {
                 address: None,
                 metrics: Metrics::default(),
                 doorkeeper: Doorkeeper::default(),
+                inbox: Inbox::new(),
                 room: Room { frame: usize::MAX, queue: usize::MAX },
                 patience: None,
             })
@@ -433,10 +438,9 @@ fn wire<S: Storage, T: Transport, H>(
 ) -> Result<WiredNode<T, H>, StartError> {
     let Site { id, configured, info, data_dir, applier_threads, timings, pace } = site;
     let Parts { storage, mut transport, network, clients, address, mut metrics, .. } = parts;
-    let Parts { incarnation, doorkeeper, room, patience, .. } = parts;
+    let Parts { incarnation, doorkeeper, inbox: (inbox, internal), room, patience, .. } = parts;
     let reception = Reception::new(patience);
     metrics.timings.clone_from(&timings);
-    let (inbox, internal) = Inbox::new();
     let (requests, asked) = mpsc::unbounded_channel();
     let (reader, reader_thread) = reader::spawn(storage.reader(), inbox.clone())?;
     let max_inline_entries = applier::max_inline_entries(storage.is_prompt());

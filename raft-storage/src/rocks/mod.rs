@@ -219,7 +219,7 @@ impl RocksStorage {
             None => {
                 self.db
                     .put_cf_opt(column(&self.db, META)?, key, meta::encode_founders(&key, voters), &self.synced)
-                    .map_err(|error| StorageError::engine("writing the founders", error))
+                    .map_err(|error| StorageError::engine("write the founders", error))
                     .inspect_err(|error| self.poison.by(error))?;
                 self.groups.entry(group).or_default();
                 Ok(())

@@ -84,14 +84,14 @@ impl KnownPeers {
 
     fn store(&self, known: &BTreeMap<NodeId, u128>) -> Result<(), StorageError> {
         self.poison.check()?;
-        let db = self.db.upgrade().ok_or_else(|| StorageError::engine("writing the known peers", "it is closed"))?;
+        let db = self.db.upgrade().ok_or_else(|| StorageError::engine("write the known peers", "it is closed"))?;
         let key = meta::key(self.group, meta::Tag::Peers);
         let mut options = WriteOptions::default();
         // Without a sync, a power failure during the next write of the log could tear this record, too. With that write
         // behind it, it would look like damage.
         options.set_sync(true);
         db.put_cf_opt(column(&db, META)?, key, meta::encode_peers(&key, known), &options)
-            .map_err(|error| StorageError::engine("writing the known peers", error))
+            .map_err(|error| StorageError::engine("write the known peers", error))
             .inspect_err(|error| self.poison.by(error))
     }
 
