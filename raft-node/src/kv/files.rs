@@ -53,11 +53,12 @@ impl Files {
             return Ok(());
         }
         File::create(self.place.join(ASKED))?;
-        // RocksDB makes copies by itself after some errors, but not after the one that Linux has for this.
-        let has_links = fs::hard_link(self.place.join(ASKED), self.place.join("linked")).is_ok();
+        // If a link is "not supported", RocksDB makes copies by itself. But Linux mostly says "not permitted".
+        let link = fs::hard_link(self.place.join(ASKED), self.place.join("linked"));
+        let may_link = !link.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
         sync(&self.place)?;
         let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(has_links);
+        options.set_move_files(may_link);
         db.ingest_external_file_opts(&options, self.paths.clone()).map_err(|error| {
             // Only if needed: the disk may be full.
             self.must_stay = !matches!(names_of(db.path(), &self.paths), Ok(None));

@@ -191,13 +191,17 @@ fn check_compactions(db: &DB) -> Result<(), rocksdb::Error> {
     let mut options = write_options();
     options.set_no_slowdown(true);
     match db.write_opt(WriteBatch::default(), &options) {
-        // It gets over a backlog and over a full disk by itself.
-        Err(error) if error.kind() != ErrorKind::Incomplete && !error.as_ref().contains("No space left on device") => {
+        Err(error) if !passes(&error) => {
             tracing::error!(%error, "a compaction has failed: no more entries can be applied");
             Err(error)
         }
         _ => Ok(()),
     }
+}
+
+/// Whether RocksDB gets over this reason for refusing a write by itself: a backlog, or a full disk.
+fn passes(error: &rocksdb::Error) -> bool {
+    error.kind() == ErrorKind::Incomplete || error.as_ref().contains("No space left on device")
 }
 
 /// Chooses how each buffer is written.
@@ -301,6 +305,21 @@ mod tests {
         write_batch(&db, &full, &Arc::default()).unwrap();
         let ended = super::super::spread::ENDED.take();
         assert!(matches!(ended[..], [(101, 101..)]), "the keys and the applied index: {ended:?}");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_full_disk_passes_and_other_errors_of_the_disk_do_not() {
+        let options = Options::default();
+        let error_with = |path: &std::path::Path| {
+            let mut file = rocksdb::SstFileWriter::create(&options);
+            file.open(path).and_then(|()| file.put(b"k", b"v")).and_then(|()| file.finish()).unwrap_err()
+        };
+        // Through a link, since RocksDB removes a file that it cannot finish.
+        let dir = tempfile::tempdir().unwrap();
+        let full = dir.path().join("full");
+        std::os::unix::fs::symlink("/dev/full", &full).unwrap();
+        assert_eq!([&full, dir.path()].map(|path| passes(&error_with(path))), [true, false]);
     }
 
     #[test]
