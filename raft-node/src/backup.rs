@@ -179,7 +179,12 @@ impl<M: StateMachine> Builder<M> {
         if let Some(directory) = open::open_directory(Some(&data_dir), GroupId::FIRST, Pace::new())? {
             directory.make(meta, |file| io::copy(&mut data, file).map(drop))?;
         }
-        self.survivor()?.recover()?;
+        let survivor = self.survivor()?;
+        // A survivor does without a snapshot that is of no use.
+        if survivor.status().applied_index != header.meta.last.index {
+            return Err(StartError::Restore("it takes no snapshots, or the copy of the backup is damaged".into()));
+        }
+        survivor.recover()?;
         Ok(Backup { last: header.meta.last, bytes })
     }
 }
@@ -256,6 +261,16 @@ mod tests {
         let why = source.to_string();
         assert!(why.contains("MiB are kept for the log") && !why.contains(" 0 MiB are kept"), "{why}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_backup_that_has_not_reached_the_machine_is_no_success() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+        let builder = || Raft::builder(Applied(0)).identity(NodeId(1), "test").data_dir(&to);
+        let outcome = builder().restore(&snapshot(&from, b"state"));
+        assert!(matches!(outcome, Err(StartError::Restore(_))), "{outcome:?}");
+        assert!(!builder().survivor().unwrap().is_alone(), "it would serve an empty state");
     }
 
     /// An unused data directory was left with the log of this node in it.

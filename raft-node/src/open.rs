@@ -416,6 +416,14 @@ pub(crate) enum Wanted {
     AllThereIs,
 }
 
+impl Wanted {
+    /// Whether a machine that has `applied` so much cannot do without a snapshot that ends at `last`.
+    fn misses(self, last: LogIndex, applied: LogIndex, log: &RecoveredLog) -> bool {
+        let start = log.log_start.index;
+        last > applied && last >= start && (applied < start || self == Wanted::AllThereIs)
+    }
+}
+
 /// Restores the state machine from the newest undamaged snapshot, if it needs one.
 ///
 /// It does if it has no durable state, or if that ends before the log begins (the machine's directory was lost, say).
@@ -431,7 +439,8 @@ pub(crate) fn restore<M: StateMachine>(
     if can_go_on && wanted == Wanted::WhatItNeeds {
         return Ok(machine.restored());
     }
-    let (mut damaged, mut unreadable) = (Vec::new(), None);
+    let mut unreadable = directory.map(Directory::take_unreadable).unwrap_or_default();
+    let (mut damaged, mut restored) = (Vec::new(), None);
     for stored in directory.map(Directory::all).unwrap_or_default() {
         let (index, term) = (stored.index(), stored.header.meta.last.term);
         let is_in_log = log.term_at(index) == Some(term);
@@ -448,7 +457,7 @@ pub(crate) fn restore<M: StateMachine>(
             }
             Err(error) => {
                 tracing::error!(%error, "a snapshot cannot be read; an older one may do");
-                unreadable = unreadable.or(Some(error));
+                unreadable.push((index, error));
                 continue;
             }
         }
@@ -456,17 +465,17 @@ pub(crate) fn restore<M: StateMachine>(
         match machine.restore(&meta, &mut call_off.watch(file)) {
             _ if call_off.is_called() => return Err(StartError::Died),
             Err(RestoreError::Unsupported) if can_go_on => break,
-            restored => restored.map_err(|error| StartError::Restore(Box::new(error)))?,
+            done => done.map_err(|error| StartError::Restore(Box::new(error)))?,
         }
         tracing::info!(last = %meta.last, "the state machine starts from a snapshot");
         // Nothing may rely on the damaged snapshots.
         directory.into_iter().for_each(|directory| damaged.iter().for_each(|path| directory.discard(path)));
-        return Ok(Some(meta));
+        restored = Some(meta);
+        break;
     }
-    match unreadable {
-        // Without the unreadable snapshot, entries are missing between the state machine and the log.
-        Some(error) if machine.applied() < log.log_start.index => Err(error.into()),
-        _ => Ok(machine.restored()),
+    match unreadable.into_iter().find(|(index, _)| wanted.misses(*index, machine.applied(), log)) {
+        Some((_, error)) => Err(error.into()),
+        None => Ok(restored.or_else(|| machine.restored())),
     }
 }
 

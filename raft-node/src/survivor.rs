@@ -67,6 +67,8 @@ impl<M: StateMachine> Builder<M> {
     ///
     /// # Errors
     /// The node runs ([`StorageError::InUse`]), or could not be started with what is there, either.
+    /// [`StartError::Snapshot`] if a snapshot cannot be read that has more than the state machine: make it readable, or
+    /// move it away to do without it.
     pub fn survivor(mut self) -> Result<Survivor, StartError> {
         let mut config = self.plan()?.config;
         let Builder { mut machine, start, .. } = self;
@@ -268,6 +270,35 @@ pub(crate) mod tests {
         let next = survivor(Restorable(Applied(50), Some(meta)));
         assert!(next.is_alone());
         assert_eq!((next.status().applied_index, next.status().last_log.index), (LogIndex(50), LogIndex(51)));
+    }
+
+    /// A recovery would remove it.
+    #[test]
+    fn a_snapshot_that_cannot_be_read_is_an_error_if_it_is_missed() {
+        let fails = |wanted, applied, last, from_the_start: bool| {
+            let dir = tempfile::tempdir().unwrap();
+            let (mut storage, membership) =
+                (open(dir.path(), Engine::Journal), Membership::of_voters([1, 3].map(NodeId)));
+            fill(&mut storage, &[NodeId(3)], &membership);
+            let snapshots = || open::open_directory(Some(dir.path()), GroupId::FIRST, Pace::new()).unwrap().unwrap();
+            let (before, meta) = (snapshots(), SnapshotMeta { last: LogId::new(Term(8), LogIndex(last)), membership });
+            let path = before.make(meta, |file| file.write_all(b"state")).unwrap().path;
+            std::fs::remove_file(&path).and_then(|()| std::fs::create_dir(&path)).unwrap();
+            let directory = if from_the_start { snapshots() } else { before };
+            let (mut machine, log) = (Restorable(Applied(applied), None), storage.recover(GroupId::FIRST).unwrap());
+            let outcome = open::restore(&mut machine, &log, Some(&directory), wanted, &CallOff::default());
+            matches!(outcome, Err(StartError::Snapshot(_)))
+        };
+        // The log begins after entry 3.
+        for (applied, last, to_start, to_recover) in
+            [(4, 50, false, true), (4, 4, false, false), (2, 3, true, true), (1, 2, false, false)]
+        {
+            for from_the_start in [true, false] {
+                let found = [Wanted::WhatItNeeds, Wanted::AllThereIs]
+                    .map(|wanted| fails(wanted, applied, last, from_the_start));
+                assert_eq!(found, [to_start, to_recover], "{applied} {last} {from_the_start}");
+            }
+        }
     }
 
     #[test]

@@ -51,6 +51,9 @@ impl Stored {
     }
 }
 
+/// The last index of a snapshot that cannot be read, but is not known to be damaged, and why.
+pub(crate) type Unreadable = (LogIndex, SnapshotFileError);
+
 /// The directory of a group's snapshots. Shared by the threads that make, send, receive and restore them.
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -88,6 +91,7 @@ struct Arrived {
 struct State {
     /// Oldest first.
     stored: Vec<Stored>,
+    unreadable: Vec<Unreadable>,
     /// The received snapshots, by the id under which the core knows them.
     arrived: BTreeMap<SnapshotId, Arrived>,
     /// The received snapshot from which the state machine is being restored, or will be in a moment.
@@ -116,7 +120,7 @@ impl Directory {
         }
         // The process may have been killed after it had renamed a file, and before that was durable.
         sync_dir(dir).map_err(io)?;
-        let (mut stored, mut parts) = (Vec::new(), Vec::new());
+        let (mut stored, mut parts, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
         for entry in fs::read_dir(dir).map_err(io)? {
             let path = entry.map_err(io)?.path();
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -135,6 +139,7 @@ impl Directory {
                     // No error yet, for the same reason.
                     Err(error) => {
                         tracing::error!(%error, "this snapshot cannot be used");
+                        unreadable.extend(index_of(&path).map(|index| (index, error)));
                         continue;
                     }
                     Ok(reader) => reader,
@@ -149,7 +154,7 @@ impl Directory {
         parts.iter().for_each(|path| remove(path));
         stored.retain(|file| file.header.group == group);
         stored.sort_by_key(Stored::index);
-        let state = Mutex::new(State { stored, ..State::default() });
+        let state = Mutex::new(State { stored, unreadable, ..State::default() });
         let (term, shortage) = (AtomicU64::new(0), Mutex::default());
         let (dir, are_spare, removers) = (dir.to_owned(), AtomicBool::new(false), Removers::default());
         let directory =
@@ -256,6 +261,11 @@ impl Directory {
     /// All snapshots, the newest first.
     pub(crate) fn all(&self) -> Vec<Stored> {
         lock(&self.state).stored.iter().rev().cloned().collect()
+    }
+
+    /// Takes the snapshots that are not among [`all`](Self::all), because their headers could not be read.
+    pub(crate) fn take_unreadable(&self) -> Vec<Unreadable> {
+        std::mem::take(&mut lock(&self.state).unreadable)
     }
 
     /// Makes a snapshot file. `write` writes the state into it.
@@ -466,13 +476,14 @@ impl Directory {
     pub(crate) fn forget_after(&self, last: LogIndex) -> io::Result<()> {
         self.forget_parts(|_| true);
         self.retain(|file, _| file.index() <= last);
-        // Files that could not be read at the start are not among the stored ones.
-        let left = || self.files().filter(|path| index_of(path).is_some_and(|index| index > last));
-        left().for_each(|path| remove(&path));
-        match left().next() {
-            Some(left) => Err(io::Error::other(format!("{} cannot be removed", left.display()))),
-            None => sync_dir(&self.dir),
+        // That does not report what it cannot remove.
+        for entry in fs::read_dir(&self.dir)? {
+            let path = entry?.path();
+            if index_of(&path).is_some_and(|index| index > last) {
+                fs::remove_file(&path).map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+            }
         }
+        sync_dir(&self.dir)
     }
 
     /// Notes that the log begins after `start` now, and removes snapshots and part files that end before. It does not wait for a newer file: there
@@ -491,12 +502,9 @@ impl Directory {
         parts.for_each(|path| remove(&path));
     }
 
-    fn files(&self) -> impl Iterator<Item = PathBuf> {
-        fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path())
-    }
-
     fn parts(&self) -> impl Iterator<Item = PathBuf> {
-        self.files().filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("part-")))
+        let files = fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path());
+        files.filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("part-")))
     }
 
     /// Removes the snapshots that `is_kept` rejects, except received ones that may still be restored, and waits until their disk space is free. One
