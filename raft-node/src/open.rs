@@ -418,16 +418,18 @@ pub(crate) enum Wanted {
 
 impl Wanted {
     /// Whether a machine that has `applied` so much cannot do without a snapshot that ends at `last`.
-    fn misses(self, last: LogIndex, applied: LogIndex, log: &RecoveredLog) -> bool {
+    fn misses(self, last: LogId, applied: LogIndex, log: &RecoveredLog) -> bool {
         let start = log.log_start.index;
-        last > applied && last >= start && (applied < start || self == Wanted::AllThereIs)
+        let is_last_copy = self == Wanted::AllThereIs && log.term_at(last.index) != Some(last.term);
+        last.index > applied && last.index >= start && (applied < start || is_last_copy)
     }
 }
 
 /// Restores the state machine from the newest undamaged snapshot, if it needs one.
 ///
 /// It does if it has no durable state, or if that ends before the log begins (the machine's directory was lost, say).
-/// Returns what the machine was last restored from. Fails with [`StartError::Died`] once `call_off` is called.
+/// Returns what the machine was last restored from. Fails with [`StartError::Died`] once `call_off` is called, and
+/// with [`StartError::Snapshot`] if it [misses](Wanted::misses) a snapshot that is damaged or cannot be read.
 pub(crate) fn restore<M: StateMachine>(
     machine: &mut M,
     log: &RecoveredLog,
@@ -436,28 +438,24 @@ pub(crate) fn restore<M: StateMachine>(
     call_off: &CallOff,
 ) -> Result<Option<SnapshotMeta>, StartError> {
     let can_go_on = machine.durable().is_some() && machine.applied() >= log.log_start.index;
-    if can_go_on && wanted == Wanted::WhatItNeeds {
+    let Some(directory) = directory.filter(|_| !can_go_on || wanted == Wanted::AllThereIs) else {
         return Ok(machine.restored());
-    }
-    let mut unreadable = directory.map(Directory::take_unreadable).unwrap_or_default();
-    let (mut damaged, mut restored) = (Vec::new(), None);
-    for stored in directory.map(Directory::all).unwrap_or_default() {
-        let (index, term) = (stored.index(), stored.header.meta.last.term);
-        let is_in_log = log.term_at(index) == Some(term);
-        if index <= machine.applied() || index < log.log_start.index || can_go_on && is_in_log {
+    };
+    let (mut unusable, mut restored) = (directory.take_unreadable(), None);
+    for stored in directory.all() {
+        let last = stored.header.meta.last;
+        let is_in_log = log.term_at(last.index) == Some(last.term);
+        if last.index <= machine.applied() || last.index < log.log_start.index || can_go_on && is_in_log {
             break;
         }
         match FileReader::check_unless(call_off, &stored.path) {
             _ if call_off.is_called() => return Err(StartError::Died),
             Ok(_) => {}
-            Err(error @ SnapshotFileError::Damaged { .. }) => {
-                tracing::error!(%error, "a snapshot is damaged; an older one may do");
-                damaged.push(stored.path);
-                continue;
-            }
             Err(error) => {
-                tracing::error!(%error, "a snapshot cannot be read; an older one may do");
-                unreadable.push((index, error));
+                tracing::error!(%error, "a snapshot cannot be used; an older one may do");
+                // Otherwise the older one would be removed for it, and the log be compacted up to it.
+                directory.leave_out(&stored.path);
+                unusable.push((last, error));
                 continue;
             }
         }
@@ -468,15 +466,20 @@ pub(crate) fn restore<M: StateMachine>(
             done => done.map_err(|error| StartError::Restore(Box::new(error)))?,
         }
         tracing::info!(last = %meta.last, "the state machine starts from a snapshot");
-        // Nothing may rely on the damaged snapshots.
-        directory.into_iter().for_each(|directory| damaged.iter().for_each(|path| directory.discard(path)));
         restored = Some(meta);
         break;
     }
-    match unreadable.into_iter().find(|(index, _)| wanted.misses(*index, machine.applied(), log)) {
-        Some((_, error)) => Err(error.into()),
-        None => Ok(restored.or_else(|| machine.restored())),
+    let missed = unusable.extract_if(.., |(last, _)| wanted.misses(*last, machine.applied(), log));
+    // Rather one that may yet be read.
+    if let Some((_, error)) = missed.min_by_key(|(_, error)| damaged_file(error).is_some()) {
+        return Err(error.into());
     }
+    unusable.iter().filter_map(|(_, error)| damaged_file(error)).for_each(|path| directory.discard(path));
+    Ok(restored.or_else(|| machine.restored()))
+}
+
+fn damaged_file(error: &SnapshotFileError) -> Option<&Path> {
+    if let SnapshotFileError::Damaged { path, .. } = error { Some(path) } else { None }
 }
 
 /// The last entry that the machine has applied, and the membership as of that entry.

@@ -67,7 +67,7 @@ impl<M: StateMachine> Builder<M> {
     ///
     /// # Errors
     /// The node runs ([`StorageError::InUse`]), or could not be started with what is there, either.
-    /// [`StartError::Snapshot`] if a snapshot cannot be read that has more than the state machine: make it readable, or
+    /// [`StartError::Snapshot`] if a snapshot with entries that the node lacks cannot be read to its end: mend that, or
     /// move it away to do without it.
     pub fn survivor(mut self) -> Result<Survivor, StartError> {
         let mut config = self.plan()?.config;
@@ -95,6 +95,7 @@ impl<M: StateMachine> Builder<M> {
 #[cfg(test)]
 pub(crate) mod tests {
     use std::convert::Infallible;
+    use std::fs;
     use std::io::{self, Write as _};
     use std::path::Path;
 
@@ -272,31 +273,51 @@ pub(crate) mod tests {
         assert_eq!((next.status().applied_index, next.status().last_log.index), (LogIndex(50), LogIndex(51)));
     }
 
+    #[derive(Clone, Copy, Debug, PartialEq)]
+    enum Flaw {
+        UnreadableHeader,
+        UnreadableBody,
+        DamagedBody,
+    }
+
+    /// Opens a machine beside the log of [`fill`] and a snapshot with a `flaw`. Returns whether that fails, whether the file
+    /// stays, and whether the snapshot still counts.
+    fn beside(flaw: Flaw, wanted: Wanted, applied: u64, (index, term): (u64, u64)) -> [bool; 3] {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut storage, membership) = (open(dir.path(), Engine::Journal), Membership::of_voters([1, 3].map(NodeId)));
+        fill(&mut storage, &[NodeId(3)], &membership);
+        let snapshots = || open::open_directory(Some(dir.path()), GroupId::FIRST, Pace::new()).unwrap().unwrap();
+        let (before, meta) = (snapshots(), SnapshotMeta { last: LogId::new(Term(term), LogIndex(index)), membership });
+        let path = before.make(meta, |file| file.write_all(b"state")).unwrap().path;
+        if flaw == Flaw::DamagedBody {
+            fs::read(&path).and_then(|bytes| fs::write(&path, &bytes[..bytes.len() - 1])).unwrap();
+        } else {
+            fs::remove_file(&path).and_then(|()| std::os::unix::fs::symlink(dir.path(), &path)).unwrap();
+        }
+        let directory = if flaw == Flaw::UnreadableBody { before } else { snapshots() };
+        let (mut machine, log) = (Restorable(Applied(applied), None), storage.recover(GroupId::FIRST).unwrap());
+        let outcome = open::restore(&mut machine, &log, Some(&directory), wanted, &CallOff::default());
+        [matches!(outcome, Err(StartError::Snapshot(_))), path.exists(), directory.newest().is_some()]
+    }
+
     /// A recovery would remove it.
     #[test]
-    fn a_snapshot_that_cannot_be_read_is_an_error_if_it_is_missed() {
-        let fails = |wanted, applied, last, from_the_start: bool| {
-            let dir = tempfile::tempdir().unwrap();
-            let (mut storage, membership) =
-                (open(dir.path(), Engine::Journal), Membership::of_voters([1, 3].map(NodeId)));
-            fill(&mut storage, &[NodeId(3)], &membership);
-            let snapshots = || open::open_directory(Some(dir.path()), GroupId::FIRST, Pace::new()).unwrap().unwrap();
-            let (before, meta) = (snapshots(), SnapshotMeta { last: LogId::new(Term(8), LogIndex(last)), membership });
-            let path = before.make(meta, |file| file.write_all(b"state")).unwrap().path;
-            std::fs::remove_file(&path).and_then(|()| std::fs::create_dir(&path)).unwrap();
-            let directory = if from_the_start { snapshots() } else { before };
-            let (mut machine, log) = (Restorable(Applied(applied), None), storage.recover(GroupId::FIRST).unwrap());
-            let outcome = open::restore(&mut machine, &log, Some(&directory), wanted, &CallOff::default());
-            matches!(outcome, Err(StartError::Snapshot(_)))
-        };
-        // The log begins after entry 3.
-        for (applied, last, to_start, to_recover) in
-            [(4, 50, false, true), (4, 4, false, false), (2, 3, true, true), (1, 2, false, false)]
-        {
-            for from_the_start in [true, false] {
-                let found = [Wanted::WhatItNeeds, Wanted::AllThereIs]
-                    .map(|wanted| fails(wanted, applied, last, from_the_start));
-                assert_eq!(found, [to_start, to_recover], "{applied} {last} {from_the_start}");
+    fn a_snapshot_that_cannot_be_used_is_an_error_if_it_is_missed() {
+        let cases = [
+            (4, (50, 8), [false, true]),
+            (4, (6, 8), [false, true]),
+            (4, (6, 7), [false, false]),
+            (50, (50, 8), [false, false]),
+            (2, (3, 7), [true, true]),
+            (1, (2, 7), [false, false]),
+        ];
+        for flaw in [Flaw::UnreadableHeader, Flaw::UnreadableBody, Flaw::DamagedBody] {
+            for (applied, last, expected) in cases {
+                for (wanted, expected) in [Wanted::WhatItNeeds, Wanted::AllThereIs].into_iter().zip(expected) {
+                    let [fails, stays, counts] = beside(flaw, wanted, applied, last);
+                    assert!(fails == expected && stays, "{flaw:?}, {applied}, {last:?}: {fails}, {stays}");
+                    assert!(!(fails && counts), "{flaw:?}: nothing may rely on one that was found to be unusable");
+                }
             }
         }
     }

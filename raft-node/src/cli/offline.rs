@@ -9,6 +9,15 @@ use raft_storage::{Engine, StorageError, StoreOptions};
 
 use super::OfflineArgs;
 
+/// Prints warnings from now on, such as those of damaged files, unless all output is to be JSON.
+pub(super) fn show_warnings(args: &OfflineArgs) {
+    if !args.json {
+        let log = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
+        // It fails only if there is a log already.
+        let _ = log.without_time().with_target(false).with_ansi(false).log_internal_errors(false).try_init();
+    }
+}
+
 pub(super) fn config(args: &OfflineArgs) -> Result<NodeConfig> {
     // With `join`, the file need not name the nodes with which the cluster began: these commands do not need them.
     let overrides = Overrides { data_dir: args.data_dir.clone(), join: true, ..Overrides::default() };

@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::io::ErrorKind::{PermissionDenied, TooManyLinks, Unsupported};
 use std::path::{Path, PathBuf};
 
 use raft_storage::ingested_paths;
@@ -53,9 +54,9 @@ impl Files {
             return Ok(());
         }
         File::create(self.place.join(ASKED))?;
-        // If a link is "not supported", RocksDB makes copies by itself. But Linux mostly says "not permitted".
+        // RocksDB makes copies by itself only after `EOPNOTSUPP`, but file systems have other ways to refuse links.
         let link = fs::hard_link(self.place.join(ASKED), self.place.join("linked"));
-        let may_link = !link.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+        let may_link = !link.is_err_and(|error| matches!(error.kind(), PermissionDenied | Unsupported | TooManyLinks));
         sync(&self.place)?;
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(may_link);

@@ -15,11 +15,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use raft_core::{GroupId, LogIndex, NodeId, SnapshotId, SnapshotMeta, Term};
+use raft_core::{GroupId, LogId, LogIndex, NodeId, SnapshotId, SnapshotMeta, Term};
 
 use super::file::{FileHeader, FileReader, FileWriter, SnapshotFileError};
 use super::intake::Intake;
 use super::lock;
+use super::names::{index_of, last_of, name};
 use super::removal::{Aside, Removers, remove};
 use super::source::{Growth, PANICKED};
 use crate::background::Breather;
@@ -51,8 +52,8 @@ impl Stored {
     }
 }
 
-/// The last index of a snapshot that cannot be read, but is not known to be damaged, and why.
-pub(crate) type Unreadable = (LogIndex, SnapshotFileError);
+/// The last entry of a snapshot that cannot be read, but is not known to be damaged, and why.
+pub(crate) type Unreadable = (LogId, SnapshotFileError);
 
 /// The directory of a group's snapshots. Shared by the threads that make, send, receive and restore them.
 #[derive(Debug)]
@@ -139,7 +140,7 @@ impl Directory {
                     // No error yet, for the same reason.
                     Err(error) => {
                         tracing::error!(%error, "this snapshot cannot be used");
-                        unreadable.extend(index_of(&path).map(|index| (index, error)));
+                        unreadable.extend(last_of(&path).map(|last| (last, error)));
                         continue;
                     }
                     Ok(reader) => reader,
@@ -361,6 +362,11 @@ impl Directory {
         self.retain(|file, newer| file.path == offered || newer == 0 && !is_spare);
     }
 
+    /// Nothing relies on this snapshot any more. Its file stays until the next start, when it may be readable again.
+    pub(crate) fn leave_out(&self, path: &Path) {
+        lock(&self.state).stored.retain(|stored| stored.path != path);
+    }
+
     /// Removes a useless file, be it a part file or a whole snapshot.
     pub(crate) fn discard(&self, path: &Path) {
         let mut state = lock(&self.state);
@@ -555,18 +561,6 @@ impl Directory {
         let is_used = |file: &Stored| Some(file.header.id) == sent || Arc::strong_count(&file.users) > 1;
         self.remove_later(|file, newer| newer < KEPT || is_used(file));
     }
-}
-
-fn name(kind: &str, header: &FileHeader) -> String {
-    let last = header.meta.last;
-    format!("{kind}-{:020}-{:020}-{:016x}", last.index.0, last.term.0, header.id)
-}
-
-/// The last index of a snapshot, from the name of its file or part file.
-fn index_of(file: &Path) -> Option<LogIndex> {
-    let name = file.file_name()?.to_str()?;
-    let rest = name.strip_prefix("snapshot-").or_else(|| name.strip_prefix("part-"))?;
-    rest.split('-').next()?.parse().ok().map(LogIndex)
 }
 
 pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {

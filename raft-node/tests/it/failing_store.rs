@@ -127,7 +127,8 @@ impl Trial {
 
     /// File systems differ in how they refuse a hard link.
     fn do_without_links_and_drafts(&self) {
-        for (calls, error) in [("?link,linkat", "EOPNOTSUPP"), ("?link,linkat", "EPERM"), ("memfd_create", "ENOSYS")] {
+        let links = ["EPERM", "EOPNOTSUPP", "ENOSYS", "EMLINK"].map(|error| ("?link,linkat", error));
+        for (calls, error) in links.into_iter().chain([("memfd_create", "ENOSYS")]) {
             assert_eq!(self.run(calls, error, &[]), (true, Some(LAST)), "{calls} {error}");
         }
     }

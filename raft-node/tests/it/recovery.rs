@@ -144,6 +144,16 @@ async fn where_there_is_nothing_there_is_nothing_to_recover() {
     assert!(!cluster.file(NodeId(1), "data").exists(), "nothing was made");
 }
 
+#[tokio::test]
+async fn recover_tells_of_a_snapshot_that_it_puts_aside() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.client().put(b"k", b"1").await.expect("written");
+    cluster.kill(NodeId(1));
+    fs::write(cluster.file(NodeId(1), "data").join("snapshots/snapshot-50-1-0"), [7; 100]).expect("written");
+    let (_, text) = recover(&cluster, NodeId(1), &[]);
+    assert!(text.contains("snapshot-50-1-0: not a whole snapshot"), "{text}");
+}
+
 /// A new cluster can begin with the backup of a node from an old one. It may have other nodes, and another name.
 #[tokio::test]
 async fn a_backup_is_where_a_new_cluster_begins() {
