@@ -215,6 +215,7 @@ pub(crate) fn open<M: StateMachine>(
     if let Some(directory) = &directory {
         directory.log_begins_after(log.log_start.index);
         directory.has_applied(machine.applied());
+        directory.prune();
     }
     let ledger = Ledger::new(policy, log.log_start.index, machine.applied(), log.bytes)
         .ahead_by(head_start(tools.id, life.group));
@@ -429,7 +430,7 @@ impl Wanted {
 ///
 /// It does if it has no durable state, or if that ends before the log begins (the machine's directory was lost, say).
 /// Returns what the machine was last restored from. Fails with [`StartError::Died`] once `call_off` is called, and
-/// with [`StartError::Snapshot`] if it [misses](Wanted::misses) a snapshot that is damaged or cannot be read.
+/// with [`StartError::Snapshot`] if it [misses](Wanted::misses) a snapshot that cannot be read, or whose body is damaged.
 pub(crate) fn restore<M: StateMachine>(
     machine: &mut M,
     log: &RecoveredLog,

@@ -62,8 +62,9 @@ impl<M: StateMachine> Builder<M> {
     /// other settings with which the node is started, except for those of the network.
     ///
     /// The state machine is restored from a snapshot if a start would do that. It is also restored from a snapshot that
-    /// was received completely and ends beyond the log, since there is no leader to send it again. Nothing else
-    /// changes.
+    /// was received completely and ends beyond the log, since there is no leader to send it again. As at a start,
+    /// damaged snapshots are removed if they are not needed. One whose header is damaged is renamed, logged, and done
+    /// without. Nothing else changes.
     ///
     /// # Errors
     /// The node runs ([`StorageError::InUse`]), or could not be started with what is there, either.

@@ -112,7 +112,8 @@ impl State {
 }
 
 impl Directory {
-    /// Opens the directory, makes it if there is none, and clears away what a crash has left.
+    /// Opens the directory, makes it if there is none, and clears away what a crash has left. Old snapshots stay until
+    /// they are [pruned](Self::prune): the newer ones may turn out to be unusable.
     pub(crate) fn open(dir: &Path, group: GroupId, pace: Arc<Pace>) -> Result<Self, SnapshotFileError> {
         let io = |source| SnapshotFileError::Io { path: dir.to_owned(), source };
         fs::create_dir_all(dir).map_err(io)?;
@@ -158,10 +159,7 @@ impl Directory {
         let state = Mutex::new(State { stored, unreadable, ..State::default() });
         let (term, shortage) = (AtomicU64::new(0), Mutex::default());
         let (dir, are_spare, removers) = (dir.to_owned(), AtomicBool::new(false), Removers::default());
-        let directory =
-            Directory { dir, group, pace, state, are_spare, term, shortage, parked: Mutex::default(), removers };
-        directory.prune();
-        Ok(directory)
+        Ok(Directory { dir, group, pace, state, are_spare, term, shortage, parked: Mutex::default(), removers })
     }
 
     pub(crate) fn group(&self) -> GroupId {
@@ -555,7 +553,7 @@ impl Directory {
     }
 
     /// Removes old snapshots that are not in use, in the background.
-    fn prune(&self) {
+    pub(crate) fn prune(&self) {
         let sent = lock(&self.state).sent.as_ref().map(|(id, _)| *id);
         // A file that waits to be sent is not open yet, and must keep its name.
         let is_used = |file: &Stored| Some(file.header.id) == sent || Arc::strong_count(&file.users) > 1;

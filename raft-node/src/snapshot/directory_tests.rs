@@ -138,6 +138,23 @@ fn what_helps_nobody_any_more_goes_but_for_what_is_waited_for() {
 }
 
 #[test]
+fn a_snapshot_that_is_left_out_displaces_no_other_until_the_next_start_has_succeeded() {
+    let tmp = tempfile::tempdir().unwrap();
+    let open = || Directory::open(tmp.path(), GroupId(1), Pace::new()).unwrap();
+    let indexes = |directory: &Directory| directory.all().iter().map(|stored| stored.index().0).collect::<Vec<_>>();
+    let first = open();
+    let make = |index| first.make(meta(index), |_| Ok(())).unwrap().path;
+    let [_, unusable] = [10, 20].map(make);
+    first.leave_out(&unusable);
+    make(30);
+    assert_eq!(indexes(&first), [30, 10]);
+    let second = open();
+    assert_eq!(indexes(&second), [30, 20, 10]);
+    second.prune();
+    assert_eq!(indexes(&second), [30, 20]);
+}
+
+#[test]
 fn the_newest_two_are_kept_and_found_again() {
     let tmp = tempfile::tempdir().unwrap();
     let dir = tmp.path().join("snapshots");
