@@ -313,10 +313,11 @@ async fn a_snapshot_that_is_asked_for_holds_what_was_applied_and_compacts_the_lo
     cluster.write(0, 60).await;
     let leader = cluster.leader().await;
     assert_eq!((cluster.log_start(leader).await, cluster.files(leader)), (0, 0), "the policy asks for none");
-    // Not the commit index: an entry that the leader has written by itself may be committed, and not yet applied.
-    let applied = cluster.seen(leader).applied.load(Ordering::Relaxed);
+    let committed = cluster.raft(leader).status().await.expect("it runs").commit_index;
+    // A snapshot holds what is applied, and nobody has waited for the entries that the leader writes by itself.
+    cluster.catch_up(leader).await;
     let last = cluster.raft(leader).snapshot().await.expect("made");
-    assert!(applied > 60 && last.0 >= applied, "it ends at {last}, and {applied} was applied before");
+    assert!(last >= committed, "{last} holds less than {committed}, which was acknowledged before");
     wait(|| async { cluster.log_start(leader).await == last.0 }, "the log is compacted up to it").await;
     let stats = cluster.raft(leader).metrics().snapshots.snapshot();
     assert_eq!((stats.made, stats.newest), (1, last.0));
