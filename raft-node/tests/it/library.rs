@@ -364,6 +364,7 @@ async fn a_machine_in_memory_can_do_without_its_newest_file() {
     assert_eq!(cluster.state(node, Consistency::Stale).await, expected);
     let snapshots = cluster.raft(node).metrics().snapshots.snapshot();
     assert_eq!((cluster.seen(node).restored.load(Ordering::Relaxed), snapshots.received), (1, 0), "from its own disk");
+    assert!(!newest.exists(), "the damaged file is removed");
     for id in NODES {
         cluster.close(id).await;
     }
