@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_storage::background::{Slices, plenty};
 use rocksdb::DB;
 
-use super::open::BUFFERS_AT_ONCE;
+use super::tuning::BUFFERS_AT_ONCE;
 use crate::lock;
 
 static SLICES: Slices = Slices::new(Duration::from_micros(250), Duration::from_millis(1));

@@ -15,8 +15,8 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::key::{Head, Key};
-use super::open::LARGE_VALUE_BYTES;
 use super::records::{Change, Place, Records, Update};
+use super::tuning::LARGE_VALUE_BYTES;
 
 /// Memory that a key takes besides its record, roughly, as long as the buffer has no `order`: its slot, its head, and a
 /// copy of that while the buffer is written out.

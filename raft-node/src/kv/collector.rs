@@ -21,7 +21,8 @@ use raft_core::GroupId;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
 use super::backlog::Backlog;
-use super::open::{BLOB_FILE_BYTES, KvOptions};
+use super::open::KvOptions;
+use super::tuning::BLOB_FILE_BYTES;
 use crate::disk::Reserve;
 
 /// Time between two looks at the database while there is nothing to do.

@@ -8,7 +8,7 @@ use raft_core::{EntryKind, LogId, LogIndex, Membership, NodeId, Segment, Snapsho
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 
-use super::super::open::LARGE_VALUE_BYTES;
+use super::super::tuning::LARGE_VALUE_BYTES;
 use super::super::{Answer, Command, KvError, KvIdentity, KvStore, Query};
 use super::*;
 use crate::state_machine::{Replies, StateMachine};
@@ -58,7 +58,7 @@ fn sweeps_that_find_nothing_become_rare_until_one_finds_something() {
 fn a_sweep_is_in_vain_if_no_value_was_replaced() {
     let dir = tempfile::tempdir().unwrap();
     // Not a store, whose own collector would sweep first.
-    let db = DB::open(&crate::kv::open::database_options(&KvOptions::default()), dir.path()).unwrap();
+    let db = DB::open(&crate::kv::tuning::database_options(&KvOptions::default()), dir.path()).unwrap();
     let (mut schedule, begin) = schedule();
     schedule.least = 0;
     let mut respite_after = |keys: Range<u64>, minutes| {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use raft_storage::background::numbered_files;
 
-use super::open::BLOB_FILE_BYTES;
+use super::tuning::BLOB_FILE_BYTES;
 use crate::background::leave_cache;
 
 /// Bytes of a flush between two looks at its files.

@@ -13,9 +13,10 @@ use super::backlog::Backlog;
 use super::buffer::Buffer;
 use super::eviction::Eviction;
 use super::layout::{applied_entry, data_key, session_key, write_options};
-use super::open::{KvError, KvOptions, database_options};
+use super::open::{KvError, KvOptions};
 use super::spread::{Spread, Urgency};
 use super::tables::TableError;
+use super::tuning::database_options;
 use super::{files, ingestion, trickle};
 use crate::background::{self, BIT};
 

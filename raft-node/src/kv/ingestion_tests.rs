@@ -7,7 +7,8 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
 use super::super::buffer::Buffer;
 use super::super::layout::write_options;
-use super::super::open::{BUFFERS_AT_ONCE, KvOptions, LARGE_VALUE_BYTES, database_options};
+use super::super::open::KvOptions;
+use super::super::tuning::{BUFFERS_AT_ONCE, LARGE_VALUE_BYTES, database_options};
 use super::*;
 
 const SPACE: GroupId = GroupId::FIRST;

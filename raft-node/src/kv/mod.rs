@@ -41,6 +41,7 @@ mod staging;
 mod store;
 mod tables;
 mod trickle;
+mod tuning;
 
 pub use command::{Answer, Command, DecodeError, Item, Query, Refusal, Reply};
 pub use open::{KvError, KvIdentity, KvOptions};

@@ -21,11 +21,12 @@ use super::buffer::Buffer;
 use super::collector::Hold;
 use super::files::Files;
 use super::layout::{DATA, PREFIX, SESSION, applied_entry, group_key, write_options};
-use super::open::{self, KvError, KvIdentity, KvOptions, encode_identity, identity_key};
+use super::open::{KvError, KvIdentity, KvOptions, encode_identity, identity_key};
 use super::scan::walk;
 use super::store::{KvStore, load_session};
 use super::tables::{FILE_BYTES, TableError, Tables};
 use super::trickle::Caching;
+use super::tuning::database_options;
 use super::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::background::{BIT, offer};
 use crate::sessions::{SessionLimits, Sessions};
@@ -219,7 +220,7 @@ pub(super) fn read(
     space: GroupId,
     data: &mut dyn Read,
 ) -> Result<Files, RestoreError<KvError>> {
-    let options = open::database_options(options);
+    let options = database_options(options);
     let failed = |error| match error {
         TableError::NotAscending => senseless(error.to_string()),
         _ => RestoreError::Machine(error.of_store(dir, "restoring")),

@@ -1,0 +1,151 @@
+//! RocksDB's options for the store, and the reason for each.
+
+use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, LogLevel, Options};
+
+use super::layout::PREFIX;
+use super::open::KvOptions;
+use super::spread;
+
+/// Most files that RocksDB may keep open; -1: no limit. Without one it could not even open a store of more files than
+/// the process may have.
+fn max_open_files() -> i32 {
+    /// A process that may open so many files needs no limit for RocksDB: they hold hundreds of gigabytes even if
+    /// most are tiny blob files.
+    const PLENTY: u64 = 1 << 19;
+    match rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+        // The rest is for connections and the log.
+        Some(limit) if limit < PLENTY => i32::try_from(limit / 2).unwrap_or(i32::MAX),
+        _ => -1,
+    }
+}
+
+/// Number of flushed buffers (files of level 0) that RocksDB compacts together. Of a buffer with a
+/// [tail](super::ingestion), two small files count instead.
+///
+/// Together they are then about as large as the level that they are compacted into, which is written anew each time.
+/// Measured with buffers of 16 MiB, while a follower got 16 MB of log in a second: other writes on its disk took 34 to
+/// 39 ms (p99) with 4, RocksDB's default, 17 to 21 ms with 12, and 15 ms without that follower.
+///
+/// RocksDB's rate limiter is not used, although it would spread a compaction over more time. A thread that waits in it
+/// waits by the wall clock: when that is set back meanwhile, writes stand still until it has caught up. And on a slow
+/// machine it cost a tenth of the throughput.
+pub(super) const BUFFERS_AT_ONCE: i32 = 12;
+
+/// Size of the files in the first two levels below level 0, in bytes; it doubles with each further level. (In level 0,
+/// each file is a flushed buffer.)
+///
+/// With the mount option `discard` the disk takes back a removed file at once, and all syncs wait meanwhile: 45 ms for
+/// files of 64 MiB, RocksDB's default, and 10 ms for 16 MiB, as measured.
+const FIRST_LEVEL_FILE_BYTES: u64 = 8 << 20;
+
+/// Bytes that a flush or a compaction hands to the disk at a time.
+const PIECE_BYTES: u64 = 256 << 10;
+
+/// Options with which flushes and compactions write a piece only when the one before is on the disk.
+///
+/// Otherwise they fill the disk's queue, and a sync of the log waits behind all of that. (The last MiB of a file is
+/// still written at once.)
+fn writing_in_pieces() -> Options {
+    // These options have no setters. Tests check that RocksDB knows them. The second one keeps iterators as they are
+    // without the prefix extractor that spreads flushes.
+    let options = "strict_bytes_per_sync=true;prefix_seek_opt_in_only=true";
+    let mut db = Options::default().get_options_from_string(options).unwrap_or_default();
+    db.set_bytes_per_sync(PIECE_BYTES);
+    db.set_writable_file_max_buffer_size(PIECE_BYTES);
+    db
+}
+
+/// Makes compactions put the applied index, the user's keys and the sessions into different files. A file that reached
+/// from the last key to a session would be in the way of each [tail](super::ingestion).
+fn with_kinds_apart(mut db: Options) -> Options {
+    let option = format!("sst_partitioner_factory={{id=SstPartitionerFixedPrefixFactory;length={PREFIX}}}");
+    db.get_options_from_string(option).unwrap_or(db)
+}
+
+/// Size from which a value is stored in a blob file, apart from its key, in bytes. It would have a block to itself
+/// anyway.
+pub(super) const LARGE_VALUE_BYTES: usize = 4 << 10;
+/// Size at which a blob file is complete, in bytes.
+pub(super) const BLOB_FILE_BYTES: u64 = 2 * FIRST_LEVEL_FILE_BYTES;
+
+/// Makes compactions leave large values where they are. The [`Collector`](super::collector::Collector) removes the
+/// obsolete ones.
+fn separate_large_values(db: &mut Options, cache: &Cache) {
+    db.set_enable_blob_files(true);
+    db.set_min_blob_size(LARGE_VALUE_BYTES as u64);
+    db.set_blob_file_size(BLOB_FILE_BYTES);
+    db.set_blob_compression_type(DBCompressionType::Lz4);
+    db.set_blob_cache(cache);
+    // RocksDB reads each value by itself, so only the kernel can read ahead for a snapshot, a scan or a relocation. It
+    // does that where reads follow each other, unless it is told that they are random.
+    db.set_advise_random_on_open(false);
+}
+
+pub(super) fn database_options(options: &KvOptions) -> Options {
+    let cache = Cache::new_lru_cache(options.block_cache_bytes);
+    let mut blocks = BlockBasedOptions::default();
+    blocks.set_block_cache(&cache);
+    // Compare-and-swap and get of absent keys need not touch the files.
+    blocks.set_bloom_filter(10.0, false);
+    blocks.set_cache_index_and_filter_blocks(true);
+    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    blocks.set_format_version(5);
+    let mut db = with_kinds_apart(writing_in_pieces());
+    db.create_if_missing(true);
+    db.set_block_based_table_factory(&blocks);
+    db.set_max_open_files(max_open_files());
+    // A buffer that arrives as a batch is flushed at once. RocksDB's own limit is higher, so that it does not flush by
+    // itself.
+    db.set_write_buffer_size(options.write_buffer_bytes.saturating_mul(4));
+    db.set_max_write_buffer_number(2);
+    db.set_level_zero_file_num_compaction_trigger(BUFFERS_AT_ONCE);
+    db.set_level_zero_slowdown_writes_trigger(BUFFERS_AT_ONCE * 3);
+    db.set_level_zero_stop_writes_trigger(BUFFERS_AT_ONCE * 5);
+    db.set_target_file_size_base(FIRST_LEVEL_FILE_BYTES);
+    db.set_target_file_size_multiplier(2);
+    db.set_compression_type(DBCompressionType::Lz4);
+    separate_large_values(&mut db, &cache);
+    spread::enable(&mut db);
+    db.set_max_background_jobs(2);
+    // One thread writes, so concurrent inserts would cost and bring nothing.
+    db.set_allow_concurrent_memtable_write(false);
+    db.set_enable_write_thread_adaptive_yield(false);
+    db.set_log_level(LogLevel::Warn);
+    db.set_keep_log_file_num(3);
+    db.set_stats_dump_period_sec(0);
+    db.set_stats_persist_period_sec(0);
+    db
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use rocksdb::DB;
+
+    use super::*;
+
+    /// The options that RocksDB has understood, as it saves them. What they bring, only benchmarks show.
+    fn saved_options() -> String {
+        let dir = tempfile::tempdir().unwrap();
+        let _db = DB::open(&database_options(&KvOptions::default()), dir.path()).unwrap();
+        let mut paths = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
+        let saved = paths.find(|path| path.to_string_lossy().contains("/OPTIONS-")).unwrap();
+        fs::read_to_string(saved).unwrap()
+    }
+
+    #[test]
+    fn background_work_waits_for_each_piece() {
+        assert!(saved_options().contains("strict_bytes_per_sync=true"));
+    }
+
+    #[test]
+    fn iterators_ignore_the_prefix_extractor() {
+        assert!(saved_options().contains("prefix_seek_opt_in_only=true"));
+    }
+
+    #[test]
+    fn the_kernel_may_read_ahead() {
+        assert!(saved_options().contains("advise_random_on_open=false"));
+    }
+}
