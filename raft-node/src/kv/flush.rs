@@ -7,7 +7,7 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use raft_core::{GroupId, LogId};
-use rocksdb::{DB, ErrorKind, Options, WriteBatch};
+use rocksdb::{DB, ErrorKind, WriteBatch};
 
 use super::backlog::Backlog;
 use super::buffer::Buffer;
@@ -16,7 +16,6 @@ use super::layout::{applied_entry, data_key, session_key, write_options};
 use super::open::{KvError, KvOptions};
 use super::spread::{Spread, Urgency};
 use super::tables::TableError;
-use super::tuning::database_options;
 use super::{files, ingestion, trickle};
 use crate::background::{self, BIT};
 
@@ -207,7 +206,7 @@ fn passes(error: &rocksdb::Error) -> bool {
 
 /// Chooses how each buffer is written.
 struct BufferWriter {
-    options: Options,
+    options: KvOptions,
     urgency: Arc<Urgency>,
     /// Whether the system was found to have what ingestion needs. If not, the disk may just have been full.
     can_ingest: bool,
@@ -215,7 +214,7 @@ struct BufferWriter {
 
 impl BufferWriter {
     fn new(options: &KvOptions, urgency: Arc<Urgency>) -> Self {
-        BufferWriter { options: database_options(options), urgency, can_ingest: false }
+        BufferWriter { options: options.clone(), urgency, can_ingest: false }
     }
 
     fn write(&mut self, db: &DB, full: &Full) -> Result<(), TableError> {
@@ -263,6 +262,9 @@ fn write_batch(db: &DB, full: &Full, urgency: &Arc<Urgency>) -> Result<(), rocks
 
 #[cfg(test)]
 mod tests {
+    use rocksdb::Options;
+
+    use super::super::tuning::database_options;
     use super::*;
 
     /// Batches fill a buffer in 32 steps of 10 ms, beside a flush that takes `flush_ms`. Returns the longest wait, and

@@ -11,14 +11,16 @@
 use std::sync::Arc;
 
 use raft_core::GroupId;
-use rocksdb::{DB, Options, ReadOptions};
+use rocksdb::{DB, ReadOptions};
 
 use super::files::Files;
 use super::flush::Full;
 use super::layout::{DATA, PREFIX, SESSION, applied_entry, data_key, group_key, session_key};
+use super::open::KvOptions;
 use super::spread::{OwnFlush, Urgency};
 use super::tables::{TableError, Tables};
 use super::trickle::{self, Caching};
+use super::tuning::{Index, file_options};
 
 /// Smallest buffer that may have a tail, in bytes of its keys and values. Nothing merges the files of tails, so there
 /// must not be millions of them.
@@ -26,9 +28,9 @@ const LEAST_WITH_TAIL: usize = 4 << 20;
 /// A tail has all keys of its buffer but one in so many. It puts the others and the sessions into two files instead of
 /// one, and so makes their compactions more frequent.
 const ALL_BUT_ONE_IN: usize = 16;
-/// Most bytes of a buffer's memory for each file of its tail. RocksDB cannot cache a filter or an index of more than
-/// half a MiB, which is that of 400 000 keys or 100 MB.
-const MOST_PER_FILE: usize = 40 << 20;
+/// Most keys of a file with a [whole](Index::Whole) filter, which has 10 bits for each. Such a file can reach a lower
+/// level without a compaction, and then its filter has to fit into the cache.
+const MOST_WITH_WHOLE_INDEX: usize = 200_000;
 /// Most deleted and replaced keys that are skipped in the search for the last key.
 const MOST_SKIPPED: u64 = 1000;
 
@@ -42,18 +44,19 @@ pub(super) fn suits(db: &DB, full: &Full) -> bool {
 }
 
 /// Makes files of the changes, the sessions and the applied index.
-pub(super) fn files_of(db: &DB, options: &Options, full: &Full, urgency: &Arc<Urgency>) -> Result<Files, TableError> {
+pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, urgency: &Arc<Urgency>) -> Result<Files, TableError> {
     let Full { space, buffer, applied, is_cold } = full;
     let tail = tail_of(db, full);
-    let keys_per_file = buffer.len().div_ceil(buffer.bytes().div_ceil(MOST_PER_FILE).max(1));
-    let mut tables = Tables::create(options, db.path(), u64::MAX, Caching::Kept)?;
     let (keys, bytes) = (buffer.len() + buffer.sessions().len(), buffer.stored_bytes());
+    let index = if tail.is_none() && keys <= MOST_WITH_WHOLE_INDEX { Index::Whole } else { Index::Partitioned };
+    let options = file_options(options, index);
+    let mut tables = Tables::create(&options, db.path(), u64::MAX, Caching::Kept)?;
     let mut flush = OwnFlush::begin(urgency, keys, bytes, trickle::HELD_BACK);
     let (key, value) = applied_entry(*space, *applied);
     tables.put(&key, &value)?;
     let mut key = Vec::new();
     for (position, (name, change)) in buffer.in_order().enumerate() {
-        if tail.and_then(|tail| position.checked_sub(tail)).is_some_and(|at| at.is_multiple_of(keys_per_file)) {
+        if tail == Some(position) {
             // The other files are compacted soon, and read for that.
             tables.next_file(if *is_cold { Caching::Dropped } else { Caching::Kept })?;
         }

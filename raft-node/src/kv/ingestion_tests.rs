@@ -40,7 +40,7 @@ fn full(buffer: Buffer) -> Full {
 fn ingest(db: &DB, full: &Full) -> Vec<LiveFile> {
     let (old, urgency) = (db.live_files().unwrap(), Arc::<Urgency>::default());
     urgency.hurry();
-    files_of(db, &database_options(&KvOptions::default()), full, &urgency).unwrap().ingest(db).unwrap();
+    files_of(db, &KvOptions::default(), full, &urgency).unwrap().ingest(db).unwrap();
     let mut new = db.live_files().unwrap();
     new.retain(|file| old.iter().all(|old| old.name != file.name));
     new.sort_by_key(|file| file.start_key.clone());

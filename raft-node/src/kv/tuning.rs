@@ -1,6 +1,6 @@
 //! RocksDB's options for the store, and the reason for each.
 
-use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, LogLevel, Options};
+use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, LogLevel, Options};
 
 use super::layout::PREFIX;
 use super::open::KvOptions;
@@ -81,18 +81,42 @@ fn separate_large_values(db: &mut Options, cache: &Cache) {
     db.set_advise_random_on_open(false);
 }
 
-pub(super) fn database_options(options: &KvOptions) -> Options {
-    let cache = Cache::new_lru_cache(options.block_cache_bytes);
+/// How a file holds its index and its filter. The database reads files of either kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Index {
+    /// One block each, which is the quickest to search. For level 0, where they are kept in memory.
+    Whole,
+    /// In parts of a few KiB, so that a lookup reads only one of each. Those of a large state do not fit into the
+    /// cache, and no block of more than a sixty-fourth of the default cache does: whole, they would be read for each key.
+    Partitioned,
+}
+
+fn table_options(cache: &Cache, index: Index) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(&cache);
+    blocks.set_block_cache(cache);
     // Compare-and-swap and get of absent keys need not touch the files.
     blocks.set_bloom_filter(10.0, false);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_format_version(5);
+    if index == Index::Partitioned {
+        blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        blocks.set_partition_filters(true);
+        blocks.set_pin_top_level_index_and_filter(true);
+    }
+    blocks
+}
+
+pub(super) fn database_options(options: &KvOptions) -> Options {
+    file_options(options, Index::Partitioned)
+}
+
+/// The options of the database, for files with this kind of `index`.
+pub(super) fn file_options(options: &KvOptions, index: Index) -> Options {
+    let cache = Cache::new_lru_cache(options.block_cache_bytes);
     let mut db = with_kinds_apart(writing_in_pieces());
     db.create_if_missing(true);
-    db.set_block_based_table_factory(&blocks);
+    db.set_block_based_table_factory(&table_options(&cache, index));
     db.set_max_open_files(max_open_files());
     // A buffer that arrives as a batch is flushed at once. RocksDB's own limit is higher, so that it does not flush by
     // itself.
