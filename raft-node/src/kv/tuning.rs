@@ -31,12 +31,13 @@ fn max_open_files() -> i32 {
 /// machine it cost a tenth of the throughput.
 pub(super) const BUFFERS_AT_ONCE: i32 = 12;
 
-/// Size of the files in the first two levels below level 0, in bytes; it doubles with each further level. (In level 0,
-/// each file is a flushed buffer.)
+/// Size of the files that compactions make, in bytes. (In level 0, each file is a flushed buffer.)
 ///
-/// With the mount option `discard` the disk takes back a removed file at once, and all syncs wait meanwhile: 45 ms for
-/// files of 64 MiB, RocksDB's default, and 10 ms for 16 MiB, as measured.
-const FIRST_LEVEL_FILE_BYTES: u64 = 8 << 20;
+/// RocksDB writes the last MiB of each at once, and syncs of the log wait for that: about 2 ms. With files of 8 MiB more than
+/// a hundredth of the writes during a compaction met such an end.
+const FILE_BYTES: u64 = 32 << 20;
+/// Bytes that a compaction below level 0 should not exceed. It needs as much room, and flushed buffers wait for it.
+const COMPACTION_BYTES: u64 = 400 << 20;
 
 /// Bytes that a flush or a compaction hands to the disk at a time.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -47,8 +48,9 @@ const PIECE_BYTES: u64 = 256 << 10;
 /// still written at once.)
 fn writing_in_pieces() -> Options {
     // These options have no setters. Tests check that RocksDB knows them. The second one keeps iterators as they are
-    // without the prefix extractor that spreads flushes.
-    let options = "strict_bytes_per_sync=true;prefix_seek_opt_in_only=true";
+    // without the prefix extractor that spreads flushes. The third: what a file does not use of the room reserved for it
+    // is freed at its end, and with the mount option `discard` syncs wait for that.
+    let options = "strict_bytes_per_sync=true;prefix_seek_opt_in_only=true;allow_fallocate=false";
     let mut db = Options::default().get_options_from_string(options).unwrap_or_default();
     db.set_bytes_per_sync(PIECE_BYTES);
     db.set_writable_file_max_buffer_size(PIECE_BYTES);
@@ -66,7 +68,7 @@ fn with_kinds_apart(mut db: Options) -> Options {
 /// anyway.
 pub(super) const LARGE_VALUE_BYTES: usize = 4 << 10;
 /// Size at which a blob file is complete, in bytes.
-pub(super) const BLOB_FILE_BYTES: u64 = 2 * FIRST_LEVEL_FILE_BYTES;
+pub(super) const BLOB_FILE_BYTES: u64 = 16 << 20;
 
 /// Makes compactions leave large values where they are. The [`Collector`](super::collector::Collector) removes the
 /// obsolete ones.
@@ -125,8 +127,8 @@ pub(super) fn file_options(options: &KvOptions, index: Index) -> Options {
     db.set_level_zero_file_num_compaction_trigger(BUFFERS_AT_ONCE);
     db.set_level_zero_slowdown_writes_trigger(BUFFERS_AT_ONCE * 3);
     db.set_level_zero_stop_writes_trigger(BUFFERS_AT_ONCE * 5);
-    db.set_target_file_size_base(FIRST_LEVEL_FILE_BYTES);
-    db.set_target_file_size_multiplier(2);
+    db.set_target_file_size_base(FILE_BYTES);
+    db.set_max_compaction_bytes(COMPACTION_BYTES);
     db.set_compression_type(DBCompressionType::Lz4);
     separate_large_values(&mut db, &cache);
     spread::enable(&mut db);
@@ -161,6 +163,11 @@ mod tests {
     #[test]
     fn background_work_waits_for_each_piece() {
         assert!(saved_options().contains("strict_bytes_per_sync=true"));
+    }
+
+    #[test]
+    fn no_room_is_reserved_for_a_file() {
+        assert!(saved_options().contains("allow_fallocate=false"));
     }
 
     #[test]
