@@ -16,8 +16,11 @@ use crate::lock;
 static SLICES: Slices = Slices::new(Duration::from_micros(250), Duration::from_millis(1));
 /// A rest as a multiple of the work before it, while no more buffers wait than a compaction begins with.
 const RESTS: f64 = 4.0;
-/// With so many more, compactions do not rest at all. RocksDB slows writes down at three times as many more.
-const SPARE: u64 = 8;
+/// With so many more, compactions do not rest at all. RocksDB slows writes down with another six.
+///
+/// Well above [`BUFFERS_AT_ONCE`]: the buffers that are being compacted count until the end, and by then a compaction
+/// that just keeps up has been joined by as many again.
+const SPARE: u64 = 18;
 
 /// Those of all stores in this process. They share RocksDB's threads, so the largest counts for all.
 static BACKLOGS: Backlogs = Backlogs::new();
@@ -120,7 +123,7 @@ pub(super) mod tests {
         static OWN: Backlogs = Backlogs::new();
         let _other = OWN.add(3);
         let rest_with = |buffers| (OWN.add(buffers), MS.mul_f64(OWN.rests())).1.as_micros();
-        assert_eq!([0, 12, 13, 16, 19, 20, u64::MAX].map(rest_with), [4000, 4000, 3500, 2000, 500, 0, 0]);
+        assert_eq!([0, 12, 13, 21, 29, 30, u64::MAX].map(rest_with), [4000, 4000, 3777, 2000, 222, 0, 0]);
         let rests = [Duration::ZERO, Duration::from_hours(1)].map(|work| SLICES.rest_after(work, OWN.rests()));
         assert_eq!(rests, [MS, 4 * MS], "the shortest and the longest; the others are forgotten");
     }
