@@ -234,7 +234,7 @@ impl BufferWriter {
 fn write_batch(db: &DB, full: &Full, urgency: &Arc<Urgency>) -> Result<(), rocksdb::Error> {
     let mut batch = WriteBatch::with_capacity_bytes(full.buffer.bytes());
     let (mut key, mut offered) = (Vec::new(), 0);
-    for (name, change) in full.buffer.in_order() {
+    for (name, change) in full.buffer.in_order(|| urgency.offer_while_sorting()) {
         if batch.size_in_bytes() - offered >= BIT {
             offered = batch.size_in_bytes();
             background::offer();

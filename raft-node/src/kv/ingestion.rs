@@ -55,7 +55,7 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, urgency: &Arc<
     let (key, value) = applied_entry(*space, *applied);
     tables.put(&key, &value)?;
     let mut key = Vec::new();
-    for (position, (name, change)) in buffer.in_order().enumerate() {
+    for (position, (name, change)) in buffer.in_order(|| urgency.offer_while_sorting()).enumerate() {
         if tail == Some(position) {
             // The other files are compacted soon, and read for that.
             tables.next_file(if *is_cold { Caching::Dropped } else { Caching::Kept })?;
@@ -84,8 +84,7 @@ fn tail_of(db: &DB, Full { space, buffer, .. }: &Full) -> Option<usize> {
     if buffer.had_deletes() || buffer.record_bytes() < LEAST_WITH_TAIL {
         return None;
     }
-    let before = buffer.keys_up_to(&last_key(db, *space)?);
-    (before <= buffer.len() / ALL_BUT_ONE_IN).then_some(before)
+    buffer.keys_up_to(&last_key(db, *space)?, buffer.len() / ALL_BUT_ONE_IN)
 }
 
 /// The last of the user's keys in the database; empty if there is none. `None`: it is not easily found.

@@ -146,7 +146,7 @@ impl Stream {
 
     fn write_data(&mut self, mut stored: DBRawIterator<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
         stored.seek(group_key(space, DATA));
-        let changes = buffer.into_iter().flat_map(Buffer::in_order);
+        let changes = buffer.into_iter().flat_map(|buffer| buffer.in_order(offer));
         let failed = walk(changes, &mut stored, |key, value| match self.item(DATA, key, value) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => ControlFlow::Break(error),

@@ -25,6 +25,8 @@ const BYTES_PER_SECOND: f64 = 24e6;
 const LONGEST: Duration = Duration::from_secs(5);
 /// A flush is to be done when the next buffer is this full. The rest is a reserve for a disk that stalls.
 const DONE_AT: f64 = 2.0 / 3.0;
+/// The part of the time for a flush in which the sorting of its keys gives way to other threads.
+const SORTED_AT: f64 = 1.0 / 16.0;
 /// Longest time for which a resting flush does not notice that it is needed.
 const NAP: Duration = Duration::from_millis(3);
 /// Parts of a flush, in which [`Urgency`] counts.
@@ -58,6 +60,13 @@ impl Urgency {
     /// Somebody waits for the flush.
     pub(super) fn hurry(&self) {
         self.0.store(PARTS, Relaxed);
+    }
+
+    /// Offers the processor to other threads, unless the keys should be sorted by now.
+    pub(super) fn offer_while_sorting(&self) {
+        if self.share() < SORTED_AT {
+            offer();
+        }
     }
 
     /// From 0 on; 1 and more mean all of it.

@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -84,6 +85,9 @@ impl Trickle {
     /// Notes that the present file has `size` bytes by its writer's count, and copies as many as it has grown.
     pub(super) fn grew_to(&mut self, size: u64) -> io::Result<()> {
         if let Some(draft) = self.present() {
+            // Otherwise RocksDB's next write has to get the memory for a whole MiB, and keeps the processor meanwhile.
+            let [from, to] = [draft.size, size].map(|bytes| bytes.next_multiple_of(PIECE as u64));
+            kernel::reserve(&draft.memory, from..to);
             draft.size = size;
         }
         while self.waiting() >= BUFFERED + PIECE as u64 && self.copy_piece()? {}
@@ -154,7 +158,7 @@ mod kernel {
 
     use rustix::fs::{FallocateFlags, MemfdFlags, fallocate, memfd_create};
 
-    use super::{File, PathBuf, io};
+    use super::{File, PathBuf, Range, io};
 
     /// A file that vanishes when it is closed, and a path by which it can be opened until then.
     pub(super) fn file_in_memory() -> io::Result<(File, PathBuf)> {
@@ -162,6 +166,14 @@ mod kernel {
         let name = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
         File::options().write(true).open(&name)?;
         Ok((file, name))
+    }
+
+    /// Gets the memory for these `bytes`. The size of the file stays as it is.
+    pub(super) fn reserve(memory: &File, bytes: Range<u64>) {
+        if !bytes.is_empty() {
+            // If this fails, the write will try again.
+            let _ = fallocate(memory, FallocateFlags::KEEP_SIZE, bytes.start, bytes.end - bytes.start);
+        }
     }
 
     /// Frees the memory of the first `copied` bytes.
@@ -173,11 +185,13 @@ mod kernel {
 
 #[cfg(not(target_os = "linux"))]
 mod kernel {
-    use super::{File, PathBuf, io};
+    use super::{File, PathBuf, Range, io};
 
     pub(super) fn file_in_memory() -> io::Result<(File, PathBuf)> {
         Err(io::ErrorKind::Unsupported.into())
     }
+
+    pub(super) fn reserve(_memory: &File, _bytes: Range<u64>) {}
 
     pub(super) fn free(_memory: &File, _copied: u64) {}
 }
