@@ -1,14 +1,16 @@
 //! The key-value store alone: commands, snapshots (the cut, for which writes wait, and the writing, for which they do
-//! not), scans, and reading what is not in memory.
+//! not), scans, gets, and reading what is not in memory.
 //!
-//! The files lie below the target folder, on a real file system. Stores for scans and cold reads are only filled if the
+//! The files lie below the target folder, on a real file system. Stores for scans, gets and cold reads are only filled if the
 //! filter asks for them.
 #![forbid(unsafe_code)]
 #![allow(missing_docs, reason = "criterion's macros make undocumented items")]
 
 use std::cell::LazyCell;
+use std::fs::{self, File};
 use std::io::{self, Write};
 use std::ops::Range;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
@@ -47,6 +49,20 @@ fn apply(store: &mut KvStore, mut commands: impl Iterator<Item = Bytes>) {
         }
         let segment = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &batch).expect("commands");
         store.apply(&Entries::from(segment), &mut Replies::new(false)).expect("applied");
+    }
+}
+
+fn files(dir: &Path) -> impl Iterator<Item = File> {
+    fs::read_dir(dir).expect("listed").flatten().flat_map(|file| File::open(file.path()))
+}
+
+/// Flushes, and waits until compactions are over.
+fn settle(store: &mut KvStore, dir: &Path) {
+    store.flush().expect("flushed");
+    let bytes = || files(dir).flat_map(|file| file.metadata()).map(|file| file.len()).sum::<u64>();
+    let mut before = 0;
+    while std::mem::replace(&mut before, bytes()) != before {
+        std::thread::sleep(Duration::from_secs(2));
     }
 }
 
@@ -249,12 +265,35 @@ fn scan_of_buffer(c: &mut Criterion) {
     group.finish();
 }
 
+/// Gets at random, in a state whose indexes and filters fit into the cache, and in one where they do not.
+fn gets(c: &mut Criterion) {
+    let key = |number: u64| format!("{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15)).into_bytes();
+    let mut group = c.benchmark_group("machine/get");
+    for keys in [2 * KEYS, 30 * KEYS] {
+        let mut filled = LazyCell::new(|| {
+            let (mut store, dir) = new_store(&KvOptions::default());
+            apply(&mut store, (0..keys).map(|n| Command::Put { key: &key(n), value: &n.to_be_bytes() }.encode()));
+            settle(&mut store, dir.path());
+            (store, dir)
+        });
+        let mut random = SmallRng::seed_from_u64(1);
+        for (name, first) in [("present, keys", 0), ("absent, keys", keys)] {
+            group.bench_function(BenchmarkId::new(name, keys), |b| {
+                let (store, _) = &mut *filled;
+                b.iter(|| {
+                    let query = Query::Get { key: &key(first + random.next_u64() % keys) }.encode();
+                    store.query(&query, &mut BytesMut::new()).expect("answered");
+                });
+            });
+        }
+    }
+    group.finish();
+}
+
 /// With files that the kernel does not have in memory, as in a state that is larger than that.
 #[cfg(target_os = "linux")]
 mod cold {
     use std::cell::LazyCell;
-    use std::fs::{self, File};
-    use std::path::Path;
     use std::time::{Duration, Instant};
 
     use bytes::BytesMut;
@@ -266,7 +305,7 @@ mod cold {
     use rand::{Rng, RngCore, SeedableRng};
     use tempfile::TempDir;
 
-    use super::{apply, key, new_store, write_snapshot};
+    use super::{apply, files, key, new_store, settle, write_snapshot};
 
     const STATE: usize = 256 << 20;
     const GETS: u64 = 1000;
@@ -284,18 +323,8 @@ mod cold {
             Command::Put { key: &key(n), value: &value }.encode()
         });
         apply(&mut store, commands);
-        store.flush().expect("flushed");
-        // Compactions must be over.
-        let bytes = || files(dir.path()).flat_map(|file| file.metadata()).map(|file| file.len()).sum::<u64>();
-        let mut before = 0;
-        while std::mem::replace(&mut before, bytes()) != before {
-            std::thread::sleep(Duration::from_secs(2));
-        }
+        settle(&mut store, dir.path());
         (store, dir)
-    }
-
-    fn files(dir: &Path) -> impl Iterator<Item = File> {
-        fs::read_dir(dir).expect("listed").flatten().flat_map(|file| File::open(file.path()))
     }
 
     /// Makes the kernel forget the contents of the store's files.
@@ -343,6 +372,6 @@ mod cold {
 criterion_group! {
     name = benches;
     config = Criterion::default().warm_up_time(Duration::from_millis(500)).measurement_time(Duration::from_secs(3));
-    targets = commands, new_keys, snapshot, scan, scan_of_buffer, cold::reads
+    targets = commands, new_keys, snapshot, scan, scan_of_buffer, gets, cold::reads
 }
 criterion_main!(benches);

@@ -28,9 +28,9 @@ const LEAST_WITH_TAIL: usize = 4 << 20;
 /// A tail has all keys of its buffer but one in so many. It puts the others and the sessions into two files instead of
 /// one, and so makes their compactions more frequent.
 const ALL_BUT_ONE_IN: usize = 16;
-/// Most keys of a file with a [whole](Index::Whole) filter, which has 10 bits for each. Such a file can reach a lower
-/// level without a compaction, and then its filter has to fit into the cache.
-const MOST_WITH_WHOLE_INDEX: usize = 200_000;
+/// Most bytes of the memory of a buffer whose file has a [whole](Index::Whole) index and filter. These then have less than
+/// half a MiB each, unless keys differ only after many bytes. So they fit into the cache if the file is put below level 0.
+const MOST_WITH_WHOLE_INDEX: usize = 48 << 20;
 /// Most deleted and replaced keys that are skipped in the search for the last key.
 const MOST_SKIPPED: u64 = 1000;
 
@@ -47,10 +47,10 @@ pub(super) fn suits(db: &DB, full: &Full) -> bool {
 pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, urgency: &Arc<Urgency>) -> Result<Files, TableError> {
     let Full { space, buffer, applied, is_cold } = full;
     let tail = tail_of(db, full);
-    let (keys, bytes) = (buffer.len() + buffer.sessions().len(), buffer.stored_bytes());
-    let index = if tail.is_none() && keys <= MOST_WITH_WHOLE_INDEX { Index::Whole } else { Index::Partitioned };
-    let options = file_options(options, index);
+    let is_whole = tail.is_none() && buffer.bytes() <= MOST_WITH_WHOLE_INDEX;
+    let options = file_options(options, if is_whole { Index::Whole } else { Index::Partitioned });
     let mut tables = Tables::create(&options, db.path(), u64::MAX, Caching::Kept)?;
+    let (keys, bytes) = (buffer.len() + buffer.sessions().len(), buffer.stored_bytes());
     let mut flush = OwnFlush::begin(urgency, keys, bytes, trickle::HELD_BACK);
     let (key, value) = applied_entry(*space, *applied);
     tables.put(&key, &value)?;

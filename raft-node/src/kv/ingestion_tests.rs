@@ -3,6 +3,7 @@ use std::ops::Range;
 use raft_core::{LogId, LogIndex, Term};
 use rand::rngs::SmallRng;
 use rand::{RngCore as _, SeedableRng as _};
+use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
 use super::super::buffer::Buffer;
@@ -75,11 +76,63 @@ fn a_tail_is_large_and_nearly_all_of_a_buffer_that_deletes_nothing() {
     assert_eq!(tail(queue), None);
 }
 
+/// So many that their filter and their index have dozens of KiB each.
+fn many_keys() -> Buffer {
+    let mut buffer = Buffer::default();
+    (0..50_000u64).for_each(|key| buffer.put(&key.to_be_bytes(), 1, &[7; 200]));
+    buffer
+}
+
+fn open_without_cache() -> (tempfile::TempDir, DB) {
+    let dir = tempfile::tempdir().unwrap();
+    let db = DB::open(&database_options(&KvOptions { block_cache_bytes: 1, ..KvOptions::default() }), dir.path());
+    (dir, db.unwrap())
+}
+
+/// Whether a get reads no more than a part of a filter, one of an index, and a block.
+fn reads_little(db: &DB) -> bool {
+    let (mut counts, mut key) = (PerfContext::default(), Vec::new());
+    data_key(SPACE, &777u64.to_be_bytes(), &mut key);
+    set_perf_stats(PerfStatsLevel::EnableCount);
+    counts.reset();
+    assert!(db.get(key).unwrap().is_some());
+    (1..14 << 10).contains(&counts.metric(PerfMetric::BlockReadByte))
+}
+
 #[test]
-fn a_long_tail_becomes_files_of_the_same_size() {
-    let (_dir, db) = open();
-    let files = ingest(&db, &full(buffer(0..11_001)));
-    assert_eq!(files.iter().map(|file| file.num_entries).collect::<Vec<_>>(), [1, 5501, 5500, 2]);
+fn a_get_reads_little_of_a_tail_of_a_buffer_and_of_what_is_compacted() {
+    let (_dir, db) = open_without_cache();
+    let has_parts = |level: i32| {
+        let properties = db.property_value(format!("rocksdb.aggregated-table-properties-at-level{level}").as_str());
+        properties.unwrap().unwrap().contains("index partitions")
+    };
+    ingest(&db, &full(many_keys()));
+    assert!(reads_little(&db) && has_parts(LAST_LEVEL), "a tail");
+    assert_eq!(ingest(&db, &full(many_keys()))[0].level, 0);
+    assert!(reads_little(&db) && !has_parts(0), "level 0");
+    db.compact_range(None::<&[u8]>, None::<&[u8]>);
+    assert!(reads_little(&db), "compacted");
+}
+
+#[test]
+fn a_get_reads_little_of_a_large_buffer_that_is_put_below_level_0() {
+    let ((_dir, db), mut large) = (open_without_cache(), buffer(0..13_000));
+    large.delete(b"so there is no tail");
+    assert_eq!(ingest(&db, &full(large))[0].level, LAST_LEVEL);
+    assert!(reads_little(&db));
+}
+
+#[test]
+fn sorting_offers_the_processor_unless_the_buffer_is_needed() {
+    let (mut buffer, mut random, urgency) = (Buffer::default(), SmallRng::seed_from_u64(1), Urgency::default());
+    (0..20_000).for_each(|_| buffer.put(&random.next_u64().to_be_bytes(), 1, b""));
+    let offers_at = |fill| {
+        urgency.next_is(fill);
+        drop(buffer.in_order(|| urgency.offer_while_sorting()));
+        crate::background::OFFERS.take()
+    };
+    // Ten for the copy. No sort makes do with less than 250 000 comparisons.
+    assert!(matches!([0.01, 0.1].map(offers_at), [25..50, 0]));
 }
 
 #[test]

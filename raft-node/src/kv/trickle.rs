@@ -252,6 +252,16 @@ mod tests {
     }
 
     #[test]
+    fn a_draft_has_the_memory_for_what_its_writer_holds_back() {
+        let (dir, mut trickle) = (tempfile::tempdir().unwrap(), Trickle::default());
+        let draft = trickle.begin(&dir.path().join("file"), Caching::Kept).unwrap();
+        (0..=500).for_each(|items| trickle.grew_to(items * 1000).unwrap());
+        let draft = fs::metadata(draft).unwrap();
+        assert!(draft.blocks() * 512 >= 500_000);
+        assert_eq!(draft.len(), 0, "or zeros could be copied");
+    }
+
+    #[test]
     fn files_of_any_size_arrive_whole_whatever_the_writer_holds_back() {
         for buffer in [0, 3 * BUFFERED as usize] {
             write(&[0, 1, 8192, 66, 0, 4000], buffer);
