@@ -29,7 +29,7 @@ const LEAST_WITH_TAIL: usize = 4 << 20;
 /// one, and so makes their compactions more frequent.
 const ALL_BUT_ONE_IN: usize = 16;
 /// Most bytes of the memory of a buffer whose file has a [whole](Index::Whole) index and filter. These then have less than
-/// half a MiB each, unless keys differ only after many bytes. So they fit into the cache if the file is put below level 0.
+/// half a MiB each, if keys differ within their first 30 bytes. So they fit into the default cache if the file is put below level 0.
 const MOST_WITH_WHOLE_INDEX: usize = 48 << 20;
 /// Most deleted and replaced keys that are skipped in the search for the last key.
 const MOST_SKIPPED: u64 = 1000;

@@ -115,6 +115,21 @@ fn a_get_reads_little_of_a_tail_of_a_buffer_and_of_what_is_compacted() {
 }
 
 #[test]
+fn a_part_that_is_not_in_memory_hides_no_key() {
+    let ((_dir, db), mut key) = (open(), Vec::new());
+    ingest(&db, &full(many_keys()));
+    let (at_hand, mut unknown) = (super::super::lookup::at_hand(), 0);
+    for number in 0..50_000u64 {
+        data_key(SPACE, &number.to_be_bytes(), &mut key);
+        let found = db.get_pinned_opt(&key, &at_hand).map(|value| value.is_some()).map_err(|error| error.kind());
+        assert!(matches!(found, Ok(true) | Err(rocksdb::ErrorKind::Incomplete)), "{number}: {found:?}");
+        assert!(db.get_pinned(&key).unwrap().is_some(), "{number}");
+        unknown += u64::from(found.is_err());
+    }
+    assert!((1000..10_000).contains(&unknown), "the first key of each block: {unknown}");
+}
+
+#[test]
 fn a_get_reads_little_of_a_large_buffer_that_is_put_below_level_0() {
     let ((_dir, db), mut large) = (open_without_cache(), buffer(0..13_000));
     large.delete(b"so there is no tail");

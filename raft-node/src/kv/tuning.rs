@@ -35,9 +35,13 @@ pub(super) const BUFFERS_AT_ONCE: i32 = 12;
 ///
 /// RocksDB writes the last MiB of each at once, and syncs of the log wait for that: about 2 ms. With files of 8 MiB more than
 /// a hundredth of the writes during a compaction met such an end.
-const FILE_BYTES: u64 = 32 << 20;
-/// Bytes that a compaction below level 0 should not exceed. It needs as much room, and flushed buffers wait for it.
-const COMPACTION_BYTES: u64 = 400 << 20;
+///
+/// The price: with the mount option `discard` syncs wait 0.7 ms for each MiB of a file that is removed in one go, where
+/// there is no [`Disposal`](raft_storage::background::Disposal).
+const COMPACTED_FILE_BYTES: u64 = 32 << 20;
+/// Bytes that a compaction below level 0 is to take; RocksDB may go to twice as many. It needs room for these, and flushed
+/// buffers wait for it. By default this would grow with the files.
+const COMPACTION_BYTES: u64 = 200 << 20;
 
 /// Bytes that a flush or a compaction hands to the disk at a time.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -86,7 +90,8 @@ fn separate_large_values(db: &mut Options, cache: &Cache) {
 /// How a file holds its index and its filter. The database reads files of either kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Index {
-    /// One block each, which is the quickest to search. For level 0, where they are kept in memory.
+    /// One block each, which is the quickest to search. For most [ingested](super::ingestion) buffers: in level 0 they are
+    /// kept in memory.
     Whole,
     /// In parts of a few KiB, so that a lookup reads only one of each. Those of a large state do not fit into the
     /// cache, and no block of more than a sixty-fourth of the default cache does: whole, they would be read for each key.
@@ -104,7 +109,8 @@ fn table_options(cache: &Cache, index: Index) -> BlockBasedOptions {
     if index == Index::Partitioned {
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         blocks.set_partition_filters(true);
-        blocks.set_pin_top_level_index_and_filter(true);
+        // Or memory would grow with the state, whatever the size of the cache.
+        blocks.set_pin_top_level_index_and_filter(false);
     }
     blocks
 }
@@ -127,7 +133,7 @@ pub(super) fn file_options(options: &KvOptions, index: Index) -> Options {
     db.set_level_zero_file_num_compaction_trigger(BUFFERS_AT_ONCE);
     db.set_level_zero_slowdown_writes_trigger(BUFFERS_AT_ONCE * 3);
     db.set_level_zero_stop_writes_trigger(BUFFERS_AT_ONCE * 5);
-    db.set_target_file_size_base(FILE_BYTES);
+    db.set_target_file_size_base(COMPACTED_FILE_BYTES);
     db.set_max_compaction_bytes(COMPACTION_BYTES);
     db.set_compression_type(DBCompressionType::Lz4);
     separate_large_values(&mut db, &cache);
@@ -168,6 +174,12 @@ mod tests {
     #[test]
     fn no_room_is_reserved_for_a_file() {
         assert!(saved_options().contains("allow_fallocate=false"));
+    }
+
+    #[test]
+    fn neither_pinned_memory_nor_a_compaction_grows_with_the_files() {
+        assert!(saved_options().contains("pin_top_level_index_and_filter=false"));
+        assert!(saved_options().contains(&format!("max_compaction_bytes={COMPACTION_BYTES}")));
     }
 
     #[test]
