@@ -33,8 +33,7 @@ pub(super) const BUFFERS_AT_ONCE: i32 = 12;
 
 /// Size of the files that compactions make, in bytes. (In level 0, each file is a flushed buffer.)
 ///
-/// RocksDB writes the last MiB of each at once, and syncs of the log wait for that: about 2 ms. With files of 8 MiB more than
-/// a hundredth of the writes during a compaction met such an end.
+/// RocksDB writes the last MiB of each at once, and syncs of the log wait for that: about 2 ms. Larger files have fewer ends.
 ///
 /// The price: with the mount option `discard` syncs wait 0.7 ms for each MiB of a file that is removed in one go, where
 /// there is no [`Disposal`](raft_storage::background::Disposal).
