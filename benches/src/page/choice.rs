@@ -39,6 +39,7 @@ const WHOLE: [(&str, &str, f64); 22] = [
     ("flame", "seconds", 10.0),
     ("fleet", "repetitions", 5.0),
     ("groups", "seconds", 4.0),
+    ("growth", "GiB", 3.0),
     ("keys", "repetitions", 30.0),
     ("library", "repetitions", 10.0),
     ("log", "turns", 2000.0),

@@ -13,6 +13,7 @@ mod failover;
 mod flame;
 mod fleet;
 mod groups;
+mod growth;
 mod interrupt;
 mod keys;
 mod link;
@@ -82,6 +83,7 @@ pub(crate) enum Command {
     Stall(stall::Args),
     Restart(restart::Args),
     Saturation(saturation::Args),
+    Growth(growth::Args),
     Reads(reads::Args),
     Client(client::Args),
     Fleet(fleet::Args),
@@ -108,6 +110,7 @@ impl Command {
             Command::Stall(args) => &args.stage,
             Command::Restart(args) => &args.stage,
             Command::Saturation(args) => &args.stage,
+            Command::Growth(args) => &args.stage,
             Command::Reads(args) => &args.stage,
             Command::Client(args) => &args.stage,
             Command::Fleet(args) => &args.stage,
@@ -182,6 +185,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
                 Command::Stall(args) => stall::run(args).await,
                 Command::Restart(args) => restart::run(args).await,
                 Command::Saturation(args) => saturation::run(args).await,
+                Command::Growth(args) => growth::run(args).await,
                 Command::Reads(args) => reads::run(args).await,
                 Command::Client(args) => client::run(args).await,
                 Command::Fleet(args) => fleet::run(args).await,

@@ -97,6 +97,14 @@ pub(super) enum Trial {
         #[command(flatten)]
         common: Common,
     },
+    /// Writes new keys in no order at full load: rate and latency, second by second, once compactions set the pace (4 minutes)
+    Growth {
+        /// GiB of keys and values that are written
+        #[arg(long, default_value_t = 3.0)]
+        gib: f64,
+        #[command(flatten)]
+        common: Common,
+    },
     /// Makes flame graphs of the leader and of a follower, and names what costs most (1 minute; needs perf)
     Flame {
         /// Numbers of clients
@@ -312,6 +320,7 @@ impl Trial {
                 logs: if quick { "1000000x16" } else { "1000000x16,10000000x16" }.to_owned(),
                 common: Common::with(ROCKSDB),
             },
+            Trial::Growth { gib: if quick { 0.5 } else { 3.0 }, common: Common::with("") },
             Trial::Saturation { minutes: if quick { 1.0 } else { 10.0 }, common: Common::with("") },
         ]);
         all
@@ -338,6 +347,7 @@ impl Trial {
             Trial::Payload { .. } | Trial::Fleet { .. } => 1.7,
             Trial::Nodes { .. } | Trial::Overload { .. } => 1.0,
             Trial::Amplification { minutes, .. } | Trial::Saturation { minutes, .. } => minutes + 0.5,
+            Trial::Growth { gib, .. } => gib * 1.3,
             Trial::Failover { kills, .. } => f64::from(*kills) * 0.04,
             Trial::Transfer { transfers, .. } => f64::from(*transfers) * 0.012,
             Trial::Stall { stalls, .. } => f64::from(*stalls) * 0.2,
@@ -363,6 +373,7 @@ impl Trial {
             Trial::Stall { .. } => "stall".to_owned(),
             Trial::Saturation { .. } => "saturation".to_owned(),
             Trial::Payload { .. } => "payload".to_owned(),
+            Trial::Growth { .. } => "growth".to_owned(),
             Trial::Keys { .. } => "keys".to_owned(),
             Trial::Log { .. } => "log".to_owned(),
             Trial::Space { .. } => "space".to_owned(),
@@ -400,6 +411,7 @@ impl Trial {
         match self {
             Trial::Catchup { gib, .. } => gib * 10.0 + 2.0,
             Trial::Restart { logs, .. } => logs.split(',').map(room_of_log).fold(0.0, f64::max) + 2.0,
+            Trial::Growth { gib, .. } => gib * 6.0 + 3.0,
             Trial::Keys { .. } => 10.0,
             Trial::Space { .. } => 4.0,
             Trial::Absence { gib, .. } => gib * 6.0 + 2.0,
@@ -504,6 +516,7 @@ mod tests {
             "space",
             "absence",
             "restart, 1000000x16,10000000x16 --engine rocksdb",
+            "growth",
             "saturation",
         ];
         assert_eq!(names, expected);
@@ -511,7 +524,7 @@ mod tests {
         assert_eq!(last(60.0), ["amplification, 10 minutes --engine rocksdb", "amplification, 60 minutes"]);
         assert_eq!(last(3.0)[0], "amplification, 3 minutes --engine rocksdb");
         let room = Trial::all(false).iter().map(Trial::room).fold(0.0, f64::max);
-        assert!((11.9..12.1).contains(&room), "{room}");
+        assert!((20.9..21.1).contains(&room), "{room}");
         let minutes = |trials: &[Trial]| trials.iter().map(Trial::minutes).sum::<f64>();
         let (all, quick, curves) = (Trial::all(false), Trial::all(true), Trial::curves(false));
         assert!(minutes(&quick) * 2.0 < minutes(&all), "{} {}", minutes(&quick), minutes(&all));

@@ -25,6 +25,7 @@ impl Trial {
             Trial::Overload { common } => ("overload", common, Vec::new()),
             Trial::Stall { stalls, common } => ("stall", common, vec![("--stalls", stalls.to_string())]),
             Trial::Saturation { minutes, common } => ("saturation", common, vec![("--minutes", minutes.to_string())]),
+            Trial::Growth { gib, common } => ("growth", common, vec![("--gib", gib.to_string())]),
             Trial::Payload { common } => ("payload", common, Vec::new()),
             Trial::Keys { clients, seconds, repetitions, common } => {
                 let times = [("--seconds", seconds.to_string()), ("--repetitions", repetitions.to_string())];
