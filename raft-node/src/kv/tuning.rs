@@ -114,6 +114,12 @@ fn table_options(cache: &Cache, index: Index) -> BlockBasedOptions {
     blocks
 }
 
+/// Options with which the database is closed without a flush. Even one with nothing to write waits for a compaction, if
+/// these are far behind, and that rests by then. The store has flushed whatever must last.
+fn closing_at_once(mut db: Options) -> Options {
+    db.get_options_from_string("avoid_flush_during_shutdown=true").unwrap_or(db)
+}
+
 pub(super) fn database_options(options: &KvOptions) -> Options {
     file_options(options, Index::Partitioned)
 }
@@ -121,7 +127,7 @@ pub(super) fn database_options(options: &KvOptions) -> Options {
 /// The options of the database, for files with this kind of `index`.
 pub(super) fn file_options(options: &KvOptions, index: Index) -> Options {
     let cache = Cache::new_lru_cache(options.block_cache_bytes);
-    let mut db = with_kinds_apart(writing_in_pieces());
+    let mut db = closing_at_once(with_kinds_apart(writing_in_pieces()));
     db.create_if_missing(true);
     db.set_block_based_table_factory(&table_options(&cache, index));
     db.set_max_open_files(max_open_files());
@@ -142,6 +148,8 @@ pub(super) fn file_options(options: &KvOptions, index: Index) -> Options {
     db.set_allow_concurrent_memtable_write(false);
     db.set_enable_write_thread_adaptive_yield(false);
     db.set_log_level(LogLevel::Warn);
+    // Each ingested file adds a line.
+    db.set_max_log_file_size(8 << 20);
     db.set_keep_log_file_num(3);
     db.set_stats_dump_period_sec(0);
     db.set_stats_persist_period_sec(0);
@@ -168,6 +176,14 @@ mod tests {
     #[test]
     fn background_work_waits_for_each_piece() {
         assert!(saved_options().contains("strict_bytes_per_sync=true"));
+    }
+
+    #[test]
+    fn closing_does_not_flush() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || DB::open(&database_options(&KvOptions::default()), dir.path()).unwrap();
+        open().put_opt(b"k", b"v", &super::super::layout::write_options()).unwrap();
+        assert_eq!(open().get(b"k").unwrap(), None);
     }
 
     #[test]
