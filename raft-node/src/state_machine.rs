@@ -102,7 +102,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Asks the machine to make durable what it has applied by now, so that the log can be compacted. It should do so
-    /// soon, but must not wait for it here.
+    /// soon, but must not wait for it here. It is asked again until [`durable`](Self::durable) has come that far.
     ///
     /// # Errors
     /// The machine can go on no longer; its group stops.

@@ -16,11 +16,13 @@ use crate::lock;
 static SLICES: Slices = Slices::new(Duration::from_micros(250), Duration::from_millis(1));
 /// A rest as a multiple of the work before it, while no more buffers wait than a compaction begins with.
 const RESTS: f64 = 4.0;
-/// With so many more, compactions do not rest at all. RocksDB slows writes down with another six.
+/// With so many more, compactions do not rest at all.
 ///
 /// Well above [`BUFFERS_AT_ONCE`]: the buffers that are being compacted count until the end, and by then a compaction
 /// that just keeps up has been joined by as many again.
 const SPARE: u64 = 18;
+/// With so many waiting buffers compactions do all they can, and writes begin to be [slowed down](super::throttle).
+pub(super) const NO_RESTS_FROM: u64 = BUFFERS_AT_ONCE as u64 + SPARE;
 
 /// Those of all stores in this process. They share RocksDB's threads, so the largest counts for all.
 static BACKLOGS: Backlogs = Backlogs::new();
@@ -44,7 +46,7 @@ impl Backlogs {
     /// A rest as a multiple of the work before it.
     fn rests(&self) -> f64 {
         let largest = lock(&self.all).iter().map(|buffers| buffers.load(Relaxed)).max().unwrap_or(0);
-        let spare = (u64::from(BUFFERS_AT_ONCE.unsigned_abs()) + SPARE).saturating_sub(largest).min(SPARE);
+        let spare = NO_RESTS_FROM.saturating_sub(largest).min(SPARE);
         RESTS * spare as f64 / SPARE as f64
     }
 }
@@ -93,7 +95,7 @@ fn counted(db: &DB) -> u64 {
 }
 
 /// The files of level 0. If RocksDB does not tell, there are taken to be too many.
-fn waiting(db: &DB) -> u64 {
+pub(super) fn waiting(db: &DB) -> u64 {
     db.property_int_value("rocksdb.num-files-at-level0").ok().flatten().unwrap_or(u64::MAX)
 }
 

@@ -1,8 +1,8 @@
 //! Writes a full buffer straight into files, which the database then ingests.
 //!
 //! A batch is the other way. It copies the buffer twice into fresh memory before RocksDB makes a file of it, and the
-//! second copy is sorted anew. But only a batch gets large values into blob files, and only a batch is slowed down when
-//! compactions fall behind.
+//! second copy is sorted anew. But only a batch gets large values into blob files, and only a batch is held up when
+//! compactions fall behind in spite of the [throttle](super::throttle).
 //!
 //! RocksDB puts an ingested file into the lowest level where nothing is in its way. The applied index and the sessions
 //! always are. So a *tail*, the keys behind all that the database has, gets a file of its own, which no compaction need

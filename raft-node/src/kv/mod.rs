@@ -40,6 +40,7 @@ mod spread;
 mod staging;
 mod store;
 mod tables;
+mod throttle;
 mod trickle;
 mod tuning;
 

@@ -4,6 +4,7 @@
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::BytesMut;
 use raft_core::{Entries, EntryKind, EntryRef, GroupId, LogId, LogIndex, SnapshotMeta, Term};
@@ -11,6 +12,7 @@ use raft_storage::background::{Disposal, Purpose};
 use raft_storage::head_start;
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 
+use super::backlog::waiting;
 use super::buffer::{AT_ONCE, Buffer, OVERHEAD};
 use super::collector::{Collector, Usage};
 use super::command::check_key;
@@ -23,6 +25,7 @@ use super::recent::Recent;
 use super::snapshot::{self, KvCut, NoCut};
 use super::spread::Spread;
 use super::staging::{Content, Staging};
+use super::throttle::{ONLY_FULL_FROM, Throttle};
 use super::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
 use crate::sessions::{SessionLimits, Sessions, Ticket};
 use crate::state_machine::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
@@ -48,6 +51,7 @@ pub struct KvStore {
     pub(super) active: Buffer,
     /// Is being written to the database.
     pub(super) flushing: Option<Arc<Buffer>>,
+    throttle: Throttle,
     flusher: Flusher,
     /// Is dropped after `flusher`, which could not flush without it.
     pub(super) collector: Collector,
@@ -98,6 +102,7 @@ impl KvStore {
             flushing_to: LogIndex::ZERO,
             active: Buffer::default(),
             flushing: None,
+            throttle: Throttle::default(),
             flusher,
             collector,
             _disposal: Disposal::where_needed(dir, Purpose::State),
@@ -156,6 +161,7 @@ impl KvStore {
             return;
         }
         self.ahead = 0.0;
+        self.throttle.adjust(waiting(&self.db));
         self.active.set_sessions(self.sessions.take_changed());
         let next = self.active.next();
         let buffer = Arc::new(std::mem::replace(&mut self.active, next));
@@ -196,6 +202,14 @@ impl KvStore {
         let share = |bytes: usize, limit: usize| bytes as f64 / limit.max(1) as f64;
         let KvOptions { write_buffer_bytes, max_replay_bytes, .. } = self.options;
         share(self.active.bytes(), write_buffer_bytes).max(share(self.replay_bytes, max_replay_bytes))
+    }
+
+    /// Slows writes down if compactions are behind. The next batch has so many `bytes`.
+    fn wait_for_turn(&mut self, bytes: usize) {
+        if self.throttle.is_on() {
+            self.throttle.adjust(waiting(&self.db));
+            std::thread::sleep(self.throttle.admit(bytes, Instant::now()));
+        }
     }
 
     /// Slows writes down if the active buffer is full while the one before is still being written. `before` is the
@@ -394,6 +408,7 @@ impl StateMachine for KvStore {
         if first != self.applied.index.next() {
             return Err(KvError::Gap { first, applied: self.applied.index });
         }
+        self.wait_for_turn(entries.byte_len());
         let before = self.fill();
         self.torn = true;
         let commands = || entries.iter().filter(|entry| entry.kind == EntryKind::Command);
@@ -416,10 +431,11 @@ impl StateMachine for KvStore {
 
     /// A put only touches memory, unless it fills the buffer: then it waits for the one that is being written out, or
     /// encodes all sessions that have changed. A delete and a compare-and-swap may have to look at the disk, and a new
-    /// session may take a look at all others. For queries only the attempt tells: see
+    /// session may take a look at all others. Any write may wait while compactions are behind. For queries only the attempt tells: see
     /// [`query_promptly`](Self::query_promptly).
     fn is_prompt(&self, work: Work<'_>) -> bool {
         match work {
+            Work::Apply(_) if self.throttle.is_on() => false,
             Work::Apply(entries) => {
                 // Not for certain: a value that has grown gets room to spare.
                 let fills = self.is_due(entries.byte_len() + entries.len() * OVERHEAD);
@@ -457,10 +473,14 @@ impl StateMachine for KvStore {
         Some(self.flushed)
     }
 
+    /// Does nothing while compactions are far behind.
     fn persist(&mut self) -> Result<(), KvError> {
         self.poll_flush()?;
         if self.flushing.is_none() {
-            self.begin_flush();
+            self.flusher.check()?;
+            if waiting(&self.db) < ONLY_FULL_FROM {
+                self.begin_flush();
+            }
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, 
 use super::layout::PREFIX;
 use super::open::KvOptions;
 use super::spread;
+use super::throttle::MOST_BUFFERS;
 
 /// Most files that RocksDB may keep open; -1: no limit. Without one it could not even open a store of more files than
 /// the process may have.
@@ -136,8 +137,8 @@ pub(super) fn file_options(options: &KvOptions, index: Index) -> Options {
     db.set_write_buffer_size(options.write_buffer_bytes.saturating_mul(4));
     db.set_max_write_buffer_number(2);
     db.set_level_zero_file_num_compaction_trigger(BUFFERS_AT_ONCE);
-    db.set_level_zero_slowdown_writes_trigger(BUFFERS_AT_ONCE * 3);
-    db.set_level_zero_stop_writes_trigger(BUFFERS_AT_ONCE * 5);
+    db.set_level_zero_slowdown_writes_trigger(MOST_BUFFERS.into());
+    db.set_level_zero_stop_writes_trigger(i32::from(MOST_BUFFERS) + BUFFERS_AT_ONCE);
     db.set_target_file_size_base(COMPACTED_FILE_BYTES);
     db.set_max_compaction_bytes(COMPACTION_BYTES);
     db.set_compression_type(DBCompressionType::Lz4);
