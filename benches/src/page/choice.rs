@@ -27,7 +27,7 @@ const CATCHUP_RATES: [&str; 2] = ["500", "0"];
 const ROWS: &str = "rows";
 /// Least size of a complete trial: prefix of the trial's name, name of a setting, and least value. All numbers in the
 /// setting are multiplied (`5 of 2 s` is 10). The first matching prefix counts; a trial without one is always complete.
-const WHOLE: [(&str, &str, f64); 22] = [
+const WHOLE: [(&str, &str, f64); 23] = [
     ("absence", "missed GiB", 1.0),
     ("amplification", "minutes", 60.0),
     ("catchup", "state GiB", 1.0),

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 
 use super::outcome::{Better, Outcome, Quantiles, short};
-use super::{Arena, GIB, Stage, check_room};
+use super::{Arena, GIB, SETTLED_WITHIN, Stage, check_room};
 use crate::lines::Loop;
 use crate::meter::{Latency, Meter, latency};
 use crate::plot::{Axis, Scale, Series};
@@ -52,6 +52,8 @@ struct Step {
     disk: u64,
     /// Bytes of memory of all nodes at its end.
     resident: u64,
+    /// Most committed entries that a node had not applied at its end; 0 if one did not answer in time.
+    lag: u64,
 }
 
 impl Step {
@@ -94,7 +96,15 @@ async fn measure(args: &Args, writes: u64) -> Result<Found> {
         failure = lanes.failure() => Some(format!("{failure:#}")),
     };
     ensure!(!steps.is_empty(), "the load ended at once: {}", lost.unwrap_or_default());
-    meter.set_measuring(false);
+    // `drain` alone would take a stall of a second for lost writes.
+    lanes.all.iter().for_each(|lane| lane.stop());
+    let stopped = Instant::now();
+    while lost.is_none() && lanes.all.iter().any(|lane| lane.in_progress() > 0) && stopped.elapsed() < SETTLED_WITHIN {
+        tokio::time::sleep(STEP).await;
+    }
+    if let Some(last) = steps.last_mut() {
+        last.latency.max = last.latency.max.max(meter.latency().max);
+    }
     let unanswered = lanes.drain(&meter).await;
     drop(lanes);
     // Followers may take minutes to apply what they have, and need not.
@@ -112,7 +122,7 @@ async fn watch(arena: &mut Arena, meter: &Meter, writes: u64, steps: &mut Vec<St
     let look = || (Instant::now(), meter.done(), probe::disk_bytes(&pids).unwrap_or(0));
     let (mut then, mut done, mut disk) = look();
     while done < writes {
-        tokio::time::sleep(STEP).await;
+        tokio::time::sleep_until((then + STEP).into()).await;
         arena.nodes.check()?;
         let (now, done_now, disk_now) = look();
         steps.push(Step {
@@ -121,6 +131,7 @@ async fn watch(arena: &mut Arena, meter: &Meter, writes: u64, steps: &mut Vec<St
             latency: latency(&meter.take_latencies()?),
             disk: disk_now.saturating_sub(disk),
             resident: Memory::read(&pids).resident.unwrap_or(0),
+            lag: lag(arena).await.unwrap_or(0),
         });
         (then, done, disk) = (now, done_now, disk_now);
         let empty = steps.iter().rev().take_while(|step| step.writes == 0).count();
@@ -132,6 +143,11 @@ async fn watch(arena: &mut Arena, meter: &Meter, writes: u64, steps: &mut Vec<St
     Ok(())
 }
 
+async fn lag(arena: &Arena) -> Option<u64> {
+    let status = tokio::time::timeout(STEP, arena.observer.status()).await.ok()?.ok()?;
+    status.values().map(|node| node.commit_index.saturating_sub(node.applied_index)).max()
+}
+
 /// The figures of one or more steps. Rates are in writes a second, latencies in ms.
 struct Summary {
     seconds: f64,
@@ -141,6 +157,7 @@ struct Summary {
     longest: f64,
     disk_bytes_a_write: f64,
     most_resident: f64,
+    most_lag: f64,
 }
 
 impl Summary {
@@ -157,24 +174,26 @@ impl Summary {
             longest: at(1.0, |step| step.latency.max / 1e3),
             disk_bytes_a_write: sum(|step| step.disk as f64) / writes.max(1.0),
             most_resident: at(1.0, |step| step.resident as f64),
+            most_lag: at(1.0, |step| step.lag as f64),
         }
     }
 
     fn row(&self, when: &str) -> Vec<String> {
-        let Summary { seconds, rate, least_rate, median_p99, longest, disk_bytes_a_write, most_resident } = *self;
-        let figures = [seconds.round(), rate, least_rate, median_p99, longest, disk_bytes_a_write, most_resident / 1e6];
+        let speed = [self.seconds.round(), self.rate, self.least_rate, self.median_p99, self.longest];
+        let figures = speed.into_iter().chain([self.disk_bytes_a_write, self.most_resident / 1e6, self.most_lag]);
         [when.to_owned()].into_iter().chain(figures.map(short)).collect()
     }
 }
 
 fn report(args: &Args, found: &Found) -> Outcome {
-    let header = ["when", "s", "op/s", "in the slowest second", "p99 ms", "max ms", "disk B/op", "RSS MB"];
+    let header = ["when", "s", "op/s", "in the slowest second", "p99 ms", "max ms", "disk B/op", "RSS MB", "lag"];
     let mut outcome = Outcome::new("growth", &args.stage.dir, &header);
     outcome.setting("GiB", args.gib.to_string());
     outcome.setting("clients", args.clients.to_string());
     outcome.setting("value bytes", args.value_size.to_string());
-    for (when, part) in PARTS.iter().zip(found.steps.chunks(found.steps.len().div_ceil(PARTS.len()))) {
-        outcome.row(Summary::of(part).row(when));
+    let begin = |part: usize| found.steps.len() * part / PARTS.len();
+    for (part, when) in PARTS.iter().enumerate().filter(|_| found.steps.len() >= PARTS.len()) {
+        outcome.row(Summary::of(&found.steps[begin(part)..begin(part + 1)]).row(when));
     }
     let all = Summary::of(&found.steps);
     outcome.row(all.row("all of it"));
@@ -190,7 +209,7 @@ fn report(args: &Args, found: &Found) -> Outcome {
     } else {
         outcome.never("writes without an answer", found.unanswered);
     }
-    outcome.note("p99 is that of the median second; disk and RSS are those of all three nodes");
+    outcome.note("p99 is that of the median second; disk and RSS are those of all three nodes; lag: most committed entries that a node had not applied");
     for (error, times) in found.errors.iter().filter(|(_, times)| **times > 0) {
         outcome.note(format!("{times} writes failed: {error}"));
     }
@@ -211,6 +230,8 @@ fn draw(steps: &[Step], outcome: &mut Outcome) {
     let latencies =
         vec![series("p50", 0, |step| step.latency.p50 / 1e3), series("p99", 1, |step| step.latency.p99 / 1e3)];
     outcome.chart("latency of writes", axis("seconds"), axis("milliseconds"), latencies);
+    let lag = vec![series("slowest node", 0, |step| step.lag as f64)];
+    outcome.chart("committed, not yet applied", axis("seconds"), axis("entries"), lag);
     outcome.course("op_per_second_by_step", steps.iter().map(Step::rate));
 }
 
