@@ -102,6 +102,11 @@ impl Flusher {
         let _ = self.queue.as_ref().map(|queue| queue.send(Task::Write(full)));
     }
 
+    /// When the last flush was begun, or else the thread.
+    pub(super) fn began(&self) -> Instant {
+        self.began
+    }
+
     /// Of the flush that was begun.
     pub(super) fn urgency(&self) -> &Urgency {
         &self.urgency

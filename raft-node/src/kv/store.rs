@@ -25,7 +25,7 @@ use super::recent::Recent;
 use super::snapshot::{self, KvCut, NoCut};
 use super::spread::Spread;
 use super::staging::{Content, Staging};
-use super::throttle::{ONLY_FULL_FROM, Throttle};
+use super::throttle::{Throttle, may_flush_early};
 use super::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
 use crate::sessions::{SessionLimits, Sessions, Ticket};
 use crate::state_machine::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
@@ -431,8 +431,8 @@ impl StateMachine for KvStore {
 
     /// A put only touches memory, unless it fills the buffer: then it waits for the one that is being written out, or
     /// encodes all sessions that have changed. A delete and a compare-and-swap may have to look at the disk, and a new
-    /// session may take a look at all others. Any write may wait while compactions are behind. For queries only the attempt tells: see
-    /// [`query_promptly`](Self::query_promptly).
+    /// session may take a look at all others. Any write may wait while compactions are behind. For queries only
+    /// the attempt tells: see [`query_promptly`](Self::query_promptly).
     fn is_prompt(&self, work: Work<'_>) -> bool {
         match work {
             Work::Apply(_) if self.throttle.is_on() => false,
@@ -473,12 +473,12 @@ impl StateMachine for KvStore {
         Some(self.flushed)
     }
 
-    /// Does nothing while compactions are far behind.
+    /// While compactions are far behind, this does nothing for some seconds after each flush.
     fn persist(&mut self) -> Result<(), KvError> {
         self.poll_flush()?;
         if self.flushing.is_none() {
             self.flusher.check()?;
-            if waiting(&self.db) < ONLY_FULL_FROM {
+            if may_flush_early(waiting(&self.db), self.flusher.began().elapsed()) {
                 self.begin_flush();
             }
         }

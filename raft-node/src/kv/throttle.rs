@@ -14,15 +14,22 @@ use super::backlog::NO_RESTS_FROM;
 const FIRST_LIMIT: f64 = 128e6;
 /// So many more waiting buffers halve the limit.
 const HALVED_BY: f64 = 4.0;
-/// With so many waiting buffers, none is written before it is full just to let the log be compacted. Otherwise few writes
-/// could make many small files, and so a low limit.
-pub(super) const ONLY_FULL_FROM: u64 = 36;
-/// With so many, RocksDB takes no more until a compaction has ended.
+/// With so many waiting buffers, few are written before they are full. Otherwise few writes could make many small files,
+/// and so a low limit.
+const SELDOM_EARLY_FROM: u64 = 36;
+/// Least time from the last flush to such an early one. It must come in the end: compactions may need the room of the log.
+const SELDOM: Duration = Duration::from_secs(10);
+/// With so many, RocksDB takes no more until a compaction has ended. It holds up a batch with one less.
 pub(super) const MOST_BUFFERS: u8 = 56;
-/// Longest wait of a batch. Reads, and a node that is to stop, wait for it.
+/// Longest wait of one batch, and so until the end of a compaction is noticed.
 const LONGEST: Duration = Duration::from_secs(1);
 
-/// The limit for one store.
+/// Whether a buffer that is not full may be written, so that the log can be compacted.
+pub(super) fn may_flush_early(buffers: u64, since_last_flush: Duration) -> bool {
+    buffers < SELDOM_EARLY_FROM || since_last_flush >= SELDOM
+}
+
+/// The limit for one store. There is none until its first flush, so that a restart replays the log quickly.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     /// In bytes a second.
@@ -91,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn buffers_last_for_a_compaction_of_two_minutes() {
+    fn buffers_of_32_mib_last_for_a_compaction_of_two_minutes() {
         let (mut throttle, begin) = (Throttle::default(), Instant::now());
         let mut now = begin;
         for buffers in 0..MOST_BUFFERS {
@@ -139,11 +146,14 @@ mod tests {
     }
 
     #[test]
-    fn no_small_file_is_added_to_a_large_backlog() {
-        let (_dir, mut store) = behind(ONLY_FULL_FROM);
+    fn small_files_are_seldom_added_to_a_large_backlog() {
+        let (_dir, mut store) = behind(SELDOM_EARLY_FROM);
+        let begin = Instant::now();
+        flush(&mut store, 1);
         put(&mut store);
         store.persist().unwrap();
-        assert!(store.flushing.is_none());
+        assert!(store.flushing.is_none() || begin.elapsed() >= SELDOM);
+        assert!(may_flush_early(u64::MAX, SELDOM));
         catch_up(&store);
         store.persist().unwrap();
         wait_until("durable", || store.durable() == Some(store.applied()));
