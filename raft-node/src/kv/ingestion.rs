@@ -61,6 +61,7 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, urgency: &Arc<
             tables.next_file(if *is_cold { Caching::Dropped } else { Caching::Kept })?;
         }
         data_key(*space, name, &mut key);
+        tables.set_late(flush.is_late());
         tables.change(&key, change)?;
         flush.after_key();
     }

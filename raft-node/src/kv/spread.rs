@@ -27,6 +27,8 @@ const LONGEST: Duration = Duration::from_secs(5);
 const DONE_AT: f64 = 2.0 / 3.0;
 /// The part of the time for a flush in which the sorting of its keys gives way to other threads.
 const SORTED_AT: f64 = 1.0 / 16.0;
+/// A flush is late when it lacks this part of its keys, of those that should be written by now.
+const LATE_BY: f64 = 1.0 / 4.0;
 /// Longest time for which a resting flush does not notice that it is needed.
 const NAP: Duration = Duration::from_millis(3);
 /// Parts of a flush, in which [`Urgency`] counts.
@@ -226,6 +228,11 @@ impl OwnFlush {
             offer();
             self.0.offered = Instant::now();
         }
+    }
+
+    /// Whether writes will have to wait for this flush if it goes on like this.
+    pub(super) fn is_late(&self) -> bool {
+        (self.0.written as f64) < (self.0.urgency.share() - LATE_BY) * self.0.keys as f64
     }
 
     /// For the pieces behind the last key. Each is as much progress as the keys of a piece.

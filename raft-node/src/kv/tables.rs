@@ -86,6 +86,11 @@ impl<'a> Tables<'a> {
         if size >= self.file_bytes { self.finish_file() } else { Ok(()) }
     }
 
+    /// See [`Trickle::is_late`].
+    pub(super) fn set_late(&mut self, is_late: bool) {
+        self.trickle.is_late = is_late;
+    }
+
     /// Further items go into another file.
     pub(super) fn next_file(&mut self, caching: Caching) -> Result<(), TableError> {
         self.caching = caching;

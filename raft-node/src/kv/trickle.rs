@@ -55,6 +55,8 @@ pub(super) struct Trickle {
     piece: Vec<u8>,
     /// When as much time will have passed since the last sync as that took.
     has_time_from: Option<Instant>,
+    /// Its own speed counts more than that of others: it neither offers the processor, nor syncs more than it must.
+    pub(super) is_late: bool,
 }
 
 #[derive(Debug)]
@@ -127,7 +129,9 @@ impl Trickle {
         };
         let length = if *is_complete { size.saturating_sub(*copied).min(PIECE as u64) } else { PIECE as u64 };
         self.piece.resize(length as usize, 0);
-        background::offer();
+        if !self.is_late {
+            background::offer();
+        }
         match memory.read_exact_at(&mut self.piece, *copied) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && !*is_complete => return Ok(false),
             read => read?,
@@ -143,7 +147,7 @@ impl Trickle {
                 background::leave_cache(disk, 0..*copied);
             }
             let now = Instant::now();
-            if caching.syncs_at(*copied, Some(now) >= self.has_time_from) {
+            if caching.syncs_at(*copied, !self.is_late && Some(now) >= self.has_time_from) {
                 disk.sync_data()?;
                 self.has_time_from = Some(now + 2 * now.elapsed());
             }
