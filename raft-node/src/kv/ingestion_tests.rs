@@ -150,6 +150,21 @@ fn sorting_offers_the_processor_unless_the_buffer_is_needed() {
     assert!(matches!([0.01, 0.1].map(offers_at), [25..50, 0]));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn a_flush_offers_the_processor_between_pieces_only_while_it_is_not_late() {
+    let ((_dir, db), full) = (open(), full(buffer(0..2000)));
+    let offers_at = |fill| {
+        let urgency = Arc::<Urgency>::default();
+        urgency.next_is(fill);
+        files_of(&db, &KvOptions::default(), &full, &urgency).unwrap();
+        crate::background::OFFERS.take()
+    };
+    // Of 122 pieces, the last quarter and those that were held back.
+    let offers = [0.67, 1.0].map(offers_at);
+    assert!(matches!(offers, [30..70, 0]) || !trickle::is_possible(), "{offers:?}");
+}
+
 #[test]
 fn large_values_and_writes_that_wait_for_a_flush_need_a_batch() {
     let (_dir, db) = open();

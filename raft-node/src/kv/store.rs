@@ -161,13 +161,13 @@ impl KvStore {
             return;
         }
         self.ahead = 0.0;
-        self.throttle.adjust(waiting(&self.db));
         self.active.set_sessions(self.sessions.take_changed());
         let next = self.active.next();
         let buffer = Arc::new(std::mem::replace(&mut self.active, next));
         self.replay_bytes = 0;
         self.flushing_to = self.applied.index;
         let is_cold = std::mem::replace(&mut self.is_cold, self.is_catching_up);
+        self.throttle.adjust(waiting(&self.db));
         self.flusher.begin(Full { space: self.space, buffer: buffer.clone(), applied: self.applied, is_cold });
         self.flushing = Some(buffer);
     }

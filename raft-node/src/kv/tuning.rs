@@ -188,6 +188,11 @@ mod tests {
     }
 
     #[test]
+    fn rocksdb_leaves_a_backlog_to_the_throttle() {
+        assert!(saved_options().contains(&format!("level0_slowdown_writes_trigger={MOST_BUFFERS}")));
+    }
+
+    #[test]
     fn no_room_is_reserved_for_a_file() {
         assert!(saved_options().contains("allow_fallocate=false"));
     }
