@@ -71,6 +71,7 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, urgency: &Arc<
         tables.change(&group_key(*space, SESSION), None)?;
     }
     for (session, state) in buffer.sessions() {
+        tables.set_late(flush.is_late());
         tables.change(&session_key(*space, *session), state.as_deref())?;
         flush.after_key();
     }

@@ -157,6 +157,7 @@ fn a_flush_offers_the_processor_between_pieces_only_while_it_is_not_late() {
     let offers_at = |fill| {
         let urgency = Arc::<Urgency>::default();
         urgency.next_is(fill);
+        urgency.hurry();
         files_of(&db, &KvOptions::default(), &full, &urgency).unwrap();
         crate::background::OFFERS.take()
     };

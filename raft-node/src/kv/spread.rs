@@ -61,7 +61,7 @@ impl Urgency {
 
     /// Somebody waits for the flush.
     pub(super) fn hurry(&self) {
-        self.0.store(PARTS, Relaxed);
+        self.0.fetch_max(PARTS, Relaxed);
     }
 
     /// Offers the processor to other threads, unless the keys should be sorted by now.
@@ -71,7 +71,7 @@ impl Urgency {
         }
     }
 
-    /// From 0 on; 1 and more mean all of it.
+    /// From 0 on; 1 is all of it, and more means that it is overdue.
     pub(super) fn share(&self) -> f64 {
         f64::from(self.0.load(Relaxed)) / f64::from(PARTS)
     }
