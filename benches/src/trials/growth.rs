@@ -52,8 +52,8 @@ struct Step {
     disk: u64,
     /// Bytes of memory of all nodes at its end.
     resident: u64,
-    /// Most committed entries that a node had not applied at its end; 0 if one did not answer in time.
-    lag: u64,
+    /// Most committed entries that a node had not applied at its end. `None`: one did not answer in time.
+    lag: Option<u64>,
 }
 
 impl Step {
@@ -131,8 +131,12 @@ async fn watch(arena: &mut Arena, meter: &Meter, writes: u64, steps: &mut Vec<St
             latency: latency(&meter.take_latencies()?),
             disk: disk_now.saturating_sub(disk),
             resident: Memory::read(&pids).resident.unwrap_or(0),
-            lag: lag(arena).await.unwrap_or(0),
+            lag: None,
         });
+        // Only now: the trial may end meanwhile.
+        if let Some(step) = steps.last_mut() {
+            step.lag = lag(arena).await;
+        }
         (then, done, disk) = (now, done_now, disk_now);
         let empty = steps.iter().rev().take_while(|step| step.writes == 0).count();
         ensure!(empty < MOST_EMPTY_STEPS, "no write was acknowledged for {empty} s");
@@ -174,7 +178,7 @@ impl Summary {
             longest: at(1.0, |step| step.latency.max / 1e3),
             disk_bytes_a_write: sum(|step| step.disk as f64) / writes.max(1.0),
             most_resident: at(1.0, |step| step.resident as f64),
-            most_lag: at(1.0, |step| step.lag as f64),
+            most_lag: at(1.0, |step| step.lag.unwrap_or(0) as f64),
         }
     }
 
@@ -230,7 +234,7 @@ fn draw(steps: &[Step], outcome: &mut Outcome) {
     let latencies =
         vec![series("p50", 0, |step| step.latency.p50 / 1e3), series("p99", 1, |step| step.latency.p99 / 1e3)];
     outcome.chart("latency of writes", axis("seconds"), axis("milliseconds"), latencies);
-    let lag = vec![series("slowest node", 0, |step| step.lag as f64)];
+    let lag = vec![series("slowest node", 0, |step| step.lag.map_or(f64::NAN, |lag| lag as f64))];
     outcome.chart("committed, not yet applied", axis("seconds"), axis("entries"), lag);
     outcome.course("op_per_second_by_step", steps.iter().map(Step::rate));
 }
