@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use serde::Deserialize;
 
-use super::{ConfigError, Source, TlsFiles};
+use super::{ConfigError, Content, Source, TlsFiles};
 
 /// What the client commands of `raft-node` need to know, validated.
 #[derive(Clone, Debug)]
@@ -30,6 +30,12 @@ struct File {
     timeout_ms: Option<u64>,
     nodes: BTreeMap<String, String>,
     tls: TlsFiles,
+}
+
+impl Content for File {
+    const SECTION: &str = "nodes";
+    const OTHER_SECTION: &str = "node";
+    const MIXED_UP: &str = "This looks like a node's file, but a client's is needed, with a client's certificate.";
 }
 
 impl ClientFile {
@@ -92,6 +98,15 @@ mod tests {
         assert_eq!((file.cluster.as_str(), file.timeout), ("demo", Some(Duration::from_millis(250))));
         assert_eq!(file.nodes[&NodeId(1)], "127.0.0.1:7401");
         assert_eq!(file.tls.key, Path::new("dir/client.key"));
+    }
+
+    #[test]
+    fn a_file_of_the_other_kind_is_recognised() {
+        use super::super::{NodeConfig, Overrides};
+        assert!(parse("[node]\nid = 1").unwrap_err().contains("looks like a node's file"));
+        assert!(!parse(&format!("{GOOD}[node]")).unwrap_err().contains("looks like"));
+        let error = NodeConfig::parse(Path::new("client.toml"), GOOD, Overrides::default()).unwrap_err();
+        assert!(error.to_string().contains("looks like a client's file"), "{error}");
     }
 
     #[test]

@@ -52,7 +52,7 @@ use std::path::{Path, PathBuf};
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 
 pub use access::Access;
 pub use client::ClientFile;
@@ -116,6 +116,16 @@ impl TlsFiles {
     }
 }
 
+/// The content of a node's file, or of a client's. The two are easily mixed up.
+trait Content: DeserializeOwned {
+    /// A section that this kind of file must have, and the other must not.
+    const SECTION: &str;
+    /// The same for the other kind.
+    const OTHER_SECTION: &str;
+    /// What to say about a file of the other kind.
+    const MIXED_UP: &str;
+}
+
 /// The file that is read, for error messages.
 struct Source<'a> {
     path: &'a Path,
@@ -132,14 +142,18 @@ impl Source<'_> {
         ConfigError::Invalid { path: self.path.to_owned(), key: key.into(), problem: problem.into() }
     }
 
-    fn parse<T: DeserializeOwned>(&self, text: &str) -> Result<T, ConfigError> {
-        toml::from_str(text).map_err(|error| ConfigError::Parse {
-            path: self.path.to_owned(),
-            message: error.to_string().trim_end().to_owned(),
+    fn parse<T: Content>(&self, text: &str) -> Result<T, ConfigError> {
+        toml::from_str(text).map_err(|error| {
+            let mut message = error.to_string().trim_end().to_owned();
+            let sections: BTreeMap<String, IgnoredAny> = toml::from_str(text).unwrap_or_default();
+            if sections.contains_key(T::OTHER_SECTION) && !sections.contains_key(T::SECTION) {
+                message = format!("{message}\n{}", T::MIXED_UP);
+            }
+            ConfigError::Parse { path: self.path.to_owned(), message }
         })
     }
 
-    fn read<T: DeserializeOwned>(&self) -> Result<T, ConfigError> {
+    fn read<T: Content>(&self) -> Result<T, ConfigError> {
         let text = std::fs::read_to_string(self.path)
             .map_err(|source| ConfigError::Read { path: self.path.to_owned(), source })?;
         self.parse(&text)

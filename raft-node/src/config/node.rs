@@ -9,7 +9,7 @@ use raft_core::{Lease, NodeId, Thrift};
 use raft_storage::{Engine, JournalOptions};
 use serde::Deserialize;
 
-use super::{Access, ConfigError, Source, TlsFiles, beside};
+use super::{Access, ConfigError, Content, Source, TlsFiles, beside};
 use crate::client::ServiceLimits;
 use crate::kv::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::member::MemberInfo;
@@ -252,6 +252,12 @@ struct LimitsSection {
     max_client_connections: Option<usize>,
     max_requests_per_client: Option<usize>,
     max_reply_bytes_per_connection: Option<usize>,
+}
+
+impl Content for File {
+    const SECTION: &str = "node";
+    const OTHER_SECTION: &str = "nodes";
+    const MIXED_UP: &str = "This looks like a client's file, but a node's is needed.";
 }
 
 impl NodeConfig {
