@@ -9,13 +9,12 @@ use raft_storage::{Engine, StorageError, StoreOptions};
 
 use super::OfflineArgs;
 
-/// Prints warnings from now on, such as those of damaged files, unless all output is to be JSON.
+/// Prints warnings on standard error from now on, such as those of damaged files.
 pub(super) fn show_warnings(args: &OfflineArgs) {
-    if !args.json {
-        let log = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
-        // It fails only if there is a log already.
-        let _ = log.without_time().with_target(false).with_ansi(false).log_internal_errors(false).try_init();
-    }
+    let log = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
+    let log = log.without_time().with_target(false).with_ansi(false).log_internal_errors(false);
+    // It fails only if there is a log already. Fields are not flattened: `error` at the top means that a command has failed.
+    let _ = if args.json { log.json().try_init() } else { log.try_init() };
 }
 
 pub(super) fn config(args: &OfflineArgs) -> Result<NodeConfig> {

@@ -149,9 +149,14 @@ async fn recover_tells_of_a_snapshot_that_it_puts_aside() {
     let mut cluster = Cluster::start(1).await;
     cluster.client().put(b"k", b"1").await.expect("written");
     cluster.kill(NodeId(1));
-    fs::write(cluster.file(NodeId(1), "data").join("snapshots/snapshot-50-1-0"), [7; 100]).expect("written");
-    let (_, text) = recover(&cluster, NodeId(1), &[]);
-    assert!(text.contains("snapshot-50-1-0: not a whole snapshot"), "{text}");
+    let [_, json] = [&[][..], &["--json"]].map(|flags| {
+        fs::write(cluster.file(NodeId(1), "data").join("snapshots/snapshot-50-1-0"), [7; 100]).expect("written");
+        let (_, text) = recover(&cluster, NodeId(1), flags);
+        assert!(text.contains("snapshot-50-1-0: not a whole snapshot"), "{text}");
+        text
+    });
+    let is_no_error = |line| serde_json::from_str::<Value>(line).is_ok_and(|line| line.get("error").is_none());
+    assert!(json.lines().all(is_no_error), "{json}");
 }
 
 /// A new cluster can begin with the backup of a node from an old one. It may have other nodes, and another name.
