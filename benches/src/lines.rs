@@ -11,6 +11,8 @@ use crate::pace::{Schedule, pace};
 
 /// How long requests may take after the last one was sent.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+/// After so long without a single answer none is expected any more, unless the nodes may stall.
+const SILENCE: Duration = Duration::from_secs(1);
 
 /// What follows when a request is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +63,12 @@ pub(crate) struct Lanes {
 }
 
 impl Lanes {
+    /// Sends the first request of so many `clients` of a closed loop.
+    pub(crate) fn begin(&self, clients: u32) {
+        let now = Instant::now();
+        self.all.iter().cycle().take(clients as usize).for_each(|lane| lane.issue(now, false));
+    }
+
     /// Sends requests by the clock from now on.
     pub(crate) fn pace(&mut self, schedule: Schedule, meter: &Rc<Meter>) {
         self.tasks.spawn_local(pace(schedule, self.all.clone(), meter.clone()));
@@ -74,8 +82,23 @@ impl Lanes {
     /// Sends nothing new, and waits for the answers that are still to come; returns how many requests stay without one.
     #[must_use]
     pub(crate) async fn drain(&self, meter: &Meter) -> u64 {
+        self.drain_despite(SILENCE, meter).await
+    }
+
+    /// Like [`drain`](Self::drain), for nodes that may `stall` for so long.
+    #[must_use]
+    pub(crate) async fn drain_despite(&self, stall: Duration, meter: &Meter) -> u64 {
         self.all.iter().for_each(|lane| lane.stop());
-        drain(&self.all, meter).await
+        let deadline = Instant::now() + PATIENCE.max(stall);
+        let (mut done, mut answered) = (meter.done(), Instant::now());
+        while self.all.iter().any(|lane| lane.in_progress() > 0) && Instant::now() < deadline.min(answered + stall) {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+            if std::mem::replace(&mut done, meter.done()) != done {
+                answered = Instant::now();
+            }
+        }
+        let now = Instant::now();
+        self.all.iter().map(|lane| lane.give_up(now)).sum()
     }
 }
 
@@ -94,23 +117,4 @@ pub(crate) async fn first_failure(tasks: &mut JoinSet<Result<()>>) -> anyhow::Er
             None => std::future::pending().await,
         }
     }
-}
-
-/// Waits for the answers that are still to come; returns how many requests stay without one.
-pub(crate) async fn drain(lanes: &[Rc<dyn Line>], meter: &Meter) -> u64 {
-    let deadline = Instant::now() + PATIENCE;
-    let mut last = meter.done();
-    let mut waited_since = Instant::now();
-    while lanes.iter().any(|lane| lane.in_progress() > 0) && Instant::now() < deadline {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-        if std::mem::replace(&mut last, meter.done()) != last {
-            waited_since = Instant::now();
-        }
-        // A second without a single answer: none will come.
-        if waited_since.elapsed() > Duration::from_secs(1) {
-            break;
-        }
-    }
-    let now = Instant::now();
-    lanes.iter().map(|lane| lane.give_up(now)).sum()
 }

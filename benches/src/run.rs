@@ -8,9 +8,9 @@ use raft_core::NodeId;
 use raft_net::TlsIdentity;
 
 use crate::cluster::{Description, Leadership};
-use crate::lines::{Lanes, Line, Loop, PATIENCE, drain, first_failure};
+use crate::lines::{Lanes, Line, Loop, PATIENCE, first_failure};
 use crate::meter::Meter;
-use crate::pace::{Excess, Schedule, pace};
+use crate::pace::{Excess, Schedule};
 use crate::probe::{Counters, Cpu, Memory};
 use crate::scenario::{Load, Place, Repetition, Settings, Traffic};
 use crate::target::{Moment, RaftCluster, Target};
@@ -132,7 +132,7 @@ impl Bench {
         let meter = Rc::new(Meter::new()?);
         let mut lanes = self.connect(leader, Loop::Closed, connections, &meter, workload).await?;
         let begin = Instant::now();
-        lanes.all.iter().cycle().take(clients as usize).for_each(|lane| lane.issue(begin, false));
+        lanes.begin(clients);
         let filled = async {
             while meter.done() < count {
                 tokio::time::sleep(LOOK).await;
@@ -155,19 +155,13 @@ impl Bench {
         settings: &Settings,
         meter: &Rc<Meter>,
     ) -> Result<Repetition> {
-        let Lanes { all, tasks } = lanes;
         let begin = Instant::now() + settings.warm_up();
         let window = begin..begin + settings.measured();
         match load {
-            Load::Closed { clients } => {
-                let now = Instant::now();
-                all.iter().cycle().take(clients as usize).for_each(|lane| lane.issue(now, false));
-            }
-            Load::Open { rate } => {
-                let schedule = Schedule { rate, window: window.clone(), excess: Excess::Fail };
-                tasks.spawn_local(pace(schedule, all.clone(), meter.clone()));
-            }
+            Load::Closed { clients } => lanes.begin(clients),
+            Load::Open { rate } => lanes.pace(Schedule { rate, window: window.clone(), excess: Excess::Fail }, meter),
         }
+        let Lanes { all, tasks } = lanes;
         let watched = async {
             tokio::time::sleep_until(window.start.into()).await;
             let before = self.look(leadership, meter, all).await?;
@@ -186,8 +180,7 @@ impl Bench {
             // The pacer of an open loop may end without an error; a lane never does.
             failure = first_failure(tasks) => Err(failure),
         }?;
-        all.iter().for_each(|lane| lane.stop());
-        let unanswered = drain(all, meter).await;
+        let unanswered = lanes.drain(meter).await;
         if load_is_open(load) {
             meter.error("unanswered", unanswered);
         } else {

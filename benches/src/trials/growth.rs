@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 
 use super::outcome::{Better, Outcome, Quantiles, short};
 use super::{Arena, GIB, SETTLED_WITHIN, Stage, check_room};
+use crate::cluster::Leadership;
 use crate::lines::Loop;
 use crate::meter::{Latency, Meter, latency};
 use crate::plot::{Axis, Scale, Series};
@@ -68,10 +69,25 @@ struct Found {
     steps: Vec<Step>,
     /// Why the load ended early, if it did: a leader that loses leadership closes its connections.
     lost: Option<String>,
-    elections: u64,
-    snapshots: u64,
+    /// The first other thing that went wrong. The figures until then are reported all the same.
+    failure: Option<anyhow::Error>,
+    /// `None` if the nodes could not tell.
+    counts: Option<Counts>,
     errors: BTreeMap<String, u64>,
     unanswered: u64,
+}
+
+impl Found {
+    fn is_cut_short(&self) -> bool {
+        self.lost.is_some() || self.failure.is_some()
+    }
+}
+
+/// What the nodes tell in the end.
+#[derive(Clone, Copy)]
+struct Counts {
+    elections: u64,
+    snapshots: u64,
 }
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
@@ -89,31 +105,35 @@ async fn measure(args: &Args, writes: u64) -> Result<Found> {
     let workload = |lane: u32| Workload::scattered(lane.into(), CONNECTIONS.into(), args.value_size);
     let mut lanes = bench.connect(before.leader, Loop::Closed, CONNECTIONS, &meter, workload).await?;
     meter.set_measuring(true);
-    lanes.all.iter().cycle().take(args.clients as usize).for_each(|lane| lane.issue(Instant::now(), true));
-    let mut steps = Vec::new();
-    let lost = tokio::select! {
-        ended = watch(&mut arena, &meter, writes, &mut steps) => ended.map(|()| None)?,
-        failure = lanes.failure() => Some(format!("{failure:#}")),
+    lanes.begin(args.clients);
+    let mut found = Found::default();
+    tokio::select! {
+        ended = watch(&mut arena, &meter, writes, &mut found.steps) => found.failure = ended.err(),
+        failure = lanes.failure() => found.lost = Some(format!("{failure:#}")),
     };
-    ensure!(!steps.is_empty(), "the load ended at once: {}", lost.unwrap_or_default());
-    // `drain` alone would take a stall of a second for lost writes.
-    lanes.all.iter().for_each(|lane| lane.stop());
-    let stopped = Instant::now();
-    while lost.is_none() && lanes.all.iter().any(|lane| lane.in_progress() > 0) && stopped.elapsed() < SETTLED_WITHIN {
-        tokio::time::sleep(STEP).await;
-    }
-    if let Some(last) = steps.last_mut() {
-        last.latency.max = last.latency.max.max(meter.latency().max);
-    }
-    let unanswered = lanes.drain(&meter).await;
+    let stall = if found.is_cut_short() { STEP } else { SETTLED_WITHIN };
+    let Some(last) = found.steps.last_mut() else {
+        let why = found.failure.unwrap_or_else(|| anyhow!(found.lost.unwrap_or_default()));
+        return Err(why.context("the load ended at once"));
+    };
+    found.unanswered = lanes.drain_despite(stall, &meter).await;
+    last.latency.max = last.latency.max.max(meter.latency().max);
+    found.errors = meter.errors();
     drop(lanes);
-    // Followers may take minutes to apply what they have, and need not.
-    let term = arena.settled_within(u64::MAX).await?.term;
-    let elections = term.saturating_sub(before.term).max(lost.is_some().into());
-    let snapshots = arena.observer.status().await?.values().filter_map(|node| node.metrics.get("snapshot.made")).sum();
+    match count(&mut arena, before).await {
+        Ok(counts) => found.counts = Some(counts),
+        Err(error) => found.failure = found.failure.or(Some(error)),
+    }
     bench.close().await;
     arena.close().await;
-    Ok(Found { steps, lost, elections, snapshots, errors: meter.errors(), unanswered })
+    Ok(found)
+}
+
+async fn count(arena: &mut Arena, before: Leadership) -> Result<Counts> {
+    // Followers may take minutes to apply what they have, and need not.
+    let elections = arena.settled_within(u64::MAX).await?.term.saturating_sub(before.term);
+    let snapshots = arena.observer.status().await?.values().filter_map(|node| node.metrics.get("snapshot.made")).sum();
+    Ok(Counts { elections, snapshots })
 }
 
 /// Adds to `steps` until so many `writes` are done.
@@ -206,19 +226,30 @@ fn report(args: &Args, found: &Found) -> Outcome {
     outcome.samples("max_ms", Better::Less, [all.longest]);
     outcome.at_least("writes in the slowest second, of the mean", "%", 100.0 * all.least_rate / all.rate, 10.0);
     outcome.at_most("longest write", "ms", all.longest, 1000.0);
-    outcome.at_most("snapshots for followers that fell behind", "", found.snapshots as f64, 0.0);
-    let elections = outcome.never("elections", found.elections);
-    if let Some(why) = &found.lost {
-        elections.because(format!("{why}; all figures are until then"));
-    } else {
-        outcome.never("writes without an answer", found.unanswered);
-    }
+    judge_the_end(found, &mut outcome);
     outcome.note("p99 is that of the median second; disk and RSS are those of all three nodes; lag: most committed entries that a node had not applied");
     for (error, times) in found.errors.iter().filter(|(_, times)| **times > 0) {
         outcome.note(format!("{times} writes failed: {error}"));
     }
     draw(&found.steps, &mut outcome);
     outcome
+}
+
+/// What is not known is not called met.
+fn judge_the_end(found: &Found, outcome: &mut Outcome) {
+    if let Some(counts) = found.counts {
+        outcome.at_most("snapshots for followers that fell behind", "", counts.snapshots as f64, 0.0);
+        let elections = outcome.never("elections", counts.elections.max(found.lost.is_some().into()));
+        found.lost.iter().for_each(|why| elections.because(format!("{why}; all figures are until then")));
+    } else if let Some(why) = &found.lost {
+        outcome.note(format!("the load ended early: {why}"));
+    }
+    if let Some(why) = &found.failure {
+        outcome.never("failures while the nodes were watched", 1).because(format!("{why:#}"));
+    }
+    if !found.is_cut_short() {
+        outcome.never("writes without an answer", found.unanswered);
+    }
 }
 
 fn draw(steps: &[Step], outcome: &mut Outcome) {
@@ -263,8 +294,17 @@ mod tests {
     }
 
     #[test]
+    fn nodes_that_do_not_answer_in_the_end_leave_figures_and_fail() {
+        let outcome = reported(&[(10, 1.0)], Found { failure: Some(anyhow!("no leader")), ..Found::default() });
+        let text = outcome.render();
+        assert!(text.contains("all of it") && text.contains("no leader") && !text.contains("elections"), "{text}");
+        assert!(outcome.verdict().is_err());
+    }
+
+    #[test]
     fn an_election_leaves_figures_and_fails() {
-        let found = Found { lost: Some("closed".into()), elections: 1, unanswered: 8, ..Found::default() };
+        let counts = Some(Counts { elections: 1, snapshots: 0 });
+        let found = Found { lost: Some("closed".into()), counts, unanswered: 8, ..Found::default() };
         let outcome = reported(&[(10, 1.0)], found);
         assert!(outcome.render().contains("closed; all figures are until then"));
         assert!(outcome.verdict().unwrap_err().to_string().ends_with("did: elections"));

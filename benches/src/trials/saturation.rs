@@ -72,7 +72,7 @@ async fn measure(args: &Args) -> Result<Found> {
     let workload = |lane: u32| Workload::new(KEYS, args.value_size, u64::from(lane));
     let mut lanes = bench.connect(before.leader, Loop::Closed, CONNECTIONS, &meter, workload).await?;
     let (begin, end) = (Instant::now(), Instant::now() + Duration::from_secs_f64(args.minutes * 60.0));
-    lanes.all.iter().cycle().take(args.clients as usize).for_each(|lane| lane.issue(begin, false));
+    lanes.begin(args.clients);
     meter.set_measuring(true);
     let echoes = Echoes::begin(PAUSE)?;
     let mut resident = Vec::new();

@@ -138,8 +138,7 @@ async fn look(args: &Args, arena: &mut Arena, bench: &Bench, clients: u32) -> Re
     let meter = Rc::new(Meter::new()?);
     let workload = |lane: u32| Workload::new(args.keys, args.value_size, u64::from(lane));
     let mut lanes = bench.connect(leader, Loop::Closed, CONNECTIONS.min(clients), &meter, workload).await?;
-    let now = Instant::now();
-    lanes.all.iter().cycle().take(clients as usize).for_each(|lane| lane.issue(now, false));
+    lanes.begin(clients);
     let watched = async {
         tokio::time::sleep(WARM_UP).await;
         watch(args, arena, &[("leader", leader), ("follower", follower)], &meter).await
