@@ -52,7 +52,7 @@ use std::path::{Path, PathBuf};
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 
 pub use access::Access;
 pub use client::ClientFile;
@@ -145,7 +145,7 @@ impl Source<'_> {
     fn parse<T: Content>(&self, text: &str) -> Result<T, ConfigError> {
         toml::from_str(text).map_err(|error| {
             let mut message = error.to_string().trim_end().to_owned();
-            let sections: BTreeMap<String, IgnoredAny> = toml::from_str(text).unwrap_or_default();
+            let sections: toml::Table = toml::from_str(text).unwrap_or_default();
             if sections.contains_key(T::OTHER_SECTION) && !sections.contains_key(T::SECTION) {
                 message = format!("{message}\n{}", T::MIXED_UP);
             }
