@@ -17,7 +17,6 @@ use crate::probe::{self, Memory};
 use crate::run::Bench;
 use crate::workload::Workload;
 
-const NODES: u64 = 3;
 const CONNECTIONS: u32 = 4;
 const STEP: Duration = Duration::from_secs(1);
 /// Steps between two lines of progress.
@@ -41,6 +40,11 @@ pub(crate) struct Args {
     /// Bytes of a value
     #[arg(long, default_value_t = 256)]
     value_size: usize,
+    /// Nodes. One shows what a node does that need not share its processors with the others
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
+    nodes: u64,
+    #[arg(long, value_name = "KEY=VALUE", help = "A line for [storage] in the nodes' files, like direct_io=false")]
+    storage: Vec<String>,
 }
 
 /// The figures of a [`STEP`].
@@ -93,13 +97,14 @@ struct Counts {
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!(args.gib > 0.0 && args.gib <= 1000.0, "--gib must be more than 0 and at most 1000");
     // A compaction may make a copy of all of the state. Then there is the log.
-    check_room(&args.stage.dir, ((2.0 * args.gib + 1.0) * GIB) as u64 * NODES, "try a smaller --gib")?;
+    check_room(&args.stage.dir, ((2.0 * args.gib + 1.0) * GIB) as u64 * args.nodes, "try a smaller --gib")?;
     let writes = (args.gib * GIB) as u64 / Workload::command_bytes(args.value_size)?;
     Ok(report(args, &measure(args, writes.max(1)).await?))
 }
 
 async fn measure(args: &Args, writes: u64) -> Result<Found> {
-    let (mut arena, before) = Arena::open(&args.stage, &args.stage.dir, NODES, "").await?;
+    let settings = format!("[storage]\n{}\n", args.storage.join("\n"));
+    let (mut arena, before) = Arena::open(&args.stage, &args.stage.dir, args.nodes, &settings).await?;
     let bench = Bench::new(arena.nodes.description(), arena.nodes.tls())?;
     let meter = Rc::new(Meter::new()?);
     let workload = |lane: u32| Workload::scattered(lane.into(), CONNECTIONS.into(), args.value_size);
@@ -215,6 +220,10 @@ fn report(args: &Args, found: &Found) -> Outcome {
     outcome.setting("GiB", args.gib.to_string());
     outcome.setting("clients", args.clients.to_string());
     outcome.setting("value bytes", args.value_size.to_string());
+    outcome.setting("nodes", args.nodes.to_string());
+    if !args.storage.is_empty() {
+        outcome.setting("storage", args.storage.join(" and "));
+    }
     let begin = |part: usize| found.steps.len() * part / PARTS.len();
     for (part, when) in PARTS.iter().enumerate().filter(|_| found.steps.len() >= PARTS.len()) {
         outcome.row(Summary::of(&found.steps[begin(part)..begin(part + 1)]).row(when));
@@ -227,7 +236,7 @@ fn report(args: &Args, found: &Found) -> Outcome {
     outcome.at_least("writes in the slowest second, of the mean", "%", 100.0 * all.least_rate / all.rate, 10.0);
     outcome.at_most("longest write", "ms", all.longest, 1000.0);
     judge_the_end(found, &mut outcome);
-    outcome.note("p99 is that of the median second; disk and RSS are those of all three nodes; lag: most committed entries that a node had not applied");
+    outcome.note("p99 is that of the median second; disk and RSS are those of all nodes; lag: most committed entries that a node had not applied");
     for (error, times) in found.errors.iter().filter(|(_, times)| **times > 0) {
         outcome.note(format!("{times} writes failed: {error}"));
     }
@@ -280,7 +289,8 @@ mod tests {
             let latency = Latency { max: max * 1e3, ..Latency::default() };
             Step { seconds: 1.0, writes, latency, ..Step::default() }
         };
-        let args = Args { stage: Stage::nowhere(), gib: 1.0, clients: 8, value_size: 256 };
+        let args =
+            Args { stage: Stage::nowhere(), gib: 1.0, clients: 8, value_size: 256, nodes: 3, storage: Vec::new() };
         report(&args, &Found { steps: steps.iter().map(step).collect(), ..found })
     }
 

@@ -333,8 +333,8 @@ struct Arena {
 impl Arena {
     /// Starts `count` nodes in `dir`, and waits for a leader.
     async fn open(stage: &Stage, dir: &Path, count: u64, settings: &str) -> Result<(Arena, Leadership)> {
-        let engine = stage.engine.as_ref().map(|engine| format!("\n[storage]\nengine = \"{engine}\"\n"));
-        let nodes = Nodes::start(dir, &stage.program, count, &(settings.to_owned() + &engine.unwrap_or_default()))?;
+        let settings = with_engine(settings, stage.engine.as_deref());
+        let nodes = Nodes::start(dir, &stage.program, count, &settings)?;
         let observer = Observer::new(&nodes.description(), nodes.tls().clone())?;
         let mut arena = Arena { nodes, observer };
         let leadership = arena.settled().await?;
@@ -392,6 +392,13 @@ impl Arena {
     }
 }
 
+/// Adds the `engine` to the section `[storage]` of the `settings`, which need not have one.
+fn with_engine(settings: &str, engine: Option<&str>) -> String {
+    let Some(engine) = engine else { return settings.to_owned() };
+    let (before, after) = settings.split_once("[storage]\n").unwrap_or((settings, ""));
+    format!("{before}\n[storage]\nengine = \"{engine}\"\n{after}")
+}
+
 /// Whether no node lacks more than `lag` of the entries that the leader has committed. That is not known without the
 /// leader's status.
 fn is_up_to_date(status: &BTreeMap<NodeId, NodeStatus>, leader: NodeId, lag: u64) -> bool {
@@ -428,6 +435,12 @@ mod tests {
         let crate::Cli::Trial(command) = crate::Cli::parse_from(words) else { panic!("stages is a trial") };
         let error = run(&command).unwrap_err().to_string();
         assert!(error.contains("is not empty") && precious.exists(), "{error}");
+    }
+
+    #[test]
+    fn the_engine_joins_other_settings_of_the_storage() {
+        assert_eq!(with_engine("[storage]\na = 1\n", Some("e")), "\n[storage]\nengine = \"e\"\na = 1\n");
+        assert_eq!(with_engine("[log]", Some("e")), "[log]\n[storage]\nengine = \"e\"\n");
     }
 
     #[test]
