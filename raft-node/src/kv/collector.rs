@@ -8,7 +8,9 @@
 //! - Its own collection rewrites the oldest files in every compaction, also if they have no garbage at all. So it is off,
 //!   except while this module has the keys compacted because there is much garbage: a *relocation*.
 //!
-//! Neither changes what the database holds, so a crash at any moment is harmless.
+//! A state that a restore has replaced is swept, too, even if it has no large values.
+//!
+//! No job changes what the database holds, so a crash at any moment is harmless.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,7 +24,7 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
 use super::backlog::Backlog;
 use super::open::KvOptions;
-use super::tuning::BLOB_FILE_BYTES;
+use super::tuning::{BLOB_FILE_BYTES, level_bytes};
 use crate::disk::Reserve;
 
 /// Time between two looks at the database while there is nothing to do.
@@ -46,9 +48,9 @@ const EMPTIED_PER_TABLE_BYTE: u64 = 4;
 const MOST_TABLE_BYTES_PER_EMPTIED: u64 = 8;
 /// If relocations fall behind the writes they become larger, up to this many bytes.
 const HURRIED_STEP_BYTES: u64 = 256 << 20;
-/// Room for new files of keys that a compaction is taken to need at most, in bytes: RocksDB makes a large one in parts,
-/// and removes the old files of each, unless a cut keeps them.
-const ROOM_FOR_TABLES: u64 = 1 << 30;
+/// Room for new files of keys that a compaction is taken to need at most, as a multiple of [`level_bytes`]: RocksDB makes a
+/// large one in parts, and removes the old files of each, unless a cut keeps them.
+const ROOM_FOR_TABLES: u64 = 4;
 /// Bytes of the keys' files that may be rewritten in a second, on average, by jobs that may free little. More
 /// only when the blob files grow fast.
 const SWEPT_BYTES_PER_SECOND: u64 = 1 << 20;
@@ -186,6 +188,8 @@ fn compact(db: &DB, before: Option<GroupId>, last_level: BottommostLevelCompacti
 struct Schedule {
     /// Bytes below which nothing is worth a compaction.
     least: u64,
+    /// [`ROOM_FOR_TABLES`], in bytes.
+    room_for_tables: u64,
     /// When the last compaction of all keys began, or the store was opened.
     last: Instant,
     /// Least time from then to the next sweep, unless the blob files grow much or are larger than the free space. It
@@ -210,15 +214,24 @@ impl Schedule {
     fn new(options: &KvOptions, now: Instant) -> Self {
         let least = (options.write_buffer_bytes as u64).clamp(4 * WASTE_OF_A_FILE, 64 << 20);
         let (respite, holds) = (INTERVAL, Arc::default());
-        Schedule { least, last: now, respite, swept: None, fewest_blobs: u64::MAX, restored: None, holds }
+        Schedule {
+            least,
+            room_for_tables: ROOM_FOR_TABLES * level_bytes(options),
+            last: now,
+            respite,
+            swept: None,
+            fewest_blobs: u64::MAX,
+            restored: None,
+            holds,
+        }
     }
 
     /// `sequence` is the number of the database's last write, and `room` the bytes that a job may take on the disk.
     fn next(&mut self, usage: &Usage, sequence: u64, room: u64, now: Instant) -> Option<Job> {
         let has_respite = now < self.last + self.respite && room >= usage.blobs;
         let is_held = Arc::weak_count(&self.holds) > 0;
-        let room =
-            room.checked_sub(if is_held { usage.room_during_a_cut() } else { usage.tables.min(ROOM_FOR_TABLES) })?;
+        let for_tables = if is_held { usage.room_during_a_cut() } else { usage.tables.min(self.room_for_tables) };
+        let room = room.checked_sub(for_tables)?;
         let (much, is_time) = (usage.much().max(self.least), now >= self.last + usage.time_between_sweeps());
         self.fewest_blobs = self.fewest_blobs.min(usage.blobs);
         let may_hide_much = self.swept != Some(sequence) && usage.blobs >= much;
@@ -245,12 +258,9 @@ impl Schedule {
     /// Does the next job, if one is due. Returns the time until the next look.
     fn step(&mut self, db: &DB, now: Instant) -> Result<Duration, Failure> {
         let before = Usage::of(db)?;
-        if before.blob_files == 0 {
-            self.restored = None;
-            return Ok(INTERVAL);
-        }
         let job = match self.restored {
             Some(space) => Some(Job::SweepBefore(space)),
+            None if before.blob_files == 0 => None,
             None => self.next(&before, db.latest_sequence_number(), Reserve::fair(db.path())?.room(db.path())?, now),
         };
         let Some(job) = job else { return Ok(INTERVAL) };
@@ -260,7 +270,7 @@ impl Schedule {
         if job == Job::Sweep {
             self.has_swept(&before, &after);
         }
-        tracing::debug!(?job, ?before, ?after, ?took, "large values were collected");
+        tracing::debug!(?job, ?before, ?after, ?took, "obsolete values were collected");
         // After a short job, others get the disk for as long as it had it.
         Ok(took.clamp(INTERVAL / 20, INTERVAL))
     }
@@ -294,7 +304,7 @@ impl Collector {
                     Ok(pause) => pause,
                     Err(_) if is_stopping.load(Ordering::Acquire) => return,
                     Err(error) => {
-                        tracing::warn!(%error, "obsolete large values stay on the disk for now");
+                        tracing::warn!(%error, "obsolete values stay on the disk for now");
                         AFTER_A_FAILURE
                     }
                 };

@@ -133,6 +133,15 @@ fn during_a_cut_a_job_needs_room_for_all_keys_and_for_the_snapshot() {
     assert!(relocates(job(19_999)));
 }
 
+#[test]
+fn with_larger_buffers_a_job_needs_more_room() {
+    let job = |(buffer, room): (usize, u64)| {
+        let (options, begin) = (KvOptions { write_buffer_bytes: buffer << 20, ..KvOptions::default() }, Instant::now());
+        Schedule::new(&options, begin).next(&usage(5000, 50_000, 0), 7, room * MIB, begin + 5000 * INTERVAL).is_some()
+    };
+    assert_eq!([(32, 1023), (32, 1024), (64, 2047), (64, 2048)].map(job), [false, true, false, true]);
+}
+
 /// A store that collects garbage from a MiB on.
 fn try_open(dir: &Path) -> Result<KvStore, KvError> {
     let options = KvOptions { write_buffer_bytes: 1 << 20, ..KvOptions::default() };
@@ -282,6 +291,20 @@ fn a_restore_gives_the_room_of_the_old_state_back_even_if_the_node_stops() {
         wait_until("removed", || blob_files(dir.path()).is_disjoint(&old));
         assert_values(&mut store, 0..400, |_| 1);
     }
+}
+
+/// RocksDB by itself does that only for a state that is larger than a level.
+#[test]
+fn a_restore_gives_the_room_of_small_values_back() {
+    let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let small = |key: u64| Command::Put { key: &key.to_be_bytes(), value: &value(key, 0)[..2000] }.encode();
+    let (mut store, mut source) = (open(dir.path()), open(other.path()));
+    write(&mut store, (0..1000).map(small));
+    write(&mut source, (0..10).map(small));
+    assert!(Usage::of(&store.db).unwrap().tables > MIB);
+    restore(&mut store, &snapshot(source.cut().unwrap().unwrap()));
+    wait_until("removed", || Usage::of(&store.db).unwrap().tables < MIB / 10);
+    assert!(snapshot(store.cut().unwrap().unwrap()) == snapshot(source.cut().unwrap().unwrap()));
 }
 
 #[test]

@@ -20,8 +20,8 @@ fn max_open_files() -> i32 {
     }
 }
 
-/// Number of flushed buffers (files of level 0) that RocksDB compacts together. Of a buffer with a
-/// [tail](super::ingestion), two small files count instead.
+/// Number of flushed buffers (files of level 0) that RocksDB compacts together, unless fewer have [`level_bytes`].
+/// Of a buffer with a [tail](super::ingestion), two small files count instead.
 ///
 /// Together they are then about as large as the level that they are compacted into, which is written anew each time.
 /// Measured with buffers of 16 MiB, while a follower got 16 MB of log in a second: other writes on its disk took 34 to
@@ -31,6 +31,14 @@ fn max_open_files() -> i32 {
 /// waits by the wall clock: when that is set back meanwhile, writes stand still until it has caught up. And on a slow
 /// machine it cost a tenth of the throughput.
 pub(super) const BUFFERS_AT_ONCE: i32 = 12;
+
+/// Bytes in level 0 from which it is compacted, and the least that each other level may hold.
+///
+/// RocksDB's default is eight of our default buffers. If it stayed at that, larger buffers would be compacted as often.
+/// It has a limit, since a compaction needs room for twice as much, and then removes as much.
+pub(super) fn level_bytes(options: &KvOptions) -> u64 {
+    (options.write_buffer_bytes as u64).saturating_mul(8).clamp(256 << 20, 1 << 30)
+}
 
 /// Size of the files that compactions make, in bytes. (In level 0, each file is a flushed buffer.)
 ///
@@ -139,6 +147,7 @@ pub(super) fn file_options(options: &KvOptions, index: Index) -> Options {
     db.set_level_zero_file_num_compaction_trigger(BUFFERS_AT_ONCE);
     db.set_level_zero_slowdown_writes_trigger(MOST_BUFFERS.into());
     db.set_level_zero_stop_writes_trigger(i32::from(MOST_BUFFERS) + BUFFERS_AT_ONCE);
+    db.set_max_bytes_for_level_base(level_bytes(options));
     db.set_target_file_size_base(COMPACTED_FILE_BYTES);
     db.set_max_compaction_bytes(COMPACTION_BYTES);
     db.set_compression_type(DBCompressionType::Lz4);
@@ -167,8 +176,12 @@ mod tests {
 
     /// The options that RocksDB has understood, as it saves them. What they bring, only benchmarks show.
     fn saved_options() -> String {
+        saved_with(&KvOptions::default())
+    }
+
+    fn saved_with(options: &KvOptions) -> String {
         let dir = tempfile::tempdir().unwrap();
-        let _db = DB::open(&database_options(&KvOptions::default()), dir.path()).unwrap();
+        let _db = DB::open(&database_options(options), dir.path()).unwrap();
         let mut paths = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());
         let saved = paths.find(|path| path.to_string_lossy().contains("/OPTIONS-")).unwrap();
         fs::read_to_string(saved).unwrap()
@@ -177,6 +190,19 @@ mod tests {
     #[test]
     fn background_work_waits_for_each_piece() {
         assert!(saved_options().contains("strict_bytes_per_sync=true"));
+    }
+
+    #[test]
+    fn levels_grow_with_the_buffer() {
+        for (write_buffer_bytes, mib) in [(1, 256u64), (32 << 20, 256), (64 << 20, 512), (1 << 31, 1024)] {
+            let saved = saved_with(&KvOptions { write_buffer_bytes, ..KvOptions::default() });
+            assert!(saved.contains(&format!("max_bytes_for_level_base={}\n", mib << 20)), "{write_buffer_bytes}");
+        }
+    }
+
+    #[test]
+    fn rocksdbs_own_log_is_bounded() {
+        assert!(["max_log_file_size=8388608\n", "keep_log_file_num=3\n"].iter().all(|it| saved_options().contains(it)));
     }
 
     #[test]
