@@ -16,7 +16,20 @@ impl Raft {
     /// For a server that was kept from taking part until now, and has received nothing.
     pub fn restart_election_timer(&mut self, now: Instant) {
         self.now = self.now.max(now);
+        self.start_election_timer();
+    }
+
+    /// The first election timeout. The only voter has no leader to wait for, and stands at once.
+    ///
+    /// With leases that holds only for a new server. Another may have made a promise, before its restart, to a leader
+    /// that was removing itself.
+    pub(crate) fn start_election_timer(&mut self) {
         self.reset_election_timer();
+        let membership = self.memberships.current();
+        let is_alone = self.is_voter() && membership.voters().len() == 1 && !membership.is_joint();
+        if is_alone && (self.config.lease.is_none() || self.hard_state.current_term == Term(0)) {
+            self.election_at = self.now;
+        }
     }
 
     /// Restarts the election timer with a random timeout from `[t, 2t)` (paper, section 5.2).

@@ -167,7 +167,7 @@ impl Raft {
         if let Some(start) = installed {
             raft.finish_install(start);
         }
-        raft.reset_election_timer();
+        raft.start_election_timer();
         Ok(raft)
     }
 

@@ -38,6 +38,8 @@ impl Raft {
     /// large for an entry.
     pub fn recover_alone(config: Config, recovered: Recovered, info: Bytes) -> Result<Write, ConfigError> {
         let mut raft = Raft::new(config, recovered, Instant(0))?;
+        // It may be the only voter already, and must not stand in the output below.
+        raft.reset_election_timer();
         let (own, identity) = (raft.config.id, raft.config.identity);
         let (term, index) = (Term(raft.hard_state.current_term.0 + LEAP), raft.log.last_index().next());
         if term > Term::MAX || index > LogIndex::MAX {
@@ -135,6 +137,12 @@ mod tests {
             }
         }
         raft
+    }
+
+    #[test]
+    fn the_only_voter_begins_no_election_while_it_is_recovered() {
+        let write = Raft::recover_alone(Config::new(NodeId(3), 0), Recovered::fresh(of(&[3])), Bytes::new()).unwrap();
+        assert_eq!(write.hard_state.unwrap().current_term, Term(LEAP));
     }
 
     #[test]

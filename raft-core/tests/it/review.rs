@@ -303,3 +303,19 @@ fn the_log_is_kept_as_long_as_it_is_not_known_who_belonged_to_the_cluster() {
     server.settle();
     assert_eq!(server.raft.log_start(), id(1, 2));
 }
+
+#[test]
+fn the_only_voter_stands_at_once_unless_it_may_have_promised_a_lease() {
+    let stands = |voters: &[u64], term: u64, has_leases: bool| {
+        let mut recovered = Recovered::fresh(Membership::of_voters(voters.iter().copied().map(NodeId)));
+        recovered.hard_state.current_term = Term(term);
+        let lease = has_leases.then_some(raft_core::Lease { drift_per_mille: 10 });
+        let mut raft = Raft::new(Config { lease, ..Config::new(NodeId(1), 0) }, recovered, Instant(5)).expect("starts");
+        raft.step(Instant(5), Input::Wake);
+        let _ = raft.take_output();
+        raft.status().role != Role::Follower
+    };
+    assert!(stands(&[1], 0, false) && stands(&[1], 3, false) && stands(&[1], 0, true));
+    assert!(!stands(&[1], 3, true), "a leader that removes itself may still answer reads");
+    assert!(!stands(&[1, 2], 0, false) && !stands(&[2], 0, false));
+}

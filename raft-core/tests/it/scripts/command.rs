@@ -39,11 +39,10 @@ impl Session {
             let founders = options.iter().find_map(|option| option.strip_prefix("founders="));
             let founders = founders.map_or_else(|| number(count), number)?;
             self.world = Some(World::new(number(count)?, founders, config(options)?)?);
-            return Ok(Vec::new());
+        } else {
+            dispatch(self.world.as_mut().ok_or("the first command is `cluster`")?, words)?;
         }
-        let world = self.world.as_mut().ok_or("the first command is `cluster`")?;
-        dispatch(world, words)?;
-        let said = world.take_said();
+        let said = self.world.as_mut().map(World::take_said).unwrap_or_default();
         Ok(if quiet { Vec::new() } else { said })
     }
 
