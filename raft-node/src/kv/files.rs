@@ -5,7 +5,6 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::io::ErrorKind::{PermissionDenied, TooManyLinks, Unsupported};
 use std::path::{Path, PathBuf};
 
 use raft_storage::ingested_paths;
@@ -48,19 +47,35 @@ impl Files {
     }
 
     /// Makes the files a part of the database, durably. After a crash or an error, the next start finds all of them in
-    /// it, or none.
-    pub(super) fn ingest(mut self, db: &DB) -> Result<(), TableError> {
+    /// it, or none. Only where files [can be linked](can_be_linked).
+    pub(super) fn ingest(self, db: &DB) -> Result<(), TableError> {
+        let mut options = IngestExternalFileOptions::default();
+        options.set_move_files(true);
+        self.ingest_with(db, &options)
+    }
+
+    /// Like [`ingest`](Self::ingest), but on any file system, and the next start may find only some of the files.
+    pub(super) fn ingest_anywhere(self, db: &DB) -> Result<(), TableError> {
+        // RocksDB makes copies by itself only after `EOPNOTSUPP`, but file systems have other ways to refuse links.
+        if can_be_linked(db.path()) { self.ingest(db) } else { self.copy_into(db) }
+    }
+
+    /// Each file is removed as soon as the database has its copy. Nobody has checked that there is room for all of them twice.
+    fn copy_into(self, db: &DB) -> Result<(), TableError> {
+        self.paths.iter().try_for_each(|path| {
+            let mut one = Files::create(db.path())?;
+            fs::rename(path, one.add())?;
+            one.ingest_with(db, &IngestExternalFileOptions::default())
+        })
+    }
+
+    fn ingest_with(mut self, db: &DB, options: &IngestExternalFileOptions) -> Result<(), TableError> {
         if self.paths.is_empty() {
             return Ok(());
         }
         File::create(self.place.join(ASKED))?;
-        // RocksDB makes copies by itself only after `EOPNOTSUPP`, but file systems have other ways to refuse links.
-        let link = fs::hard_link(self.place.join(ASKED), self.place.join("linked"));
-        let may_link = !link.is_err_and(|error| matches!(error.kind(), PermissionDenied | Unsupported | TooManyLinks));
         sync(&self.place)?;
-        let mut options = IngestExternalFileOptions::default();
-        options.set_move_files(may_link);
-        db.ingest_external_file_opts(&options, self.paths.clone()).map_err(|error| {
+        db.ingest_external_file_opts(options, self.paths.clone()).map_err(|error| {
             // Only if needed: the disk may be full.
             self.must_stay = !matches!(names_of(db.path(), &self.paths), Ok(None));
             error.into()
@@ -169,6 +184,24 @@ mod tests {
         fs::write(files.add(), b"no table").unwrap();
         assert!(matches!(files.ingest(&db), Err(TableError::Database(_))));
         assert_eq!(places(dir.path()).unwrap().len(), 0);
+    }
+
+    #[test]
+    fn copies_are_made_one_at_a_time() {
+        let (dir, options) = (tempfile::tempdir().unwrap(), Options::default());
+        let db = DB::open_default(dir.path()).unwrap();
+        let mut tables = Tables::create(&options, dir.path(), u64::MAX, Caching::Kept).unwrap();
+        tables.put(b"a", b"1").unwrap();
+        tables.next_file(Caching::Kept).unwrap();
+        tables.put(b"b", b"2").unwrap();
+        let mut files = tables.finish(|| ()).unwrap();
+        // This ends the work halfway, and leaves the rest to be looked at.
+        files.add();
+        files.must_stay = true;
+        let paths = files.paths.clone();
+        assert!(files.copy_into(&db).is_err());
+        assert_eq!([b"a", b"b"].map(|key| db.get(key).unwrap().unwrap()), [b"1", b"2"]);
+        assert!(!paths.iter().any(|path| path.exists()) && places(dir.path()).unwrap().len() == 1);
     }
 
     /// As when a snapshot has arrived several times.

@@ -252,7 +252,7 @@ impl KvStore {
     fn take_over(&mut self, meta: &SnapshotMeta, (space, files): Content) -> Result<(), KvError> {
         self.finish_flush()?;
         let _at_once = Spread::none();
-        files.ingest(&self.db).map_err(|error| error.of_store(&self.dir, "restoring"))?;
+        files.ingest_anywhere(&self.db).map_err(|error| error.of_store(&self.dir, "restoring"))?;
         snapshot::switch(self, &self.identity, space, meta)?;
         // From here on the new state counts, and nothing of the old one must be written any more.
         self.active = Buffer::default();
