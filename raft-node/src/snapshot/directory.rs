@@ -8,7 +8,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,12 +17,13 @@ use std::time::Instant;
 
 use raft_core::{GroupId, LogId, LogIndex, NodeId, SnapshotId, SnapshotMeta, Term};
 
+use super::call_off::CallOff;
 use super::file::{FileHeader, FileReader, FileWriter, SnapshotFileError};
 use super::intake::Intake;
 use super::lock;
-use super::names::{index_of, last_of, name};
+use super::names::{index_of, last_of, name, rename, sync_dir};
 use super::removal::{Aside, Removers, remove};
-use super::source::{Growth, PANICKED};
+use super::source::{Growth, Unfinished};
 use crate::background::Breather;
 use crate::disk::{Reserve, Shortage};
 use crate::pace::Pace;
@@ -99,6 +100,8 @@ struct State {
     held: Option<SnapshotId>,
     /// Id of the file that was offered last, and the followers that do not have all of it: it stays, so that they can get the rest.
     sent: Option<(u64, BTreeSet<NodeId>)>,
+    /// Id of the last file that was sent in vain, until it has been checked.
+    doubted: Option<u64>,
     /// The log begins after this index. A snapshot that ends before it is useless.
     log_start: LogIndex,
     last_id: u64,
@@ -230,6 +233,28 @@ impl Directory {
             }
             lacking.is_empty()
         });
+    }
+
+    /// Notes that the snapshot with this id may be damaged.
+    pub(super) fn doubt(&self, id: u64) {
+        lock(&self.state).doubted = Some(id);
+    }
+
+    /// On a full disk only the newest file is kept, so that must be of use. Reads the [doubted](Self::doubt) one then, and
+    /// gives it up if it is not.
+    pub(super) fn remove_damaged(&self, call_off: &CallOff) {
+        let is_full = lock(&self.shortage).is_some();
+        let doubted = lock(&self.state).doubted.take_if(|_| is_full);
+        let Some(file) = self.all().into_iter().find(|file| Some(file.header.id) == doubted) else { return };
+        let reader = FileReader::watched(call_off, &file.path);
+        let checked = reader.and_then(|reader| reader.in_background(Breather::new(self.pace())).check_rest());
+        let Some(error) = checked.err().filter(|_| !call_off.is_called()) else { return };
+        tracing::error!(%error, "this snapshot is given up");
+        if matches!(error, SnapshotFileError::Damaged { .. }) || self.are_spare.load(Ordering::Relaxed) {
+            self.retain(|other, _| *other != file);
+        } else {
+            self.leave_out(&file.path);
+        }
     }
 
     /// Bytes that the state machine will write when it is restored from received snapshots, other than `except`.
@@ -558,28 +583,6 @@ impl Directory {
         // A file that waits to be sent is not open yet, and must keep its name.
         let is_used = |file: &Stored| Some(file.header.id) == sent || Arc::strong_count(&file.users) > 1;
         self.remove_later(|file, newer| newer < KEPT || is_used(file));
-    }
-}
-
-pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
-/// Removes a file when it is dropped; forgotten once the file has its final name.
-struct Unfinished<'a>(&'a Growth);
-
-/// Renames a file, and makes that durable with `sync`. If that fails, the file is removed: otherwise it would take disk space until the next start,
-/// and nobody would know of it.
-fn rename(from: &Path, to: &Path, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-    fs::rename(from, to)?;
-    sync().inspect_err(|_| remove(to))
-}
-
-impl Drop for Unfinished<'_> {
-    fn drop(&mut self) {
-        // Before the file is removed: its readers are to get this reason, and not to miss the file.
-        self.0.give_up(PANICKED);
-        remove(&self.0.path);
     }
 }
 

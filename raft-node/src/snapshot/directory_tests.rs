@@ -1,3 +1,4 @@
+use std::fs::File;
 use std::io::{Read, Write};
 
 use raft_core::{LogId, Membership, NodeId, Term};

@@ -260,10 +260,15 @@ impl FileReader {
 
     /// Like [`check`](Self::check), but fails once `call_off` is called.
     pub(crate) fn check_unless(call_off: &CallOff, path: &Path) -> Result<FileHeader, SnapshotFileError> {
-        let file = File::open(path).map_err(|source| SnapshotFileError::Io { path: path.to_owned(), source })?;
-        let mut reader = FileReader::read(call_off.watch(file), path)?;
+        let mut reader = FileReader::watched(call_off, path)?;
         reader.check_rest()?;
         Ok(reader.header)
+    }
+
+    /// Opens a file for reads that fail once `call_off` is called.
+    pub(super) fn watched(call_off: &CallOff, path: &Path) -> Result<FileReader<Watched<File>>, SnapshotFileError> {
+        let file = File::open(path).map_err(|source| SnapshotFileError::Io { path: path.to_owned(), source })?;
+        FileReader::read(call_off.watch(file), path)
     }
 }
 

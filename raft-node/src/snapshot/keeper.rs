@@ -95,6 +95,7 @@ impl Make {
         let Some(directory) = directory else {
             return inbox.send(Internal::SnapshotMade(Err(SnapshotError::Unsupported)));
         };
+        directory.remove_damaged(&call_off);
         let (last, begin) = (meta.last, std::time::Instant::now());
         let write = |file: &mut FileWriter| {
             // Followers that wait for this snapshot are sent the file while it grows.

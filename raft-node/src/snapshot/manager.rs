@@ -143,6 +143,8 @@ impl Manager {
             return None;
         }
         let wanted = due.or_else(|| self.put_off.take_if(|(_, at)| now >= *at).map(|(wanted, _)| wanted))?;
+        // The file on which a compaction was put off may have turned out to be damaged.
+        let wanted = if self.machine_is_durable { wanted } else { wanted.min(durable) };
         if wanted <= start {
             tracing::info!(%durable, "the state is durable; the log is short enough to be kept whole");
             return None;
@@ -377,6 +379,7 @@ impl Manager {
                         raft_net::snapshot::SnapshotError::Source(_) => true,
                         _ => false,
                     };
+                    sender.upgrade().filter(|_| is_useless).inspect(|directory| directory.doubt(id));
                     in_vain.store(is_useless, Ordering::Relaxed);
                     count(&metrics.failed);
                     lock(&metrics.unsent).insert(to, error.to_string());

@@ -1,13 +1,19 @@
+use std::fs;
+use std::io::{self, Write};
+
 use raft_core::{Envelope, GroupId, LogId, Membership, NodeId, SnapshotMeta, Term};
 
+use super::super::call_off::CallOff;
 use super::super::directory::tests::arrive;
 use super::super::file::FileWriter;
 use super::super::holds::tests::follower;
+use super::super::keeper::{self, Make, Order};
 use super::super::policy::SnapshotPolicy;
 use super::*;
 use crate::farewell::Presence;
 use crate::inbox::{Inbox, Life};
 use crate::pace::Pace;
+use crate::state_machine::Cut;
 use crate::testing::wait_until;
 
 /// A transport that sends nothing.
@@ -43,19 +49,22 @@ impl Transport for Waiting {
     }
 }
 
-/// The manager for a state machine with a disk of its own, whose log is to be compacted after 100 entries.
-fn manager(directory: &Arc<Directory>) -> Manager {
+fn shelf(directory: &Arc<Directory>) -> Shelf {
     let inbox = Inbox::new().0.of(Life { group: GroupId(1), number: 1 });
-    let shelf = Shelf {
+    Shelf {
         directory: Some(directory.clone()),
         inbox,
         metrics: Arc::default(),
         stager: None,
         presence: Presence::default(),
-    };
+    }
+}
+
+/// The manager for a state machine with a disk of its own, whose log is to be compacted after 100 entries.
+fn manager(directory: &Arc<Directory>) -> Manager {
     let policy =
         SnapshotPolicy { entries: 100, bytes: 0, keep_entries: 0, keep_bytes: 0, lag_bytes: 500, hold_bytes: 1000 };
-    Manager::new(Ledger::new(policy, LogIndex::ZERO, LogIndex::ZERO, 0), true, shelf)
+    Manager::new(Ledger::new(policy, LogIndex::ZERO, LogIndex::ZERO, 0), true, shelf(directory))
 }
 
 #[test]
@@ -326,6 +335,45 @@ fn what_a_follower_has_got_and_refused_is_made_anew() {
     let wanted = || SendSnapshot { to: NodeId(2), term: Term(1), epoch: 1, at_least: LogIndex(30) };
     for (moved, task) in [(stored.size - 1, None), (stored.size, None), (0, Some(Task::Cut))] {
         assert_eq!(manager.send(wanted(), &mut Refusing { after: moved }), task, "{moved} bytes were sent");
+    }
+}
+
+/// On a full disk only the newest file is kept. That must not be one of no use.
+#[test]
+fn a_refused_file_gives_up_its_room_if_it_is_damaged() {
+    struct TooLarge;
+    impl Cut for TooLarge {
+        fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
+            Err(io::ErrorKind::StorageFull.into())
+        }
+    }
+    let meta = |index| SnapshotMeta {
+        last: LogId::new(Term(1), LogIndex(index)),
+        membership: Membership::of_voters([1, 2].map(NodeId)),
+    };
+    for is_damaged in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Arc::new(Directory::open(dir.path(), GroupId(1), Pace::new()).unwrap());
+        let [old, new] = [20, 40].map(|at| directory.make(meta(at), |file| file.write_all(&[7; 999])).unwrap().path);
+        let mut bytes = fs::read(&new).unwrap();
+        bytes[500] ^= u8::from(is_damaged);
+        fs::write(&new, &bytes).unwrap();
+        let wanted = SendSnapshot { to: NodeId(2), term: Term(1), epoch: 1, at_least: LogIndex(30) };
+        let mut manager = manager(&directory);
+        manager.send(wanted, &mut Refusing { after: bytes.len() as u64 });
+        for _attempt in 0..2 {
+            let (orders, threads) = keeper::spawn().unwrap();
+            let make =
+                Make { cut: Box::new(TooLarge), meta: meta(60), to: shelf(&directory), call_off: CallOff::default() };
+            orders.send(Order::new(make)).unwrap();
+            drop(orders);
+            threads.into_iter().for_each(|thread| thread.join().unwrap());
+        }
+        assert_eq!((old.exists(), new.exists()), (is_damaged, !is_damaged));
+        (manager.machine_is_durable, manager.put_off) = (false, Some((LogIndex(40), Instant(0))));
+        manager.holds.end(NodeId(2));
+        let compacted = manager.compact(Instant(0), LogIndex::ZERO, LogIndex::ZERO, || (LogIndex(60), vec![]));
+        assert_eq!(compacted, Some(LogIndex(if is_damaged { 20 } else { 40 })), "as far as there is a file");
     }
 }
 

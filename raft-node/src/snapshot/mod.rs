@@ -15,7 +15,7 @@ pub(crate) mod incoming;
 mod intake;
 pub(crate) mod keeper;
 pub(crate) mod manager;
-mod names;
+pub(crate) mod names;
 pub(crate) mod policy;
 mod removal;
 pub(crate) mod source;

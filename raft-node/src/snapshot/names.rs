@@ -1,10 +1,13 @@
-//! The names of snapshot files and part files. Those of one kind sort by their last index.
+//! The names of snapshot files and part files, and how they are made durable. Those of one kind sort by their last index.
 
+use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 
 use raft_core::{LogId, LogIndex, Term};
 
 use super::file::FileHeader;
+use super::removal::remove;
 
 pub(super) fn name(kind: &str, header: &FileHeader) -> String {
     let last = header.meta.last;
@@ -25,4 +28,16 @@ fn number(file: &Path, nth: usize) -> Option<u64> {
     let name = file.file_name()?.to_str()?;
     let rest = name.strip_prefix("snapshot-").or_else(|| name.strip_prefix("part-"))?;
     rest.split('-').nth(nth)?.parse().ok()
+}
+
+/// Makes the names in a directory durable.
+pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Renames a file, and makes that durable with `sync`. If that fails, the file is removed: otherwise it would take disk space until the next start,
+/// and nobody would know of it.
+pub(super) fn rename(from: &Path, to: &Path, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    fs::rename(from, to)?;
+    sync().inspect_err(|_| remove(to))
 }

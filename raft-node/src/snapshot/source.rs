@@ -16,6 +16,7 @@ use raft_net::snapshot::SnapshotSource;
 use super::directory::Stored;
 use super::file::{FileHeader, Origin};
 use super::lock;
+use super::removal::remove;
 use crate::background::leave_cache;
 use crate::pace::{Lane, Pace};
 
@@ -276,6 +277,17 @@ impl SnapshotSource for Source {
 
     fn size(&self) -> Option<u64> {
         self.growth.size()
+    }
+}
+
+/// Removes a file when it is dropped; forgotten once the file has its final name.
+pub(super) struct Unfinished<'a>(pub(super) &'a Growth);
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        // Before the file is removed: its readers are to get this reason, and not to miss the file.
+        self.0.give_up(PANICKED);
+        remove(&self.0.path);
     }
 }
 
