@@ -18,7 +18,7 @@ pub(super) fn back_up(args: &BackupArgs) -> Result<Done> {
 }
 
 pub(super) fn restore(RestoreArgs { backup: args, engine }: &RestoreArgs) -> Result<Done> {
-    offline::show_warnings(&args.node);
+    offline::prepare(&args.node)?;
     let mut config = offline::config(&args.node)?;
     config.engine = engine.map(Into::into).or(config.engine);
     let id = config.id;

@@ -5,6 +5,7 @@ mod cert;
 mod certificates;
 mod commands;
 mod exporter;
+mod limits;
 mod member;
 mod offline;
 mod output;
@@ -397,7 +398,9 @@ pub(crate) fn run(cli: Cli) -> ExitCode {
                 format!("error: {message}")
             };
             // The exit code counts even when nobody reads the message.
-            output::say_within(PATIENCE, move || drop(writeln!(std::io::stderr(), "{line}")));
+            let say = move || drop(writeln!(std::io::stderr(), "{line}"));
+            // A lack of threads may be the very error to be told.
+            output::say_within(PATIENCE, say.clone()).unwrap_or_else(|_| say());
             ExitCode::from(code)
         }
     }

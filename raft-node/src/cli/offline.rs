@@ -7,10 +7,17 @@ use raft_node::kv::{KvError, KvIdentity, KvStore};
 use raft_node::{Builder, Raft, StartError};
 use raft_storage::{Engine, StorageError, StoreOptions};
 
-use super::OfflineArgs;
+use super::{OfflineArgs, limits};
+
+/// For a command that opens the log and the store.
+pub(super) fn prepare(args: &OfflineArgs) -> Result<()> {
+    show_warnings(args);
+    limits::raise_for_files();
+    limits::check_threads()
+}
 
 /// Prints warnings on standard error from now on, such as those of damaged files.
-pub(super) fn show_warnings(args: &OfflineArgs) {
+fn show_warnings(args: &OfflineArgs) {
     let log = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
     let log = log.without_time().with_target(false).with_ansi(false).log_internal_errors(false);
     // It fails only if there is a log already. Fields are not flattened: `error` at the top means that a command has failed.

@@ -22,15 +22,17 @@ fn written(result: io::Result<()>) -> Result<()> {
 }
 
 /// Runs `say` on a thread of its own, and waits no longer than `patience`: the reader of the output may have stalled.
-pub(super) fn say_within(patience: Duration, say: impl FnOnce() + Send + 'static) {
+///
+/// Fails if no thread can be started.
+pub(super) fn say_within(patience: Duration, say: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let (said, is_said) = mpsc::channel();
     let speaker = move || {
         say();
         let _ = said.send(());
     };
-    if thread::Builder::new().spawn(speaker).is_ok() {
-        let _ = is_said.recv_timeout(patience);
-    }
+    thread::Builder::new().spawn(speaker)?;
+    let _ = is_said.recv_timeout(patience);
+    Ok(())
 }
 
 /// Prints a hint for people on standard error.

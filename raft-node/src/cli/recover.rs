@@ -8,7 +8,7 @@ use serde_json::json;
 use super::{Done, RecoverArgs, offline, output};
 
 pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
-    offline::show_warnings(&args.node);
+    offline::prepare(&args.node)?;
     let config = offline::config(&args.node)?;
     let (id, dir) = (config.id, config.data_dir.display().to_string());
     if Engine::found_in(config.data_dir.join("log")).is_none() {

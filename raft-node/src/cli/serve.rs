@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
 use raft_net::TlsIdentity;
@@ -17,7 +17,7 @@ use raft_node::config::{Access, Limits, LogFormat, LogSettings, NodeConfig, Over
 use raft_node::kv::{Command, KvError, KvIdentity, KvStore, Refusal};
 use raft_node::{Metrics, Raft, SnapshotFileError, StartError};
 use raft_storage::StorageError;
-use rustix::process::{Resource, Rlimit, Signal, getpid, getrlimit, kill_process, setrlimit};
+use rustix::process::{Signal, getpid, kill_process};
 use tokio::runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
@@ -29,19 +29,22 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::certificates::Certificates;
-use super::{Done, ServeArgs, exporter, output};
+use super::{Done, ServeArgs, exporter, limits, output};
 
 /// Most lines of the log that wait to be written. Memory for the whole queue is allocated at the start.
 const LOG_QUEUE: usize = 8192;
 /// How long a process that ends at once waits until its last line of the log is written.
 const LAST_WORDS: Duration = Duration::from_millis(200);
+/// A signal that is repeated within this time counts once. `timeout` sends it to the process, and then to its group.
+const ECHO: Duration = Duration::from_millis(250);
 
 pub(super) fn run(args: ServeArgs) -> Result<Done> {
     let ServeArgs { config, data_dir, listen, join, engine, log_level, log_format } = args;
     let config = NodeConfig::load(&config, Overrides { data_dir, listen, join, engine, log_level, log_format })?;
+    limits::check_threads()?;
     // Writes the last lines of the log when it is dropped.
     let _log = init_logging(&config.log)?;
-    raise_file_limit();
+    limits::raise_for_files();
     // Before the node is started: otherwise a signal during a long recovery would kill the process.
     let signalled = catch_signals(config.log.clone())?;
     let runtime = runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
@@ -67,11 +70,10 @@ fn catch_signals(log: LogSettings) -> Result<oneshot::Receiver<()>> {
                 }
             };
             let signal = next().await;
-            tracing::info!("{signal}: stopping; another signal ends the process at once");
+            tracing::info!("{signal}: stopping; another signal, after {ECHO:?}, ends the process at once");
             // An error means that the node is ending already.
             let _ = first.send(());
-            let signal = next().await;
-            last_words(log, signal);
+            last_words(log, second_signal(signal, Instant::now() + ECHO, next).await);
             // `exit` would clean up, and might wait for whatever hangs.
             let _ = kill_process(getpid(), Signal::KILL);
             // The first process of a container does not die of its own SIGKILL.
@@ -82,9 +84,23 @@ fn catch_signals(log: LogSettings) -> Result<oneshot::Receiver<()>> {
     Ok(signalled)
 }
 
+/// Waits for the `next` signal that is no [`ECHO`] of the `first`.
+async fn second_signal(
+    first: &str,
+    echoes_until: Instant,
+    mut next: impl AsyncFnMut() -> &'static str,
+) -> &'static str {
+    loop {
+        let signal = next().await;
+        if signal != first || Instant::now() >= echoes_until {
+            return signal;
+        }
+    }
+}
+
 /// Logs the second signal directly: the thread that writes the log would come too late.
 fn last_words(log: LogSettings, signal: &'static str) {
-    output::say_within(LAST_WORDS, move || {
+    let _ = output::say_within(LAST_WORDS, move || {
         if let Ok(logger) = logger(&log, std::io::stderr) {
             dispatcher::with_default(&logger, || tracing::warn!("{signal}: ending at once, like in a crash"));
         }
@@ -158,14 +174,6 @@ pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
     match dir.canonicalize()?.parent() {
         Some(parent) => File::open(parent)?.sync_all(),
         None => Ok(()),
-    }
-}
-
-/// Raises the limit of open files as far as allowed. The usual limit of 1024 is too low for a large store.
-fn raise_file_limit() {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(%error, ?current, "cannot raise the limit of open files");
     }
 }
 
@@ -329,6 +337,15 @@ fn filter(level: &str) -> Result<EnvFilter> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_signal_that_is_repeated_at_once_counts_once() {
+        for (echoes_for, second) in [(Duration::from_hours(1), "SIGINT"), (Duration::ZERO, "SIGTERM")] {
+            let mut signals = ["SIGTERM", "SIGTERM", "SIGINT"].into_iter();
+            let next = async || signals.next().unwrap();
+            assert_eq!(second_signal("SIGTERM", Instant::now() + echoes_for, next).await, second);
+        }
+    }
 
     #[test]
     fn a_misspelt_level_is_noticed() {

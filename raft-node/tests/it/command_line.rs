@@ -12,6 +12,7 @@ use rustix::fs::{Mode, OFlags};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, free_port, program};
+use crate::failing_store::{can_trace, strace};
 
 fn run(command: &mut Command) -> (i32, String, String) {
     let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().expect("the program starts");
@@ -124,6 +125,23 @@ async fn a_second_signal_ends_a_node_at_once_and_its_data_survives() {
     assert!(log.contains("ending at once"), "{log}");
     cluster.restart(node).await;
     assert_eq!(run(cluster.command("get").arg("k")), (0, "v".into(), String::new()));
+}
+
+/// RocksDB would abort the process.
+#[tokio::test]
+async fn a_lack_of_threads_is_an_error_with_a_remedy() {
+    if !can_trace() {
+        return;
+    }
+    let mut cluster = Cluster::start(1).await;
+    cluster.kill(NodeId(1));
+    for arguments in [&["serve"][..], &["recover"], &["restore", "monday.backup"]] {
+        let mut command = strace();
+        command.args(["-o", "/dev/null", "-e", "inject=clone,?clone3:error=EAGAIN:when=11+"]);
+        command.arg(program().get_program()).args(arguments).args(["--config", "node-1.toml"]);
+        let (code, _, error) = run(command.current_dir(cluster.dir()));
+        assert!(code == 1 && error.contains("only 10 can be started: raise"), "{arguments:?}: {error}");
+    }
 }
 
 /// Runs `serve` for node 1 in the cluster's folder. It must fail at once.

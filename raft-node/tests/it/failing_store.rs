@@ -71,8 +71,7 @@ impl Trial {
             }
             return None;
         }
-        if !strace().args(["-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success()) {
-            eprintln!("skipped: strace is not installed (`cargo xtask setup` installs it), or may not trace");
+        if !can_trace() {
             return None;
         }
         let all = tempfile::tempdir().unwrap();
@@ -134,7 +133,16 @@ impl Trial {
     }
 }
 
-fn strace() -> process::Command {
+/// If not, this says that the test is skipped.
+pub(crate) fn can_trace() -> bool {
+    let can = strace().args(["-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success());
+    if !can {
+        eprintln!("skipped: strace is not installed (`cargo xtask setup` installs it), or may not trace");
+    }
+    can
+}
+
+pub(crate) fn strace() -> process::Command {
     let mut strace = process::Command::new("strace");
     strace.args(["-f", "-qq"]);
     strace
