@@ -118,3 +118,38 @@ pub(crate) async fn first_failure(tasks: &mut JoinSet<Result<()>>) -> anyhow::Er
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One request, which is answered at this time.
+    struct Stalled(Instant);
+
+    impl Line for Stalled {
+        fn issue(&self, _: Instant, _: bool) {}
+        fn stop(&self) {}
+        fn close(&self) {}
+        fn is_stopped(&self) -> bool {
+            true
+        }
+        fn in_progress(&self) -> usize {
+            (Instant::now() < self.0).into()
+        }
+        fn give_up(&self, _: Instant) -> u64 {
+            self.in_progress() as u64
+        }
+        fn bytes(&self) -> Option<(u64, u64)> {
+            None
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_is_lost_only_after_the_stall_that_is_allowed() {
+        let (meter, hour) = (Meter::new().unwrap(), Duration::from_hours(1));
+        for (stall, allowed, lost) in [(SILENCE.mul_f64(1.3), hour, 0), (hour, SILENCE / 100, 1)] {
+            let lanes = Lanes { all: vec![Rc::new(Stalled(Instant::now() + stall))], tasks: JoinSet::new() };
+            assert_eq!(lanes.drain_despite(allowed, &meter).await, lost);
+        }
+    }
+}
