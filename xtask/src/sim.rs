@@ -76,7 +76,10 @@ const SHORT_SEEDS: u64 = 5000;
 
 /// A short run for `test`, which has run the lab tests already.
 pub(crate) fn short() -> Result<()> {
-    workspace::run(&mut simulator("swarm", &Args { seeds: Some(SHORT_SEEDS), ..Args::default() }))
+    // With `--workspace` the core has the same features as for the tests, and need not be compiled anew.
+    workspace::run(workspace::cargo().args(["build", "--workspace", "--example", "swarm"]))?;
+    let mut swarm = Command::new(workspace::target_dir().join("debug/examples/swarm"));
+    workspace::run(swarm.current_dir(workspace::root()).arg("--seeds").arg(SHORT_SEEDS.to_string()))
 }
 
 fn commands(args: &Args) -> Vec<Command> {
