@@ -159,7 +159,13 @@ impl Raft {
             return self.reject(from, Anomaly::OutOfRange);
         }
         self.leader_commit = leader_commit;
-        self.log.commit_to(leader_commit.min(self.verified).min(self.commit_limit()));
+        self.learn_commit(leader_commit.min(self.verified));
+    }
+
+    /// Takes the entries up to `index`, which match the leader's, for committed.
+    fn learn_commit(&mut self, index: LogIndex) {
+        let index = if self.must_stay_eligible(index) { self.memberships.index().prev() } else { index };
+        self.log.commit_to(index.min(self.commit_limit()));
     }
 
     /// Refuses an append because this log has no entry at `prev_log`, or another one.
@@ -195,7 +201,7 @@ impl Raft {
             // entries, or the leader is faulty.
             self.reject(from, Anomaly::CommitBeyondLog);
         } else {
-            self.log.commit_to(heartbeat.commit.min(self.commit_limit()));
+            self.learn_commit(heartbeat.commit);
             self.verified = self.verified.max(self.log.commit);
         }
         if let Some(round) = heartbeat.round {

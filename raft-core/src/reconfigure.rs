@@ -274,6 +274,21 @@ impl Raft {
         self.is_voter() || (unsettled && self.memberships.before().is_some_and(votes))
     }
 
+    /// Whether this follower must not take the loss of its vote for committed yet, although the leader has committed up
+    /// to `commit`.
+    ///
+    /// That is so while its log goes on with entries of an earlier term: it may have led without a vote, and be alone
+    /// with them. A server with an uncommitted entry that gives the vote back needs that vote, and would be refused. If
+    /// the leader were lost then, only this server could win, so it must still [be able to stand](Self::may_campaign).
+    /// The leader's first entry ends this: it comes once it is committed, and has outdone both logs.
+    #[inline]
+    pub(crate) fn must_stay_eligible(&self, commit: LogIndex) -> bool {
+        let (index, last) = (self.memberships.index(), self.log.last_id());
+        let settles = self.log.commit < index && index <= commit;
+        let has_leftovers = commit < last.index && last.term < self.hard_state.current_term;
+        settles && has_leftovers && !self.is_voter() && self.may_campaign()
+    }
+
     /// The initial [`Progress`] of all other members, for a new leader.
     pub(crate) fn progress_of_all(&mut self) -> Followers {
         let (last, now, patience) = (self.log.last_index(), self.now, self.config.heartbeat_interval);

@@ -31,8 +31,8 @@ pub(super) struct Members {
     /// They still count when a majority must hold a committed entry: losing a disk is a fault of the environment, not
     /// of Raft.
     graves: BTreeMap<(NodeId, u64), Image>,
-    /// Whether a log may have changed since the last search for a deadlock.
-    logs_changed: bool,
+    /// Whether a log, or who may stand, may have changed since the last search for a deadlock.
+    has_changed: bool,
 }
 
 #[derive(Debug, Default)]
@@ -53,7 +53,7 @@ impl Members {
     pub(super) fn restarted(&mut self, id: NodeId) {
         self.views.remove(&id);
         // A crash may have taken entries.
-        self.logs_changed = true;
+        self.has_changed = true;
     }
 
     /// A server has handed out a write, and `disk` has just taken it.
@@ -63,7 +63,7 @@ impl Members {
             changes.filter_map(|entry| Some((entry.id(), Arc::new(Membership::decode(entry.payload).ok()?)))).collect();
         let newer = changes.iter().filter(|(entry, _)| entry.index > self.committed_at);
         self.proposed.extend(newer.cloned());
-        self.logs_changed |= !write.entries.is_empty();
+        self.has_changed |= !write.entries.is_empty();
         let Some(view) = self.views.get_mut(&id) else { return };
         if write.truncate_from.is_some_and(|from| view.written.is_some_and(|at| at >= from))
             || write.log_start.is_some()
@@ -135,7 +135,7 @@ impl Members {
         // A server may stand although the newest membership in its log takes its vote away, until that one is committed
         // (thesis, Figure 4.6).
         let settled = status.membership_index <= status.commit_index;
-        view.is_settled = settled;
+        self.has_changed |= std::mem::replace(&mut view.is_settled, settled) != settled;
         let identity = self.identities.get(&status.id).copied().unwrap_or(0);
         let votes = status.membership.is_voter(status.id) && status.membership.identity(status.id) == identity;
         if matches!(status.role, Role::PreCandidate | Role::Candidate) && settled && !votes {
@@ -277,7 +277,7 @@ impl Members {
     /// # Errors
     /// Without some server, all that may stand would be refused for their logs.
     pub(super) fn check_no_deadlock(&mut self, disks: &[&Disk]) -> Result<(), Violation> {
-        self.logs_changed = false;
+        self.has_changed = false;
         let ids = || (1..=disks.len() as u64).map(NodeId);
         let is_buried = |id: NodeId| self.graves.contains_key(&(id, self.identities.get(&id).copied().unwrap_or(0)));
         let last = |id: NodeId| disk_of(disks, id).filter(|_| !is_buried(id)).map(|disk| disk.live().last());
@@ -303,7 +303,7 @@ impl Members {
     /// Whether [`check_no_deadlock`](Self::check_no_deadlock) may find something new. It takes a membership that is not
     /// committed.
     pub(super) fn may_deadlock(&self) -> bool {
-        self.logs_changed && !self.proposed.is_empty()
+        self.has_changed && !self.proposed.is_empty()
     }
 
     /// The newest membership in the log of a server, if it has a vote in that, or in the one before while it does not

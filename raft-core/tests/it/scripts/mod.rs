@@ -91,6 +91,7 @@ scripts! {
     change_truncated,
     check_quorum,
     compaction,
+    demotion_interrupted,
     disk_hangs,
     figure_6,
     figure_7,
