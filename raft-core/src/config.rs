@@ -132,8 +132,8 @@ pub struct Config {
 /// The promises are timed by the monotonic clocks of the servers, which must also go on while a machine is suspended,
 /// or paused by its host. A leader's lease begins when it *sends* a round of heartbeats that a majority answers, and
 /// ends before the promises do. There is no lease while leadership is being handed over, nor in the rest of a term in
-/// which another server was told to stand. With leases, servers vote for nobody for an election timeout after they
-/// start, because they do not know what they have promised.
+/// which another server was told to stand. With leases, servers vote for nobody else for an election timeout after
+/// they start, because they do not know what they have promised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Lease {
     /// Margin for clock drift, in thousandths: by how much a lease is shorter than the promises. Below 1000.

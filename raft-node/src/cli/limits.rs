@@ -25,7 +25,7 @@ pub(super) fn check_threads() -> Result<()> {
         let start = |started| {
             thread::Builder::new().spawn_scoped(scope, || drop(gate.read())).with_context(|| {
                 format!(
-                    "{THREADS} threads are needed, but only {started} can be started: raise `ulimit -u`, systemd's \
+                    "{THREADS} more threads are needed, but only {started} can be started: raise `ulimit -u`, systemd's \
                      `TasksMax`, or the container's limit of processes"
                 )
             })

@@ -51,7 +51,8 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
     runtime.block_on(serve(config, signalled))
 }
 
-/// Handles SIGTERM and SIGINT: the first signal asks for an orderly end, the second ends the process at once.
+/// Handles SIGTERM and SIGINT: the first signal asks for an orderly end, the second ends the process at once, unless
+/// it is an [`ECHO`].
 ///
 /// The second one must work even if the node hangs, so this has a thread of its own.
 fn catch_signals(log: LogSettings) -> Result<oneshot::Receiver<()>> {
