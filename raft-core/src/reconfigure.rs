@@ -270,7 +270,9 @@ impl Raft {
     /// stand once more, until a leader lets it know ([`tell_removed`](Self::tell_removed)).
     pub(crate) fn may_campaign(&self) -> bool {
         let votes = |membership: &Membership| membership.has_voter(self.config.id, self.config.identity);
-        let unsettled = self.memberships.index() > self.log.commit;
+        // A snapshot that is being restored is committed, too, although the commit index only follows afterwards.
+        let commit = self.restoring.newest().map_or(self.log.commit, |last| last.index.max(self.log.commit));
+        let unsettled = self.memberships.index() > commit;
         self.is_voter() || (unsettled && self.memberships.before().is_some_and(votes))
     }
 

@@ -37,7 +37,7 @@ impl Restoring {
     }
 
     /// The last entry of the newest snapshot.
-    fn newest(&self) -> Option<LogId> {
+    pub(crate) fn newest(&self) -> Option<LogId> {
         self.next.as_ref().or(self.handed_out.as_ref()).map(|restore| restore.meta.last)
     }
 

@@ -91,6 +91,7 @@ scripts! {
     change_truncated,
     check_quorum,
     compaction,
+    demotion_in_a_snapshot,
     demotion_interrupted,
     disk_hangs,
     figure_6,
