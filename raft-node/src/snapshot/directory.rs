@@ -21,7 +21,7 @@ use super::call_off::CallOff;
 use super::file::{FileHeader, FileReader, FileWriter, SnapshotFileError};
 use super::intake::Intake;
 use super::lock;
-use super::names::{index_of, last_of, name, rename, sync_dir};
+use super::names::{index_of, last_of, name, parts_in, rename, sync_dir};
 use super::removal::{Aside, Removers, remove};
 use super::source::{Growth, Unfinished};
 use crate::background::Breather;
@@ -100,8 +100,8 @@ struct State {
     held: Option<SnapshotId>,
     /// Id of the file that was offered last, and the followers that do not have all of it: it stays, so that they can get the rest.
     sent: Option<(u64, BTreeSet<NodeId>)>,
-    /// Id of the last file that was sent in vain, until it has been checked.
-    doubted: Option<u64>,
+    /// Ids of the files that were sent in vain, until they have been checked.
+    doubted: BTreeSet<u64>,
     /// The log begins after this index. A snapshot that ends before it is useless.
     log_start: LogIndex,
     last_id: u64,
@@ -237,24 +237,36 @@ impl Directory {
 
     /// Notes that the snapshot with this id may be damaged.
     pub(super) fn doubt(&self, id: u64) {
-        lock(&self.state).doubted = Some(id);
+        lock(&self.state).doubted.insert(id);
     }
 
-    /// On a full disk only the newest file is kept, so that must be of use. Reads the [doubted](Self::doubt) one then, and
-    /// gives it up if it is not.
+    /// Reads the [doubted](Self::doubt) files, and removes those that are damaged. Spare ones are only read if their room is needed.
     pub(super) fn remove_damaged(&self, call_off: &CallOff) {
-        let is_full = lock(&self.shortage).is_some();
-        let doubted = lock(&self.state).doubted.take_if(|_| is_full);
-        let Some(file) = self.all().into_iter().find(|file| Some(file.header.id) == doubted) else { return };
-        let reader = FileReader::watched(call_off, &file.path);
-        let checked = reader.and_then(|reader| reader.in_background(Breather::new(self.pace())).check_rest());
-        let Some(error) = checked.err().filter(|_| !call_off.is_called()) else { return };
-        tracing::error!(%error, "this snapshot is given up");
-        if matches!(error, SnapshotFileError::Damaged { .. }) || self.are_spare.load(Ordering::Relaxed) {
-            self.retain(|other, _| *other != file);
-        } else {
-            self.leave_out(&file.path);
+        let (is_spare, mut files) = (self.are_spare.load(Ordering::Relaxed), self.all());
+        lock(&self.state).doubted.retain(|id| files.iter().any(|file| file.header.id == *id));
+        files.retain(|file| lock(&self.state).doubted.contains(&file.header.id));
+        if is_spare && lock(&self.shortage).is_none() {
+            return;
         }
+        for file in files {
+            let reader = FileReader::watched(call_off, &file.path);
+            match reader.and_then(|reader| reader.in_background(Breather::new(self.pace())).check_rest()) {
+                Ok(()) => drop(lock(&self.state).doubted.remove(&file.header.id)),
+                Err(_) if call_off.is_called() => return,
+                Err(error) if is_spare || matches!(error, SnapshotFileError::Damaged { .. }) => {
+                    tracing::error!(%error, "this snapshot is given up");
+                    self.remove_later(|other, _| *other != file);
+                }
+                Err(error) => tracing::error!(%error, "this snapshot cannot be checked, and stays for now"),
+            }
+        }
+    }
+
+    /// Last index of the newest snapshot that is not [doubted](Self::doubt), zero if there is none; and the number of newer ones.
+    pub(super) fn trusted(&self) -> (LogIndex, usize) {
+        let state = lock(&self.state);
+        let doubted = state.stored.iter().rev().take_while(|file| state.doubted.contains(&file.header.id)).count();
+        (state.stored.iter().rev().nth(doubted).map_or(LogIndex::ZERO, Stored::index), doubted)
     }
 
     /// Bytes that the state machine will write when it is restored from received snapshots, other than `except`.
@@ -301,8 +313,9 @@ impl Directory {
         let (log_start, shortage) = (self.log_start(), *lock(&self.shortage));
         let io = |source| SnapshotFileError::Io { path: self.dir.clone(), source };
         if let Some(shortage) = shortage {
-            // The last file failed for lack of disk space: all but the newest are removed, to make room for the new one and for the log.
-            self.retain(|file, newer| file.index() >= log_start && newer == 0);
+            // The last file failed for lack of disk space: older ones are removed, to make room for the new one and for the log.
+            let (_, doubted) = self.trusted();
+            self.retain(|file, newer| file.index() >= log_start && newer <= doubted);
             shortage.check(&self.dir, Instant::now()).map_err(io)?;
         } else {
             self.remove_later(|file, _| file.index() >= log_start);
@@ -370,7 +383,7 @@ impl Directory {
 
     /// Removes the part files for which `is_over` returns `true`, in the background, or at once if their disk space is [needed](Self::make_room).
     pub(super) fn forget_parts(&self, is_over: impl Fn(&Path) -> bool) {
-        let aside = self.parts().filter(|path| is_over(path)).filter_map(|path| {
+        let aside = parts_in(&self.dir).filter(|path| is_over(path)).filter_map(|path| {
             let name = path.file_name()?.to_str()?;
             let aside = self.dir.join(format!("new-{name}{ASIDE}"));
             fs::rename(&path, &aside).ok()?;
@@ -379,10 +392,11 @@ impl Directory {
         self.removers.later(aside.collect());
     }
 
-    /// Frees disk space at once. Keeps `offered`, received snapshots that may still be restored, and, if the state machine needs files, the newest.
+    /// Frees disk space at once. Keeps `offered`, received snapshots that may still be restored, and, if the state machine needs files, those from
+    /// the newest [trusted](Self::trusted) one on.
     pub(crate) fn make_room(&self, offered: &Path) {
-        let is_spare = self.are_spare.load(Ordering::Relaxed);
-        self.retain(|file, newer| file.path == offered || newer == 0 && !is_spare);
+        let (is_spare, (_, doubted)) = (self.are_spare.load(Ordering::Relaxed), self.trusted());
+        self.retain(|file, newer| file.path == offered || newer <= doubted && !is_spare);
     }
 
     /// Nothing relies on this snapshot any more. Its file stays until the next start, when it may be readable again.
@@ -527,13 +541,8 @@ impl Directory {
 
     /// Removes part files of snapshots that end at `applied` or before. To be called before anything arrives.
     pub(crate) fn has_applied(&self, applied: LogIndex) {
-        let parts = self.parts().filter(|path| index_of(path).is_none_or(|index| index <= applied));
+        let parts = parts_in(&self.dir).filter(|path| index_of(path).is_none_or(|index| index <= applied));
         parts.for_each(|path| remove(&path));
-    }
-
-    fn parts(&self) -> impl Iterator<Item = PathBuf> {
-        let files = fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path());
-        files.filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("part-")))
     }
 
     /// Removes the snapshots that `is_kept` rejects, except received ones that may still be restored, and waits until their disk space is free. One

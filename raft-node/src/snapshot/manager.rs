@@ -143,8 +143,8 @@ impl Manager {
             return None;
         }
         let wanted = due.or_else(|| self.put_off.take_if(|(_, at)| now >= *at).map(|(wanted, _)| wanted))?;
-        // The file on which a compaction was put off may have turned out to be damaged.
-        let wanted = if self.machine_is_durable { wanted } else { wanted.min(durable) };
+        // The file on which a compaction was put off may be damaged, or gone for that reason.
+        let wanted = if self.machine_is_durable { wanted } else { wanted.min(directory.trusted().0) };
         if wanted <= start {
             tracing::info!(%durable, "the state is durable; the log is short enough to be kept whole");
             return None;

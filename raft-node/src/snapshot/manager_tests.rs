@@ -1,5 +1,6 @@
 use std::fs;
 use std::io::{self, Write};
+use std::path::{Path, PathBuf};
 
 use raft_core::{Envelope, GroupId, LogId, Membership, NodeId, SnapshotMeta, Term};
 
@@ -338,43 +339,93 @@ fn what_a_follower_has_got_and_refused_is_made_anew() {
     }
 }
 
+/// A full disk with two snapshots, of which a follower has refused the newer one.
+struct Refused {
+    directory: Arc<Directory>,
+    manager: Manager,
+    /// The older file first.
+    paths: [PathBuf; 2],
+    _dir: tempfile::TempDir,
+}
+
+impl Refused {
+    fn new(is_damaged: bool, machine_is_durable: bool) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let directory = Arc::new(Directory::open(dir.path(), GroupId(1), Pace::new()).unwrap());
+        let paths = [20, 40].map(|at| directory.make(Self::meta(at), |file| file.write_all(&[7; 999])).unwrap().path);
+        let mut bytes = fs::read(&paths[1]).unwrap();
+        bytes[500] ^= u8::from(is_damaged);
+        fs::write(&paths[1], &bytes).unwrap();
+        let mut manager = manager(&directory);
+        manager.machine_is_durable = machine_is_durable;
+        directory.are_spare(machine_is_durable);
+        let wanted = SendSnapshot { to: NodeId(2), term: Term(1), epoch: 1, at_least: LogIndex(30) };
+        manager.send(wanted, &mut Refusing { after: bytes.len() as u64 });
+        Refused { directory, manager, paths, _dir: dir }
+    }
+
+    fn meta(index: u64) -> SnapshotMeta {
+        let membership = Membership::of_voters([1, 2].map(NodeId));
+        SnapshotMeta { last: LogId::new(Term(1), LogIndex(index)), membership }
+    }
+
+    /// Lets the keeper try to make another snapshot. Returns which of the two files are left.
+    fn attempt(&self, call_off: &CallOff) -> [bool; 2] {
+        struct TooLarge;
+        impl Cut for TooLarge {
+            fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
+                Err(io::ErrorKind::StorageFull.into())
+            }
+        }
+        let (orders, threads) = keeper::spawn().unwrap();
+        let (to, call_off) = (shelf(&self.directory), call_off.clone());
+        orders.send(Order::new(Make { cut: Box::new(TooLarge), meta: Self::meta(60), to, call_off })).unwrap();
+        drop(orders);
+        threads.into_iter().for_each(|thread| thread.join().unwrap());
+        self.paths.each_ref().map(|path| path.exists())
+    }
+
+    /// Goes on with a compaction up to the newer file that was put off for the follower. Returns how far it gets.
+    fn compact(&mut self) -> Option<LogIndex> {
+        self.manager.put_off = Some((LogIndex(40), Instant(0)));
+        self.manager.holds.end(NodeId(2));
+        self.manager.compact(Instant(0), LogIndex::ZERO, LogIndex::ZERO, || (LogIndex(60), vec![]))
+    }
+}
+
 /// On a full disk only the newest file is kept. That must not be one of no use.
 #[test]
 fn a_refused_file_gives_up_its_room_if_it_is_damaged() {
-    struct TooLarge;
-    impl Cut for TooLarge {
-        fn write_to(self: Box<Self>, _: &mut dyn Write) -> io::Result<()> {
-            Err(io::ErrorKind::StorageFull.into())
-        }
-    }
-    let meta = |index| SnapshotMeta {
-        last: LogId::new(Term(1), LogIndex(index)),
-        membership: Membership::of_voters([1, 2].map(NodeId)),
-    };
     for is_damaged in [false, true] {
-        let dir = tempfile::tempdir().unwrap();
-        let directory = Arc::new(Directory::open(dir.path(), GroupId(1), Pace::new()).unwrap());
-        let [old, new] = [20, 40].map(|at| directory.make(meta(at), |file| file.write_all(&[7; 999])).unwrap().path);
-        let mut bytes = fs::read(&new).unwrap();
-        bytes[500] ^= u8::from(is_damaged);
-        fs::write(&new, &bytes).unwrap();
-        let wanted = SendSnapshot { to: NodeId(2), term: Term(1), epoch: 1, at_least: LogIndex(30) };
-        let mut manager = manager(&directory);
-        manager.send(wanted, &mut Refusing { after: bytes.len() as u64 });
-        for _attempt in 0..2 {
-            let (orders, threads) = keeper::spawn().unwrap();
-            let make =
-                Make { cut: Box::new(TooLarge), meta: meta(60), to: shelf(&directory), call_off: CallOff::default() };
-            orders.send(Order::new(make)).unwrap();
-            drop(orders);
-            threads.into_iter().for_each(|thread| thread.join().unwrap());
-        }
-        assert_eq!((old.exists(), new.exists()), (is_damaged, !is_damaged));
-        (manager.machine_is_durable, manager.put_off) = (false, Some((LogIndex(40), Instant(0))));
-        manager.holds.end(NodeId(2));
-        let compacted = manager.compact(Instant(0), LogIndex::ZERO, LogIndex::ZERO, || (LogIndex(60), vec![]));
-        assert_eq!(compacted, Some(LogIndex(if is_damaged { 20 } else { 40 })), "as far as there is a file");
+        let refused = Refused::new(is_damaged, true);
+        assert_eq!(refused.attempt(&CallOff::default()), [true, true], "a spare file is not read while there is room");
+        assert_eq!(refused.attempt(&CallOff::default()), [is_damaged, !is_damaged]);
     }
+}
+
+#[test]
+fn the_log_is_not_compacted_up_to_a_refused_file_that_is_damaged() {
+    for (is_damaged, up_to) in [(false, 40), (true, 20)] {
+        let mut refused = Refused::new(is_damaged, false);
+        assert_eq!(refused.attempt(&CallOff::default()), [true, !is_damaged]);
+        assert_eq!(refused.compact(), Some(LogIndex(up_to)));
+    }
+}
+
+/// The older file may be all that the node can start from.
+#[test]
+fn a_refused_file_that_was_not_checked_displaces_no_other() {
+    let mut refused = Refused::new(true, false);
+    assert_eq!(refused.compact(), Some(LogIndex(20)));
+    refused.directory.make_room(Path::new("offered"));
+    let stopped = CallOff::default();
+    stopped.call();
+    assert_eq!([(); 2].map(|()| refused.attempt(&stopped)), [[true, true]; 2], "the check was called off");
+    let aside = refused.paths[1].with_file_name("aside");
+    fs::rename(&refused.paths[1], &aside).unwrap();
+    assert_eq!(refused.attempt(&CallOff::default()), [true, false], "it cannot be opened");
+    fs::rename(&aside, &refused.paths[1]).unwrap();
+    assert_eq!(refused.attempt(&CallOff::default()), [true, false], "it is still in doubt, and is checked now");
 }
 
 /// A snapshot contains what was applied when it was asked for, also while an earlier one is being written.

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use raft_core::{LogId, LogIndex, Term};
 
@@ -28,6 +28,12 @@ fn number(file: &Path, nth: usize) -> Option<u64> {
     let name = file.file_name()?.to_str()?;
     let rest = name.strip_prefix("snapshot-").or_else(|| name.strip_prefix("part-"))?;
     rest.split('-').nth(nth)?.parse().ok()
+}
+
+/// The part files in a directory, as far as it can be read.
+pub(super) fn parts_in(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let files = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    files.filter(|path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("part-")))
 }
 
 /// Makes the names in a directory durable.
