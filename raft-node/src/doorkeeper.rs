@@ -279,6 +279,10 @@ impl Doorkeeper {
     fn is(&self, peer: NodeId, identity: u64, data_dir: u128) -> Result<bool, Unwelcome> {
         match &self.known {
             _ if identity != 0 => Ok(identity == identity_of(data_dir)),
+            // The storage is closed a moment after the loop has ended, and before the transport is.
+            Some(known) if self.inbox.as_ref().is_some_and(Inbox::is_closed) && !known.knows(peer, data_dir) => {
+                Err(Unwelcome::CannotTell("this node is shutting down".to_owned()))
+            }
             Some(known) => match known.meet(peer, data_dir) {
                 Ok(acquaintance) => Ok(acquaintance == Acquaintance::Known),
                 Err(error) => {

@@ -66,6 +66,19 @@ fn the_node_stops_when_a_peer_cannot_be_recorded_or_forgotten() {
     assert!(stops());
 }
 
+/// That was logged as a failure of the storage, at the end of an orderly shutdown.
+#[test]
+fn a_node_that_stops_records_no_further_peer() {
+    let mut bench = Bench::new();
+    let (doorkeeper, check) = bench.start(&[]);
+    doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2, 3])));
+    assert!((check.0)(NodeId(2), &own(5)).is_ok());
+    bench.inbox.1.close();
+    bench.storage = None;
+    assert_eq!((check.0)(NodeId(3), &own(7)), Err(Unwelcome::CannotTell("this node is shutting down".into())));
+    assert!((check.0)(NodeId(2), &own(5)).is_ok(), "the last messages may be for a peer that is known");
+}
+
 #[test]
 fn a_founder_of_any_group_is_known_for_as_long_as_it_belongs_to_one() {
     let mut bench = Bench::new();
