@@ -17,6 +17,14 @@ pub(super) struct Confirmed<R> {
     pub(super) readers: Vec<R>,
 }
 
+fn append<R>(to: &mut Vec<R>, mut readers: Vec<R>) {
+    if to.is_empty() {
+        *to = readers;
+    } else {
+        to.append(&mut readers);
+    }
+}
+
 impl<P, R> Driver<P, R> {
     /// Number of reads that were taken in, confirmed or not, and that neither the state machine nor
     /// [`Ports::fail_read`] has been handed yet.
@@ -49,6 +57,18 @@ impl<P, R> Driver<P, R> {
     pub fn read_by_lease(&mut self, reader: R) {
         self.waiting_reads += 1;
         self.lease_reads.push(reader);
+    }
+
+    /// Takes in several reads like [`read`](Self::read). The first ones of a turn stay where they are in memory.
+    pub fn read_all(&mut self, readers: Vec<R>) {
+        self.waiting_reads += readers.len();
+        append(&mut self.reads, readers);
+    }
+
+    /// The same for [`read_by_lease`](Self::read_by_lease).
+    pub fn read_all_by_lease(&mut self, readers: Vec<R>) {
+        self.waiting_reads += readers.len();
+        append(&mut self.lease_reads, readers);
     }
 
     /// Takes in reads of whatever this server has applied, which may be stale. They are answered in the next turn,

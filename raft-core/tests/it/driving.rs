@@ -296,11 +296,13 @@ fn reads_are_counted_from_when_they_come_until_they_are_handed_on() {
     driver.read(9);
     driver.read_by_lease(10);
     driver.read_stale(vec![11, 12]);
-    assert_eq!(driver.waiting_reads(), 5, "before any turn");
+    driver.read_all(vec![13, 14]);
+    driver.read_all_by_lease(vec![15]);
+    assert_eq!(driver.waiting_reads(), 8, "before any turn");
     while driver.turn(now, &mut told) {}
-    assert_eq!((driver.waiting_reads(), &told.read[..]), (3, &[11, 12][..]), "two are not confirmed yet");
+    assert_eq!((driver.waiting_reads(), &told.read[..]), (6, &[11, 12][..]), "five are not confirmed yet");
     driver.stop(&mut told);
-    assert_eq!((driver.waiting_reads(), told.failed_reads.len()), (0, 3));
+    assert_eq!((driver.waiting_reads(), told.failed_reads.len()), (0, 6));
 }
 
 #[test]
