@@ -130,10 +130,11 @@ impl Buffer {
     }
 
     /// Brings the records of these keys into the processor's cache. For up to about [`AT_ONCE`] that are needed next.
+    /// Returns how many of them it seems to have.
     ///
     /// A lookup waits for memory three times in a row: for slot, key and value. Here each step is a short loop over all
     /// keys, so that the processor waits for many of them at the same time.
-    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> usize {
         let hashes: SmallVec<[u32; AT_ONCE]> = keys.map(|key| self.hash(key)).collect();
         // To compare the keys would wait for their records. A wrong one is only loaded in vain.
         let slots = hashes.iter().filter_map(|&hash| self.slots.find(widened(hash), |slot| slot.hash == hash));
@@ -141,6 +142,7 @@ impl Buffer {
         #[cfg(test)]
         PREFETCHED.with_borrow_mut(|all| all.push(places.len()));
         self.records.prefetch(places.iter().copied(), self.average_record());
+        places.len()
     }
 
     /// In bytes.

@@ -38,8 +38,18 @@ pub(super) fn key_of_command(command: &[u8]) -> Option<&[u8]> {
 }
 
 /// The key of an encoded get, unless that will be refused.
+#[inline]
 pub(super) fn key_of_query(query: &[u8]) -> Option<&[u8]> {
-    if let Ok(Query::Get { key }) = Query::decode(query) { check_key(key).is_ok().then_some(key) } else { None }
+    /// Number of the variant.
+    const GET: u8 = 0;
+    match query {
+        // The usual get, whose key has a length of one byte. It is looked at twice, so it is worth a shortcut.
+        [GET, length @ 1..0x80, key @ ..] if key.len() == usize::from(*length) => Some(key),
+        _ => match Query::decode(query) {
+            Ok(Query::Get { key }) => check_key(key).is_ok().then_some(key),
+            _ => None,
+        },
+    }
 }
 
 impl KvStore {
@@ -139,6 +149,19 @@ mod tests {
         commands[AT_ONCE] = "no command".into();
         assert_eq!(apply(store, &commands), [AT_ONCE, AT_ONCE - 1, 5]);
         assert!(apply(store, &[put(1)]).is_empty(), "a lone command has no other to wait with");
+    }
+
+    #[test]
+    fn the_shortcut_finds_the_key_that_decoding_does() {
+        for length in [0, 1, 127, 128, 129, 256, 300] {
+            let get = Query::Get { key: &vec![1; length] }.encode();
+            let others = [1, 2].map(|variant| [&[variant], &get[1..]].concat());
+            let queries = [get.to_vec(), get[..get.len() - 1].to_vec(), [&get[..], &[0]].concat()];
+            for query in queries.iter().chain(&others) {
+                let decoded = if let Ok(Query::Get { key }) = Query::decode(query) { Some(key) } else { None };
+                assert_eq!(key_of_query(query), decoded.filter(|key| !key.is_empty()), "{query:?}");
+            }
+        }
     }
 
     #[test]

@@ -18,6 +18,7 @@
 
 mod backlog;
 mod buffer;
+mod cache_lines;
 mod collector;
 mod command;
 mod eviction;

@@ -6,7 +6,10 @@
 use foldhash::fast::RandomState;
 use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
+use smallvec::SmallVec;
 
+use super::buffer::AT_ONCE;
+use super::cache_lines;
 use super::key::Key;
 
 /// Longest value that is kept, in bytes. Finding a longer one costs little next to copying and sending it.
@@ -63,6 +66,13 @@ impl Recent {
     /// What is known of a key; `None` if the database has to be asked.
     pub(super) fn get(&self, key: &[u8]) -> Option<&Found> {
         self.cache.get(key).filter(|found| found.epoch == self.epoch)
+    }
+
+    /// Brings what is known of these keys into the processor's cache. For up to about [`AT_ONCE`] that are needed next.
+    pub(super) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let known = keys.filter_map(|key| self.cache.peek(key)).filter(|found| found.epoch == self.epoch);
+        let values: SmallVec<[_; AT_ONCE]> = known.filter_map(|found| Some(found.value()?.1)).collect();
+        cache_lines::load(values.iter().copied());
     }
 
     /// Notes what the database has just said about a key.

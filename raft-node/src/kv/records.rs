@@ -10,7 +10,7 @@
 //! A stored value is what [the database gets](super::layout): the revision, and the user's value. That of a deleted key
 //! is empty.
 
-use super::MAX_KEY_BYTES;
+use super::{MAX_KEY_BYTES, cache_lines};
 
 /// Size of a block, in bytes. An allocator would ask the kernel anew for each much larger one.
 const BLOCK: usize = 64 << 10;
@@ -20,10 +20,6 @@ const LARGE: usize = BLOCK / 16;
 const SMALL: usize = 256;
 /// Bytes of a record before its key.
 const HEADER: usize = 8;
-/// Bytes that a processor loads into its cache at a time.
-const CACHE_LINE: usize = 64;
-/// Most bytes of a record that are [prefetched](Records::prefetch). With longer ones the processor reads ahead by itself.
-const PREFETCHED: usize = 5 * CACHE_LINE;
 
 const _: () = assert!(BLOCK <= 1 << u16::BITS && MAX_KEY_BYTES < 1 << u16::BITS, "a `Place` can hold them");
 
@@ -129,12 +125,9 @@ impl Records {
         (stored > 0).then(|| &record[HEADER + usize::from(place.key)..][..stored])
     }
 
-    /// Reads a byte of each cache line in the first `bytes` of these records. The processor then waits for all of them at
-    /// once, and not for one after the other when they are used.
+    /// [Loads](cache_lines::load) the first `bytes` of these records.
     pub(super) fn prefetch(&self, places: impl Iterator<Item = Place>, bytes: usize) {
-        let lines = bytes.min(PREFETCHED) / CACHE_LINE + 1;
-        let bytes = places.flat_map(|place| self.starting_at(place).iter().step_by(CACHE_LINE).take(lines));
-        std::hint::black_box(bytes.fold(0, |sum, byte| sum ^ byte));
+        cache_lines::load(places.map(|place| self.starting_at(place)).map(|rest| rest.get(..bytes).unwrap_or(rest)));
     }
 
     /// The rest of a record's block, from the record on.

@@ -447,16 +447,19 @@ impl StateMachine for KvStore {
     }
 
     fn query_promptly(&mut self, query: &[u8], answer: &mut BytesMut) -> Result<bool, KvError> {
-        match Query::decode(query) {
-            Ok(Query::Get { key }) if check_key(key).is_ok() => self.get(key, Reach::Memory, answer),
-            Ok(Query::Scan { .. }) => Ok(false),
-            _ => self.query(query, answer).map(|()| true),
+        match lookup::key_of_query(query) {
+            Some(key) => self.get(key, Reach::Memory, answer),
+            None if matches!(Query::decode(query), Ok(Query::Scan { .. })) => Ok(false),
+            None => self.query(query, answer).map(|()| true),
         }
     }
 
     fn prefetch(&self, queries: &[&[u8]]) {
-        if !self.active.is_empty() {
-            self.active.prefetch(queries.iter().filter_map(|query| lookup::key_of_query(query)));
+        let keys = || queries.iter().filter_map(|query| lookup::key_of_query(query));
+        let changed = if self.active.is_empty() { 0 } else { self.active.prefetch(keys()) };
+        // Which of the keys have changed is not kept: for the few, the cache is asked in vain.
+        if changed * 2 < queries.len() {
+            self.recent.prefetch(keys());
         }
     }
 
