@@ -4,18 +4,18 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::Sender;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::BytesMut;
 use raft_core::driver::{self, Settled, Waiting, settle};
 use raft_core::{Entries, EntryKind, Input, LogId, LogIndex, Membership, Restore, SnapshotMeta};
-use smallvec::SmallVec;
 
 use crate::background::Breather;
 use crate::farewell::Farewell;
 use crate::handle::ReadRequest;
 use crate::inbox::{Fatal, Internal};
-use crate::reply::{Flusher, Outcome, RequestError, Responder};
+use crate::queries::{QUERIES_AT_ONCE, Spent, answer_briefly, answer_for_a_while, trimmed};
+use crate::reply::{Delivery, Flusher, Outcome, RequestError, Responder};
 use crate::snapshot::SnapshotError;
 use crate::snapshot::call_off::CallOff;
 use crate::snapshot::file::FileReader;
@@ -32,21 +32,6 @@ const MAX_INLINE_ENTRIES: usize = 128;
 const MAX_INLINE_ENTRIES_IN_MEMORY: usize = 1024;
 /// Most bytes of entries of a job that runs on the loop's thread.
 const MAX_INLINE_BYTES: usize = 512 << 10;
-/// Queries that the loop's thread answers between two looks at the clock.
-const QUERIES_AT_ONCE: usize = 16;
-/// Queries that are [announced](StateMachine::prefetch) together.
-const QUERIES_AHEAD: usize = 32;
-/// Time in a round of the loop after which its thread leaves the remaining queries to an applier thread. The groups that get a turn share it. (Measured with 1024 clients: a
-/// fifth more reads by ReadIndex than with 100 µs, and a lower p99.)
-const MAX_INLINE_TIME: Duration = Duration::from_millis(1);
-/// No group gets less than this part of that time. (Measured with 64 clients: 100 µs instead of 16 queries give a quarter more lease reads a second, and a tenth more by
-/// ReadIndex.)
-const LEAST_SHARE: usize = 10;
-/// Bytes of answers after which it does so, too, without a look at the clock: sixteen answers can have 16 MiB.
-const MAX_INLINE_ANSWER_BYTES: usize = 256 << 10;
-
-/// Time slice for queries on an applier thread, after which other jobs get their turn.
-pub(crate) const QUERIES_WITHIN: Duration = Duration::from_millis(1);
 
 /// Bytes applied before the core is woken to learn of the progress; at most half of `max_unapplied_bytes`, at which it hands out no more entries. It also learns of [`Progress`] in
 /// every turn of its group, and learning later costs only memory.
@@ -71,35 +56,6 @@ impl Progress {
     /// For [`StateMachine::set_catching_up`], before the next entries are applied.
     pub(crate) fn set_catching_up(&self, is_catching_up: bool) {
         self.is_catching_up.store(is_catching_up, Ordering::Relaxed);
-    }
-}
-
-/// What the loop's thread has spent on a group's queries in one turn, in however many jobs they came.
-#[derive(Default)]
-pub(crate) struct Spent {
-    queries: usize,
-    /// Of answers.
-    bytes: usize,
-    /// When the first job began with which there are more than [`QUERIES_AT_ONCE`] queries. Fewer need no clock.
-    since: Option<Instant>,
-    /// Groups that get a turn in the same round, this one included.
-    groups: usize,
-}
-
-impl Spent {
-    /// Nothing yet, by one of so many `groups` that get a turn one after the other.
-    pub(crate) fn among(groups: usize) -> Self {
-        Spent { groups, ..Spent::default() }
-    }
-
-    fn time_limit(&self) -> Duration {
-        MAX_INLINE_TIME / self.groups.clamp(1, LEAST_SHARE) as u32
-    }
-
-    fn is_enough(&self) -> bool {
-        let looks = self.queries > 0 && self.queries.is_multiple_of(QUERIES_AT_ONCE);
-        self.bytes >= MAX_INLINE_ANSWER_BYTES
-            || looks && self.since.is_some_and(|since| since.elapsed() >= self.time_limit())
     }
 }
 
@@ -221,40 +177,16 @@ impl<S: StateMachine> Applier<S> {
             {
                 self.work_among(job, wakeups)
             }
-            Job::Query(reads) => self.query_briefly(reads, spent, wakeups).map_err(|error| self.fail(error.into())),
+            Job::Query(mut reads) => {
+                let machine = (&mut self.machine, &mut self.answer);
+                let asked = answer_briefly(machine, &mut reads, spent, &mut self.flusher, wakeups);
+                asked.map(|()| rest(reads)).map_err(|error| self.fail(error.into()))
+            }
             job => Ok(Some(job)),
         }
     }
 
-    fn query_briefly(
-        &mut self,
-        reads: Vec<ReadRequest>,
-        spent: &mut Spent,
-        wakeups: &mut Wakeups,
-    ) -> Result<Option<Job>, S::Error> {
-        if spent.queries + reads.len() > QUERIES_AT_ONCE {
-            spent.since.get_or_insert_with(Instant::now);
-        }
-        let (all, mut reads) = (reads.len(), reads.into_iter());
-        while let Some(read) = reads.as_slice().first()
-            && !spent.is_enough()
-        {
-            if (all - reads.len()).is_multiple_of(QUERIES_AHEAD) && reads.len() > 1 {
-                let next = reads.as_slice().iter().take(QUERIES_AHEAD).map(|read| &read.query[..]);
-                self.machine.prefetch(&next.collect::<SmallVec<[_; QUERIES_AHEAD]>>());
-            }
-            self.answer.clear();
-            if !self.machine.query_promptly(&read.query, &mut self.answer)? {
-                break;
-            }
-            reads.next().into_iter().for_each(|read| self.give_answer(read.responder, wakeups));
-            spent.queries += 1;
-            spent.bytes += self.answer.len();
-        }
-        Ok((reads.len() > 0).then(|| Job::Query(reads.collect())))
-    }
-
-    /// Does a job. Commands wait behind queries, which can take long: those that are left after [`QUERIES_WITHIN`] are returned.
+    /// Does a job. Commands wait behind queries, which can take long: those that are left after [a while](answer_for_a_while) are returned.
     pub(crate) fn work(&mut self, job: Job) -> Result<Option<Job>, Failed> {
         let mut wakeups = Wakeups::among(requests_in(&job));
         self.work_among(job, &mut wakeups)
@@ -265,7 +197,10 @@ impl<S: StateMachine> Applier<S> {
             Job::Apply { entries, waiting } => {
                 self.apply(&entries, waiting, wakeups).map(|()| None).map_err(Cause::from)
             }
-            Job::Query(reads) => self.query(reads).map_err(Cause::from),
+            Job::Query(reads) => {
+                let machine = (&mut self.machine, &mut self.answer);
+                answer_for_a_while(machine, reads, &mut self.flusher).map(rest).map_err(Cause::from)
+            }
             Job::Restore(restore) => self.restore(&restore).map(|()| None),
         };
         done.map_err(|cause| self.fail(cause))
@@ -437,6 +372,7 @@ impl<S: StateMachine> Applier<S> {
                 "the state machine has not pushed one reply for each command: nobody gets any"
             );
         }
+        let mut delivery = Delivery::new(flusher, wakeups);
         settle(entries, waiting, |responder, settled| {
             let outcome = match settled {
                 Settled::Replaced => Outcome::Failed(RequestError::NotLeader { hint: None }),
@@ -445,31 +381,14 @@ impl<S: StateMachine> Applier<S> {
                     None => Outcome::Failed(RequestError::OutcomeUnknown),
                 },
             };
-            flusher.add(responder.reply_among(outcome, wakeups));
+            delivery.add(responder, outcome);
         });
     }
+}
 
-    fn query(&mut self, reads: Vec<ReadRequest>) -> Result<Option<Job>, S::Error> {
-        let (begin, mut reads) = (Instant::now(), reads.into_iter());
-        while let Some(read) = reads.next() {
-            if let Some(error) = read.responder.refuses_answer() {
-                self.flusher.add(read.responder.reply(Outcome::Failed(error)));
-                continue;
-            }
-            self.answer.clear();
-            self.machine.query(&read.query, &mut self.answer)?;
-            // The next query may take long, so this caller is woken at once.
-            self.give_answer(read.responder, &mut Wakeups::among(1));
-            if !reads.as_slice().is_empty() && begin.elapsed() >= QUERIES_WITHIN {
-                return Ok(Some(Job::Query(reads.collect())));
-            }
-        }
-        Ok(None)
-    }
-
-    fn give_answer(&mut self, to: Responder, wakeups: &mut Wakeups) {
-        self.flusher.add(to.reply_among(Outcome::Answered { answer: &self.answer }, wakeups));
-    }
+/// A job for the queries that are left, if there are any.
+fn rest(reads: Vec<ReadRequest>) -> Option<Job> {
+    (!reads.is_empty()).then(|| Job::Query(trimmed(reads)))
 }
 
 /// Most entries of a job that runs on the loop's thread, for a log that is [prompt](raft_storage::Storage::is_prompt) or not.

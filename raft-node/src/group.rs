@@ -14,11 +14,12 @@ use crate::alarms::Alarm;
 use crate::applier::Progress;
 use crate::commits::Commits;
 use crate::farewell::Farewell;
-use crate::handle::{Consistency, Raft, ReadRequest, Request, Stopped};
+use crate::handle::{Batch, Consistency, Raft, ReadRequest, Request, Stopped};
 use crate::handover::Handover;
 use crate::inbox::{Fatal, Inbox, Internal, Life};
 use crate::open::CATCH_UP_RATE;
 use crate::ports::{Desk, GroupState, Outlets};
+use crate::queries::trimmed;
 use crate::reply::Responder;
 use crate::snapshot::manager::Task;
 use crate::standing::Participation;
@@ -167,9 +168,18 @@ impl Group {
     }
 
     /// Takes in reads, unless too many wait already.
-    fn read(&mut self, reads: impl IntoIterator<Item = ReadRequest>) {
+    fn read(&mut self, reads: Batch<ReadRequest>) {
         let queued = self.own.applier.waiting_reads();
         let has_room = queued + self.driver.waiting_reads() < MAX_WAITING_READS;
+        // The usual batch goes on as a whole.
+        let all_are = |wanted| has_room && reads.spilled() && reads.iter().all(|read| read.consistency == wanted);
+        if all_are(Consistency::Linearizable) {
+            return self.driver.read_all(trimmed(reads.into_vec()));
+        } else if all_are(Consistency::Lease) {
+            return self.driver.read_all_by_lease(trimmed(reads.into_vec()));
+        } else if all_are(Consistency::Stale) {
+            return self.driver.read_stale(trimmed(reads.into_vec()));
+        }
         let mut stale = Vec::new();
         for read in reads {
             match read.consistency {

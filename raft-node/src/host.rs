@@ -17,7 +17,6 @@ use raft_net::{CloseCode, Inbound, Transport};
 use tokio::sync::{mpsc as queue, watch};
 
 use crate::alarms::Alarms;
-use crate::applier::Spent;
 use crate::group::Group;
 use crate::handle::{Asked, Request, Stopped, refuse};
 use crate::inbox::{Fatal, Internal, Life, News};
@@ -25,6 +24,7 @@ use crate::member::MemberInfo;
 use crate::node::{Control, GroupError, GroupStatus};
 use crate::open::{Opened, Reservation, Tools};
 use crate::ports::Outlets;
+use crate::queries::Spent;
 use crate::roster::LocalMember;
 use crate::standing::{Participation, Reception, depends_on_others};
 use crate::writer::Order;

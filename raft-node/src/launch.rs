@@ -19,7 +19,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinError;
 
 use crate::activity::Activity;
-use crate::applier::Spent;
 use crate::builder::StartError;
 use crate::clock::Clock;
 use crate::courtesy::Courtesy;
@@ -34,6 +33,7 @@ use crate::outbox::Outbox;
 use crate::pace::Pace;
 use crate::pool::Pool;
 use crate::ports::Outlets;
+use crate::queries::Spent;
 use crate::reply::Flusher;
 use crate::roster::Roster;
 use crate::snapshot::call_off::CallOff;

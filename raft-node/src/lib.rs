@@ -133,6 +133,7 @@ mod outbox;
 mod pace;
 mod pool;
 mod ports;
+mod queries;
 mod reader;
 mod reply;
 mod roster;

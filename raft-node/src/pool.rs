@@ -19,9 +19,10 @@ use std::time::{Duration, Instant};
 use raft_core::GroupId;
 use smallvec::{SmallVec, smallvec};
 
-use crate::applier::{Applier, Failed, Job, QUERIES_WITHIN, Spent, is_small, requests_in};
+use crate::applier::{Applier, Failed, Job, is_small, requests_in};
 use crate::farewell::Farewell;
 use crate::handle::{Request, refuse};
+use crate::queries::{QUERIES_WITHIN, Spent};
 use crate::snapshot::call_off::CallOff;
 use crate::snapshot::manager::Task;
 use crate::state_machine::StateMachine;

@@ -8,7 +8,7 @@ use raft_core::{Envelope, Event, Fetch, Instant, LogId, LogIndex, SendSnapshot, 
 use raft_net::Transport;
 
 use crate::activity::Activity;
-use crate::applier::{Job, Spent, requests_in};
+use crate::applier::{Job, requests_in};
 use crate::courtesy::Courtesy;
 use crate::durations::Durations;
 use crate::handle::ReadRequest;
@@ -16,6 +16,7 @@ use crate::inbox::Life;
 use crate::outbox::{Outbox, Taken};
 use crate::pace::Pace;
 use crate::pool::Submit;
+use crate::queries::Spent;
 use crate::reader::Question;
 use crate::reply::{Flusher, Outcome, Responder};
 use crate::roster::Roster;

@@ -42,6 +42,16 @@ pub enum Outcome<'a> {
 pub trait ReplySink: Send + Sync + 'static {
     /// The outcome of the request `token`.
     fn reply(&self, token: u64, outcome: Outcome<'_>);
+    /// The outcomes of several requests, in their order, each with its token.
+    ///
+    /// By default they go to [`reply`](Self::reply) one by one. Override this if that takes a lock: the node hands over
+    /// the replies to commands in this way, and the answers that its loop gives, a few dozen at a time. A panic in an
+    /// override may lose all of them.
+    fn reply_all(&self, outcomes: &[(u64, Outcome<'_>)]) {
+        for (token, outcome) in outcomes {
+            contain(|| self.reply(*token, outcome.clone()));
+        }
+    }
     /// No more replies follow for now: send what was collected.
     fn flush(&self);
     /// Returns an error if an answer to a query would be of no use now. The query then fails with this error.
@@ -163,6 +173,56 @@ impl Flusher {
         for sink in self.sinks.drain(..) {
             contain(|| sink.flush());
         }
+    }
+}
+
+/// Most outcomes that a sink gets in one call. Others may wait for its lock meanwhile.
+const RUN: usize = 32;
+
+/// Hands over the outcomes of a batch: neighbours that have the same sink [together](ReplySink::reply_all), the last ones
+/// when this is dropped.
+///
+/// Invariant: all `outcomes` are for `sink`, in the order in which they were added.
+pub(crate) struct Delivery<'a> {
+    sink: Option<Arc<dyn ReplySink>>,
+    outcomes: SmallVec<[(u64, Outcome<'a>); RUN]>,
+    flusher: &'a mut Flusher,
+    wakeups: &'a mut Wakeups,
+}
+
+impl<'a> Delivery<'a> {
+    /// The sinks are left to `flusher`, and the callers to `wakeups`.
+    pub(crate) fn new(flusher: &'a mut Flusher, wakeups: &'a mut Wakeups) -> Self {
+        Delivery { sink: None, outcomes: SmallVec::new(), flusher, wakeups }
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, mut to: Responder, outcome: Outcome<'a>) {
+        match mem::take(&mut to.0) {
+            Recipient::Nobody => {}
+            Recipient::Caller(caller) => caller.tell(outcome, self.wakeups),
+            Recipient::Sink(sink, token) => {
+                if self.outcomes.len() == RUN || !self.sink.as_ref().is_some_and(|last| Arc::ptr_eq(last, &sink)) {
+                    self.hand_over();
+                    self.sink = Some(sink);
+                }
+                self.outcomes.push((token, outcome));
+            }
+        }
+    }
+
+    fn hand_over(&mut self) {
+        if let Some(sink) = &self.sink {
+            contain(|| sink.reply_all(&self.outcomes));
+            self.outcomes.clear();
+        }
+        self.flusher.add(self.sink.take());
+    }
+}
+
+impl Drop for Delivery<'_> {
+    fn drop(&mut self) {
+        self.hand_over();
     }
 }
 
@@ -325,6 +385,56 @@ mod tests {
         flusher.flush();
         responder().fail(RequestError::OutcomeUnknown);
         drop(responder());
+    }
+
+    /// Keeps the tokens of each call, and an empty list for a flush.
+    #[derive(Default)]
+    struct Calls(Mutex<Vec<Vec<u64>>>);
+
+    impl ReplySink for Calls {
+        fn reply(&self, _: u64, _: Outcome<'_>) {
+            unreachable!("it takes them together");
+        }
+
+        fn reply_all(&self, outcomes: &[(u64, Outcome<'_>)]) {
+            self.0.lock().unwrap().push(outcomes.iter().map(|(token, _)| *token).collect());
+        }
+
+        fn flush(&self) {
+            self.0.lock().unwrap().push(Vec::new());
+        }
+    }
+
+    #[tokio::test]
+    async fn neighbours_with_the_same_sink_are_handed_over_together_and_to_no_other() {
+        let [one, two] = [(); 2].map(|()| Arc::new(Calls::default()));
+        let (mut flusher, mut wakeups) = (Flusher::default(), Wakeups::among(1));
+        let mut delivery = Delivery::new(&mut flusher, &mut wakeups);
+        let (caller, outcome) = OneShot::responder();
+        let to = |sink: &Arc<Calls>, token| Responder::new(sink.clone(), token);
+        let panicking = Responder::new(Arc::new(Panicking), 42);
+        let rest = [caller, Responder::ignore(), to(&one, 40), to(&two, 41), panicking, to(&one, 43)];
+        (0..40).map(|token| to(&one, token)).chain(rest).for_each(|to| delivery.add(to, applied(b"x")));
+        drop(delivery);
+        flusher.flush();
+        assert_eq!(*one.0.lock().unwrap(), [(0..32).collect(), (32..41).collect(), vec![43], vec![]]);
+        assert_eq!(*two.0.lock().unwrap(), [vec![41], vec![]]);
+        assert_eq!(outcome.await.unwrap().reply, "x");
+    }
+
+    #[test]
+    fn a_sink_that_panics_at_one_outcome_gets_the_next() {
+        struct Picky(Mutex<Vec<u64>>);
+        impl ReplySink for Picky {
+            fn reply(&self, token: u64, _: Outcome<'_>) {
+                assert_ne!(token, 1);
+                self.0.lock().unwrap().push(token);
+            }
+            fn flush(&self) {}
+        }
+        let sink = Picky(Mutex::default());
+        sink.reply_all(&[0, 1, 2].map(|token| (token, applied(b"x"))));
+        assert_eq!(*sink.0.lock().unwrap(), [0, 2]);
     }
 
     /// A future may be polled by one task and then by another. The last one has to be woken.

@@ -9,10 +9,11 @@ use raft_core::{Entries, EntryKind, GroupId, LogIndex, Segment, Term};
 use tokio::runtime::Builder;
 
 use super::*;
-use crate::applier::{Applier, Job, Spent, Start};
+use crate::applier::{Applier, Job, Start};
 use crate::handle::{Consistency, ReadRequest};
 use crate::inbox::Inbox;
 use crate::pool::{Batch, Pool};
+use crate::queries::Spent;
 use crate::reply::{Awaited, OneShot, Outcome, Responder};
 use crate::state_machine::{Replies, StateMachine, Work};
 

@@ -87,9 +87,9 @@ impl Allowance {
         room(before)
     }
 
-    /// An admitted request has its answer, or nobody waits for that any more.
-    pub(super) fn end(&self) {
-        self.in_flight.fetch_sub(1, Ordering::Relaxed);
+    /// So many admitted `requests` have their answers, or nobody waits for these any more.
+    pub(super) fn end(&self, requests: usize) {
+        self.in_flight.fetch_sub(requests, Ordering::Relaxed);
     }
 
     /// One of the connections has `now` bytes of replies that wait to be taken, and had `before` when this was last
@@ -165,11 +165,11 @@ mod tests {
         let clients = Clients::default();
         let (one, again, other) = (clients.allowance("a", 3), clients.allowance("a", 3), clients.allowance("b", 3));
         assert_eq!((one.begin(2), again.begin(2), one.begin(1), other.begin(5)), (2, 1, 0, 3));
-        again.end();
+        again.end(1);
         assert_eq!((one.begin(2), one.begin(1)), (1, 0));
-        again.end();
+        again.end(1);
         assert_eq!((one.begin(2), one.begin(2)), (1, 0));
-        one.end();
+        one.end(1);
         assert_eq!(again.begin(2), 1);
     }
 
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(lost.begin(1), 1);
         drop(lost);
         assert_eq!(clients.allowance("a", 1).begin(1), 0);
-        answering.end();
+        answering.end(1);
         assert_eq!(clients.allowance("a", 1).begin(1), 1);
         drop(answering);
         drop(clients.allowance("b", 1));
@@ -194,7 +194,7 @@ mod tests {
     fn the_hint_is_the_time_for_half_of_what_is_under_way() {
         let (allowance, start) = (Allowance::new(100), Instant::now());
         let answer = |count: usize| {
-            (0..count).for_each(|_| allowance.end());
+            allowance.end(count);
             allowance.begin(count);
         };
         let hint = |after: u32| allowance.room_after(start + after * MS);
@@ -222,10 +222,10 @@ mod tests {
         let (allowance, start) = (Allowance::new(100), Instant::now());
         assert_eq!(allowance.begin(100), 100);
         assert_eq!(allowance.room_after(start), UNKNOWN);
-        (0..10).for_each(|_| allowance.end());
+        allowance.end(10);
         assert_eq!(allowance.begin(10), 10);
         assert_eq!(allowance.room_after(start + 1001 * MS), LONGEST, "10 in a second");
-        (0..45).for_each(|_| allowance.end());
+        allowance.end(45);
         assert_eq!(allowance.begin(45), 45);
         assert_eq!(allowance.room_after(start + 2501 * MS), LONGEST, "45 in one and a half");
     }
@@ -236,7 +236,7 @@ mod tests {
     fn a_pause_makes_the_hint_no_longer_than_itself() {
         let (allowance, start) = (Allowance::new(100), Instant::now());
         let answer = |count: usize| {
-            (0..count).for_each(|_| allowance.end());
+            allowance.end(count);
             allowance.begin(count);
         };
         let hint = |after: u32| allowance.room_after(start + after * MS);

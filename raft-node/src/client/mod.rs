@@ -244,7 +244,7 @@ impl Client {
     /// # Errors
     /// [`Error::ChangeRefused`] says why it cannot be done, or not yet; otherwise see [`Error`].
     pub async fn change_membership(&self, change: MemberChange) -> Result<u64, Error> {
-        let request = Request::Member { group: self.inner.group, change };
+        let request = Request::Member { group: self.inner.group, change: Box::new(change) };
         let (body, _) = self.run(&request, Copies::Count, self.span()).await?;
         postcard::from_bytes(&body).map_err(|e| Error::BadAnswer(e.to_string()))
     }

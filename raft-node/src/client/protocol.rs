@@ -105,8 +105,8 @@ pub enum Request {
     Member {
         /// In which group.
         group: GroupId,
-        /// The change.
-        change: MemberChange,
+        /// The change. Boxed, because all other requests are a third of its size, and are moved by the million.
+        change: Box<MemberChange>,
     },
 }
 
@@ -359,6 +359,7 @@ impl FrameReader {
     ///
     /// # Errors
     /// [`FrameError`].
+    #[inline]
     pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         let Some(&length) = self.buf.first_chunk() else {
             self.keep_part(0);
@@ -399,6 +400,7 @@ impl Frame {
     ///
     /// # Errors
     /// [`FrameError`]. After [`FrameError::TooLong`] the stream can go on.
+    #[inline]
     pub fn into_request(self) -> Result<Request, FrameError> {
         let Frame { kind, mut body, .. } = self;
         let too_short = |_| FrameError::TooShort(kind);
@@ -579,13 +581,14 @@ fn encode_parts<T: Serialize>(id: u64, kind: u8, parts: &T, out: &mut BytesMut) 
     let _ = frame(out, id, kind, &[&body]);
 }
 
+#[inline]
 fn frame(out: &mut BytesMut, id: u64, kind: u8, parts: &[&[u8]]) -> Option<()> {
     let length = ID_AND_KIND + parts.iter().map(|part| part.len()).sum::<usize>();
-    let header = u32::try_from(length).ok()?.to_le_bytes();
+    let mut header = [kind; FRAME_HEADER];
+    header[..4].copy_from_slice(&u32::try_from(length).ok()?.to_le_bytes());
+    header[4..12].copy_from_slice(&id.to_le_bytes());
     out.reserve(4 + length);
     out.extend_from_slice(&header);
-    out.extend_from_slice(&id.to_le_bytes());
-    out.extend_from_slice(&[kind]);
     parts.iter().for_each(|part| out.extend_from_slice(part));
     Some(())
 }

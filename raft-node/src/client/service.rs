@@ -251,6 +251,8 @@ impl Service {
                 answered = true;
                 continue;
             }
+            // As a rule all requests are for one group, and of one kind.
+            let likely = if orders.is_empty() { room + 1 } else { 0 };
             let orders = match orders.entry(request.group()) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => match self.served.find(request.group()).await {
@@ -264,13 +266,15 @@ impl Service {
             };
             match request {
                 Request::Write { command, .. } => {
+                    orders.proposals.reserve(likely);
                     orders.proposals.push(Proposal { command, responder: Responder::new(sink.clone(), id) });
                 }
                 Request::Read { consistency, query, .. } => {
+                    orders.reads.reserve(likely);
                     orders.reads.push(ReadRequest { query, consistency, responder: Responder::new(sink.clone(), id) });
                 }
                 Request::Member { change, .. } => {
-                    orders.raft.change_membership_with(change.into(), Responder::new(sink.clone(), id));
+                    orders.raft.change_membership_with((*change).into(), Responder::new(sink.clone(), id));
                 }
                 // These were taken out above, and are answered below.
                 Request::Status { .. } => {}

@@ -29,8 +29,10 @@ pub(super) const SHARE: usize = 64 << 10;
 /// thousands.
 const SMALL: usize = 1 << 10;
 
+/// Most bytes that are allocated in advance for replies.
+const BLOCK: usize = 64 << 10;
 /// Bytes of replies from which on their buffer does not grow any more, which would copy them. Another one is begun.
-const BLOCK: usize = 32 << 10;
+const GROWS_TO: usize = 1 << 10;
 
 /// Tells where a node can be reached, for the hint in [`Response::NotLeader`].
 pub(super) type Addresses = Arc<dyn Fn(NodeId) -> Option<String> + Send + Sync>;
@@ -148,8 +150,9 @@ impl ConnectionSink {
         let mut state = self.lock();
         if !state.closed {
             response.encode_to(id, &mut state.out);
+            self.note_growth(&mut state);
         }
-        self.settle(state);
+        self.settle(state, 1);
     }
 
     /// What is to be sent next; waits for it. `None` when there will be no more.
@@ -192,10 +195,29 @@ impl ConnectionSink {
         self.room.notify_one();
     }
 
-    fn settle(&self, mut state: MutexGuard<'_, State>) {
-        self.note_growth(&mut state);
-        self.allowance.end();
-        state.in_flight = state.in_flight.saturating_sub(1);
+    /// Appends the response for an outcome, or a short one in its place if too much waits already.
+    fn add(&self, state: &mut State, token: u64, outcome: &Outcome<'_>) {
+        match outcome {
+            // Rare: replies to writes are nearly always small. Within a session, the client gets this one by
+            // repeating the write, unless it is too long to be kept.
+            Outcome::Applied { reply, .. } if state.untaken() >= self.room_for_outcome(reply.len()) => {
+                Response::Unknown.encode_to(token, &mut state.out);
+            }
+            Outcome::Applied { reply, .. } => state.done(token, reply),
+            // Answers can be large. A client that asks faster than it takes them has to ask again.
+            Outcome::Answered { .. } if state.untaken() >= self.room_for_answers() => {
+                Response::Busy { retry_after: UNTAKEN }.encode_to(token, &mut state.out);
+            }
+            Outcome::Answered { answer } => state.done(token, answer),
+            Outcome::Failed(error) => Response::from_error(error, &*self.addresses).encode_to(token, &mut state.out),
+        }
+        self.note_growth(state);
+    }
+
+    /// So many `requests` have their replies.
+    fn settle(&self, mut state: MutexGuard<'_, State>, requests: usize) {
+        self.allowance.end(requests);
+        state.in_flight = state.in_flight.saturating_sub(requests);
         if std::mem::take(&mut state.reader_waits) {
             self.room.notify_one();
         }
@@ -250,12 +272,19 @@ impl State {
     /// Adds a [`Response::Done`].
     fn done(&mut self, id: u64, body: &[u8]) {
         let length = FRAME_HEADER + body.len();
-        if self.out.len() >= BLOCK && self.out.capacity() - self.out.len() < length {
-            let full = std::mem::replace(&mut self.out, BytesMut::with_capacity(length.max(2 * BLOCK)));
-            self.in_blocks += full.len();
-            self.blocks.push_back(full.freeze());
+        if self.out.capacity() - self.out.len() < length {
+            self.make_room(length);
         }
         encode_done(id, body, &mut self.out);
+    }
+
+    /// Makes room for a reply of `length` bytes, and for one like it to each other request in progress.
+    fn make_room(&mut self, length: usize) {
+        if self.out.len() >= GROWS_TO {
+            self.in_blocks += self.out.len();
+            self.blocks.push_back(std::mem::take(&mut self.out).freeze());
+        }
+        self.out.reserve(length * self.in_flight.min(BLOCK / length).max(1));
     }
 
     /// The oldest replies; empty if there are none.
@@ -264,6 +293,8 @@ impl State {
             self.in_blocks -= block.len();
             return block;
         }
+        // There may have been thousands of small ones.
+        self.blocks.shrink_to(16);
         // So many bytes at once are rare: their memory is not kept for the next replies.
         if self.out.len() > SHARE { std::mem::take(&mut self.out) } else { self.out.split() }.freeze()
     }
@@ -274,32 +305,21 @@ impl Drop for ConnectionSink {
         self.close();
         // Requests that never got a responder, because the user's `Admission` panicked: nobody else ends them.
         let left = self.lock().in_flight;
-        (0..left).for_each(|_| self.allowance.end());
+        self.allowance.end(left);
     }
 }
 
 impl ReplySink for ConnectionSink {
     fn reply(&self, token: u64, outcome: Outcome<'_>) {
+        self.reply_all(&[(token, outcome)]);
+    }
+
+    fn reply_all(&self, outcomes: &[(u64, Outcome<'_>)]) {
         let mut state = self.lock();
         if !state.closed {
-            match outcome {
-                // Rare: replies to writes are nearly always small. Within a session, the client gets this one by
-                // repeating the write, unless it is too long to be kept.
-                Outcome::Applied { reply, .. } if state.untaken() >= self.room_for_outcome(reply.len()) => {
-                    Response::Unknown.encode_to(token, &mut state.out);
-                }
-                Outcome::Applied { reply, .. } => state.done(token, reply),
-                // Answers can be large. A client that asks faster than it takes them has to ask again.
-                Outcome::Answered { .. } if state.untaken() >= self.room_for_answers() => {
-                    Response::Busy { retry_after: UNTAKEN }.encode_to(token, &mut state.out);
-                }
-                Outcome::Answered { answer } => state.done(token, answer),
-                Outcome::Failed(error) => {
-                    Response::from_error(&error, &*self.addresses).encode_to(token, &mut state.out);
-                }
-            }
+            outcomes.iter().for_each(|(token, outcome)| self.add(&mut state, *token, outcome));
         }
-        self.settle(state);
+        self.settle(state, outcomes.len());
     }
 
     fn flush(&self) {
@@ -360,13 +380,33 @@ mod tests {
             sink.finish();
             let mut got = Vec::new();
             while let Some(block) = sink.take().await {
-                assert!(block.len() <= 4 * BLOCK, "{} bytes", block.len());
+                assert!(block.len() <= 2 * BLOCK, "{} bytes", block.len());
                 got.extend(responses(&block));
             }
             assert!(sink.refuses_answers().is_none());
             let done = got.iter().take_while(|(id, response)| *response == Response::Done(answer(*id))).count();
             assert_eq!(done, 600_000_usize.div_ceil(size + FRAME_HEADER));
             assert!(got.iter().map(|(id, _)| *id).eq(0..count as u64));
+        }
+    }
+
+    #[tokio::test]
+    async fn replies_that_come_together_are_limited_and_counted_one_by_one() {
+        let sink = sink(4, 500);
+        sink.expect(4);
+        sink.reply_all(&[1, 2, 3].map(|token| (token, Outcome::Answered { answer: &[0; 400] })));
+        let got = responses(&sink.take().await.unwrap());
+        assert!(matches!(got[..], [(1, Response::Done(_)), (2, Response::Done(_)), (3, Response::Busy { .. })]));
+        assert_eq!(sink.lock().in_flight, 1);
+        assert_eq!(sink.expect(4), 3);
+    }
+
+    #[test]
+    fn room_is_made_for_the_requests_in_progress_within_a_block() {
+        for (in_flight, length, room) in [(1, 300, 300), (64, 300, 19_200), (5000, 64, BLOCK), (9, 100_000, 100_000)] {
+            let mut state = State { in_flight, ..State::default() };
+            state.done(0, &vec![0; length - FRAME_HEADER]);
+            assert_eq!(state.out.capacity(), room, "{in_flight} x {length}");
         }
     }
 

@@ -21,6 +21,7 @@ mod library;
 mod members;
 mod monitoring;
 mod moves;
+mod reads;
 mod recovery;
 mod refusals;
 mod review;

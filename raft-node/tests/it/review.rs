@@ -284,6 +284,11 @@ async fn reads_are_refused_when_too_many_wait_for_a_machine_that_is_far_behind()
     }
     let by_lease = tokio::time::timeout(PATIENCE, raft.read("", Consistency::Lease)).await;
     assert!(matches!(by_lease, Ok(Err(RequestError::Busy { .. }))), "{by_lease:?}");
+    for consistency in [Consistency::Linearizable, Consistency::Lease, Consistency::Stale] {
+        raft.read_batch(vec![read(consistency), read(consistency)]);
+    }
+    raft.status().await.expect("it runs");
+    assert_eq!(answered.0.swap(0, Ordering::Relaxed), 6, "whole batches are refused, too");
     drop(closed);
     let served = async {
         while answered.0.load(Ordering::Relaxed) < (2 << 17) + 2 {

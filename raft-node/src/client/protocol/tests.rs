@@ -38,7 +38,7 @@ fn requests_are_fixed() {
             b"\x12\0\0\0\x07\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0\0\x01",
         ),
         (
-            Request::Member { group: GROUP, change },
+            Request::Member { group: GROUP, change: Box::new(change) },
             b"\x1f\0\0\0\x07\0\0\0\0\0\0\0\x05\x01\0\0\0\0\0\0\0\0\x01\x04\0\x01\x04\x03h:1\x01n\0\0",
         ),
         (
