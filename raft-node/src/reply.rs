@@ -98,12 +98,7 @@ impl Responder {
     }
 
     /// Hands over the outcome and returns the sink, if there is one, which is to be flushed when no more follow.
-    pub fn reply(self, outcome: Outcome<'_>) -> Option<Arc<dyn ReplySink>> {
-        self.reply_among(outcome, &mut Wakeups::among(1))
-    }
-
-    /// Like [`reply`](Self::reply), but leaves it to `wakeups` to wake a caller.
-    pub(crate) fn reply_among(mut self, outcome: Outcome<'_>, wakeups: &mut Wakeups) -> Option<Arc<dyn ReplySink>> {
+    pub fn reply(mut self, outcome: Outcome<'_>) -> Option<Arc<dyn ReplySink>> {
         match mem::take(&mut self.0) {
             Recipient::Nobody => None,
             Recipient::Sink(sink, token) => {
@@ -111,7 +106,7 @@ impl Responder {
                 Some(sink)
             }
             Recipient::Caller(caller) => {
-                caller.tell(outcome, wakeups);
+                caller.tell(outcome, &mut Wakeups::among(1));
                 None
             }
         }

@@ -14,7 +14,7 @@ use crate::handle::{Consistency, ReadRequest};
 use crate::inbox::Inbox;
 use crate::pool::{Batch, Pool};
 use crate::queries::Spent;
-use crate::reply::{Awaited, OneShot, Outcome, Responder};
+use crate::reply::{Awaited, Delivery, Flusher, OneShot, Outcome, Responder};
 use crate::state_machine::{Replies, StateMachine, Work};
 
 /// Who was woken, and by which thread.
@@ -201,10 +201,11 @@ fn a_request_that_nobody_waits_for_is_not_asked_to_help() {
     let behind_others = |responders: Vec<Responder>| {
         let (mut wakeups, (never_polled, _outcome)) = (Wakeups::among(100), OneShot::responder());
         for responder in [never_polled, OneShot::responder().0, Responder::ignore()] {
-            responder.reply_among(Outcome::Answered { answer: b"" }, &mut wakeups);
+            Delivery::new(&mut Flusher::default(), &mut wakeups).add(responder, Outcome::Answered { answer: b"" });
         }
         for (number, responder) in responders.into_iter().enumerate() {
-            responder.reply_among(Outcome::Answered { answer: &number.to_le_bytes() }, &mut wakeups);
+            let answer = &number.to_le_bytes();
+            Delivery::new(&mut Flusher::default(), &mut wakeups).add(responder, Outcome::Answered { answer });
         }
     };
     assert_eq!(woken_here(97, behind_others, helps), 1);
