@@ -167,3 +167,13 @@ fn the_core_hears_of_progress_before_it_hands_out_nothing_more_however_little_th
         assert_eq!(reached, LogIndex(COMMANDS), "of {COMMANDS} commands, with a limit of {max_unapplied_bytes}");
     }
 }
+
+/// Otherwise each read that waits could keep the memory of thousands that were refused or answered.
+#[test]
+fn few_reads_that_are_left_do_not_keep_the_room_of_many() {
+    let mut applier = Applier::new(Start::bare(Nothing, &Inbox::new().0));
+    let (mut reads, consistency) = (Vec::with_capacity(1000), crate::Consistency::Stale);
+    reads.push(ReadRequest { query: bytes::Bytes::new(), consistency, responder: Responder::ignore() });
+    let left = applier.work_briefly(Job::Query(reads), &mut Spent::among(1), &mut Wakeups::among(1));
+    assert!(matches!(left, Ok(Some(Job::Query(reads))) if (reads.len(), reads.capacity()) == (1, 1)));
+}

@@ -141,14 +141,6 @@ fn only_short_answers_are_held_and_never_more_than_the_stack_has_room_for() {
     }
 }
 
-/// Otherwise each read that waits could keep the memory of thousands that were refused or answered.
-#[test]
-fn few_reads_do_not_keep_the_room_of_many() {
-    let mut reads = Bench::new(&queries(200, 1)).reads;
-    reads.truncate(2);
-    assert_eq!(trimmed(reads).capacity(), 2);
-}
-
 #[test]
 fn answers_do_not_wait_behind_a_query_that_is_slow_or_fails() {
     for (before, last) in [0, 5, 32, 40].into_iter().flat_map(|before| [(before, SLOW), (before, FATAL)]) {
