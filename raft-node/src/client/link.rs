@@ -8,10 +8,13 @@ use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use raft_core::GroupId;
-use tokio::sync::{Notify, oneshot};
+use tokio::runtime::{self, Handle};
+use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::protocol::{FrameError, FrameReader, Request, Response};
+use super::patience::Span;
+use super::pending::{Outcome, Pending, Waiter};
+use super::protocol::{FrameError, FrameReader, Request};
 use super::service::CLOSE_TOO_MANY;
 
 /// Longest response that is accepted, in bytes. Answers of our state machines stay far below.
@@ -42,8 +45,6 @@ const LONG: usize = 16 << 10;
 /// more than the short request for a sign of life.
 const UPLOAD: u64 = 2;
 
-type Waiter = oneshot::Sender<Result<Response, LinkError>>;
-
 /// A connection with requests in progress.
 pub(super) struct Link {
     connection: Connection,
@@ -54,6 +55,10 @@ pub(super) struct Link {
     room: Notify,
     /// Wakes the watchdog.
     alarm: Notify,
+    /// Time between two turns of the watchdog.
+    turn: Duration,
+    /// The runtime of the link's tasks.
+    runtime: runtime::Id,
 }
 
 #[derive(Default)]
@@ -92,12 +97,13 @@ impl Link {
     pub(super) async fn open(connection: Connection, silence: Duration) -> Result<Arc<Link>, String> {
         let (send, recv) = connection.open_bi().await.map_err(|e| e.to_string())?;
         let (work, room, alarm) = Default::default();
-        let link = Arc::new(Link { connection, state: Mutex::default(), work, room, alarm });
+        let (turn, runtime) = ((silence / SILENT_TURNS).max(Duration::from_millis(1)), Handle::current().id());
+        let link = Arc::new(Link { connection, state: Mutex::default(), work, room, alarm, turn, runtime });
         let writer = tokio::spawn(link.clone().write(send));
-        let reading = link.clone();
+        let reading = CloseOnDrop(link.clone());
         tokio::spawn(async move {
-            let why = reading.read(recv, silence).await;
-            reading.close(&why);
+            let why = reading.0.read(recv, silence).await;
+            reading.0.close(&why);
             writer.abort();
         });
         Ok(link)
@@ -127,9 +133,9 @@ impl Link {
         self.lock().receiving
     }
 
-    /// Sends a request and waits for its response. Dropping the future abandons the request, which may be carried out all the same.
-    pub(super) async fn call(&self, request: &Request) -> Result<Response, LinkError> {
-        let (waiter, response) = oneshot::channel();
+    /// Sends a request.
+    pub(super) fn call(&self, request: &Request) -> Result<Call<'_>, LinkError> {
+        let (waiter, pending) = Waiter::new();
         let (id, is_first) = {
             let mut state = self.lock();
             if let Some(why) = &state.closed {
@@ -154,11 +160,13 @@ impl Link {
         if is_first {
             self.work.notify_one();
         }
-        let abandon = Abandon { link: self, id };
-        let response = response.await;
-        // Whoever has answered has taken the request out of `waiting`.
-        std::mem::forget(abandon);
-        response.unwrap_or_else(|_| Err(LinkError::MaybeSent("the connection was dropped".into())))
+        Ok(Call { link: self, id, pending, is_over: false })
+    }
+
+    /// Whether the watchdog's next turn comes well within `time`. A caller on another runtime cannot count on that: the
+    /// link's runtime may stand still while its own goes on.
+    fn turns_within(&self, time: Duration) -> bool {
+        self.turn <= time / 2 && Handle::try_current().is_ok_and(|current| current.id() == self.runtime)
     }
 
     /// Whether the link is closed.
@@ -188,8 +196,7 @@ impl Link {
         self.connection.close(VarInt::from_u32(0), why.as_bytes());
         for (id, waiter) in waiting {
             let error = if id < sent_below { LinkError::MaybeSent } else { LinkError::NotSent };
-            // The caller may have stopped waiting.
-            let _ = waiter.send(Err(error(why.to_owned())));
+            waiter.end(Err(error(why.to_owned())));
         }
     }
 
@@ -218,9 +225,10 @@ impl Link {
     async fn read(&self, mut recv: RecvStream, silence: Duration) -> String {
         let mut reader = FrameReader::new(MAX_RESPONSE_BYTES);
         let mut chunks = [const { Bytes::new() }; 32];
-        let mut turn = tokio::time::interval((silence / SILENT_TURNS).max(Duration::from_millis(1)));
+        let mut turn = tokio::time::interval(self.turn);
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut silent_turns, mut datagrams, mut dozes) = (0, 0, false);
+        let mut reminded_at = Instant::now();
         loop {
             tokio::select! {
                 biased;
@@ -229,6 +237,10 @@ impl Link {
                         chunks[..count].iter_mut().for_each(|c| reader.push(&std::mem::take(c)));
                         if let Err(why) = self.deliver(&mut reader) {
                             return why;
+                        }
+                        // Responses that never cease hold up the turns, but must not hold up the reminders.
+                        if reminded_at.elapsed() > self.turn {
+                            reminded_at = self.remind();
                         }
                     }
                     Ok(None) => return "the node closed the stream".into(),
@@ -244,10 +256,17 @@ impl Link {
                     if silent_turns >= SILENT_TURNS {
                         return format!("the node has been silent for {} ms", silence.as_millis());
                     }
+                    reminded_at = self.remind();
                     dozes = self.dozes_off();
                 }
             }
         }
+    }
+
+    /// Has the requests that wait set their timers. Returns the present time.
+    fn remind(&self) -> Instant {
+        self.lock().waiting.values_mut().for_each(Waiter::remind);
+        Instant::now()
     }
 
     /// Why the connection is gone, as the other end put it if it did; `error` by itself does not say.
@@ -296,7 +315,7 @@ impl Link {
                     state.newest_long.take_if(|long| frame.id > *long);
                     let Some(waiter) = state.waiting.remove(&frame.id) else { continue };
                     let response = frame.into_response().map_err(|e| format!("the node sent nonsense: {e}"))?;
-                    let _ = waiter.send(Ok(response));
+                    waiter.end(Ok(response));
                 }
                 // Only this response is lost: there are others on the connection.
                 Err(FrameError::TooLong { length, limit }) => {
@@ -306,7 +325,7 @@ impl Link {
                     };
                     if let Some(waiter) = state.waiting.remove(&id) {
                         let why = format!("it has {length} bytes, and the limit is {limit}");
-                        let _ = waiter.send(Err(LinkError::Unusable(why)));
+                        waiter.end(Err(LinkError::Unusable(why)));
                     }
                 }
                 Err(error) => return Err(format!("the node sent nonsense: {error}")),
@@ -319,15 +338,43 @@ impl Link {
     }
 }
 
-/// Forgets a request that nobody waits for any more.
-struct Abandon<'a> {
-    link: &'a Link,
-    id: u64,
-}
+/// Closes the link also if its task is dropped or panics: nobody would remind the requests that wait.
+struct CloseOnDrop(Arc<Link>);
 
-impl Drop for Abandon<'_> {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
-        let mut state = self.link.lock();
-        state.is_owed |= state.waiting.remove(&self.id).is_some();
+        self.0.close("the connection's task has ended");
     }
 }
+
+/// A request in progress. Dropping it abandons the request, which may be carried out all the same.
+pub(super) struct Call<'a> {
+    link: &'a Link,
+    id: u64,
+    pending: Pending,
+    /// Whoever has ended it has taken it out of [`State::waiting`].
+    is_over: bool,
+}
+
+impl Call<'_> {
+    /// Waits for the outcome during `span`, which begins now. After `None` it may be called again.
+    pub(super) async fn outcome(&mut self, span: Span) -> Option<Outcome> {
+        let will_be_reminded = self.link.turns_within(span.end.saturating_duration_since(span.start));
+        let outcome = self.pending.until(span.end, will_be_reminded).await;
+        self.is_over = outcome.is_some();
+        outcome
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        if !self.is_over {
+            let mut state = self.link.lock();
+            state.is_owed |= state.waiting.remove(&self.id).is_some();
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "link_tests.rs"]
+mod tests;

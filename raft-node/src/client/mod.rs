@@ -22,7 +22,7 @@
 //! There, a second copy of a write has no effect of its own, so everything is repeated until [`ClientConfig::timeout`].
 //! For your own state machine see [`sessions`](crate::sessions).
 //!
-//! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `nodes` all of them, `failure` says
+//! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `pending` a request on it, `nodes` all of them, `failure` says
 //! when to dial again, `lookups` resolves host names, `search` looks for the leader and decides what is repeated,
 //! `session` numbers the writes, `kv` has the methods of the key-value store. [`Service`] is the other end, in the
 //! node.
@@ -36,6 +36,7 @@ mod link;
 mod lookups;
 mod nodes;
 pub(crate) mod patience;
+mod pending;
 pub mod protocol;
 mod reach;
 mod readiness;
@@ -46,7 +47,6 @@ mod session;
 mod sink;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -63,11 +63,11 @@ pub use service::{Admission, Metrics, Service, ServiceLimits};
 use crate::handle::Consistency;
 use crate::kv::Command;
 use crate::sessions::{Route, has_expired};
-use link::{Link, LinkError};
+use link::Link;
 use nodes::Nodes;
 use patience::Span;
 use protocol::{MemberChange, NodeStatus, Request, Response};
-use search::{Attempt, Copies, Search, Verdict};
+use search::{Attempt, Copies, Purpose, Search, Verdict};
 use session::Session;
 
 /// How long [`Client::close`] waits for the end of the session.
@@ -164,7 +164,10 @@ impl Choice {
     }
 
     fn set(&self, node: NodeId) {
-        self.0.store(node.0, Ordering::Relaxed);
+        // Each answer sets it, and a store would take the cache line from all other threads.
+        if self.0.load(Ordering::Relaxed) != node.0 {
+            self.0.store(node.0, Ordering::Relaxed);
+        }
     }
 
     /// Sets this node, if none is set.
@@ -442,11 +445,44 @@ impl Client {
     /// Sends a request to one node after the other until it is done, has failed for good, or the time is over. If
     /// `copies` is [`Copies::AreRecognised`] and an earlier copy may have taken effect, the second value says why.
     async fn run(&self, request: &Request, copies: Copies, span: Span) -> Result<(Bytes, Option<String>), Error> {
-        let mut search = Search::new(request, copies, span);
-        self.keep_in_touch(span.end).await;
+        // Usually the first attempt is all there is to do.
+        let mut first = None;
+        if let Some(node) = self.preferred()
+            && let Some(link) = self.inner.nodes.ready_link(node)
+        {
+            let own = Purpose::of(request).attempt_span(self, Instant::now(), span.end);
+            match self.call(&link, request, own, span.end).await {
+                Attempt::Response(Response::Done(body)) => {
+                    Purpose::of(request).was_served(self, node);
+                    return Ok((body, None));
+                }
+                attempt => first = Some((node, own.start, attempt)),
+            }
+        }
+        // Boxed: the future is large and rarely needed.
+        Box::pin(self.search(request, Search::new(request, copies, span), first)).await
+    }
+
+    /// The rest of [`run`](Self::run). `made` is an attempt that was made already: at which node, when, and what became
+    /// of it.
+    async fn search(
+        &self,
+        request: &Request,
+        mut search: Search,
+        mut made: Option<(NodeId, Instant, Attempt)>,
+    ) -> Result<(Bytes, Option<String>), Error> {
+        let span = search.span;
+        if made.is_none() {
+            self.keep_in_touch(span.end).await;
+        }
         loop {
-            let node = search.next_node(self);
-            let attempt = self.attempt(node, request, search.attempt_deadline(self), span.end).await;
+            let (node, attempt) = if let Some((node, at, attempt)) = made.take() {
+                search.asks(node, at);
+                (node, attempt)
+            } else {
+                let node = search.next_node(self);
+                (node, self.attempt(node, request, search.attempt_deadline(self), span.end).await)
+            };
             match search.judge(self, node, attempt) {
                 Verdict::Done(body) => return Ok((body, search.maybe_done)),
                 Verdict::Failed(error) => return Err(search.after_all(error)),
@@ -473,34 +509,38 @@ impl Client {
         }
     }
 
-    /// Sends a request to a node once, and waits for the response until `deadline`. While a response is arriving,
-    /// perhaps a large one over a slow link, the deadline is extended, up to `end`.
-    async fn attempt(&self, node: NodeId, request: &Request, mut deadline: Instant, end: Instant) -> Attempt {
+    /// Like [`call`](Self::call), on the link to this node, which is made if need be, until `deadline`.
+    async fn attempt(&self, node: NodeId, request: &Request, deadline: Instant, end: Instant) -> Attempt {
         let link = match self.inner.nodes.ready_link(node) {
             Some(link) => link,
-            // Boxed: the future is large and rarely needed.
-            None => match Box::pin(self.wait_for_link(node, deadline)).await {
+            None => match self.wait_for_link(node, deadline).await {
                 Ok(link) => link,
                 Err(why) => return Attempt::NotSent(why),
             },
         };
-        if Instant::now() >= end {
+        self.call(&link, request, Span { start: Instant::now(), end: deadline }, end).await
+    }
+
+    /// Sends a request once, and waits for the response during `span`, which begins now. While a response is arriving,
+    /// perhaps a large one over a slow link, the span is extended, up to `end`.
+    async fn call(&self, link: &Link, request: &Request, mut span: Span, end: Instant) -> Attempt {
+        if span.start >= end {
             // Its outcome would be unknown.
             return Attempt::NotSent("there was no time left to ask it".into());
         }
-        let mut call = pin!(link.call(request));
+        let mut call = match link.call(request) {
+            Ok(call) => call,
+            Err(error) => return error.into(),
+        };
         loop {
-            return match tokio::time::timeout_at(deadline, call.as_mut()).await {
-                Ok(Ok(response)) => Attempt::Response(response),
-                Ok(Err(LinkError::NotSent(why))) => Attempt::NotSent(why),
-                Ok(Err(LinkError::MaybeSent(why))) => Attempt::MaybeSent(why),
-                Ok(Err(LinkError::Unusable(why))) => Attempt::Unusable(why),
-                Err(_) if deadline < end && link.is_receiving() => {
-                    deadline = end.min(Span::from_now(self.inner.attempt_timeout).end);
-                    continue;
+            match call.outcome(span).await {
+                Some(outcome) => return outcome.map_or_else(Attempt::from, Attempt::Response),
+                None if span.end < end && link.is_receiving() => {
+                    span = Span::from_now(self.inner.attempt_timeout);
+                    span.end = span.end.min(end);
                 }
-                Err(_) => Attempt::MaybeSent("no reply in time".into()),
-            };
+                None => return Attempt::MaybeSent("no reply in time".into()),
+            }
         }
     }
 

@@ -27,6 +27,11 @@ fn listening(ca: &CertificateAuthority) -> (QuicTransport, impl Sized) {
     (QuicTransport::bind(config, inbound, clients).unwrap(), (inbox, connections))
 }
 
+async fn ask(link: &Link) -> Result<Response, LinkError> {
+    let mut call = link.call(&Request::Status { group: raft_core::GroupId(0) })?;
+    call.outcome(Span::from_now(DAY)).await.expect("it has a day")
+}
+
 /// Otherwise a request right after the new address was learned would get the old address's error.
 #[tokio::test]
 async fn a_failure_is_forgotten_when_the_node_may_be_somewhere_else() {
@@ -133,7 +138,7 @@ async fn a_service_that_has_too_many_connections_is_not_asked_all_the_time() {
     let begin = Instant::now();
     while begin.elapsed() < Duration::from_secs(2) {
         let why = match nodes.link(NODE).await {
-            Ok(link) => match link.call(&Request::Status { group: raft_core::GroupId(0) }).await {
+            Ok(link) => match ask(&link).await {
                 Err(LinkError::NotSent(why)) => why,
                 other => panic!("the service has read nothing: {other:?}"),
             },
@@ -148,7 +153,7 @@ async fn a_service_that_has_too_many_connections_is_not_asked_all_the_time() {
     for _ in 0..2 {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let link = nodes.link(NODE).await.expect("the longest pause is over");
-        assert!(link.call(&Request::Status { group: raft_core::GroupId(0) }).await.is_err());
+        assert!(ask(&link).await.is_err());
     }
 }
 

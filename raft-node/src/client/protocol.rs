@@ -137,6 +137,7 @@ impl From<MemberChange> for MembershipChange {
 
 /// What a node responds.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[repr(u64)] // With a tag of one byte, each move copies overlapping pieces, which stalls the processor.
 pub enum Response {
     /// Done. The body is the state machine's reply; for other requests see the [module](self).
     Done(Bytes),

@@ -9,6 +9,7 @@ use raft_core::NodeId;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::link::LinkError;
 use super::patience::{Patience, Span};
 use super::protocol::{Request, Response};
 use super::{Client, Complaints, Error, Missing};
@@ -28,6 +29,16 @@ pub(super) enum Attempt {
     MaybeSent(String),
     /// There is an answer, of which this client can make no use.
     Unusable(String),
+}
+
+impl From<LinkError> for Attempt {
+    fn from(error: LinkError) -> Self {
+        match error {
+            LinkError::NotSent(why) => Attempt::NotSent(why),
+            LinkError::MaybeSent(why) => Attempt::MaybeSent(why),
+            LinkError::Unusable(why) => Attempt::Unusable(why),
+        }
+    }
 }
 
 /// What follows from an attempt.
@@ -55,15 +66,44 @@ pub(super) enum Copies {
     AreHarmless,
 }
 
-/// The state of one request on its way from node to node.
-pub(super) struct Search {
-    pub(super) span: Span,
-    copies: Copies,
+/// What a request is for, as far as it matters on its way.
+#[derive(Clone, Copy)]
+pub(super) struct Purpose {
     /// Whether [`Response::Done`] shows that the node leads: for a write, or a change of the membership.
     is_change: bool,
     /// Whether to wait for a node as long as it is alive: a write is not done sooner by asking again, and a change of
     /// the membership or a transfer takes as long as it takes.
     is_patient: bool,
+}
+
+impl Purpose {
+    pub(super) fn of(request: &Request) -> Self {
+        let is_change = matches!(request, Request::Write { .. } | Request::Member { .. });
+        Purpose { is_change, is_patient: is_change || matches!(request, Request::Transfer { .. }) }
+    }
+
+    /// The time of an attempt that begins at `start`, if that of the request lasts until `end`.
+    pub(super) fn attempt_span(self, client: &Client, start: Instant, end: Instant) -> Span {
+        // To give up a write that is in the log gains nothing. The link finds out whether the node is alive.
+        let own = start.checked_add(client.inner.attempt_timeout).filter(|_| !self.is_patient);
+        Span { start, end: own.map_or(end, |own| own.min(end)) }
+    }
+
+    /// Notes whom to ask next time, now that `node` has answered with [`Response::Done`].
+    pub(super) fn was_served(self, client: &Client, node: NodeId) {
+        client.inner.contact.set(node);
+        // Followers answer reads, too.
+        if self.is_change {
+            client.inner.leader.set(node);
+        }
+    }
+}
+
+/// The state of one request on its way from node to node.
+pub(super) struct Search {
+    pub(super) span: Span,
+    copies: Copies,
+    purpose: Purpose,
     /// Why an earlier copy may have taken effect, if one may have.
     pub(super) maybe_done: Option<String>,
     nodes: Complaints,
@@ -90,12 +130,10 @@ pub(super) struct Search {
 
 impl Search {
     pub(super) fn new(request: &Request, copies: Copies, span: Span) -> Self {
-        let is_change = matches!(request, Request::Write { .. } | Request::Member { .. });
         Search {
             span,
             copies,
-            is_change,
-            is_patient: is_change || matches!(request, Request::Transfer { .. }),
+            purpose: Purpose::of(request),
             maybe_done: None,
             nodes: Complaints::default(),
             saw_leader: false,
@@ -117,19 +155,21 @@ impl Search {
     pub(super) fn next_node(&mut self, client: &Client) -> NodeId {
         let next = || client.inner.nodes.in_turn(self.last).first().copied().unwrap_or_default();
         let node = client.preferred().unwrap_or_else(next);
-        (self.last, self.asked_at) = (Some(node), Instant::now());
+        self.asks(node, Instant::now());
+        node
+    }
+
+    /// Notes that an attempt at `node` begins at this time.
+    pub(super) fn asks(&mut self, node: NodeId, at: Instant) {
+        (self.last, self.asked_at) = (Some(node), at);
         self.tries += 1;
         if !self.asked.contains(&node) {
             self.asked.push(node);
         }
-        node
     }
 
     pub(super) fn attempt_deadline(&self, client: &Client) -> Instant {
-        // To give up a write that is in the log gains nothing. The link finds out whether the node is alive.
-        let end = self.span.end;
-        let own = self.asked_at.checked_add(client.inner.attempt_timeout).filter(|_| !self.is_patient);
-        own.map_or(end, |own| own.min(end))
+        self.purpose.attempt_span(client, self.asked_at, self.span.end).end
     }
 
     pub(super) fn judge(&mut self, client: &Client, node: NodeId, attempt: Attempt) -> Verdict {
@@ -170,11 +210,7 @@ impl Search {
     fn judge_response(&mut self, client: &Client, node: NodeId, response: Response) -> Verdict {
         match response {
             Response::Done(body) => {
-                client.inner.contact.set(node);
-                // Followers answer reads, too.
-                if self.is_change {
-                    client.inner.leader.set(node);
-                }
+                self.purpose.was_served(client, node);
                 Verdict::Done(body)
             }
             Response::NotLeader { hint: Some((leader, address)) } if leader != node => {
