@@ -18,6 +18,8 @@ use crate::workload::Workload;
 
 /// Interval at which [`Bench::fill`] checks how many requests are done.
 const LOOK: Duration = Duration::from_millis(5);
+/// Clients of [`Bench::fill_keys`].
+const FILL_CLIENTS: u32 = 64;
 /// Pause after a repetition, in which the nodes finish remaining work.
 const REST: Duration = Duration::from_millis(200);
 
@@ -88,7 +90,7 @@ impl Bench {
             let puts = self.target.workload(settings.keys, settings.value_size, seed)?;
             match traffic {
                 Traffic::Writes | Traffic::Calls(_) => Ok(puts),
-                Traffic::Reads { percent, consistency, .. } => puts.reading(percent, consistency),
+                Traffic::Reads { percent, consistency, .. } => self.target.reading(puts, percent, consistency),
             }
         };
         let nodes = match traffic {
@@ -145,6 +147,14 @@ impl Bench {
         let unanswered = lanes.drain(&meter).await;
         ensure!(unanswered == 0, "{unanswered} writes were not answered");
         Ok((meter.done(), begin.elapsed()))
+    }
+
+    /// Gives so many keys a value. Followers may lack the last ones for a moment.
+    pub(crate) async fn fill_keys(&self, keys: u64, value_size: usize) -> Result<()> {
+        let leader = self.leadership().await?.leader;
+        let workload = |_| Ok(self.target.workload(keys, value_size, 0)?.in_order());
+        // A single connection leaves no key out.
+        self.fill(leader, (1, FILL_CLIENTS), keys, workload).await.map(drop)
     }
 
     async fn measure(

@@ -72,7 +72,7 @@ async fn rounds(benches: &mut [Option<Bench>], plan: &Plan, report: &mut Report,
     let mut floors = FloorMeter::new()?;
     for round in 0..report.settings.repetitions {
         progress.now("reference: fdatasync and round trips over UDP and QUIC");
-        quiet(benches).await;
+        quiet(benches.iter().flatten()).await;
         report.round_floors.push(floors.measure(&plan.floors_dir, report.nodes, plan.floor_time).await?);
         report.floors = floors.floors();
         let mut at = 0;
@@ -109,7 +109,7 @@ async fn with_all(
             continue;
         };
         if benches.iter().flatten().count() > 1 {
-            quiet(benches).await;
+            quiet(benches.iter().flatten()).await;
         }
         let number = u64::from(round) * 1000 + at as u64;
         let error = match repeat(bench, (target, at), number, report, progress).await {
@@ -183,10 +183,10 @@ fn named(report: &Report, target: usize) -> String {
 }
 
 /// Waits until no cluster is busy with remaining work of its last repetition, which would slow down the others.
-async fn quiet(benches: &[Option<Bench>]) {
-    let clusters = benches.iter().flatten().count();
+pub(crate) async fn quiet<'a>(benches: impl Iterator<Item = &'a Bench> + Clone) {
+    let clusters = benches.clone().count();
     let begin = Instant::now();
-    let pids: Vec<u32> = benches.iter().flatten().flat_map(Bench::pids).copied().collect();
+    let pids: Vec<u32> = benches.flat_map(Bench::pids).copied().collect();
     // The file system discards the blocks of removed files with a commit of its journal, seconds later, and that delays
     // all syncs. This makes it happen now.
     #[cfg(unix)]

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use anyhow::{Context, Result};
 use raft_core::NodeId;
 use raft_net::{ClientEndpoint, Limits, TlsIdentity};
+use raft_node::Consistency;
 use raft_node::client::{Client, ClientConfig};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -74,16 +75,23 @@ impl Target {
         }
     }
 
-    /// All nodes but `leader`. Empty for etcd, which is only loaded at its leader.
-    pub(crate) fn others(&self, leader: NodeId) -> Vec<NodeId> {
+    /// Makes `percent` of 100 requests of a [workload](Self::workload) gets of the same keys.
+    pub(crate) fn reading(&self, puts: Workload, percent: u32, consistency: Consistency) -> Result<Workload> {
         match self {
-            Target::Raft(cluster) => {
-                let all = cluster.description.nodes.iter().map(|node| NodeId(node.id));
-                all.filter(|id| *id != leader).collect()
-            }
+            Target::Raft(_) => puts.reading(percent, consistency),
             #[cfg(feature = "etcd")]
-            Target::Etcd(_) => Vec::new(),
+            Target::Etcd(_) => crate::peers::etcd::reading(puts, percent, consistency),
         }
+    }
+
+    /// All nodes but `leader`.
+    pub(crate) fn others(&self, leader: NodeId) -> Vec<NodeId> {
+        let all: Vec<NodeId> = match self {
+            Target::Raft(cluster) => cluster.description.nodes.iter().map(|node| NodeId(node.id)).collect(),
+            #[cfg(feature = "etcd")]
+            Target::Etcd(etcd) => etcd.members(),
+        };
+        all.into_iter().filter(|id| *id != leader).collect()
     }
 
     /// Makes `count` connections, to `nodes` in turn, the n-th of which sends what `workload(n)` makes.

@@ -143,12 +143,22 @@ impl Workload {
     }
 
     /// Makes `percent` of 100 requests gets of the same keys, in our client protocol.
-    pub(crate) fn reading(mut self, percent: u32, consistency: Consistency) -> Result<Self> {
-        let encode = |key: &[u8], _: &[u8]| {
+    pub(crate) fn reading(self, percent: u32, consistency: Consistency) -> Result<Self> {
+        self.reading_with(percent, |key| {
             frame(&Request::Read { group: GroupId::FIRST, consistency, query: Query::Get { key }.encode() })
-        };
-        self.get = Some((Template { has_id: true, ..Template::new(encode, &[])? }, percent));
+        })
+    }
+
+    /// Like [`reading`](Self::reading), in the protocol of the puts, whichever that is. `encode` makes a frame of a key.
+    pub(crate) fn reading_with(mut self, percent: u32, encode: impl Fn(&[u8]) -> Result<Vec<u8>>) -> Result<Self> {
+        let get = Template::new(|key, _| encode(key), &[])?;
+        self.get = Some((Template { has_id: self.put.has_id, ..get }, percent));
         Ok(self)
+    }
+
+    /// Goes through the keys in order from the first one on, instead of choosing them at random.
+    pub(crate) fn in_order(self) -> Self {
+        Workload { keys: Keys::Ascending { next: 0, step: 1 }, ..self }
     }
 
     fn over(keys: Keys, value_size: usize, seed: u64, encode: Encode) -> Result<Self> {

@@ -135,7 +135,9 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         Some(Kind::Criterion { filter }) => criterion(filter.as_deref()),
         Some(Kind::Peers { only, load }) => fits(*only, load).and_then(|()| peers(*only, load)),
         Some(Kind::Page) => build(false).and_then(|()| page()),
-        Some(Kind::Trial(trial)) => trial.prepare().and_then(|()| build(false)).and_then(|()| trial.run()),
+        Some(Kind::Trial(trial)) => {
+            trial.prepare().and_then(|()| build(trial.is_beside_etcd())).and_then(|()| trial.run())
+        }
         Some(Kind::Retries { increments }) => build(false).and_then(|()| retries(*increments)),
         Some(Kind::Curves { quick }) => curves(*quick),
         Some(Kind::All { quick, minutes }) => all(&Load { quick: *quick, ..args.load.clone() }, *minutes),
@@ -153,9 +155,11 @@ const CRITERION: [&str; 4] = ["core", "storage", "machine", "net"];
 fn all(args: &Load, minutes: Option<f64>) -> Result<()> {
     let quick = args.quick;
     let last = Trial::amplification(minutes.unwrap_or(if quick { 3.0 } else { 60.0 }));
-    let (trials, mut omitted) = possible(Trial::all(quick));
-    let etcd = needs::ensure_etcd();
-    let etcd = etcd.inspect_err(|error| omitted.push(Omission::new("etcd beside this build", error))).is_ok();
+    let no_etcd = needs::ensure_etcd().err().map(|error| Omission::new("etcd beside this build", &error));
+    let (etcd, mut trials) = (no_etcd.is_none(), Trial::all(quick));
+    trials.retain(|trial| etcd || !trial.is_beside_etcd());
+    let (trials, mut omitted) = possible(trials);
+    omitted.extend(no_etcd);
     build(etcd)?;
     build_the_rest()?;
     let with_engines = Load { against: vec![Rival::Engine("rocksdb")], ..args.clone() };

@@ -27,7 +27,7 @@ const CATCHUP_RATES: [&str; 2] = ["500", "0"];
 const ROWS: &str = "rows";
 /// Least size of a complete trial: prefix of the trial's name, name of a setting, and least value. All numbers in the
 /// setting are multiplied (`5 of 2 s` is 10). The first matching prefix counts; a trial without one is always complete.
-const WHOLE: [(&str, &str, f64); 23] = [
+const WHOLE: [(&str, &str, f64); 24] = [
     ("absence", "missed GiB", 1.0),
     ("amplification", "minutes", 60.0),
     ("catchup", "state GiB", 1.0),
@@ -45,6 +45,7 @@ const WHOLE: [(&str, &str, f64); 23] = [
     ("log", "turns", 2000.0),
     ("nodes", "repetitions", 3.0),
     ("payload", "repetitions", 3.0),
+    ("reads-etcd", ROWS, 20.0),
     ("reads", ROWS, 28.0),
     ("restart", "longest log", 1e7),
     ("saturation", "minutes", 10.0),

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use raft_core::NodeId;
+use raft_node::Consistency;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -62,6 +63,11 @@ impl Etcd {
              it keeps old versions of keys, as ours does not; syncs are those of its write-ahead log, bytes between members as it counts them itself",
             self.version
         )
+    }
+
+    /// The members, numbered from 1.
+    pub(crate) fn members(&self) -> Vec<NodeId> {
+        (1..=self.clients.len() as u64).map(NodeId).collect()
     }
 
     /// The processes of the members.
@@ -133,6 +139,12 @@ pub(crate) fn workload(keys: u64, value_size: usize, seed: u64) -> Result<Worklo
     Workload::with(keys, value_size, seed, messages::put)
 }
 
+/// Makes `percent` of 100 requests of `puts` gets of the same keys.
+pub(crate) fn reading(puts: Workload, percent: u32, consistency: Consistency) -> Result<Workload> {
+    ensure!(consistency != Consistency::Lease, "etcd does not read by a lease");
+    puts.reading_with(percent, |key| messages::get(key, consistency == Consistency::Stale))
+}
+
 async fn status(client: SocketAddr) -> Result<MemberStatus> {
     let (channel, connection) = Channel::connect(client).await?;
     let method = channel.method("/etcdserverpb.Maintenance/Status")?;
@@ -195,7 +207,7 @@ fn version_of(text: &str) -> Result<String> {
 mod tests {
     use super::*;
     use crate::run::Bench;
-    use crate::scenario::{Load, Repetition, Settings};
+    use crate::scenario::{Load, Place, Repetition, Settings, Traffic};
     use crate::target::Target;
 
     #[test]
@@ -256,8 +268,21 @@ mod tests {
                 connections: 2,
                 seed: 1,
             };
-            for load in [Load::Closed { clients: 3 }, Load::Open { rate: 50 }] {
-                let found = repeated(&bench, load, &settings).await;
+            let few = Load::Closed { clients: 3 };
+            let gets = |consistency, at| Traffic::Reads { percent: 100, consistency, at };
+            let empty = repeated(&bench, gets(Consistency::Stale, Place::Leader), few, &settings).await;
+            assert!(format!("{:#}", empty.unwrap_err()).contains("a value was not found"));
+            bench.fill_keys(settings.keys, settings.value_size).await.unwrap();
+            for at in [Place::Leader, Place::Followers] {
+                // Only the linearizable ones need the other members.
+                let between = async |consistency| {
+                    repeated(&bench, gets(consistency, at), few, &settings).await.unwrap().peer_bytes.unwrap()
+                };
+                let (fresh, stale) = (between(Consistency::Linearizable).await, between(Consistency::Stale).await);
+                assert!(fresh > 2.0 * stale, "{at:?}: {fresh} {stale}");
+            }
+            for load in [few, Load::Open { rate: 50 }] {
+                let found = repeated(&bench, Traffic::Writes, load, &settings).await.unwrap();
                 assert!(found.operations > 0 && found.latency.p50 > 0.0 && found.failures() == 0, "{found:?}");
                 assert!(found.fsyncs.is_some_and(|syncs| syncs > 0.1), "{found:?}");
                 assert!(found.peer_bytes.is_some_and(|bytes| bytes > 256.0), "{found:?}");
@@ -268,14 +293,12 @@ mod tests {
     }
 
     /// Makes a repetition, and tries again if it fails: on a busy machine an election may spoil it.
-    async fn repeated(bench: &Bench, load: Load, settings: &Settings) -> Repetition {
-        let mut last = None;
-        for number in 0..5 {
-            match bench.repetition(load, settings, number).await {
-                Ok(found) => return found,
-                Err(error) => last = Some(error),
+    async fn repeated(bench: &Bench, traffic: Traffic, load: Load, settings: &Settings) -> Result<Repetition> {
+        for number in 1..5 {
+            if let Ok(found) = bench.repetition_of(traffic, load, settings, number).await {
+                return Ok(found);
             }
         }
-        panic!("{last:?}")
+        bench.repetition_of(traffic, load, settings, 0).await
     }
 }

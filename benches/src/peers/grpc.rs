@@ -17,9 +17,10 @@ use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
+use super::messages;
 use crate::lines::{Line, Loop};
 use crate::meter::Meter;
-use crate::workload::Workload;
+use crate::workload::{Asked, Workload};
 
 /// Pause of a client before its next request, after the server was busy.
 const REST: Duration = Duration::from_millis(1);
@@ -118,11 +119,12 @@ struct Sent {
     measured: bool,
 }
 
-/// One connection with many puts in progress.
+/// One connection with many puts and gets in progress.
 pub(super) struct GrpcLine {
     this: Weak<GrpcLine>,
     channel: Channel,
     put: Uri,
+    range: Uri,
     kind: Loop,
     meter: Rc<Meter>,
     workload: RefCell<Workload>,
@@ -135,11 +137,12 @@ pub(super) struct GrpcLine {
 
 impl GrpcLine {
     pub(super) fn new(channel: Channel, kind: Loop, meter: Rc<Meter>, workload: Workload) -> Result<Rc<Self>> {
-        let put = channel.method("/etcdserverpb.KV/Put")?;
+        let (put, range) = (channel.method("/etcdserverpb.KV/Put")?, channel.method("/etcdserverpb.KV/Range")?);
         Ok(Rc::new_cyclic(|this| GrpcLine {
             this: this.clone(),
             channel,
             put,
+            range,
             kind,
             meter,
             workload: RefCell::new(workload),
@@ -155,8 +158,8 @@ impl GrpcLine {
     pub(super) async fn run(self: Rc<Self>, connection: Connection<TcpStream, Bytes>) -> Result<()> {
         tokio::select! {
             outcome = connection => {
-                outcome.context("the connection to the leader broke")?;
-                bail!("the leader closed the connection")
+                outcome.context("the connection to the member broke")?;
+                bail!("the member closed the connection")
             }
             () = self.failed.notified() => {
                 Err(self.failure.take().unwrap_or_else(|| anyhow::anyhow!("a call failed")))
@@ -169,7 +172,7 @@ impl GrpcLine {
         loop {
             let id = self.next.replace(self.next.get() + 1);
             self.sent.borrow_mut().insert(id, sent);
-            let outcome = self.put().await;
+            let outcome = self.request().await;
             // A request that is no longer there was given up.
             let Some(Sent { begin, measured }) = self.sent.borrow_mut().remove(&id) else { return };
             let now = Instant::now();
@@ -201,10 +204,17 @@ impl GrpcLine {
         }
     }
 
-    async fn put(&self) -> Result<(), CallError> {
+    async fn request(&self) -> Result<(), CallError> {
         let mut message = BytesMut::new();
-        self.workload.borrow_mut().append(0, &mut message);
-        self.channel.call(&self.put, message.freeze()).await.map(drop)
+        let asked = self.workload.borrow_mut().append(0, &mut message);
+        match asked {
+            Asked::Put => self.channel.call(&self.put, message.freeze()).await.map(drop),
+            Asked::Get => {
+                let answer = self.channel.call(&self.range, message.freeze()).await?;
+                let is_found = messages::has_value(&answer).map_err(CallError::Failed)?;
+                is_found.then_some(()).ok_or_else(|| CallError::Failed(anyhow::anyhow!("a value was not found")))
+            }
+        }
     }
 }
 

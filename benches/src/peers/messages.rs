@@ -1,6 +1,7 @@
 //! The few messages of etcd's interface that are needed here, in the encoding of protocol buffers.
 //!
 //! Field numbers are those of etcd's public interface description (`rpc.proto`, package `etcdserverpb`): `PutRequest` has key 1 and value 2;
+//! `RangeRequest` has key 1 and serializable 7; `RangeResponse` has the pairs of key and value 2;
 //! `StatusResponse` has header 1, version 2, leader 4 and raft term 6; the header has the member's id 2.
 
 use anyhow::{Context, Result, bail};
@@ -18,11 +19,37 @@ const FIXED_32: u64 = 5;
 pub(super) fn put(key: &[u8], value: &[u8]) -> Result<Vec<u8>> {
     let mut message = Vec::with_capacity(key.len() + value.len() + 16);
     for (field, bytes) in [(1, key), (2, value)] {
-        varint(field << 3 | BYTES, &mut message);
-        varint(bytes.len() as u64, &mut message);
-        message.extend_from_slice(bytes);
+        bytes_field(field, bytes, &mut message);
     }
     framed(&message)
+}
+
+/// A `RangeRequest` for one key, gRPC's prefix included. It is linearizable, unless it is `serializable`: then the
+/// member answers from what it has applied.
+pub(super) fn get(key: &[u8], serializable: bool) -> Result<Vec<u8>> {
+    let mut message = Vec::new();
+    bytes_field(1, key, &mut message);
+    if serializable {
+        varint(7 << 3 | VARINT, &mut message);
+        varint(1, &mut message);
+    }
+    framed(&message)
+}
+
+/// Whether a `RangeResponse`, gRPC's prefix included, holds a value.
+pub(super) fn has_value(frame: &[u8]) -> Result<bool> {
+    for field in Fields(frame.get(PREFIX..).context("the answer is too short")?) {
+        if let (2, Value::Bytes(_)) = field? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn bytes_field(field: u64, bytes: &[u8], out: &mut Vec<u8>) {
+    varint(field << 3 | BYTES, out);
+    varint(bytes.len() as u64, out);
+    out.extend_from_slice(bytes);
 }
 
 /// A message without any field, such as `StatusRequest`.
@@ -146,6 +173,12 @@ mod tests {
         assert_eq!(put(b"k", b"vv").unwrap(), [0, 0, 0, 0, 7, 0x0A, 1, b'k', 0x12, 2, b'v', b'v']);
         let long = put(b"", &[7; 300]).unwrap();
         assert_eq!(long[..PREFIX + 5], [0, 0, 0, 1, 49, 0x0A, 0, 0x12, 0xAC, 2]);
+    }
+
+    #[test]
+    fn a_get_is_linearizable_unless_it_says_otherwise() {
+        assert_eq!(get(b"k", false).unwrap(), [0, 0, 0, 0, 3, 0x0A, 1, b'k']);
+        assert_eq!(get(b"k", true).unwrap(), [0, 0, 0, 0, 5, 0x0A, 1, b'k', 0x38, 1]);
     }
 
     #[test]

@@ -11,12 +11,9 @@ use crate::ratio::Ratio;
 use crate::run::Bench;
 use crate::scenario::{Call, Load, Place, Repetition, Settings, Traffic};
 use crate::table::shown;
-use crate::workload::Workload;
 
 const NODES: u64 = 3;
 const KEYS: u64 = 10_000;
-/// Connections and clients that write the keys before the measurement. A single connection leaves none out.
-const FILL: (u32, u32) = (1, 64);
 
 /// A kind of requests.
 struct Kind {
@@ -74,9 +71,9 @@ type Found = [Vec<Repetition>; KINDS.len()];
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!(args.seconds > 0.0 && args.seconds <= 3600.0, "--seconds must be more than 0 and at most 3600");
     ensure!(args.value_size <= raft_node::kv::MAX_VALUE_BYTES, "--value-size is too large");
-    let (arena, leadership) = Arena::open(&args.stage, &args.stage.dir, NODES, "").await?;
+    let (arena, _) = Arena::open(&args.stage, &args.stage.dir, NODES, "").await?;
     let bench = Bench::new(arena.nodes.description(), arena.nodes.tls())?;
-    bench.fill(leadership.leader, FILL, KEYS, |_| Workload::ascending(0, 1, args.value_size)).await?;
+    bench.fill_keys(KEYS, args.value_size).await?;
     let mut found: Vec<(u32, Found)> = args.tasks.iter().map(|&tasks| (tasks, Found::default())).collect();
     for round in 0..args.repetitions {
         for (tasks, found) in &mut found {

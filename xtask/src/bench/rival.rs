@@ -1,5 +1,6 @@
 //! The clusters that are measured in turn with this build's.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 
 /// A cluster beside ours.
@@ -44,6 +45,17 @@ impl Rival {
             Rival::Build { name, .. } => Some(name),
             Rival::Engine(engine) => Some(engine),
             Rival::Etcd => None,
+        }
+    }
+}
+
+/// As a value of `--against`.
+impl fmt::Display for Rival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Rival::Build { name, program } => write!(f, "{name}={}", program.display()),
+            Rival::Engine(engine) => f.write_str(engine),
+            Rival::Etcd => f.write_str("etcd"),
         }
     }
 }

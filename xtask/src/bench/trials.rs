@@ -11,6 +11,7 @@ use anyhow::{Result, bail};
 
 use super::link::Link;
 use super::needs;
+use super::rival::Rival;
 use crate::{pgo, signals, workspace};
 
 /// Flags that all trials have.
@@ -33,6 +34,14 @@ pub(super) struct Common {
 /// An absolute path, since the load generator runs in another folder.
 fn file(text: &str) -> Result<PathBuf, String> {
     Path::new(text).canonicalize().map_err(|error| error.to_string())
+}
+
+/// A rival for reads, which do not go through the log.
+fn reader(text: &str) -> Result<Rival, String> {
+    match Rival::parse(text)? {
+        Rival::Engine(_) => Err("must be etcd or a program: reads do not depend on the engine of the log".to_owned()),
+        rival => Ok(rival),
+    }
 }
 
 impl Common {
@@ -124,6 +133,10 @@ pub(super) enum Trial {
         /// Numbers of clients
         #[arg(long, value_delimiter = ',', value_name = "N,N,...", default_value = "1,16,256,1024")]
         clients: Vec<u32>,
+        /// Compare the reads with those of another cluster instead: `etcd`, or of a raft-node program, FILE or NAME=FILE
+        /// (8 minutes)
+        #[arg(long, value_name = "WHAT", value_parser = reader)]
+        against: Option<Rival>,
         #[command(flatten)]
         common: Common,
     },
@@ -264,7 +277,6 @@ impl Trial {
     /// First come those that a disturbance would spoil most, last those that write gigabytes, after which a disk or a
     /// host may need minutes of rest.
     pub(super) fn all(quick: bool) -> Vec<Trial> {
-        let clients = if quick { vec![1, 256] } else { vec![1, 16, 256, 1024] };
         let failover = |kills, mode: &str| Trial::Failover { kills, mode: mode.to_owned(), common: Common::with("") };
         let flame =
             |library| Trial::Flame { clients: vec![1, 64, 256], seconds: 10.0, library, common: Common::with("") };
@@ -277,7 +289,8 @@ impl Trial {
         };
         let mut all = vec![
             Trial::Stages { common: Common::with("") },
-            Trial::Reads { clients, common: Common::with("") },
+            Trial::reads(quick, None),
+            Trial::reads(quick, Some(Rival::Etcd)),
             Trial::Client { common: Common::with(if quick { "--repetitions 2" } else { "" }) },
             Trial::Fleet { common: Common::with(if quick { "--repetitions 1" } else { "" }) },
             flame(false),
@@ -326,6 +339,17 @@ impl Trial {
         all
     }
 
+    /// Reads beside writes, or beside those of a rival.
+    pub(super) fn reads(quick: bool, against: Option<Rival>) -> Trial {
+        let clients = if quick { vec![1, 256] } else { vec![1, 16, 256, 1024] };
+        Trial::Reads { clients, against, common: Common::with("") }
+    }
+
+    /// Whether it needs etcd, and a load generator that can speak to it.
+    pub(super) fn is_beside_etcd(&self) -> bool {
+        matches!(self, Trial::Reads { against: Some(Rival::Etcd), .. })
+    }
+
     /// The longest trial, and before it a shorter one with the logs in RocksDB.
     pub(super) fn amplification(minutes: f64) -> [Trial; 2] {
         let trial = |minutes, rest| Trial::Amplification { minutes, common: Common::with(rest) };
@@ -335,7 +359,7 @@ impl Trial {
     /// Minutes that the trial takes, about.
     pub(super) fn minutes(&self) -> f64 {
         match self {
-            Trial::Reads { clients, .. } => clients.len() as f64,
+            Trial::Reads { clients, against, .. } => clients.len() as f64 * if against.is_some() { 2.0 } else { 1.0 },
             Trial::Flame { clients, seconds, library, .. } => {
                 clients.len() as f64 * (seconds + 7.0) * if *library { 2.0 } else { 1.0 } / 60.0
             }
@@ -361,6 +385,7 @@ impl Trial {
     pub(super) fn name(&self) -> String {
         let with_rest = |name: String, common: &Common| [vec![name], common.rest.clone()].concat().join(" ");
         match self {
+            _ if self.is_beside_etcd() => "reads beside etcd".to_owned(),
             Trial::Reads { .. } => "reads".to_owned(),
             Trial::Client { .. } => "client".to_owned(),
             Trial::Fleet { .. } => "fleet".to_owned(),
@@ -401,6 +426,7 @@ impl Trial {
         match self {
             Trial::Flame { .. } => needs::ensure_perf(),
             Trial::Stall { .. } => needs::ensure_strace(),
+            _ if self.is_beside_etcd() => needs::ensure_etcd(),
             _ => self.link().prepare(),
         }
     }
@@ -488,6 +514,7 @@ mod tests {
         let expected = [
             "stages",
             "reads",
+            "reads beside etcd",
             "client",
             "fleet",
             "flame",

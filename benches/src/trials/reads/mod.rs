@@ -1,8 +1,13 @@
 //! Reads beside writes, in the same run: at the leader by a round of heartbeats (ReadIndex) and by its lease, at followers, stale ones, and reads mixed with writes.
 
+mod beside;
+
+use std::path::Path;
+
 use anyhow::{Result, ensure};
 use raft_node::Consistency;
 
+use self::beside::Rival;
 use super::outcome::Outcome;
 use super::{Arena, Stage, repeat};
 use crate::figures::Summary;
@@ -11,11 +16,10 @@ use crate::ratio::Ratio;
 use crate::run::Bench;
 use crate::scenario::{Load, Place, Repetition, Settings, Traffic};
 use crate::table::shown;
-use crate::workload::Workload;
 
 const NODES: u64 = 3;
-/// Clients that write the values before the measurement.
-const FILL_CLIENTS: u32 = 64;
+/// Settings of the nodes.
+const LEASES: &str = "[raft]\nlease_drift_per_mille = 100\n";
 /// Target for the rate of reads, as a multiple of that of writes. It holds from `TARGET_FROM` clients on.
 const TARGET: f64 = 5.0;
 const TARGET_FROM: u32 = 16;
@@ -62,6 +66,33 @@ pub(crate) struct Args {
     /// Connections, at most; a measurement uses no more than it has clients
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1000))]
     connections: u32,
+    /// Compare the reads with those of another cluster instead of with writes: `etcd`, or a `raft-node` program as NAME=FILE
+    #[arg(long, value_name = "WHAT", value_parser = Rival::parse)]
+    against: Option<Rival>,
+}
+
+impl Args {
+    fn settings(&self) -> Settings {
+        let &Args { seconds, repetitions, value_size, keys, connections, .. } = self;
+        let warm_up_seconds = (seconds / 4.0).min(1.0);
+        Settings { seconds, warm_up_seconds, repetitions, value_size, keys, connections, seed: 1 }
+    }
+
+    /// An outcome that has the settings, and nothing else.
+    fn outcome(&self, header: &[&'static str]) -> Outcome {
+        let mut outcome = Outcome::new("reads", &self.stage.dir, header);
+        outcome.setting("nodes", NODES.to_string());
+        outcome.setting("value bytes", self.value_size.to_string());
+        outcome.setting("keys", self.keys.to_string());
+        outcome.setting("repetitions", format!("median of {} x {} s", self.repetitions, self.seconds));
+        outcome
+    }
+
+    /// The axis of all charts.
+    fn axis(&self) -> Axis {
+        let ticks = self.clients.iter().map(|clients| (f64::from(*clients), clients.to_string()));
+        Axis::of("clients, each with one request under way", ticks)
+    }
 }
 
 /// All repetitions with some number of clients, by kind.
@@ -69,15 +100,10 @@ type Found = [Vec<Repetition>; KINDS.len()];
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!(args.seconds > 0.0 && args.seconds <= 3600.0, "--seconds must be more than 0 and at most 3600");
-    let settings = "[raft]\nlease_drift_per_mille = 100\n";
-    let (mut arena, leadership) = Arena::open(&args.stage, &args.stage.dir, NODES, settings).await?;
-    let bench = Bench::new(arena.nodes.description(), arena.nodes.tls())?;
-    let step = u64::from(args.connections);
-    let workload = |lane: u32| Workload::ascending(u64::from(lane), step, args.value_size);
-    // Twice as many requests as keys: some connections are faster than others, and each key must get a value.
-    bench.fill(leadership.leader, (args.connections, FILL_CLIENTS), args.keys * 2, workload).await?;
-    // Followers must have all keys before they are read there.
-    arena.settled_within(0).await?;
+    if let Some(rival) = &args.against {
+        return beside::run(args, rival).await;
+    }
+    let (arena, bench) = filled(args, &args.stage, &args.stage.dir).await?;
     let mut found: Vec<(u32, Found)> = args.clients.iter().map(|&clients| (clients, Found::default())).collect();
     for round in 0..args.repetitions {
         for (clients, found) in &mut found {
@@ -89,17 +115,18 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
     Ok(report(args, &found))
 }
 
+/// Starts a cluster in `dir`, and waits until all its nodes have a value for each key.
+async fn filled(args: &Args, stage: &Stage, dir: &Path) -> Result<(Arena, Bench)> {
+    let (mut arena, _) = Arena::open(stage, dir, NODES, LEASES).await?;
+    let bench = Bench::new(arena.nodes.description(), arena.nodes.tls())?;
+    bench.fill_keys(args.keys, args.value_size).await?;
+    arena.settled_within(0).await?;
+    Ok((arena, bench))
+}
+
 /// One repetition of each kind: the writes that the others are compared with lie within seconds of them.
 async fn measure(args: &Args, bench: &Bench, clients: u32, round: u32, found: &mut Found) -> Result<()> {
-    let settings = Settings {
-        seconds: args.seconds,
-        warm_up_seconds: (args.seconds / 4.0).min(1.0),
-        repetitions: args.repetitions,
-        value_size: args.value_size,
-        keys: args.keys,
-        connections: args.connections,
-        seed: 1,
-    };
+    let settings = args.settings();
     let mut order: Vec<usize> = (0..KINDS.len()).collect();
     if round % 2 == 1 {
         order.reverse();
@@ -152,11 +179,7 @@ fn report(args: &Args, found: &[(u32, Found)]) -> Outcome {
         "loader CPU",
         "node B/op",
     ];
-    let mut outcome = Outcome::new("reads", &args.stage.dir, &header);
-    outcome.setting("nodes", NODES.to_string());
-    outcome.setting("value bytes", args.value_size.to_string());
-    outcome.setting("keys", args.keys.to_string());
-    outcome.setting("repetitions", format!("median of {} x {} s", args.repetitions, args.seconds));
+    let mut outcome = args.outcome(&header);
     for (clients, all) in found {
         for ((name, _), repetitions) in KINDS.iter().zip(all) {
             let median = |figure: fn(&Repetition) -> Option<f64>| Summary::median(repetitions, figure);
@@ -191,15 +214,12 @@ fn report(args: &Args, found: &[(u32, Found)]) -> Outcome {
             2.0 * (TARGET - 1.0)
         ));
     }
-    charts(&mut outcome, found);
+    charts(&mut outcome, args, found);
     outcome
 }
 
-fn charts(outcome: &mut Outcome, found: &[(u32, Found)]) {
-    let clients = || {
-        let ticks = found.iter().map(|(clients, _)| (f64::from(*clients), clients.to_string()));
-        Axis::of("clients, each with one request under way", ticks)
-    };
+fn charts(outcome: &mut Outcome, args: &Args, found: &[(u32, Found)]) {
+    let clients = || args.axis();
     let lines = |figure: fn(&Repetition) -> Option<f64>| {
         let line = |at: usize| {
             let points = found
@@ -229,6 +249,19 @@ fn charts(outcome: &mut Outcome, found: &[(u32, Found)]) {
 mod tests {
     use super::*;
 
+    pub(super) fn args() -> Args {
+        Args {
+            stage: Stage::nowhere(),
+            clients: Vec::new(),
+            seconds: 1.0,
+            repetitions: 2,
+            value_size: 256,
+            keys: 10,
+            connections: 4,
+            against: None,
+        }
+    }
+
     #[test]
     fn each_kind_is_compared_with_the_writes_of_its_round() {
         let all = |throughputs: [f64; 2]| -> Vec<Repetition> {
@@ -241,15 +274,7 @@ mod tests {
 
     #[test]
     fn a_client_alone_has_no_target_but_the_reason_for_that() {
-        let args = Args {
-            stage: Stage::nowhere(),
-            clients: Vec::new(),
-            seconds: 1.0,
-            repetitions: 2,
-            value_size: 256,
-            keys: 10,
-            connections: 4,
-        };
+        let args = args();
         let found = |clients| {
             let all = || vec![Repetition { throughput: 100.0, ..Repetition::default() }; 2];
             (clients, std::array::from_fn(|_| all()))

@@ -18,7 +18,10 @@ impl Trial {
             Trial::Fleet { common } => ("fleet", common, Vec::new()),
             Trial::Stages { common } => ("stages", common, Vec::new()),
             Trial::Transfer { transfers, common } => ("transfer", common, vec![("--transfers", transfers.to_string())]),
-            Trial::Reads { clients, common } => ("reads", common, vec![("--clients", numbers(clients))]),
+            Trial::Reads { clients, against, common } => {
+                let against = against.iter().map(|rival| ("--against", rival.to_string()));
+                ("reads", common, [("--clients", numbers(clients))].into_iter().chain(against).collect())
+            }
             Trial::Flame { clients, seconds, common, .. } => {
                 ("flame", common, vec![("--clients", numbers(clients)), ("--seconds", seconds.to_string())])
             }
@@ -129,6 +132,10 @@ mod tests {
         assert!(shown(&["overload"]).ends_with("/bench"));
         assert!(shown(&["flame", "--clients", "1,64"]).ends_with(" --clients 1,64 --seconds 10"));
         assert!(shown(&["reads", "--clients", "1,64"]).ends_with(" --clients 1,64"));
+        assert!(shown(&["reads", "--against", "etcd"]).ends_with(" --against etcd"));
+        let old = format!("old={}", earlier.display());
+        assert!(shown(&["reads", "--against", &old]).ends_with(&format!(" --against {old}")));
+        assert!(Cli::try_parse_from(["bench", "reads", "--against", "rocksdb"]).is_err());
         assert!(shown(&["keys"]).ends_with(" --clients 256 --seconds 20 --repetitions 2"));
     }
 
