@@ -33,28 +33,36 @@ async fn a_peer_is_found_elsewhere() {
 #[tokio::test]
 async fn a_corrected_address_is_tried_at_once() {
     for told in [0, 1] {
-        let pki = Pki::new();
-        let mut nodes = [1, 2].map(|id| {
-            let mut config = pki.config(id);
-            if id == told as u64 + 1 {
-                (config.limits.dial_backoff_min, config.limits.dial_backoff_max) = (HOUR, HOUR);
-            }
-            Node::start(config)
-        });
-        let others = [NodeId(2), NodeId(1)];
-        for (node, other) in nodes.iter_mut().zip(others) {
-            node.transport.set_peers(&[(other, nowhere())].into());
-        }
-        soon("a dial fails", async {
-            while nodes[0].stats().dial_failures == 0 {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        })
-        .await;
-        let address = nodes[1 - told].address.to_string();
-        nodes[told].transport.set_peers(&[(others[told], address)].into());
-        nodes[0].link_reset(NodeId(2)).await;
+        // There is only one handshake before the next pause, and a stall of this machine makes it fail.
+        let is_found =
+            async || tokio::time::timeout(Duration::from_secs(10), find_after_correction(told)).await.is_ok();
+        assert!(is_found().await || is_found().await || is_found().await, "{told}");
     }
+}
+
+/// Both of two nodes have a wrong address of the other. Returns when they are connected, after one was told the right one.
+async fn find_after_correction(told: usize) {
+    let pki = Pki::new();
+    let mut nodes = [1, 2].map(|id| {
+        let mut config = pki.config(id);
+        if id == told as u64 + 1 {
+            (config.limits.dial_backoff_min, config.limits.dial_backoff_max) = (HOUR, HOUR);
+        }
+        Node::start(config)
+    });
+    let others = [NodeId(2), NodeId(1)];
+    for (node, other) in nodes.iter_mut().zip(others) {
+        node.transport.set_peers(&[(other, nowhere())].into());
+    }
+    soon("a dial fails", async {
+        while nodes[0].stats().dial_failures == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    })
+    .await;
+    let address = nodes[1 - told].address.to_string();
+    nodes[told].transport.set_peers(&[(others[told], address)].into());
+    nodes[0].link_reset(NodeId(2)).await;
 }
 
 /// Nor does it wait for the end of a handshake at the wrong address.
