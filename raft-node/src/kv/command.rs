@@ -206,6 +206,25 @@ pub struct Item<'a> {
 #[error("these bytes are not a valid {0}")]
 pub struct DecodeError(&'static str);
 
+/// Numbers of variants of [`Command`].
+const PUT: u8 = 0;
+const IN_SESSION: u8 = 4;
+
+/// The key of an encoded put with a short key, in a session or not, found without decoding. Only for hints: the bytes
+/// are either such a put or malformed.
+#[inline]
+pub(super) fn key_of_usual_put(mut command: &[u8]) -> Option<&[u8]> {
+    if let [IN_SESSION, rest @ ..] = command {
+        // Three numbers and a length, each of which ends with a byte below 128.
+        let (end, _) = rest.iter().enumerate().take(40).filter(|(_, byte)| **byte < 0x80).nth(3)?;
+        command = &rest[end + 1..];
+    }
+    match command {
+        [PUT, length @ ..0x80, rest @ ..] => rest.get(..usize::from(*length)),
+        _ => None,
+    }
+}
+
 impl<'a> Command<'a> {
     /// Reads a command.
     ///
@@ -222,8 +241,6 @@ impl<'a> Command<'a> {
 
     /// The bytes of a [`Command::InSession`] around this command, which is not encoded by itself first.
     pub(crate) fn encode_in_session(&self, Ticket { session, serial, first_unanswered }: Ticket) -> Bytes {
-        /// Number of the variant.
-        const IN_SESSION: u32 = 4;
         encoded(&(IN_SESSION, session, serial, first_unanswered, length(self), self))
     }
 
@@ -378,6 +395,37 @@ mod tests {
             let (session, serial, first_unanswered) = (number, number - 1, number / 2);
             let whole = Command::InSession { session, serial, first_unanswered, command: &put.encode() }.encode();
             assert_eq!(put.encode_in_session(Ticket { session, serial, first_unanswered }), whole);
+        }
+    }
+
+    #[test]
+    fn the_usual_put_is_recognised_without_decoding() {
+        for number in [0, 127, 128, 1 << 40, u64::MAX] {
+            let ticket = Ticket { session: number, serial: number, first_unanswered: number };
+            for (length, size) in [(1, 0), (127, 200), (128, 1), (20, 70_000)] {
+                let (key, value) = (&vec![0; length][..], &vec![0; size][..]);
+                let put = Command::Put { key, value };
+                for command in [put, Command::Delete { key }, Command::Cas { key, expected: 0, value }] {
+                    let expected = (command == put && length < 128).then_some(key);
+                    assert_eq!(key_of_usual_put(&command.encode()), expected);
+                    assert_eq!(key_of_usual_put(&command.encode_in_session(ticket)), expected);
+                }
+            }
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn nothing_else_that_is_valid_passes_for_a_put(
+            bytes in proptest::collection::vec(proptest::sample::select(&[0, 0, 1, 1, 2, 4, 4, 0x80, 0xFF][..]), 0..12),
+        ) {
+            let decoded = match Command::decode(&bytes) {
+                Ok(Command::InSession { command, .. }) => Command::decode(command),
+                decoded => decoded,
+            };
+            if let (Some(found), Ok(decoded)) = (key_of_usual_put(&bytes), decoded) {
+                assert!(matches!(decoded, Command::Put { key, .. } if key == found), "{decoded:?}");
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 
 use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 
-use super::command::check_key;
+use super::command::{check_key, key_of_usual_put};
 use super::layout::data_key;
 use super::open::KvError;
 use super::records::Change;
@@ -28,13 +28,17 @@ fn is_out_of_reach(error: &rocksdb::Error) -> bool {
     error.kind() == ErrorKind::Incomplete
 }
 
-/// The key that an encoded command concerns, in a session or not.
+/// The key that an encoded command concerns, in a session or not. A malformed one may have a key, too.
 pub(super) fn key_of_command(command: &[u8]) -> Option<&[u8]> {
-    let command = match Command::decode(command).ok()? {
-        Command::InSession { command, .. } => Command::decode(command).ok()?,
-        command => command,
-    };
-    command.key_and_value().map(|(key, _)| key)
+    key_of_usual_put(command).or_else(|| Some(without_session(command)?.key_and_value()?.0))
+}
+
+/// What an encoded command does, be it in a session or not. `None` if it is malformed.
+fn without_session(command: &[u8]) -> Option<Command<'_>> {
+    match Command::decode(command).ok()? {
+        Command::InSession { command, .. } => Command::decode_inner(command).ok(),
+        command => Some(command),
+    }
 }
 
 /// The key of an encoded get, unless that will be refused.
@@ -94,19 +98,19 @@ impl KvStore {
         self.active.get(key).or_else(|| self.flushing.as_ref()?.get(key))
     }
 
-    /// Whether a command can be carried out without a look at the disk, or at all sessions. Not for certain: a block may
-    /// leave the cache before the command is applied.
-    pub(super) fn is_at_hand(&self, command: &Command<'_>) -> bool {
-        match command {
-            Command::Delete { key } | Command::Cas { key, .. } => {
+    /// Whether an encoded command can be carried out without a look at the disk, or at all sessions. Not for certain: a
+    /// block may leave the cache before the command is applied.
+    pub(super) fn is_at_hand(&self, command: &[u8]) -> bool {
+        if key_of_usual_put(command).is_some() {
+            return true;
+        }
+        match without_session(command) {
+            Some(Command::Delete { key } | Command::Cas { key, .. }) => {
                 self.changed(key).is_some() || self.recent.get(key).is_some() || self.is_cached(key)
             }
-            Command::InSession { command, .. } => {
-                Command::decode_inner(command).map_or(true, |command| self.is_at_hand(&command))
-            }
-            Command::Put { .. } | Command::EndSession { .. } => true,
             // When the table is full, all sessions are sorted now and then, to find the least recently used ones.
-            Command::Register => false,
+            Some(Command::Register) => false,
+            Some(Command::Put { .. } | Command::EndSession { .. } | Command::InSession { .. }) | None => true,
         }
     }
 

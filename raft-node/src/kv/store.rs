@@ -309,9 +309,6 @@ impl KvStore {
         let Ok(command) = Command::decode(entry.payload) else {
             return Ok(Reply::Refused(Refusal::Malformed));
         };
-        if let Err(refusal) = command.check(MAX_VALUE_BYTES) {
-            return Ok(Reply::Refused(refusal));
-        }
         match command {
             Command::Register => Ok(Reply::Registered { session: self.sessions.register(entry.id()) }),
             Command::EndSession { session } => {
@@ -321,16 +318,23 @@ impl KvStore {
             Command::InSession { session, serial, first_unanswered, command } => {
                 self.apply_once(Ticket { session, serial, first_unanswered }, entry.id(), command)
             }
-            data => self.apply_data(data, entry.index.0),
+            data => match data.check(MAX_VALUE_BYTES) {
+                Ok(()) => self.apply_data(data, entry.index.0),
+                Err(refusal) => Ok(Reply::Refused(refusal)),
+            },
         }
     }
 
     fn apply_once(&mut self, ticket: Ticket, at: LogId, command: &[u8]) -> Result<Reply, KvError> {
-        let reply = match (self.sessions.admit(ticket, at), Command::decode_inner(command)) {
-            (Ok(Some(reply)), _) => return Ok(*reply),
-            (Ok(None), Ok(command)) => self.apply_data(command, at.index.0)?,
-            (Err(refused), _) => return Ok(Reply::Refused(refused.into())),
-            (_, Err(refusal)) => return Ok(Reply::Refused(refusal)),
+        // A command that is refused for itself leaves its session as it was.
+        let command = match Command::decode_inner(command).and_then(|it| it.check(MAX_VALUE_BYTES).map(|()| it)) {
+            Ok(command) => command,
+            Err(refusal) => return Ok(Reply::Refused(refusal)),
+        };
+        let reply = match self.sessions.admit(ticket, at) {
+            Ok(Some(reply)) => return Ok(*reply),
+            Ok(None) => self.apply_data(command, at.index.0)?,
+            Err(refused) => return Ok(Reply::Refused(refused.into())),
         };
         self.sessions.record(ticket, reply);
         Ok(reply)
@@ -440,7 +444,7 @@ impl StateMachine for KvStore {
                 // Not for certain: a value that has grown gets room to spare.
                 let fills = self.is_due(entries.byte_len() + entries.len() * OVERHEAD);
                 let mut commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
-                !fills && commands.all(|entry| Command::decode(entry.payload).map_or(true, |it| self.is_at_hand(&it)))
+                !fills && commands.all(|entry| self.is_at_hand(entry.payload))
             }
             Work::Query(_) => false,
         }

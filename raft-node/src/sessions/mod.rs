@@ -63,6 +63,7 @@
 //! They keep the table of [`Sessions`] themselves, so that it becomes durable together with what the commands have done. The key-value store does so.
 
 mod envelope;
+mod kept;
 mod once;
 mod session;
 mod table;

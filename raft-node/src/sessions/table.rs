@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::envelope::encode;
+use super::kept::Kept;
 
 /// How much is remembered. Part of the state machine: the same on all nodes, and never changed while there is a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,8 +115,7 @@ pub(super) struct Remembered<R> {
     last_used: u64,
     /// Lowest serial number whose reply the client may still wait for.
     first_unanswered: u64,
-    /// Replies to commands, by serial number.
-    replies: BTreeMap<u64, R>,
+    replies: Kept<R>,
 }
 
 /// What a command of a session says about itself.
@@ -204,7 +204,7 @@ impl<R: Serialize + DeserializeOwned> Sessions<R> {
             self.end(oldest);
         }
         let id = place(at);
-        self.open.insert(id, Remembered { last_used: id, first_unanswered: 1, replies: BTreeMap::new() });
+        self.open.insert(id, Remembered { last_used: id, first_unanswered: 1, replies: Kept::new() });
         self.changed.insert(id);
         keep_order(&mut self.oldest, id);
         id
@@ -241,14 +241,12 @@ impl<R: Serialize + DeserializeOwned> Sessions<R> {
         keep_order(&mut self.oldest, session.last_used);
         if ticket.first_unanswered > session.first_unanswered {
             session.first_unanswered = ticket.first_unanswered;
-            while let Some(reply) = session.replies.first_entry().filter(|it| *it.key() < ticket.first_unanswered) {
-                reply.remove();
-            }
+            session.replies.forget_below(ticket.first_unanswered);
         }
         if ticket.serial < session.first_unanswered {
             return Err(Refused::AlreadyAnswered);
         }
-        match session.replies.get(&ticket.serial) {
+        match session.replies.get(ticket.serial) {
             Some(reply) => Ok(Some(reply)),
             None if session.replies.len() >= self.limits.replies => Err(Refused::TooManyUnanswered),
             None => Ok(None),
