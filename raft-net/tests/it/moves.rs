@@ -33,15 +33,14 @@ async fn a_peer_is_found_elsewhere() {
 #[tokio::test]
 async fn a_corrected_address_is_tried_at_once() {
     for told in [0, 1] {
-        // There is only one handshake before the next pause, and a stall of this machine makes it fail.
-        let is_found =
-            async || tokio::time::timeout(Duration::from_secs(10), find_after_correction(told)).await.is_ok();
+        let is_found = || finds_after_correction(told);
         assert!(is_found().await || is_found().await || is_found().await, "{told}");
     }
 }
 
-/// Both of two nodes have a wrong address of the other. Returns when they are connected, after one was told the right one.
-async fn find_after_correction(told: usize) {
+/// Both of two nodes have a wrong address of the other. Returns whether they connect after one was told the right one;
+/// `false` only if it has dialled in vain. It has one short handshake for that, which a stall of this machine spoils.
+async fn finds_after_correction(told: usize) -> bool {
     let pki = Pki::new();
     let mut nodes = [1, 2].map(|id| {
         let mut config = pki.config(id);
@@ -61,8 +60,18 @@ async fn find_after_correction(told: usize) {
     })
     .await;
     let address = nodes[1 - told].address.to_string();
+    let metrics = nodes[told].transport.metrics();
+    let before = metrics.snapshot().dial_failures;
     nodes[told].transport.set_peers(&[(others[told], address)].into());
-    nodes[0].link_reset(NodeId(2)).await;
+    let has_failed = async {
+        while metrics.snapshot().dial_failures == before {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        () = nodes[0].link_reset(NodeId(2)) => true,
+        () = has_failed => false,
+    }
 }
 
 /// Nor does it wait for the end of a handshake at the wrong address.

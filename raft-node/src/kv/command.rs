@@ -414,17 +414,27 @@ mod tests {
         }
     }
 
-    proptest::proptest! {
-        #[test]
-        fn nothing_else_that_is_valid_passes_for_a_put(
-            bytes in proptest::collection::vec(proptest::sample::select(&[0, 0, 1, 1, 2, 4, 4, 0x80, 0xFF][..]), 0..12),
-        ) {
-            let decoded = match Command::decode(&bytes) {
-                Ok(Command::InSession { command, .. }) => Command::decode(command),
-                decoded => decoded,
-            };
-            if let (Some(found), Ok(decoded)) = (key_of_usual_put(&bytes), decoded) {
-                assert!(matches!(decoded, Command::Put { key, .. } if key == found), "{decoded:?}");
+    /// Decoding also takes numbers with more bytes than they need.
+    #[test]
+    fn padded_numbers_do_not_mislead_the_search_for_a_put() {
+        let numbers: [&[u8]; 3] = [&[0], &[0x80, 0], &[0x84, 0x80, 0]];
+        let commands: [(&[u8], Option<&[u8]>); 4] = [
+            (b"\x00\x01k\x00", Some(b"k")),
+            (b"\x80\x00\x01k\x00", None),
+            (b"\x00\x81\x00k\x00", None),
+            (b"\x01\x01\x00", None),
+        ];
+        for (inner, key) in commands {
+            for case in 0..27 {
+                let (ticket, length) = ([1, 3, 9].map(|digit| numbers[case / digit % 3]).concat(), inner.len() as u8);
+                for length in [&[length][..], &[length | 0x80, 0]] {
+                    let bytes = [&[IN_SESSION], &ticket[..], length, inner].concat();
+                    assert!(
+                        matches!(Command::decode(&bytes), Ok(Command::InSession { command, .. }) if command == inner)
+                    );
+                    assert!(Command::decode_inner(inner).is_ok());
+                    assert_eq!(key_of_usual_put(&bytes), key, "{bytes:?}");
+                }
             }
         }
     }
