@@ -134,7 +134,7 @@ pub(super) enum Trial {
         #[arg(long, value_delimiter = ',', value_name = "N,N,...", default_value = "1,16,256,1024")]
         clients: Vec<u32>,
         /// Compare the reads with those of another cluster instead: `etcd`, or of a raft-node program, FILE or NAME=FILE
-        /// (8 minutes)
+        /// (7 minutes)
         #[arg(long, value_name = "WHAT", value_parser = reader)]
         against: Option<Rival>,
         #[command(flatten)]
@@ -359,7 +359,7 @@ impl Trial {
     /// Minutes that the trial takes, about.
     pub(super) fn minutes(&self) -> f64 {
         match self {
-            Trial::Reads { clients, against, .. } => clients.len() as f64 * if against.is_some() { 2.0 } else { 1.0 },
+            Trial::Reads { clients, against, .. } => clients.len() as f64 * if against.is_some() { 1.7 } else { 1.0 },
             Trial::Flame { clients, seconds, library, .. } => {
                 clients.len() as f64 * (seconds + 7.0) * if *library { 2.0 } else { 1.0 } / 60.0
             }
