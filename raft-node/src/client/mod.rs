@@ -22,10 +22,10 @@
 //! There, a second copy of a write has no effect of its own, so everything is repeated until [`ClientConfig::timeout`].
 //! For your own state machine see [`sessions`](crate::sessions).
 //!
-//! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `pending` a request on it, `nodes` all of them, `failure` says
-//! when to dial again, `lookups` resolves host names, `search` looks for the leader and decides what is repeated,
-//! `session` numbers the writes, `kv` has the methods of the key-value store. [`Service`] is the other end, in the
-//! node.
+//! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `pending` a request on it, `nodes` all
+//! connections, `failure` says when to dial again, `lookups` resolves host names, `search` looks for the leader and
+//! decides what is repeated, `session` numbers the writes, `kv` has the methods of the key-value store. [`Service`] is
+//! the other end, in the node.
 
 mod allowance;
 mod errand;
