@@ -1,12 +1,11 @@
 //! Tests of the time limits of requests on a link to a node that answers nothing.
 
 use raft_core::NodeId;
-use raft_net::pki::{CertificateAuthority, Credentials};
-use raft_net::{NetConfig, QuicTransport, TlsIdentity};
+use raft_net::pki::CertificateAuthority;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::mpsc;
 
 use super::super::nodes::Nodes;
+use super::super::nodes::tests::{identity, listening};
 use super::*;
 
 const DAY: Duration = Duration::from_hours(24);
@@ -21,12 +20,8 @@ fn runtime() -> Runtime {
 /// A link whose watchdog makes a turn in that time and does not give up. It stands while the second value is kept.
 async fn link(turn: Duration) -> (Arc<Link>, impl Sized) {
     let ca = CertificateAuthority::generate(DAY).unwrap();
-    let identity = |of: Credentials| TlsIdentity::from_pem(&ca.credentials().cert_pem, &of.cert_pem, &of.key_pem);
-    let server = identity(ca.issue_node("test", NODE, DAY).unwrap()).unwrap();
-    let ((inbound, inbox), (clients, connections)) = (mpsc::channel(1), mpsc::channel(1));
-    let config = NetConfig::new(NODE, "test", "127.0.0.1:0".parse().unwrap(), server);
-    let transport = QuicTransport::bind(config, inbound, clients).unwrap();
-    let client = identity(ca.issue_client("test", "client", DAY).unwrap()).unwrap();
+    let (transport, ends) = listening(&ca);
+    let client = identity(&ca, &ca.issue_client("test", "client", DAY).unwrap());
     let address = transport.local_addr().unwrap().to_string();
     let nodes = Nodes::new([(NODE, address)].into(), &client, PATIENCE, turn * SILENT_TURNS).unwrap();
     let link = nodes.link(NODE).await.unwrap();
@@ -41,7 +36,7 @@ async fn link(turn: Duration) -> (Arc<Link>, impl Sized) {
     while !link.lock().dozes {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    (link, (nodes, transport, inbox, connections))
+    (link, (nodes, transport, ends))
 }
 
 /// The outcome of a request with this time limit.

@@ -437,4 +437,4 @@ impl Places {
 
 #[cfg(test)]
 #[path = "nodes_tests.rs"]
-mod tests;
+pub(super) mod tests;

@@ -15,12 +15,12 @@ use super::*;
 const DAY: Duration = Duration::from_hours(24);
 const NODE: NodeId = NodeId(1);
 
-fn identity(ca: &CertificateAuthority, credentials: &Credentials) -> TlsIdentity {
+pub(crate) fn identity(ca: &CertificateAuthority, credentials: &Credentials) -> TlsIdentity {
     TlsIdentity::from_pem(&ca.credentials().cert_pem, &credentials.cert_pem, &credentials.key_pem).unwrap()
 }
 
 /// A node that clients can reach, as long as the ends are kept.
-fn listening(ca: &CertificateAuthority) -> (QuicTransport, impl Sized) {
+pub(crate) fn listening(ca: &CertificateAuthority) -> (QuicTransport, impl Sized + use<>) {
     let server = identity(ca, &ca.issue_node("test", NODE, DAY).unwrap());
     let ((inbound, inbox), (clients, connections)) = (mpsc::channel(1), mpsc::channel(1));
     let config = NetConfig::new(NODE, "test", "127.0.0.1:0".parse().unwrap(), server);
