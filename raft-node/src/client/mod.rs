@@ -90,7 +90,8 @@ pub struct ClientConfig {
     pub nodes: BTreeMap<NodeId, String>,
     /// The client's certificate. It names the cluster, too.
     pub tls: TlsIdentity,
-    /// How long a request may take in all, with every repetition.
+    /// How long a request may take in all, with every repetition. Code that blocks a thread of the runtime may hold up
+    /// the connection's task, and then requests on other threads end late, too.
     pub timeout: Duration,
     /// How long one attempt may take to connect, and how long a read waits for one node.
     pub attempt_timeout: Duration,
