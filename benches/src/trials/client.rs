@@ -1,6 +1,6 @@
 //! The client that programs use, beside the load generator's own requests, with which throughput is measured elsewhere.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use raft_node::Consistency;
 
 use super::outcome::Outcome;
@@ -49,13 +49,13 @@ pub(crate) struct Args {
     #[arg(long, value_delimiter = ',', default_value = "1,16,256,4096", value_parser = clap::value_parser!(u32).range(1..=16_000))]
     tasks: Vec<u32>,
     /// Seconds that each repetition measures
-    #[arg(long, default_value_t = 0.7)]
+    #[arg(long, default_value_t = 0.7, value_parser = crate::args::positive)]
     seconds: f64,
     /// Repetitions of each kind with each number of tasks; all take turns
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(2..=1000))]
     repetitions: u32,
     /// Bytes of a value
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
     /// Most clients of the kind "many clients", each with its own connection and session; otherwise all tasks share one
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -69,8 +69,6 @@ pub(crate) struct Args {
 type Found = [Vec<Repetition>; KINDS.len()];
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
-    ensure!(args.seconds > 0.0 && args.seconds <= 3600.0, "--seconds must be more than 0 and at most 3600");
-    ensure!(args.value_size <= raft_node::kv::MAX_VALUE_BYTES, "--value-size is too large");
     let (arena, _) = Arena::open(&args.stage, &args.stage.dir, NODES, "").await?;
     let bench = Bench::new(arena.nodes.description(), arena.nodes.tls())?;
     bench.fill_keys(KEYS, args.value_size).await?;

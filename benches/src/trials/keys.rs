@@ -28,15 +28,14 @@ pub(crate) struct Args {
           value_parser = clap::value_parser!(u64).range(1..=1_000_000_000))]
     keys: Vec<u64>,
     /// Bytes of a value
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
 }
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
-    ensure!(args.value_size <= raft_node::kv::MAX_VALUE_BYTES, "--value-size is too large");
     ensure!(args.keys.is_sorted(), "--keys must ascend: a cluster cannot forget keys");
     check_room(&args.stage.dir, room(args), "take fewer --keys")?;
-    let mut sweep = Sweep::new("keys", &args.extent)?;
+    let mut sweep = Sweep::new("keys", &args.extent);
     for round in 0..args.extent.repetitions {
         // Each round has a new cluster. In the same one, what remains to be compacted of a large state would slow down
         // the next small one.

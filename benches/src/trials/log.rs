@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use raft_core::{Entries, EntryKind, GroupId, HardState, LogIndex, NodeId, Segment, Term, Write, WriteSeq};
 use raft_storage::{Engine, Identity, Storage, Store, StoreOptions};
 
@@ -32,7 +32,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(2..=100_000))]
     turns: u32,
     /// Bytes of an entry's command
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
 }
 
@@ -73,7 +73,6 @@ impl Log {
 }
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
-    ensure!(args.value_size <= raft_node::kv::MAX_VALUE_BYTES, "--value-size is too large");
     let header = ["entries", "log", "p50 us", "p99 us", "times the plain file", "95 %"];
     let mut outcome = Outcome::new("log", &args.stage.dir, &header);
     outcome.setting("value bytes", args.value_size.to_string());

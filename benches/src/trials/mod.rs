@@ -422,7 +422,7 @@ async fn idle(written: impl Fn() -> Option<u64>, second: Duration) {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
+    use clap::{CommandFactory as _, Parser as _};
 
     use super::*;
 
@@ -435,6 +435,20 @@ mod tests {
         let crate::Cli::Trial(command) = crate::Cli::parse_from(words) else { panic!("stages is a trial") };
         let error = run(&command).unwrap_err().to_string();
         assert!(error.contains("is not empty") && precious.exists(), "{error}");
+    }
+
+    /// Otherwise the load generator would try to allocate such a value, or wait for writes that the nodes refuse.
+    #[test]
+    fn every_trial_refuses_values_that_the_store_does_not_take() {
+        let too_large = (raft_node::kv::MAX_VALUE_BYTES + 1).to_string();
+        let cli = crate::Cli::command();
+        let has_size = |trial: &&clap::Command| trial.get_arguments().any(|arg| arg.get_long() == Some("value-size"));
+        let names: Vec<_> = cli.get_subcommands().filter(has_size).map(clap::Command::get_name).collect();
+        assert!(names.contains(&"reads"), "{names:?}");
+        for name in names {
+            let error = crate::Cli::try_parse_from(["raft-load", name, "--value-size", &too_large]).err().unwrap();
+            assert!(error.to_string().contains("the store takes at most"), "{name}: {error}");
+        }
     }
 
     #[test]

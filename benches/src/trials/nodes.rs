@@ -1,6 +1,6 @@
 //! Clusters of several sizes on the same machine: what a further follower costs. They run side by side, and take turns.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use super::outcome::Outcome;
 use super::sweep::{Extent, Sweep};
@@ -20,13 +20,12 @@ pub(crate) struct Args {
     #[arg(long, value_delimiter = ',', default_value = "1,3,5,7", value_parser = clap::value_parser!(u64).range(1..=31))]
     nodes: Vec<u64>,
     /// Bytes of a value
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
 }
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
-    ensure!(args.value_size <= raft_node::kv::MAX_VALUE_BYTES, "--value-size is too large");
-    let mut sweep = Sweep::new("nodes", &args.extent)?;
+    let mut sweep = Sweep::new("nodes", &args.extent);
     let mut clusters = Vec::new();
     for &count in &args.nodes {
         let dir = args.stage.dir.join(format!("{count}-nodes"));

@@ -51,16 +51,15 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1000))]
     connections: u32,
     /// Seconds of each measurement of the best; the overload lasts four times as long
-    #[arg(long, default_value_t = 5.0)]
+    #[arg(long, default_value_t = 5.0, value_parser = crate::args::positive)]
     seconds: f64,
     /// Bytes of a value
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
 }
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!(args.times > 0.0 && args.times <= 1000.0, "--times must be more than 0 and at most 1000");
-    ensure!(args.seconds > 0.0 && args.seconds <= 3600.0, "--seconds must be more than 0 and at most 3600");
     let (mut arena, _) = Arena::open(&args.stage, &args.stage.dir, args.nodes, "").await?;
     let bench = Bench::new(arena.nodes.description(), arena.nodes.tls())?;
     let best = best(args, &bench).await?;

@@ -28,7 +28,7 @@ pub(crate) struct Args {
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     let limit = raft_node::kv::MAX_VALUE_BYTES;
     ensure!(args.sizes.iter().all(|size| (1..=limit).contains(size)), "--sizes must be from 1 to {limit}");
-    let mut sweep = Sweep::new("payload", &args.extent)?;
+    let mut sweep = Sweep::new("payload", &args.extent);
     let (arena, _) = Arena::open(&args.stage, &args.stage.dir, NODES, "").await?;
     let bench = Bench::new(arena.nodes.description(), arena.nodes.tls())?;
     for round in 0..args.extent.repetitions {

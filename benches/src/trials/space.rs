@@ -44,7 +44,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 1.0)]
     gib: f64,
     /// Bytes of an entry's command
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
 }
 
@@ -104,7 +104,6 @@ const COLUMNS: [(&str, Better); 7] = [
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!((0.001..=1000.0).contains(&args.gib), "--gib must be at least 0.001 and at most 1000");
-    ensure!(args.value_size <= raft_node::kv::MAX_VALUE_BYTES, "--value-size is too large");
     check_room(&args.stage.dir, ((args.gib * 3.0 + 1.0) * GIB) as u64, "take a smaller --gib")?;
     let header = [&["groups", "logs", "engine"][..], &COLUMNS.map(|(heading, _)| heading)].concat();
     let mut outcome = Outcome::new("space", &args.stage.dir, &header);

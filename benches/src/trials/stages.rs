@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 
@@ -26,15 +26,14 @@ pub(crate) struct Args {
     #[arg(long, value_delimiter = ',', default_value = "1,64", value_parser = clap::value_parser!(u32).range(1..=16_000))]
     clients: Vec<u32>,
     /// Seconds with each number of clients
-    #[arg(long, default_value_t = 5.0)]
+    #[arg(long, default_value_t = 5.0, value_parser = crate::args::positive)]
     seconds: f64,
     /// Bytes of a value
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
 }
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
-    ensure!(args.seconds > 0.0 && args.seconds <= 3600.0, "--seconds must be more than 0 and at most 3600");
     let mut outcome = Outcome::new("stages", &args.stage.dir, &["clients", "who", "until it is", "p50 us", "p99 us"]);
     outcome.setting("nodes", NODES.to_string());
     outcome.setting("value bytes", args.value_size.to_string());

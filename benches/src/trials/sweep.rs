@@ -1,6 +1,6 @@
 //! A curve: the same measurements at several places along an axis, each with few and with many clients.
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 
 use super::outcome::{Outcome, short};
 use super::repeat;
@@ -17,7 +17,7 @@ pub(super) struct Extent {
     #[arg(long, value_delimiter = ',', default_value = "1,64", value_parser = clap::value_parser!(u32).range(1..=16_000))]
     clients: Vec<u32>,
     /// Seconds that each repetition measures
-    #[arg(long, default_value_t = 0.7)]
+    #[arg(long, default_value_t = 0.7, value_parser = crate::args::positive)]
     seconds: f64,
     /// Repetitions of each measurement; all places take turns, since a machine changes from minute to minute more than within a second
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -46,9 +46,8 @@ pub(super) struct Sweep<'a> {
 
 impl<'a> Sweep<'a> {
     /// A sweep without measurements.
-    pub(super) fn new(trial: &'static str, extent: &'a Extent) -> Result<Self> {
-        ensure!(extent.seconds > 0.0 && extent.seconds <= 3600.0, "--seconds must be more than 0 and at most 3600");
-        Ok(Sweep { trial, extent, points: Vec::new() })
+    pub(super) fn new(trial: &'static str, extent: &'a Extent) -> Self {
+        Sweep { trial, extent, points: Vec::new() }
     }
 
     /// One repetition of each number of clients at `at`, called `name`, with values of `value_size` bytes over `keys` keys.
@@ -178,7 +177,7 @@ mod tests {
     #[test]
     fn each_number_of_clients_has_its_line() {
         let extent = Extent { clients: vec![1, 64], seconds: 1.0, repetitions: 2, connections: 4 };
-        let mut sweep = Sweep::new("payload", &extent).unwrap();
+        let mut sweep = Sweep::new("payload", &extent);
         for (at, clients, throughput) in [(16.0, 1, 100.0), (16.0, 64, 900.0), (1024.0, 64, 500.0)] {
             let repetition = Repetition { throughput, fsyncs: Some(0.5), ..Repetition::default() };
             let (name, repetitions) = (format!("{at} B"), vec![repetition.clone(), repetition]);

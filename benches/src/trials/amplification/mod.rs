@@ -53,7 +53,7 @@ pub(crate) struct Args {
     #[arg(long)]
     interval: Option<f64>,
     /// Bytes of a value
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
     /// Keys that are written, at random
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]

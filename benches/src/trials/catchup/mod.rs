@@ -75,7 +75,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
     rate: u64,
     /// Bytes of a value in these writes
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
     /// Why the follower lacks the state
     #[arg(long, value_enum, default_value = "wiped")]

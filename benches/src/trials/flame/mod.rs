@@ -59,7 +59,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 499, value_parser = clap::value_parser!(u32).range(10..=5000))]
     frequency: u32,
     /// Bytes of a value
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
     /// Keys that are written
     #[arg(long, default_value_t = KEYS, value_parser = clap::value_parser!(u64).range(1..))]

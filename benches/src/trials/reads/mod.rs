@@ -4,7 +4,7 @@ mod beside;
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use raft_node::Consistency;
 
 use self::beside::Rival;
@@ -52,13 +52,13 @@ pub(crate) struct Args {
     #[arg(long, value_delimiter = ',', default_value = "1,16,256,1024", value_parser = clap::value_parser!(u32).range(1..=16_000))]
     clients: Vec<u32>,
     /// Seconds that each repetition measures
-    #[arg(long, default_value_t = 0.7)]
+    #[arg(long, default_value_t = 0.7, value_parser = crate::args::positive)]
     seconds: f64,
     /// Repetitions of each kind with each number of clients; all take turns, since a machine changes from minute to minute more than within a second
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(2..=1000))]
     repetitions: u32,
     /// Bytes of a value
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
     /// Number of keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
@@ -99,7 +99,6 @@ impl Args {
 type Found = [Vec<Repetition>; KINDS.len()];
 
 pub(super) async fn run(args: &Args) -> Result<Outcome> {
-    ensure!(args.seconds > 0.0 && args.seconds <= 3600.0, "--seconds must be more than 0 and at most 3600");
     if let Some(rival) = &args.against {
         return beside::run(args, rival).await;
     }
