@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::direct::Direct;
 use super::file::{PAGE, SegmentFile, Title};
 use super::frame::{self, Place};
+use super::pages::Pages;
 use super::parts::Parts;
 use crate::error::StorageError;
 
@@ -25,11 +26,11 @@ pub(super) struct Active {
 }
 
 impl Active {
-    /// Goes on at offset `at`, behind a frame with the checksum `previous`. Bypasses the page cache if `direct_io` is
-    /// set and the file allows it.
-    pub(super) fn resume(file: Arc<SegmentFile>, at: u64, previous: u32, direct_io: bool) -> Active {
+    /// Goes on at offset `at`, behind a frame with the checksum `previous`. Bypasses the page cache if there are
+    /// `pages` for that and the file allows it.
+    pub(super) fn resume(file: Arc<SegmentFile>, at: u64, previous: u32, pages: Option<Pages>) -> Active {
         let direct =
-            direct_io.then(|| Direct::open(&file).inspect_err(|error| note_cached(&file, error)).ok()).flatten();
+            pages.and_then(|pages| Direct::open(&file, pages).inspect_err(|error| note_cached(&file, error)).ok());
         Active { file, at, previous, frames: 0, bytes: 0, direct }
     }
 
@@ -38,9 +39,9 @@ impl Active {
         file: SegmentFile,
         title: &Title,
         body: &Parts,
-        direct_io: bool,
+        pages: Option<Pages>,
     ) -> Result<Active, StorageError> {
-        let mut active = Active::resume(Arc::new(file), PAGE as u64, title.previous, direct_io);
+        let mut active = Active::resume(Arc::new(file), PAGE as u64, title.previous, pages);
         active.write_frame(title.journal, &title.encode(), body)?;
         Ok(active)
     }
@@ -53,6 +54,11 @@ impl Active {
     /// Whether frames bypass the page cache.
     pub(super) fn is_direct(&self) -> bool {
         self.direct.is_some()
+    }
+
+    /// The memory for the direct writes to the next segment. Further frames of this one would go through the cache.
+    pub(super) fn pass_on_pages(&mut self) -> Option<Pages> {
+        self.direct.take().map(|direct| direct.pages).or_else(Pages::new)
     }
 
     /// Writes a frame, with `title` right before it and zeros up to the end of the page, and syncs.

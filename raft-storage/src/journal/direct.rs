@@ -14,27 +14,24 @@ use std::io::{self, IoSlice};
 use rustix::fs::{Mode, OFlags};
 
 use super::file::{self, PAGE, SegmentFile};
-
-/// Most bytes of a direct write; a larger one goes through the cache. (Measured on ext4: up to about this size direct
-/// writes are at least as fast, and beyond it the node serves up to 6 % less with them.)
-const LARGEST: usize = 256 << 10;
+use super::pages::Pages;
 
 /// A segment that is open for direct writes. Nothing else may write to its file meanwhile.
 #[derive(Debug)]
 pub(super) struct Direct {
     file: File,
-    /// Holds [`LARGEST`] bytes that begin at the boundary of a page, as direct I/O demands.
-    memory: Box<[u8]>,
-    /// Offset in the file of the page that was written last, if those bytes begin with a copy of it.
+    /// A write that does not fit in here goes through the cache.
+    pub(super) pages: Pages,
+    /// Offset in the file of the page that was written last, if `pages` begins with a copy of it.
     last_page: Option<u64>,
 }
 
 impl Direct {
     /// # Errors
     /// The file system has no direct I/O, or the process may open no more files.
-    pub(super) fn open(segment: &SegmentFile) -> io::Result<Direct> {
+    pub(super) fn open(segment: &SegmentFile, pages: Pages) -> io::Result<Direct> {
         let file = rustix::fs::open(segment.path(), OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?;
-        Ok(Direct { file: file.into(), memory: vec![0; LARGEST + PAGE].into(), last_page: None })
+        Ok(Direct { file: file.into(), pages, last_page: None })
     }
 
     /// Writes `parts` to `segment` at `offset`; they end with a page. What lies before `offset` in its page is written
@@ -44,8 +41,7 @@ impl Direct {
     /// [`io::ErrorKind::InvalidInput`] if the disk does not take direct writes of single pages. After any error, a part
     /// may have been written.
     pub(super) fn write(&mut self, segment: &SegmentFile, parts: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
-        let address = self.memory.as_ptr().addr();
-        let pages = &mut self.memory[address.next_multiple_of(PAGE) - address..][..LARGEST];
+        let pages = self.pages.bytes();
         let before = (offset % PAGE as u64) as usize;
         let start = offset - before as u64;
         if self.last_page.take() != Some(start) && before > 0 {
@@ -53,7 +49,7 @@ impl Direct {
         }
         let length = before + parts.iter().map(|part| part.len()).sum::<usize>();
         debug_assert!(length > 0 && length.is_multiple_of(PAGE), "{length} bytes are no whole pages");
-        if length > LARGEST {
+        if length > pages.len() {
             // Whole pages here, too: the cache does not have the first one, and would read it from the disk.
             return segment.write(&mut [&[IoSlice::new(&pages[..before])], parts].concat(), start);
         }
@@ -88,11 +84,14 @@ mod tests {
     use super::super::file::Fill;
     use super::*;
 
+    /// Most bytes of a direct write in these tests.
+    const LARGEST: usize = 256 << 10;
+
     /// A segment that is only allocated. `None` where temporary files cannot be written directly.
     fn segment(capacity: usize) -> Option<(tempfile::TempDir, SegmentFile, Direct)> {
         let dir = tempfile::tempdir().unwrap();
         let file = SegmentFile::create(dir.path(), 1, capacity as u64, |_| Fill::Allocate).unwrap();
-        let direct = is_possible().then(|| Direct::open(&file).unwrap())?;
+        let direct = is_possible().then(|| Direct::open(&file, Pages::new().unwrap().cut(LARGEST)).unwrap())?;
         assert!(rustix::fs::fcntl_getfl(&direct.file).unwrap().contains(OFlags::DIRECT));
         Some((dir, file, direct))
     }

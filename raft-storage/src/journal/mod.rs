@@ -10,6 +10,7 @@ mod frame;
 pub(crate) mod fuzzing;
 mod index;
 mod newest;
+mod pages;
 mod parts;
 mod reader;
 mod record;
@@ -29,6 +30,7 @@ use rand::rngs::OsRng;
 use active::Active;
 use file::{Fill, PAGE, SegmentFile, Title};
 use index::{Index, Location};
+use pages::Pages;
 use parts::Parts;
 pub use reader::JournalReader;
 use record::Piece;
@@ -63,8 +65,9 @@ pub struct JournalOptions {
     pub segment_bytes: u64,
     /// Number of obsolete segments that are kept for reuse; further ones are removed. Default: 4.
     pub spare_segments: usize,
-    /// Whether writes of up to 256 KiB bypass the kernel's page cache (`O_DIRECT`), if the file system allows it and the journal has a single group. They then take less processor
-    /// time, and do not fill the machine's memory; but whatever is read of it comes from the disk at first.
+    /// Whether writes of up to 2 MiB bypass the kernel's page cache (`O_DIRECT`), if the file system allows it and the
+    /// journal has a single group. They then take less time, and do not fill the machine's memory; but whatever is read of
+    /// it comes from the disk at first. The journal keeps 2 MiB for them, as a transparent huge page if it gets one.
     /// Either way each write is synced, and the files are the same. Default: `true`.
     pub direct_io: bool,
 }
@@ -179,7 +182,7 @@ impl JournalStorage {
             index.forget(group);
             logs.insert(group, outline::deleted());
         }
-        let active = Active::resume(active, end, previous, options.is_direct(&logs));
+        let active = Active::resume(active, end, previous, options.is_direct(&logs).then(Pages::new).flatten());
         tracing::info!(
             dir = %dir.display(),
             groups = logs.len(),
@@ -309,7 +312,8 @@ impl JournalStorage {
             previous: self.active.previous,
             owner: self.owner.clone(),
         };
-        let begun = Active::begin(file, &title, body, self.options.is_direct(&self.logs))?;
+        let pages = self.options.is_direct(&self.logs).then(|| self.active.pass_on_pages()).flatten();
+        let begun = Active::begin(file, &title, body, pages)?;
         self.lock().add_segment(begun.file.clone());
         let before = std::mem::replace(&mut self.active, begun);
         self.prepare(before.bytes <= before.frames * LARGE_FRAMES);
@@ -551,7 +555,7 @@ fn create(dir: &Path, owner: &Identity, limit: u64) -> Result<Replayed, StorageE
     let journal = u128::from_be_bytes(random);
     let file = SegmentFile::create(dir, 1, FIRST_CAPACITY.min(limit), |_| Fill::On).map_err(failed)?;
     let title = Title { journal, number: 1, previous_end: 0, previous: 0, owner: owner.clone() };
-    let Active { file: active, at: end, previous, .. } = Active::begin(file, &title, &Parts::default(), false)?;
+    let Active { file: active, at: end, previous, .. } = Active::begin(file, &title, &Parts::default(), None)?;
     let mut index = Index::default();
     index.add_segment(active.clone());
     Ok(Replayed { journal, index, logs: BTreeMap::new(), active, end, previous, spare: None })

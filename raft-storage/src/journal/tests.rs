@@ -90,6 +90,22 @@ fn writes_are_direct_if_that_is_wanted_and_there_is_one_group() {
     assert_eq!(entries.len() as u64, last.0);
 }
 
+/// To find another huge page, the kernel may hold up the write.
+#[test]
+fn the_memory_for_direct_writes_goes_on_to_the_next_segment() {
+    if !direct::is_possible() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let mut storage = open(dir.path(), &JournalOptions { segment_bytes: 16_384, ..JournalOptions::default() });
+    let mut pages = Pages::new().unwrap();
+    *pages.bytes().last_mut().unwrap() = 7;
+    let Active { file, at, previous, .. } = &storage.active;
+    storage.active = Active::resume(file.clone(), *at, *previous, Some(pages));
+    begin_next_segment(&mut storage);
+    assert_eq!(storage.active.pass_on_pages().unwrap().bytes().last(), Some(&7));
+}
+
 /// An old page in the cache would make acknowledged frames look like an interrupted write.
 #[test]
 fn opening_reads_the_disk_and_not_the_cache() {
