@@ -1,6 +1,6 @@
 //! The cheapest durable write that a log can make, for the [reference](crate::floors) of a lone write.
 //!
-//! It has every saving that the journal has, or the journal would look closer to the reference than it is. It shares no
+//! It has every saving that the journal has for a small write, or the journal would look closer to the reference than it is. It shares no
 //! code with the journal, or it would have its faults, too.
 
 use std::io::{self, Write as _};

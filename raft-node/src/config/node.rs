@@ -58,7 +58,7 @@ pub struct NodeConfig {
     pub snapshot_bytes_per_second: u64,
     /// Storage engine of the log. Absent: the one that made the data directory; in a new one, the journal.
     pub engine: Option<Engine>,
-    /// Whether the small writes of a journal bypass the kernel's page cache.
+    /// Whether the writes of a journal bypass the kernel's page cache.
     pub direct_io: bool,
     /// Memory for the key-value store.
     pub kv: KvOptions,

@@ -29,8 +29,10 @@ pub(super) struct Direct {
 impl Direct {
     /// # Errors
     /// The file system has no direct I/O, or the process may open no more files.
-    pub(super) fn open(segment: &SegmentFile, pages: Pages) -> io::Result<Direct> {
+    pub(super) fn open(segment: &SegmentFile, mut pages: Pages) -> io::Result<Direct> {
         let file = rustix::fs::open(segment.path(), OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?;
+        // The kernel looks for a huge page now, and not during the first write, which may be a vote.
+        pages.bytes()[0] = 0;
         Ok(Direct { file: file.into(), pages, last_page: None })
     }
 
@@ -84,14 +86,14 @@ mod tests {
     use super::super::file::Fill;
     use super::*;
 
-    /// Most bytes of a direct write in these tests.
-    const LARGEST: usize = 256 << 10;
+    /// Most bytes of a direct write in these tests: with the smaller memory, they reach its end more often.
+    const LARGEST: usize = super::super::pages::ORDINARY;
 
     /// A segment that is only allocated. `None` where temporary files cannot be written directly.
     fn segment(capacity: usize) -> Option<(tempfile::TempDir, SegmentFile, Direct)> {
         let dir = tempfile::tempdir().unwrap();
         let file = SegmentFile::create(dir.path(), 1, capacity as u64, |_| Fill::Allocate).unwrap();
-        let direct = is_possible().then(|| Direct::open(&file, Pages::new().unwrap().cut(LARGEST)).unwrap())?;
+        let direct = is_possible().then(|| Direct::open(&file, Pages::with("[never]").unwrap()).unwrap())?;
         assert!(rustix::fs::fcntl_getfl(&direct.file).unwrap().contains(OFlags::DIRECT));
         Some((dir, file, direct))
     }

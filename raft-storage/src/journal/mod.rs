@@ -66,8 +66,9 @@ pub struct JournalOptions {
     /// Number of obsolete segments that are kept for reuse; further ones are removed. Default: 4.
     pub spare_segments: usize,
     /// Whether writes of up to 2 MiB bypass the kernel's page cache (`O_DIRECT`), if the file system allows it and the
-    /// journal has a single group. They then take less time, and do not fill the machine's memory; but whatever is read of
-    /// it comes from the disk at first. The journal keeps 2 MiB for them, as a transparent huge page if it gets one.
+    /// journal has a single group. They then take less processor time, and do not fill the machine's memory; but whatever
+    /// is read of it comes from the disk at first. They are made from a transparent huge page, which the journal keeps; where
+    /// these are switched off, the limit is 256 KiB.
     /// Either way each write is synced, and the files are the same. Default: `true`.
     pub direct_io: bool,
 }

@@ -4,17 +4,19 @@
 //! memory is in pieces of a page. A huge page is in one piece. (Measured on a virtual disk: 256 KiB are written in 143 µs
 //! instead of 261; the sync after that takes as long as before.)
 
-use std::io;
 use std::ops::Range;
 
 use memmap2::MmapMut;
 
 /// Size and alignment of a huge page on most machines.
 const HUGE_PAGE: usize = 2 << 20;
+/// Bytes of ordinary memory that are used where there are no huge pages. (Measured on ext4: up to about this size direct
+/// writes from it are at least as fast as those through the cache, and beyond it the node serves up to 6 % less.)
+pub(super) const ORDINARY: usize = 256 << 10;
 
 /// Memory that begins at the boundary of a page, as direct I/O demands.
 ///
-/// A journal keeps it from segment to segment: the kernel may have to compact its memory to find a huge page.
+/// It is passed on from segment to segment: the kernel may have to compact its memory to find a huge page.
 #[derive(Debug)]
 pub(super) struct Pages {
     map: MmapMut,
@@ -23,33 +25,38 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// 2 MiB of zeros. `None` if the kernel refuses them; that is logged.
+    /// A huge page, or [`ORDINARY`] memory if these are switched off. `None` if there is no memory; that is logged.
     pub(super) fn new() -> Option<Pages> {
-        Pages::map().inspect_err(|error| tracing::debug!(%error, "no memory for direct I/O")).ok()
+        let setting = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
+        Pages::with(&setting.unwrap_or_default())
     }
 
-    fn map() -> io::Result<Pages> {
-        // Older kernels do not align it.
-        let map = MmapMut::map_anon(2 * HUGE_PAGE)?;
+    /// With this setting of the kernel's transparent huge pages.
+    pub(super) fn with(setting: &str) -> Option<Pages> {
+        // Twice as much, since older kernels do not align it.
+        let map = MmapMut::map_anon(2 * HUGE_PAGE);
+        let map = map.inspect_err(|error| tracing::debug!(%error, "no memory for direct I/O")).ok()?;
         let address = map.as_ptr().addr();
         let start = address.next_multiple_of(HUGE_PAGE) - address;
-        // Without transparent huge pages it is ordinary memory, which is only slower.
-        #[cfg(target_os = "linux")]
-        if let Err(error) = map.advise_range(memmap2::Advice::HugePage, start, HUGE_PAGE) {
-            tracing::debug!(%error, "no huge page for direct I/O");
-        }
-        Ok(Pages { map, used: start..start + HUGE_PAGE })
+        // The kernel takes the advice even if it is never going to follow it.
+        let is_huge = !setting.contains("[never]") && advise_huge_page(&map, start);
+        tracing::debug!(is_huge, "memory for direct I/O");
+        Some(Pages { map, used: start..start + if is_huge { HUGE_PAGE } else { ORDINARY } })
     }
 
     pub(super) fn bytes(&mut self) -> &mut [u8] {
         &mut self.map[self.used.clone()]
     }
+}
 
-    /// Only the first `bytes` are used, so that a test reaches their end sooner.
-    #[cfg(test)]
-    pub(super) fn cut(self, bytes: usize) -> Pages {
-        Pages { used: self.used.start..self.used.start + bytes, ..self }
-    }
+#[cfg(target_os = "linux")]
+fn advise_huge_page(map: &MmapMut, start: usize) -> bool {
+    map.advise_range(memmap2::Advice::HugePage, start, HUGE_PAGE).is_ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn advise_huge_page(_: &MmapMut, _: usize) -> bool {
+    false
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -72,13 +79,18 @@ mod tests {
     /// Whether the kernel then has a huge page to give is not up to us.
     #[test]
     fn the_kernel_is_asked_for_a_whole_huge_page() {
-        let mut pages = Pages::new().unwrap();
-        let (start, length) = (pages.bytes().as_ptr().addr(), pages.bytes().len());
-        assert_eq!((start % HUGE_PAGE, length), (0, HUGE_PAGE));
         if !std::fs::exists("/sys/kernel/mm/transparent_hugepage").unwrap_or(false) {
             return eprintln!("skipped: the kernel has no transparent huge pages");
         }
+        let mut pages = Pages::with("always [madvise] never\n").unwrap();
+        let (start, length) = (pages.bytes().as_ptr().addr(), pages.bytes().len());
+        assert_eq!((start % HUGE_PAGE, length), (0, HUGE_PAGE));
         let flags = flags(start..start + length);
         assert!(flags.iter().any(|flag| flag == "hg"), "{flags:?}");
+    }
+
+    #[test]
+    fn without_huge_pages_large_writes_are_left_to_the_cache() {
+        assert_eq!(Pages::with("always madvise [never]\n").unwrap().bytes().len(), ORDINARY);
     }
 }
