@@ -1,7 +1,7 @@
 //! The cheapest durable write that a log can make, for the [reference](crate::floors) of a lone write.
 //!
-//! It has every saving that the journal has for a small write, or the journal would look closer to the reference than it is. It shares no
-//! code with the journal, or it would have its faults, too.
+//! It has every saving that the journal has for a small write, or the journal would look closer to the reference
+//! than it is. It shares no code with the journal, or it would have its faults, too.
 
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;

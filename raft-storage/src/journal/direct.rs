@@ -128,6 +128,19 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_whole_huge_page_is_written_at_once() {
+        let mut pages = Pages::with("[always]").unwrap();
+        let size = pages.bytes().len();
+        let Some((_dir, file, mut direct)) = segment(2 * size + 2 * PAGE) else { return };
+        direct.pages = pages;
+        for (range, is_direct) in [(0..size - 8, true), (size - 8..2 * size, false), (2 * size..2 * size + 8, true)] {
+            write(&mut direct, &file, range.clone());
+            assert_eq!(direct.last_page.is_some(), is_direct, "{range:?}");
+            assert!(file.read(0, range.end).unwrap() == pattern(0..range.end), "{range:?}");
+        }
+    }
+
     /// To read it from the disk again would make a small write take a sixth longer.
     #[test]
     fn the_last_page_is_not_read_again() {

@@ -68,7 +68,7 @@ pub struct JournalOptions {
     /// Whether writes of up to 2 MiB bypass the kernel's page cache (`O_DIRECT`), if the file system allows it and the
     /// journal has a single group. They then take less processor time, and do not fill the machine's memory; but whatever
     /// is read of it comes from the disk at first. They are made from a transparent huge page, which the journal keeps; where
-    /// these are switched off, the limit is 256 KiB.
+    /// these are switched off for the whole machine, the limit is 256 KiB.
     /// Either way each write is synced, and the files are the same. Default: `true`.
     pub direct_io: bool,
 }

@@ -25,10 +25,10 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// A huge page, or [`ORDINARY`] memory if these are switched off. `None` if there is no memory; that is logged.
+    /// A huge page, or [`ORDINARY`] memory if the machine has these switched off. `None` if there is no memory;
+    /// that is logged.
     pub(super) fn new() -> Option<Pages> {
-        let setting = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled");
-        Pages::with(&setting.unwrap_or_default())
+        Pages::with(&setting())
     }
 
     /// With this setting of the kernel's transparent huge pages.
@@ -47,6 +47,11 @@ impl Pages {
     pub(super) fn bytes(&mut self) -> &mut [u8] {
         &mut self.map[self.used.clone()]
     }
+}
+
+/// All choices, with the present one in brackets. Empty if that is unknown.
+fn setting() -> String {
+    std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default()
 }
 
 #[cfg(target_os = "linux")]
@@ -87,6 +92,13 @@ mod tests {
         assert_eq!((start % HUGE_PAGE, length), (0, HUGE_PAGE));
         let flags = flags(start..start + length);
         assert!(flags.iter().any(|flag| flag == "hg"), "{flags:?}");
+    }
+
+    /// A file that cannot be read would pass for a kernel that gives huge pages.
+    #[test]
+    fn the_setting_is_found_where_the_kernel_has_one() {
+        let has_one = std::fs::exists("/sys/kernel/mm/transparent_hugepage").unwrap_or(false);
+        assert_eq!(setting().contains("never"), has_one);
     }
 
     #[test]
