@@ -62,7 +62,8 @@ struct Rank {
     has_peer: bool,
     /// Size as a share of a complete run or trial, in thousandths. It is at most 1000: a longer one is no better.
     part: u32,
-    /// No cluster was left out of a scenario that it could not carry.
+    /// Of a run: no cluster was left out of a scenario that it could not carry. Of a trial: it has its plot, which takes
+    /// several points.
     has_all: bool,
 }
 
@@ -131,7 +132,8 @@ fn rank(kind: &str, file: &Value) -> Rank {
         return rank_of_run(file);
     }
     let has_figures = file["rows"].as_array().is_none_or(|rows| !rows.is_empty());
-    Rank { has_figures, has_peer: false, part: thousandths(part(kind, file)), has_all: true }
+    let has_all = file["charts"].as_array().is_some_and(|charts| !charts.is_empty());
+    Rank { has_figures, has_peer: false, part: thousandths(part(kind, file)), has_all }
 }
 
 fn rank_of_run(file: &Value) -> Rank {
@@ -242,6 +244,13 @@ mod tests {
         let files = [("1T.json", run(3, 5, "old")), ("2T.json", run(5, 5, "old")), ("3T.json", run(3, 3, "old"))];
         assert_eq!(chosen(&files), ["1T.json"], "neither five nodes nor a quick run replace it");
         assert_eq!(chosen(&files[1..]), ["3T.json"]);
+    }
+
+    #[test]
+    fn a_single_long_log_does_not_replace_the_curve() {
+        let with = |charts: Value| json!({"settings": {"longest log": "10000000"}, "charts": charts});
+        let files = [("1T-restart.json", with(json!([{}]))), ("2T-restart.json", with(json!([])))];
+        assert_eq!(chosen(&files), ["1T-restart.json"]);
     }
 
     #[test]
