@@ -96,9 +96,11 @@ mod tests {
 
     /// A file that cannot be read would pass for a kernel that gives huge pages.
     #[test]
-    fn the_setting_is_found_where_the_kernel_has_one() {
+    fn the_kernels_setting_is_found_and_followed() {
         let has_one = std::fs::exists("/sys/kernel/mm/transparent_hugepage").unwrap_or(false);
         assert_eq!(setting().contains("never"), has_one);
+        let expected = if has_one && !setting().contains("[never]") { HUGE_PAGE } else { ORDINARY };
+        assert_eq!(Pages::new().unwrap().bytes().len(), expected);
     }
 
     #[test]
