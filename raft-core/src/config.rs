@@ -85,7 +85,7 @@ pub struct Config {
     ///
     /// A driver may [suspend](crate::Raft::suspend_throttle) the limit, or [lower](crate::Raft::limit_catch_up) it for a
     /// follower that has just got a snapshot. For groups that share [`Budgets`](crate::driver::Budgets), as those of a
-    /// node do, all of this applies to their sum.
+    /// node do, all of this applies to their sum; and nodes that send to the same follower divide the rate among them.
     pub catch_up_bytes_per_second: usize,
     /// Most term runs in one rejection. One round trip finds the match of two logs that differ in fewer terms.
     pub max_reject_runs: usize,

@@ -62,6 +62,7 @@ mod lane;
 mod ports;
 mod reads;
 mod rivals;
+mod senders;
 mod strategies;
 mod trials;
 

@@ -1,4 +1,6 @@
 //! Detects a state machine that is late or stands still. Clients of such a server could neither read nor write.
+//!
+//! The same rule tells whether the log of another member is far behind.
 
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use crate::types::{Instant, LogIndex};
 /// How many entries it lacks says nothing: a state machine always lacks what was committed just now. It is late when it
 /// lacks what was committed longer ago than the limit. It stays late until it reaches a wanted index in time, because a
 /// state machine that is always a second late keeps reaching what was committed a second ago.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Lag {
     wanted: LogIndex,
     since: Instant,

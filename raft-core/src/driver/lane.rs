@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::senders::Senders;
 use crate::catch_up::{self, GOOD_PART, SMALL_PART};
 use crate::congestion::{Congestion, Limits};
 use crate::permit::{Need, PermitState, Urgency};
@@ -33,6 +34,8 @@ pub(super) struct Lane {
     /// Highest [`Need::rate`] and [`Need::cache`] of the throttled groups that have had a part.
     rate: usize,
     cache: usize,
+    /// The other nodes with which `rate` is shared.
+    pub(super) senders: Senders,
 }
 
 /// Bytes of one claim, or of all. Wider than the parts, which may be estimates of any size.
@@ -141,7 +144,8 @@ impl Lane {
         let at = self.ready_at();
         let (group, need) = self.first().filter(|_| at <= now && at < Instant::NEVER)?;
         let mut grant = Grant { bytes: need.wants?, rate: None };
-        let (limits, own, under_way) = (self.limits(self.rate), self.limits(need.rate), self.total.under_way);
+        let share = self.senders.share(now, self.rate);
+        let (limits, own, under_way) = (self.limits(share), self.limits(need.rate), self.total.under_way);
         if let Some(congestion) = self.congestion.as_mut().filter(|_| need.urgency == Urgency::Throttled) {
             congestion.sent(under_way == 0, limits);
             let rate = congestion.rate().min(own.most.max(own.least).max(1));

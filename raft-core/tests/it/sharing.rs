@@ -1,5 +1,7 @@
 //! Many groups on three nodes, with [`Budgets`]: node 1 leads them all, and node 3 is behind a narrow link.
 
+mod leaders;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -38,7 +40,7 @@ struct Member {
 impl Member {
     fn new(node: usize, group: u64, tune: Tune) -> Member {
         let mut config = Config {
-            // Only the first node ever stands for election.
+            // Only the first node ever stands for election, unless `tune` says otherwise.
             election_timeout: if node == LEADER { Duration::from_millis(400) } else { Duration::from_hours(1) },
             max_append_bytes: 256 << 10,
             max_inflight_bytes: WINDOW,
@@ -142,7 +144,7 @@ impl Cluster {
         let nodes = [LEADER, NEAR, FAR].map(node);
         let mut cluster = Cluster { now: Instant(0), nodes, capacity, link: VecDeque::new(), waits: vec![], sent: 0 };
         cluster.pass(1000);
-        assert!(cluster.nodes[LEADER].groups.values().all(|member| member.driver.core().is_leader()));
+        assert!((1..=groups).all(|group| cluster.member(cluster.leader(group), group).driver.core().is_leader()));
         cluster
     }
 
@@ -162,11 +164,18 @@ impl Cluster {
         self.nodes[node].groups.get_mut(&GroupId(group)).expect("it is open")
     }
 
-    /// The leader learns of the link at once.
+    /// The node that stands for election in a group.
+    fn leader(&self, group: u64) -> usize {
+        let config = self.nodes[NEAR].groups[&GroupId(group)].driver.core().config();
+        if config.election_timeout < Duration::from_mins(1) { NEAR } else { LEADER }
+    }
+
+    /// The leaders learn of the link at once.
     fn set_away(&mut self, node: usize, is_away: bool) {
         self.nodes[node].groups.values_mut().for_each(|member| member.is_away = is_away);
         let reset = |member: &mut Member| member.inbox.push(Input::LinkReset(NodeId(node as u64 + 1)));
-        self.nodes[LEADER].groups.values_mut().for_each(reset);
+        let near = self.nodes[..FAR].iter_mut().flat_map(|node| node.groups.values_mut());
+        near.filter(|member| member.driver.core().is_leader()).for_each(reset);
         (self.waits, self.sent) = (Vec::new(), 0);
     }
 
@@ -185,7 +194,7 @@ impl Cluster {
     }
 
     fn propose_bytes(&mut self, group: u64, command: &'static [u8]) {
-        let (now, member) = (self.now, self.member(LEADER, group));
+        let (now, member) = (self.now, self.member(self.leader(group), group));
         member.driver.propose(now, Bytes::from_static(command), ());
         member.inbox.push(Input::Wake);
     }
@@ -234,7 +243,7 @@ impl Cluster {
 
     /// Whether node 3 has all that is committed in a group.
     fn has_all(&self, group: u64) -> bool {
-        let [leader, far] = [LEADER, FAR].map(|node| &self.nodes[node].groups[&GroupId(group)]);
+        let [leader, far] = [self.leader(group), FAR].map(|node| &self.nodes[node].groups[&GroupId(group)]);
         far.last_index() >= leader.driver.core().commit_index()
     }
 
