@@ -71,7 +71,7 @@ pub(super) struct Account {
     cached: usize,
     /// It has a part in some lane.
     is_listed: bool,
-    /// Only looked at while there are lanes. What is outdated then may cost half of the rate for a few heartbeats.
+    /// Only looked at while there are lanes. If it is outdated then, the rate may be divided for a few heartbeats.
     watch: Watch,
 }
 
@@ -167,8 +167,7 @@ impl Budgets {
     fn note_sender<P, R>(&mut self, now: Instant, driver: &mut Driver<P, R>) {
         let Some(sender) = driver.account.watch.look(now, &driver.core) else { return };
         let (_, members) = driver.core.membership();
-        let lanes =
-            self.lanes.iter_mut().filter(|(follower, _)| **follower != sender.id && members.contains(**follower));
+        let lanes = self.lanes.iter_mut().filter(|(follower, _)| sender.may_serve(**follower, members));
         lanes.for_each(|(_, lane)| lane.senders.note(sender));
     }
 

@@ -34,7 +34,7 @@ pub(super) struct Lane {
     /// Highest [`Need::rate`] and [`Need::cache`] of the throttled groups that have had a part.
     rate: usize,
     cache: usize,
-    /// The other nodes with which `rate` is shared.
+    /// The other nodes with which the rate is shared.
     pub(super) senders: Senders,
 }
 
@@ -144,8 +144,9 @@ impl Lane {
         let at = self.ready_at();
         let (group, need) = self.first().filter(|_| at <= now && at < Instant::NEVER)?;
         let mut grant = Grant { bytes: need.wants?, rate: None };
-        let share = self.senders.share(now, self.rate);
-        let (limits, own, under_way) = (self.limits(share), self.limits(need.rate), self.total.under_way);
+        // The share only caps the rate. What the link carries is not forgotten, and holds again when the others are done.
+        let share = self.senders.share(now, need.rate);
+        let (limits, own, under_way) = (self.limits(self.rate), self.limits(share), self.total.under_way);
         if let Some(congestion) = self.congestion.as_mut().filter(|_| need.urgency == Urgency::Throttled) {
             congestion.sent(under_way == 0, limits);
             let rate = congestion.rate().min(own.most.max(own.least).max(1));

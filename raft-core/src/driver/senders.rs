@@ -9,17 +9,20 @@
 //!
 //! - While another member of those groups is away and lacks more, the index stands still. Each leader then sends at the
 //!   whole rate, as do leaders that have no group in common.
-//! - While another member catches up in those groups, this node sends only its share, whoever else serves its follower.
+//! - While another member catches up in those groups, or is always an election timeout late there, this node sends only its
+//!   share, even if nobody else serves its follower.
+//!
+//! Nor does it say how much the others send: the shares are equal.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::lag::Lag;
+use crate::membership::Membership;
 use crate::raft::Raft;
 use crate::types::{Instant, LogIndex, NodeId};
 
-/// A member is far behind if it lacks what was committed so many heartbeat intervals ago. For as long after its last
-/// advance it is taken to be catching up.
+/// A leader counts as a sender for so many heartbeat intervals after the last advance.
 const INTERVALS: u32 = 4;
 
 /// Watches, in a group in which this server follows, the member that lacks most.
@@ -33,16 +36,26 @@ pub(super) struct Watch {
 /// A node that sends old entries to some member, and until when that is to be assumed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender {
-    pub(super) id: NodeId,
+    id: NodeId,
     until: Instant,
+}
+
+impl Sender {
+    /// Whether the member that it serves in a group with these `members` may be this `follower`.
+    pub(super) fn may_serve(self, follower: NodeId, members: &Membership) -> bool {
+        follower != self.id && members.contains(follower)
+    }
 }
 
 impl Watch {
     /// The group's leader, if that is another server, and a member that was far behind has advanced since the last look.
+    ///
+    /// Far behind is a member that lacks what was committed an election timeout ago. Round trips and the other servers'
+    /// heartbeat intervals are shorter than that.
     pub(super) fn look(&mut self, now: Instant, core: &Raft) -> Option<Sender> {
         let id = core.leader().filter(|_| !core.is_leader())?;
-        let limit = core.config.heartbeat_interval.saturating_mul(INTERVALS);
-        self.advances(now, limit, core.needed_after, core.log.commit).then(|| Sender { id, until: now + limit })
+        let has_advanced = self.advances(now, core.config.election_timeout, core.needed_after, core.log.commit);
+        has_advanced.then(|| Sender { id, until: now + core.config.heartbeat_interval.saturating_mul(INTERVALS) })
     }
 
     fn advances(&mut self, now: Instant, limit: Duration, needed_after: LogIndex, commit: LogIndex) -> bool {
@@ -106,6 +119,13 @@ mod tests {
         let seen = advances(|beat| (30 * beat.saturating_sub(20)).min(10 * beat));
         assert_eq!(seen[..10], (21..=30).collect::<Vec<_>>());
         assert!(seen.iter().all(|beat| *beat <= 33), "{seen:?}");
+    }
+
+    #[test]
+    fn a_leader_serves_only_the_other_members_of_its_group() {
+        let (sender, members) =
+            (Sender { id: NodeId(2), until: Instant(0) }, Membership::of_voters([1, 2, 3].map(NodeId)));
+        assert_eq!([2, 3, 4].map(|id| sender.may_serve(NodeId(id), &members)), [false, true, false]);
     }
 
     #[test]

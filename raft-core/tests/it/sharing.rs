@@ -144,7 +144,7 @@ impl Cluster {
         let nodes = [LEADER, NEAR, FAR].map(node);
         let mut cluster = Cluster { now: Instant(0), nodes, capacity, link: VecDeque::new(), waits: vec![], sent: 0 };
         cluster.pass(1000);
-        assert!((1..=groups).all(|group| cluster.member(cluster.leader(group), group).driver.core().is_leader()));
+        assert!(cluster.nodes[LEADER].groups.values().all(|member| member.driver.core().is_leader()));
         cluster
     }
 
@@ -164,10 +164,9 @@ impl Cluster {
         self.nodes[node].groups.get_mut(&GroupId(group)).expect("it is open")
     }
 
-    /// The node that stands for election in a group.
+    /// The node that leads a group: the first, unless it has handed over to the second.
     fn leader(&self, group: u64) -> usize {
-        let config = self.nodes[NEAR].groups[&GroupId(group)].driver.core().config();
-        if config.election_timeout < Duration::from_mins(1) { NEAR } else { LEADER }
+        if self.nodes[NEAR].groups[&GroupId(group)].driver.core().is_leader() { NEAR } else { LEADER }
     }
 
     /// The leaders learn of the link at once.

@@ -2,19 +2,33 @@
 
 use std::time::Duration;
 
-use raft_core::NodeId;
+use raft_core::{Input, NodeId};
 
-use super::{Cluster, FAR, MIB, RATE};
+use super::{Cluster, FAR, LEADER, MIB, NEAR, RATE};
+
+fn with_two_leaders(groups: u64, capacity: usize) -> Cluster {
+    let mut cluster = Cluster::new(groups, capacity, |_, config| {
+        if config.id == NodeId(2) {
+            // Node 1 still stands first.
+            config.election_timeout = Duration::from_millis(900);
+        }
+    });
+    for group in (2..=groups).step_by(2) {
+        let (now, leader) = (cluster.now, cluster.member(LEADER, group));
+        leader.driver.transfer_leadership(now, Some(NodeId(2))).expect("it answers");
+        leader.inbox.push(Input::Wake);
+    }
+    cluster.pass(200);
+    assert!((1..=groups).all(|group| cluster.leader(group) == 1 - group as usize % 2));
+    cluster
+}
 
 /// Node 3 is still away. It has missed so many KiB in each group of node 1, and in each of node 2.
 fn after_absence(groups: u64, capacity: usize, kib: [usize; 2]) -> Cluster {
-    let mut cluster = Cluster::new(groups, capacity, |group, config| {
-        let stands = config.id == NodeId(2 - group % 2);
-        config.election_timeout = if stands { Duration::from_millis(400) } else { Duration::from_hours(1) };
-    });
+    let mut cluster = with_two_leaders(groups, capacity);
     cluster.set_away(FAR, true);
     (1..=groups).for_each(|group| cluster.write(group, kib[1 - group as usize % 2]));
-    cluster.pass(1000);
+    cluster.pass(1500);
     cluster
 }
 
@@ -69,4 +83,20 @@ fn a_leader_that_does_not_reach_the_node_takes_no_share() {
     (2..=48).step_by(2).for_each(|group| cluster.member(FAR, group).is_away = true);
     let seconds = cluster.until(|cluster| (1..=48).step_by(2).all(|group| cluster.has_all(group)));
     assert!(rate(48, seconds) > 0.85, "{seconds} s");
+}
+
+/// Node 2 serves node 3 in its own group meanwhile.
+#[test]
+fn a_follower_takes_no_share_of_its_own_rate() {
+    let mut cluster = with_two_leaders(2, 1_000_000_000);
+    let absences = [(NEAR, 1), (FAR, 2)];
+    for (node, group) in absences {
+        cluster.member(node, group).is_away = true;
+        cluster.write(group, 48 << 10);
+    }
+    cluster.pass(3000);
+    absences.into_iter().for_each(|(node, group)| cluster.member(node, group).is_away = false);
+    let last = cluster.member(LEADER, 1).last_index();
+    let rate = rate(48, cluster.until(|cluster| cluster.member(NEAR, 1).last_index() == last));
+    assert!((0.8..1.05).contains(&rate), "{rate} times the rate");
 }

@@ -84,7 +84,7 @@ async fn groups_keep_to_one_memory_limit_while_a_node_is_away_and_to_one_rate_wh
         let has_all = async || numbers(&raft, Consistency::Stale).await?.contains(&(99 + MISSED)).then_some(());
         eventually("it catches up", has_all).await;
     }
-    // A slow machine only makes it longer. After an election there would be two leaders, each with that rate.
+    // A slow machine only makes it longer. After an election there would be two leaders, which may take a while to divide the rate.
     assert!(begin.elapsed() > Duration::from_millis(800), "all was sent in {:?}", begin.elapsed());
     for id in IDS {
         eventually("nothing is kept that all have", async || (cached(id).await == 0).then_some(())).await;
