@@ -62,9 +62,10 @@ struct Rank {
     has_peer: bool,
     /// Size as a share of a complete run or trial, in thousandths. It is at most 1000: a longer one is no better.
     part: u32,
-    /// Of a run: no cluster was left out of a scenario that it could not carry. Of a trial: it has its plot, which takes
-    /// several points.
+    /// No cluster was left out of a scenario that it could not carry.
     has_all: bool,
+    /// A trial with a single point has none.
+    has_plot: bool,
 }
 
 /// A file with results.
@@ -132,8 +133,8 @@ fn rank(kind: &str, file: &Value) -> Rank {
         return rank_of_run(file);
     }
     let has_figures = file["rows"].as_array().is_none_or(|rows| !rows.is_empty());
-    let has_all = file["charts"].as_array().is_some_and(|charts| !charts.is_empty());
-    Rank { has_figures, has_peer: false, part: thousandths(part(kind, file)), has_all }
+    let has_plot = file["charts"].as_array().is_some_and(|charts| !charts.is_empty());
+    Rank { has_figures, has_peer: false, part: thousandths(part(kind, file)), has_all: true, has_plot }
 }
 
 fn rank_of_run(file: &Value) -> Rank {
@@ -152,6 +153,7 @@ fn rank_of_run(file: &Value) -> Rank {
         has_peer: file["others"].as_array().into_iter().flatten().any(is_peer),
         part: thousandths(f64::from(is_whole)),
         has_all: length(&file["dropped"]) == 0,
+        has_plot: true,
     }
 }
 
