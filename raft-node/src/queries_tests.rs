@@ -156,3 +156,16 @@ fn answers_do_not_wait_behind_a_query_that_is_slow_or_fails() {
         bench.assert_has_answered(if last == SLOW { &queries } else { &queries[..before.into()] });
     }
 }
+
+#[test]
+fn a_few_reads_do_not_keep_the_room_of_many() {
+    let room_after = |room: usize| {
+        let mut reads = Vec::with_capacity(room);
+        reads.extend(Bench::new(&[(1, 0), (2, 0), (3, 0)]).reads);
+        let reads = trimmed(reads);
+        assert_eq!(reads.len(), 3);
+        reads.capacity()
+    };
+    assert!(room_after(1000) <= 6);
+    assert_eq!(room_after(6), 6, "a little room is not worth a copy");
+}
