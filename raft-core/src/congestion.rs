@@ -149,6 +149,10 @@ impl Congestion {
 
     /// Notes that an append was sent, and the limits from now on. `alone`: no other append is in flight.
     pub(crate) fn sent(&mut self, alone: bool, limits: Limits) {
+        if limits.most > self.limits.most {
+            // Another sender is done: what was left of the link beside it is no reason to stay below that.
+            (self.capacity, self.steady_for) = (0, Duration::ZERO);
+        }
         (self.limits, self.rate) = (limits, self.rate.min(limits.most));
         self.drains &= !alone;
     }

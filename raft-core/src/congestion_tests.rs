@@ -20,6 +20,7 @@ struct Link {
     now: Instant,
     flows: Vec<Flow>,
     least: u64,
+    most: u64,
     /// Bytes a second.
     capacity: f64,
     /// When the queue will be empty.
@@ -49,7 +50,8 @@ impl Link {
     fn new(capacity: f64, delay: fn(Duration, f64) -> Duration) -> Self {
         let (now, flows, fetch) = (Instant(0), Vec::new(), |_| Duration::ZERO);
         let (appends, window) = (256, 4 << 20);
-        Link { now, flows, least: 62_500, capacity, busy_until: now, delay, fetch, appends, window, dice: 1 }.with(1)
+        let (least, most) = (62_500, MOST);
+        Link { now, flows, least, most, capacity, busy_until: now, delay, fetch, appends, window, dice: 1 }.with(1)
     }
 
     fn with(mut self, more_flows: usize) -> Self {
@@ -91,7 +93,7 @@ impl Link {
             let delay = (self.delay)(now.since(Instant(0)), (self.dice >> 32) as f64 / (1u64 << 32) as f64);
             self.busy_until = self.busy_until.max(now) + Duration::from_secs_f64(bytes as f64 / self.capacity);
             flow.inflight.push_back((now, self.busy_until + delay, bytes));
-            flow.congestion.sent(flow.inflight.len() == 1, Limits { least: self.least, most: MOST });
+            flow.congestion.sent(flow.inflight.len() == 1, Limits { least: self.least, most: self.most });
             if inflight + bytes >= window {
                 flow.congestion.filled_window();
             }
@@ -165,6 +167,18 @@ fn the_rate_follows_when_the_link_carries_less_and_when_it_carries_more_again() 
     link.run(22);
     let more = link.run(5);
     assert!(more.rate > 15.9e6, "{more:?}");
+}
+
+/// As when two nodes have divided the rate and a link, and the other one is done.
+#[test]
+fn a_higher_limit_is_tried_at_once() {
+    let mut link = Link { most: MOST / 2, ..Link::new(5e6, near) };
+    link.run(5);
+    assert_eq!(link.flows[0].congestion.steady_for, STEADY_FOR.0);
+    (link.most, link.capacity) = (MOST, 10e6);
+    link.run(2);
+    let seen = link.run(10);
+    assert!(seen.rate > 7e6 && seen.jammed < 0.02, "{seen:?}");
 }
 
 /// The lowest rate rises with the writes of clients. The queue that it causes then says nothing about later times.

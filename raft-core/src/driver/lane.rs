@@ -144,9 +144,9 @@ impl Lane {
         let at = self.ready_at();
         let (group, need) = self.first().filter(|_| at <= now && at < Instant::NEVER)?;
         let mut grant = Grant { bytes: need.wants?, rate: None };
-        // The share only caps the rate. What the link carries is not forgotten, and holds again when the others are done.
-        let share = self.senders.share(now, need.rate);
-        let (limits, own, under_way) = (self.limits(self.rate), self.limits(share), self.total.under_way);
+        // Congestion control gets the share as its limit, or it would take a rate for safe that was never sent.
+        let shares = [self.rate, need.rate].map(|rate| self.senders.share(now, rate));
+        let ([limits, own], under_way) = (shares.map(|share| self.limits(share)), self.total.under_way);
         if let Some(congestion) = self.congestion.as_mut().filter(|_| need.urgency == Urgency::Throttled) {
             congestion.sent(under_way == 0, limits);
             let rate = congestion.rate().min(own.most.max(own.least).max(1));

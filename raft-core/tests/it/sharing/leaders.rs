@@ -2,17 +2,19 @@
 
 use std::time::Duration;
 
-use raft_core::{Input, NodeId};
+use raft_core::{Config, Input, NodeId};
 
-use super::{Cluster, FAR, LEADER, MIB, NEAR, RATE};
+use super::{Cluster, FAR, LEADER, MIB, NEAR, RATE, Tune};
 
-fn with_two_leaders(groups: u64, capacity: usize) -> Cluster {
-    let mut cluster = Cluster::new(groups, capacity, |_, config| {
-        if config.id == NodeId(2) {
-            // Node 1 still stands first.
-            config.election_timeout = Duration::from_millis(900);
-        }
-    });
+/// Node 2 gets a usual election timeout, by which it judges how far behind a member is. Node 1 still stands first.
+fn usual(_: u64, config: &mut Config) {
+    if config.id == NodeId(2) {
+        config.election_timeout = Duration::from_millis(900);
+    }
+}
+
+fn with_two_leaders(groups: u64, capacity: usize, tune: Tune) -> Cluster {
+    let mut cluster = Cluster::new(groups, capacity, tune);
     for group in (2..=groups).step_by(2) {
         let (now, leader) = (cluster.now, cluster.member(LEADER, group));
         leader.driver.transfer_leadership(now, Some(NodeId(2))).expect("it answers");
@@ -25,7 +27,7 @@ fn with_two_leaders(groups: u64, capacity: usize) -> Cluster {
 
 /// Node 3 is still away. It has missed so many KiB in each group of node 1, and in each of node 2.
 fn after_absence(groups: u64, capacity: usize, kib: [usize; 2]) -> Cluster {
-    let mut cluster = with_two_leaders(groups, capacity);
+    let mut cluster = with_two_leaders(groups, capacity, usual);
     cluster.set_away(FAR, true);
     (1..=groups).for_each(|group| cluster.write(group, kib[1 - group as usize % 2]));
     cluster.pass(1500);
@@ -64,6 +66,26 @@ fn a_leader_sends_at_the_whole_rate_once_the_other_is_done() {
     assert!((0.8..1.05).contains(&rate), "{rate} times the rate");
 }
 
+/// The link carries a share, but not the whole rate. Node 2 sends next to nothing, for two seconds.
+#[test]
+fn a_leader_does_not_flood_the_link_when_the_other_is_done() {
+    let mut cluster = with_two_leaders(16, 10_000_000, |group, config| {
+        usual(group, config);
+        if group == 2 {
+            (config.catch_up_bytes_per_second, config.max_cached_bytes) = (100_000, 256 << 10);
+        }
+    });
+    cluster.set_away(FAR, true);
+    cluster.write(2, 100);
+    (1..=16).step_by(2).for_each(|group| cluster.write(group, 5 << 10));
+    cluster.pass(5000);
+    cluster.set_away(FAR, false);
+    let seconds = cluster.catch_up_in(2);
+    assert!((1.5..3.0).contains(&seconds) && cluster.wait(1.0) < 5.0, "{seconds} s, {} ms", cluster.wait(1.0));
+    cluster.catch_up(16);
+    assert!(cluster.wait(1.0) < 30.0, "{} ms", cluster.wait(1.0));
+}
+
 #[test]
 fn a_leader_whose_followers_keep_up_takes_no_share() {
     let mut cluster = after_absence(48, 1_000_000_000, [2 << 10, 0]);
@@ -88,7 +110,7 @@ fn a_leader_that_does_not_reach_the_node_takes_no_share() {
 /// Node 2 serves node 3 in its own group meanwhile.
 #[test]
 fn a_follower_takes_no_share_of_its_own_rate() {
-    let mut cluster = with_two_leaders(2, 1_000_000_000);
+    let mut cluster = with_two_leaders(2, 1_000_000_000, usual);
     let absences = [(NEAR, 1), (FAR, 2)];
     for (node, group) in absences {
         cluster.member(node, group).is_away = true;
