@@ -13,7 +13,7 @@
 //! 3. The rate rises again at once, little by little: the delay may have had a passing cause.
 //! 4. If a queue builds up again when about as much arrives, that is the link's capacity. The lower rate then stays for
 //!    half a minute, since each try at a higher one makes others wait; and twice as long after each try that finds the
-//!    same capacity, up to two minutes.
+//!    same capacity, up to two minutes. A higher limit ends that wait, as when a node no longer divides the rate with another.
 //!
 //! All followers and groups that share a link see the same queue. So they all give way, and need not know of each other.
 //! The price: when some of them are done, the others only notice at their next try. And the more they are, the more often
