@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Driver;
 use super::lane::Lane;
 use super::senders::Watch;
+use crate::permit::Need;
 use crate::types::{GroupId, Instant, LogIndex, NodeId};
 
 /// Keeps the groups of a node, all together, to the memory and the catch-up rate of about one.
@@ -143,6 +144,29 @@ impl Budgets {
         self.groups -= usize::from(driver.core.cache_share.take().is_some());
         self.cached -= std::mem::take(&mut driver.account).cached;
         self.leave_lanes(group, |_| false);
+    }
+
+    /// Checks that the budgets agree with these `groups`, which are all that have not ended. For tests and simulation.
+    ///
+    /// Each group must have been looked at since its last input or permit.
+    ///
+    /// # Panics
+    /// When they do not, which is a bug in this crate.
+    pub fn check_invariants<'a, P: 'a, R: 'a>(&self, groups: impl IntoIterator<Item = (GroupId, &'a Driver<P, R>)>) {
+        let (mut count, mut cached, mut claims) = (0, 0, 0);
+        for (group, Driver { core, account, .. }) in groups {
+            assert_eq!(account.cached, core.log.cached_bytes(), "memory of group {group}");
+            let has_claim = |(follower, need): &(NodeId, Need)| {
+                let has_claim = self.lanes.get(follower).is_some_and(|lane| lane.check_claim(group, need));
+                assert!(has_claim || need.wants.is_none(), "nobody serves {follower} in group {group}: {need:?}");
+                has_claim
+            };
+            let own = core.needs().filter(has_claim).count();
+            assert_eq!(account.is_listed, own > 0, "group {group}: {self:?}");
+            (count, cached, claims) = (count + 1, cached + account.cached, claims + own);
+        }
+        assert_eq!((self.groups, self.cached), (count, cached), "groups and their memory");
+        assert_eq!(self.lanes.values().map(Lane::check).sum::<usize>(), claims, "a claim is nobody's: {self:?}");
     }
 
     #[cold]

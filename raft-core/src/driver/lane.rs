@@ -161,6 +161,30 @@ impl Lane {
         Some((group, grant.bytes))
     }
 
+    /// Panics when an invariant is broken, or nobody needs the lane. Returns the number of claims.
+    pub(super) fn check(&self) -> usize {
+        let ranks = self.claims.iter().filter_map(|(group, claim)| claim.rank(*group));
+        assert_eq!(self.queue, ranks.collect(), "{self:?}");
+        let sum = |part: fn(Total) -> u128| self.claims.values().map(Claim::total).map(part).sum();
+        let (lacks, absent) = (sum(|total| total.lacks), sum(|total| total.absent));
+        let (under_way, commit_rate) = (sum(|total| total.under_way), sum(|total| total.commit_rate));
+        assert_eq!(self.total, Total { lacks, absent, under_way, commit_rate }, "{self:?}");
+        self.congestion.iter().for_each(Congestion::check);
+        assert!(!self.is_empty(), "{self:?}");
+        self.claims.len()
+    }
+
+    /// Panics when a group's claim does not fit what it would report now. Returns whether it has one.
+    pub(super) fn check_claim(&self, group: GroupId, need: &Need) -> bool {
+        let Some(claim) = self.claims.get(&group) else { return false };
+        let is_granted = matches!(need.permit, PermitState::Granted(_));
+        assert_eq!(claim.grant.is_some(), is_granted, "a permit that only one side knows: {claim:?} {need:?}");
+        let is_in_flight = |sent: &Sent| need.match_index < sent.last && sent.last < need.next_index;
+        assert!(claim.sent.iter().all(is_in_flight), "the window is taken in vain: {claim:?} {need:?}");
+        assert!(is_granted || need.wants.is_none() || claim.rank(group).is_some(), "not queued: {claim:?} {need:?}");
+        true
+    }
+
     fn first(&self) -> Option<(GroupId, Need)> {
         let (.., group) = self.queue.first()?;
         Some((*group, self.claims.get(group)?.need))

@@ -283,6 +283,7 @@ impl<W: Workload> Server<W> {
         while !driver.turn(now, &mut outbox) {
             let budgets = self.budgets.as_mut()?;
             budgets.look(now, GroupId::FIRST, driver);
+            budgets.check_invariants([(GroupId::FIRST, &*driver)]);
             driver.permit(budgets.next_permit(now)?);
         }
         Some(outbox)
