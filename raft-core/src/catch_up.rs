@@ -6,8 +6,12 @@
 //! write needs that follower, it may take a little longer.
 //!
 //! No write needs it while a majority of the voters is connected and has everything that is committed. The leader
-//! checks this with each heartbeat. When one of that majority dies, or nothing has been committed for an election
-//! timeout although entries wait, the follower gets the rest at full speed.
+//! checks this with each heartbeat, and when a link is lost. When one of that majority dies, or nothing has been committed
+//! for an election timeout although entries wait, the follower gets the rest at full speed. So does one to which
+//! leadership is being handed over.
+//!
+//! A new leader knows nothing of the others until its first heartbeat. If leadership was handed to it, it assumes that
+//! they suffice: the leader before it is alive. Otherwise that one may be dead, and it assumes that they do not.
 //!
 //! The rate is the configured one, or less if the way to the follower [does not carry it](crate::congestion). To find
 //! that out makes others wait. So a driver that has just sent a snapshot the same way may
@@ -160,20 +164,28 @@ impl Raft {
             });
     }
 
-    fn can_wait(leader: &Leader, progress: &Progress) -> bool {
-        !leader.throttle_suspended && !Self::is_needed(leader, progress)
+    /// After a link was reset: commits may need a throttled follower from now on.
+    pub(crate) fn doubt_majority(&mut self) {
+        if matches!(&self.role, RoleState::Leader(leader) if leader.others_suffice) {
+            self.note_majority();
+        }
     }
 
-    pub(crate) fn is_needed(leader: &Leader, progress: &Progress) -> bool {
+    fn can_wait(leader: &Leader, peer: NodeId, progress: &Progress) -> bool {
+        !leader.throttle_suspended && !Self::is_needed(leader, peer, progress)
+    }
+
+    pub(crate) fn is_needed(leader: &Leader, peer: NodeId, progress: &Progress) -> bool {
         // A transfer of leadership waits for the next leader's log, and a removed member has little time to learn of
         // its removal.
-        !leader.others_suffice || leader.transfer.is_some() || progress.leaves_at.is_some()
+        let leads_next = leader.transfer.is_some_and(|transfer| transfer.to == peer);
+        !leader.others_suffice || leads_next || progress.leaves_at.is_some()
     }
 
     /// Whether this follower is throttled and must not get another append yet.
-    pub(crate) fn is_held_back(&self, progress: &Progress) -> bool {
+    pub(crate) fn is_held_back(&self, peer: NodeId, progress: &Progress) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
-        self.now < self.next_append_at(leader, progress) && Self::can_wait(leader, progress)
+        self.now < self.next_append_at(leader, progress) && Self::can_wait(leader, peer, progress)
     }
 
     /// When a follower's wait ends: a little later for one that is throttled, as long as a commit is to be expected.
@@ -190,10 +202,10 @@ impl Raft {
 
     /// Most bytes of entries in the next append to this follower.
     #[inline]
-    pub(crate) fn append_limit(&self, progress: &Progress) -> usize {
+    pub(crate) fn append_limit(&self, peer: NodeId, progress: &Progress) -> usize {
         let most = self.config.max_append_bytes;
         // The first append to a follower that will have to wait is as small as the others.
-        let will_wait = || progress.next_index <= self.log.commit && self.must_wait(progress);
+        let will_wait = || progress.next_index <= self.log.commit && self.must_wait(peer, progress);
         if progress.was_throttled(self.now) || will_wait() {
             let rate = progress.congestion.as_ref().map_or(self.highest_rate(progress), |congestion| congestion.rate());
             return append_bytes(rate, self.config.catch_up_bytes_per_second).min(most).max(1);
@@ -203,9 +215,9 @@ impl Raft {
 
     /// Whether this follower lacks so much that it is throttled, and nothing waits for it.
     #[cold]
-    fn must_wait(&self, progress: &Progress) -> bool {
+    fn must_wait(&self, peer: NodeId, progress: &Progress) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
-        if self.config.catch_up_bytes_per_second == usize::MAX || !Self::can_wait(leader, progress) {
+        if self.config.catch_up_bytes_per_second == usize::MAX || !Self::can_wait(leader, peer, progress) {
             return false;
         }
         let (uncommitted, _) = self.log.backlog();
@@ -222,8 +234,8 @@ impl Raft {
     /// what they may get.
     pub(crate) fn note_held_back(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
-        let held = leader.progress.values().filter(|progress| self.is_held_back(progress));
-        let until = held.map(|progress| self.next_append_at(leader, progress)).min().unwrap_or(Instant::NEVER);
+        let held = leader.progress.iter().filter(|(peer, progress)| self.is_held_back(*peer, progress));
+        let until = held.map(|(_, progress)| self.next_append_at(leader, progress)).min().unwrap_or(Instant::NEVER);
         if let RoleState::Leader(leader) = &mut self.role {
             leader.held_until = until;
         }
@@ -232,9 +244,9 @@ impl Raft {
     /// Throttles a follower that was just sent `bytes` of entries and lacks more: sets the time of its next append, if
     /// it lacks much.
     #[cold]
-    pub(crate) fn hold_back(&self, progress: &mut Progress, bytes: usize) {
+    pub(crate) fn hold_back(&self, peer: NodeId, progress: &mut Progress, bytes: usize) {
         let RoleState::Leader(leader) = &self.role else { return };
-        if !self.must_wait(progress) {
+        if !self.must_wait(peer, progress) {
             progress.congestion = None;
             return;
         }

@@ -136,7 +136,7 @@ impl Raft {
     fn stand(&mut self, term: Term, transfer: bool) {
         self.hard_state = HardState { current_term: term, voted_for: Some(self.config.id) };
         self.durability.hard_state_changed();
-        self.role = RoleState::Candidate(self.no_votes());
+        self.role = RoleState::Candidate(Votes { is_transfer: transfer, ..self.no_votes() });
         self.election_open = true;
         self.reset_election_timer();
         let request = VoteRequest { last_log: self.log.last_id(), transfer };
@@ -144,7 +144,7 @@ impl Raft {
     }
 
     fn no_votes(&self) -> Votes {
-        Votes { answers: BTreeMap::new(), again_at: self.ask_again_at() }
+        Votes { answers: BTreeMap::new(), again_at: self.ask_again_at(), is_transfer: false }
     }
 
     /// When to repeat the request for votes. A lost request, or a lost answer, can cost an election (paper, section

@@ -19,13 +19,14 @@ impl Raft {
         let reads = Reads::new(self.forwarded.take().collect());
         let yield_at = self.first_yield_at();
         let (transfer, lease_void, news_at, busy_at) = (None, false, None, self.now);
+        let others_suffice = matches!(&self.role, RoleState::Candidate(votes) if votes.is_transfer);
         self.inherited_need = self.needed_after;
         self.lag = Lag::new(last);
         self.role = RoleState::Leader(Leader {
             progress,
             heartbeat_at,
             reads,
-            others_suffice: false,
+            others_suffice,
             held_until: Instant::NEVER,
             committed_at: self.now,
             throttle_suspended: false,
@@ -165,7 +166,7 @@ impl Raft {
     /// Sends whatever the follower lacks and the window allows. While probing, that may be an append without entries.
     pub(crate) fn replicate(&mut self, peer: NodeId, progress: &mut Progress) {
         while progress.has_room(self.config.max_inflight_appends, self.config.max_inflight_bytes)
-            && !self.is_held_back(progress)
+            && !self.is_held_back(peer, progress)
         {
             let first = progress.next_index;
             let last = self.last_to_send(peer);
@@ -179,7 +180,7 @@ impl Raft {
                 }
                 return;
             }
-            let most_bytes = self.append_limit(progress).min(progress.permit.limit());
+            let most_bytes = self.append_limit(peer, progress).min(progress.permit.limit());
             match self.log.cached(first, last, most_bytes) {
                 Some(entries) => self.send_append(peer, progress, entries),
                 None => {
@@ -218,7 +219,7 @@ impl Raft {
         // If it was needed before its wait was over, the rest must not hold it up when it has all and counts in a majority.
         progress.held_until = progress.held_until.min(self.now);
         if last < self.log.last_index() {
-            self.hold_back(progress, entries.byte_len());
+            self.hold_back(peer, progress, entries.byte_len());
         } else {
             progress.lacks_nothing();
         }

@@ -102,7 +102,7 @@ impl Raft {
     pub(crate) fn needs(&self) -> impl Iterator<Item = (NodeId, Need)> {
         let leader = if let RoleState::Leader(leader) = &self.role { Some(leader) } else { None };
         let all = leader.into_iter().flat_map(|leader| leader.progress.iter().map(move |one| (leader, one)));
-        all.map(|(leader, (id, progress))| (id, self.need(leader, progress)))
+        all.map(|(leader, (id, progress))| (id, self.need(leader, id, progress)))
     }
 
     /// Forgets the permits that have been reported as used, or as void.
@@ -113,7 +113,7 @@ impl Raft {
         }
     }
 
-    fn need(&self, leader: &Leader, progress: &Progress) -> Need {
+    fn need(&self, leader: &Leader, peer: NodeId, progress: &Progress) -> Need {
         let (config, next) = (&self.config, progress.next_index);
         // Otherwise it lacks nothing, or gets a snapshot.
         let is_behind = progress.has_missed(self.log.commit) && next > self.log.start().index;
@@ -121,10 +121,10 @@ impl Raft {
         let is_there = progress.is_there(config.election_timeout, self.now);
         let is_ready = !progress.probing
             && progress.has_room(config.max_inflight_appends, config.max_inflight_bytes)
-            && !self.is_held_back(progress);
-        let wants = || self.append_limit(progress).min(if is_exact { bytes.max(1) } else { usize::MAX });
+            && !self.is_held_back(peer, progress);
+        let wants = || self.append_limit(peer, progress).min(if is_exact { bytes.max(1) } else { usize::MAX });
         let is_void = matches!(progress.permit, PermitState::Granted(_)) && !keeps_permit(progress);
-        let urgency = if Self::is_needed(leader, progress) {
+        let urgency = if Self::is_needed(leader, peer, progress) {
             Urgency::Needed
         } else if leader.throttle_suspended || config.catch_up_bytes_per_second == usize::MAX {
             Urgency::Free

@@ -172,6 +172,7 @@ impl Raft {
             progress.link_reset();
             self.rouse(WakeReason::LinkReset);
             self.check_transfer();
+            self.doubt_majority();
         } else if self.quiesced && self.leader == Some(peer) {
             self.rouse(WakeReason::LinkReset);
         } else if !self.quiesced && self.config.quiesce_after.is_some() {

@@ -27,6 +27,8 @@ pub(crate) struct Votes {
     pub(crate) answers: BTreeMap<NodeId, bool>,
     /// When to repeat the request to the voters that have not granted it.
     pub(crate) again_at: Instant,
+    /// The leader has told this server to stand.
+    pub(crate) is_transfer: bool,
 }
 
 /// The state of a leader.
@@ -37,8 +39,8 @@ pub(crate) struct Leader {
     /// When the next heartbeat round to all followers is due.
     pub(crate) heartbeat_at: Instant,
     pub(crate) reads: Reads,
-    /// As of the last heartbeat: a reachable majority has every committed entry, and commits go on. Then followers that
-    /// lag far behind can be throttled (`catch_up.rs`).
+    /// As far as known, a reachable majority has every committed entry, and commits go on. Then followers that lag far
+    /// behind can be throttled (`catch_up.rs`).
     pub(crate) others_suffice: bool,
     /// When the first throttled follower gets more entries; [`Instant::NEVER`] if none is throttled.
     pub(crate) held_until: Instant,

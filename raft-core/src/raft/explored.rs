@@ -27,7 +27,8 @@ impl Raft {
         self.log.forget_pace();
         self.rng = SmallRng::seed_from_u64(0);
         if let RoleState::PreCandidate(votes) | RoleState::Candidate(votes) = &mut self.role {
-            votes.again_at = Instant::NEVER;
+            // `is_transfer` matters only where followers are throttled.
+            (votes.again_at, votes.is_transfer) = (Instant::NEVER, false);
         }
         if let RoleState::Leader(leader) = &mut self.role {
             let crate::role::Leader {

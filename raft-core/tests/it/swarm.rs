@@ -55,7 +55,7 @@ const REGRESSIONS: [u64; 15] = [
 ];
 
 /// Number of seeds: half as many as for each test of the labs (`RAFT_TEST_SEEDS`), because these runs take longer.
-fn seeds() -> u64 {
+pub(crate) fn seeds() -> u64 {
     match std::env::var("RAFT_TEST_SEEDS") {
         Ok(text) => text.parse::<u64>().expect("RAFT_TEST_SEEDS is a number").div_ceil(2),
         Err(_) => 100,

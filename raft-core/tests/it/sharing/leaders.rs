@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use raft_core::{Config, Input, NodeId};
+use raft_core::{Config, NodeId};
 
-use super::{Cluster, FAR, LEADER, MIB, NEAR, RATE, Tune};
+use super::cluster::{Cluster, FAR, LEADER, MIB, NEAR, RATE, Tune};
 
-/// Node 2 gets a usual election timeout, by which it judges how far behind a member is. Node 1 still stands first.
+/// The others get a usual election timeout, by which they judge how far behind a member is. Node 1 still stands first.
 fn usual(_: u64, config: &mut Config) {
-    if config.id == NodeId(2) {
+    if config.id != NodeId(1) {
         config.election_timeout = Duration::from_millis(900);
     }
 }
@@ -16,9 +16,7 @@ fn usual(_: u64, config: &mut Config) {
 fn with_two_leaders(groups: u64, capacity: usize, tune: Tune) -> Cluster {
     let mut cluster = Cluster::new(groups, capacity, tune);
     for group in (2..=groups).step_by(2) {
-        let (now, leader) = (cluster.now, cluster.member(LEADER, group));
-        leader.driver.transfer_leadership(now, Some(NodeId(2))).expect("it answers");
-        leader.inbox.push(Input::Wake);
+        assert!(cluster.transfer(group, NEAR));
     }
     cluster.pass(200);
     assert!((1..=groups).all(|group| cluster.leader(group) == 1 - group as usize % 2));
@@ -121,4 +119,95 @@ fn a_follower_takes_no_share_of_its_own_rate() {
     let last = cluster.member(LEADER, 1).last_index();
     let rate = rate(48, cluster.until(|cluster| cluster.member(NEAR, 1).last_index() == last));
     assert!((0.8..1.05).contains(&rate), "{rate} times the rate");
+}
+
+#[test]
+fn four_leaders_together_send_at_the_rate_of_one() {
+    let mut cluster = Cluster::of(5, 48, 1_000_000_000, usual);
+    let leader = |group: u64| [LEADER, NEAR, 3, 4][group as usize % 4];
+    (1..=48).for_each(|group| _ = cluster.transfer(group, leader(group)));
+    cluster.pass(200);
+    assert!((1..=48).all(|group| cluster.leader(group) == leader(group)));
+    cluster.set_away(FAR, true);
+    (1..=48).for_each(|group| cluster.write(group, 2 << 10));
+    cluster.pass(1500);
+    cluster.set_away(FAR, false);
+    let rate = rate(96, cluster.catch_up(48));
+    assert!((0.85..1.1).contains(&rate), "{rate} times the rate");
+}
+
+/// A group in which node 3 has caught up soon sleeps, and its heartbeats tell nothing any more.
+#[test]
+fn groups_that_fall_asleep_do_not_end_the_division() {
+    let mut cluster = with_two_leaders(48, 1_000_000_000, |group, config| {
+        usual(group, config);
+        config.quiesce_after = Some(config.heartbeat_interval * 2);
+    });
+    cluster.set_away(FAR, true);
+    (1..=48).for_each(|group| cluster.write(group, 1 << 10));
+    cluster.pass(1500);
+    cluster.set_away(FAR, false);
+    let rate = rate(48, cluster.catch_up(48));
+    assert!((0.85..1.05).contains(&rate), "{rate} times the rate");
+    let asleep = (1..=48).filter(|group| cluster.member(FAR, *group).driver.core().status().quiesced).count();
+    assert!(asleep > 24, "{asleep}");
+}
+
+/// As when leaders are spread over the nodes while one of these catches up. At full speed until the next leader's first
+/// heartbeat, each group would leave a queue of 200 ms.
+#[test]
+fn leadership_that_moves_between_the_others_leaves_no_queue_on_the_link() {
+    let mut cluster = after_absence(48, 25_000_000, [2 << 10; 2]);
+    cluster.set_away(FAR, false);
+    cluster.pass(1500);
+    cluster.waits.clear();
+    for group in 1..=48 {
+        let other = 1 - cluster.leader(group);
+        assert!(cluster.transfer(group, other));
+        cluster.pass(40);
+        assert_eq!(cluster.leader(group), other);
+    }
+    let seconds = cluster.catch_up(48);
+    assert!(cluster.wait(1.0) < 6.0 && seconds < 4.0, "{} ms, {seconds} s", cluster.wait(1.0));
+}
+
+/// Node 3 has been back for a moment, and lacks what takes two seconds at the configured rate.
+fn catching_up() -> Cluster {
+    let mut cluster = Cluster::new(1, 1_000_000_000, usual).after_absence(32 << 10);
+    cluster.set_away(FAR, false);
+    cluster.pass(200);
+    cluster
+}
+
+/// Whether node 3 is sent more in the next 20 ms than the throttle allows in 100.
+fn goes_at_full_speed(cluster: &mut Cluster) -> bool {
+    cluster.sent = 0;
+    cluster.pass(20);
+    cluster.sent > RATE / 10
+}
+
+#[test]
+fn the_next_leader_gets_what_it_lacks_at_full_speed() {
+    let mut cluster = catching_up();
+    assert!(!goes_at_full_speed(&mut cluster));
+    assert!(cluster.transfer(1, FAR));
+    assert!(goes_at_full_speed(&mut cluster));
+}
+
+/// Writes wait for node 3 from then on.
+#[test]
+fn the_throttle_ends_at_once_when_a_leader_that_has_handed_over_goes() {
+    let mut cluster = catching_up();
+    assert!(cluster.transfer(1, NEAR));
+    assert!(!goes_at_full_speed(&mut cluster) && cluster.leader(1) == NEAR);
+    cluster.set_away(LEADER, true);
+    assert!(goes_at_full_speed(&mut cluster));
+}
+
+#[test]
+fn a_leader_that_is_elected_after_a_failure_does_not_throttle_at_first() {
+    let mut cluster = catching_up();
+    cluster.set_away(LEADER, true);
+    cluster.until(|cluster| cluster.leader(1) == NEAR);
+    assert!(goes_at_full_speed(&mut cluster));
 }
