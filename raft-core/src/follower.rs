@@ -159,7 +159,7 @@ impl Raft {
             return self.reject(from, Anomaly::OutOfRange);
         }
         self.leader_commit = leader_commit;
-        self.learn_commit(leader_commit.min(self.verified));
+        self.learn_commit(leader_commit.max(self.forwarded.committed()).min(self.verified));
     }
 
     /// Takes the entries up to `index`, which match the leader's, for committed.

@@ -25,6 +25,8 @@ pub(crate) struct Forwarded {
     waiting: VecDeque<Asked>,
     /// When the last request left.
     asked_at: Instant,
+    /// The highest read index that the present leader has named. Its answer may overtake the entries up to there.
+    committed: LogIndex,
 }
 
 /// A read, and the first request that covers it.
@@ -39,7 +41,12 @@ struct Asked {
 impl Forwarded {
     /// No reads yet. Requests are numbered from `first` on.
     pub(crate) fn new(first: u64) -> Self {
-        Forwarded { first, next: first, waiting: VecDeque::new(), asked_at: Instant(0) }
+        Forwarded { first, next: first, waiting: VecDeque::new(), asked_at: Instant(0), committed: LogIndex::ZERO }
+    }
+
+    /// Up to where the present leader's log is committed, as far as its answers tell.
+    pub(crate) fn committed(&self) -> LogIndex {
+        self.committed
     }
 
     /// Whether no read is waiting.
@@ -56,6 +63,7 @@ impl Forwarded {
     /// knows of none of the earlier requests.
     fn ask_anew(&mut self) {
         self.waiting.iter_mut().for_each(|asked| asked.request = None);
+        self.committed = LogIndex::ZERO;
     }
 
     /// For exploration: sets all times to `now`. They only decide when to ask again and when to give up: see
@@ -63,7 +71,7 @@ impl Forwarded {
     #[cfg(feature = "sim")]
     pub(crate) fn forget_time(&mut self, now: Instant) {
         // Names every field, so that a new one has to be thought of here.
-        let Forwarded { first: _, next: _, waiting, asked_at } = self;
+        let Forwarded { first: _, next: _, waiting, asked_at, committed: _ } = self;
         for asked in waiting {
             let Asked { read: _, since, request: _ } = asked;
             *since = now;
@@ -126,6 +134,10 @@ impl Raft {
         if self.is_leader() {
             self.rouse(WakeReason::Message);
             self.note_reader(from);
+            if self.is_confirmed_by(from) {
+                let reply = ReadIndexReply { id: request.id, index: self.log.commit };
+                return self.send(from, Message::ReadIndexReply(reply));
+            }
         }
         let RoleState::Leader(leader) = &mut self.role else { return };
         let arrived = &mut leader.reads.arrived;
@@ -136,7 +148,17 @@ impl Raft {
         }
     }
 
-    /// As a follower: the leader has confirmed that it led when this request arrived.
+    /// As the leader: whether a request of this follower, in the current term, needs no round of heartbeats.
+    ///
+    /// A round shows that a majority had no newer term at some time after the reads began, so that no later leader can
+    /// have committed anything before them (thesis, section 6.4). The request shows as much of its sender, and this
+    /// server knows it of itself. It shows nothing for other reads, which may have begun after it was sent.
+    fn is_confirmed_by(&self, follower: NodeId) -> bool {
+        let is_majority = self.memberships.voters().has_quorum(|id| id == follower || id == self.config.id);
+        is_majority && self.own_term_committed()
+    }
+
+    /// As a follower: the leader has confirmed that no later one had been elected when this request was sent.
     pub(crate) fn on_read_index_reply(&mut self, from: NodeId, reply: ReadIndexReply) {
         if reply.index > LogIndex::MAX {
             return self.reject(from, Anomaly::OutOfRange);
@@ -146,8 +168,8 @@ impl Raft {
             return;
         }
         if self.leader == Some(from) {
-            // The read index is committed. This follower may not have heard so yet: the heartbeats that confirm a read
-            // need not go to all followers.
+            // The read index is committed, which no append or heartbeat may have said yet.
+            self.forwarded.committed = self.forwarded.committed.max(reply.index);
             self.follow_commit(from, reply.index);
         }
         let forwarded = &mut self.forwarded;

@@ -20,7 +20,8 @@ use crate::voters::Voters;
 /// A server that has lost its disk has forgotten its votes and acknowledgements. So it counts as another server, even
 /// if it comes back under the same id. To tell them apart, each member has an *identity*: 0 for founders, and otherwise
 /// a number that is drawn for each empty disk. A server that finds its id in a membership with another identity is not
-/// the member that is meant. The transport must check this, too: a message for one identity must not reach another.
+/// the member that is meant. The transport must check this, too: a message for one identity must not reach another,
+/// and one from another identity must not [count for a majority](crate::Message::counts_for_a_majority).
 ///
 /// Invariants: every list is sorted and free of duplicates and of node 0; a learner is not among the `voters` (but
 /// while joint, it may be one of the `outgoing`, which becomes a learner afterwards); only members have information,

@@ -60,6 +60,30 @@ pub enum Message {
     Quiesce(Quiesce),
 }
 
+impl Message {
+    /// Whether the receiver may count the sender towards a majority: for an election, a commit or a read.
+    ///
+    /// A transport must drop such a message if its sender has another [identity](crate::Membership) than the receiver's
+    /// membership names for that id. The sender does not know what the other server has promised.
+    pub fn counts_for_a_majority(&self) -> bool {
+        match self {
+            Message::PreVoteReply(_)
+            | Message::RequestVoteReply(_)
+            | Message::AppendAck(_)
+            | Message::AppendReject(_)
+            | Message::HeartbeatReply(_)
+            | Message::ReadIndex(_) => true,
+            Message::PreVote(_)
+            | Message::RequestVote(_)
+            | Message::AppendEntries(_)
+            | Message::Heartbeat(_)
+            | Message::TimeoutNow(_)
+            | Message::ReadIndexReply(_)
+            | Message::Quiesce(_) => false,
+        }
+    }
+}
+
 /// Arguments of RequestVote and of its pre-vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
@@ -181,7 +205,8 @@ pub struct TimeoutNow {
     pub last_log: LogId,
 }
 
-/// A follower's request for a read index; it may stand for many reads.
+/// A follower's request for a read index; it may stand for many reads. For these, it also counts like the follower's
+/// reply to a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub struct ReadIndex {
@@ -189,8 +214,7 @@ pub struct ReadIndex {
     pub id: u64,
 }
 
-/// Answer to a [`ReadIndex`] request: when that arrived, the sender led the envelope's term, and nothing above `index`
-/// was committed.
+/// Answer to a [`ReadIndex`] request: when that was sent, nothing above `index` was committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(Serialize, Deserialize))]
 pub struct ReadIndexReply {

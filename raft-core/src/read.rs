@@ -51,8 +51,8 @@ impl Raft {
     /// Asks for a linearizable read, or a batch of them. The answer is a [`ReadOutcome`] with the same id.
     ///
     /// A leader answers once a majority has confirmed that it still leads. Reads that arrive while two rounds are in
-    /// flight share the next one, which begins after 2 ms at most, unless 128 are in flight. A follower asks its leader;
-    /// if it gets no answer for two election timeouts, the read is lost.
+    /// flight share the next one, which begins after 2 ms at most, unless 128 are in flight. A follower asks its leader,
+    /// which answers at once if the two are a majority. Without an answer for two election timeouts, the read is lost.
     ///
     /// # Errors
     /// When this server neither leads nor knows a leader. A read has no effect, so it may be repeated anywhere.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use raft_core::{Envelope, GroupId, Instant, LogIndex, Membership, Message, NodeId};
+use raft_core::{Envelope, GroupId, Instant, LogIndex, Membership, NodeId};
 use raft_net::{Incarnation, OwnIncarnation, PeerCheck, Unwelcome};
 use raft_storage::{Acquaintance, KnownPeers, StorageError};
 use rand::seq::IteratorRandom;
@@ -187,12 +187,12 @@ impl Doorkeeper {
     }
 
     /// Whether a message is to be processed. In a group whose log has another identity for the sender, only a
-    /// newcomer's requests are, and not its votes and acknowledgements.
+    /// newcomer's are, and none that counts for a majority.
     pub(crate) fn counts(&self, group: GroupId, message: &Envelope) -> bool {
         !self.newcomers.load(Ordering::Relaxed)
             || match self.lock().recognise(group, message.from, self.known.as_ref()) {
                 Recognition::Meant => true,
-                Recognition::Newcomer => !counts_for_a_majority(&message.body),
+                Recognition::Newcomer => !message.body.counts_for_a_majority(),
                 Recognition::Nobody => false,
             }
     }
@@ -401,18 +401,6 @@ impl State {
         }
         gone
     }
-}
-
-/// Whether a message may count towards a majority: a vote, or a follower's reply to the leader.
-fn counts_for_a_majority(message: &Message) -> bool {
-    matches!(
-        message,
-        Message::PreVoteReply(_)
-            | Message::RequestVoteReply(_)
-            | Message::AppendAck(_)
-            | Message::AppendReject(_)
-            | Message::HeartbeatReply(_)
-    )
 }
 
 #[cfg(test)]

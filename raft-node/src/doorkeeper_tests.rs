@@ -1,6 +1,6 @@
 //! Who is admitted, by what the logs of the open groups say.
 
-use raft_core::{LogId, Term, VoteReply, VoteRequest};
+use raft_core::{LogId, Message, ReadIndex, Term, VoteReply, VoteRequest};
 use raft_storage::{Identity, Options, RocksStorage};
 
 use super::*;
@@ -155,7 +155,8 @@ fn who_belongs_by_a_newer_membership_is_let_in_but_its_votes_do_not_count_yet() 
     let votes = message(Message::RequestVoteReply(VoteReply { election: Term(7), granted: true }));
     assert!(doorkeeper.counts(G[1], &votes), "nobody else is here");
     assert_eq!((check.0)(NodeId(2), &newcomer(9)), Ok(()));
-    assert_eq!([&asks, &votes].map(|message| doorkeeper.counts(G[1], message)), [true, false]);
+    let reads = message(Message::ReadIndex(ReadIndex { id: 1 }));
+    assert_eq!([&asks, &votes, &reads].map(|message| doorkeeper.counts(G[1], message)), [true, false, false]);
     assert!(doorkeeper.may_ask(G[1], NodeId(2)));
 
     // The log here reaches the membership that names the new node 2.

@@ -26,6 +26,7 @@ const FREED_BY_CALLER: usize = 1024;
 pub enum Consistency {
     /// Sees every write that was acknowledged, by anyone, before the read began. Served after a round of heartbeats from the leader to a
     /// majority (ReadIndex; thesis, section 6.4); by a follower, once it has asked the leader and has applied that much.
+    /// Among three voters, either takes one round trip between nodes.
     #[default]
     Linearizable,
     /// The same as far as clocks can be trusted: a leader with a [lease](raft_core::Lease) answers without asking anyone. Without a lease, or at a

@@ -90,7 +90,6 @@ impl Server {
             events.extend((settings.quiesces && !status.quiesced).then_some(Event::QuiesceDue));
             let accepts = |change| self.raft.clone().change_membership(NOW, change).is_ok();
             events.extend(settings.change.as_ref().is_some_and(accepts).then_some(Event::Change));
-            events.extend((self.raft.reads_asked() < settings.reads).then_some(Event::Read));
             events.extend(settings.check_quorum.then_some(Event::QuorumLost));
             events.extend((busy && !settings.check_quorum).then_some(Event::WriteStalled));
             events.extend(self.raft.transfers().map(|(to, _)| Event::TransferFails(to.0 as u8)));
@@ -101,6 +100,8 @@ impl Server {
             }
             events.extend(self.raft.protects_leader().then_some(Event::LeaseExpires));
         }
+        let takes_reads = self.raft.leader().is_some() && self.raft.is_leader() != settings.followers_read;
+        events.extend((takes_reads && self.raft.reads_asked() < settings.reads).then_some(Event::Read));
         events.extend((!self.fetches.is_empty()).then_some(Event::Fetched));
         events.extend((status.applied_index > self.machine.last().index).then_some(Event::Compact));
         events.extend(self.machine.is_taking_over().then_some(Event::Restored));

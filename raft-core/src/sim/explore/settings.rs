@@ -53,6 +53,8 @@ pub struct Settings {
     pub commands: u64,
     /// Reads asked for in all.
     pub reads: u64,
+    /// Whether they are asked for at followers, instead of at leaders.
+    pub followers_read: bool,
     /// Crashes in all, of any servers.
     pub crashes: u64,
     /// Compactions in all, of any logs.
@@ -95,6 +97,7 @@ impl Settings {
             log_length: 2,
             commands: 2,
             reads: 0,
+            followers_read: false,
             crashes: 1,
             compactions: 0,
             deaths: 0,
@@ -232,7 +235,36 @@ pub fn suite() -> Vec<Settings> {
         },
     ];
     suite.extend(sleeping());
+    suite.extend(reading_followers());
     suite
+}
+
+/// No round of heartbeats is allowed, so each read that is confirmed was confirmed by its request alone.
+fn reading_followers() -> [Settings; 2] {
+    let plain = |name, servers| Settings {
+        led: true,
+        followers_read: true,
+        prompt_disks: true,
+        no_op_on_election: true,
+        log_length: 3,
+        commands: 1,
+        reads: 1,
+        rounds: 0,
+        crashes: 0,
+        terms: 1,
+        ..Settings::plain(name, servers)
+    };
+    [
+        plain("a follower reads while the leader changes", 3),
+        Settings {
+            newcomers: 1,
+            change: Some(MembershipChange::new().voter(NodeId(3)).remove(NodeId(1)).forced()),
+            repeats: false,
+            log_length: 4,
+            commands: 0,
+            ..plain("a follower reads while the voters change", 3)
+        },
+    ]
 }
 
 /// Groups that sleep, and one server of them dies.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::client::Answer;
-use super::greeting::counts;
+use super::greeting::is_answer;
 use super::server::{Answers, Item, Job, Outbox, told};
 use super::sometimes::Situation;
 use super::workload::Workload;
@@ -189,8 +189,7 @@ impl<W: Workload> World<'_, W> {
             return self.failed(format!("n{} writes to {:?}", i + 1, envelope.to));
         };
         self.count_sent(i, to, &envelope);
-        let asks = !counts(&envelope.body) && !matches!(envelope.body, Message::ReadIndexReply(_));
-        let greeting = self.greeting(i, envelope.to, asks);
+        let greeting = self.greeting(i, envelope.to, !is_answer(&envelope.body));
         let [first, second] = self.network.send(i, to, self.schedule.now(), &mut self.counts);
         self.checker.posted(&envelope, first.is_some());
         if first.is_none() {

@@ -3,7 +3,7 @@
 //! Servers tell one another their identities when they connect. The rule is the one that real nodes follow. A server
 //! accepts a peer whose identity is the one that its own log names for the peer's id. It also accepts a peer that
 //! belongs to a newer membership: then the former owner of the id was removed and this peer was added, and the own log
-//! has yet to learn of it. Until then the peer's requests are handled, and its answers do not count. Only committed
+//! has yet to learn of it. Until then the peer may stand and lead, but counts for no majority here. Only committed
 //! memberships prove anything: others may still give way to what another leader has decided.
 
 use super::sometimes::Situation;
@@ -87,14 +87,7 @@ impl<W: Workload> World<'_, W> {
     }
 }
 
-/// Whether a message counts for a majority.
-pub(super) fn counts(message: &Message) -> bool {
-    matches!(
-        message,
-        Message::PreVoteReply(_)
-            | Message::RequestVoteReply(_)
-            | Message::AppendAck(_)
-            | Message::AppendReject(_)
-            | Message::HeartbeatReply(_)
-    )
+/// Whether a message answers another one.
+pub(super) fn is_answer(message: &Message) -> bool {
+    crate::sim::network::answers(message).is_some() || matches!(message, Message::ReadIndexReply(_))
 }

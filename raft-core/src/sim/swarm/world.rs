@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::Report;
 use super::client::{Answer, Ask, Client, Ticket};
 use super::clock::Clock;
-use super::greeting::{Greeting, counts};
+use super::greeting::Greeting;
 use super::mix::Mix;
 use super::nemesis::Undo;
 use super::network::Network;
@@ -361,7 +361,9 @@ impl<'w, W: Workload> World<'w, W> {
     fn message_arrives(&mut self, i: usize, envelope: Envelope, greeting: Greeting, sent: Instant) {
         self.show_message(&envelope, sent, true);
         let round_trips = self.checker.delivered(&envelope);
-        if !self.is_reached(i, &greeting) || !self.listens(i, envelope.from, &greeting, counts(&envelope.body)) {
+        if !self.is_reached(i, &greeting)
+            || !self.listens(i, envelope.from, &greeting, envelope.body.counts_for_a_majority())
+        {
             return;
         }
         let Some(raft) = self.servers[i].raft() else { return };
