@@ -150,8 +150,8 @@ impl Raft {
         progress.rate_limit.rate().map_or(configured, |limit| configured.min(limit))
     }
 
-    /// With each heartbeat: notes whether a majority has all that is committed, so that followers which lack entries
-    /// can be throttled.
+    /// At least with each heartbeat: notes whether a majority has all that is committed, so that followers which lack
+    /// entries can be throttled.
     pub(crate) fn note_majority(&mut self) {
         let (own, now, commit, timeout) = (self.config.id, self.now, self.log.commit, self.config.election_timeout);
         let RoleState::Leader(leader) = &mut self.role else { return };

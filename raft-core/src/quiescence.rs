@@ -2,8 +2,8 @@
 //!
 //! When all followers have the whole log on their disks, all of it committed, the leader sends [`Quiesce`] once, and
 //! stops its heartbeats and CheckQuorum. A follower whose log is the same then stops its election timer. Safety does
-//! not depend on it: no vote is given more readily, no lease is prolonged, and a read still needs a round of
-//! heartbeats. But followers that sleep do not notice a dead leader by themselves. So liveness is shared with the
+//! not depend on it: no vote is given more readily, no lease is prolonged, and a read still needs a
+//! majority. But followers that sleep do not notice a dead leader by themselves. So liveness is shared with the
 //! transport, which reports links that are lost ([`Input::LinkReset`](crate::Input::LinkReset)):
 //!
 //! - A follower only obeys a [`Quiesce`] that was sent after it last started, woke up, or heard of a lost link: each of

@@ -64,8 +64,8 @@ struct Excess {
 }
 
 impl Pace {
-    /// With each heartbeat: notes the `commit` index and the `last` one of the log. Returns for how long entries have
-    /// waited without any commit.
+    /// At least with each heartbeat: notes the `commit` index and the `last` one of the log. Returns for how long entries
+    /// have waited without any commit.
     pub(crate) fn stands_still_for(&mut self, now: Instant, commit: LogIndex, last: LogIndex) -> Duration {
         if commit == last || commit > self.committed.0 {
             self.committed = (commit, now);

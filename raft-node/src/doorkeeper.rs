@@ -29,7 +29,7 @@ const GREETS_AGAIN_WITHIN: Duration = Duration::from_mins(10);
 ///
 /// It may also have been removed and added again while this node was away, so that the log here still has its former
 /// identity. It then names its groups, each with the log index of a newer membership, and is admitted as a *newcomer*.
-/// In those groups it may lead, or ask for votes; but its own votes and acknowledgements do not count, because the node
+/// In those groups it may lead, or ask for votes; but it counts for no majority, not even for its own reads, because the node
 /// with the former identity had made other promises. In other groups that have its former identity, all its messages
 /// are ignored.
 #[derive(Clone, Debug, Default)]

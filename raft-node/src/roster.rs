@@ -281,8 +281,8 @@ impl Roster {
         self.tell(changed, &[], transport);
     }
 
-    /// Whether a message counts. Votes and acknowledgements do not if the sender only has a member's id, and not its
-    /// disk.
+    /// Whether a message counts. Votes, acknowledgements and requests for a read index do not if the sender only has a
+    /// member's id, and not its disk.
     pub(crate) fn counts(&self, group: GroupId, message: &Envelope) -> bool {
         self.doorkeeper.counts(group, message)
     }
