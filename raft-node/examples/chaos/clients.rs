@@ -136,7 +136,10 @@ impl Load {
         for number in 0..shape.clients {
             let sessions = number % 2 == 0;
             let timeout = if sessions { shape.patience } else { shape.timeout };
-            let client = Client::new(ClientConfig { timeout, sessions, ..config.clone() }).context("no client")?;
+            // Half of either kind read at any node, which is mostly a follower.
+            let read_from = config.nodes.keys().copied().filter(|_| number % 4 >= 2).collect();
+            let client =
+                Client::new(ClientConfig { timeout, sessions, read_from, ..config.clone() }).context("no client")?;
             clients.spawn(Worker::new(number, sessions, client, shared.clone()).run());
         }
         Ok(Load { shared, clients })

@@ -214,7 +214,7 @@ pub(super) fn client_config(args: &ClientArgs) -> Result<ClientConfig> {
             file.cluster
         );
     }
-    let mut config = ClientConfig::new(file.nodes, tls);
+    let mut config = ClientConfig { read_from: file.read_from, ..ClientConfig::new(file.nodes, tls) };
     if let Some(timeout) = args.timeout.or(file.timeout) {
         config.timeout = timeout;
         config.attempt_timeout = config.attempt_timeout.min(timeout);

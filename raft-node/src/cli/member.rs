@@ -244,7 +244,7 @@ impl Operator<'_> {
         let known = newest.members.get(&id);
         // Asks the node at this address, and not one that is known by the same id at another.
         let nodes = [(id, address.clone())].into();
-        let there = Client::new(ClientConfig { nodes, ..commands::client_config(self.args)? })?;
+        let there = Client::new(ClientConfig { nodes, read_from: [].into(), ..commands::client_config(self.args)? })?;
         let answer = there.status(id).await;
         there.close().await;
         if let Some(why) = obstacle(id, known, answer.as_ref().ok(), &newest) {

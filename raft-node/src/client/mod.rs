@@ -24,10 +24,11 @@
 //!
 //! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `pending` a request on it, `nodes` all
 //! connections, `failure` says when to dial again, `lookups` resolves host names, `search` looks for the leader and
-//! decides what is repeated, `session` numbers the writes, `kv` has the methods of the key-value store. [`Service`] is
-//! the other end, in the node.
+//! decides what is repeated, `readers` sends reads to other nodes, `session` numbers the writes, `kv` has the methods of
+//! the key-value store. [`Service`] is the other end, in the node.
 
 mod allowance;
+mod config;
 mod errand;
 mod error;
 mod failure;
@@ -39,6 +40,7 @@ pub(crate) mod patience;
 mod pending;
 pub mod protocol;
 mod reach;
+mod readers;
 mod readiness;
 mod search;
 mod served;
@@ -53,9 +55,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{GroupId, NodeId};
-use raft_net::TlsIdentity;
 use tokio::time::Instant;
 
+pub use config::ClientConfig;
 pub use error::{Complaints, Error, Missing};
 pub use kv::{CasOutcome, KeyValue, Page, Versioned};
 pub use service::{Admission, Metrics, Service, ServiceLimits};
@@ -67,6 +69,7 @@ use link::Link;
 use nodes::Nodes;
 use patience::Span;
 use protocol::{MemberChange, NodeStatus, Request, Response};
+use readers::Reader;
 use search::{Attempt, Copies, Purpose, Search, Verdict};
 use session::Session;
 
@@ -83,40 +86,6 @@ const SNAPSHOT_ATTEMPTS: usize = 5;
 /// Interval at which the task that opens a session checks whether its client has been dropped.
 const ORPHANED_WITHIN: Duration = Duration::from_millis(200);
 
-/// Settings of a [`Client`].
-#[derive(Clone, Debug)]
-pub struct ClientConfig {
-    /// The nodes, as `host:port`. Not all are needed: others are learned from their answers.
-    pub nodes: BTreeMap<NodeId, String>,
-    /// The client's certificate. It names the cluster, too.
-    pub tls: TlsIdentity,
-    /// How long a request may take in all, with every repetition. Code that blocks a thread of the runtime may hold up
-    /// the connection's task, and then requests on other threads end late, too.
-    pub timeout: Duration,
-    /// How long one attempt may take to connect, and how long a read waits for one node.
-    pub attempt_timeout: Duration,
-    /// How long a node may be silent while requests wait for it or were given up unanswered, about, before its
-    /// connection is given up. The client asks a silent node for a sign of life.
-    pub silence_timeout: Duration,
-    /// Write within a session, so that writes whose outcome is unknown can be repeated and still take effect once. The first write
-    /// is preceded by one that opens the session.
-    pub sessions: bool,
-}
-
-impl ClientConfig {
-    /// The defaults: 5 s in all, 1 s an attempt, 500 ms of silence, writes within a session.
-    pub fn new(nodes: BTreeMap<NodeId, String>, tls: TlsIdentity) -> Self {
-        ClientConfig {
-            nodes,
-            tls,
-            timeout: Duration::from_secs(5),
-            attempt_timeout: Duration::from_secs(1),
-            silence_timeout: Duration::from_millis(500),
-            sessions: true,
-        }
-    }
-}
-
 /// A client of a cluster. Clones share its connections.
 #[derive(Clone)]
 pub struct Client {
@@ -132,6 +101,8 @@ struct Inner {
     leader: Choice,
     /// The node to ask while no leader is known: the first that was reached, or the last that answered.
     contact: Choice,
+    /// The nodes to ask first for a read, in the order of preference.
+    readers: Vec<Arc<Reader>>,
     /// Whether a background task is connecting to further nodes.
     is_searching: AtomicBool,
     timeout: Duration,
@@ -148,10 +119,11 @@ impl Inner {
         timeout: Duration,
         attempt_timeout: Duration,
         session: Option<Session>,
+        read_from: impl IntoIterator<Item = NodeId>,
     ) -> Self {
         let (leader, contact, repeated) = (Choice::default(), Choice::default(), AtomicU64::new(0));
-        let is_searching = AtomicBool::new(false);
-        Inner { group, nodes, leader, contact, is_searching, timeout, attempt_timeout, session, repeated }
+        let (readers, is_searching) = (Reader::all(read_from), AtomicBool::new(false));
+        Inner { group, nodes, leader, contact, readers, is_searching, timeout, attempt_timeout, session, repeated }
     }
 }
 
@@ -186,15 +158,13 @@ impl Client {
     /// A client of the cluster. Must be called within a tokio runtime; connections are made when they are needed.
     ///
     /// # Errors
-    /// [`Error::Config`]: no nodes, not a client's certificate, or no socket to be had.
+    /// [`Error::Config`]: no nodes, an unknown one to read from, not a client's certificate, or no socket to be had.
     pub fn new(config: ClientConfig) -> Result<Self, Error> {
-        if config.nodes.is_empty() {
-            return Err(Error::Config("a client needs the address of at least one node".into()));
-        }
-        let ClientConfig { nodes, tls, timeout, attempt_timeout, silence_timeout, sessions } = config;
+        config.validate()?;
+        let ClientConfig { nodes, tls, timeout, attempt_timeout, silence_timeout, sessions, read_from } = config;
         let nodes = Arc::new(Nodes::new(nodes, &tls, attempt_timeout, silence_timeout)?);
         let session = sessions.then(Session::default);
-        Ok(Client { inner: Arc::new(Inner::new(GroupId::FIRST, nodes, timeout, attempt_timeout, session)) })
+        Ok(Client { inner: Arc::new(Inner::new(GroupId::FIRST, nodes, timeout, attempt_timeout, session, read_from)) })
     }
 
     /// A client of another group on the same nodes, over the same connections.
@@ -206,9 +176,10 @@ impl Client {
     /// node with several groups serves them with [`Service::all_groups`].
     #[must_use]
     pub fn group(&self, group: GroupId) -> Client {
-        let Inner { nodes, timeout, attempt_timeout, session, .. } = &*self.inner;
+        let Inner { nodes, timeout, attempt_timeout, session, readers, .. } = &*self.inner;
+        let read_from = readers.iter().map(|reader| reader.node);
         let session = session.as_ref().map(|_| Session::default());
-        Client { inner: Arc::new(Inner::new(group, nodes.clone(), *timeout, *attempt_timeout, session)) }
+        Client { inner: Arc::new(Inner::new(group, nodes.clone(), *timeout, *attempt_timeout, session, read_from)) }
     }
 
     /// The group that its requests are for.
@@ -231,11 +202,14 @@ impl Client {
         self.run(&Request::Write { group: self.inner.group, command }, copies, span).await
     }
 
-    /// Has a query answered by the state machine.
+    /// Has a query answered by the state machine. [`ClientConfig::read_from`] says on which node.
     ///
     /// # Errors
     /// See [`Error`]; a read has no effect.
     pub async fn read(&self, query: Bytes, consistency: Consistency) -> Result<Bytes, Error> {
+        if !self.inner.readers.is_empty() {
+            return self.read_at_reader(query, consistency).await;
+        }
         let request = Request::Read { group: self.inner.group, consistency, query };
         Ok(self.run(&request, Copies::AreHarmless, self.span()).await?.0)
     }

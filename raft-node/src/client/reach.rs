@@ -88,7 +88,8 @@ impl Client {
         self.inner.leader.get().or_else(|| self.inner.contact.get())
     }
 
-    async fn contact_any(&self, nodes: Vec<NodeId>) {
+    /// Makes the first of these nodes that is reached the contact, unless there is one by then.
+    pub(super) async fn contact_any(&self, nodes: Vec<NodeId>) {
         let dials = nodes.into_iter().map(|node| {
             let client = self.clone();
             async move { client.inner.nodes.link(node).await.map(|_| node) }

@@ -1,6 +1,6 @@
 //! The configuration file of a client.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ pub struct ClientFile {
     pub tls: TlsFiles,
     /// Time limit for a request in all, if the file has one.
     pub timeout: Option<Duration>,
+    /// See [`ClientConfig::read_from`](crate::client::ClientConfig::read_from).
+    pub read_from: BTreeSet<NodeId>,
 }
 
 #[derive(Deserialize)]
@@ -28,6 +30,8 @@ pub struct ClientFile {
 struct File {
     cluster: String,
     timeout_ms: Option<u64>,
+    #[serde(default)]
+    read_from: Vec<u64>,
     nodes: BTreeMap<String, String>,
     tls: TlsFiles,
 }
@@ -64,9 +68,15 @@ impl ClientFile {
         if file.timeout_ms == Some(0) {
             return Err(source.invalid("timeout_ms", "is 0, but must be at least 1 (ms)"));
         }
+        let nodes = source.addresses("nodes", file.nodes)?;
+        let read_from: BTreeSet<_> = file.read_from.into_iter().map(NodeId).collect();
+        if let Some(node) = read_from.iter().find(|node| !nodes.contains_key(node)) {
+            return Err(source.invalid("read_from", format!("names node {node}, which needs an address in `[nodes]`")));
+        }
         Ok(ClientFile {
             cluster: file.cluster,
-            nodes: source.addresses("nodes", file.nodes)?,
+            nodes,
+            read_from,
             tls: file.tls.relative_to(source.path),
             timeout: file.timeout_ms.map(Duration::from_millis),
         })
@@ -80,6 +90,7 @@ mod tests {
     const GOOD: &str = "
         cluster = \"demo\"
         timeout_ms = 250
+        read_from = [1]
         [nodes]
         1 = \"127.0.0.1:7401\"
         [tls]
@@ -97,6 +108,7 @@ mod tests {
         let file = parse(GOOD).unwrap();
         assert_eq!((file.cluster.as_str(), file.timeout), ("demo", Some(Duration::from_millis(250))));
         assert_eq!(file.nodes[&NodeId(1)], "127.0.0.1:7401");
+        assert_eq!(file.read_from, [NodeId(1)].into());
         assert_eq!(file.tls.key, Path::new("dir/client.key"));
     }
 
@@ -114,6 +126,7 @@ mod tests {
         for (original, replacement, expected) in [
             ("cluster = \"demo\"", "cluster = \"\"", "`cluster` cannot be used"),
             ("timeout_ms = 250", "timeout_ms = 0", "`timeout_ms` is 0, but must be at least 1"),
+            ("[1]", "[1, 2]", "`read_from` names node 2, which needs an address"),
             ("timeout_ms", "timeout", "unknown field `timeout`"),
             ("1 = \"127.0.0.1:7401\"", "1 = \"127.0.0.1\"", "`nodes.1` is `127.0.0.1`, but must be an address"),
             ("1 = \"127.0.0.1:7401\"", "", "`nodes` must name at least one node"),

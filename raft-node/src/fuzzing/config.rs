@@ -47,6 +47,7 @@ fn check_node(config: &NodeConfig) {
 fn check_client(file: &ClientFile) {
     assert!(!file.nodes.is_empty() && file.nodes.keys().all(|id| id.0 > 0));
     file.nodes.values().for_each(|address| check_address(address));
+    assert!(file.read_from.iter().all(|node| file.nodes.contains_key(node)));
     assert!(file.timeout.is_none_or(|timeout| !timeout.is_zero()));
 }
 

@@ -21,6 +21,7 @@ mod library;
 mod members;
 mod monitoring;
 mod moves;
+mod read_from;
 mod reads;
 mod recovery;
 mod refusals;
