@@ -18,12 +18,14 @@ pub struct Config {
     pub election_timeout: Duration,
     /// Time between heartbeats. At most half of `election_timeout`.
     pub heartbeat_interval: Duration,
-    /// For groups that share a clock and links: their heartbeats leave together, as do their deferred entries, and so
-    /// share packets, wake-ups and the followers' syncs. Nothing leaves later than it would otherwise. Off by default.
+    /// For groups that share a clock and links: their heartbeats leave together, as do their deferred entries and their
+    /// news of commits, and so share packets, wake-ups and the followers' syncs. Nothing leaves later than it would
+    /// otherwise. Off by default.
     ///
     /// - Heartbeats are due only at whole multiples of a quarter of `heartbeat_interval`, counted from [`Instant`] zero:
     ///   at the last one within an interval of the heartbeat before.
     /// - Entries are deferred only until the next multiple of [`Thrift::max_delay`], or of a shorter `election_timeout`.
+    /// - Commits are announced by the next multiple of `commit_notification_delay`.
     pub align_timers: bool,
     /// Longest delay before a leader tells a follower of a commit in a message of its own. Zero, the default: no delay.
     ///

@@ -248,7 +248,8 @@ impl Raft {
             |progress: &Progress| progress.is_quiet() && progress.match_index.min(commit) > progress.told_commit;
         let any = leader.progress.values().any(has_news);
         let due = delay.is_zero() || leader.news_at.is_some_and(|at| now >= at);
-        leader.news_at = (any && !due).then(|| leader.news_at.unwrap_or(now + delay));
+        let soon = || self.config.aligned(now + delay, delay);
+        leader.news_at = (any && !due).then(|| leader.news_at.unwrap_or_else(soon));
         if any && due {
             self.with_each_progress(|raft, peer, progress| {
                 if progress.is_quiet() {

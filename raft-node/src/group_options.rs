@@ -14,6 +14,9 @@ use crate::{NodeBuilder, Raft};
 
 /// How long nothing must happen in a group before it goes to sleep.
 const QUIESCE_AFTER: Duration = Duration::from_secs(1);
+/// Followers hear of commits at multiples of this, in all groups at once, unless an append comes first. Deferred entries
+/// leave at the same moments.
+const COMMITS_ANNOUNCED_EVERY: Duration = Duration::from_millis(10);
 
 /// Settings of a group.
 ///
@@ -87,7 +90,12 @@ impl GroupOptions {
     }
 
     pub(crate) fn plan(self, id: NodeId, group: GroupId, configured: &BTreeMap<NodeId, String>) -> Plan {
-        let mut config = Config { align_timers: true, keep_spare_entries: false, ..open::config(id, group) };
+        let mut config = Config {
+            align_timers: true,
+            commit_notification_delay: COMMITS_ANNOUNCED_EVERY,
+            keep_spare_entries: false,
+            ..open::config(id, group)
+        };
         (self.tune)(&mut config);
         if self.quiesce {
             config.quiesce_after.get_or_insert(QUIESCE_AFTER.max(config.heartbeat_interval.saturating_mul(4)));

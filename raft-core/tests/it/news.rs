@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raft_core::{AppendAck, Config, Envelope, Heartbeat, LogIndex, Message};
+use raft_core::{AppendAck, Config, Envelope, Heartbeat, Instant, LogIndex, Message};
 
 use crate::hand::{Server, ack, answer, appends, config, to, vote};
 
@@ -53,6 +53,23 @@ fn without_an_append_they_go_by_themselves_once_and_in_time() {
     let sent = leader.pass(1);
     assert_eq!((news(&sent, 2), news(&sent, 3)), (vec![1], vec![1]));
     assert!(leader.pass(20).is_empty(), "once");
+}
+
+#[test]
+fn groups_with_aligned_timers_send_theirs_at_the_same_moment() {
+    const STEP: u64 = 10_000_000;
+    let commit_notification_delay = Duration::from_nanos(STEP);
+    for offset in [0, 1, STEP / 3, STEP - 1] {
+        let aligned = Config { commit_notification_delay, align_timers: true, ..config() };
+        let (mut leader, sent) = Server::leading_with(aligned, 3);
+        answer(&mut leader, 2, &sent);
+        let begin = leader.now.0.next_multiple_of(STEP);
+        leader.now = Instant(begin + offset);
+        let (_, sent) = leader.propose(&["x"]);
+        assert!(answer(&mut leader, 2, &sent).is_empty());
+        assert_eq!(leader.raft.deadline(), Instant(begin + STEP));
+        assert_eq!(news(&leader.pass(10), 2), [1]);
+    }
 }
 
 #[test]
