@@ -30,8 +30,8 @@ pub struct ClientConfig {
     /// go where writes go. Their [consistency](crate::Consistency) is the same everywhere.
     ///
     /// Each client picks one at random, and stays with it. A read that fails there, or gets no answer within
-    /// `attempt_timeout`, is repeated where writes go. Later reads go to the next of these nodes, if there is one.
-    /// Meanwhile the node that failed gets a copy of a read, once a second at most, until it answers.
+    /// `attempt_timeout`, is repeated where writes go, in what is left of `timeout`. Later reads go to the next of these
+    /// nodes, if there is one. Meanwhile the node that failed gets a copy of a read, once a second at most, until it answers.
     pub read_from: BTreeSet<NodeId>,
 }
 

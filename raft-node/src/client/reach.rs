@@ -72,7 +72,7 @@ impl Client {
     }
 
     /// Connects to one of these nodes in the background, unless such a task is running already.
-    fn look_for(&self, others: Vec<NodeId>) {
+    pub(super) fn look_for(&self, others: Vec<NodeId>) {
         if others.is_empty() || self.inner.is_searching.swap(true, Ordering::Relaxed) {
             return;
         }

@@ -134,23 +134,30 @@ impl Client {
         made: Option<(NodeId, Attempt)>,
     ) -> Result<Bytes, Error> {
         let asked = made.as_ref().map(|(node, _)| *node);
-        let may_be_served =
-            |attempt| is_failure(attempt) || matches!(attempt, Attempt::Response(Response::Busy { .. }));
-        if made.as_ref().is_some_and(|(_, attempt)| span.is_over() || !may_be_served(attempt)) {
-            // The search turns it into the error.
-            let made = made.map(|(node, attempt)| (node, span.start, attempt));
-            return Ok(self.search(request, Search::new(request, Copies::AreHarmless, span), made).await?.0);
+        let is_busy = |attempt: &Attempt| matches!(attempt, Attempt::Response(Response::Busy { .. }));
+        let goes_on = !span.is_over() && made.as_ref().is_none_or(|(_, made)| is_failure(made) || is_busy(made));
+        if goes_on && self.preferred().is_none() {
+            self.contact_another(asked, self.dials_until(span)).await;
         }
+        let has_another = goes_on && self.preferred().is_some_and(|node| Some(node) != asked);
+        // Otherwise the attempt counts as the search's own: for the error, or for when and where to ask next.
+        let made = made.filter(|_| !has_another).map(|(node, attempt)| (node, span.start, attempt));
+        Ok(self.search(request, Search::new(request, Copies::AreHarmless, span), made).await?.0)
+    }
+
+    /// Looks for a contact other than `asked` and the readers that fail. By itself, a search would begin with a node that
+    /// is connected, and perhaps only these are.
+    async fn contact_another(&self, asked: Option<NodeId>, until: Instant) {
+        let Inner { nodes, readers, .. } = &*self.inner;
+        let fails = |id| readers.iter().any(|one| one.node == id && one.has_failed.load(Ordering::Relaxed));
+        let others = nodes.in_turn(None).into_iter().filter(|id| Some(*id) != asked && !fails(*id));
+        let (lost, mut others): (Vec<_>, Vec<_>) = others.partition(|id| nodes.was_lost(*id));
+        others.sort_by_cached_key(|id| !nodes.is_linked(*id));
+        let _ = tokio::time::timeout_at(until, self.contact_any(others)).await;
         if self.preferred().is_none() {
-            // The search would begin with a node that is connected: perhaps only the one that has just failed.
-            let Inner { nodes, readers, .. } = &*self.inner;
-            let fails = |id| readers.iter().any(|one| one.node == id && one.has_failed.load(Ordering::Relaxed));
-            let mut others = nodes.in_turn(None);
-            others.retain(|id| Some(*id) != asked && !fails(*id) && !nodes.was_lost(*id));
-            others.sort_by_cached_key(|id| !nodes.is_linked(*id));
-            let _ = tokio::time::timeout_at(self.dials_until(span), self.contact_any(others)).await;
+            // They are not worth waiting for. But nothing else dials them while a failed reader answers stale reads.
+            self.look_for(lost);
         }
-        Ok(self.run(request, Copies::AreHarmless, span).await?.0)
     }
 
     /// Until when a read waits for a connection that it can do without. Dialling goes on after that.

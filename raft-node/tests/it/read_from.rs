@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raft_core::{GroupId, NodeId};
 use raft_node::Consistency::{self, Linearizable, Stale};
 use raft_node::client::protocol::{Request, Response};
-use raft_node::client::{Client, ClientConfig, Error};
+use raft_node::client::{Client, ClientConfig, Error, Missing};
 use tokio::time::{sleep, timeout};
 
 use crate::actor::Deed::{self, HangUp, Ignore, Say};
@@ -171,6 +171,31 @@ async fn a_busy_node_and_one_that_refuses_a_bad_query_stay_in_use() {
 }
 
 #[tokio::test]
+async fn a_busy_leader_is_not_asked_again_before_its_time_because_it_is_named() {
+    let cluster = Cluster::prepare(1, "");
+    let busy = Response::Busy { retry_after: 2 * PATIENCE };
+    let leader = Actor::start(&cluster, 1, move |asked| if is_write(asked) { done(b"1") } else { Say(busy.clone()) });
+    let client = reading_from(&cluster, &[1], |_| {}).await;
+    let refused = client.read(Bytes::new(), Linearizable).await;
+    assert!(matches!(refused, Err(Error::Timeout { reason: Missing::Room { .. }, .. })), "{refused:?}");
+    assert_eq!(reads(&leader), 1);
+}
+
+#[tokio::test]
+async fn stale_reads_leave_a_node_that_is_cut_off_when_the_others_are_back() {
+    let cluster = Cluster::prepare(2, "");
+    let cut_off = |asked| if asked == Stale { done(b"2") } else { Say(Response::NotLeader { hint: None }) };
+    let _node = follower(&cluster, 2, cut_off);
+    let client = cluster.client_with(|config| (config.read_from, config.timeout) = ([NodeId(2)].into(), PATIENCE));
+    timeout(Duration::from_secs(2), read(&client, Linearizable)).await.expect_err("there is no leader");
+    // Until all attempts to connect have failed.
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(read(&client, Stale).await, "2", "it is better than none");
+    let _leader = leader(&cluster);
+    until(async || read(&client, Stale).await == "1").await;
+}
+
+#[tokio::test]
 async fn a_node_without_an_address_is_refused() {
     let cluster = Cluster::prepare(1, "");
     let config = ClientConfig::new([(NodeId(1), cluster.address(NodeId(1)))].into(), cluster.tls().clone());
@@ -196,6 +221,7 @@ async fn reads_see_each_write_while_their_follower_dies_and_comes_back() {
     // It is asked again: no other node could answer, and a read elsewhere would wait for one first.
     let others: Vec<_> = cluster.ids().into_iter().filter(|id| *id != follower).collect();
     until(async || {
+        cluster.lead(&client, others[0]).await;
         client.put(b"k", b"v").await.expect("all are there");
         client.get(b"k", Linearizable).await.expect("some node answers");
         others.iter().for_each(|id| cluster.pause(*id));
