@@ -7,7 +7,7 @@ use raft_core::{Config, Instant, NodeId, Thrift};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
-use super::cluster::{Cluster, FAR, MIB, RATE};
+use super::cluster::{Cluster, FAR, MIB, Node, RATE};
 
 /// Things that happen in a run.
 const EVENTS: usize = 60;
@@ -58,7 +58,7 @@ impl Run {
         }
         for _ in 0..1 << dice.random_range(0..12) {
             cluster.tick();
-            cluster.nodes.iter().for_each(|node| node.check_invariants());
+            cluster.nodes.iter().for_each(Node::check_invariants);
         }
     }
 
@@ -80,7 +80,7 @@ impl Run {
         let Run { cluster, groups, .. } = self;
         (0..cluster.nodes.len()).for_each(|node| cluster.set_away(node, false));
         cluster.until(|cluster| {
-            cluster.nodes.iter().for_each(|node| node.check_invariants());
+            cluster.nodes.iter().for_each(Node::check_invariants);
             Run::agrees(cluster, *groups)
         });
         cluster.pass(1000);
