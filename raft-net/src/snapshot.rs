@@ -109,6 +109,12 @@ pub trait SnapshotSource: Send {
         Duration::ZERO
     }
 
+    /// Tells the smoothed round-trip time to the receiver (RFC 9002, section 5.3), which does not include its disk. It
+    /// grows when the snapshot fills a link, and a source that limits its rate can then lower it.
+    ///
+    /// QUIC calls this before each [`read_at`](Self::read_at); another transport need not call it at all.
+    fn note_round_trip(&mut self, _round_trip: Duration) {}
+
     /// Size in bytes of a snapshot that [was growing](SnapshotHeader::is_growing) and is complete by now. Called when
     /// its transfer begins; must not block.
     fn size(&self) -> Option<u64> {

@@ -179,7 +179,8 @@ impl Sending<'_> {
             let wanted = usize::try_from(self.header.end() - offset).unwrap_or(usize::MAX).min(most);
             let (read, spread);
             // Reading may wait until the next part of the snapshot has been made.
-            (chunk, read, spread) = self.place.hold_during(self.source.read(offset, chunk, wanted)).await?;
+            let reading = self.source.read(offset, chunk, wanted, self.connection.rtt());
+            (chunk, read, spread) = self.place.hold_during(reading).await?;
             // Time that was lost by waiting for the source or the network is made up for only up to `MADE_UP_FOR`.
             due = due.max(Instant::now().checked_sub(MADE_UP_FOR).unwrap_or(due));
             match read {
@@ -234,11 +235,13 @@ impl Reading {
         offset: u64,
         mut chunk: Vec<u8>,
         wanted: usize,
+        round_trip: Duration,
     ) -> Result<(Vec<u8>, usize, Duration), SnapshotError> {
         let Some(mut source) = self.0.take() else {
             return Err(SnapshotError::Source(io::Error::other("gone")));
         };
         let read = spawn_blocking(move || {
+            source.note_round_trip(round_trip);
             let done = source.read_at(offset, &mut chunk[..wanted])?.min(wanted);
             let spread = source.spread();
             Ok((source, (chunk, done, spread)))

@@ -52,15 +52,21 @@
 //!    some syncs late. Only a [jam] does, and only for sending, down to 2 MB/s: a row of late commits that take longer
 //!    and longer while a snapshot is sent. That is a link's queue. The work then pauses for two windows. (A link
 //!    with less than 3 or 4 MB/s to spare may stay full: its queue outlasts the pauses, so it is not seen to grow.)
+//! 10. While clients are served, but fewer than 50 commits a second are seen, the [path] to each node has a limit of its
+//!     own, which keeps its narrowest link from filling. That goes down to 2 MB/s as well, and rule 8 comes first.
 
 mod jam;
+mod path;
 mod rule;
 mod watched;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use path::Path;
+use raft_core::NodeId;
 pub(crate) use rule::Lane;
 use rule::{LONGEST, Rule, Sign};
 
@@ -74,6 +80,8 @@ const LOOKS_AFTER: Duration = Duration::from_micros(150);
 pub(crate) struct Pace {
     origin: Instant,
     rule: Mutex<Rule>,
+    /// The paths to the nodes that were sent a snapshot lately.
+    paths: Mutex<BTreeMap<NodeId, Path>>,
     /// When the sync in progress began, in nanoseconds since `origin`; 0 if there is none.
     syncing: AtomicU64,
     /// Whether entries wait for their commit in the group that had the last turn, and which this node leads.
@@ -94,6 +102,7 @@ impl Pace {
         Arc::new(Pace {
             origin: Instant::now(),
             rule: Mutex::new(rule),
+            paths: Mutex::default(),
             syncing: AtomicU64::new(0),
             committing: false.into(),
             served: false.into(),
@@ -143,7 +152,7 @@ impl Pace {
         }
     }
 
-    /// A client is served. Reads have no latency that is watched, so they only keep the rate at its limit for clients.
+    /// A client is served. Reads have no latency that is watched, so they only keep the limits for clients in force.
     pub(crate) fn serves(&self) {
         self.served.store(true, Ordering::Relaxed);
     }
@@ -166,6 +175,26 @@ impl Pace {
     /// The present rate, in bytes a second.
     pub(crate) fn rate(&self) -> u64 {
         self.with(|rule, _| rule.rate() as u64)
+    }
+
+    /// The same for sending a snapshot to one node.
+    pub(crate) fn rate_to(&self, to: NodeId) -> f64 {
+        let (rate, least) = self.with(|rule, _| (rule.rate(), rule.least_on_a_path()));
+        rate.min(self.with_path(to, |path, now| path.limit(now)).max(least))
+    }
+
+    /// Notes `bytes` of a snapshot that are about to be sent, and the transport's `round_trip` to that node (zero if it
+    /// does not tell). Returns how long to rest before the next ones.
+    pub(crate) fn sends(&self, to: NodeId, bytes: u64, round_trip: Duration) -> Duration {
+        let (rest, least) = self.with(|rule, now| (rule.work(now, Lane::Link, bytes), rule.least_on_a_path()));
+        rest.max(self.with_path(to, |path, now| path.sends(now, bytes, round_trip, least))).min(LONGEST)
+    }
+
+    fn with_path<T>(&self, to: NodeId, f: impl FnOnce(&mut Path, Duration) -> T) -> T {
+        let mut paths = self.paths.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = self.origin.elapsed();
+        paths.retain(|_, path| !path.is_outdated(now));
+        f(paths.entry(to).or_insert_with(Path::new), now)
     }
 
     /// Reports a latency, unless the rule is locked: then it is left out. The log's writer and the groups must not wait

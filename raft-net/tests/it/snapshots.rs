@@ -33,6 +33,7 @@ struct Source {
     /// Offset from which on reading fails.
     fails_at: u64,
     spread: Duration,
+    round_trips: Arc<Mutex<Vec<Duration>>>,
 }
 
 impl SnapshotSource for Source {
@@ -48,6 +49,10 @@ impl SnapshotSource for Source {
         let n = rest.len().min(buf.len());
         buf[..n].copy_from_slice(&rest[..n]);
         Ok(n)
+    }
+
+    fn note_round_trip(&mut self, round_trip: Duration) {
+        self.round_trips.lock().unwrap().push(round_trip);
     }
 
     fn spread(&self) -> Duration {
@@ -129,7 +134,13 @@ async fn limited(n: u64, limit: impl Fn(u64, &mut Limits)) -> Vec<Node> {
 }
 
 fn plain(bytes: &Arc<Vec<u8>>) -> Source {
-    Source { bytes: bytes.clone(), pause: None, fails_at: u64::MAX, spread: Duration::ZERO }
+    Source {
+        bytes: bytes.clone(),
+        pause: None,
+        fails_at: u64::MAX,
+        spread: Duration::ZERO,
+        round_trips: Arc::default(),
+    }
 }
 
 #[tokio::test]
@@ -377,6 +388,20 @@ async fn chunks_are_spread_over_the_time_that_their_source_asks_for() {
     outcome(sent).await.unwrap();
     assert!(begun.elapsed() > Duration::from_millis(4 * 98), "{:?}", begun.elapsed());
     assert!(receiver.parts.lock().unwrap()[&1] == *data);
+}
+
+#[tokio::test]
+async fn the_source_is_told_the_present_round_trip_with_each_chunk() {
+    let mut nodes = cluster(&Pki::new(), 2).await;
+    nodes[1].transport.receive_snapshots(Arc::new(Receiver::default()));
+    // More than a window, so that acknowledgements come in between.
+    let data = bytes(32 * SNAPSHOT_CHUNK);
+    let source = plain(&data);
+    let told = source.round_trips.clone();
+    let (sent, _) = send(&mut nodes[0].transport, 2, header(1, data.len()), source);
+    outcome(sent).await.unwrap();
+    let told = told.lock().unwrap();
+    assert!(told.len() == 32 && told.iter().min() < told.iter().max(), "{told:?}");
 }
 
 /// A sync of a larger chunk would hold up the log's for longer.

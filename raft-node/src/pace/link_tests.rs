@@ -158,3 +158,17 @@ fn a_link_a_little_below_the_lowest_rate_is_seldom_filled_beside_few_writes() {
         assert!(rate > 8e6 && waited < most, "{rate}, a write every {apart} ms: it waited for {waited} of the time");
     }
 }
+
+#[test]
+fn a_path_is_limited_only_beside_few_commits_and_never_below_what_outruns_the_log() {
+    let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
+    let least = [(100, 1000), (2, 1000), (100, 200_000)].map(|(apart, bytes)| {
+        for _ in 0..10_000 / apart {
+            now += MILLI * apart;
+            rule.grown(now, bytes);
+            rule.note(now, Sign::Committed, MILLI);
+        }
+        (rule.least_on_a_path() / 1e6).round() as u64
+    });
+    assert_eq!(least, [2, u64::MAX, 10]);
+}

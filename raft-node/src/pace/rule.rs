@@ -61,7 +61,9 @@ const JAM_COSTS: f64 = 0.25;
 const DRAINS: Duration = Duration::from_millis(20);
 /// Factor by which the rate is raised while there are no clients.
 const MUCH_FASTER: f64 = 1.5;
-/// Weight of the newest window in the average growth of the log.
+/// Commits a second from which on they show a full link soon enough by themselves.
+const OFTEN: f64 = 50.0;
+/// Weight of the newest window in the averages of the log's growth and of the commits.
 const NEWEST: f64 = 0.1;
 /// Tolerance for late wake-ups: a sleeping thread may overshoot, and a window is only closed at the next call.
 pub(super) const SLACK: Duration = Duration::from_millis(1);
@@ -119,8 +121,10 @@ pub(super) struct Rule {
     window: Window,
     /// Whether a sync, a commit or a read was seen in this window.
     pub(super) seen: bool,
-    /// Whether an entry that was proposed here was committed in this window.
-    commits: bool,
+    /// Commits of entries that were proposed here, as far as they were seen in this window.
+    commits: u32,
+    /// Their average number in a second.
+    commit_rate: f64,
     /// When the sync in progress began, if there is one.
     pub(super) pending: Option<Duration>,
     /// Windows of work since a write or a read was last seen.
@@ -166,7 +170,8 @@ impl Rule {
             since: Duration::ZERO,
             window: Window::Quiet,
             seen: false,
-            commits: false,
+            commits: 0,
+            commit_rate: 0.0,
             pending: None,
             alone: 0,
             windows: 0,
@@ -210,6 +215,12 @@ impl Rule {
         (self.growth * OUTGROWS).min(FASTEST)
     }
 
+    /// Bytes a second that a node may be sent even if that fills a link. Infinite while that disturbs nobody, or
+    /// while commits show whether it does: behind a second limit, this rule would judge a rate that is not sent.
+    pub(super) fn least_on_a_path(&self) -> f64 {
+        if self.is_alone() || self.commit_rate >= OFTEN { f64::INFINITY } else { self.needed().max(SLOWEST_LINK) }
+    }
+
     /// Lowest rate to which it may be lowered now, in bytes a second.
     fn floor(&self) -> f64 {
         let lowest = if self.is_jammed() { self.needed().clamp(SLOWEST_LINK, SLOWEST) } else { SLOWEST };
@@ -242,7 +253,7 @@ impl Rule {
         let watched = match sign {
             Sign::Synced => &mut self.synced,
             Sign::Committed => {
-                self.commits = true;
+                self.commits = self.commits.saturating_add(1);
                 self.jam.note(now, took, self.committed.is_late(took.as_secs_f64()));
                 &mut self.committed
             }
@@ -325,6 +336,7 @@ impl Rule {
         // A long window weighs as much as the short ones that would fit into it.
         let weight = 1.0 - (1.0 - NEWEST).powf(seconds / WINDOW.as_secs_f64());
         self.growth += weight * (self.bytes as f64 / seconds - self.growth);
+        self.commit_rate += weight * (f64::from(self.commits) / seconds - self.commit_rate);
         if let Some(begun) = self.pending {
             let overdue = begun + Duration::from_secs_f64(LATE * self.synced.usual);
             self.synced.late += now.saturating_sub(overdue.max(self.since)).as_secs_f64();
@@ -366,7 +378,7 @@ impl Rule {
     fn closed(&mut self, seconds: f64, worked: bool) {
         // Syncs count only in windows without a commit. Commits show what clients wait for, and include the syncs that
         // matter.
-        if !self.commits {
+        if self.commits == 0 {
             self.synced.close(self.since.as_secs_f64(), seconds, worked);
         }
         self.committed.close(self.since.as_secs_f64(), seconds, worked);
@@ -430,7 +442,7 @@ impl Rule {
 
     /// The latency that counts in this window.
     fn sign(&self) -> &Watched {
-        if self.commits { &self.committed } else { &self.synced }
+        if self.commits > 0 { &self.committed } else { &self.synced }
     }
 
     fn excess(&self) -> f64 {
@@ -491,7 +503,7 @@ impl Rule {
         if window == Window::Rest {
             (self.windows, self.wrote) = (0, false);
         }
-        (self.seen, self.commits, self.bytes) = (false, false, 0);
+        (self.seen, self.commits, self.bytes) = (false, 0, 0);
         self.synced.begin();
         self.committed.begin();
     }

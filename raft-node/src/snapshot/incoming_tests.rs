@@ -182,7 +182,7 @@ fn a_transfer_that_broke_off_goes_on_where_it_was() {
     assert_eq!(announced(&mut bench.inbox).unwrap().id, first.id);
     let stats = bench.receiver.metrics.snapshot();
     assert_eq!((stats.received, stats.incoming.len()), (2, 0));
-    let mut source = Source::new(Growth::of(directory.newest().unwrap()), Pace::new());
+    let mut source = Source::new(Growth::of(directory.newest().unwrap()), Pace::new(), NodeId(2));
     let mut buf = [0; 10];
     assert_eq!(
         (source.read_at(bench.header.size - 3, &mut buf).unwrap(), source.read_at(0, &mut buf).unwrap()),

@@ -344,7 +344,7 @@ impl Manager {
         let Some(directory) = &self.directory else { return self.failed(&wanted) };
         directory.sends(id, to);
         let (sender, pace) = (Arc::downgrade(directory), directory.pace());
-        let source = Box::new(Source::new(growth.clone(), pace.clone()));
+        let source = Box::new(Source::new(growth.clone(), pace.clone(), to));
         let outset = source.outset();
         let in_vain = Arc::<AtomicBool>::default();
         self.sent.insert(to, Sent { id, in_vain: in_vain.clone() });

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
-use raft_core::LogIndex;
+use raft_core::{LogIndex, NodeId};
 use raft_net::snapshot::SnapshotSource;
 
 use super::directory::Stored;
@@ -235,6 +235,9 @@ pub(crate) struct Source {
     file: Option<File>,
     /// How fast it may be sent.
     pace: Arc<Pace>,
+    to: NodeId,
+    /// What the transport has last said of the round trip to that node.
+    round_trip: Duration,
     /// When the pace allows the next read.
     due: Instant,
     /// The time that the pace gives to the bytes of the last read.
@@ -243,8 +246,17 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(super) fn new(growth: Arc<Growth>, pace: Arc<Pace>) -> Self {
-        Source { growth, file: None, pace, due: Instant::now(), spread: Duration::ZERO, outset: Outset::default() }
+    pub(super) fn new(growth: Arc<Growth>, pace: Arc<Pace>, to: NodeId) -> Self {
+        Source {
+            growth,
+            file: None,
+            pace,
+            to,
+            round_trip: Duration::ZERO,
+            due: Instant::now(),
+            spread: Duration::ZERO,
+            outset: Outset::default(),
+        }
     }
 
     pub(super) fn outset(&self) -> Outset {
@@ -258,17 +270,21 @@ impl SnapshotSource for Source {
         std::thread::sleep(self.due.saturating_duration_since(Instant::now()));
         // The pace may have given way since the last read.
         std::thread::sleep(self.pace.pause(Lane::Link));
-        let rate = self.pace.rate() as f64;
+        let rate = self.pace.rate_to(self.to);
         let most = ((rate * AHEAD.as_secs_f64()) as usize).min(buf.len());
         let read = self.growth.read_at(offset, &mut buf[..most], &mut self.file)?;
         leave_cache_behind(self.file.as_ref(), offset, read);
         self.outset.0.get_or_init(|| (Instant::now(), offset));
-        let rest = self.pace.rest(Lane::Link, read as u64);
+        let rest = self.pace.sends(self.to, read as u64, self.round_trip);
         self.due = Instant::now() + rest;
         // `rest` is shorter if this read came late, which is made up for. It is longer before a pause, and if other
         // snapshots are sent, too.
         self.spread = rest.min(Duration::from_secs_f64(read as f64 / rate));
         Ok(read)
+    }
+
+    fn note_round_trip(&mut self, round_trip: Duration) {
+        self.round_trip = round_trip;
     }
 
     fn spread(&self) -> Duration {
@@ -329,7 +345,10 @@ mod tests {
         }
         let (_dir, directory, meta) = directory();
         let stored = directory.make(meta, |file| file.write_all(&vec![7; 5 * STRETCH as usize])).unwrap();
-        assert_eq!(read_all(Source::new(Growth::of(stored.clone()), Pace::new())).unwrap().len() as u64, stored.size);
+        assert_eq!(
+            read_all(Source::new(Growth::of(stored.clone()), Pace::new(), NodeId(2))).unwrap().len() as u64,
+            stored.size
+        );
         assert!(uncached(&stored.path) > stored.size / 2);
         for is_last in [false, true] {
             io::copy(&mut Reading::new(Growth::of(stored.clone()), is_last), &mut io::sink()).unwrap();
@@ -341,7 +360,7 @@ mod tests {
     fn the_rate_of_a_transfer_counts_from_its_first_read() {
         let (_dir, directory, meta) = directory();
         let stored = directory.make(meta, |file| file.write_all(&[7; 10_000])).unwrap();
-        let mut source = Source::new(Growth::of(stored), Pace::new());
+        let mut source = Source::new(Growth::of(stored), Pace::new(), NodeId(2));
         let (outset, before) = (source.outset(), Instant::now());
         assert_eq!(outset.carried(5000, before), Carried::default());
         for offset in [3000, 4000] {
@@ -359,8 +378,8 @@ mod tests {
         let made = directory.make(meta, |file| {
             let growth = file.growth.clone();
             assert_eq!(growth.size(), None);
-            let mut early = Source::new(growth.clone(), Pace::new());
-            let late = Source::new(growth, Pace::new());
+            let mut early = Source::new(growth.clone(), Pace::new(), NodeId(2));
+            let late = Source::new(growth, Pace::new(), NodeId(2));
             file.write_all(&vec![7; 1 << 20])?;
             let mut some = vec![0; 600_000];
             assert!(early.read_at(100_000, &mut some)? > 0, "it is not whole yet");
@@ -378,10 +397,10 @@ mod tests {
         for _ in 0..2 {
             assert!(read.recv_timeout(Duration::from_mins(1)).unwrap().unwrap() == expected);
         }
-        assert!(read_all(Source::new(Growth::of(stored.clone()), Pace::new())).unwrap() == expected);
+        assert!(read_all(Source::new(Growth::of(stored.clone()), Pace::new(), NodeId(2))).unwrap() == expected);
         // The file has been truncated.
         File::options().write(true).open(&stored.path).unwrap().set_len(1000).unwrap();
-        let error = read_all(Source::new(Growth::of(stored), Pace::new())).unwrap_err();
+        let error = read_all(Source::new(Growth::of(stored), Pace::new(), NodeId(2))).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof, "that is not its end");
     }
 
@@ -391,12 +410,33 @@ mod tests {
         let stored = directory.make(meta, |file| file.write_all(&vec![7; 300_000])).unwrap();
         let pace = Pace::new();
         let rate = pace.rate();
-        let (mut source, mut buf) = (Source::new(Growth::of(stored), pace), vec![0; 1 << 20]);
+        let (mut source, mut buf) = (Source::new(Growth::of(stored), pace, NodeId(2)), vec![0; 1 << 20]);
         let begin = Instant::now();
         assert_eq!(source.read_at(0, &mut buf).unwrap() as u64, rate / 200);
         assert_eq!(source.spread(), AHEAD);
         source.read_at(0, &mut buf).unwrap();
         assert!(begin.elapsed() >= AHEAD, "the rate is kept even if the transport sends all at once");
+    }
+
+    #[test]
+    fn a_full_link_slows_down_snapshots_to_that_node_alone_and_only_beside_clients() {
+        let (_dir, directory, meta) = directory();
+        let stored = directory.make(meta, |file| file.write_all(&vec![7; 300_000])).unwrap();
+        let (pace, begin, mut buf) = (Pace::new(), Instant::now(), vec![0; 1 << 20]);
+        let mut source = Source::new(Growth::of(stored), pace.clone(), NodeId(2));
+        // A queue that is back at once, whatever the rate.
+        let mut round_trips = (0..12).map(|read| Duration::from_millis(read.min(1) * 30)).cycle();
+        let mut read = || {
+            assert!(begin.elapsed() < Duration::from_mins(1), "{pace:?}");
+            source.note_round_trip(round_trips.next().unwrap());
+            source.read_at(0, &mut buf).unwrap()
+        };
+        let first = read();
+        while read() > first / 2 {
+            pace.serves();
+        }
+        assert!(pace.rate_to(NodeId(3)) >= first as f64 / AHEAD.as_secs_f64());
+        while read() < first {}
     }
 
     #[test]
@@ -406,7 +446,7 @@ mod tests {
         let fail = |panics: bool| {
             let (sender, meta) = (sender.clone(), meta.clone());
             directory.make(meta, move |file| {
-                let source = Source::new(file.growth.clone(), Pace::new());
+                let source = Source::new(file.growth.clone(), Pace::new(), NodeId(2));
                 std::thread::spawn(move || sender.send(read_all(source)));
                 assert!(!panics, "the state machine is broken");
                 Err(io::Error::other("no room"))
