@@ -162,12 +162,13 @@ fn rank_of_run(file: &Value) -> Rank {
 fn part(kind: &str, file: &Value) -> f64 {
     let setting = |name: &str| file["settings"][name].as_str();
     let is_usual = |name: &str, usual: usize| setting(name).is_none_or(|value| value == usual.to_string());
+    let load = setting("writes a second").or_else(|| setting("reads a second"));
     if !is_usual("nodes", NODES)
         || !is_usual("value bytes", VALUE_SIZE)
         || setting("link").is_some_and(|link| link != LINK)
         || setting("configured limit, MB/s").is_some_and(|limit| limit != LIMIT)
         || setting("bytes of a value in the state").is_some_and(|bytes| !STATE_VALUES.contains(&bytes))
-        || kind.starts_with("catchup") && setting("writes a second").is_some_and(|rate| !CATCHUP_RATES.contains(&rate))
+        || kind.starts_with("catchup") && load.is_some_and(|rate| !CATCHUP_RATES.contains(&rate))
     {
         return 0.0;
     }

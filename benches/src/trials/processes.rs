@@ -171,9 +171,12 @@ impl Nodes {
     }
 
     /// Empties the data directory of a node that does not run, as if its disk had been replaced.
-    pub(crate) fn wipe(&self, id: NodeId) -> Result<()> {
+    ///
+    /// That can take a second, in which an open loop on this thread must go on sending.
+    pub(crate) async fn wipe(&self, id: NodeId) -> Result<()> {
         let data = self.file(id, "data");
-        fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))
+        let remove = move || fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()));
+        tokio::task::spawn_blocking(remove).await?
     }
 
     /// Moves the data of a node that does not run, if it has any, into a new folder in `parent`, which may be on another

@@ -316,6 +316,7 @@ impl Trial {
             // writes.
             catchup("behind", CATCHUP_RATE, Link::of(200), ""),
             catchup("wiped", CATCHUP_RATE, Link::of(200), ""),
+            catchup("wiped", CATCHUP_RATE, Link::of(200), "--reads"),
             catchup("behind", CATCHUP_RATE, Link::of(200), SMALL_VALUES),
             catchup("behind", CATCHUP_RATE, Link::of(200), SCATTERED),
             catchup("behind", CATCHUP_RATE, Link::of(200), HALF_THE_LINK),
@@ -534,6 +535,7 @@ mod tests {
             "catchup, wiped",
             "catchup, behind, 200 Mbit/s",
             "catchup, wiped, 200 Mbit/s",
+            "catchup, wiped, 200 Mbit/s --reads",
             "catchup, behind, 200 Mbit/s --state-value-size 256",
             "catchup, behind, 200 Mbit/s --state-value-size 256 --scattered",
             "catchup, behind, 200 Mbit/s --max-bytes-per-second 12600000",

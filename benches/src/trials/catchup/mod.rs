@@ -1,4 +1,4 @@
-//! A follower has to catch up while clients write, by a snapshot or by the log: how long it takes, and what the clients notice of it.
+//! A follower has to catch up while clients write or read, by a snapshot or by the log: how long it takes, and what the clients notice of it.
 
 mod phases;
 mod report;
@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use raft_core::NodeId;
-use raft_node::MemberInfo;
 use raft_node::client::protocol::MemberChange;
 use raft_node::client::{Client, Error};
+use raft_node::{Consistency, MemberInfo};
 
 use self::phases::{Recorder, Step};
 pub(super) use self::report::NOTICED;
@@ -77,6 +77,9 @@ pub(crate) struct Args {
     /// Bytes of a value in these writes
     #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
     value_size: usize,
+    /// The clients read these values instead, by `ReadIndex` at the leader, and write nothing
+    #[arg(long)]
+    reads: bool,
     /// Why the follower lacks the state
     #[arg(long, value_enum, default_value = "wiped")]
     mode: Mode,
@@ -102,6 +105,13 @@ pub(crate) struct Args {
     follower_dir: Option<PathBuf>,
 }
 
+impl Args {
+    /// What the clients send, for the report.
+    fn requests(&self) -> &'static str {
+        if self.reads { "reads" } else { "writes" }
+    }
+}
+
 /// Why the follower lacks the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Mode {
@@ -115,6 +125,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
     ensure!(args.gib > 0.0 && args.gib <= 1000.0, "--gib must be more than 0 and at most 1000");
     ensure!(args.settle >= 0.0 && args.settle <= 3600.0, "--settle must be at least 0 and at most 3600");
     ensure!(args.quiet > 0.0 && args.quiet <= 3600.0, "--quiet must be more than 0 and at most 3600");
+    ensure!(args.rate > 0 || !args.reads, "--reads needs a --rate of more than 0");
     let size = (args.gib * GIB) as u64;
     // State, log and snapshot files of three nodes, and what compactions need meanwhile.
     check_room(&args.stage.dir, size * 10 + (2 << 30), "take a smaller --gib")?;
@@ -129,7 +140,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
     let leader = leadership.leader;
     let follower = arena.nodes.ids().into_iter().find(|id| *id != leader).context("there is a follower")?;
     let operator = arena.nodes.client(|config| config.timeout = SETTLED_WITHIN)?;
-    let recorder = Recorder::new(arena.nodes.pid(leader), arena.nodes.pid(follower));
+    let recorder = Recorder::new(args.requests(), arena.nodes.pid(leader), arena.nodes.pid(follower));
     let mut trial = Trial { args, arena, bench, operator, recorder, leader, follower, is_idle: true };
     let outcome = trial.measure(size).await;
     trial.operator.close().await;
@@ -153,6 +164,9 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     async fn measure(&mut self, size: u64) -> Result<Found> {
+        if self.args.reads {
+            self.bench.fill_keys(KEYS, self.args.value_size).await?;
+        }
         if self.args.mode == Mode::Wiped {
             self.fill(size).await?;
         }
@@ -167,7 +181,7 @@ impl Trial<'_> {
             self.fill(size).await?;
             (lanes, _) = self.steady_into(&meter).await?;
         } else {
-            self.arena.nodes.wipe(self.follower)?;
+            self.arena.nodes.wipe(self.follower).await?;
             refusal = Some(self.refused().await?);
             let change = MemberChange { removed: vec![self.follower], ..MemberChange::default() };
             self.operator.change_membership(change).await.context("the follower cannot be removed")?;
@@ -198,6 +212,7 @@ impl Trial<'_> {
             sent: count("snapshot.sent"),
             failed: count("snapshot.failed"),
             not_served: unanswered + meter.errors().values().sum::<u64>(),
+            errors: format!("{unanswered} got no answer; errors: {:?}", meter.errors()),
             is_idle: self.is_idle,
         })
     }
@@ -220,7 +235,7 @@ impl Trial<'_> {
             }
         };
         self.arena.nodes.kill(self.follower).await?;
-        self.arena.nodes.wipe(self.follower)?;
+        self.arena.nodes.wipe(self.follower).await?;
         Ok(why)
     }
 
@@ -239,14 +254,17 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Starts the clients that write throughout the trial, by the clock.
+    /// Starts the clients that write or read throughout the trial, by the clock.
     async fn steady(&self) -> Result<(Lanes, Rc<Meter>)> {
         let meter = Rc::new(Meter::new()?);
         self.steady_into(&meter).await
     }
 
     async fn steady_into(&self, meter: &Rc<Meter>) -> Result<(Lanes, Rc<Meter>)> {
-        let workload = |lane: u32| Workload::new(KEYS, self.args.value_size, 1 + u64::from(lane));
+        let workload = |lane: u32| {
+            let puts = Workload::new(KEYS, self.args.value_size, 1 + u64::from(lane))?;
+            if self.args.reads { puts.reading(100, Consistency::Linearizable) } else { Ok(puts) }
+        };
         let mut lanes = self.bench.connect(self.leader, Loop::Open, CONNECTIONS, meter, workload).await?;
         let begin = Instant::now();
         // Far longer than any trial: the load ends when the lanes are told to stop.

@@ -107,6 +107,8 @@ struct Now {
 
 /// Records latencies and CPU time of each phase.
 pub(super) struct Recorder {
+    /// What the clients send: "writes" or "reads".
+    requests: &'static str,
     leader: Vec<u32>,
     follower: Vec<u32>,
     now: Option<Now>,
@@ -119,9 +121,10 @@ pub(super) struct Recorder {
 
 impl Recorder {
     /// A recorder for the processes of the leader and of the follower.
-    pub(super) fn new(leader: Option<u32>, follower: Option<u32>) -> Self {
+    pub(super) fn new(requests: &'static str, leader: Option<u32>, follower: Option<u32>) -> Self {
         let (leader, follower) = (leader.into_iter().collect(), follower.into_iter().collect());
         Recorder {
+            requests,
             leader,
             follower,
             now: None,
@@ -200,7 +203,8 @@ impl Recorder {
             Series::new(step.line_name(), color, of_step.map(|moment| (moment.at, moment.p99_ms)))
         });
         let seconds = || Axis::new("seconds", Scale::Linear);
-        outcome.chart("p99 of the writes of each second", seconds(), Axis::new("ms", Scale::Log), latencies.collect());
+        let title = format!("p99 of the {} of each second", self.requests);
+        outcome.chart(title, seconds(), Axis::new("ms", Scale::Log), latencies.collect());
         let stolen = self.moments.iter().filter_map(|moment| Some((moment.at, moment.stolen?)));
         let stolen = vec![Series::new("taken by the host", 0, stolen)];
         outcome.chart("what the host took", seconds(), Axis::new("% of one core", Scale::Linear), stolen);
@@ -288,17 +292,18 @@ impl Recorder {
         let slowest = phases.map(|phase| (latency(&phase.latencies).p99 / 1e3, phase.step));
         let slowest = slowest.max_by(|one, other| one.0.total_cmp(&other.0));
         slowest.map_or(String::new(), |(p99, step)| {
-            format!("writes took longest in the phase `{}`, {} ms (p99)", step.name(), short(p99))
+            format!("{} took longest in the phase `{}`, {} ms (p99)", self.requests, step.name(), short(p99))
         })
     }
 
     /// A note on each phase of catching up that has too few writes to be judged, and a p99 above `limit_ms`.
     pub(super) fn short_and_slow(&self, limit_ms: f64) -> impl Iterator<Item = String> {
         self.of_catching_up().filter(|phase| phase.latencies.len() < ENOUGH).filter_map(move |phase| {
-            let (name, writes, p99) = (phase.step.name(), phase.latencies.len(), latency(&phase.latencies).p99 / 1e3);
+            let (name, count, p99) = (phase.step.name(), phase.latencies.len(), latency(&phase.latencies).p99 / 1e3);
             (p99 > limit_ms).then(|| {
                 format!(
-                    "the phase `{name}` has too few writes to be judged by itself ({writes}), but its p99 of {} ms is above the limit of {} ms",
+                    "the phase `{name}` has too few {} to be judged by itself ({count}), but its p99 of {} ms is above the limit of {} ms",
+                    self.requests,
                     short(p99),
                     short(limit_ms)
                 )
@@ -347,7 +352,7 @@ mod tests {
 
     #[test]
     fn each_phase_has_its_own_latencies_and_catching_up_has_all_of_its_phases() {
-        let (meter, mut recorder) = (Meter::new().unwrap(), Recorder::new(None, None));
+        let (meter, mut recorder) = (Meter::new().unwrap(), Recorder::new("writes", None, None));
         let at = Instant::now();
         let write = |millis| meter.record(at, at + Duration::from_millis(millis));
         write(900);
@@ -372,7 +377,7 @@ mod tests {
 
     #[test]
     fn a_quiet_phase_is_not_the_longest_of_catching_up() {
-        let mut recorder = Recorder::new(None, None);
+        let mut recorder = Recorder::new("writes", None, None);
         assert_eq!(recorder.longest(), "");
         for (step, seconds) in
             [(Step::QuietAll, 30.0), (Step::Transfer, 5.0), (Step::Restoring, 12.0), (Step::QuietAgain, 30.0)]
@@ -384,7 +389,7 @@ mod tests {
 
     #[test]
     fn the_quietest_phase_is_compared_with_the_worst() {
-        let mut recorder = Recorder::new(None, None);
+        let mut recorder = Recorder::new("writes", None, None);
         let phases = [
             (Step::QuietAll, 9, ENOUGH),
             (Step::Transfer, 20, ENOUGH),

@@ -34,6 +34,8 @@ pub(super) struct Found {
     pub(super) failed: u64,
     /// Writes of the clients that were not sent, were refused, or got no answer.
     pub(super) not_served: u64,
+    /// How many for which reason, as far as that is known.
+    pub(super) errors: String,
     /// Whether the nodes were done with what was written before, when the quiet phases began.
     pub(super) is_idle: bool,
 }
@@ -51,9 +53,11 @@ pub(super) fn report(args: &Args, recorder: &Recorder, found: &Found, bulk: f64)
     add_notes(&mut outcome, recorder, found, bulk);
     if args.rate > 0 {
         recorder.chart(&mut outcome);
-        let times = aim_at_latency(&mut outcome, recorder)?;
+        let times = aim_at_latency(&mut outcome, recorder, args.requests())?;
         aim_at_rates(&mut outcome, found, bulk, times, recorder.longest());
-        outcome.never("writes that were not served", found.not_served);
+        outcome
+            .never(format!("{} that were not served", args.requests()), found.not_served)
+            .because(found.errors.clone());
     }
     outcome.never("elections", found.elections);
     outcome.samples("seconds", Better::Less, [found.seconds]);
@@ -67,7 +71,7 @@ pub(super) fn report(args: &Args, recorder: &Recorder, found: &Found, bulk: f64)
 fn headed(args: &Args) -> Outcome {
     let mut outcome = Outcome::new("catchup", &args.stage.dir, &HEADER);
     outcome.setting("state GiB", args.gib.to_string());
-    outcome.setting("writes a second", args.rate.to_string());
+    outcome.setting(if args.reads { "reads a second" } else { "writes a second" }, args.rate.to_string());
     outcome.setting("value bytes", args.value_size.to_string());
     outcome.setting("rest after the filling, s", args.settle.to_string());
     outcome.setting("mode", format!("{:?}", args.mode).to_lowercase());
@@ -80,6 +84,9 @@ fn headed(args: &Args) -> Outcome {
     if let Some(link) = &args.link {
         outcome.setting("link", link.clone());
         outcome.variant("link");
+    }
+    if args.reads {
+        outcome.variant("reads");
     }
     if let Some(most) = args.max_bytes_per_second {
         outcome.setting("configured limit, MB/s", (most as f64 / 1e6).to_string());
@@ -124,13 +131,14 @@ fn add_notes(outcome: &mut Outcome, recorder: &Recorder, found: &Found, bulk: f6
 }
 
 /// Adds the target for the clients' p99. Returns that as a multiple of the quiet one.
-fn aim_at_latency(outcome: &mut Outcome, recorder: &Recorder) -> Result<f64> {
+fn aim_at_latency(outcome: &mut Outcome, recorder: &Recorder, requests: &str) -> Result<f64> {
     let (quiet, during) = (recorder.quiet_p99_ms()?, recorder.p99_ms_of_catching_up()?);
     for note in recorder.short_and_slow(NOTICED * quiet) {
         outcome.note(note);
     }
-    let what =
-        "p99 of writes in the worst phase of catching up, as a multiple of that in the quietest phase without it";
+    let what = format!(
+        "p99 of {requests} in the worst phase of catching up, as a multiple of that in the quietest phase without it"
+    );
     let reason = match recorder.stolen()?.filter(|(taken, usual)| *taken > usual + STOLEN) {
         Some((taken, usual)) => {
             format!(
@@ -179,11 +187,11 @@ fn held_back(rate: f64, bulk: f64, times: f64) -> String {
     };
     if wanted > most {
         format!(
-            "while clients write, a snapshot goes no faster than {most:.0} MB/s by design: on loopback, where sender, receiver and clients share processors and disk, more made their writes \
+            "while clients write, a snapshot goes no faster than {most:.0} MB/s by design (a ninth more while they only read): on loopback, where sender, receiver and clients share processors and disk, more made their writes \
              slow. It went at {rate:.1} MB/s, and the clients' p99 was {times:.2} times the quiet one. The target would be {wanted:.0} MB/s; the run over a limited link (`--link 200`) is the one that tests this target"
         )
     } else {
-        format!("a snapshot is held back while clients write, {noticed}; it went at {rate:.1} MB/s")
+        format!("a snapshot is held back while clients are served, {noticed}; it went at {rate:.1} MB/s")
     }
 }
 
@@ -206,6 +214,7 @@ mod tests {
             sent: 1,
             failed: 0,
             not_served: 0,
+            errors: String::new(),
             is_idle: true,
         }
     }
@@ -218,6 +227,7 @@ mod tests {
             scattered: false,
             rate: 2000,
             value_size: 256,
+            reads: false,
             mode: Mode::Wiped,
             quiet: 30.0,
             settle: 0.0,
@@ -230,7 +240,9 @@ mod tests {
     /// Otherwise a p99 of no writes at all would meet its target.
     #[test]
     fn an_idle_cluster_has_no_targets_for_latency_and_rate() {
-        let text = |rate| report(&Args { rate, ..args() }, &Recorder::new(None, None), &found(), 1e9).unwrap().render();
+        let text = |rate| {
+            report(&Args { rate, ..args() }, &Recorder::new("writes", None, None), &found(), 1e9).unwrap().render()
+        };
         for target in ["p99 of writes", "rate over the whole", "not served"] {
             assert!(text(1).contains(target) && !text(0).contains(target), "{}", text(0));
         }
@@ -238,7 +250,8 @@ mod tests {
 
     #[test]
     fn a_write_that_is_not_served_or_an_election_is_a_failure() {
-        let verdict = |found: &Found| report(&args(), &Recorder::new(None, None), found, 1e9).unwrap().verdict();
+        let verdict =
+            |found: &Found| report(&args(), &Recorder::new("writes", None, None), found, 1e9).unwrap().verdict();
         assert!(verdict(&found()).is_ok(), "however slow it was");
         for broken in [Found { not_served: 1, ..found() }, Found { elections: 1, ..found() }] {
             assert!(verdict(&broken).is_err());
