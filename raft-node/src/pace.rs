@@ -52,8 +52,9 @@
 //!    some syncs late. Only a [jam] does, and only for sending, down to 2 MB/s: a row of late commits that take longer
 //!    and longer while a snapshot is sent. That is a link's queue. The work then pauses for two windows. (A link
 //!    with less than 3 or 4 MB/s to spare may stay full: its queue outlasts the pauses, so it is not seen to grow.)
-//! 10. While clients are served, but fewer than 50 commits a second are seen, the [path] to each node has a limit of its
-//!     own, which keeps its narrowest link from filling. That goes down to 2 MB/s as well, and rule 8 comes first.
+//! 10. While clients are served, the [path] to each node has a limit of its own, which keeps its narrowest link from
+//!     filling; unless 50 commits a second were timed before the work, and at least 20 ever since. That limit goes down
+//!     to 2 MB/s as well, and rule 8 comes first.
 
 mod jam;
 mod path;

@@ -172,3 +172,21 @@ fn a_path_is_limited_only_beside_few_commits_and_never_below_what_outruns_the_lo
     });
     assert_eq!(least, [2, u64::MAX, 10]);
 }
+
+#[test]
+fn the_limit_of_a_path_is_not_lifted_by_commits_during_the_work() {
+    let (mut rule, mut now) = (Rule::new(), Duration::ZERO);
+    // Milliseconds between commits, and whether a snapshot is sent.
+    let phases = [(25, false), (16, false), (40, true), (60, true), (2, true), (2, false)];
+    let is_limited = phases.map(|(apart, works)| {
+        for _ in 0..10_000 / apart {
+            now += MILLI * apart;
+            rule.note(now, Sign::Committed, MILLI);
+            if works {
+                rule.work(now, Lane::Link, PIECE);
+            }
+        }
+        rule.least_on_a_path().is_finite()
+    });
+    assert_eq!(is_limited, [true, false, false, true, true, false]);
+}

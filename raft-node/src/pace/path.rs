@@ -154,7 +154,8 @@ impl Path {
 
     fn give_way(&mut self, now: Duration, capacity: f64, delay: Duration) {
         // Any other delay finds the rate at which the sender happens to be, which may well be the same each time.
-        let was_try = self.cuts == 0 && self.limit(now) <= OVERSHOOT * capacity;
+        let was_rising = self.cuts == 0 && now > self.full_at + self.steady_for;
+        let was_try = was_rising && self.limit(now) <= OVERSHOOT * capacity;
         let is_confirmed = was_try && (self.capacity / capacity - 1.0).abs() <= AGREE_WITHIN;
         self.steady_for =
             if is_confirmed { (self.steady_for * 2).clamp(STEADY_FOR.0, STEADY_FOR.1) } else { Duration::ZERO };

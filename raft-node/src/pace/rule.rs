@@ -63,6 +63,8 @@ const DRAINS: Duration = Duration::from_millis(20);
 const MUCH_FASTER: f64 = 1.5;
 /// Commits a second from which on they show a full link soon enough by themselves.
 const OFTEN: f64 = 50.0;
+/// Commits a second below which they no longer do, once the work has begun.
+const SELDOM: f64 = 20.0;
 /// Weight of the newest window in the averages of the log's growth and of the commits.
 const NEWEST: f64 = 0.1;
 /// Tolerance for late wake-ups: a sleeping thread may overshoot, and a window is only closed at the next call.
@@ -125,6 +127,9 @@ pub(super) struct Rule {
     commits: u32,
     /// Their average number in a second.
     commit_rate: f64,
+    /// Whether they are enough to show a full link. It does not become true during the work: behind the limit of a
+    /// path the rate has risen untested, and would flood the link.
+    commits_suffice: bool,
     /// When the sync in progress began, if there is one.
     pub(super) pending: Option<Duration>,
     /// Windows of work since a write or a read was last seen.
@@ -172,6 +177,7 @@ impl Rule {
             seen: false,
             commits: 0,
             commit_rate: 0.0,
+            commits_suffice: false,
             pending: None,
             alone: 0,
             windows: 0,
@@ -218,7 +224,7 @@ impl Rule {
     /// Bytes a second that a node may be sent even if that fills a link. Infinite while that disturbs nobody, or
     /// while commits show whether it does: behind a second limit, this rule would judge a rate that is not sent.
     pub(super) fn least_on_a_path(&self) -> f64 {
-        if self.is_alone() || self.commit_rate >= OFTEN { f64::INFINITY } else { self.needed().max(SLOWEST_LINK) }
+        if self.is_alone() || self.commits_suffice { f64::INFINITY } else { self.needed().max(SLOWEST_LINK) }
     }
 
     /// Lowest rate to which it may be lowered now, in bytes a second.
@@ -333,10 +339,7 @@ impl Rule {
             return;
         }
         let seconds = length.as_secs_f64();
-        // A long window weighs as much as the short ones that would fit into it.
-        let weight = 1.0 - (1.0 - NEWEST).powf(seconds / WINDOW.as_secs_f64());
-        self.growth += weight * (self.bytes as f64 / seconds - self.growth);
-        self.commit_rate += weight * (f64::from(self.commits) / seconds - self.commit_rate);
+        self.average(seconds);
         if let Some(begun) = self.pending {
             let overdue = begun + Duration::from_secs_f64(LATE * self.synced.usual);
             self.synced.late += now.saturating_sub(overdue.max(self.since)).as_secs_f64();
@@ -373,6 +376,18 @@ impl Rule {
                 () => Window::Work,
             },
         );
+    }
+
+    /// Takes a window of `seconds` into the averages.
+    fn average(&mut self, seconds: f64) {
+        // A long window weighs as much as the short ones that would fit into it.
+        let weight = 1.0 - (1.0 - NEWEST).powf(seconds / WINDOW.as_secs_f64());
+        self.growth += weight * (self.bytes as f64 / seconds - self.growth);
+        self.commit_rate += weight * (f64::from(self.commits) / seconds - self.commit_rate);
+        self.commits_suffice = match self.window {
+            Window::Quiet => self.commit_rate >= OFTEN,
+            _ => self.commits_suffice && self.commit_rate >= SELDOM,
+        };
     }
 
     fn closed(&mut self, seconds: f64, worked: bool) {

@@ -426,10 +426,14 @@ mod tests {
         let mut source = Source::new(Growth::of(stored), pace.clone(), NodeId(2));
         // A queue that is back at once, whatever the rate.
         let mut round_trips = (0..12).map(|read| Duration::from_millis(read.min(1) * 30)).cycle();
+        let mut longest_rest = Duration::ZERO;
         let mut read = || {
             assert!(begin.elapsed() < Duration::from_mins(1), "{pace:?}");
             source.note_round_trip(round_trips.next().unwrap());
-            source.read_at(0, &mut buf).unwrap()
+            let asked = source.due.max(Instant::now());
+            let read = source.read_at(0, &mut buf).unwrap();
+            longest_rest = longest_rest.max(source.due - asked);
+            read
         };
         let first = read();
         while read() > first / 2 {
@@ -437,6 +441,7 @@ mod tests {
         }
         assert!(pace.rate_to(NodeId(3)) >= first as f64 / AHEAD.as_secs_f64());
         while read() < first {}
+        assert!(longest_rest >= Duration::from_millis(60), "the queue gets time to empty: {longest_rest:?}");
     }
 
     #[test]
