@@ -9,8 +9,9 @@
 //! 2. **The link is full** if it holds 32 KiB throughout eight samples, 4 ms apart, and the delay does not fade, as that
 //!    of a stall does. On a long path the delay must also be a quarter of the round trip.
 //! 3. Sending then pauses for twice the delay, and goes on at 85 % of what the link has carried.
-//! 4. **If the delay stays**, that is repeated about four times a second: the transport may still have much to send. After
-//!    eight times the route is taken to have changed, and the shortest round trip is measured anew.
+//! 4. **If the delay stays**, that is repeated, with pauses of 200 ms: the transport may still have much to send. After
+//!    eight times the route is taken to have changed: the repetitions are taken back, and the shortest round trip is
+//!    measured anew.
 //! 5. **The limit rises again** at once, by a quarter in a second: the delay may have had a passing cause. If that fills
 //!    the link at about the same rate, the limit first stays for 20 s; twice as long each time, up to 80 s.
 //!
@@ -34,9 +35,11 @@ const QUEUE: f64 = 32_768.0;
 const LEAST_DELAY: Duration = Duration::from_millis(1);
 /// A delay fades if the newest sample has less than this share of the longest one.
 const FADES: f64 = 0.8;
+/// Least share of what is sent that a link is believed to carry. A delay that jumps would suggest none at all.
+const LEAST_CARRIED: f64 = 0.25;
 /// Share of a link's capacity that snapshots may take.
 const SHARE: f64 = 0.85;
-/// Time in which a lower limit should show an effect, beyond two round trips.
+/// Time in which a lower limit should show an effect, beyond two round trips on the empty link.
 const SHOWS_WITHIN: Duration = Duration::from_millis(200);
 /// Times that the limit is lowered for a delay that stays.
 const MOST_CUTS: u32 = 8;
@@ -72,7 +75,9 @@ pub(super) struct Path {
     cuts: u32,
     /// Bytes a second that the link carried when it was last full; infinite if it has never been.
     capacity: f64,
-    /// When that was.
+    /// The most that it carried at one of those `cuts`.
+    most_carried: f64,
+    /// When the link was last full.
     full_at: Duration,
     /// How long after that the limit does not rise.
     steady_for: Duration,
@@ -88,6 +93,7 @@ impl Path {
             delay: Duration::ZERO,
             cuts: 0,
             capacity: f64::INFINITY,
+            most_carried: 0.0,
             full_at: Duration::ZERO,
             steady_for: Duration::ZERO,
             next: Duration::ZERO,
@@ -108,7 +114,7 @@ impl Path {
     /// before the next ones. `least` bytes a second may be sent, whatever the link carries.
     pub(super) fn sends(&mut self, now: Duration, bytes: u64, round_trip: Duration, least: f64) -> Duration {
         self.sample(Sample { at: now, round_trip, bytes });
-        let is_due = self.cuts == 0 || now.saturating_sub(self.full_at + SHOWS_WITHIN) / 2 > round_trip;
+        let is_due = self.cuts == 0 || now.saturating_sub(self.full_at + SHOWS_WITHIN) / 2 > self.base;
         // If less cannot be sent, the queue would be back at once, and each pause would only take from that rate.
         if let Some(capacity) = self.carried_when_full().filter(|capacity| is_due && *capacity > least) {
             self.give_way(now, capacity, round_trip.saturating_sub(self.base));
@@ -145,9 +151,10 @@ impl Path {
         let delay = |sample: &Sample| sample.round_trip.saturating_sub(self.base).as_secs_f64();
         let shortest = self.samples.iter().map(delay).reduce(f64::min)?;
         let longest = self.samples.iter().map(delay).reduce(f64::max)?;
-        // The bytes took longer to arrive than to leave, by as much as the queue has grown.
-        let took = last.at.saturating_sub(first.at).as_secs_f64() + (delay(last) - delay(first)).max(0.0);
-        let carried = self.samples.iter().take(SAMPLES - 1).map(|sample| sample.bytes as f64).sum::<f64>() / took;
+        let seconds = last.at.saturating_sub(first.at).as_secs_f64();
+        let sent = self.samples.iter().take(SAMPLES - 1).map(|sample| sample.bytes as f64).sum::<f64>() / seconds;
+        // What was acknowledged in this time had left in a shorter one, by as much as the delay has grown.
+        let carried = sent * (1.0 - (delay(last) - delay(first)) / seconds).clamp(LEAST_CARRIED, 1.0);
         let is_queued = shortest * carried >= QUEUE && shortest >= LEAST_DELAY.max(self.base / 4).as_secs_f64();
         (is_queued && delay(last) >= FADES * longest).then_some(carried)
     }
@@ -160,12 +167,13 @@ impl Path {
         self.steady_for =
             if is_confirmed { (self.steady_for * 2).clamp(STEADY_FOR.0, STEADY_FOR.1) } else { Duration::ZERO };
         tracing::debug!(capacity, ?delay, base = ?self.base, steady_for = ?self.steady_for, "a link is full: slower");
+        // A smoothed round trip lags behind a queue that grows. And what the transport holds back is in none.
+        self.next = now + if self.cuts == 0 { delay.saturating_mul(2).min(LONGEST) } else { LONGEST };
+        self.most_carried = if self.cuts == 0 { capacity } else { self.most_carried.max(capacity) };
         (self.capacity, self.full_at, self.delay, self.cuts) = (capacity, now, delay, self.cuts + 1);
         if self.cuts == MOST_CUTS {
-            (self.base, self.cuts) = (Duration::MAX, 0);
+            (self.base, self.cuts, self.capacity) = (Duration::MAX, 0, self.most_carried);
         }
-        // A smoothed round trip lags behind a queue that grows.
-        self.next = now + delay.saturating_mul(2).min(LONGEST);
         self.samples.clear();
     }
 }

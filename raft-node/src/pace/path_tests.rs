@@ -101,7 +101,7 @@ fn a_link_is_used_but_seldom_filled() {
 #[test]
 fn a_distant_link_does_not_stay_full_either() {
     let sent = Model { capacity: 12e6, round_trip: |_| 0.07, window: 8e6, ..LAN }.send();
-    assert!(sent.rate > 9e6 && sent.waited < 0.1, "{sent:?}");
+    assert!(sent.rate > 9e6 && sent.waited < 0.06, "{sent:?}");
 }
 
 /// One pause does not empty a large window. What is left must not pass for the round trip of the empty link.
@@ -110,6 +110,15 @@ fn a_link_that_was_full_when_clients_came_is_emptied() {
     for (window, buffer, most) in [(256e3, 1.0, 0.01), (8e6, 1.0, 0.06), (8e6, 0.02, 0.06)] {
         let sent = Model { capacity: 12e6, window, buffer, clients_from: 5.0, ..LAN }.send();
         assert!(sent.rate > 9e6 && sent.waited < most, "{window}, {buffer}: {sent:?}");
+    }
+}
+
+/// The transport takes megabytes at any rate, and the delay is as steady as that of a longer route.
+#[test]
+fn a_link_with_a_short_queue_behind_a_large_window_is_emptied() {
+    for capacity in [6e6, 12e6] {
+        let sent = Model { capacity, window: 8e6, buffer: 0.02, ..LAN }.send();
+        assert!(sent.rate > 0.78 * capacity && sent.waited < 0.04, "{capacity}: {sent:?}");
     }
 }
 
@@ -150,7 +159,7 @@ fn stalls_jitter_and_a_longer_route_cost_little() {
     ];
     for (case, round_trip) in round_trips.into_iter().enumerate() {
         let sent = Model { round_trip, window: 8e6, ..LAN }.send();
-        assert!(sent.rate > 0.92 * WANTED, "{case}: {sent:?}");
+        assert!(sent.rate > 0.95 * WANTED, "{case}: {sent:?}");
     }
 }
 
