@@ -182,3 +182,26 @@ fn a_pause_is_not_taken_for_time_that_the_link_has_needed() {
     };
     assert_eq!([limit(0), limit(100)], [17_000_000; 2]);
 }
+
+#[test]
+fn a_delay_that_fades_is_no_queue() {
+    let is_limited = [0, 1].map(|fades_by| {
+        let mut path = Path::new();
+        path.sends(Duration::ZERO, 0, Duration::ZERO, 1.0);
+        for sample in 1..=12 {
+            path.sends(Duration::from_millis(sample * 5), 100_000, Duration::from_millis(20 - sample * fades_by), 1.0);
+        }
+        path.limit(Duration::ZERO).is_finite()
+    });
+    assert_eq!(is_limited, [true, false]);
+}
+
+#[test]
+fn only_a_try_that_finds_the_same_capacity_prolongs_the_wait() {
+    let waits = [(21, 10e6), (21, 8e6), (10, 10e6)].map(|(second, capacity)| {
+        let mut path = Path { capacity: 10e6, steady_for: STEADY_FOR.0, ..Path::new() };
+        path.give_way(Duration::from_secs(second), capacity, LEAST_DELAY);
+        path.steady_for.as_secs()
+    });
+    assert_eq!(waits, [40, 0, 0]);
+}
