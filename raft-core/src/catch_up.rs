@@ -234,11 +234,17 @@ impl Raft {
     /// what they may get.
     pub(crate) fn note_held_back(&mut self) {
         let RoleState::Leader(leader) = &self.role else { return };
-        let held = leader.progress.iter().filter(|(peer, progress)| self.is_held_back(*peer, progress));
-        let until = held.map(|(_, progress)| self.next_append_at(leader, progress)).min().unwrap_or(Instant::NEVER);
+        let may_wait = |progress: &Progress| progress.congestion.is_some() || self.now < progress.held_until;
+        let until = if leader.progress.values().any(may_wait) { self.first_wait_ends(leader) } else { Instant::NEVER };
         if let RoleState::Leader(leader) = &mut self.role {
             leader.held_until = until;
         }
+    }
+
+    #[cold]
+    fn first_wait_ends(&self, leader: &Leader) -> Instant {
+        let held = leader.progress.iter().filter(|(peer, progress)| self.is_held_back(*peer, progress));
+        held.map(|(_, progress)| self.next_append_at(leader, progress)).min().unwrap_or(Instant::NEVER)
     }
 
     /// Throttles a follower that was just sent `bytes` of entries and lacks more: sets the time of its next append, if

@@ -17,6 +17,7 @@
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -113,18 +114,20 @@ pub enum EntryError {
 
 /// One or more consecutive entries in packed form. Cheap to clone and to slice.
 ///
-/// Invariants: it consists of the entries `lo..hi` of `packed`, at least one, and the first of them has index `first`;
-/// terms never decrease; every entry has been validated (or was packed here).
+/// Invariants: it consists of the entries `lo..=lo + more` of `packed`, which have `bytes` bytes; the first of them has
+/// index `first`, and that of the last does not overflow; terms never decrease; every entry has been validated (or was
+/// packed here).
 #[derive(Clone)]
 pub struct Segment {
     packed: Arc<Packed>,
     first: LogIndex,
     lo: u32,
-    hi: u32,
+    more: u32,
+    bytes: usize,
 }
 
 /// Entries as they were packed or received, shared by all segments that are slices of them. Segments are moved much
-/// more often than read, so they are small and have a single reference count.
+/// more often than read, so they have a single reference count, and hold what is asked of them all the time.
 struct Packed {
     buf: Bytes,
     /// How many entries there are.
@@ -152,11 +155,11 @@ impl Packed {
 }
 
 impl Segment {
-    /// Packs `payloads` as consecutive entries of `term` and `kind` that begin at `first`. `None` when there are none, or
-    /// when they make more than 4 GiB together.
+    /// Packs `payloads` as consecutive entries of `term` and `kind` that begin at `first`. `None` when there are none,
+    /// when they make more than 4 GiB together, or when their indices would overflow.
     pub fn pack<P: AsRef<[u8]>>(first: LogIndex, term: Term, kind: EntryKind, payloads: &[P]) -> Option<Segment> {
         let total: usize = payloads.iter().map(|p| ENTRY_HEADER + p.as_ref().len()).sum();
-        if payloads.is_empty() || u32::try_from(total).is_err() {
+        if payloads.is_empty() || u32::try_from(total).is_err() || first.0 > u64::MAX - payloads.len() as u64 {
             return None;
         }
         let mut buf = Vec::with_capacity(total);
@@ -178,7 +181,14 @@ impl Segment {
     }
 
     fn whole(first: LogIndex, packed: Packed) -> Segment {
-        Segment { first, lo: 0, hi: packed.count, packed: Arc::new(packed) }
+        Segment { first, lo: 0, more: packed.count - 1, bytes: packed.buf.len(), packed: Arc::new(packed) }
+    }
+
+    /// The `1 + more` entries after the first `skipped`, all of which are in here.
+    fn part(&self, skipped: u32, more: u32) -> Segment {
+        let (first, lo) = (self.first + u64::from(skipped), self.lo + skipped);
+        let bytes = self.offset(lo + more + 1) - self.offset(lo);
+        Segment { first, lo, more, bytes, ..self.clone() }
     }
 
     /// Reads packed entries, the first of which has index `first`, and verifies every one of them: shape, kind,
@@ -240,25 +250,24 @@ impl Segment {
     /// Index of the last entry.
     #[inline]
     pub fn last_index(&self) -> LogIndex {
-        self.first + (u64::from(self.hi - self.lo) - 1)
+        LogIndex(self.first.0 + u64::from(self.more))
     }
 
     /// Number of entries; never zero.
     #[expect(clippy::len_without_is_empty, reason = "a segment is never empty")]
     pub fn len(&self) -> usize {
-        (self.hi - self.lo) as usize
+        self.more as usize + 1
     }
 
     /// Size in bytes, headers included.
     #[inline]
     pub fn byte_len(&self) -> usize {
-        let whole = self.lo == 0 && self.hi == self.packed.count;
-        if whole { self.packed.buf.len() } else { self.offset(self.hi) - self.offset(self.lo) }
+        self.bytes
     }
 
     /// The packed entries, to be written or sent as they are. No copy is made.
     pub fn bytes(&self) -> Bytes {
-        self.packed.buf.slice(self.offset(self.lo)..self.offset(self.hi))
+        self.packed.buf.slice(self.place())
     }
 
     /// Term of the first entry.
@@ -268,7 +277,7 @@ impl Segment {
 
     /// Term of the last entry.
     pub fn last_term(&self) -> Term {
-        self.term_of(self.hi - 1)
+        self.term_of(self.lo + self.more)
     }
 
     /// Term of the entry at `index`, if it is in here.
@@ -290,19 +299,22 @@ impl Segment {
     /// at none.
     pub fn of_kind(&self, kind: EntryKind) -> impl Iterator<Item = EntryRef<'_>> {
         let some = kind != EntryKind::Membership || self.may_have_memberships();
-        let slots = self.lo..if some { self.hi } else { self.lo };
+        let slots = self.lo..if some { self.lo + self.more + 1 } else { self.lo };
         slots.filter(move |slot| self.packed.buf[self.offset(*slot) + 16] == kind as u8).map(|slot| self.entry(slot))
     }
 
     /// The entries in order.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // Each entry tells where the next one begins: reading that costs less than looking up both ends of each.
-        let mut rest = &self.packed.buf[self.offset(self.lo)..self.offset(self.hi)];
-        (0..self.hi - self.lo).map_while(move |slot| {
+        let mut rest = &self.packed.buf[self.place()];
+        let mut next_index = self.first;
+        std::iter::from_fn(move || {
             let (head, body) = rest.split_first_chunk::<ENTRY_HEADER>()?;
             let (payload, next) = body.split_at_checked(le_u32(&head[4..8]) as usize)?;
-            rest = next;
-            Some(EntryRef::new(self.first + u64::from(slot), head, payload))
+            let index = next_index;
+            (rest, next_index) = (next, LogIndex(index.0 + 1));
+            Some(EntryRef::new(index, head, payload))
         })
     }
 
@@ -310,12 +322,7 @@ impl Segment {
     pub fn slice(&self, from: LogIndex, to: LogIndex) -> Option<Segment> {
         let from = from.max(self.first);
         let to = to.min(self.last_index());
-        (from <= to).then(|| Segment {
-            packed: self.packed.clone(),
-            first: from,
-            lo: self.lo + (from - self.first) as u32,
-            hi: self.lo + (to - self.first) as u32 + 1,
-        })
+        (from <= to).then(|| self.part((from - self.first) as u32, (to - from) as u32))
     }
 
     /// The longest prefix of at most `max_bytes`, but at least one entry: an entry that is larger than the limit travels
@@ -324,10 +331,17 @@ impl Segment {
     pub fn prefix(&self, max_bytes: usize) -> Segment {
         let base = self.offset(self.lo);
         // Where each entry but the last ends: that is where the next one begins.
-        let ends = &self.packed.inner[self.lo as usize..self.hi as usize - 1];
+        let ends = &self.packed.inner[self.lo as usize..][..self.more as usize];
         let mut fit = ends.partition_point(|&end| end as usize - base <= max_bytes);
         fit += usize::from(fit == ends.len() && self.byte_len() <= max_bytes);
-        Segment { hi: self.lo + fit.max(1) as u32, ..self.clone() }
+        self.part(0, fit.saturating_sub(1) as u32)
+    }
+
+    /// Where the entries lie in the shared buffer.
+    #[inline]
+    fn place(&self) -> Range<usize> {
+        let start = self.offset(self.lo);
+        start..start + self.byte_len()
     }
 
     #[inline]
@@ -420,6 +434,7 @@ impl Entries {
     }
 
     /// The segment, if there is just one.
+    #[inline]
     pub(crate) fn only(&self) -> Option<&Segment> {
         if let Segments::One(only) = &self.segments { Some(only) } else { None }
     }
@@ -435,8 +450,9 @@ impl Entries {
     }
 
     /// Whether there are no entries.
+    #[inline]
     pub fn is_empty(&self) -> bool {
-        self.segments.is_empty()
+        matches!(self.segments, Segments::None)
     }
 
     /// Number of entries.
@@ -447,10 +463,7 @@ impl Entries {
     /// Size in bytes, headers included.
     #[inline]
     pub fn byte_len(&self) -> usize {
-        match &self.segments[..] {
-            [only] => only.byte_len(),
-            all => all.iter().map(Segment::byte_len).sum(),
-        }
+        self.only().map_or_else(|| self.segments.iter().map(Segment::byte_len).sum(), Segment::byte_len)
     }
 
     /// Index of the first entry.
@@ -459,8 +472,9 @@ impl Entries {
     }
 
     /// Index of the last entry.
+    #[inline]
     pub fn last_index(&self) -> Option<LogIndex> {
-        self.segments.last().map(Segment::last_index)
+        self.segments.newest().map(Segment::last_index)
     }
 
     /// Term of the last entry.
@@ -534,67 +548,5 @@ fn le_u64(bytes: &[u8]) -> u64 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn segment() -> Segment {
-        Segment::pack(LogIndex(5), Term(3), EntryKind::Command, &[&b"a"[..], b"", b"ccc"]).unwrap()
-    }
-
-    #[test]
-    fn packs_and_unpacks() {
-        let s = segment();
-        let again = Segment::unpack(LogIndex(5), s.bytes()).unwrap().unwrap();
-        assert_eq!(s, again);
-        assert_eq!(s.last_index(), LogIndex(7));
-        assert_eq!(s.byte_len(), 3 * ENTRY_HEADER + 4);
-        let payloads: Vec<_> = again.iter().map(|e| e.payload.to_vec()).collect();
-        assert_eq!(payloads, [b"a".to_vec(), b"".to_vec(), b"ccc".to_vec()]);
-    }
-
-    #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
-        let good = segment().bytes();
-        for bit in 0..good.len() * 8 {
-            let mut bad = good.to_vec();
-            bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(Segment::unpack(LogIndex(5), bad.into()).is_err(), "bit {bit}");
-        }
-        let whole = [0, ENTRY_HEADER + 1, 2 * ENTRY_HEADER + 1, good.len()];
-        for cut in (0..good.len()).filter(|cut| !whole.contains(cut)) {
-            assert!(Segment::unpack(LogIndex(5), good.slice(..cut)).is_err(), "cut {cut}");
-        }
-        assert_eq!(Segment::unpack(LogIndex(6), good), Err(EntryError::Checksum(LogIndex(6))));
-    }
-
-    #[test]
-    fn slices_keep_indices() {
-        let s = segment().slice(LogIndex(6), LogIndex(9)).unwrap();
-        assert_eq!((s.first_index(), s.last_index(), s.len()), (LogIndex(6), LogIndex(7), 2));
-        assert_eq!(s.get(LogIndex(7)).unwrap().payload, b"ccc");
-        assert_eq!(s.get(LogIndex(5)), None);
-        assert_eq!(Segment::unpack(LogIndex(6), s.bytes()).unwrap().unwrap(), s);
-        assert_eq!(segment().slice(LogIndex(8), LogIndex(9)), None);
-    }
-
-    #[test]
-    fn an_oversized_entry_travels_alone() {
-        assert_eq!(segment().prefix(1).len(), 1);
-        assert_eq!(segment().prefix(2 * ENTRY_HEADER + 1).len(), 2);
-        assert_eq!(segment().prefix(usize::MAX).len(), 3);
-    }
-
-    #[test]
-    fn a_rope_refuses_gaps_and_falling_terms() {
-        let mut rope = Entries::from(segment());
-        let gap = Segment::pack(LogIndex(9), Term(3), EntryKind::NoOp, &[b""]).unwrap();
-        assert!(rope.push(gap).is_err());
-        let old = Segment::pack(LogIndex(8), Term(2), EntryKind::NoOp, &[b""]).unwrap();
-        assert!(rope.push(old).is_err());
-        let fits = Segment::pack(LogIndex(8), Term(4), EntryKind::NoOp, &[b""]).unwrap();
-        assert!(rope.push(fits).is_ok());
-        assert_eq!(rope.len(), 4);
-        rope.skip_to(LogIndex(7));
-        assert_eq!((rope.first_index(), rope.len()), (Some(LogIndex(7)), 2));
-    }
-}
+#[path = "entries_tests.rs"]
+mod tests;

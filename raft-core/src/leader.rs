@@ -188,6 +188,9 @@ impl Raft {
                     return;
                 }
             }
+            if progress.next_index > last {
+                return;
+            }
         }
     }
 

@@ -33,6 +33,7 @@ struct Weight {
 }
 
 impl Ledger {
+    #[inline]
     pub(crate) fn push(&mut self, first: LogIndex, last: LogIndex, bytes: usize) {
         if self.segments.len() >= self.merge_at.max(FEW) {
             self.merge();
@@ -46,6 +47,7 @@ impl Ledger {
     /// grows.
     ///
     /// Of committed entries it is enough to know roughly how many bytes are still to be applied.
+    #[cold]
     fn merge(&mut self) {
         let open = self.segments.split_off(self.split);
         let mut merged: VecDeque<Weight> = VecDeque::new();

@@ -334,6 +334,14 @@ impl Log {
         Some(entries)
     }
 
+    /// Whether [`drop_old`](Self::drop_old), [`drop_spare`](Self::drop_spare) or [`evict`](Self::evict) may find anything.
+    #[inline]
+    pub(crate) fn may_free(&self, spare: LogIndex, max_bytes: usize) -> bool {
+        self.holds_old
+            || self.cache.footprint() > max_bytes
+            || self.cache.first_index().is_some_and(|first| first <= spare)
+    }
+
     /// Drops compacted entries from memory: `all` of them, or some.
     #[inline]
     pub(crate) fn drop_old(&mut self, all: bool) {

@@ -291,7 +291,9 @@ impl Raft {
         if output.restore.is_some() || !self.restoring.is_empty() {
             output.restore = self.hand_out_restore();
         }
-        self.free_memory();
+        if self.log.may_free(self.needed_after, self.config.max_cached_bytes) {
+            self.free_memory();
+        }
         self.out.hand_over(output);
         debug_assert!(expected || output.is_empty(), "was quiet, and has output: {self:?} {output:?}");
         // There may be more to apply than fits into one output. If entries are held back, the input that ends this asks
@@ -300,7 +302,7 @@ impl Raft {
     }
 
     /// Drops entries from memory: those that are compacted, those that all members have, and those beyond the limit.
-    #[inline]
+    #[inline(never)]
     fn free_memory(&mut self) {
         let (durable, most) = (self.durability.durable(), self.config.max_cached_bytes);
         // Entries leave little by little; all at once before a sleep, because no output follows for a while.
@@ -352,6 +354,7 @@ impl Raft {
         self.receive_any(message);
     }
 
+    #[inline(never)]
     fn receive_any(&mut self, message: &mut Envelope) {
         let from = message.from;
         if let Some(reason) = self.anomaly(message) {
@@ -499,7 +502,9 @@ impl Raft {
             } else if self.gives_way_at().is_some_and(|at| self.now >= at) {
                 self.become_follower(self.hard_state.current_term, StepDownReason::WriteStalled);
             }
-            self.check_transfer();
+            if self.transferring_to().is_some() {
+                self.check_transfer();
+            }
         } else if !self.quiesced && self.now >= self.election_at {
             if self.election_open && !self.durability.hard_state_durable() {
                 // Its vote or vote request still waits for the disk; one of a newer term would have to wait as well.

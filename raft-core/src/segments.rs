@@ -8,6 +8,8 @@ use crate::entries::Segment;
 ///
 /// A single segment is held without a `Vec`, because entries are passed on, inspected and dropped a dozen times for
 /// each batch.
+///
+/// Invariant: a `List` has at least two.
 #[derive(Clone, Default)]
 pub(crate) enum Segments {
     #[default]
@@ -25,6 +27,16 @@ impl Segments {
                 list.push(segment);
                 Segments::List(list)
             }
+        }
+    }
+
+    /// As `last` of the slice, without making one.
+    #[inline]
+    pub(crate) fn newest(&self) -> Option<&Segment> {
+        match self {
+            Segments::None => None,
+            Segments::One(one) => Some(one),
+            Segments::List(list) => list.last(),
         }
     }
 

@@ -18,11 +18,16 @@ impl Voters<'_> {
         !self.outgoing.is_empty()
     }
 
+    #[expect(
+        clippy::manual_contains,
+        reason = "`contains` is made for long slices, and costs twice as much with three ids"
+    )]
     pub(crate) fn contains(self, id: NodeId) -> bool {
         /// Up to so many, looking at each is quicker than a search.
         const SHORT: usize = 16;
-        let among =
-            |ids: &[NodeId]| if ids.len() <= SHORT { ids.contains(&id) } else { ids.binary_search(&id).is_ok() };
+        let among = |ids: &[NodeId]| {
+            if ids.len() <= SHORT { ids.iter().any(|one| *one == id) } else { ids.binary_search(&id).is_ok() }
+        };
         among(self.incoming) || among(self.outgoing)
     }
 

@@ -13,8 +13,8 @@ impl Raft {
         if !self.out.apply.is_empty() {
             // Entries that a fetch has brought.
             *place = std::mem::take(&mut self.out.apply);
-        } else if let Some(entries) = self.may_apply().then(|| self.next_to_apply()).flatten() {
-            *place = entries;
+        } else if self.may_apply() && !self.holds_back_entries() {
+            self.next_to_apply(place);
         } else if !place.is_empty() {
             *place = Entries::new();
         }
@@ -34,24 +34,20 @@ impl Raft {
     }
 
     #[inline]
-    fn next_to_apply(&mut self) -> Option<Entries> {
-        if self.holds_back_entries() {
-            return None;
-        }
+    fn next_to_apply(&mut self, place: &mut Entries) {
         let ready = self.log.commit.min(self.durability.durable());
         let first = self.log.applying.next();
         let room = self.config.max_unapplied_bytes - self.applying_bytes;
         if let Some(segment) = self.log.whole_segment(first, ready, room) {
-            let (last, bytes, entries) = (segment.last_index(), segment.byte_len(), segment.clone().into());
-            self.counts_as_applying(last, bytes);
-            return Some(entries);
+            *place = segment.clone().into();
+            return self.counts_as_applying(segment.last_index(), segment.byte_len());
         }
         let entries = self.log.cached(first, ready, room);
         match entries.as_ref().and_then(|entries| Some((entries.last_index()?, entries.byte_len()))) {
             Some((last, bytes)) => self.counts_as_applying(last, bytes),
             None => self.apply_fetch = Some(self.fetch(first, ready, room.min(self.config.max_append_bytes))),
         }
-        entries
+        *place = entries.unwrap_or_default();
     }
 
     /// Notes that a batch that ends at `last` goes to the state machine.
