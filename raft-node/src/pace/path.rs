@@ -5,7 +5,7 @@
 //! transport's round-trip time shows it.
 //!
 //! 1. **The queue** is the delay beyond the shortest round trip, times the rate (as in TCP Vegas). So the lower the rate,
-//!    the longer a delay must be to count, and one with another cause does not lead down to the lowest rate.
+//!    the longer a delay must be to count, and a short one with another cause does not lead down to the lowest rate.
 //! 2. **The link is full** if it holds 32 KiB throughout eight samples, 4 ms apart, and the delay does not fade, as that
 //!    of a stall does. On a long path the delay must also be a quarter of the round trip.
 //! 3. Sending then pauses for twice the delay, and goes on at 85 % of what the link has carried.
@@ -14,6 +14,7 @@
 //!    measured anew.
 //! 5. **The limit rises again** at once, by a quarter in a second: the delay may have had a passing cause. If that fills
 //!    the link at about the same rate, the limit first stays for 20 s; twice as long each time, up to 80 s.
+//! 6. **The least rate comes first**: a pause lasts only for as long as the bytes before it were ahead of that rate.
 //!
 //! Entries that a follower lacks have a rule of their own, in the core. That one is slower to judge: all it sees are
 //! acknowledgements, which also wait for the follower's disk.
@@ -83,6 +84,8 @@ pub(super) struct Path {
     steady_for: Duration,
     /// When the limit allows more bytes.
     next: Duration,
+    /// When the least rate alone would. Never before `next`.
+    next_at_least: Duration,
 }
 
 impl Path {
@@ -97,6 +100,7 @@ impl Path {
             full_at: Duration::ZERO,
             steady_for: Duration::ZERO,
             next: Duration::ZERO,
+            next_at_least: Duration::ZERO,
         }
     }
 
@@ -115,12 +119,13 @@ impl Path {
     pub(super) fn sends(&mut self, now: Duration, bytes: u64, round_trip: Duration, least: f64) -> Duration {
         self.sample(Sample { at: now, round_trip, bytes });
         let is_due = self.cuts == 0 || now.saturating_sub(self.full_at + SHOWS_WITHIN) / 2 > self.base;
-        // If less cannot be sent, the queue would be back at once, and each pause would only take from that rate.
+        // If less cannot be sent, the queue stays, and must not pass for a longer route.
         if let Some(capacity) = self.carried_when_full().filter(|capacity| is_due && *capacity > least) {
             self.give_way(now, capacity, round_trip.saturating_sub(self.base));
         }
-        let takes = Duration::from_secs_f64(bytes as f64 / self.limit(now).max(least));
-        self.next = (self.next + takes).clamp(now, now + LONGEST);
+        let after = |next, rate: f64| Duration::from_secs_f64(bytes as f64 / rate).saturating_add(next).max(now);
+        self.next_at_least = after(self.next_at_least, least).min(now + LONGEST);
+        self.next = after(self.next, self.limit(now).max(least)).min(self.next_at_least);
         self.next.saturating_sub(now)
     }
 

@@ -141,6 +141,24 @@ fn a_rate_that_is_needed_is_sent_even_if_it_fills_the_link() {
     assert!(sent.rate > 9.95e6 && sent.waited > 0.99, "{sent:?}");
 }
 
+/// The measured rate is a little above the least one now and then. That led to pauses which nothing made up for.
+#[test]
+fn a_delay_that_comes_and_goes_does_not_take_from_a_rate_that_is_needed() {
+    let round_trips: [fn(f64) -> f64; 2] =
+        [|now| if now % 1.0 > 0.1 { 5.2e-3 } else { 2e-4 }, |now| if now % 2.0 > 1.0 { 0.02 } else { 2e-4 }];
+    for (round_trip, least) in round_trips.into_iter().flat_map(|trip| [(trip, 10e6), (trip, 25e6)]) {
+        let (mut path, mut now, mut sent) = (Path::new(), Duration::ZERO, 0.0);
+        let mut random = SmallRng::seed_from_u64(1);
+        while now.as_secs() < 60 {
+            let wait = path.sends(now, 50_000, Duration::from_secs_f64(round_trip(now.as_secs_f64())), least);
+            // A sleep is a little longer than it was meant to be.
+            now += wait.max(Duration::from_millis(1)) + Duration::from_micros(random.random_range(50..200));
+            sent += 50e3;
+        }
+        assert!(sent / 60.0 > 0.99 * least, "{} of {least}", sent / 60.0);
+    }
+}
+
 /// A number between 0 and 1 that changes after so many `seconds`.
 fn chance(now: f64, seconds: f64) -> f64 {
     SmallRng::seed_from_u64((now / seconds) as u64).random()
