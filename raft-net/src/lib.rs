@@ -7,7 +7,8 @@
 //! - **Identity.** A message in [`Inbound::Messages`] was sent by the node that its `from` names, and is addressed to
 //!   this node. Nodes that are not peers, nodes of other clusters and clients cannot deliver messages. A peer that
 //!   sends something malformed is disconnected and counted ([`Reject`]). A [`PeerCheck`] decides whether a peer still
-//!   has its original data directory; the default accepts every peer.
+//!   has its original data directory; the default accepts every peer. Messages name the data directory with which
+//!   their stream was admitted: by the time they are read, another may have been admitted under the same id.
 //! - **Integrity.** Entries have passed their checksums ([`Segment::unpack`](raft_core::Segment::unpack)).
 //! - **Order.** Messages on one [`Channel`] of one connection arrive in order; some may be missing. The control channel
 //!   may overtake the other. When a new connection replaces one that still stands, the last messages of the old one may
@@ -71,7 +72,7 @@
 //! node_1.send(GroupId::FIRST, &mut vec![hello.clone()]);
 //!
 //! assert_eq!(inbox_2.recv().await, Some(Inbound::LinkReset { peer: one }));
-//! let messages = Inbound::Messages { group: GroupId::FIRST, messages: vec![hello] };
+//! let messages = Inbound::Messages { group: GroupId::FIRST, data_dir: 0, messages: vec![hello] };
 //! // And that node 1 has let it in.
 //! let two_more = [inbox_2.recv().await, inbox_2.recv().await];
 //! assert!(two_more.contains(&Some(messages)) && two_more.contains(&Some(Inbound::Accepted { peer: one })));
@@ -134,6 +135,8 @@ pub enum Inbound {
     Messages {
         /// The group that the messages are for.
         group: GroupId,
+        /// The sender's [`Incarnation::data_dir`], as the [`PeerCheck`] saw it; 0 from a transport without such a check.
+        data_dir: u128,
         /// The messages, from one peer to this node.
         messages: Vec<Envelope>,
     },

@@ -54,7 +54,8 @@ impl Outlet {
     fn deliver(&mut self, to: NodeId, group: GroupId, messages: Vec<Envelope>) {
         let count = messages.len() as u64;
         let inbound = self.reachable.iter().find(|(node, _)| *node == to);
-        let sent = inbound.is_some_and(|(_, inbound)| inbound.try_send(Inbound::Messages { group, messages }).is_ok());
+        let messages = Inbound::Messages { group, data_dir: 0, messages };
+        let sent = inbound.is_some_and(|(_, inbound)| inbound.try_send(messages).is_ok());
         *(if sent { &mut self.counts.delivered } else { &mut self.counts.dropped }) += count;
     }
 }
@@ -277,7 +278,7 @@ mod tests {
 
         one.send(GroupId::FIRST, &mut vec![envelope(1, 2, 1), envelope(1, 2, 2), envelope(1, 3, 3)]);
         let messages = vec![envelope(1, 2, 1), envelope(1, 2, 2)];
-        assert_eq!(drain(&mut rx2), [Inbound::Messages { group: GroupId::FIRST, messages }]);
+        assert_eq!(drain(&mut rx2), [Inbound::Messages { group: GroupId::FIRST, data_dir: 0, messages }]);
         assert_eq!((network.delivered(), network.dropped()), (2, 1));
 
         network.cut(NodeId(2), NodeId(1));
@@ -304,7 +305,7 @@ mod tests {
         drop(old);
         one.send(GroupId::FIRST, &mut vec![envelope(1, 2, 1), envelope(1, 3, 1)]);
         let reset = || Inbound::LinkReset { peer: NodeId(1) };
-        let messages = Inbound::Messages { group: GroupId::FIRST, messages: vec![envelope(1, 2, 1)] };
+        let messages = Inbound::Messages { group: GroupId::FIRST, data_dir: 0, messages: vec![envelope(1, 2, 1)] };
         assert_eq!((drain(&mut old_rx), drain(&mut new_rx)), (vec![reset()], vec![reset(), messages]));
         assert!(old_rx.is_closed(), "nobody keeps the old inbox open");
         drop(one);

@@ -205,6 +205,8 @@ async fn read_or_cut_off(shared: Arc<Shared>, link: Arc<Link>, session: Arc<Sess
 async fn read(shared: &Shared, link: &Link, session: &Arc<Session>, mut stream: RecvStream) -> Result<(), Violation> {
     let mut reader = StreamReader::new(link.peer, shared.node, shared.limits.clone());
     let mut pieces: [Bytes; PIECES] = std::array::from_fn(|_| Bytes::new());
+    // Set by the preface, which comes before all messages.
+    let mut data_dir = 0;
     loop {
         let count = match stream.read_chunks(&mut pieces).await {
             Ok(Some(count)) => count,
@@ -218,7 +220,7 @@ async fn read(shared: &Shared, link: &Link, session: &Arc<Session>, mut stream: 
             reader.push(std::mem::take(piece), &mut batches, |preface| {
                 (shared.peer_check.0)(link.peer, &preface.incarnation).map_err(Violation::Unwelcome)?;
                 lock(&shared.turned_away).forget(&shared.cluster, link.peer);
-                about = preface.about;
+                (about, data_dir) = (preface.about, preface.incarnation.data_dir);
                 let first = session.open(preface.channel);
                 first.then_some(()).ok_or(Violation::Stream("a second stream for one channel"))
             })?;
@@ -239,7 +241,7 @@ async fn read(shared: &Shared, link: &Link, session: &Arc<Session>, mut stream: 
         }
         for (group, messages) in batches.groups {
             // When the core does not keep up we wait here, QUIC's windows fill, and the sender waits in turn.
-            if shared.inbound.send(Inbound::Messages { group, messages }).await.is_err() {
+            if shared.inbound.send(Inbound::Messages { group, data_dir, messages }).await.is_err() {
                 return Ok(());
             }
         }

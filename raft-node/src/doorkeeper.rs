@@ -1,7 +1,7 @@
 //! Admission of peers: tells a member from a node that uses the member's id but has lost its disk.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -32,6 +32,9 @@ const GREETS_AGAIN_WITHIN: Duration = Duration::from_mins(10);
 /// In those groups it may lead, or ask for votes; but it counts for no majority, not even for its own reads, because the node
 /// with the former identity had made other promises. In other groups that have its former identity, all its messages
 /// are ignored.
+///
+/// A message is judged by the data directory of its [`Sender`], not by that of the peer last admitted: while it waits for the
+/// loop, another node may be admitted under the same id.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Doorkeeper {
     /// The data directories that were seen first, for ids whose identity is not in a log. `None` with a storage of the
@@ -39,9 +42,30 @@ pub(crate) struct Doorkeeper {
     known: Option<KnownPeers>,
     /// Is told when `known` cannot be written.
     inbox: Option<Inbox>,
-    /// Whether there are newcomers: messages are checked only then.
-    newcomers: Arc<AtomicBool>,
+    /// Counts the changes to `State::present` and `State::newcomers`. Raised with the lock held.
+    version: Arc<AtomicU64>,
+    /// This clone's own copy, by which nearly all messages are judged without the lock.
+    trusted: Trusted,
     state: Arc<Mutex<State>>,
+}
+
+/// Id and data directory of a node that has sent a message.
+pub(crate) type Sender = (NodeId, u128);
+
+/// The peers that have the right identity in every open group.
+#[derive(Clone, Debug, Default)]
+struct Trusted {
+    /// The [`Doorkeeper::version`] that this is a copy of.
+    version: u64,
+    /// The data directory last admitted under each id; `None` for a newcomer.
+    peers: foldhash::HashMap<NodeId, Option<u128>>,
+}
+
+impl Trusted {
+    /// An id under which nobody was ever admitted belongs to a transport of the user's, who vouches for the peers.
+    fn includes(&self, (id, data_dir): Sender) -> bool {
+        self.peers.get(&id).is_none_or(|meant| *meant == Some(data_dir))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -86,7 +110,7 @@ impl Doorkeeper {
     /// `known`: the recorded data directories. `dormant`: the members of all groups on the disk.
     pub(crate) fn new(known: KnownPeers, dormant: BTreeMap<GroupId, Vec<NodeId>>, inbox: Inbox) -> Self {
         let state = Arc::new(Mutex::new(State { dormant, ..State::default() }));
-        Doorkeeper { known: Some(known), inbox: Some(inbox), state, newcomers: Arc::default() }
+        Doorkeeper { known: Some(known), inbox: Some(inbox), state, ..Doorkeeper::default() }
     }
 
     /// What this node tells its peers when it connects: its data directory, and groups of which that is a member.
@@ -114,6 +138,7 @@ impl Doorkeeper {
             let mut state = own.lock();
             let is_meant = own.judge(&state, peer, incarnation)?;
             state.admit(peer, incarnation);
+            own.version.fetch_add(1, Ordering::Relaxed);
             own.note(&mut state, peer, is_meant);
             Ok(())
         }))
@@ -188,34 +213,48 @@ impl Doorkeeper {
 
     /// Whether a message is to be processed. In a group whose log has another identity for the sender, only a
     /// newcomer's are, and none that counts for a majority.
-    pub(crate) fn counts(&self, group: GroupId, message: &Envelope) -> bool {
-        !self.newcomers.load(Ordering::Relaxed)
-            || match self.lock().recognise(group, message.from, self.known.as_ref()) {
+    pub(crate) fn counts(&mut self, group: GroupId, message: &Envelope, data_dir: u128) -> bool {
+        // The sender was admitted before its message was queued, so that change is seen here.
+        if self.trusted.version != self.version.load(Ordering::Relaxed) {
+            self.trusted = self.trusted_now();
+        }
+        let sender = (message.from, data_dir);
+        self.trusted.includes(sender)
+            || match self.lock().recognise(group, sender, self.known.as_ref()) {
                 Recognition::Meant => true,
                 Recognition::Newcomer => !message.body.counts_for_a_majority(),
                 Recognition::Nobody => false,
             }
     }
 
-    /// Whether a peer may lead the group, as far as this node knows.
+    #[cold]
+    fn trusted_now(&self) -> Trusted {
+        let state = self.lock();
+        let meant = |id, peer: &Incarnation| (!state.newcomers.contains(id)).then_some(peer.data_dir);
+        let peers = state.present.iter().map(|(id, peer)| (*id, meant(id, peer))).collect();
+        Trusted { version: self.version.load(Ordering::Relaxed), peers }
+    }
+
+    /// Whether the peer last admitted under this id may lead the group, as far as this node knows.
     pub(crate) fn may_ask(&self, group: GroupId, peer: NodeId) -> bool {
-        !self.newcomers.load(Ordering::Relaxed)
-            || self.lock().recognise(group, peer, self.known.as_ref()) != Recognition::Nobody
+        let state = self.lock();
+        let recognise = |present: &Incarnation| state.recognise(group, (peer, present.data_dir), self.known.as_ref());
+        state.present.get(&peer).map(recognise) != Some(Recognition::Nobody)
     }
 
     /// Whether a peer whose message was ignored in a group is to reconnect, because it has not named that group.
     ///
     /// One of the two may have opened the group only after they had connected, or the peer has more groups than it can
-    /// name at a time.
-    pub(crate) fn is_to_greet_again(&self, now: Instant, group: GroupId, peer: NodeId) -> bool {
+    /// name at a time. Or what it has said is forgotten, since another node was admitted under its id.
+    pub(crate) fn is_to_greet_again(&self, now: Instant, group: GroupId, sender: Sender) -> bool {
         let mut state = self.lock();
         let has_said = |newcomer: &Incarnation| newcomer.belongs_to.iter().any(|(named, _)| *named == group);
-        if state.recognise(group, peer, self.known.as_ref()) != Recognition::Nobody
-            || state.present.get(&peer).is_none_or(has_said)
+        if state.recognise(group, sender, self.known.as_ref()) != Recognition::Nobody
+            || state.greeting(sender).is_some_and(has_said)
         {
             return false;
         }
-        let (at, wait) = state.greet_again.entry(peer).or_insert((now, GREETS_AGAIN_AFTER));
+        let (at, wait) = state.greet_again.entry(sender.0).or_insert((now, GREETS_AGAIN_AFTER));
         let due = now >= *at;
         if due {
             (*at, *wait) = (now + *wait, (*wait * 2).min(GREETS_AGAIN_WITHIN));
@@ -229,7 +268,7 @@ impl Doorkeeper {
         }
         let changed = if is_meant { state.newcomers.remove(&peer) } else { state.newcomers.insert(peer) };
         if changed {
-            self.newcomers.store(!state.newcomers.is_empty(), Ordering::Relaxed);
+            self.version.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -345,20 +384,27 @@ impl State {
         self.groups.get(&group).is_some_and(|own| at > own.at)
     }
 
-    fn recognise(&self, group: GroupId, peer: NodeId, known: Option<&KnownPeers>) -> Recognition {
-        let Some(newcomer) = self.present.get(&peer).filter(|_| self.newcomers.contains(&peer)) else {
+    /// What a sender has said of itself, unless another node was admitted under its id since.
+    fn greeting(&self, (peer, data_dir): Sender) -> Option<&Incarnation> {
+        self.present.get(&peer).filter(|present| present.data_dir == data_dir)
+    }
+
+    fn recognise(&self, group: GroupId, (peer, data_dir): Sender, known: Option<&KnownPeers>) -> Recognition {
+        let greeting = self.greeting((peer, data_dir));
+        if greeting.is_some() && !self.newcomers.contains(&peer) {
             return Recognition::Meant;
-        };
+        }
         let members = self.groups.get(&group).map(|known| &known.members[..]).unwrap_or_default();
         let is_meant = match members.iter().find(|(id, _)| *id == peer) {
             None => true,
             // Unlike `meet`, this does not record an unknown data directory as the founder's.
-            Some((_, 0)) => known.is_none_or(|known| known.knows(peer, newcomer.data_dir)),
-            Some((_, identity)) => *identity == identity_of(newcomer.data_dir),
+            Some((_, 0)) => known.is_none_or(|known| known.knows(peer, data_dir)),
+            Some((_, identity)) => *identity == identity_of(data_dir),
         };
+        let knows_better = |(named, at): &(GroupId, LogIndex)| *named == group && self.is_behind(group, *at);
         if is_meant {
             Recognition::Meant
-        } else if newcomer.belongs_to.iter().any(|(named, at)| *named == group && self.is_behind(group, *at)) {
+        } else if greeting.is_some_and(|newcomer| newcomer.belongs_to.iter().any(knows_better)) {
             Recognition::Newcomer
         } else {
             Recognition::Nobody

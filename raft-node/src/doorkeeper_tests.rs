@@ -144,7 +144,7 @@ fn a_group_that_this_node_has_left_speaks_against_nobody() {
 #[test]
 fn who_belongs_by_a_newer_membership_is_let_in_but_its_votes_do_not_count_yet() {
     let mut bench = Bench::new();
-    let (doorkeeper, check) = bench.start(&[]);
+    let (mut doorkeeper, check) = bench.start(&[]);
     doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2])));
     assert_eq!((check.0)(NodeId(2), &own(5)), Ok(()));
     let newcomer = |at| Incarnation { data_dir: 6, belongs_to: vec![(G[1], LogIndex(at))] };
@@ -153,21 +153,40 @@ fn who_belongs_by_a_newer_membership_is_let_in_but_its_votes_do_not_count_yet() 
     let message = |body| Envelope { from: NodeId(2), to: NodeId(1), term: Term(7), body };
     let asks = message(Message::PreVote(VoteRequest { last_log: LogId::ZERO, transfer: false }));
     let votes = message(Message::RequestVoteReply(VoteReply { election: Term(7), granted: true }));
-    assert!(doorkeeper.counts(G[1], &votes), "nobody else is here");
+    assert!(doorkeeper.counts(G[1], &votes, 5), "nobody else is here");
     assert_eq!((check.0)(NodeId(2), &newcomer(9)), Ok(()));
     let reads = message(Message::ReadIndex(ReadIndex { id: 1 }));
-    assert_eq!([&asks, &votes, &reads].map(|message| doorkeeper.counts(G[1], message)), [true, false, false]);
+    assert_eq!([&asks, &votes, &reads].map(|message| doorkeeper.counts(G[1], message, 6)), [true, false, false]);
     assert!(doorkeeper.may_ask(G[1], NodeId(2)));
 
     // The log here reaches the membership that names the new node 2.
     assert!(doorkeeper.follow(G[1], (LogIndex(2), &of(&[1, 2, 3]))).is_empty());
-    assert!(!doorkeeper.counts(G[1], &votes));
+    assert!(!doorkeeper.counts(G[1], &votes, 6));
     doorkeeper.follow(G[1], (LogIndex(5), &of(&[1])));
     let joined = of(&[1, 2]).with_identity(NodeId(2), identity_of(6));
     assert!(doorkeeper.follow(G[1], (LogIndex(9), &joined)).is_empty());
-    assert!(doorkeeper.counts(G[1], &votes));
+    assert!(doorkeeper.counts(G[1], &votes, 6));
+    assert!(!doorkeeper.counts(G[1], &votes, 5), "the former node's vote was still in the queue");
     let former = Incarnation { data_dir: 5, belongs_to: vec![(G[1], LogIndex(2))] };
     assert!((check.0)(NodeId(2), &former).is_err(), "the one whose place it has taken");
+}
+
+/// The replaced node 2 and its successor both run, and connect in turn. Their messages wait for the loop meanwhile.
+#[test]
+fn a_message_is_judged_by_who_has_sent_it_and_not_by_who_was_admitted_last() {
+    let mut bench = Bench::new();
+    let (mut doorkeeper, check) = bench.start(&[]);
+    doorkeeper.follow(G[1], (LogIndex(1), &of(&[1, 2])));
+    let body = Message::RequestVoteReply(VoteReply { election: Term(7), granted: true });
+    let votes = Envelope { from: NodeId(2), to: NodeId(1), term: Term(7), body };
+    let (former, newcomer) = (own(5), Incarnation { data_dir: 6, belongs_to: vec![(G[1], LogIndex(9))] });
+    for last in [&former, &newcomer, &former] {
+        assert_eq!((check.0)(NodeId(2), last), Ok(()));
+        assert_eq!([5, 6].map(|data_dir| doorkeeper.counts(G[1], &votes, data_dir)), [true, false], "{last:?}");
+    }
+    // If the newcomer's connection is the one that still stands, it has to say again who it is.
+    let greets = |data_dir| doorkeeper.is_to_greet_again(Instant(0), G[1], (NodeId(2), data_dir));
+    assert_eq!([5, 6].map(greets), [false, true]);
 }
 
 /// Node 2 has lost its disk, and was added again to group 1 only. In group 2 it has forgotten what it promised, and
@@ -175,7 +194,7 @@ fn who_belongs_by_a_newer_membership_is_let_in_but_its_votes_do_not_count_yet() 
 #[test]
 fn who_was_replaced_in_one_group_is_nobody_in_the_others() {
     let mut bench = Bench::new();
-    let (doorkeeper, check) = bench.start(&[]);
+    let (mut doorkeeper, check) = bench.start(&[]);
     for group in [G[1], G[2]] {
         doorkeeper.follow(group, (LogIndex(1), &of(&[1, 2, 3])));
     }
@@ -187,11 +206,11 @@ fn who_was_replaced_in_one_group_is_nobody_in_the_others() {
     }
     let body = Message::PreVote(VoteRequest { last_log: LogId::ZERO, transfer: false });
     let asks = Envelope { from: NodeId(2), to: NodeId(1), term: Term(7), body };
-    assert_eq!([G[1], G[2]].map(|group| doorkeeper.counts(group, &asks)), [true, false]);
+    assert_eq!([G[1], G[2]].map(|group| doorkeeper.counts(group, &asks, 6)), [true, false]);
     assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, NodeId(2))), [true, false]);
 
     // It may have opened group 2 only after it had connected: it is made to reconnect, with a backoff.
-    let asked = |ms, group| doorkeeper.is_to_greet_again(Instant::from_millis(ms), group, NodeId(2));
+    let asked = |ms, group| doorkeeper.is_to_greet_again(Instant::from_millis(ms), group, (NodeId(2), 6));
     assert_eq!([5, 6, 1004, 1005, 3004, 3005].map(|ms| asked(ms, G[2])), [true, false, false, true, false, true]);
     assert!(!asked(1_000_000, G[1]), "there it is heard");
     // It names no new group, so the backoff goes on. Otherwise the connection would be reset again and again.

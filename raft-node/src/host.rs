@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raft_core::driver::Budgets;
-use raft_core::{GroupId, Input, Instant, NodeId};
+use raft_core::{Envelope, GroupId, Input, Instant, NodeId};
 use raft_net::{CloseCode, Inbound, Transport};
 use tokio::sync::{mpsc as queue, watch};
 
@@ -285,33 +285,9 @@ impl<T: Transport> Host<T> {
             }
             Happened::Internal(News::Gone(group)) => drop(self.taken.remove(&group)),
             Happened::Internal(News::Fatal(fatal)) => return Err(fatal),
-            Happened::Network(Inbound::Messages { group: id, messages }) => match self.groups.get_mut(&id) {
-                // This node takes no part yet. The peers send again what matters.
-                Some(group) if !group.participation.is_free() => {}
-                Some(group) => {
-                    activate(&mut self.active, group);
-                    // For the timings: at a follower a message may begin a write. At a leader only a proposal does, and
-                    // a reply that comes with it must not be taken for the beginning.
-                    if !group.driver.core().is_leader() {
-                        group.probe.candidate(None);
-                    }
-                    if let Some(timings) = &self.outlets.timings {
-                        group.own.pulse.received(timings, &messages);
-                    }
-                    let Outlets { roster, transport, .. } = &mut self.outlets;
-                    for message in messages {
-                        if roster.counts(id, &message) {
-                            group.driver.step(now, Input::Message(message));
-                        } else {
-                            roster.ignored(now, id, message.from, transport);
-                        }
-                    }
-                }
-                None => {
-                    self.strays.fetch_add(messages.len() as u64, Ordering::Relaxed);
-                    tracing::debug!(group = %id, "messages for a group that is not here");
-                }
-            },
+            Happened::Network(Inbound::Messages { group, data_dir, messages }) => {
+                self.deliver(now, group, data_dir, messages);
+            }
             Happened::Network(Inbound::LinkReset { peer }) => self.link_reset(now, peer),
             Happened::Network(Inbound::Accepted { peer }) => self.accepted(peer),
             Happened::Network(Inbound::Refused { peer, code, reason }) => self.refused(peer, code, reason),
@@ -347,6 +323,35 @@ impl<T: Transport> Host<T> {
             Happened::Time => {}
         }
         Ok(())
+    }
+
+    /// Hands a group those messages of a peer that count, by the peer's data directory.
+    fn deliver(&mut self, now: Instant, id: GroupId, data_dir: u128, messages: Vec<Envelope>) {
+        let Some(group) = self.groups.get_mut(&id) else {
+            self.strays.fetch_add(messages.len() as u64, Ordering::Relaxed);
+            return tracing::debug!(group = %id, "messages for a group that is not here");
+        };
+        if !group.participation.is_free() {
+            // This node takes no part yet. The peers send again what matters.
+            return;
+        }
+        activate(&mut self.active, group);
+        // For the timings: at a follower a message may begin a write. At a leader only a proposal does, and a reply that
+        // comes with it must not be taken for the beginning.
+        if !group.driver.core().is_leader() {
+            group.probe.candidate(None);
+        }
+        if let Some(timings) = &self.outlets.timings {
+            group.own.pulse.received(timings, &messages);
+        }
+        let Outlets { roster, transport, .. } = &mut self.outlets;
+        for message in messages {
+            if roster.counts(id, &message, data_dir) {
+                group.driver.step(now, Input::Message(message));
+            } else {
+                roster.ignored(now, id, (message.from, data_dir), transport);
+            }
+        }
     }
 
     /// Handles a message for a group. One for an earlier run of the group is dropped.

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::*;
 use crate::applier::Job;
 use crate::builder::StartError;
+use crate::doorkeeper::identity_of;
 use crate::farewell::Farewell;
 use crate::launch::{self, Start};
 use crate::open::{self, Plan};
@@ -111,10 +112,15 @@ fn run_group(host: &mut Host<MemoryTransport>) {
 
 /// Queues a message from node 2, and runs the loop until it waits.
 fn hear(host: &mut Host<MemoryTransport>, term: Term, body: Message) {
+    hear_from(0, host, term, body);
+}
+
+/// The same, from the node 2 that has this data directory.
+fn hear_from(data_dir: u128, host: &mut Host<MemoryTransport>, term: Term, body: Message) {
     let (inbound, network) = queue::channel(1);
     host.inlets.network = network;
     let message = Envelope { from: NodeId(2), to: NodeId(1), term, body };
-    inbound.try_send(Inbound::Messages { group: GROUP, messages: vec![message] }).expect("there is room");
+    inbound.try_send(Inbound::Messages { group: GROUP, data_dir, messages: vec![message] }).expect("there is room");
     assert!(pin!(host.serve()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
 }
 
@@ -197,6 +203,24 @@ async fn what_is_queued_is_taken_in_before_an_alarm_goes_off() {
     assert_eq!((term, leader), (Term(1), Some(NodeId(2))));
 }
 
+/// A stranger under the member's id was admitted, and then the member. The stranger's message was still in the queue.
+#[tokio::test]
+async fn a_queued_message_does_not_pass_for_one_of_the_node_that_was_admitted_since() {
+    let leaders = with_host(|host| {
+        run_group(host);
+        let (doorkeeper, member) = (host.tools.doorkeeper.clone(), Incarnation { data_dir: 5, belongs_to: Vec::new() });
+        let membership = Membership::of_voters([1, 2].map(NodeId)).with_identity(NodeId(2), identity_of(5));
+        [8, 5].map(|data_dir| {
+            doorkeeper.follow(GROUP, (LogIndex(1), &membership));
+            assert_eq!((doorkeeper.check().0)(NodeId(2), &member), Ok(()));
+            hear_from(data_dir, host, Term(1), heartbeat());
+            host.groups[&GROUP].driver.core().leader()
+        })
+    })
+    .await;
+    assert_eq!(leaders, [None, Some(NodeId(2))]);
+}
+
 /// Background work gives way while the pace says so. If it went on saying so, each piece would wait in vain.
 #[tokio::test]
 async fn the_pace_knows_of_a_pending_commit_until_the_leader_steps_down_or_its_group_ends() {
@@ -270,7 +294,7 @@ async fn collected(groups: usize, bytes: usize, polls: usize) -> Vec<usize> {
             host.install(opened).expect("the node runs");
             host.groups.get_mut(&group).expect("installed").participation = Participation::Free;
             let messages = vec![message.clone()];
-            inbound.try_send(Inbound::Messages { group, messages }).expect("there is room");
+            inbound.try_send(Inbound::Messages { group, data_dir: 0, messages }).expect("there is room");
         }
         let mut serving = pin!(host.serve());
         assert!((0..polls).all(|_| serving.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending()));

@@ -10,7 +10,7 @@ use raft_core::{Envelope, GroupId, Instant, LogIndex, Membership, NodeId, Term};
 use raft_net::Transport;
 use tokio::sync::watch;
 
-use crate::doorkeeper::Doorkeeper;
+use crate::doorkeeper::{Doorkeeper, Sender};
 use crate::member::{self, MemberInfo};
 
 /// Addresses of nodes (`host:port`).
@@ -283,15 +283,15 @@ impl Roster {
 
     /// Whether a message counts. Votes, acknowledgements and requests for a read index do not if the sender only has a
     /// member's id, and not its disk.
-    pub(crate) fn counts(&self, group: GroupId, message: &Envelope) -> bool {
-        self.doorkeeper.counts(group, message)
+    pub(crate) fn counts(&mut self, group: GroupId, message: &Envelope, data_dir: u128) -> bool {
+        self.doorkeeper.counts(group, message, data_dir)
     }
 
     /// Handles a message that did not count. If the peer has not said yet that it belongs to this group, its link is
     /// renewed: it then names more of its groups.
-    pub(crate) fn ignored(&self, now: Instant, group: GroupId, peer: NodeId, transport: &mut impl Transport) {
-        if self.doorkeeper.is_to_greet_again(now, group, peer) {
-            self.tell(false, &[peer], transport);
+    pub(crate) fn ignored(&self, now: Instant, group: GroupId, sender: Sender, transport: &mut impl Transport) {
+        if self.doorkeeper.is_to_greet_again(now, group, sender) {
+            self.tell(false, &[sender.0], transport);
         }
     }
 

@@ -45,7 +45,7 @@ async fn groups_are_kept_apart_and_order_is_kept() {
     }
     let mut seen: [Vec<u64>; 3] = Default::default();
     while seen.iter().map(Vec::len).sum::<usize>() < 100 {
-        if let Inbound::Messages { group, messages } = nodes[1].next().await {
+        if let Inbound::Messages { group, messages, .. } = nodes[1].next().await {
             for message in messages {
                 let Message::Heartbeat(heartbeat) = message.body else { panic!("{message:?}") };
                 seen[group.0 as usize].push(heartbeat.commit.0);
@@ -138,7 +138,7 @@ async fn many_busy_groups_and_a_peer_that_does_not_read() {
     assert_eq!(one.stats().dropped_full, 0);
     let mut seen = vec![0; groups as usize];
     while seen.iter().sum::<usize>() < 6 * groups as usize {
-        if let Inbound::Messages { group, messages } = two.next().await {
+        if let Inbound::Messages { group, messages, .. } = two.next().await {
             seen[group.0 as usize - 1] += messages.len();
         }
     }

@@ -321,6 +321,29 @@ async fn a_second_connection_of_the_same_node_replaces_the_first() {
     assert_eq!((stats.connects, stats.disconnects, stats.peers_connected), (2, 1, 1));
 }
 
+/// When the node gets to them, the messages of a connection may be older than the last admission.
+#[tokio::test]
+async fn messages_name_the_data_directory_with_which_their_stream_was_admitted() {
+    let pki = Pki::new();
+    let mut config = pki.config(2);
+    config.peers.insert(NodeId(1), "127.0.0.1:1".into());
+    let (mut node, own) = (Node::start(config), pki.node(CLUSTER, 1));
+    for sent in [5, 1 << 100] {
+        let connection = pki.dial(Some(&own), ALPN_NODE, node.address, 2).await.unwrap();
+        let mut stream = connection.open_uni().await.unwrap();
+        stream.write_all(&preface_of(Channel::Control, 1, 2, sent)).await.unwrap();
+        for round in 0..2 {
+            stream.write_all(&frame(&heartbeat(1, 2, round))).await.unwrap();
+            let named = loop {
+                if let raft_net::Inbound::Messages { data_dir, .. } = node.next().await {
+                    break data_dir;
+                }
+            };
+            assert_eq!(named, sent);
+        }
+    }
+}
+
 /// A connection must survive others under the same id: from a node with another data directory, and from one that sends
 /// nothing.
 #[tokio::test]
