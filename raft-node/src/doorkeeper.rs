@@ -245,7 +245,8 @@ impl Doorkeeper {
     /// Whether a peer whose message was ignored in a group is to reconnect, because it has not named that group.
     ///
     /// One of the two may have opened the group only after they had connected, or the peer has more groups than it can
-    /// name at a time. Or what it has said is forgotten, since another node was admitted under its id.
+    /// name at a time. Or what it has said is forgotten, since another node was admitted under its id. Then it is not
+    /// known whose connection stands, and the other node may have to reconnect in vain.
     pub(crate) fn is_to_greet_again(&self, now: Instant, group: GroupId, sender: Sender) -> bool {
         let mut state = self.lock();
         let has_said = |newcomer: &Incarnation| newcomer.belongs_to.iter().any(|(named, _)| *named == group);
