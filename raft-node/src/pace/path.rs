@@ -44,6 +44,8 @@ const SHARE: f64 = 0.85;
 const SHOWS_WITHIN: Duration = Duration::from_millis(200);
 /// Times that the limit is lowered for a delay that stays.
 const MOST_CUTS: u32 = 8;
+/// Most lead over the least rate that pauses may use up. Enough to empty a large window.
+const MOST_LEAD: Duration = LONGEST.saturating_mul(4);
 /// The rise of the limit has filled the link only if it is at most this many times the capacity by then.
 const OVERSHOOT: f64 = 1.4;
 /// Factor by which the limit rises in a second.
@@ -124,8 +126,10 @@ impl Path {
             self.give_way(now, capacity, round_trip.saturating_sub(self.base));
         }
         let after = |next, rate: f64| Duration::from_secs_f64(bytes as f64 / rate).saturating_add(next).max(now);
-        self.next_at_least = after(self.next_at_least, least).min(now + LONGEST);
-        self.next = after(self.next, self.limit(now).max(least)).min(self.next_at_least);
+        // Without a limit the link fills, and emptying it later takes the whole lead.
+        let most = now + MOST_LEAD;
+        self.next_at_least = if least.is_finite() { after(self.next_at_least, least).min(most) } else { most };
+        self.next = after(self.next, self.limit(now).max(least)).min(now + LONGEST).min(self.next_at_least);
         self.next.saturating_sub(now)
     }
 

@@ -108,8 +108,11 @@ fn a_distant_link_does_not_stay_full_either() {
 #[test]
 fn a_link_that_was_full_when_clients_came_is_emptied() {
     for (window, buffer, most) in [(256e3, 1.0, 0.01), (8e6, 1.0, 0.06), (8e6, 0.02, 0.06)] {
-        let sent = Model { capacity: 12e6, window, buffer, clients_from: 5.0, ..LAN }.send();
-        assert!(sent.rate > 9e6 && sent.waited < most, "{window}, {buffer}: {sent:?}");
+        // The higher least rate leaves little time to spare for pauses.
+        for least in [LAN.least, 10e6] {
+            let sent = Model { capacity: 12e6, window, buffer, clients_from: 5.0, least, ..LAN }.send();
+            assert!(sent.rate > 9e6 && sent.waited < most, "{window}, {buffer}, {least}: {sent:?}");
+        }
     }
 }
 
