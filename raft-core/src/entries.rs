@@ -115,8 +115,7 @@ pub enum EntryError {
 /// One or more consecutive entries in packed form. Cheap to clone and to slice.
 ///
 /// Invariants: it consists of the entries `lo..=lo + more` of `packed`, which have `bytes` bytes; the first of them has
-/// index `first`, and that of the last does not overflow; terms never decrease; every entry has been validated (or was
-/// packed here).
+/// index `first`; terms never decrease; every entry has been validated (or was packed here).
 #[derive(Clone)]
 pub struct Segment {
     packed: Arc<Packed>,
@@ -155,11 +154,11 @@ impl Packed {
 }
 
 impl Segment {
-    /// Packs `payloads` as consecutive entries of `term` and `kind` that begin at `first`. `None` when there are none,
-    /// when they make more than 4 GiB together, or when their indices would overflow.
+    /// Packs `payloads` as consecutive entries of `term` and `kind` that begin at `first`. `None` when there are none, or
+    /// when they make more than 4 GiB together.
     pub fn pack<P: AsRef<[u8]>>(first: LogIndex, term: Term, kind: EntryKind, payloads: &[P]) -> Option<Segment> {
         let total: usize = payloads.iter().map(|p| ENTRY_HEADER + p.as_ref().len()).sum();
-        if payloads.is_empty() || u32::try_from(total).is_err() || first.0 > u64::MAX - payloads.len() as u64 {
+        if payloads.is_empty() || u32::try_from(total).is_err() {
             return None;
         }
         let mut buf = Vec::with_capacity(total);
@@ -250,7 +249,7 @@ impl Segment {
     /// Index of the last entry.
     #[inline]
     pub fn last_index(&self) -> LogIndex {
-        LogIndex(self.first.0 + u64::from(self.more))
+        self.first + u64::from(self.more)
     }
 
     /// Number of entries; never zero.
@@ -313,7 +312,7 @@ impl Segment {
             let (head, body) = rest.split_first_chunk::<ENTRY_HEADER>()?;
             let (payload, next) = body.split_at_checked(le_u32(&head[4..8]) as usize)?;
             let index = next_index;
-            (rest, next_index) = (next, LogIndex(index.0 + 1));
+            (rest, next_index) = (next, index.next());
             Some(EntryRef::new(index, head, payload))
         })
     }

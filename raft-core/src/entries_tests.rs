@@ -58,13 +58,6 @@ fn a_part_of_a_part_has_the_size_and_the_bytes_of_its_entries() {
 }
 
 #[test]
-fn indices_that_would_overflow_are_not_packed() {
-    let pack = |first| Segment::pack(LogIndex(first), Term(1), EntryKind::Command, &[b"a", b"b"]);
-    assert_eq!(pack(u64::MAX - 1), None);
-    assert_eq!(pack(u64::MAX - 2).unwrap().iter().last().unwrap().index, LogIndex(u64::MAX - 1));
-}
-
-#[test]
 fn an_oversized_entry_travels_alone() {
     assert_eq!(segment().prefix(1).len(), 1);
     assert_eq!(segment().prefix(2 * ENTRY_HEADER + 1).len(), 2);
