@@ -189,6 +189,7 @@ impl Raft {
                 }
             }
             if progress.next_index > last {
+                // It was sent all that it may get: another turn would only find that out.
                 return;
             }
         }
