@@ -1,6 +1,7 @@
 //! Tests with real `raft-node` processes.
 
 mod actor;
+mod admission;
 mod catch_up;
 mod certificates;
 mod clients;
@@ -17,6 +18,7 @@ mod fuzz;
 mod groups;
 mod guest;
 mod history;
+mod input;
 mod library;
 mod members;
 mod monitoring;
@@ -28,6 +30,7 @@ mod refusals;
 mod review;
 mod room;
 mod scripted;
+mod secrets;
 mod sessions;
 mod snapshots;
 mod transfer;

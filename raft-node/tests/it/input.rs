@@ -1,0 +1,1 @@
+//! Files, flags and streams as people write them.

@@ -1,0 +1,1 @@
+//! Keys stay secret, and text from the network never reaches a terminal raw.
