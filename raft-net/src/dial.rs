@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::{ClientConfig, Connection, Endpoint};
+use quinn::{ClientConfig, Connection, ConnectionError, Endpoint};
 use raft_core::NodeId;
 use rand::Rng;
 use tokio::task::JoinSet;
@@ -15,8 +15,9 @@ use crate::identity::CertifiedName;
 use crate::link::Link;
 use crate::metrics::bump;
 use crate::quic::{Shared, origin};
-use crate::refusal::{Refusal, harmless};
+use crate::refusal::Refusal;
 use crate::session::{self, Outcome};
+use crate::text::{excerpt, harmless};
 
 /// Timeout of the first handshake; doubles with each failure.
 ///
@@ -126,10 +127,21 @@ impl Dial {
             source,
         })?;
         match tokio::time::timeout(timeout, connecting).await {
-            Ok(result) => result.map_err(|source| DialError::Handshake { node, address, source }),
+            Ok(result) => result.map_err(|source| DialError::Handshake { node, address, source: printable(source) }),
             Err(_) => Err(DialError::Timeout { node, address }),
         }
     }
+}
+
+/// The error with an [`excerpt`] of the reason that the other end has given: programs print an error's source, too.
+fn printable(mut error: ConnectionError) -> ConnectionError {
+    match &mut error {
+        ConnectionError::ConnectionClosed(close) => close.reason = excerpt(&close.reason).into(),
+        ConnectionError::ApplicationClosed(close) => close.reason = excerpt(&close.reason).into(),
+        ConnectionError::TransportError(own) => own.reason = excerpt(own.reason.as_bytes()),
+        _ => {}
+    }
+    error
 }
 
 /// Resolves `host:port` to the addresses that `endpoint` can reach: without IPv6 ones, if its socket is IPv4.

@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 
 use raft_core::NodeId;
 
+use crate::explain::explain;
 use crate::identity::NameError;
 use crate::pki::PkiError;
+use crate::text::harmless;
 use crate::tls::TlsError;
 
 /// Why an endpoint cannot start.
@@ -51,7 +53,7 @@ pub enum NetError {
 #[non_exhaustive]
 pub enum DialError {
     /// Host name resolution failed.
-    #[error("cannot resolve {address}: {source}")]
+    #[error("cannot resolve {}: {source}", harmless(address))]
     Resolve {
         /// The address.
         address: String,
@@ -59,7 +61,7 @@ pub enum DialError {
         source: io::Error,
     },
     /// The host name resolves to nothing that this endpoint can reach.
-    #[error("{0} resolves to no usable address")]
+    #[error("{} resolves to no usable address", harmless(.0))]
     NoAddress(String),
     /// The address or this endpoint is unusable.
     #[error("cannot dial node {node} at {address}: {source}")]
@@ -72,7 +74,7 @@ pub enum DialError {
         source: quinn::ConnectError,
     },
     /// The handshake failed: no answer, an answer from another node, or a refusal.
-    #[error("node {node} at {address}: {source}")]
+    #[error("node {node} at {address}: {}", explain(source))]
     Handshake {
         /// The node that was dialled.
         node: NodeId,

@@ -143,7 +143,10 @@ pub enum NameError {
     #[error("not an X.509 certificate")]
     NotACertificate,
     /// No subject alternative name of the form that nodes or clients have.
-    #[error("the certificate names neither a node nor a client of a Raft cluster")]
+    #[error(
+        "the certificate names neither a node nor a client of a Raft cluster: it must be of X.509 version 3, with a \
+         subject alternative name (SAN) like DNS:node-1.CLUSTER.raft.internal or DNS:NAME.client.CLUSTER.raft.internal"
+    )]
     Unnamed,
     /// More than one such name.
     #[error("the certificate names more than one node or client")]

@@ -89,6 +89,7 @@ mod codec;
 mod config;
 mod dial;
 mod error;
+mod explain;
 mod frame;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -98,13 +99,16 @@ mod link;
 pub mod memory;
 mod metrics;
 mod mtu;
+mod pem;
 pub mod pki;
 mod quic;
 mod refusal;
+mod reset;
 mod session;
 pub mod snapshot;
 mod socket;
 mod stream;
+mod text;
 mod tls;
 mod transfer;
 mod udp;
@@ -120,11 +124,13 @@ pub use client::ClientEndpoint;
 pub use codec::{Channel, Decoded, Preface, append_frame_len, decode, encode, encode_preface};
 pub use config::{Incarnation, Judge, Limits, NetConfig, OwnIncarnation, PeerCheck, Unwelcome};
 pub use error::{CloseCode, DialError, NetError};
+pub use explain::explain;
 pub use frame::{Decoder, FRAME_HEADER, FrameError, FrameSink};
 pub use identity::{CertifiedName, NameError, PeerIdentity};
 pub use metrics::{NetMetrics, NetStats, Reject, Traffic};
 pub use quic::{Certificates, ClientConnection, QuicTransport};
 use snapshot::{OutgoingSnapshot, SnapshotError, SnapshotReceiver};
+pub use text::harmless;
 pub use tls::{ALPN_CLIENT, ALPN_NODE, TlsError, TlsIdentity};
 
 /// An event from the network for the node.

@@ -10,9 +10,14 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     SanType, string::Ia5String,
 };
+use rustls::SignatureScheme;
+use rustls::sign::Signer;
 use time::OffsetDateTime;
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::identity::{CertifiedName, NameError, PeerIdentity};
+use crate::pem::{self, Source};
+use crate::tls::{TlsError, provider};
 
 const DAY: Duration = Duration::from_hours(24);
 
@@ -32,6 +37,9 @@ pub enum PkiError {
     /// Key generation, signing or parsing failed.
     #[error("certificate authority: {0}")]
     Generate(#[from] rcgen::Error),
+    /// The authority's certificate or key cannot be used.
+    #[error(transparent)]
+    Unusable(#[from] TlsError),
     /// A file could not be read or written.
     #[error("{}: {source}", path.display())]
     File {
@@ -47,13 +55,14 @@ pub enum PkiError {
 pub struct Credentials {
     /// The certificate.
     pub cert_pem: String,
-    /// The private key (PKCS #8). Keep it secret.
+    /// The private key; those that are made here are in PKCS #8. Keep it secret.
     pub key_pem: String,
 }
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").field("cert_pem", &self.cert_pem).finish_non_exhaustive()
+        // The text of the certificate may hold the key as well.
+        f.debug_struct("Credentials").finish_non_exhaustive()
     }
 }
 
@@ -71,7 +80,30 @@ impl Credentials {
 /// Signs certificates. Anyone who has its key can become any node of any cluster that trusts it.
 pub struct CertificateAuthority {
     credentials: Credentials,
-    issuer: Issuer<'static, KeyPair>,
+    issuer: Issuer<'static, AuthorityKey>,
+}
+
+/// Signs with the TLS library, which reads more forms of keys than the one that makes certificates.
+struct AuthorityKey {
+    signer: Box<dyn Signer>,
+    algorithm: &'static rcgen::SignatureAlgorithm,
+    public_key: Vec<u8>,
+}
+
+impl rcgen::PublicKeyData for AuthorityKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.public_key
+    }
+
+    fn algorithm(&self) -> &'static rcgen::SignatureAlgorithm {
+        self.algorithm
+    }
+}
+
+impl rcgen::SigningKey for AuthorityKey {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
+        self.signer.sign(message).map_err(|_| rcgen::Error::RingUnspecified)
+    }
 }
 
 impl fmt::Debug for CertificateAuthority {
@@ -81,7 +113,8 @@ impl fmt::Debug for CertificateAuthority {
 }
 
 impl CertificateAuthority {
-    /// Makes a new authority whose own certificate is valid for `validity`.
+    /// Makes a new authority whose own certificate is valid for `validity`. Only other tools look at that: nodes and
+    /// clients trust an authority whatever its dates are.
     ///
     /// # Errors
     /// Key generation failed.
@@ -92,28 +125,49 @@ impl CertificateAuthority {
         params.distinguished_name.push(DnType::CommonName, "raft certificate authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let credentials = Credentials { cert_pem: params.self_signed(&key)?.pem(), key_pem: key.serialize_pem() };
-        Ok(CertificateAuthority { credentials, issuer: Issuer::new(params, key) })
+        Self::from_credentials(Credentials { cert_pem: params.self_signed(&key)?.pem(), key_pem: key.serialize_pem() })
     }
 
     /// Loads an authority from its PEM texts.
     ///
     /// # Errors
-    /// One of the texts is not valid.
+    /// [`PkiError::Unusable`]: one of the texts is not valid, or they are not a pair.
     pub fn from_credentials(credentials: Credentials) -> Result<Self, PkiError> {
-        let key = KeyPair::from_pem(&credentials.key_pem)?;
-        let issuer = Issuer::from_ca_cert_pem(&credentials.cert_pem, key)?;
-        Ok(CertificateAuthority { credentials, issuer })
+        let read = Self::new(&Source::in_memory(&credentials.cert_pem), &Source::in_memory(&credentials.key_pem))?;
+        Ok(CertificateAuthority { credentials, ..read })
     }
 
-    /// Loads an authority from its files.
+    /// Loads an authority from its files, in the forms that [`TlsIdentity::load`](crate::TlsIdentity::load) reads. Of
+    /// several certificates, the key's own signs.
     ///
     /// # Errors
     /// A file cannot be read, or is not valid.
     pub fn load(cert: &Path, key: &Path) -> Result<Self, PkiError> {
-        let read =
-            |path: &Path| fs::read_to_string(path).map_err(|source| PkiError::File { path: path.to_owned(), source });
-        Self::from_credentials(Credentials { cert_pem: read(cert)?, key_pem: read(key)? })
+        let read = |path| Source::read(path).map_err(|(path, source)| PkiError::File { path, source });
+        Self::new(&read(cert)?, &read(key)?)
+    }
+
+    fn new(cert: &Source, key: &Source) -> Result<Self, PkiError> {
+        let certificates = cert.certificates("CA certificate")?;
+        let (private_key, own) = key.key(&certificates)?;
+        let own = own.ok_or_else(|| TlsError::KeyMismatch { cert: cert.origin.clone(), key: key.origin.clone() })?;
+        let credentials = Credentials {
+            cert_pem: certificates.iter().map(|certificate| pem::encode("CERTIFICATE", certificate)).collect(),
+            key_pem: pem::encode(pem::label(&private_key), private_key.secret_der()),
+        };
+        let key = provider().key_provider.load_private_key(private_key).map_err(TlsError::from)?;
+        let (signer, algorithm) = [
+            (SignatureScheme::ECDSA_NISTP256_SHA256, &rcgen::PKCS_ECDSA_P256_SHA256),
+            (SignatureScheme::ECDSA_NISTP384_SHA384, &rcgen::PKCS_ECDSA_P384_SHA384),
+            (SignatureScheme::ED25519, &rcgen::PKCS_ED25519),
+            (SignatureScheme::RSA_PKCS1_SHA256, &rcgen::PKCS_RSA_SHA256),
+        ]
+        .into_iter()
+        .find_map(|(scheme, algorithm)| Some((key.choose_scheme(&[scheme])?, algorithm)))
+        .ok_or(rcgen::Error::UnsupportedSignatureAlgorithm)?;
+        let (_, parsed) = X509Certificate::from_der(&certificates[own]).map_err(|_| NameError::NotACertificate)?;
+        let key = AuthorityKey { signer, algorithm, public_key: parsed.public_key().subject_public_key.data.to_vec() };
+        Ok(CertificateAuthority { credentials, issuer: Issuer::from_ca_cert_der(&certificates[own], key)? })
     }
 
     /// The authority's own certificate, which every node and client needs, and its key, which must stay secret.

@@ -19,10 +19,11 @@ use crate::codec::MAX_ABOUT;
 use crate::config::{Limits, NetConfig, OwnIncarnation, PeerCheck};
 use crate::dial::{Dial, keep_dialling, keep_knocking};
 use crate::error::{CloseCode, NetError};
+use crate::explain::explain;
 use crate::identity::{CertifiedName, PeerIdentity};
 use crate::link::{Link, lock};
 use crate::metrics::{NetMetrics, Reject, bump};
-use crate::refusal::{Refusal, Seldom, TurnedAway, harmless};
+use crate::refusal::{Refusal, Seldom, TurnedAway};
 use crate::snapshot::{OutgoingSnapshot, SnapshotError, SnapshotReceiver};
 use crate::tls::{ALPN_CLIENT, ALPN_NODE, TlsIdentity};
 use crate::{Inbound, Transport, mtu, session, socket, transfer};
@@ -416,7 +417,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
         Ok(Err(error)) => {
             let reason = handshake_reject(&error);
             if let Some(untold) = shared.failures.may_be_told() {
-                tracing::warn!(%address, ?reason, error = harmless(&error.to_string()), untold, "handshake failed");
+                tracing::warn!(%address, ?reason, error = explain(&error), untold, "handshake failed");
             }
             return shared.metrics.reject(reason);
         }
@@ -477,7 +478,8 @@ fn admit(shared: &Shared, connection: &Connection) -> Result<Admitted, (Reject, 
         .unwrap_or_default();
     let name = certified_name(connection).map_err(|what| (Reject::Unnamed, CloseCode::Unnamed, what))?;
     if name.cluster != shared.cluster {
-        return Err((Reject::WrongCluster, CloseCode::WrongCluster, format!("this is not your cluster, {name}")));
+        let detail = format!("this is not your cluster, {name}: it is `{}`", shared.cluster);
+        return Err((Reject::WrongCluster, CloseCode::WrongCluster, detail));
     }
     match (alpn.as_slice(), name.identity) {
         (ALPN_NODE, PeerIdentity::Node(id)) => match lock(&shared.links).get(&id) {

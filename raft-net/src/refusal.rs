@@ -9,9 +9,8 @@ use raft_core::NodeId;
 
 use crate::error::CloseCode;
 use crate::link::lock;
+use crate::text::excerpt;
 
-/// Longest text from another node that is kept or logged, in characters: enough for two sentences.
-const TEXT_LIMIT: usize = 300;
 /// Most refused nodes that are remembered, so that they are not logged again. All of them hold a certificate of our
 /// authority.
 const REMEMBERED: usize = 1024;
@@ -20,7 +19,7 @@ const REMEMBERED: usize = 1024;
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) code: CloseCode,
-    /// The peer's explanation, made [`harmless`].
+    /// The peer's explanation, as an [`excerpt`].
     pub(crate) reason: String,
 }
 
@@ -29,19 +28,8 @@ impl Refusal {
     pub(crate) fn of(reason: &ConnectionError) -> Option<Refusal> {
         let ConnectionError::ApplicationClosed(close) = reason else { return None };
         let code = CloseCode::of(close.error_code.into_inner()).filter(|code| code.concerns_identity())?;
-        Some(Refusal { code, reason: harmless(&String::from_utf8_lossy(&close.reason)) })
+        Some(Refusal { code, reason: excerpt(&close.reason) })
     }
-}
-
-/// Makes text from another node fit for a log or a terminal: short, and printable ASCII only, so that it contains no
-/// control sequences.
-pub(crate) fn harmless(text: &str) -> String {
-    let shown = |c: char| if c == ' ' || c.is_ascii_graphic() { c } else { '?' };
-    let mut kept: String = text.chars().take(TEXT_LIMIT).map(shown).collect();
-    if text.chars().nth(TEXT_LIMIT).is_some() {
-        kept.push_str("...");
-    }
-    kept
 }
 
 /// Limits how often something is logged that strangers can cause as often as they like. Holds when it was logged last,
@@ -120,12 +108,9 @@ mod tests {
     }
 
     #[test]
-    fn what_others_say_is_short_and_only_shown() {
+    fn what_others_say_is_only_shown() {
         let close = closed(CloseCode::WrongNode as u32, b"\x1b[2Jnode\n3 \xff\xe2\x80\xae`x`");
         assert_eq!(Refusal::of(&close).unwrap().reason, "?[2Jnode?3 ??`x`");
-        let long = harmless(&"x".repeat(5000));
-        assert_eq!((long.len(), long.ends_with("x...")), (TEXT_LIMIT + 3, true));
-        assert_eq!(harmless(&"x".repeat(TEXT_LIMIT)).len(), TEXT_LIMIT);
     }
 
     #[test]

@@ -11,11 +11,12 @@ use crate::Inbound;
 use crate::codec::Channel;
 use crate::config::Unwelcome;
 use crate::error::CloseCode;
+use crate::explain::explain;
 use crate::frame::FrameError;
 use crate::link::{Link, Session, Stopped, lock};
 use crate::metrics::{Reject, bump};
 use crate::quic::Shared;
-use crate::refusal::{Refusal, harmless};
+use crate::refusal::Refusal;
 use crate::stream::{Batches, StreamReader, Violation};
 use crate::transfer;
 
@@ -82,13 +83,13 @@ pub(crate) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, connection: Conn
     // With TLS 1.3, the dialler's handshake ends before the other end has checked its certificate: the alert comes
     // later.
     if !session.is_proven() && is_alert(&reason) && link.alerts.may_be_told().is_some() {
-        tracing::warn!(peer = %link.peer, reason = harmless(&reason.to_string()), "it does not accept this node's certificate");
+        tracing::warn!(peer = %link.peer, reason = explain(&reason), "it does not accept this node's certificate");
     }
     if was_current {
         bump(&metrics.disconnects, 1);
         metrics.peers_connected.fetch_sub(1, std::sync::atomic::Ordering::Relaxed);
         if refusal.is_none() {
-            tracing::info!(peer = %link.peer, reason = harmless(&reason.to_string()), "disconnected");
+            tracing::info!(peer = %link.peer, reason = explain(&reason), "disconnected");
         }
         let _ = shared.inbound.send(Inbound::LinkReset { peer: link.peer }).await;
     }

@@ -3,19 +3,24 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
-use std::{fmt, fs, io};
+use std::time::{SystemTime, UNIX_EPOCH};
+use std::{fmt, io};
 
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use raft_core::NodeId;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, RootCertStore};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::identity::{CertifiedName, NameError, valid_until};
+use crate::explain::{out_of_date, unsupported};
+use crate::identity::{CertifiedName, NameError, PeerIdentity, valid_until};
+use crate::pem::Source;
+use crate::text::harmless;
 
 /// ALPN protocol between nodes.
 ///
@@ -37,14 +42,14 @@ pub enum TlsError {
         /// Why.
         source: io::Error,
     },
-    /// Not PEM, or not what is expected in it.
-    #[error("{what} ({origin}): no usable PEM section: {reason}")]
+    /// Neither PEM nor DER, or not what is expected in it, or of a kind that is not supported.
+    #[error("{what} ({origin}) cannot be used: {reason}")]
     Pem {
         /// `CA certificate`, `certificate` or `private key`.
         what: &'static str,
         /// The file, or `in memory`.
         origin: String,
-        /// What the parser says.
+        /// What is wrong. Never quotes the contents.
         reason: String,
     },
     /// Certificate and key are not a pair.
@@ -55,18 +60,18 @@ pub enum TlsError {
         /// Where the key came from.
         key: String,
     },
-    /// The certificate has expired.
-    #[error("certificate ({0}) has expired")]
+    /// The certificate has expired; or this machine's clock is wrong. The text says which, and when.
+    #[error("{0}")]
     Expired(String),
-    /// The certificate is not valid yet; or this machine's clock is wrong.
-    #[error("certificate ({0}) is not valid yet: check the clock")]
+    /// The certificate is not valid yet; or this machine's clock is wrong. The text says which, and when.
+    #[error("{0}")]
     NotYetValid(String),
     /// The CA did not sign the certificate, or it may not be used for this.
-    #[error("certificate ({cert}) is not vouched for by the CA: {reason}")]
+    #[error("certificate ({cert}) would be refused by others: {reason}")]
     Untrusted {
         /// Where the certificate came from.
         cert: String,
-        /// What the verifier says.
+        /// What is wrong.
         reason: String,
     },
     /// The certificate has no name of a node or client of a Raft cluster.
@@ -97,6 +102,8 @@ pub enum TlsError {
 #[derive(Clone)]
 pub struct TlsIdentity {
     name: CertifiedName,
+    /// Where the certificate came from.
+    origin: String,
     valid_until: SystemTime,
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
@@ -110,14 +117,17 @@ impl fmt::Debug for TlsIdentity {
 }
 
 impl TlsIdentity {
-    /// Loads PEM files: the CA's certificates, our certificate (with intermediates, if any, after it) and its key.
+    /// Loads the CA's certificates, our certificate (with intermediates, if any) and its key.
+    ///
+    /// The files are PEM, in any layout and with any text around the sections, or DER. One file may serve as `cert` and
+    /// as `key`. The key is not encrypted, and is in PKCS #8, SEC 1 or PKCS #1. As in RFC 5280, the CA's own dates are
+    /// not checked: it is trusted as long as it is in `ca`.
     ///
     /// # Errors
     /// [`TlsError`] says which file and what is wrong with it.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
-        let read = |path: &Path| fs::read(path).map_err(|source| TlsError::Read { path: path.to_owned(), source });
-        let origin = |path: &Path| path.display().to_string();
-        Self::new([&read(ca)?, &read(cert)?, &read(key)?], [origin(ca), origin(cert), origin(key)])
+        let read = |path| Source::read(path).map_err(|(path, source)| TlsError::Read { path, source });
+        Self::new(&read(ca)?, &read(cert)?, &read(key)?)
     }
 
     /// The same from PEM texts in memory.
@@ -125,55 +135,107 @@ impl TlsIdentity {
     /// # Errors
     /// [`TlsError`] says which one and what is wrong with it.
     pub fn from_pem(ca: &str, cert: &str, key: &str) -> Result<Self, TlsError> {
-        let pems = [ca, cert, key].map(str::as_bytes);
-        Self::new(pems, std::array::from_fn(|_| "in memory".to_owned()))
+        Self::new(&Source::in_memory(ca), &Source::in_memory(cert), &Source::in_memory(key))
     }
 
-    fn new([ca, cert, key]: [&[u8]; 3], [ca_origin, cert_origin, key_origin]: [String; 3]) -> Result<Self, TlsError> {
-        let mut roots = RootCertStore::empty();
-        for root in certificates("CA certificate", &ca_origin, ca)? {
-            roots.add(root).map_err(|error| TlsError::Pem {
-                what: "CA certificate",
-                origin: ca_origin.clone(),
-                reason: error.to_string(),
-            })?;
+    fn new(ca: &Source, cert: &Source, key: &Source) -> Result<Self, TlsError> {
+        let (authorities, mut roots) = (ca.certificates("CA certificate")?, RootCertStore::empty());
+        for authority in &authorities {
+            let unfit = |_| ca.unusable("CA certificate", "it holds a malformed certificate");
+            roots.add(authority.clone()).map_err(unfit)?;
         }
-        let roots = Arc::new(roots);
-        let chain = certificates("certificate", &cert_origin, cert)?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| TlsError::Pem {
-            what: "private key",
-            origin: key_origin.clone(),
-            reason: error.to_string(),
-        })?;
-        let name = CertifiedName::from_certificate(&chain[0])
-            .map_err(|source| TlsError::Name { cert: cert_origin.clone(), source })?;
-        if let Err(error) = rustls::sign::CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider()) {
-            return Err(match error {
-                rustls::Error::InconsistentKeys(_) => TlsError::KeyMismatch { cert: cert_origin, key: key_origin },
-                other => TlsError::Pem { what: "private key", origin: key_origin, reason: other.to_string() },
-            });
+        let (origin, mut chain) = (cert.origin.clone(), cert.certificates("certificate")?);
+        let (private_key, own) = key.key(&chain)?;
+        chain[..=own.unwrap_or(0)].rotate_right(1);
+        let unnamed = |source| TlsError::Name { cert: origin.clone(), source };
+        let name = CertifiedName::from_certificate(&chain[0]).map_err(unnamed)?;
+        if own.is_none() {
+            return Err(TlsError::KeyMismatch { cert: origin, key: key.origin.clone() });
         }
-        let valid_until = valid_until(chain.iter().map(|certificate| &**certificate))
-            .map_err(|source| TlsError::Name { cert: cert_origin.clone(), source })?;
-        let identity = TlsIdentity { name, valid_until, roots, chain, key: Arc::new(key) };
-        identity.check_validity(&cert_origin)?;
+        // A chain may include the CA's certificate, whose dates do not count.
+        let counted = chain[1..].iter().filter(|certificate| !authorities.contains(certificate)).chain(&chain[..1]);
+        let valid_until = valid_until(counted.map(|certificate| &**certificate)).map_err(unnamed)?;
+        let (roots, key) = (Arc::new(roots), Arc::new(private_key));
+        let identity = TlsIdentity { name, origin, valid_until, roots, chain, key };
+        identity.check_at(SystemTime::now())?;
         Ok(identity)
     }
 
-    /// Makes the check that every peer will make: does the CA vouch for this certificate, now?
-    fn check_validity(&self, origin: &str) -> Result<(), TlsError> {
+    /// Makes the checks that peers and clients with our CA make when their clocks say `now`, on the whole chain. A node
+    /// must pass as a client and as a server. Verifies signatures, which takes up to a few milliseconds.
+    ///
+    /// # Errors
+    /// [`TlsError::Expired`] or [`TlsError::NotYetValid`], with the date and `now` in words. Anything else is found when
+    /// the identity is loaded.
+    pub fn check_at(&self, now: SystemTime) -> Result<(), TlsError> {
+        let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
         let (own, intermediates) = (&self.chain[0], &self.chain[1..]);
-        let verdict = self.verifier()?.verify_client_cert(own, intermediates, UnixTime::now());
-        match verdict {
-            Ok(_) => Ok(()),
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::Expired | CertificateError::ExpiredContext { .. },
-            )) => Err(TlsError::Expired(origin.to_owned())),
-            Err(rustls::Error::InvalidCertificate(
-                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
-            )) => Err(TlsError::NotYetValid(origin.to_owned())),
-            Err(other) => Err(TlsError::Untrusted { cert: origin.to_owned(), reason: other.to_string() }),
+        self.verifier()?.verify_client_cert(own, intermediates, now).map_err(|error| self.refused(error))?;
+        if let PeerIdentity::Node(_) = self.name.identity {
+            let name = self.name.dns_name().map_err(|source| TlsError::Name { cert: self.origin.clone(), source })?;
+            let name = ServerName::try_from(name).map_err(|error| rustls::Error::General(error.to_string()))?;
+            WebPkiServerVerifier::builder_with_provider(self.roots.clone(), Arc::new(provider()))
+                .build()?
+                .verify_server_cert(own, intermediates, &name, &[], now)
+                .map_err(|error| self.refused(error))?;
         }
+        Ok(())
+    }
+
+    /// Puts the verdict of a verifier into words.
+    fn refused(&self, error: rustls::Error) -> TlsError {
+        const SIGNATURES: &str = "sign with SHA-256 or SHA-384, and a CA key of P-256, P-384, Ed25519 or RSA";
+        let rustls::Error::InvalidCertificate(error) = error else { return error.into() };
+        let dated = |is_early, bound: UnixTime, now: UnixTime| {
+            let fault = out_of_date(is_early, bound.as_secs(), "this machine's clock", now.as_secs());
+            format!("certificate ({}) {fault}", self.origin)
+        };
+        let reason = match error {
+            CertificateError::ExpiredContext { time, not_after } => {
+                return TlsError::Expired(dated(false, not_after, time));
+            }
+            CertificateError::NotValidYetContext { time, not_before } => {
+                return TlsError::NotYetValid(dated(true, not_before, time));
+            }
+            CertificateError::Expired => "its validity ends before it begins".to_owned(),
+            CertificateError::UnknownIssuer => {
+                let issuer = X509Certificate::from_der(&self.chain[0]).map(|(_, own)| own.issuer().to_string());
+                format!(
+                    "it is signed by `{}`, which is another authority than the CA; or an intermediate certificate is \
+                     missing behind it",
+                    harmless(&issuer.unwrap_or_default())
+                )
+            }
+            CertificateError::BadSignature => {
+                "it is signed by another authority of the CA's name, or the CA's RSA key has fewer than 2048 bits"
+                    .into()
+            }
+            CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+                match self.name.identity {
+                    PeerIdentity::Node(_) => "a node needs both serverAuth and clientAuth as its extended key usage",
+                    PeerIdentity::Client { .. } => "a client needs clientAuth as its extended key usage",
+                }
+                .to_owned()
+            }
+            CertificateError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id: id, .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
+                public_key_algorithm_id: id, ..
+            } => {
+                let algorithm = unsupported(&id).unwrap_or("an algorithm");
+                format!("it is signed using {algorithm}, which is not supported: {SIGNATURES}")
+            }
+            CertificateError::Other(other) => match other.0.downcast_ref() {
+                Some(webpki::Error::CaUsedAsEndEntity) => "it is marked as a CA: issue it with CA:FALSE".into(),
+                Some(webpki::Error::EndEntityUsedAsCa) => "an intermediate certificate is not marked as a CA".into(),
+                Some(webpki::Error::PathLenConstraintViolated) => "the CA allows no chain of this length".into(),
+                Some(webpki::Error::NameConstraintViolation) => "the CA may not sign one of its names".into(),
+                Some(webpki::Error::UnsupportedCertVersion) => "its chain is not all of X.509 version 3".into(),
+                Some(webpki::Error::UnsupportedCriticalExtension) => "it has an unknown critical extension".into(),
+                _ => format!("it is malformed ({other})"),
+            },
+            other => format!("it is malformed ({})", harmless(&other.to_string())),
+        };
+        TlsError::Untrusted { cert: self.origin.clone(), reason }
     }
 
     /// When our certificate expires, or one of the intermediate ones, if that is sooner. After that, new connections
@@ -230,7 +292,7 @@ impl TlsIdentity {
 }
 
 /// The `ring` provider, with AES-128-GCM first: it costs a quarter less than AES-256 and is as good for this purpose.
-fn provider() -> CryptoProvider {
+pub(crate) fn provider() -> CryptoProvider {
     let mut provider = ring::default_provider();
     provider.cipher_suites.sort_by_key(|suite| suite.suite() != rustls::CipherSuite::TLS13_AES_128_GCM_SHA256);
     provider
@@ -238,14 +300,6 @@ fn provider() -> CryptoProvider {
 
 fn no_initial_suite() -> TlsError {
     TlsError::Rustls(rustls::Error::General("no cipher suite for QUIC's initial packets".into()))
-}
-
-/// All certificates in `pem`; at least one.
-fn certificates(what: &'static str, origin: &str, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let failed = |reason: String| TlsError::Pem { what, origin: origin.to_owned(), reason };
-    let found: Vec<_> =
-        CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(|error| failed(error.to_string()))?;
-    if found.is_empty() { Err(failed("no certificate found".to_owned())) } else { Ok(found) }
 }
 
 #[cfg(test)]

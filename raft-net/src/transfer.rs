@@ -22,6 +22,7 @@ use crate::snapshot::{
     HEADER_LIMIT, OutgoingSnapshot, REASON_LIMIT, RECEIVED_CHUNK, Refusal, SNAPSHOT_CHUNK, SnapshotError,
     SnapshotHeader, SnapshotProgress, SnapshotSource, decode_snapshot_header, encode_snapshot_header,
 };
+use crate::text::harmless;
 
 /// Stream priority of snapshots. Control messages have 10, entries 0.
 const PRIORITY: i32 = -10;
@@ -111,7 +112,7 @@ struct Sending<'a> {
 }
 
 fn lost(error: impl std::fmt::Display) -> SnapshotError {
-    SnapshotError::Lost(error.to_string())
+    SnapshotError::Lost(harmless(&error.to_string()))
 }
 
 impl Sending<'_> {
@@ -278,7 +279,7 @@ async fn read_verdict(
             within(patience, answers.read_exact(&mut length)).await?;
             let mut reason = vec![0; usize::from(u16::from_le_bytes(length)).min(REASON_LIMIT)];
             within(patience, answers.read_exact(&mut reason)).await?;
-            Err(SnapshotError::Refused(String::from_utf8_lossy(&reason).into_owned()))
+            Err(SnapshotError::Refused(harmless(&String::from_utf8_lossy(&reason))))
         }
         _ => Err(SnapshotError::Nonsense("neither yes nor no")),
     }
@@ -306,7 +307,7 @@ pub(crate) async fn receive(
             let _ = stream.stop(0u32.into());
         }
         // The sender is gone, or tries again.
-        Err(Trouble::Gone(reason)) => tracing::info!(%peer, reason, "a snapshot broke off"),
+        Err(Trouble::Gone(reason)) => tracing::info!(%peer, reason = harmless(&reason), "a snapshot broke off"),
         Err(Trouble::Violation(what)) => {
             return shared.reject(&connection, Reject::Malformed, CloseCode::Malformed, &what);
         }

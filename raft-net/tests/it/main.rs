@@ -1,5 +1,6 @@
 //! Integration tests of `raft-net`: real sockets on the loopback interface, real certificates.
 
+mod certificates;
 mod client;
 mod cluster;
 #[path = "../../../raft-core/tests/it/corpus.rs"]

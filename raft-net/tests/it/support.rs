@@ -27,7 +27,7 @@ pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("{what}: did not happen"))
 }
 
-pub(crate) struct Pki(CertificateAuthority);
+pub(crate) struct Pki(pub(crate) CertificateAuthority);
 
 impl Pki {
     pub(crate) fn new() -> Self {

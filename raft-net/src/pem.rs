@@ -1,0 +1,245 @@
+//! Reads certificates and keys from files, in the forms that tools, editors and secret stores leave them in.
+//!
+//! Any file may hold a key, whatever it was given as. So no error quotes a file, or a parser that has read one.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use data_encoding::{BASE64, BASE64_NOPAD};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::der_parser::parse_der;
+use x509_parser::prelude::{FromDer, X509Certificate, X509CertificationRequest};
+
+use crate::explain::{contains, unsupported};
+use crate::tls::{TlsError, provider};
+
+/// Longest file that is read, in bytes. A bundle of all public authorities has a few hundred KiB.
+const MAX_FILE: u64 = 16 << 20;
+
+const BEGIN: &str = "-----BEGIN";
+const CERTIFICATE: &str = "a certificate";
+const KEY: &str = "a private key";
+const ENCRYPTED: &str =
+    "an encrypted key, and there is no way to enter a passphrase: decrypt it with `openssl pkey -in FILE -out NEW`";
+const REQUEST: &str = "a certificate signing request (CSR), which the authority has yet to sign";
+const PKCS7: &str = "a PKCS#7 bundle: convert it with `openssl pkcs7 -print_certs`";
+const SSH: &str = "an SSH key, which TLS cannot use";
+
+/// The contents of a file, or a text in memory.
+pub(crate) struct Source {
+    /// The file, or `in memory`.
+    pub(crate) origin: String,
+    bytes: Vec<u8>,
+}
+
+/// A PEM section, or an object in DER.
+struct Item {
+    /// What it is, in words.
+    kind: &'static str,
+    /// `None` if it is damaged.
+    der: Option<Vec<u8>>,
+}
+
+impl Source {
+    /// Fails with the path, as it may be shown, and the cause.
+    pub(crate) fn read(path: &Path) -> Result<Self, (PathBuf, io::Error)> {
+        let mut bytes = Vec::new();
+        match File::open(path).and_then(|file| file.take(MAX_FILE).read_to_end(&mut bytes)) {
+            Ok(size) if size as u64 == MAX_FILE => {
+                Err((path.to_owned(), io::Error::other("it is too large to hold a certificate or key")))
+            }
+            Ok(_) => Ok(Source { origin: path.display().to_string(), bytes }),
+            Err(error) if is_contents(&path.to_string_lossy()) => {
+                let cause = "this is the text of a key or certificate: put it into a file, and give the file's name";
+                Err(("(not shown)".into(), io::Error::new(error.kind(), cause)))
+            }
+            Err(error) => Err((path.to_owned(), error)),
+        }
+    }
+
+    pub(crate) fn in_memory(text: &str) -> Self {
+        Source { origin: "in memory".to_owned(), bytes: text.into() }
+    }
+
+    /// All certificates; at least one. `what` is their purpose.
+    pub(crate) fn certificates(&self, what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let found = self.all(what, CERTIFICATE)?;
+        if found.iter().any(|der| X509Certificate::from_der(der).is_err()) {
+            return Err(self.unusable(what, "it holds a damaged certificate: has a line been lost or changed?"));
+        }
+        Ok(found.into_iter().map(CertificateDer::from).collect())
+    }
+
+    /// The first private key, if the TLS library can sign with it, and the first of `certificates` that it belongs to.
+    pub(crate) fn key(
+        &self,
+        certificates: &[CertificateDer<'_>],
+    ) -> Result<(PrivateKeyDer<'static>, Option<usize>), TlsError> {
+        let what = "private key";
+        let der = self.all(what, KEY)?.swap_remove(0);
+        let refused = || self.unusable(what, key_fault(&der));
+        let key = PrivateKeyDer::try_from(der.clone()).map_err(|_| refused())?;
+        let signer = provider().key_provider.load_private_key(key.clone_key()).map_err(|_| refused())?;
+        let is_own = |certificate: &CertificateDer<'_>| {
+            X509Certificate::from_der(certificate)
+                .is_ok_and(|(_, parsed)| signer.public_key().as_deref() == Some(parsed.public_key().raw))
+        };
+        Ok((key, certificates.iter().position(is_own)))
+    }
+
+    pub(crate) fn unusable(&self, what: &'static str, reason: impl Into<String>) -> TlsError {
+        TlsError::Pem { what, origin: self.origin.clone(), reason: reason.into() }
+    }
+
+    /// All items of this kind; at least one.
+    fn all(&self, what: &'static str, kind: &'static str) -> Result<Vec<Vec<u8>>, TlsError> {
+        let (wanted, others): (Vec<_>, Vec<_>) = items(&self.bytes).into_iter().partition(|item| item.kind == kind);
+        if wanted.is_empty() {
+            // A certificate beside an encrypted key is not what is wrong with the file.
+            let other = others.iter().min_by_key(|item| [CERTIFICATE, KEY].contains(&item.kind));
+            return Err(match other.map(|item| item.kind) {
+                Some(other @ (CERTIFICATE | KEY)) => self.unusable(what, format!("it holds {other}, not {kind}")),
+                Some(other) => self.unusable(what, format!("it holds {other}")),
+                None if compact(&self.bytes).is_empty() => self.unusable(what, "it is empty"),
+                None => self.unusable(what, format!("it does not hold {kind}, in PEM (`{BEGIN} ...`) or in DER")),
+            });
+        }
+        let damaged = || self.unusable(what, format!("it holds {kind} that is cut off or damaged"));
+        wanted.into_iter().map(|item| item.der.ok_or_else(damaged)).collect()
+    }
+}
+
+/// A section in the form of RFC 7468.
+pub(crate) fn encode(label: &str, der: &[u8]) -> String {
+    let lines: Vec<String> = der.chunks(48).map(|line| BASE64.encode(line)).collect();
+    format!("{BEGIN} {label}-----\n{}\n-----END {label}-----\n", lines.join("\n"))
+}
+
+/// The label of a key's section.
+pub(crate) fn label(key: &PrivateKeyDer<'_>) -> &'static str {
+    match key {
+        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        _ => "PRIVATE KEY",
+    }
+}
+
+/// Whether what was given as the name of a file is its contents: PEM, base64 of that, or base64 of DER.
+fn is_contents(name: &str) -> bool {
+    let name = name.replace("\\n", "").replace(char::is_whitespace, "");
+    let is_der =
+        |(at, _)| name[at..].bytes().take_while(|c| c.is_ascii_alphanumeric() || b"+/".contains(c)).count() >= 64;
+    name.contains(BEGIN)
+        || name.contains("LS0tLS1CRUdJTi")
+        || ["MI", "MH", "MC4C", "MFEC"].iter().any(|start| name.match_indices(start).any(is_der))
+}
+
+/// The text without its layout, which has no meaning in PEM: blanks, line breaks (also as `\n`), the zeros of UTF-16,
+/// byte order marks, and the beginnings of sections that are commented out.
+fn compact(bytes: &[u8]) -> String {
+    let text: String = bytes.iter().filter(|c| c.is_ascii() && **c != 0).map(|c| char::from(*c)).collect();
+    let is_off = |line: &str| line.contains(BEGIN) && ["#", ";", "//"].iter().any(|c| line.trim_start().starts_with(c));
+    let text: String = text.split(['\n', '\r']).filter(|line| !is_off(line)).collect();
+    text.replace("\\n", "").replace("\\r", "").replace("\\t", "").replace(|c: char| c == '\\' || c.is_whitespace(), "")
+}
+
+fn items(bytes: &[u8]) -> Vec<Item> {
+    let text = compact(bytes);
+    if text.contains(BEGIN) {
+        return text.split(BEGIN).skip(1).filter_map(section).collect();
+    }
+    let kind = match base64(&text) {
+        Some(inner) if contains(&inner, BEGIN.as_bytes()) => {
+            "PEM that is encoded once more: decode it with `base64 -d`"
+        }
+        Some(inner) if !der_items(&inner).is_empty() => "base64 without the lines `-----BEGIN ...` and `-----END ...`",
+        _ if ["ssh-", "ecdsa-sha2-", "PuTTY-"].iter().any(|start| text.starts_with(start)) => SSH,
+        _ if bytes.starts_with(b"\xfe\xed\xfe\xed") => "a Java key store: export its contents as PEM",
+        _ => return der_items(bytes),
+    };
+    vec![Item { kind, der: None }]
+}
+
+/// Reads what follows [`BEGIN`]. `None` for sections that only accompany others, like `EC PARAMETERS`.
+fn section(text: &str) -> Option<Item> {
+    let (label, rest) = text.split_once("-----")?;
+    let kind = match label {
+        "CERTIFICATE" | "X509CERTIFICATE" => CERTIFICATE,
+        "ENCRYPTEDPRIVATEKEY" => ENCRYPTED,
+        _ if rest.starts_with("Proc-Type:4,ENCRYPTED") => ENCRYPTED,
+        "PRIVATEKEY" | "RSAPRIVATEKEY" | "ECPRIVATEKEY" => KEY,
+        "DSAPRIVATEKEY" => "a DSA key, which is not supported",
+        "OPENSSHPRIVATEKEY" => SSH,
+        "CERTIFICATEREQUEST" | "NEWCERTIFICATEREQUEST" => REQUEST,
+        "PUBLICKEY" | "RSAPUBLICKEY" => "only a public key",
+        "TRUSTEDCERTIFICATE" => "a certificate with OpenSSL's trust settings: remove them with `openssl x509 -in FILE`",
+        "PKCS7" | "CMS" => PKCS7,
+        _ => return None,
+    };
+    Some(Item { kind, der: rest.split_once(&format!("-----END{label}-----")).and_then(|(body, _)| base64(body)) })
+}
+
+fn base64(text: &str) -> Option<Vec<u8>> {
+    BASE64_NOPAD.decode(text.trim_end_matches('=').as_bytes()).ok()
+}
+
+/// The objects in DER with which `bytes` begin.
+fn der_items(mut bytes: &[u8]) -> Vec<Item> {
+    let mut items = Vec::new();
+    while let Ok((rest, object)) = parse_der(bytes) {
+        let der = &bytes[..bytes.len() - rest.len()];
+        let version = object.as_sequence().ok().and_then(|fields| fields.first()?.as_u32().ok());
+        let kind = if X509Certificate::from_der(der).is_ok() {
+            CERTIFICATE
+        } else if X509CertificationRequest::from_der(der).is_ok() {
+            REQUEST
+        } else if version == Some(3) {
+            "a PKCS#12 archive (.p12, .pfx): convert it with `openssl pkcs12 -in FILE -nodes -out NEW`"
+        } else if version.is_some() {
+            KEY
+        } else if contains(der, b"\x2a\x86\x48\x86\xf7\x0d\x01\x05") {
+            ENCRYPTED
+        } else if contains(der, b"\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02") {
+            PKCS7
+        } else {
+            break;
+        };
+        items.push(Item { kind, der: Some(der.to_vec()) });
+        bytes = rest;
+    }
+    if items.is_empty() && matches!(bytes, [0x30, 0x81 | 0x82, ..]) {
+        items
+            .push(Item { kind: "DER that is cut off, damaged, or neither a certificate nor a private key", der: None });
+    }
+    items
+}
+
+/// Why the TLS library cannot sign with this key.
+fn key_fault(der: &[u8]) -> String {
+    const SUPPORTED: &str = "use the curve P-256 or P-384, Ed25519, or RSA with 2048, 3072 or 4096 bits";
+    if parse_der(der).is_err() {
+        "it holds a damaged key: has a line been lost or changed?".to_owned()
+    } else if let Some(algorithm) = unsupported(der) {
+        format!("the key uses {algorithm}, which is not supported: {SUPPORTED}")
+    } else if let Some(bits) = rsa_bits(der).filter(|bits| ![2048, 3072, 4096].contains(bits)) {
+        format!("an RSA key of {bits} bits is not supported: {SUPPORTED}")
+    } else {
+        format!(
+            "the key is damaged, lacks its uncompressed public key, or has an unsupported type or curve: {SUPPORTED}"
+        )
+    }
+}
+
+/// Size of the modulus of an RSA key, in PKCS #1 or PKCS #8.
+fn rsa_bits(der: &[u8]) -> Option<u64> {
+    let fields = |der| parse_der(der).ok()?.1.as_sequence().ok().cloned();
+    let key = match &fields(der)?[..] {
+        [_, _, inner] => fields(inner.as_slice().ok()?)?,
+        key => key.to_vec(),
+    };
+    match &key[..] {
+        [_, modulus, _, _, _, _, _, _, _] => Some(modulus.as_biguint().ok()?.bits()),
+        _ => None,
+    }
+}
