@@ -64,7 +64,6 @@ mod reads;
 mod rivals;
 mod senders;
 mod strategies;
-mod trials;
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -129,7 +128,8 @@ pub struct Driver<P, R> {
 
 impl<P, R> Driver<P, R> {
     /// A driver without pending requests.
-    pub fn new(core: Raft) -> Self {
+    pub fn new(mut core: Raft) -> Self {
+        core.thrift.take_if(|thrift| thrift.only_if_quicker);
         Driver {
             dispatched: core.status().applied_index,
             core,
@@ -292,7 +292,6 @@ impl<P, R> Driver<P, R> {
     /// If there was, call it again, until there is nothing: another turn may find more, because entries that were
     /// handed out make room for the next ones. `now` must have been read after everything was taken in.
     pub fn turn(&mut self, now: Instant, ports: &mut impl Ports<Proposer = P, Reader = R>) -> bool {
-        self.core.suspend_thrift(self.gathering.strategies.suspends_thrift(&self.core));
         if !self.gathering.goes_on(now, self.proposals.len(), &self.core) {
             self.propose_queued(now);
         }

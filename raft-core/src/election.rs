@@ -94,10 +94,10 @@ impl Raft {
 
     /// Whether this server may stand for election: only as a voter ([`may_campaign`](Self::may_campaign)).
     ///
-    /// Not while its disk hangs, since it would be elected and commit nothing. Nor while it takes over a snapshot,
-    /// since it lacks committed entries.
+    /// Not while its disk hangs, since it would be elected and commit nothing. Nor while it takes over a snapshot, or
+    /// has [lost entries](Self::lost_entries), since it lacks committed entries.
     fn may_stand(&self) -> bool {
-        self.may_campaign() && !self.disk_hangs() && !self.is_incomplete()
+        self.may_campaign() && !self.disk_hangs() && !self.is_incomplete() && !self.lost_entries()
     }
 
     /// Whether the disk hangs: it has been busy with one write for longer than
@@ -231,9 +231,10 @@ impl Raft {
         u32::try_from(promise).unwrap_or(u32::MAX)
     }
 
-    /// Section 5.4.1: only a server whose log is at least as up-to-date as ours.
-    fn is_up_to_date(&self, request: VoteRequest) -> bool {
+    /// Section 5.4.1: only a server whose log is at least as up-to-date as ours, with the entries that it has lost.
+    fn is_up_to_date(&self, candidate: NodeId, request: VoteRequest) -> bool {
         request.last_log >= self.log.last_id()
+            && self.lost.is_none_or(|lost| lost.are_held_by(candidate, request.last_log))
     }
 
     // A vote does not depend on whether the candidate or this server is a member: if the candidate's log is longer, it
@@ -247,8 +248,8 @@ impl Raft {
             // A server that sleeps refuses, and wakes. If the leader lives, the candidate hears it before it asks
             // again.
             && !self.quiesced
-            && self.is_up_to_date(request);
-        if self.config.thrift.is_some() && term == self.hard_state.current_term && !self.is_up_to_date(request) {
+            && self.is_up_to_date(from, request);
+        if self.config.thrift.is_some() && term == self.hard_state.current_term && !self.is_up_to_date(from, request) {
             self.stand_early(from);
         }
         // Answering does not restart the timer: it is not a vote.
@@ -285,7 +286,7 @@ impl Raft {
             && current.voted_for.is_none_or(|voted| voted == from)
             && (request.transfer || !self.has_promised())
             && !matches!(self.role, RoleState::Leader(_))
-            && self.is_up_to_date(request);
+            && self.is_up_to_date(from, request);
         // A repeated request gets the same answer, but does not restart the timer. Otherwise a candidate that hears
         // nobody, and goes on asking, would keep all others from standing.
         if granted && current.voted_for.is_none() {

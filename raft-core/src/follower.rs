@@ -38,6 +38,9 @@ impl Raft {
         let Some(changes) = changes else {
             return self.reject(from, Anomaly::MalformedEntries);
         };
+        if self.append_conflicts(from, append) {
+            return;
+        }
         // Entries below the start of our log are committed, so they match; the rest is compared.
         let below_start = append.prev_log.index < self.log.start().index;
         if !below_start && !self.log.contains(append.prev_log) {
@@ -164,12 +167,14 @@ impl Raft {
 
     /// Takes the entries up to `index`, which match the leader's, for committed.
     fn learn_commit(&mut self, index: LogIndex) {
-        let index = if self.must_stay_eligible(index) { self.memberships.index().prev() } else { index };
         self.log.commit_to(index.min(self.commit_limit()));
     }
 
     /// Refuses an append because this log has no entry at `prev_log`, or another one.
     fn refuse_append(&mut self, from: NodeId, append: &AppendEntries) {
+        if append.prev_log.index <= self.heartbeat_commit {
+            self.note_lost(from, self.heartbeat_commit);
+        }
         let end = self.log.last_index().min(append.prev_log.index);
         let reject = AppendReject {
             epoch: append.epoch,
@@ -197,11 +202,16 @@ impl Raft {
         }
         self.needed_after = heartbeat.needed_after;
         if heartbeat.commit > self.log.last_index() {
-            // A heartbeat's commit index never exceeds what this server acknowledged as durable. So this disk has lost
-            // entries, or the leader is faulty.
-            self.reject(from, Anomaly::CommitBeyondLog);
+            // A heartbeat's commit index never exceeds what this server has acknowledged as durable.
+            if heartbeat.commit > LogIndex::MAX || self.note_lost(from, heartbeat.commit) {
+                self.reject(from, Anomaly::CommitBeyondLog);
+            }
         } else {
-            self.learn_commit(heartbeat.commit);
+            self.heartbeat_commit = self.heartbeat_commit.max(heartbeat.commit);
+            // An old copy of the disk may hold other entries than were acknowledged. A log that ends in the leader's
+            // term matches as a whole. Of any other, the reply makes the leader compare the rest.
+            let matches = self.log.last_id().term == self.hard_state.current_term;
+            self.learn_commit(if matches { heartbeat.commit } else { heartbeat.commit.min(self.verified) });
             self.verified = self.verified.max(self.log.commit);
         }
         if let Some(round) = heartbeat.round {

@@ -128,6 +128,11 @@ impl Raft {
         self.forwarded.ask_anew();
     }
 
+    /// Gives up all waiting reads.
+    pub(crate) fn lose_forwarded_reads(&mut self) {
+        self.out.reads.extend(self.forwarded.waiting.drain(..).map(|asked| ReadOutcome::Lost { id: asked.read }));
+    }
+
     /// As the leader: takes in a follower's request for a read index. If an earlier request of that follower is in no
     /// heartbeat round yet, the new one replaces it and covers its reads, too.
     pub(crate) fn on_read_index(&mut self, from: NodeId, request: ReadIndex) {

@@ -369,8 +369,8 @@ pub enum TransferError {
     },
 }
 
-/// Something worth telling. Events need no reaction, with one exception: a driver that holds pending proposals must
-/// give up on those that [`Event::SteppedDown`] leaves undecided.
+/// Something worth telling. Events need no reaction, with two exceptions: a driver that holds pending proposals must
+/// give up on those that [`Event::SteppedDown`] leaves undecided, and [`Event::CommittedConflict`] ends the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
@@ -462,6 +462,38 @@ pub enum Event {
         /// Why.
         reason: WakeReason,
     },
+    /// This server has lost committed entries that it had acknowledged: its disk has gone back to an older state. The
+    /// leader sends them again. See [`Raft::lost_entries`](crate::Raft::lost_entries).
+    EntriesLost {
+        /// The leader that remembers the acknowledgement.
+        leader: NodeId,
+        /// The last of these entries.
+        index: LogIndex,
+    },
+    /// The entries of [`Event::EntriesLost`] are on this server's disk again.
+    EntriesRegained {
+        /// The last of them.
+        index: LogIndex,
+    },
+    /// This server leads, and a follower lacks entries that it had acknowledged. Its match index is zero again, and it
+    /// catches up from the log or a snapshot.
+    FollowerLostEntries {
+        /// The follower.
+        follower: NodeId,
+        /// Its match index until now.
+        match_index: LogIndex,
+    },
+    /// A leader's entries or snapshot contradict what this server has committed or applied: a majority has lost
+    /// entries, or the two servers have different histories.
+    ///
+    /// From now on this server sends nothing, applies nothing and ignores all messages. Stop it, and keep it from
+    /// starting on this disk again: the core does not remember the conflict across a restart.
+    CommittedConflict {
+        /// The leader.
+        from: NodeId,
+        /// An index that is committed here, at which the leader's log differs. Earlier entries may differ, too.
+        index: LogIndex,
+    },
     /// An input contradicts the protocol and was ignored.
     Rejected {
         /// Who sent it.
@@ -514,9 +546,9 @@ pub enum Anomaly {
     MalformedEntries,
     /// Entries or a snapshot contradict a committed entry, or entries contradict what the same leader has sent before.
     CommittedConflict,
-    /// A follower acknowledges entries that the leader does not have, or refuses what it has acknowledged.
+    /// A follower acknowledges entries that the leader does not have, or its rejection describes an impossible log.
     AckBeyondLog,
-    /// A heartbeat's commit index is beyond the end of the log.
+    /// A heartbeat's commit index is beyond the end of the log. If it is in range, [`Event::EntriesLost`] comes, too.
     CommitBeyondLog,
     /// The driver reported something that was never handed out.
     Driver,

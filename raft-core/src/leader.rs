@@ -31,7 +31,6 @@ impl Raft {
             committed_at: self.now,
             throttle_suspended: false,
             deferred_until: Instant::NEVER,
-            thrift_suspended: false,
             transfer,
             lease_void,
             news_at,
@@ -113,7 +112,7 @@ impl Raft {
         self.advance_membership();
         self.begin_read_round();
         self.go_on_with_transfer();
-        if let Some(thrift) = self.config.thrift {
+        if let Some(thrift) = self.thrift {
             self.defer_appends(thrift);
         }
         if self.lacks_something() {
@@ -211,7 +210,7 @@ impl Raft {
     }
 
     #[inline]
-    fn send_append(&mut self, peer: NodeId, progress: &mut Progress, entries: Entries) {
+    pub(crate) fn send_append(&mut self, peer: NodeId, progress: &mut Progress, entries: Entries) {
         let prev = progress.next_index.prev();
         let Some(term) = self.log.term_at(prev) else {
             // Below the start of the log: only a snapshot helps.
@@ -297,8 +296,8 @@ impl Raft {
             if !to(raft, peer, progress) {
                 return;
             }
-            let commit = progress.match_index.min(raft.log.commit);
-            progress.told_commit = progress.told_commit.max(commit);
+            progress.told_commit = progress.told_commit.max(progress.match_index.min(raft.log.commit));
+            let commit = progress.heartbeat_commit(raft.log.commit);
             let (epoch, needed_after) = (progress.epoch, raft.needed_after);
             raft.send(peer, Message::Heartbeat(Heartbeat { epoch, commit, round, needed_after }));
         });
@@ -346,9 +345,14 @@ impl Raft {
         if !progress.is_current_rejection(reject.seq) {
             return;
         }
-        if !sane || progress.contradicts_ack(reject.seq) {
+        let has_lost = progress.contradicts_ack(reject.seq, reject.last_index);
+        // Every log matches at index zero.
+        if !sane || has_lost && progress.match_index == LogIndex::ZERO {
             // Resending at once could go on for ever; the next heartbeat's reply makes replication resume.
             return self.reject(from, Anomaly::AckBeyondLog);
+        }
+        if has_lost {
+            return self.forget_match(from, reject.last_index);
         }
         progress.rejected(matched.min(last), exact);
     }
@@ -364,15 +368,20 @@ impl Raft {
             return;
         }
         let promised_until = self.promised_until(reply.round, reply.promise_ms);
+        let start = self.log.start().index;
         let Some(progress) = self.progress_mut(from) else { return };
         if reply.round >= progress.acked_round {
             (progress.priority, progress.is_behind) = (reply.priority, reply.is_behind);
         }
         progress.promised_until = progress.promised_until.max(promised_until);
         if reply.round > progress.acked_round {
+            let is_doubtful = progress.is_doubtful(reply.received) && progress.next_index > start;
             (progress.acked_round, progress.acked_round_at) = (reply.round, now);
             progress.vigil = Some(reply.vigil);
             progress.heard(reply.received.min(last), reply.round, now, limit);
+            if is_doubtful {
+                self.verify_match(from);
+            }
         }
         self.confirm_reads();
     }

@@ -159,7 +159,8 @@ pub struct AppendReject {
 pub struct Heartbeat {
     /// As [`AppendEntries::epoch`]; replies echo it.
     pub epoch: u64,
-    /// `min(match_index of the receiver, commit_index)`: safe to adopt without a look at the log.
+    /// `min(match_index of the receiver, commit_index)`. For a receiver that has [lost
+    /// entries](crate::Raft::lost_entries), it stays at the value from before the loss.
     pub commit: LogIndex,
     /// Number of the round that this heartbeat belongs to, or `None` when no answer is wanted (news of a commit).
     /// An answer to round r proves that the sender still led when it began round r (thesis, section 6.4).

@@ -21,8 +21,10 @@ use crate::types::{Instant, LogIndex};
 pub(crate) struct Progress {
     /// Assigned when the leader begins to track the follower; replies that echo another epoch are ignored.
     pub(crate) epoch: u64,
-    /// Highest entry known to be on the follower's disk and equal to ours. Never goes back.
+    /// Highest entry known to be on the follower's disk and equal to ours. Never goes back within an epoch.
     pub(crate) match_index: LogIndex,
+    /// The last committed entry that the follower has acknowledged in an earlier epoch, and lost; otherwise zero.
+    pub(crate) lost_up_to: LogIndex,
     /// The next entry to send.
     pub(crate) next_index: LogIndex,
     /// Whether the last common entry of the logs is unknown. Then one append is sent at a time, until one is accepted.
@@ -153,6 +155,7 @@ impl Progress {
         Progress {
             epoch,
             match_index: LogIndex::ZERO,
+            lost_up_to: LogIndex::ZERO,
             next_index: last.next(),
             probing: true,
             unheeded: false,
@@ -188,6 +191,24 @@ impl Progress {
             snapshot: None,
             delivered: LogIndex::ZERO,
         }
+    }
+
+    /// Forgets all about the follower's log, and begins another epoch.
+    pub(crate) fn restart(&mut self, epoch: u64, last: LogIndex, now: Instant, patience: Duration) {
+        let Progress { has_answered, leaves_at, deferrals, .. } = *self;
+        *self = Progress { has_answered, leaves_at, deferrals, ..Progress::new(epoch, last, now, patience) };
+    }
+
+    /// The commit index for a heartbeat: as much of `commit` as the follower has ever acknowledged.
+    pub(crate) fn heartbeat_commit(&self, commit: LogIndex) -> LogIndex {
+        self.match_index.min(commit).max(self.lost_up_to)
+    }
+
+    /// Whether a heartbeat reply confirms less than the follower had acknowledged before the previous reply, and no
+    /// append is about to show what it has.
+    pub(crate) fn is_doubtful(&self, received: LogIndex) -> bool {
+        let is_idle = self.is_quiet() && !self.probing && self.fetch.is_none();
+        received < self.match_index && self.advanced_at <= self.acked_round_at && is_idle
     }
 
     /// Notes that the follower has replied.
@@ -361,6 +382,10 @@ impl Progress {
 
     /// Notes that the follower has everything up to `index` on its disk. Old acknowledgements do no harm.
     pub(crate) fn acked(&mut self, index: LogIndex, now: Instant, patience: Duration, max_appends: usize) {
+        if index < self.match_index {
+            // It answers no append in flight. One without entries must stay there until it is accepted or refused.
+            return;
+        }
         let sent = self.inflight.len();
         if index > self.match_index {
             if self.congestion.is_some() {
@@ -424,10 +449,11 @@ impl Progress {
         seq >= self.rewound_at && self.inflight.iter().any(|sent| sent.seq == seq)
     }
 
-    /// Whether append `seq` began at or before what the follower had acknowledged when it was sent, so that it had no right to
-    /// refuse it. An acknowledgement that came since proves nothing: appends and replies may have overtaken one another.
-    pub(crate) fn contradicts_ack(&self, seq: u64) -> bool {
-        self.inflight.iter().any(|sent| sent.seq == seq && sent.prev <= sent.matched)
+    /// Whether the rejection of append `seq`, by a log that ends at `last_index`, shows that the follower lacks what it
+    /// had acknowledged when that append was sent. An acknowledgement that came since proves nothing: appends and
+    /// replies may have overtaken one another.
+    pub(crate) fn contradicts_ack(&self, seq: u64, last_index: LogIndex) -> bool {
+        self.inflight.iter().any(|sent| sent.seq == seq && (sent.prev <= sent.matched || last_index < sent.matched))
     }
 
     /// Handles a rejected append: resumes after `matched`, as [`rewind`](Self::rewind) does.
@@ -470,8 +496,7 @@ impl Progress {
             self.advanced_at = now;
         }
         self.received = received.max(self.match_index);
-        let Some(missing) =
-            self.inflight.iter().find(|sent| sent.last > self.received).filter(|sent| sent.round < round)
+        let Some(missing) = self.inflight.iter().find(|sent| sent.last > received).filter(|sent| sent.round < round)
         else {
             return;
         };
@@ -505,6 +530,7 @@ impl Progress {
         let Progress {
             epoch: _,
             match_index: _,
+            lost_up_to: _,
             next_index: _,
             probing: _,
             unheeded: _,

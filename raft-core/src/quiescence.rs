@@ -81,7 +81,10 @@ impl Raft {
             // A repeated or older copy: anything else from this leader would have woken this server.
             return;
         }
-        if !self.follow(from) || self.config.quiesce_after.is_none() {
+        if !self.follow(from)
+            || self.conflicts(from, quiesce.last, quiesce.last.index)
+            || self.config.quiesce_after.is_none()
+        {
             return;
         }
         if quiesce.vigil == self.vigil && self.may_sleep(quiesce.last) {

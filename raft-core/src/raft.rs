@@ -18,12 +18,14 @@ use crate::io::{
 };
 use crate::lag::Lag;
 use crate::log::Log;
+use crate::lost_entries::Lost;
 use crate::memberships::Memberships;
 use crate::message::{Envelope, Message};
 use crate::progress::Progress;
 use crate::recovery;
 use crate::role::{Reader, RoleState};
 use crate::snapshot::Restoring;
+use crate::thrift::Thrift;
 use crate::transfer::Yielded;
 use crate::types::{HardState, Instant, LogIndex, NodeId, Term, WriteSeq};
 
@@ -76,6 +78,14 @@ pub struct Raft {
     pub(crate) forwarded: Forwarded,
     /// As a follower: up to here the log is known to equal the current leader's.
     pub(crate) verified: LogIndex,
+    /// As a follower: the highest commit index in the current leader's heartbeats. This server has acknowledged that much.
+    pub(crate) heartbeat_commit: LogIndex,
+    /// See [`Raft::lost_entries`].
+    pub(crate) lost: Option<Lost>,
+    /// What the state machine had applied when this server started.
+    pub(crate) commit_at_start: LogIndex,
+    /// See [`Event::CommittedConflict`]. Only set on a follower.
+    pub(crate) halted: bool,
     /// As a follower: the acknowledgement that is owed to the leader, by epoch.
     pub(crate) owed_ack: Option<u64>,
     /// As a follower: the match index that the last acknowledgement told.
@@ -106,6 +116,8 @@ pub struct Raft {
     pub(crate) stirred: bool,
     /// With budgets, an equal share of their memory, in bytes. Committed entries then need a [permit](crate::permit).
     pub(crate) cache_share: Option<usize>,
+    /// [`Config::thrift`], unless a driver has switched it off: see [`Thrift::only_if_quicker`].
+    pub(crate) thrift: Option<Thrift>,
 }
 
 impl Raft {
@@ -127,6 +139,7 @@ impl Raft {
         let mut raft = Raft {
             settled: memberships.index().min(applied),
             belongs: memberships.at(applied).has_member(config.id, config.identity),
+            thrift: config.thrift,
             config,
             memberships,
             hard_state,
@@ -145,6 +158,10 @@ impl Raft {
             vigil: first_vigil,
             forwarded: Forwarded::new(first_request),
             verified: applied,
+            heartbeat_commit: LogIndex::ZERO,
+            lost: None,
+            commit_at_start: applied,
+            halted: false,
             owed_ack: None,
             told_match: LogIndex::ZERO,
             needed_after: log_start.index,
@@ -208,6 +225,7 @@ impl Raft {
             Input::Fetched { id, entries } => self.fetched(id, &entries),
             Input::LinkReset(peer) => self.link_reset(peer),
             Input::SnapshotSent { to, epoch, last } => self.snapshot_sent(to, epoch, last),
+            Input::SnapshotReceived(_) if self.halted => {}
             Input::SnapshotReceived(received) => self.snapshot_received(received),
             Input::Restored(id) => self.restored(id),
         }
@@ -239,7 +257,7 @@ impl Raft {
     /// The deadline, apart from entries that are deferred and reads that wait for a round.
     pub(crate) fn timer_due_at(&self) -> Instant {
         match &self.role {
-            RoleState::Follower if self.quiesced => Instant::NEVER,
+            RoleState::Follower if self.quiesced || self.halted => Instant::NEVER,
             RoleState::Leader(leader) => {
                 let mut at = if self.quiesced { Instant::NEVER } else { leader.round_due_at() };
                 if self.config.check_quorum && !self.quiesced {
@@ -283,16 +301,20 @@ impl Raft {
         self.ask_leader();
         self.notice_removal();
         self.acknowledge();
+        self.check_lost();
         self.write(&mut output.write);
         if self.durability.holds_back() {
             self.release();
         }
         self.apply(&mut output.apply);
         if output.restore.is_some() || !self.restoring.is_empty() {
-            output.restore = self.hand_out_restore();
+            output.restore = if self.halted { None } else { self.hand_out_restore() };
         }
         if self.log.may_free(self.needed_after, self.config.max_cached_bytes) {
             self.free_memory();
+        }
+        if self.halted {
+            self.out.messages.clear();
         }
         self.out.hand_over(output);
         debug_assert!(expected || output.is_empty(), "was quiet, and has output: {self:?} {output:?}");
@@ -336,6 +358,9 @@ impl Raft {
     }
 
     fn receive(&mut self, message: &mut Envelope) {
+        if self.halted {
+            return;
+        }
         self.stirred = true;
         let (from, own) = (message.from, self.config.id);
         // Fast path for nearly all messages: they are of the current term, and nothing in them is out of range.
@@ -454,6 +479,7 @@ impl Raft {
         // Another server may be winning an election after all.
         self.election_at = self.drawn_election_at.take().unwrap_or(self.election_at);
         self.verified = self.log.commit;
+        self.heartbeat_commit = LogIndex::ZERO;
         self.told_match = LogIndex::ZERO;
         self.owed_ack = None;
         self.forget_requests();
@@ -505,7 +531,7 @@ impl Raft {
             if self.transferring_to().is_some() {
                 self.check_transfer();
             }
-        } else if !self.quiesced && self.now >= self.election_at {
+        } else if !self.quiesced && !self.halted && self.now >= self.election_at {
             if self.election_open && !self.durability.hard_state_durable() {
                 // Its vote or vote request still waits for the disk; one of a newer term would have to wait as well.
                 return self.reset_election_timer();

@@ -243,7 +243,7 @@ impl Raft {
         let index = self.memberships.index();
         if index > self.settled && index <= self.log.commit {
             let belongs = self.memberships.current().has_member(self.config.id, self.config.identity);
-            if !belongs && self.is_leader() {
+            if !belongs && (self.is_leader() || self.must_stay_eligible()) {
                 // A removed leader is needed until it has handed over.
                 return;
             }
@@ -269,26 +269,26 @@ impl Raft {
     /// After a restart, commits are known only up to what is applied (see [`Event::Removed`]). So a removed server may
     /// stand once more, until a leader lets it know ([`tell_removed`](Self::tell_removed)).
     pub(crate) fn may_campaign(&self) -> bool {
-        let votes = |membership: &Membership| membership.has_voter(self.config.id, self.config.identity);
         // A snapshot that is being restored is committed, too, although the commit index only follows afterwards.
         let commit = self.restoring.newest().map_or(self.log.commit, |last| last.index.max(self.log.commit));
         let unsettled = self.memberships.index() > commit;
-        self.is_voter() || (unsettled && self.memberships.before().is_some_and(votes))
+        self.is_voter() || (unsettled && self.was_voter()) || self.must_stay_eligible()
     }
 
-    /// Whether this follower must not take the loss of its vote for committed yet, although the leader has committed up
-    /// to `commit`.
+    /// Whether this server votes by the membership before the newest.
+    fn was_voter(&self) -> bool {
+        self.memberships.before().is_some_and(|before| before.has_voter(self.config.id, self.config.identity))
+    }
+
+    /// Whether this server has lost its vote, and must still be able to stand, even if that loss is committed.
     ///
-    /// That is so while its log goes on with entries of an earlier term: it may have led without a vote, and be alone
-    /// with them. A server with an uncommitted entry that gives the vote back needs that vote, and would be refused. If
-    /// the leader were lost then, only this server could win, so it must still [be able to stand](Self::may_campaign).
-    /// The leader's first entry ends this: it comes once it is committed, and has outdone both logs.
-    #[inline]
-    pub(crate) fn must_stay_eligible(&self, commit: LogIndex) -> bool {
-        let (index, last) = (self.memberships.index(), self.log.last_id());
-        let settles = self.log.commit < index && index <= commit;
-        let has_leftovers = commit < last.index && last.term < self.hard_state.current_term;
-        settles && has_leftovers && !self.is_voter() && self.may_campaign()
+    /// That is so while it knows of no committed entry of the term in which its log ends: it may have led that term
+    /// without a vote, and be alone with its entries. A server with an uncommitted entry that gives the vote back needs
+    /// that vote, and would be refused. Then only this server can win. The first entry that a later leader commits ends
+    /// this: it has outdone both logs.
+    pub(crate) fn must_stay_eligible(&self) -> bool {
+        let is_unconfirmed = self.log.term_at(self.log.commit) < Some(self.log.last_id().term);
+        is_unconfirmed && self.restoring.is_empty() && !self.is_voter() && self.was_voter()
     }
 
     /// The initial [`Progress`] of all other members, for a new leader.

@@ -50,8 +50,6 @@ pub(crate) struct Leader {
     pub(crate) throttle_suspended: bool,
     /// When to decide again about the entries that are deferred (`thrift.rs`); [`Instant::NEVER`] if there are none.
     pub(crate) deferred_until: Instant,
-    /// No entries are deferred, whatever the settings say.
-    pub(crate) thrift_suspended: bool,
     /// The leadership transfer in progress.
     pub(crate) transfer: Option<Transfer>,
     /// `TimeoutNow` was sent in this term, whatever came of it. Then the followers' promises not to vote no longer

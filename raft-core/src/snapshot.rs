@@ -53,13 +53,18 @@ impl Raft {
     ///
     /// Entries that the state machine has not reported as applied are kept. Nothing happens if `up_to` is at or below
     /// the present start of the log, or if this server does not know the membership as of that entry, because no
-    /// follower could be sent a snapshot of that state. The caller decides how many entries are worth keeping for slow
+    /// follower could be sent a snapshot of that state. A server that has lost its vote, and may still be needed as a
+    /// candidate, keeps the entry that took it. The caller decides how many entries are worth keeping for slow
     /// followers: one that needs dropped entries gets a snapshot.
     ///
     /// The write that follows is timed from the last [`step`](Self::step) on. So after a long silence, make one with
     /// [`Input::Wake`](crate::Input::Wake) before this call. (A [`Driver`](crate::driver::Driver) does so.)
     pub fn compact(&mut self, up_to: LogIndex) {
-        let to = up_to.min(self.log.applied);
+        let mut to = up_to.min(self.log.applied);
+        if self.must_stay_eligible() {
+            // Only the membership before the newest shows that this server had a vote.
+            to = to.min(self.memberships.index().prev());
+        }
         if to <= self.log.start().index {
             return;
         }
@@ -118,8 +123,8 @@ impl Raft {
         if term < self.hard_state.current_term || !self.follow(from) {
             return;
         }
-        if last.index <= self.log.commit && self.log.term_at(last.index).is_some_and(|term| term != last.term) {
-            return self.reject(from, Anomaly::CommittedConflict);
+        if self.conflicts(from, last, last.index) {
+            return;
         }
         if self.is_held(last) {
             self.owed_ack = Some(epoch);

@@ -35,13 +35,13 @@ pub struct Thrift {
     /// Entries are only deferred while a majority acknowledges appends within this time. When one of that majority fails,
     /// a commit waits this long, and then for a spare to take what it lacks.
     pub patience: Duration,
-    /// Whether a [`Driver`](crate::driver::Driver) measures commits with and without thrift, and is thrifty only while
-    /// that is clearly quicker. Otherwise, and without a driver, the leader is thrifty whenever it can be.
+    /// If set, a [`Driver`](crate::driver::Driver) defers nothing: every batch goes to every follower at once, which a
+    /// slow follower cannot hold up. Otherwise, and without a driver, the leader is thrifty whenever it can be.
     pub only_if_quicker: bool,
 }
 
 impl Default for Thrift {
-    /// 10 ms, 256 KiB, a patience of 2 ms, and only if it is quicker.
+    /// 10 ms, 256 KiB, a patience of 2 ms, and `only_if_quicker`.
     fn default() -> Self {
         let (max_delay, patience) = (Duration::from_millis(10), Duration::from_millis(2));
         Thrift { max_delay, max_bytes: 256 << 10, patience, only_if_quicker: true }
@@ -66,16 +66,6 @@ pub(crate) struct Deferral {
 type Rank = (bool, LogIndex, Reverse<Instant>, Reverse<NodeId>);
 
 impl Raft {
-    /// Suspends [`Config::thrift`](crate::Config::thrift), or puts it in force again, until this server stops leading.
-    pub(crate) fn suspend_thrift(&mut self, suspended: bool) {
-        if let RoleState::Leader(leader) = &mut self.role
-            && leader.thrift_suspended != suspended
-        {
-            leader.thrift_suspended = suspended;
-            self.stirred = true;
-        }
-    }
-
     /// Decides which followers are sent no entries with this output, and until when that holds at most.
     #[inline(never)]
     pub(crate) fn defer_appends(&mut self, thrift: Thrift) {
@@ -122,7 +112,7 @@ impl Raft {
     fn quickest_majority(&self, leader: &Leader, thrift: Thrift) -> Option<Rank> {
         let voters = self.memberships.voters();
         let changes = voters.is_joint() || self.memberships.index() > self.log.commit;
-        if leader.thrift_suspended || leader.transfer.is_some() || changes {
+        if leader.transfer.is_some() || changes {
             return None;
         }
         let rank = |id| match leader.progress.get(id) {
@@ -151,7 +141,7 @@ impl Raft {
     /// Notes that a follower serves reads, which would have to wait for entries that are deferred.
     pub(crate) fn note_reader(&mut self, follower: NodeId) {
         let until = self.now + self.config.election_timeout;
-        if self.config.thrift.is_some()
+        if self.thrift.is_some()
             && let Some(progress) = self.progress_mut(follower)
         {
             progress.reads_until = until;

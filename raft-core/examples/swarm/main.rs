@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use raft_core::sim::swarm::sometimes::{Situation, Tally};
+use raft_core::sim::swarm::sometimes::{DiskSituation, Situation, Tally};
 use raft_core::sim::swarm::watch::{Lane, Story, Watch};
 use raft_core::sim::swarm::{self, Report};
 
@@ -250,7 +250,8 @@ fn progress(sum: &Sum, args: &Args, elapsed: Duration) {
 fn finish(sum: &Sum, args: &Args, elapsed: Duration) -> ExitCode {
     let seconds = elapsed.as_secs_f64().max(1e-9);
     println!("\r{}", sum.tally);
-    let missing: Vec<_> = sum.tally.missing().map(Situation::words).collect();
+    let of_disks = sum.tally.missing_of_disks().map(DiskSituation::words);
+    let missing: Vec<_> = sum.tally.missing().map(Situation::words).chain(of_disks).collect();
     let line = format!(
         "seeds {}..{}: {} of them in {:.1} simulated hours, {seconds:.0} s ({:.1} seeds/s, {:.0} times real time), {} events, {} operations, \
          {} in doubt, {} commands, {} faults, longest recovery {:.1} s (seed {}), {} keys undecided, {} failed{}",

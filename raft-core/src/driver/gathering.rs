@@ -64,7 +64,7 @@ pub(super) struct Gathering {
     came: Instant,
     /// The last commands were proposed without asking [`Gathering::goes_on`]. What came with them goes at once, too.
     is_passed: bool,
-    pub(super) strategies: Strategies,
+    strategies: Strategies,
 }
 
 impl Gathering {

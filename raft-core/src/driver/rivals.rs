@@ -3,11 +3,11 @@
 //! Which one is quicker depends on what is scarce, and a leader cannot see whether a follower's processors are.
 
 /// Length of a run, in batches. All batches of a run use the same strategy.
-pub(super) const RUN: u32 = 64;
+const RUN: u32 = 64;
 /// Batches at the start of a run that are not measured: they still feel the effects of the strategy before.
-pub(super) const SETTLING: u32 = 8;
+const SETTLING: u32 = 8;
 /// One run in this many tries the slower strategy.
-pub(super) const RUNS: u32 = 64;
+const RUNS: u32 = 64;
 /// The second strategy is taken only if it is quicker by more than one part in this many.
 const CLEARLY: u64 = 16;
 /// Each batch moves the estimated median by one part in this many, towards the time that the batch took.
@@ -40,7 +40,7 @@ impl Rivals {
     }
 
     /// Whether the present run tries the slower strategy.
-    pub(super) fn is_trying(&self) -> bool {
+    fn is_trying(&self) -> bool {
         self.runs == 0
     }
 

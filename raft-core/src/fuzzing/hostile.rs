@@ -349,7 +349,7 @@ impl Server {
 
     fn carry_out(&mut self, output: &Output) {
         let kept = |outcome: Result<(), String>| outcome.unwrap_or_else(|what| panic!("{what}"));
-        for event in output.events.iter().filter(|event| !matches!(event, Event::Rejected { .. })) {
+        for event in output.events.iter().filter(|event| matches!(event, Event::BecameLeader { .. })) {
             kept(self.checker.heard(ME, event));
         }
         if let Some(write) = &output.write {

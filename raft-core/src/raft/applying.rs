@@ -21,9 +21,10 @@ impl Raft {
     }
 
     /// Whether the state machine gets no more entries for now: the next ones are being read from disk, it is taking
-    /// over a snapshot, or it has as much to apply as it may have.
+    /// over a snapshot, it has as much to apply as it may have, or this server has halted.
     pub(super) fn holds_back_entries(&self) -> bool {
         self.apply_fetch.is_some()
+            || self.halted
             || self.restoring.handed_out().is_some()
             || self.applying_bytes >= self.config.max_unapplied_bytes
     }
@@ -98,7 +99,7 @@ impl Raft {
         else {
             return self.reject(self.config.id, Anomaly::Driver);
         };
-        if self.out.apply.is_empty() {
+        if self.out.apply.is_empty() && !self.halted {
             self.counts_as_applying(last, entries.byte_len());
             self.out.apply = entries.clone();
         }

@@ -42,7 +42,6 @@ impl Raft {
                 throttle_suspended: _,
                 // Explorations are not thrifty: they delay every message in every way anyhow.
                 deferred_until: _,
-                thrift_suspended: _,
                 transfer,
                 lease_void: _,
                 news_at,
@@ -97,6 +96,11 @@ impl Raft {
             vigil,
             forwarded,
             verified,
+            // These matter only after a disk has lost entries, which none does in an exploration.
+            heartbeat_commit: _,
+            commit_at_start: _,
+            lost,
+            halted,
             owed_ack,
             told_match,
             // Reported to the outside. The core only drops entries from memory by them, and those of explorations are
@@ -120,11 +124,12 @@ impl Raft {
             stirred: _,
             // Never set in an exploration.
             cache_share: _,
+            thrift: _,
         } = self;
         debug_assert!(out.is_empty(), "the output belongs to the state until it is taken");
         (config, memberships, settled, belongs, hard_state, log, durability, role).hash(hasher);
         (leader, leader_heard_at, election_at, verified, owed_ack, told_match).hash(hasher);
-        (election_open, failed_elections, quiesced, vigil, forwarded).hash(hasher);
+        (election_open, failed_elections, quiesced, vigil, forwarded, lost, halted).hash(hasher);
         (now, next_epoch, next_read, next_fetch, apply_fetch, applying, applying_bytes, restoring).hash(hasher);
     }
 

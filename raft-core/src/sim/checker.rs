@@ -5,12 +5,12 @@
 //! only, and if every entry of a given term and index has the same content and the same predecessor wherever it is written, then
 //! logs that share an entry share everything before it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::disk::{Disk, Image};
 use super::members::Members;
 use crate::entries::{EntryKind, Segment};
-use crate::io::{Event, Write};
+use crate::io::{Anomaly, Event, Write};
 use crate::membership::Membership;
 use crate::message::{AppendAck, Envelope, HeartbeatReply, Message, NO_EPOCH};
 use crate::status::{Role, Status};
@@ -32,6 +32,10 @@ pub struct Checker {
     views: BTreeMap<NodeId, View>,
     /// The latest term in which each server acknowledged entries, and up to where. A crash does not take that back.
     acknowledged: BTreeMap<NodeId, (Term, LogIndex)>,
+    /// The latest vote that each server has sent, or asked for.
+    votes: BTreeMap<NodeId, (Term, NodeId)>,
+    /// Servers whose disks have been reverted.
+    reverted: BTreeSet<NodeId>,
     searches: BTreeMap<NodeId, Search>,
     members: Members,
     most_round_trips: u64,
@@ -151,6 +155,14 @@ impl Checker {
     /// # Errors
     /// It is not, or the message comes from a leader that was not elected in its term.
     pub fn said(&mut self, id: NodeId, envelope: &Envelope, disk: &Disk) -> Result<(), Violation> {
+        let vote = match &envelope.body {
+            Message::RequestVote(_) => Some((envelope.term, id)),
+            Message::RequestVoteReply(reply) if reply.granted => Some((reply.election, envelope.to)),
+            _ => None,
+        };
+        if let Some(vote) = vote.max(self.votes.get(&id).copied()) {
+            self.votes.insert(id, vote);
+        }
         let durable = disk.durable();
         let kept = match &envelope.body {
             Message::RequestVote(request) => disk.has_voted(envelope.term, id) && self.holds(durable, request.last_log),
@@ -221,10 +233,19 @@ impl Checker {
     /// The core of a server reports an event.
     ///
     /// # Errors
-    /// The server has rejected an input, which never happens between correct and undamaged servers; or it leads a term
-    /// that has another leader.
+    /// The server has rejected an input, or reports a conflict or lost entries, which never happens between correct and
+    /// undamaged servers; or it leads a term that has another leader.
     pub fn heard(&mut self, id: NodeId, event: &Event) -> Result<(), Violation> {
         match event {
+            Event::Rejected { reason: Anomaly::CommitBeyondLog, .. } | Event::EntriesLost { .. }
+                if self.reverted.contains(&id) =>
+            {
+                Ok(())
+            }
+            Event::FollowerLostEntries { follower, .. } if self.reverted.contains(follower) => Ok(()),
+            Event::EntriesLost { .. } | Event::FollowerLostEntries { .. } | Event::CommittedConflict { .. } => {
+                Err(format!("{id:?} reports {event:?}"))
+            }
             Event::Rejected { from, reason } => Err(format!("{id:?} was offended by {from:?}: {reason:?}")),
             Event::BecameLeader { term } => self.elected(id, *term),
             _ => Ok(()),
@@ -235,6 +256,26 @@ impl Checker {
     pub fn started(&mut self, id: NodeId, applied: LogIndex) {
         self.views.entry(id).or_default().applied = applied;
         self.members.restarted(id);
+    }
+
+    /// The disk of a stopped server has gone back to an older state, in which its state machine keeps `saved`. From now
+    /// on its earlier acknowledgements do not bind it, and it may be reported to have lost entries.
+    pub fn reverted(&mut self, id: NodeId, saved: LogIndex) {
+        self.reverted.insert(id);
+        self.acknowledged.remove(&id);
+        self.saved(id, saved);
+    }
+
+    /// Checks that the disk with which a server starts backs the last vote and acknowledgement that it has sent.
+    pub(crate) fn remembers(&self, id: NodeId, disk: &Disk) -> Result<(), Violation> {
+        if let Some((term, candidate)) = self.votes.get(&id).filter(|(term, to)| !disk.has_voted(*term, *to)) {
+            return Err(format!("{id:?} has forgotten its vote for {candidate:?} in term {term}"));
+        }
+        let kept = (disk.durable().hard_state().current_term, disk.durable().last().index);
+        match self.acknowledged.get(&id).filter(|told| **told > kept) {
+            Some((term, index)) => Err(format!("{id:?} has forgotten that it acknowledged {index} in term {term}")),
+            None => Ok(()),
+        }
     }
 
     /// The disk of this server is lost. A server that takes its place under the same id counts as another member.
@@ -253,6 +294,8 @@ impl Checker {
         self.members.replaced(id, identity);
         self.views.remove(&id);
         self.acknowledged.remove(&id);
+        self.votes.remove(&id);
+        self.reverted.remove(&id);
         self.searches.remove(&id);
         self.members.restarted(id);
     }

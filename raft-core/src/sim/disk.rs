@@ -154,6 +154,12 @@ pub struct Disk {
     live: Image,
     durable: Image,
     pending: VecDeque<Write>,
+    /// Number of the writes in `durable`, of all lives of the server.
+    writes: u64,
+    /// The high-water mark, which is kept apart from the log: `writes` when it was last written.
+    mark: u64,
+    /// The last vote that became durable, also if its term is over.
+    last_vote: Option<HardState>,
     /// Durable at once, and replaced as a whole.
     saved: Option<Saved>,
     /// When the last submitted write becomes durable. No later one becomes durable before that.
@@ -169,6 +175,9 @@ impl Disk {
             live: Image::default(),
             durable: Image::default(),
             pending: VecDeque::new(),
+            writes: 0,
+            mark: 0,
+            last_vote: None,
             saved: None,
             busy_until: Instant::default(),
             slowest,
@@ -225,10 +234,44 @@ impl Disk {
     pub fn complete(&mut self, seq: WriteSeq) -> Result<bool, String> {
         let mut any = false;
         while let Some(write) = self.pending.pop_front_if(|write| write.seq <= seq) {
-            self.durable.apply(&write)?;
+            self.make_durable(&write)?;
             any = true;
         }
         Ok(any)
+    }
+
+    fn make_durable(&mut self, write: &Write) -> Result<(), String> {
+        self.writes += 1;
+        self.last_vote = write.hard_state.filter(|state| state.voted_for.is_some()).or(self.last_vote);
+        self.durable.apply(write)
+    }
+
+    pub(crate) fn writes(&self) -> u64 {
+        self.writes
+    }
+
+    pub(crate) fn last_vote(&self) -> Option<HardState> {
+        self.last_vote
+    }
+
+    /// Brings the high-water mark up to the durable log.
+    pub(crate) fn write_mark(&mut self) {
+        self.mark = self.height();
+    }
+
+    /// What the mark measures. Indices would not show a lost vote, and a truncation would look like a loss.
+    fn height(&self) -> u64 {
+        self.writes
+    }
+
+    /// This older disk's log, beside the mark of `newer`: what is left when a log loses its end.
+    pub(crate) fn with_mark_of(self, newer: &Disk) -> Disk {
+        Disk { mark: newer.mark, ..self }
+    }
+
+    /// Whether the log has lost writes that the mark has counted. No server may start on such a disk.
+    pub(crate) fn is_below_mark(&self) -> bool {
+        self.height() < self.mark
     }
 
     /// Simulates a power failure: the pending writes are lost.
@@ -247,8 +290,9 @@ impl Disk {
     /// # Errors
     /// What is wrong with the writes, in words.
     pub fn crash_keeping(&mut self, writes: usize, torn: Option<usize>) -> Result<(), String> {
-        for write in self.pending.drain(..writes.min(self.pending.len())) {
-            self.durable.apply(&write)?;
+        for _ in 0..writes {
+            let Some(write) = self.pending.pop_front() else { break };
+            self.make_durable(&write)?;
         }
         if let (Some(kept), Some(mut write)) = (torn, self.pending.pop_front()) {
             let mut entries = Entries::new();
@@ -260,7 +304,7 @@ impl Disk {
                 }
             }
             write.entries = entries;
-            self.durable.apply(&write)?;
+            self.make_durable(&write)?;
         }
         self.crash();
         Ok(())
@@ -302,7 +346,18 @@ impl Disk {
     pub(crate) fn fingerprint(&self, hasher: &mut impl std::hash::Hasher) {
         use std::hash::Hash;
         // Names every field, so that a new one has to be thought of here.
-        let Disk { live: _, durable, pending, saved, busy_until: _, slowest: _, dice: _ } = self;
+        let Disk {
+            live: _,
+            durable,
+            pending,
+            writes: _,
+            mark: _,
+            last_vote: _,
+            saved,
+            busy_until: _,
+            slowest: _,
+            dice: _,
+        } = self;
         (durable, pending, saved).hash(hasher);
     }
 

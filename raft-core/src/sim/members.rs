@@ -44,7 +44,7 @@ struct View {
     lately: Vec<Arc<Membership>>,
     /// Index of the newest membership that it has written since the last observation.
     new: Option<LogIndex>,
-    /// Whether it knows that the membership which it uses is committed.
+    /// Whether it knows that the membership which it uses is committed, and an entry of the last term in its log.
     is_settled: bool,
 }
 
@@ -133,8 +133,9 @@ impl Members {
             ));
         }
         // A server may stand although the newest membership in its log takes its vote away, until that one is committed
-        // (thesis, Figure 4.6).
-        let settled = status.membership_index <= status.commit_index;
+        // (thesis, Figure 4.6), and an entry of the term in which its log ends.
+        let confirmed = disk.live().id_at(status.commit_index).is_some_and(|id| id.term == status.last_log.term);
+        let settled = status.membership_index <= status.commit_index && confirmed;
         self.has_changed |= std::mem::replace(&mut view.is_settled, settled) != settled;
         let identity = self.identities.get(&status.id).copied().unwrap_or(0);
         let votes = status.membership.is_voter(status.id) && status.membership.identity(status.id) == identity;

@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod batches;
+mod conflicts;
 mod corpus;
 #[path = "../../examples/counter.rs"]
 mod counter;
@@ -13,6 +14,7 @@ mod handover;
 mod lab;
 mod lagging;
 mod lasting;
+mod lost_entries;
 mod members;
 mod news;
 mod quiescence;

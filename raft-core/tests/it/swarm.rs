@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
 use raft_core::sim::swarm::mix::{Fault, Mix, Quality};
-use raft_core::sim::swarm::sometimes::{Situation, Tally};
+use raft_core::sim::swarm::sometimes::{DiskSituation, Situation, Tally};
 use raft_core::sim::swarm::watch::Story;
 use raft_core::sim::swarm::{self, Report};
 use raft_core::{Config, Lease, Message, NodeId};
@@ -95,6 +95,16 @@ fn a_few_seeds() {
 fn seeds_that_once_failed() {
     let failures: Vec<_> = REGRESSIONS.into_iter().filter_map(|seed| run(seed).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// The seeds in which logs lose their ends and disks are reverted are too rare for `a_few_seeds`.
+#[test]
+fn lost_log_ends_and_reverted_disks_are_survived() {
+    let seeds = (0..).filter(|seed| matches!(seed % 11, 6 | 8) && Mix::of(*seed).has(Fault::DiskLoss));
+    let reports: Vec<Report> = seeds.take(40).map(|seed| run(seed).unwrap_or_else(|why| panic!("{why}"))).collect();
+    for situation in DiskSituation::ALL {
+        assert!(reports.iter().any(|report| report.counts.of_disk(*situation) > 0), "never: {}", situation.words());
+    }
 }
 
 /// The checks notice a disk that has been set back to an older state.

@@ -309,34 +309,34 @@ fn a_compaction_does_not_take_away_what_a_spare_lacks() {
     assert_eq!((got(&output.messages), output.snapshots.len()), (vec![(3, 1)], 0));
 }
 
-/// The share of a lone client's commands that only one follower gets at once, if a commit then takes `alone` us, and
-/// otherwise `both`.
-fn thrifty_share(only_if_quicker: bool, alone: u64, both: u64) -> f64 {
-    const COMMANDS: u32 = 10_000;
-    let thrift = Some(Thrift { only_if_quicker, ..Thrift::default() });
-    let (mut driver, mut told, mut now) = driving_with(Config { thrift, ..config() });
+/// For how many of a lone client's 1000 commands only one follower is sent an append in the same turn. A commit then
+/// takes 400 us, and otherwise 500.
+fn thrifty_commands(config: Config) -> u32 {
+    let (mut driver, mut told, mut now) = driving_with(config);
     let mut thrifty = 0;
-    for client in 0..COMMANDS {
+    for client in 0..1000 {
         driver.propose(now, b"x".to_vec().into(), client);
         turns(&mut driver, &mut told, now);
+        assert!(!told.appends.is_empty(), "command {client} waits");
         let is_alone = told.appends.len() == 1;
         thrifty += u32::from(is_alone);
-        now = now + Duration::from_micros(if is_alone { alone } else { both });
+        now = now + Duration::from_micros(if is_alone { 400 } else { 500 });
         while !told.appends.is_empty() {
             told.appends.drain(..).for_each(|(to, append)| driver.step(now, message(to.0, 1, ack(&append))));
             turns(&mut driver, &mut told, now);
         }
         assert_eq!(told.applied.pop(), Some(client));
     }
-    f64::from(thrifty) / f64::from(COMMANDS)
+    thrifty
 }
 
 #[test]
-fn a_driver_is_thrifty_where_that_is_clearly_quicker() {
-    assert!(thrifty_share(true, 400, 500) > 0.85, "the servers share their processors");
-    assert!(thrifty_share(true, 490, 500) < 0.05);
-    assert!(thrifty_share(true, 550, 500) < 0.05, "the quicker of two answers comes sooner");
-    assert!(thrifty_share(false, 550, 500) > 0.9, "unless it is told to be");
+fn by_default_every_batch_goes_to_every_follower_at_once() {
+    assert_eq!(thrifty_commands(config()), 0);
+    let of_a_node = Config { thrift: Some(Thrift::default()), batch_delay: Duration::from_millis(1), ..config() };
+    assert_eq!(thrifty_commands(of_a_node), 0);
+    let always = Thrift { only_if_quicker: false, ..Thrift::default() };
+    assert!(thrifty_commands(Config { thrift: Some(always), ..config() }) > 900);
 }
 
 /// Otherwise clients that wait for their answers would be split into two batches again and again.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::client::Answer;
 use super::greeting::is_answer;
 use super::server::{Answers, Item, Job, Outbox, told};
-use super::sometimes::Situation;
+use super::sometimes::{DiskSituation, Situation};
 use super::workload::Workload;
 use super::world::{Event, World};
 use crate::io::{self, Fetch, Input, StepDownReason, WakeReason, Write};
@@ -94,6 +94,8 @@ impl<W: Workload> World<'_, W> {
                 WakeReason::Message => Situation::WokenByMessage,
                 WakeReason::LinkReset => Situation::WokenByReset,
             },
+            io::Event::FollowerLostEntries { .. } => return self.counts.saw_disk(DiskSituation::NoticedByLeader),
+            io::Event::EntriesRegained { .. } => return self.counts.saw_disk(DiskSituation::Regained),
             io::Event::TransferFailed { .. } => Situation::TransferFailed,
             io::Event::Truncated { .. } => Situation::Truncated,
             io::Event::Restored { last, kept } => return self.count_restored(i, *last, *kept),
@@ -167,6 +169,8 @@ impl<W: Workload> World<'_, W> {
             let until = server.stalled_until;
             return self.schedule.at(until, Event::Synced { server: i, life, seq });
         }
+        self.aim_at_vote(i, seq);
+        let server = &mut self.servers[i];
         server.syncing = None;
         server.synced = seq;
         let completed = server.disk.complete(seq);
@@ -188,6 +192,9 @@ impl<W: Workload> World<'_, W> {
         let Some(to) = index_of(envelope.to).filter(|to| *to < self.servers.len() && *to != i) else {
             return self.failed(format!("n{} writes to {:?}", i + 1, envelope.to));
         };
+        if self.is_kept_from_election(i, &envelope) {
+            return;
+        }
         self.count_sent(i, to, &envelope);
         let greeting = self.greeting(i, envelope.to, !is_answer(&envelope.body));
         let [first, second] = self.network.send(i, to, self.schedule.now(), &mut self.counts);
@@ -304,13 +311,14 @@ impl<W: Workload> World<'_, W> {
         /// done after every event that a core reports.
         const CHECK_EVERY: u64 = 32;
         self.pumps += 1;
+        self.look_at_revert(i);
         let shaken = std::mem::take(&mut self.shaken);
         let Some(raft) = self.servers[i].raft() else { return };
         if shaken || self.pumps.is_multiple_of(CHECK_EVERY) {
             raft.check_invariants();
         }
         let status = raft.status();
-        let disks = self.servers.iter().map(|server| &server.disk);
+        let disks = self.servers.iter().enumerate().map(|(i, server)| self.old_disks.counted(i, &server.disk));
         let seen = self.checker.observe(&status, &self.servers[i].disk, disks);
         let word = status.commit_index.0 << 20 ^ status.last_log.index.0 << 40 ^ status.current_term.0;
         self.print(word);

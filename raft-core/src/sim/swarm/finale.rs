@@ -172,6 +172,7 @@ impl<W: Workload> World<'_, W> {
             && self.survivors().all(|server| {
                 let Some(status) = server.raft().map(crate::Raft::status) else { return false };
                 status.leader == Some(id_of(leader))
+                    && !server.raft().is_some_and(crate::Raft::lost_entries)
                     && status.last_log == first.last_log
                     && (status.commit_index == first.commit_index
                         || may_wait && status.commit_index > first.commit_index)

@@ -21,7 +21,8 @@ pub enum Fault {
     Slow,
     /// The whole network loses, repeats and delays.
     Storm,
-    /// Servers crash, and come back.
+    /// Servers crash, and come back. In some seeds a follower also comes back with an older copy of its disk, in which
+    /// no vote is missing.
     Crash,
     /// A server is frozen for a while.
     Pause,
@@ -29,7 +30,8 @@ pub enum Fault {
     Stall,
     /// A sync fails, which stops its server.
     SyncError,
-    /// The contents of a disk are corrupted. Its server notices when it reads them, and stays down.
+    /// The contents of a disk are corrupted. Its server notices when it reads them, and stays down. In some seeds
+    /// a log also loses its end, below its high-water mark, and disks are reverted as with [`Fault::Crash`].
     ///
     /// If the membership changes in this run, the server may come back with an empty disk. It is refused under its old
     /// id until it has been removed and added with a new identity.

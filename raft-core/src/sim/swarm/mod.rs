@@ -32,6 +32,7 @@ mod greeting;
 pub mod mix;
 mod nemesis;
 mod network;
+mod old_disks;
 mod once;
 mod operator;
 pub mod registers;

@@ -321,13 +321,18 @@ impl<W: Workload> World<'_, W> {
         self.servers[i].sync_fails = true;
     }
 
-    /// Corrupts a disk. A majority of intact disks is always left, of every membership that counts or may still be
-    /// committed.
+    /// Whether a server's disk is intact, and a majority of intact disks is left without it, of every membership that
+    /// counts or may still be committed.
+    pub(super) fn can_spare(&mut self, i: usize) -> bool {
+        let is_calm = self.mix.changes.is_none() || self.nothing_asked();
+        let kept = |membership| self.has_majority(membership, Some(i));
+        is_calm && self.is_sound(i) && self.checker.memberships().all(kept)
+    }
+
+    /// Corrupts a disk that can be spared.
     fn lose_disk(&mut self) {
         let i = self.any_server();
-        let spare = self.mix.changes.is_none() || self.nothing_asked();
-        let kept = |membership| self.has_majority(membership, Some(i));
-        if !self.is_sound(i) || !spare || !self.checker.memberships().all(kept) {
+        if !self.can_spare(i) {
             return;
         }
         // Checksums reveal corruption to every reader (the store's own tests flip bits in every region of its files),

@@ -101,7 +101,7 @@ impl<W: Workload> World<'_, W> {
 
     /// Whether the disk of a server is intact.
     pub(super) fn is_sound(&self, i: usize) -> bool {
-        !self.servers[i].rotten && !self.servers[i].lost
+        !self.servers[i].rotten && !self.servers[i].lost && !self.old_disks.is_reverted(i)
     }
 
     /// Whether a majority of a membership has intact disks, even without this server.
@@ -128,8 +128,11 @@ impl<W: Workload> World<'_, W> {
     /// Asks a server for a change of the membership.
     ///
     /// The leader knows which members were heard lately, but not which disks are lost. So the operator asks for no
-    /// change after which a majority would depend on a lost disk.
+    /// change after which a majority would depend on a lost disk, and for none while a disk is reverted.
     fn ask_for_change(&mut self, server: usize, change: MembershipChange) {
+        if self.old_disks.reverted.is_some() {
+            return;
+        }
         let now = self.servers[server].raft().map(|raft| raft.membership().1);
         let next = now.and_then(|now| now.changed(&change).ok());
         if self.mix.has(Fault::DiskLoss) && next.is_some_and(|next| !self.has_majority(&next, None)) {

@@ -52,6 +52,8 @@ pub(super) struct Server<W> {
     /// If it is to be like a node with many groups, of which only this one is there.
     budgets: Option<Budgets>,
     pub(super) disk: Disk,
+    /// Durable writes when it last wrote its mark, in this life. Faults go by this, and not by the mark that they test.
+    pub(super) marked_writes: u64,
     pub(super) clock: Clock,
     /// Tells this server from others that have had the same id.
     pub(super) identity: u64,
@@ -120,6 +122,7 @@ impl<W: Workload> Server<W> {
             driver: None,
             budgets: None,
             disk,
+            marked_writes: 0,
             clock: Clock::new(Instant(0), 0, 1000),
             identity: 0,
             members_at: LogIndex::ZERO,
@@ -162,6 +165,11 @@ impl<W: Workload> Server<W> {
 
     pub(super) fn is_up(&self) -> bool {
         self.driver.is_some()
+    }
+
+    pub(super) fn write_mark(&mut self) {
+        self.disk.write_mark();
+        self.marked_writes = self.disk.writes();
     }
 
     pub(super) fn leads(&self) -> bool {

@@ -131,6 +131,42 @@ situations! {
     Backlog: 100, "the log of a server that came back had to be caught up";
 }
 
+/// A situation worth counting, in the runs in which disks go back to an older state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum DiskSituation {
+    /// A log lost its end, below its high-water mark. That also counts as [`Situation::DiskLost`].
+    LogEndLost,
+    /// That end held a vote, and no entry.
+    OnlyVoteLost,
+    /// A follower came back with an older copy of its disk.
+    Reverted,
+    /// A leader found that a follower lacked what it had acknowledged.
+    NoticedByLeader,
+    /// A follower that knew of its loss got the entries again.
+    Regained,
+}
+
+impl DiskSituation {
+    /// All of them.
+    pub const ALL: &[DiskSituation] =
+        &[Self::LogEndLost, Self::OnlyVoteLost, Self::Reverted, Self::NoticedByLeader, Self::Regained];
+
+    /// Number of seeds among which each must occur at least once.
+    const CERTAIN_AMONG: u64 = 1000;
+
+    /// In words.
+    pub fn words(self) -> &'static str {
+        match self {
+            Self::LogEndLost => "a log lost its end, below its mark",
+            Self::OnlyVoteLost => "a log lost a vote, and no entry",
+            Self::Reverted => "a disk was reverted",
+            Self::NoticedByLeader => "a leader found that a follower had lost entries",
+            Self::Regained => "a follower knew of lost entries, and got them again",
+        }
+    }
+}
+
 /// The injected faults, each counted once: a server that stops because of its disk does not count as crashed, too.
 ///
 /// Not included are messages that are lost or late on bad links, bursts of requests, transfers of leadership, what the
@@ -152,11 +188,11 @@ const FAULTS: [Situation; 12] = [
 
 /// How often each situation occurred.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Counts([u64; Situation::ALL.len()]);
+pub struct Counts([u64; Situation::ALL.len()], [u64; DiskSituation::ALL.len()]);
 
 impl Default for Counts {
     fn default() -> Self {
-        Counts([0; Situation::ALL.len()])
+        Counts([0; Situation::ALL.len()], [0; DiskSituation::ALL.len()])
     }
 }
 
@@ -174,6 +210,15 @@ impl Counts {
     /// How often it occurred.
     pub fn of(&self, situation: Situation) -> u64 {
         self.0[situation as usize]
+    }
+
+    pub(super) fn saw_disk(&mut self, situation: DiskSituation) {
+        self.1[situation as usize] += 1;
+    }
+
+    /// How often it occurred.
+    pub fn of_disk(&self, situation: DiskSituation) -> u64 {
+        self.1[situation as usize]
     }
 }
 
@@ -193,11 +238,15 @@ impl Tally {
             self.times.add(*situation, counts.of(*situation));
             self.in_seeds.add(*situation, u64::from(counts.of(*situation) > 0));
         }
+        for (at, times) in counts.1.into_iter().enumerate() {
+            self.times.1[at] += times;
+            self.in_seeds.1[at] += u64::from(times > 0);
+        }
     }
 
-    /// How many faults were injected: crashes and failed syncs, disks that hang or are lost, pauses, cuts, and links that flap, are slow, or bad all at once.
+    /// How many faults were injected: crashes and failed syncs, disks that hang, are lost or reverted, pauses, cuts, and links that flap, are slow, or bad all at once.
     pub fn faults(&self) -> u64 {
-        FAULTS.into_iter().map(|fault| self.times.of(fault)).sum()
+        FAULTS.into_iter().map(|fault| self.times.of(fault)).sum::<u64>() + self.times.of_disk(DiskSituation::Reverted)
     }
 
     /// Situations that should have occurred in this many runs, and did not.
@@ -206,6 +255,12 @@ impl Tally {
             let among = situation.certain_among();
             among > 0 && self.seeds >= among && self.in_seeds.of(*situation) == 0
         })
+    }
+
+    /// As [`missing`](Self::missing), for disks that go back to an older state.
+    pub fn missing_of_disks(&self) -> impl Iterator<Item = DiskSituation> {
+        let is_certain = self.seeds >= DiskSituation::CERTAIN_AMONG;
+        DiskSituation::ALL.iter().copied().filter(move |situation| is_certain && self.times.of_disk(*situation) == 0)
     }
 }
 
@@ -216,6 +271,10 @@ impl AddAssign<&Tally> for Tally {
             self.times.add(*situation, other.times.of(*situation));
             self.in_seeds.add(*situation, other.in_seeds.of(*situation));
         }
+        for at in 0..DiskSituation::ALL.len() {
+            self.times.1[at] += other.times.1[at];
+            self.in_seeds.1[at] += other.in_seeds.1[at];
+        }
     }
 }
 
@@ -224,6 +283,10 @@ impl fmt::Display for Tally {
         writeln!(f, "{:>12} {:>8}", "times", "seeds")?;
         for situation in Situation::ALL {
             let (times, seeds) = (self.times.of(*situation), self.in_seeds.of(*situation));
+            writeln!(f, "{times:12} {seeds:8}  {}", situation.words())?;
+        }
+        for situation in DiskSituation::ALL {
+            let (times, seeds) = (self.times.of_disk(*situation), self.in_seeds.of_disk(*situation));
             writeln!(f, "{times:12} {seeds:8}  {}", situation.words())?;
         }
         Ok(())

@@ -8,9 +8,10 @@ use super::Report;
 use super::client::{Answer, Ask, Client, Ticket};
 use super::clock::Clock;
 use super::greeting::Greeting;
-use super::mix::Mix;
+use super::mix::{Fault, Mix};
 use super::nemesis::Undo;
 use super::network::Network;
+use super::old_disks::OldDisks;
 use super::once::Once;
 use super::operator::Operator;
 use super::replica::mixed;
@@ -58,6 +59,10 @@ pub(super) enum Event {
     Client { ticket: Ticket },
     /// The next fault.
     Fault,
+    /// The servers write their high-water marks.
+    Mark,
+    /// A log loses the vote that it has just taken.
+    LoseVote,
     /// The next change of the membership.
     Change,
     /// The servers that were just removed are added again.
@@ -95,6 +100,7 @@ pub(super) struct World<'w, W> {
     pub(super) servers: Vec<Server<W>>,
     pub(super) clients: Vec<Client>,
     pub(super) operator: Operator,
+    pub(super) old_disks: OldDisks<W>,
     /// Some server has an id that another had before.
     pub(super) replaced: bool,
     pub(super) checker: Checker,
@@ -148,6 +154,7 @@ impl<'w, W: Workload> World<'w, W> {
             servers: (0..mix.slots()).map(|i| Server::new(id_of(i), Disk::empty())).collect(),
             clients,
             operator: Operator::new(Dice::new(seed, 3), (mix.servers..mix.slots()).map(id_of)),
+            old_disks: OldDisks::new(seed, &mix),
             replaced: false,
             checker: Checker::default(),
             once: Once::default(),
@@ -190,6 +197,7 @@ impl<'w, W: Workload> World<'w, W> {
         self.schedule.after(Duration::from_millis(500), Event::Fault);
         self.schedule.after(Duration::from_millis(500), Event::Change);
         self.schedule.after(self.mix.troubled, Event::Heal);
+        self.mark_later();
         while self.failure.is_none() && !self.over {
             let Some(event) = self.schedule.pop() else {
                 self.failed("the simulation ran dry".into());
@@ -301,6 +309,8 @@ impl<'w, W: Workload> World<'w, W> {
             Event::Answer { ticket, answer } => self.client_hears(ticket, answer),
             Event::Client { ticket } => self.client_wakes(ticket),
             Event::Fault => self.next_fault(),
+            Event::Mark => self.mark(),
+            Event::LoseVote => self.lose_vote(),
             Event::Change => self.next_change(),
             Event::ComeBack => self.come_back(),
             Event::Reset { server, peer } => self.tell_reset(server, peer),
@@ -361,7 +371,8 @@ impl<'w, W: Workload> World<'w, W> {
     fn message_arrives(&mut self, i: usize, envelope: Envelope, greeting: Greeting, sent: Instant) {
         self.show_message(&envelope, sent, true);
         let round_trips = self.checker.delivered(&envelope);
-        if !self.is_reached(i, &greeting)
+        if self.is_kept_from_election(i, &envelope)
+            || !self.is_reached(i, &greeting)
             || !self.listens(i, envelope.from, &greeting, envelope.body.counts_for_a_majority())
         {
             return;
@@ -456,10 +467,14 @@ impl<'w, W: Workload> World<'w, W> {
         let clock =
             Clock::new(now, self.dice.between(0, 1 << 40), self.mix.clock_rates.get(i).copied().unwrap_or(1000));
         let membership = if self.is_founder(i) { self.founders() } else { Membership::default() };
-        let server = &mut self.servers[i];
-        if server.rotten {
+        if self.servers[i].rotten {
             return self.lose(i);
         }
+        // A rollback is there to be noticed by its consequences.
+        if !self.mix.has(Fault::Rollback) {
+            self.check(self.checker.remembers(id_of(i), &self.servers[i].disk));
+        }
+        let server = &mut self.servers[i];
         let priority = self.mix.priorities.get(i).copied().unwrap_or(0);
         let config = server.next_config(&self.mix.config, priority);
         let mut recovered = server.disk.recover(membership);

@@ -206,6 +206,11 @@ pub(super) fn event(id: NodeId, event: &Event) -> Option<String> {
             };
             format!("wakes: {why}")
         }
+        Event::EntriesLost { leader, index } => format!("learns from {leader} that it has lost entries up to {index}"),
+        Event::EntriesRegained { index } => format!("has the entries up to {index} again"),
+        Event::FollowerLostEntries { follower, match_index } => {
+            format!("finds that {follower} has less than the {match_index} entries that it acknowledged")
+        }
         Event::Rejected { from, reason } => format!("rejects what {from} says: {reason:?}"),
         other => format!("{other:?}"),
     })

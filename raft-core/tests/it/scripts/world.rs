@@ -26,6 +26,10 @@ pub(super) struct Server {
     /// `None` while it is down.
     pub(super) raft: Option<Raft>,
     pub(super) disk: Disk,
+    /// What `revert` goes back to.
+    copy: Option<Disk>,
+    /// After a revert: the disk as it was before. It counts for the majorities that were, until `disk` is as up-to-date.
+    before_revert: Option<Disk>,
     /// Its own clock. Cores never compare their times with those of others.
     pub(super) now: Instant,
     /// Whether writes wait for the command `sync`.
@@ -71,6 +75,8 @@ impl World {
             id: NodeId(id),
             raft: None,
             disk: Disk::empty(),
+            copy: None,
+            before_revert: None,
             now: Instant::from_millis(0),
             slow_disk: false,
             identity: 0,
@@ -183,6 +189,33 @@ impl World {
         (server.disk, server.identity) = (Disk::empty(), server.identity + 1);
         let identity = server.identity;
         self.checker.replaced(id, identity);
+        self.start(id)
+    }
+
+    /// Keeps a copy of what is durable on a server's disk.
+    pub(super) fn copy_disk(&mut self, id: NodeId) -> Result<(), Failure> {
+        let server = self.server_mut(id)?;
+        server.copy.insert(server.disk.clone()).crash();
+        Ok(())
+    }
+
+    /// Restarts a server with the copy of its disk.
+    pub(super) fn revert(&mut self, id: NodeId) -> Result<(), Failure> {
+        self.crash(id, 0, None)?;
+        let server = self.server_mut(id)?;
+        let copy = server.copy.clone().ok_or_else(|| format!("there is no copy of the disk of {id}"))?;
+        let saved = copy.saved().map_or(LogIndex::ZERO, |saved| saved.meta.last.index);
+        server.before_revert = Some(std::mem::replace(&mut server.disk, copy));
+        self.checker.reverted(id, saved);
+        self.start(id)
+    }
+
+    /// Starts a stopped server whose state machine begins with the snapshot that `other` has saved, as one without a
+    /// disk does with a file that it has received.
+    pub(super) fn start_from_snapshot(&mut self, id: NodeId, other: NodeId) -> Result<(), Failure> {
+        let saved = self.server(other)?.disk.saved().ok_or_else(|| format!("{other} has no snapshot"))?.clone();
+        self.checker.restored(id, saved.meta.last)?;
+        self.server_mut(id)?.disk.restore(saved.meta, saved.data);
         self.start(id)
     }
 
@@ -387,7 +420,10 @@ impl World {
     }
 
     fn observe(&mut self, status: &Status) -> Result<(), Failure> {
-        let disks = self.servers.iter().map(|server| &server.disk);
+        for server in &mut self.servers {
+            server.before_revert.take_if(|before| before.durable().last() <= server.disk.durable().last());
+        }
+        let disks = self.servers.iter().map(|server| server.before_revert.as_ref().unwrap_or(&server.disk));
         match self.servers.iter().find(|server| server.id == status.id) {
             Some(server) => self.checker.observe(status, &server.disk, disks),
             None => Ok(()),
