@@ -272,7 +272,8 @@ impl Checker {
             return Err(format!("{id:?} has forgotten its vote for {candidate:?} in term {term}"));
         }
         let kept = (disk.durable().hard_state().current_term, disk.durable().last().index);
-        match self.acknowledged.get(&id).filter(|told| **told > kept) {
+        // The refusal of an older term's heartbeat acknowledges nothing, and does not wait for the disk.
+        match self.acknowledged.get(&id).filter(|told| told.1 > LogIndex::ZERO && **told > kept) {
             Some((term, index)) => Err(format!("{id:?} has forgotten that it acknowledged {index} in term {term}")),
             None => Ok(()),
         }

@@ -16,7 +16,7 @@ use crate::hand::{Server, append, id};
 ///
 /// The simulator draws its random numbers in another order now. So these seeds lead to other runs, and prove as much as
 /// any others. Bugs of Raft itself that a seed has found have a test by hand or a mutant: see `docs/simulation.md`.
-const REGRESSIONS: [u64; 15] = [
+const REGRESSIONS: [u64; 16] = [
     // The simulator ran two jobs of a state machine in the wrong order. No other test covers it, but every seed
     // compares all replicas.
     670, 968, //
@@ -52,6 +52,8 @@ const REGRESSIONS: [u64; 15] = [
     // A learner had an uncommitted entry of a new leader: had that been lost for good, nobody could have been elected.
     // The script `promotion_interrupted` shows it by hand.
     240, 599, 1_135,
+    // The checker took the refusal of an old leader's heartbeat for a promise that must outlast a crash.
+    874,
 ];
 
 /// Number of seeds: half as many as for each test of the labs (`RAFT_TEST_SEEDS`), because these runs take longer.
