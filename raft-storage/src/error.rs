@@ -1,5 +1,6 @@
 //! What can go wrong, and what the caller does about it.
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -145,6 +146,34 @@ impl StorageError {
     /// An error of the operating system or the storage engine. `action` completes the message "cannot `action`: ...".
     pub fn engine(action: &'static str, source: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
         StorageError::Engine { action, source: source.into() }
+    }
+
+    /// Whether stored data is damaged or missing. Then it is of no use to try again: restore the node from its peers.
+    ///
+    /// `false` for a disk that is full or fails, and for a directory that is in use or belongs to somebody else.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            StorageError::Gap { .. } | StorageError::Record { .. } | StorageError::Damaged { .. } => true,
+            StorageError::Engine { source, .. } => {
+                source.downcast_ref().is_some_and(is_missing)
+                    || source.downcast_ref().is_some_and(is_corrupt_or_missing)
+            }
+            _ => false,
+        }
+    }
+}
+
+/// A file is gone, or ends before what was to be read.
+fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)
+}
+
+fn is_corrupt_or_missing(error: &rocksdb::Error) -> bool {
+    match error.kind() {
+        rocksdb::ErrorKind::Corruption => true,
+        // The bindings have no kind for it.
+        rocksdb::ErrorKind::IOError => error.as_ref().contains("No such file or directory"),
+        _ => false,
     }
 }
 
