@@ -19,8 +19,6 @@ pub(super) const HEADER: usize = 16;
 const ALIGN: usize = 8;
 /// Largest body, in bytes; a batch that is larger is refused.
 pub(super) const MAX_BODY: usize = 1 << 30;
-/// Largest body, in bytes, in which a flipped bit is looked for. That takes at most a tenth of a second.
-const SEARCHED: usize = 4 << 20;
 /// Enters the checksum between the mark and the body, so that zeros are not a valid frame.
 const MAGIC: [u8; 4] = *b"RfJ1";
 
@@ -112,8 +110,7 @@ pub(super) fn wrong_bit(bytes: &[u8], place: Place) -> Option<usize> {
         let bit = difference.trailing_zeros() as usize;
         return Some((HEADER - 1 - bit / 8) * 8 + bit % 8);
     }
-    let in_body = (body.len() <= SEARCHED).then(|| rot::wrong_bit(difference, body.len())).flatten()?;
-    Some(HEADER * 8 + in_body)
+    Some(HEADER * 8 + rot::wrong_bit(difference, body.len())?)
 }
 
 /// Whether `bytes` begin with a header that is valid in this place, whatever has become of the body.

@@ -110,9 +110,8 @@ impl JournalOptions {
 /// Opening reads and verifies everything. A frame is valid in one place of one segment of one journal only, and names the checksum of the frame before it; a segment names where
 /// the one before it ends. A frame is written only when the one before it is durable. So a damaged frame with a valid one behind it was acknowledged, and the journal is refused.
 ///
-/// In the very last frame, a single flipped bit is corrected, but none is looked for in a body of more than 4 MiB. If that frame is the first of its segment and longer than 4 KiB,
-/// the bit is not corrected, and the journal is refused. Other damage to the last frame looks like a write that a power failure interrupted, which it nearly always is: the log
-/// ends before that frame. It is not detected when the newest segments are all missing, or replaced by older versions of themselves.
+/// The very last frame is refused, too, if a single flipped bit explains why it is invalid. Other damage to it looks like a write that a power failure interrupted, which it nearly
+/// always is: the log ends before that frame.
 ///
 /// A write repeats the page in which the frame before it ends. The disk must leave each sector of it old or new, also if the write fails: if it loses the page instead, the
 /// acknowledged frames in it are taken for a part of the interrupted write.
@@ -411,9 +410,7 @@ impl JournalStorage {
         batch: &[(GroupId, Write)],
     ) -> Result<Vec<(GroupId, Piece)>, StorageError> {
         let mut moved = Vec::new();
-        // A frame with a vote is kept short, so that a flipped bit in it can be found and corrected.
-        let votes = |(_, write): &(GroupId, Write)| write.hard_state.is_some_and(|state| state.voted_for.is_some());
-        if self.moving.is_empty() || batch.iter().any(votes) {
+        if self.moving.is_empty() {
             return Ok(moved);
         }
         let cut: BTreeSet<GroupId> = batch.iter().filter(|(_, write)| cuts(write)).map(|(group, _)| *group).collect();

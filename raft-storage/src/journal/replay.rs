@@ -22,13 +22,6 @@ use crate::storage::RecoveredLog;
 /// Largest possible size of a segment, in bytes: room for the title and the largest frame.
 const MAX_CAPACITY: u64 = (frame::MAX_BODY + 2 * PAGE) as u64;
 
-/// Largest body, in bytes, of a frame with checkpoints in which a flipped bit is corrected.
-///
-/// A torn frame can look as if only one bit of it were wrong, by chance, and the longer it is, the more likely. Entries
-/// would then fail their own checksums. Checkpoints have none, and a torn frame may contain checkpoints from an earlier
-/// use of the file.
-const SURE: usize = 4 << 10;
-
 /// The content of a journal.
 pub(super) struct Replayed {
     pub(super) journal: u128,
@@ -191,16 +184,11 @@ impl Replay<'_> {
                 return Err(damaged(self.dir, title.number - 1, "it does not end where the next one says").into());
             }
             let file = self.open(title.number)?;
-            let mut bytes = file.read_whole(std::mem::take(&mut buffer)).map_err(read_error)?;
+            let bytes = Bytes::from(file.read_whole(std::mem::take(&mut buffer)).map_err(read_error)?);
             let is_last = at + 1 == begun.len();
-            if is_last {
-                let righted = right_last_bit(title, &mut bytes)
-                    .map_err(|at| damaged(self.dir, title.number, &format!("one bit of the frame at {at} is wrong")))?;
-                // Correct the file, too: entries may be read from it again below.
-                let write = |at: usize| file.write(&mut [IoSlice::new(&bytes[at..=at])], at as u64);
-                righted.map_or(Ok(()), write).map_err(unwritten("right the log"))?;
+            if is_last && let Some(at) = frame_with_flipped_bit(title, &bytes) {
+                return Err(damaged(self.dir, title.number, &format!("one bit of the frame at {at} is wrong")).into());
             }
-            let bytes = Bytes::from(bytes);
             // Title and first frame are written with one sync. If the frame is missing, that sync never returned.
             if is_last && self.unused(title.journal, title.number, &bytes)? {
                 spare = Some(file);
@@ -444,42 +432,21 @@ pub(super) fn never_begun(dir: &Path, numbers: &[u64]) -> Result<bool, StorageEr
     }
 }
 
-/// Corrects the last frame if a single flipped bit explains why it is invalid. Returns the offset of the corrected
-/// byte.
+/// Offset of the first invalid frame, if a single flipped bit explains why it is invalid.
 ///
-/// Such a frame was durable, and may hold a vote. A write torn by a power failure is different: whole sectors of it are
-/// wrong. By chance that can look like a single flipped bit, too, but then the entries in the frame fail their own
-/// checksums.
-///
-/// # Errors
-/// The offset of a frame that may have a flipped bit, or may be torn: see [`SURE`].
-fn right_last_bit(title: &Title, bytes: &mut [u8]) -> Result<Option<usize>, usize> {
+/// Such a frame was durable, and may hold a vote: it must not be left out like a torn one. Nor may the bit be corrected.
+/// A torn frame can look the same by chance, even to the checksums of its entries, which are of the same kind.
+fn frame_with_flipped_bit(title: &Title, bytes: &[u8]) -> Option<usize> {
     let place = |at: usize| Place { journal: title.journal, segment: title.number, offset: at as u64 };
     let mut at = PAGE;
-    while let Some(frame) = bytes.get(at..).and_then(|rest| frame::parse(rest, place(at))) {
+    while let Some(frame) = frame::parse(bytes.get(at..)?, place(at)) {
         at += frame.size;
     }
-    let Some(bit) = bytes.get(at..).and_then(|rest| frame::wrong_bit(rest, place(at))) else { return Ok(None) };
-    // With another frame behind it, this is not the last one: `segment` reports the damage.
-    if frame::find(bytes, place(at), at).is_some() {
-        return Ok(None);
-    }
-    let turn = |bytes: &mut [u8]| bytes[at + bit / 8] ^= 1 << (bit % 8);
-    turn(bytes);
-    let Some(frame) = frame::parse(&bytes[at..], place(at)).filter(|frame| is_sound(frame.body)) else {
-        turn(bytes);
-        return Ok(None);
-    };
-    let is_checkpoint = |record| matches!(record, Some(Record::Checkpoint { .. }));
-    if frame.body.len() > SURE && record::records(frame.body).any(is_checkpoint) {
-        return Err(at);
-    }
-    tracing::error!(
-        segment = title.number,
-        offset = at,
-        "one bit of the last write to the log was wrong: it is righted"
-    );
-    Ok(Some(at + bit / 8))
+    let bit = frame::wrong_bit(&bytes[at..], place(at))?;
+    let mut flipped = bytes[at..].to_vec();
+    flipped[bit / 8] ^= 1 << (bit % 8);
+    // Tells most of the torn frames apart, unless a single entry makes up much of them.
+    is_sound(frame::parse(&flipped, place(at))?.body).then_some(at)
 }
 
 /// Whether all records of a body can be decoded, and all entries in it pass their checksums.

@@ -165,21 +165,14 @@ fn a_failed_write_or_sync_is_final_while_a_journal_is_opened() {
         return;
     }
     let cases = [
-        ("pwritev", 1, false, "write the log"),
-        ("fdatasync", 1, false, "write the log"),
-        ("pwritev", 2, false, "wipe a segment"),
-        ("fdatasync", 2, false, "wipe a segment"),
-        ("pwritev", 1, true, "right the log"),
+        ("pwritev", 1, "write the log"),
+        ("fdatasync", 1, "write the log"),
+        ("pwritev", 2, "wipe a segment"),
+        ("fdatasync", 2, "wipe a segment"),
     ];
-    for (call, nth, has_wrong_bit, action) in cases {
+    for (call, nth, action) in cases {
         let dir = tempfile::tempdir().unwrap();
         let segments = obsolete_active_and_spare(dir.path());
-        if has_wrong_bit {
-            let mut bytes = std::fs::read(&segments[1]).unwrap();
-            let at = bytes.windows(4).position(|bytes| bytes == b"last").unwrap();
-            bytes[at] ^= 1;
-            std::fs::write(&segments[1], bytes).unwrap();
-        }
         let output = Command::new("strace")
             .args(["-f", "-qq", "-e", &format!("trace={call}"), "-e", &format!("inject={call}:error=EIO:when={nth}")])
             .args(segments.iter().flat_map(|path| [Path::new("-P"), path]))

@@ -138,52 +138,71 @@ fn a_torn_write_is_there_as_a_whole_or_not_at_all() {
     assert!(kept >= 10 && lost >= 10 && begun >= 5, "kept {kept}, lost {lost}, begun segments {begun}");
 }
 
-/// The last frame was acknowledged, and may hold a vote. So a flipped bit in it must not cost the whole frame.
-#[test]
-fn a_wrong_bit_in_the_last_frame_is_righted() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut storage = open(dir.path()).unwrap();
-    let (mut dice, mut memory, mut seq) = (Dice::new(1, 77), MemoryStorage::new(), 0);
-    for _ in 0..5 {
-        let batch = any_batch(&mut dice, &mut memory, &mut seq);
-        storage.write(&batch).unwrap();
-        memory.write(&batch).unwrap();
-    }
+/// Writes `last` to a new journal, behind an entry of `before` bytes. Returns the file that has it, and its bytes.
+fn ending_with(dir: &Path, before: usize, last: Write) -> (PathBuf, Vec<u8>) {
+    let mut storage = JournalStorage::open(dir, &me(), &JournalOptions::default()).unwrap();
+    storage.write(&[append(1, 1, &[&vec![7; before]])]).unwrap();
+    storage.write(&[(GROUP, last)]).unwrap();
+    let segments = storage.held().0;
     drop(storage);
-    let (path, good) = images(dir.path()).into_iter().next().unwrap();
-    let end = good.iter().rposition(|byte| *byte != 0).unwrap();
-    let whole = contents(&mut memory);
-    for at in [end, end - 10] {
-        let mut bad = good.clone();
-        bad[at] ^= 0x40;
-        fs::write(&path, &bad).unwrap();
-        assert_eq!(contents(&mut open(dir.path()).unwrap()), whole);
-        assert!(fs::read(&path).unwrap() == good, "on the disk, too");
-        // Two flipped bits are not corrected.
-        bad[at] ^= 0x01;
-        fs::write(&path, bad).unwrap();
-        assert_ne!(contents(&mut open(dir.path()).unwrap()), whole);
-        fs::write(&path, &good).unwrap();
+    let mut images = images(dir);
+    // A prepared segment would prove that the first frame of the one before it was durable.
+    images.drain(segments..).for_each(|(path, _)| fs::remove_file(path).unwrap());
+    images.pop().unwrap()
+}
+
+fn assert_refused_for_a_bit(dir: &Path, path: &Path, image: &[u8]) {
+    fs::write(path, image).unwrap();
+    let error = open(dir).unwrap_err();
+    assert!(error.is_damage() && error.to_string().contains("one bit"), "{error}");
+    assert!(fs::read(path).unwrap() == image, "the file is left as it is");
+}
+
+/// The last frame was acknowledged, and may hold a vote. That goes for a frame of any size, wherever it lies in its
+/// sectors, and however little of it is not zero.
+#[test]
+fn a_flipped_bit_in_the_last_frame_is_refused() {
+    let hard_state = Some(HardState { current_term: Term(2), voted_for: Some(NodeId(1)) });
+    let votes = (0..512).step_by(24).map(|before| (before, Write { hard_state, ..append(2, 2, &[]).1 }));
+    for (before, last) in votes.chain([(0, append(2, 1, &[&vec![7; 5 << 20]]).1)]) {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, mut image) = ending_with(dir.path(), before, last);
+        let last = image.iter_mut().rfind(|byte| **byte != 0).unwrap();
+        *last &= *last - 1;
+        assert_refused_for_a_bit(dir.path(), &path, &image);
     }
 }
 
-/// A flipped bit in the last frame is corrected wherever the frame lies in its sectors, and however little of it is not
-/// zero.
+/// Frames and entries have the same kind of checksum. If the lost sectors change it as one bit of the same entry would,
+/// both pass once that bit is flipped, and the entry has wrong bytes.
 #[test]
-fn a_vote_survives_a_wrong_bit() {
-    for size in (0..512).step_by(24) {
-        let dir = tempfile::tempdir().unwrap();
-        let mut storage = open(dir.path()).unwrap();
-        storage.write(&[append(1, 1, &[&vec![7; size]])]).unwrap();
-        let vote = HardState { current_term: Term(2), voted_for: Some(NodeId(1)) };
-        storage.write(&[(GROUP, Write { hard_state: Some(vote), ..append(2, 2, &[]).1 })]).unwrap();
-        drop(storage);
-        let (path, mut image) = images(dir.path()).into_iter().next().unwrap();
-        let last = image.iter_mut().rfind(|byte| **byte != 0).unwrap();
-        *last &= *last - 1;
-        fs::write(path, image).unwrap();
-        assert_eq!(open(dir.path()).unwrap().recover(GROUP).unwrap().hard_state, vote, "behind {size} bytes");
-    }
+fn a_torn_write_that_looks_like_a_flipped_bit_is_refused() {
+    const SIZE: usize = 1_000_000;
+    let mut dice = Dice::new(1, 80);
+    let mut value: Vec<u8> = (0..SIZE).map(|_| dice.between(1, 255) as u8).collect();
+    let write = |dir: &Path, value: &[u8]| ending_with(dir, 0, append(2, 1, &[value]).1);
+    let (_, image) = write(tempfile::tempdir().unwrap().path(), &value);
+    let begin = image.windows(16).position(|bytes| *bytes == value[..16]).unwrap();
+    // About one cut in 500 does that by chance. Here the value ends with four bytes that make it so for this one.
+    let cut = (begin + SIZE / 2).next_multiple_of(4096) - begin;
+    let mut difference = value[..SIZE - 4].to_vec();
+    difference[..cut].fill(0);
+    difference[1000] = 0x10;
+    let remainder = crc32c::crc32c(&difference) ^ crc32c::crc32c(&vec![0; SIZE - 4]);
+    value[SIZE - 4..].copy_from_slice(&remainder.to_le_bytes());
+    let mut wrong = value.clone();
+    wrong[cut..].fill(0);
+    wrong[1000] ^= 0x10;
+    assert_eq!(crc32c::crc32c(&wrong), crc32c::crc32c(&value));
+
+    let dir = tempfile::tempdir().unwrap();
+    let (path, mut image) = write(dir.path(), &value);
+    image[begin + cut..].fill(0);
+    assert_refused_for_a_bit(dir.path(), &path, &image);
+    // With the next cut it is an ordinary torn write.
+    image[begin + cut..][..512].copy_from_slice(&value[cut..][..512]);
+    fs::write(path, image).unwrap();
+    assert_eq!(open(dir.path()).unwrap().recover(GROUP).unwrap().last_index, LogIndex(1));
 }
 
 /// The segments, once none is being prepared: when their names are the same twice.

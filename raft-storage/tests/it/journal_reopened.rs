@@ -372,36 +372,6 @@ fn a_log_is_cut_while_it_moves() {
     assert_eq!(indices(&storage, OTHER), (9..=20).collect::<Vec<_>>());
 }
 
-/// Nothing moves along with a vote: its frame stays short, so that a flipped bit in it can be found and corrected.
-#[test]
-fn a_vote_does_not_lie_among_what_moves() {
-    let dir = tempfile::tempdir().unwrap();
-    let large = options(1 << 20, 0);
-    let mut storage = JournalStorage::open(dir.path(), &me(), &large).unwrap();
-    storage.write(&[(OTHER, append(1, 1, &[&vec![1; 100_000]]).1)]).unwrap();
-    let mut index = 0;
-    // The fifth segment begins with an append: from then on there is something to move.
-    loop {
-        index += 1;
-        storage.write(&[append(index, 1, &[&vec![3; 250_000]])]).unwrap();
-        if storage.held().0 > 4 {
-            break;
-        }
-        storage.write(&[(GROUP, cut(append(index + 1, 1, &[]).1, index))]).unwrap();
-    }
-    let newest = segments(dir.path())[storage.held().0 - 1].clone();
-    let written = |storage: &mut JournalStorage, write: Write| {
-        let before = fs::read(&newest).unwrap();
-        storage.write(&[(GROUP, write)]).unwrap();
-        let after = fs::read(&newest).unwrap();
-        after.iter().zip(&before).filter(|(after, before)| after != before).count()
-    };
-    let vote = Some(HardState { current_term: Term(2), voted_for: Some(NodeId(1)) });
-    let vote = Write { hard_state: vote, ..append(index + 1, 2, &[]).1 };
-    assert!(written(&mut storage, vote) < 100, "something moved with the vote");
-    assert!(written(&mut storage, append(index + 1, 3, &[b"x"]).1) > 50_000, "it was to move");
-}
-
 /// A busy group that is compacted with each of its writes does not keep the entries of others from moving.
 #[test]
 fn logs_move_while_others_are_cut() {
