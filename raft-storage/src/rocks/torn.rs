@@ -1,10 +1,10 @@
-//! Repairs what a power failure may leave of the write that was under way: not only a shorter file, but also pages of
-//! zeros.
+//! Repairs what a power failure may leave of the write that was under way: not only a shorter file, but also sectors
+//! of zeros.
 //!
 //! A file system may record the new length of a file before the new bytes have arrived (ext4 does, with blocks that
 //! were allocated before). If another sync makes that length durable, and then the power fails, the file is as long as
-//! it should be, but some of its pages were never written. RocksDB tolerates a last record that is cut short. One with
-//! missing pages it takes for damage, and would never open the database again.
+//! it should be, but some of its sectors were never written. RocksDB tolerates a last record that is cut short. One with
+//! missing sectors it takes for damage, and would never open the database again.
 //!
 //! Such a write was never acknowledged. So it may be cut off, but only as a whole, and only if it is the last.
 
@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 
 use super::framing::{Frame, HEADER, extent_of, frame_at, is_one_bit_off};
 
-/// Size of a memory page, in bytes: the least that the kernel writes.
-const PAGE: usize = 4096;
+/// The most bytes that every disk writes as a whole.
+const SECTOR: usize = 512;
 
-/// Cuts off the last write to a RocksDB database if a power failure has left pages of zeros in it.
+/// Cuts off the last write to a RocksDB database if a power failure has left sectors of zeros in it.
 ///
 /// Looks at the newest write-ahead log and the MANIFEST of the database in `dir`. For a database that cannot be opened,
 /// or that [`check_framing`](crate::check_framing) refuses. Returns whether anything was cut off: then try again to
@@ -55,7 +55,7 @@ fn last_written(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(newest.into_iter().chain(manifest.is_file().then_some(manifest)).collect())
 }
 
-/// Offset of the last record, if pages of it are missing and nothing else is wrong.
+/// Offset of the last record, if sectors of it are missing and nothing else is wrong.
 fn unfinished(file: &[u8]) -> Option<usize> {
     let (mut at, mut record) = (0, 0);
     loop {
@@ -77,17 +77,17 @@ fn unfinished(file: &[u8]) -> Option<usize> {
             Frame::Bad => break,
         }
     }
-    // Whether all that the record has on this page is zero, which may be a single byte. If it was written like that,
+    // Whether all that the record has on this sector is zero, which may be a single byte. If it was written like that,
     // then the damage is elsewhere in the record; but it is still the last write before a crash.
-    let is_missing = |page: usize| {
-        let bytes = &file[page.max(record)..(page + PAGE).min(file.len())];
+    let is_missing = |sector: usize| {
+        let bytes = &file[sector.max(record)..(sector + SECTOR).min(file.len())];
         !bytes.is_empty() && is_zero(bytes)
     };
     // Zeros outside of the bad frame are data. Those in it are data, too, if a single flipped bit explains why it is
     // bad.
     let bad = extent_of(file, at);
-    let mut pages = (bad.start / PAGE * PAGE..bad.end).step_by(PAGE);
-    (pages.any(is_missing) && !is_one_bit_off(file, at) && !begins_a_record(file, bad.start)).then_some(record)
+    let mut sectors = (bad.start / SECTOR * SECTOR..bad.end).step_by(SECTOR);
+    (sectors.any(is_missing) && !is_one_bit_off(file, at) && !begins_a_record(file, bad.start)).then_some(record)
 }
 
 fn is_zero(bytes: &[u8]) -> bool {
@@ -131,13 +131,13 @@ mod tests {
         }
     }
 
-    fn pages(from: usize, to: usize) -> impl Iterator<Item = usize> {
-        (from / PAGE..to.div_ceil(PAGE)).map(|page| page * PAGE)
+    fn sectors(from: usize, to: usize) -> impl Iterator<Item = usize> {
+        (from / SECTOR..to.div_ceil(SECTOR)).map(|sector| sector * SECTOR)
     }
 
     #[test]
-    fn a_last_record_of_which_pages_are_missing_is_cut_off_whole() {
-        // The last one ends with a page that is also the first of a block.
+    fn a_last_record_of_which_sectors_are_missing_is_cut_off_whole() {
+        // One of them ends in the first sectors of a block.
         for length in [100, 5000, 40_000, 54_000, 100_000] {
             let mut file = Vec::new();
             for before in [300, 70_000, 9_000] {
@@ -146,9 +146,9 @@ mod tests {
             let begin = file.len();
             with_record(&mut file, length);
             assert_eq!(unfinished(&file), None, "nothing is wrong");
-            for page in pages(begin, file.len()) {
+            for sector in sectors(begin, file.len()) {
                 let mut torn = file.clone();
-                let missing = page.max(begin)..(page + PAGE).min(file.len());
+                let missing = sector.max(begin)..(sector + SECTOR).min(file.len());
                 torn[missing.clone()].fill(0);
                 let found = unfinished(&torn);
                 // RocksDB copes with zeros between a whole record and the end of the file.
@@ -165,11 +165,11 @@ mod tests {
     fn what_was_written_before_others_is_damaged_and_stays() {
         let mut file = Vec::new();
         [300, 70_000, 9_000, 50, 50].into_iter().for_each(|length| with_record(&mut file, length));
-        // Whole pages, with something behind them.
-        for page in pages(300, 77_000) {
+        // Whole sectors, with something behind them.
+        for sector in sectors(300, 77_000) {
             let mut bad = file.clone();
-            bad[page.max(400)..page + PAGE].fill(0);
-            assert_eq!(unfinished(&bad), None, "the page at {page}");
+            bad[sector.max(400)..sector + SECTOR].fill(0);
+            assert_eq!(unfinished(&bad), None, "the sector at {sector}");
         }
         for at in (0..file.len()).step_by(97) {
             let mut bad = file.clone();

@@ -338,8 +338,12 @@ fn a_last_write_of_which_pages_never_arrived_is_gone_and_nothing_else() {
     drop(storage);
     let bytes = fs::read(wal(dir.path())).unwrap();
     let pages = (begin / 4096..bytes.len().div_ceil(4096)).map(|page| page * 4096);
-    // One page of it, or all from there on.
-    for missing in pages.flat_map(|page| [page..(page + 4096).min(bytes.len()), page..bytes.len()]) {
+    // One sector of it, one page, or all from there on.
+    let part = |page: usize, length: usize| page..(page + length).min(bytes.len());
+    for missing in pages.flat_map(|page| [part(page, 512), part(page, 4096), page..bytes.len()]) {
+        if missing.end <= begin {
+            continue;
+        }
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
         let mut torn = bytes.clone();
