@@ -113,6 +113,9 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("raft-storage runs on Linux only: it relies on how Linux syncs, caches and allocates files");
+
 #[doc(hidden)]
 pub mod background;
 pub mod conformance;

@@ -117,7 +117,7 @@ fn debian_line(packages: &[&str]) -> String {
 
 fn other_systems() -> String {
     format!(
-        "Fedora: `{}`; Arch: `{}`; Alpine: `{}`; macOS: `xcode-select --install && brew install llvm pkgconf` (and LIBCLANG_PATH=$(brew --prefix llvm)/lib).",
+        "Fedora: `{}`; Arch: `{}`; Alpine: `{}`.",
         as_root("dnf install gcc-c++ clang-devel pkgconf"),
         as_root("pacman -S --needed base-devel clang"),
         as_root("apk add g++ clang-dev pkgconf linux-headers"),
@@ -255,7 +255,7 @@ fn has_pkg_config() -> bool {
 }
 
 fn has_strace() -> bool {
-    !cfg!(target_os = "linux") || workspace::on_path("strace")
+    workspace::on_path("strace")
 }
 
 /// Looks where bindgen looks: `LIBCLANG_PATH`, what `llvm-config` says, the usual folders, the linker's cache.
@@ -267,16 +267,12 @@ fn has_libclang() -> bool {
     if let Ok(prefix) = workspace::read(Command::new("llvm-config").arg("--libdir")) {
         folders.push(PathBuf::from(prefix.trim()));
     }
-    for base in ["/usr/lib", "/usr/lib64", "/usr/local/lib", "/usr/local/llvm/lib", "/opt/homebrew/opt/llvm/lib"] {
+    for base in ["/usr/lib", "/usr/lib64", "/usr/local/lib", "/usr/local/llvm/lib"] {
         folders.push(PathBuf::from(base));
         folders.extend(subfolders(Path::new(base)));
     }
     // /usr/lib/llvm-14/lib
     folders.extend(subfolders(Path::new("/usr/lib")).into_iter().map(|folder| folder.join("lib")));
-    if cfg!(target_os = "macos") {
-        folders.push("/Library/Developer/CommandLineTools/usr/lib".into());
-        folders.push("/Applications/Xcode.app/Contents/Developer/Toolchains/XcodeDefault.xctoolchain/usr/lib".into());
-    }
     // These folders of Debian hold a link to the library even if its headers are missing. Where the link points, both
     // are looked for.
     let is_link = |folder: &&PathBuf| folder.to_string_lossy().ends_with("-linux-gnu");
@@ -294,7 +290,7 @@ fn holds_libclang(folder: &Path) -> bool {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
     let library = entries.map(|entry| entry.file_name()).any(|name| {
         let name = name.to_string_lossy();
-        let shared = name.contains(".so") || name.ends_with(".dylib") || name.ends_with(".dll");
+        let shared = name.contains(".so");
         shared && (name.starts_with("libclang.") || name.starts_with("libclang-") && !name.starts_with("libclang-cpp"))
     });
     let versions = folder.join("clang");

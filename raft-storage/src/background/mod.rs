@@ -20,16 +20,11 @@ pub use slices::{OFFERS_AFTER, Slices};
 const NICENESS: i32 = 10;
 
 /// Lowers the priority of the calling thread for good, so that a snapshot of gigabytes does not delay a write.
-///
-/// Only on Linux: elsewhere priorities belong to processes, and nothing is done.
 pub fn yield_to_others() {
-    #[cfg(target_os = "linux")]
-    {
-        // The whole process may have a higher niceness already.
-        let own = rustix::process::getpriority_process(None).unwrap_or(NICENESS);
-        if let Err(error) = rustix::process::setpriority_process(None, own.max(NICENESS)) {
-            tracing::debug!(%error, "a thread keeps its priority");
-        }
+    // The whole process may have a higher niceness already.
+    let own = rustix::process::getpriority_process(None).unwrap_or(NICENESS);
+    if let Err(error) = rustix::process::setpriority_process(None, own.max(NICENESS)) {
+        tracing::debug!(%error, "a thread keeps its priority");
     }
 }
 
@@ -106,7 +101,7 @@ impl Work {
     }
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

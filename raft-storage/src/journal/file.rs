@@ -378,7 +378,6 @@ mod tests {
     }
 
     /// Otherwise the state machine could take the room, and a write of the log would fail.
-    #[cfg(target_os = "linux")]
     #[test]
     fn allocated_blocks_are_reserved() {
         use std::os::unix::fs::MetadataExt;

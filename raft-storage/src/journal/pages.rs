@@ -54,17 +54,11 @@ fn setting() -> String {
     std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default()
 }
 
-#[cfg(target_os = "linux")]
 fn advise_huge_page(map: &MmapMut, start: usize) -> bool {
     map.advise_range(memmap2::Advice::HugePage, start, HUGE_PAGE).is_ok()
 }
 
-#[cfg(not(target_os = "linux"))]
-fn advise_huge_page(_: &MmapMut, _: usize) -> bool {
-    false
-}
-
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    #[cfg_attr(not(all(target_os = "linux", target_env = "gnu")), ignore = "RocksDB does not name its threads")]
+    #[cfg_attr(not(target_env = "gnu"), ignore = "RocksDB does not name its threads")]
     fn rocksdb_asks_while_it_flushes() {
         let (dir, begun) = (tempfile::tempdir().unwrap(), Instant::now());
         let options = Options { write_buffer_bytes: 1 << 20, ..Options::default() };
