@@ -106,10 +106,27 @@
 //! - a damaged or missing hard state (its term must be at least that of the last entry);
 //! - a damaged write-ahead log or MANIFEST. (RocksDB alone would take a flipped bit in the length of a frame for the
 //!   end of the file.)
+//! - a log that ends below its high-water mark.
 //!
-//! It cannot detect that the *end* of a write-ahead log or a MANIFEST is cleanly cut off, because an ordinary power
-//! failure leaves the same. Synced data are lost that way only if the disk confirmed a sync without doing it. To detect
-//! some of these cases, too, compare the last index of the log with what the state machine has applied.
+//! # The high-water mark
+//!
+//! A log that has lost its end looks like one whose last write a power failure interrupted. So both stores note in a
+//! file apart from the log how far they have written: `MARK` (in a journal `meta/MARK`), or
+//! [`StoreOptions::mark_file`]. The mark counts writes, also those of a term or a vote, and never more than are durable.
+//! A thread updates it twice a second, with one sync, if it has changed; so do opening and dropping the store. If that
+//! fails, the store is poisoned.
+//!
+//! Opening fails with [`StorageError::Damaged`], now and at every later attempt, if
+//!
+//! - the log has less than the mark says;
+//! - the mark belongs to another incarnation, or there is no log at all;
+//! - both copies of the mark in its file are damaged.
+//!
+//! A log without a mark, as version 0.1.0 leaves it, is taken to be complete, and gets one. That version ignores a mark.
+//!
+//! **Not noticed** is the loss of what was written in the last half second before a crash, plus the time of a sync (a
+//! second, if a copy of the mark is damaged, too). Nor is it noticed if log and mark are lost or set back together, as
+//! when a virtual machine is reverted.
 
 #![forbid(unsafe_code)]
 
@@ -125,6 +142,7 @@ mod fold;
 #[doc(hidden)]
 pub mod fuzzing;
 mod journal;
+mod mark;
 mod memory;
 mod metrics;
 mod outline;

@@ -1,7 +1,7 @@
 //! A store for production with either engine: the one that a setting names, or that created the directory.
 
 use std::fmt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_core::{Entries, GroupId, LogIndex, NodeId, Write};
@@ -55,6 +55,10 @@ pub struct StoreOptions {
     pub rocksdb: Options,
     /// Settings of [`Engine::Journal`].
     pub journal: JournalOptions,
+    /// The file of the log's [high-water mark](crate#the-high-water-mark). Outside of the store's directory, it also
+    /// shows that this directory was deleted, or replaced by an older copy. Name the same file each time, and another
+    /// one for each store. Default: a file in the store's directory.
+    pub mark_file: Option<PathBuf>,
 }
 
 /// A store for production, with either engine.
@@ -96,15 +100,19 @@ impl Store {
     /// was created with another engine than `options` ask for.
     pub fn open(dir: impl AsRef<Path>, owner: &Identity, options: &StoreOptions) -> Result<Store, StorageError> {
         let dir = dir.as_ref();
-        let found = Engine::found_in(dir);
+        let (found, mark_file) = (Engine::found_in(dir), options.mark_file.clone());
         match (options.engine, found) {
             (Some(wanted), Some(found)) if wanted != found => {
                 let found = format!("it was made with the engine `{found}`, and `{wanted}` cannot open it");
                 Err(StorageError::NotALog { dir: dir.to_owned(), found })
             }
             (wanted, found) => match found.or(wanted).unwrap_or(Engine::RocksDb) {
-                Engine::RocksDb => RocksStorage::open(dir, owner, &options.rocksdb).map(Store::RocksDb),
-                Engine::Journal => JournalStorage::open(dir, owner, &options.journal).map(Store::Journal),
+                Engine::RocksDb => {
+                    RocksStorage::open_with_mark(dir, owner, &options.rocksdb, mark_file).map(Store::RocksDb)
+                }
+                Engine::Journal => {
+                    JournalStorage::open_with_mark(dir, owner, &options.journal, mark_file).map(Store::Journal)
+                }
             },
         }
     }

@@ -9,6 +9,7 @@ use super::frame::{self, Place};
 use super::pages::Pages;
 use super::parts::Parts;
 use crate::error::StorageError;
+use crate::mark::Position;
 
 /// The segment that is written to. After an error it must not be used any more.
 #[derive(Debug)]
@@ -49,6 +50,11 @@ impl Active {
     /// Makes a further frame of this journal durable. The segment must have room for it.
     pub(super) fn append(&mut self, journal: u128, body: &Parts) -> Result<(), StorageError> {
         self.write_frame(journal, &[], body)
+    }
+
+    /// Where the durable frames end.
+    pub(super) fn end(&self) -> Position {
+        Position { file: self.file.number, offset: self.at }
     }
 
     /// Whether frames bypass the page cache.

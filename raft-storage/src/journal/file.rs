@@ -6,9 +6,13 @@
 //!
 //! ```text
 //! magic 8 bytes | format u32 | journal u128 | number u64 | where the segment before ends u64 | checksum of its last frame u32
-//!   | node u64 | length u8 | name of the cluster | checksum u32 | zeros up to 4096
+//!   | node u64 | length u8 | name of the cluster | checksum u32
+//!   | length of the file u64 | checksum u32 | zeros up to 4096
 //! frames (see `frame`)
 //! ```
+//!
+//! Each checksum covers all before it, but the second one leaves out the first. Version 0.1.0 writes zeros in place of
+//! the length and its checksum, and ignores them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -47,6 +51,8 @@ pub(super) struct Title {
     /// Checksum of that frame; zero in the very first segment.
     pub(super) previous: u32,
     pub(super) owner: Identity,
+    /// Length of the file when the segment was begun, if that is known.
+    pub(super) capacity: Option<u64>,
 }
 
 /// What was found on a first page.
@@ -59,7 +65,7 @@ pub(super) enum Titled {
 }
 
 impl Title {
-    /// Most bytes that an encoded title can have.
+    /// Most bytes that an encoded title can have up to its first checksum, without which it is not valid.
     pub(super) const MOST: usize = 8 + 4 + 16 + 8 + 8 + 4 + 8 + 1 + 255 + 4;
 
     /// Encodes the title, and fills the page up with zeros.
@@ -74,7 +80,12 @@ impl Title {
         // `RocksStorage::open` has refused a name of more than 255 bytes.
         page.push(self.owner.cluster.len() as u8);
         page.extend_from_slice(self.owner.cluster.as_bytes());
-        page.extend_from_slice(&crc32c::crc32c(&page).to_be_bytes());
+        let checksum = crc32c::crc32c(&page);
+        page.extend_from_slice(&checksum.to_be_bytes());
+        if let Some(capacity) = self.capacity.map(u64::to_be_bytes) {
+            page.extend_from_slice(&capacity);
+            page.extend_from_slice(&crc32c::crc32c_append(checksum, &capacity).to_be_bytes());
+        }
         page.resize(PAGE, 0);
         page
     }
@@ -94,14 +105,18 @@ impl Title {
         let [length] = take(&mut rest)?;
         let cluster = rest.split_off(..usize::from(length))?;
         let covered = page.len() - rest.len();
-        if u32::from_be_bytes(take(&mut rest)?) != crc32c::crc32c(&page[..covered]) {
+        let checksum = u32::from_be_bytes(take(&mut rest)?);
+        if checksum != crc32c::crc32c(&page[..covered]) {
             return None;
         }
         if format != FORMAT {
             return Some(Titled::Newer(format));
         }
         let cluster = String::from_utf8(cluster.to_vec()).ok()?;
-        Some(Titled::Yes(Title { journal, number, previous_end, previous, owner: Identity { cluster, node } }))
+        let capacity: [u8; 8] = take(&mut rest)?;
+        let is_known = u32::from_be_bytes(take(&mut rest)?) == crc32c::crc32c_append(checksum, &capacity);
+        let (owner, capacity) = (Identity { cluster, node }, is_known.then_some(u64::from_be_bytes(capacity)));
+        Some(Titled::Yes(Title { journal, number, previous_end, previous, owner, capacity }))
     }
 }
 
@@ -355,7 +370,7 @@ mod tests {
 
     fn title() -> Title {
         let owner = Identity::new("blue", NodeId(4));
-        Title { journal: 5 << 90, number: 3, previous_end: 8192, previous: 77, owner }
+        Title { journal: 5 << 90, number: 3, previous_end: 8192, previous: 77, owner, capacity: None }
     }
 
     #[test]
@@ -375,6 +390,15 @@ mod tests {
         newer[11] = 9;
         newer.extend_from_slice(&crc32c::crc32c(&newer).to_be_bytes());
         assert_eq!(Title::decode(&newer), Titled::Newer(9));
+    }
+
+    #[test]
+    fn the_length_of_the_file_lies_behind_what_older_versions_read() {
+        let (old, with_length) = (title().encode(), Title { capacity: Some(1 << 20), ..title() });
+        let (mut page, end) = (with_length.encode(), old.iter().rposition(|byte| *byte != 0).unwrap() + 1);
+        assert_eq!((&page[..end], Title::decode(&page)), (&old[..end], Titled::Yes(with_length)));
+        page[end + 4] ^= 1;
+        assert_eq!(Title::decode(&page), Titled::Yes(title()));
     }
 
     /// Otherwise the state machine could take the room, and a write of the log would fail.

@@ -14,6 +14,7 @@ use super::frame::{self, Place};
 use super::parts::Parts;
 use super::replay::{Replayed, replay};
 use super::{index, record};
+use crate::mark::{self, MarkFile};
 use crate::outline::{self, Outline};
 use crate::rocks::Identity;
 
@@ -38,7 +39,8 @@ pub fn journal(data: &[u8]) -> bool {
 
     let dir = tempfile::tempdir().expect("there is a temporary directory");
     let numbers = author.save(dir.path(), lost, damage);
-    let found = match replay(dir.path(), &owner(), &numbers, &BTreeSet::new()) {
+    let marks = MarkFile::read(dir.path().join(mark::NAME)).expect("there is none");
+    let found = match replay(dir.path(), &owner(), &numbers, &BTreeSet::new(), &marks) {
         Ok(Some(found)) => found,
         refused => {
             let why = refused.err().map(|error| error.to_string());
@@ -52,7 +54,7 @@ pub fn journal(data: &[u8]) -> bool {
         assert_eq!((&found.logs, &entries), (&author.outlines(), &author.entries()));
     }
     let (numbers, _) = file::list(dir.path()).expect("the directory can be listed");
-    let again = replay(dir.path(), &owner(), &numbers, &BTreeSet::new()).expect("it was accepted before");
+    let again = replay(dir.path(), &owner(), &numbers, &BTreeSet::new(), &marks).expect("it was accepted before");
     let again = again.expect("it had a segment before");
     assert_eq!((&again.logs, again.end, entries_of(&again)), (&found.logs, found.end, entries.clone()));
     !entries.is_empty()
@@ -200,7 +202,8 @@ impl Author {
 
     fn begin_segment(&mut self) {
         let (number, previous_end) = (self.files.len() as u64 + 1, self.files.last().map_or(0, Vec::len) as u64);
-        let title = Title { journal: JOURNAL, number, previous_end, previous: self.previous, owner: owner() };
+        let title =
+            Title { journal: JOURNAL, number, previous_end, previous: self.previous, owner: owner(), capacity: None };
         self.files.push(title.encode());
         for (group, log) in &self.logs {
             record::put_checkpoint(&mut self.body, *group, log);

@@ -20,7 +20,7 @@ mod spares;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Instant;
 
 use raft_core::{GroupId, LogIndex, NodeId, Write};
@@ -38,9 +38,10 @@ use replay::Replayed;
 use spares::Spares;
 
 use crate::error::StorageError;
+use crate::mark::{self, MarkFile, Position};
 use crate::metrics::StorageMetrics;
 use crate::outline;
-use crate::rocks::{Identity, KnownPeers, Options, RocksStorage, create_dir, has_database};
+use crate::rocks::{Identity, KnownPeers, Options, RocksStorage, check_exists, create_log_dir, has_database};
 use crate::storage::{RecoveredLog, Storage};
 
 /// Subdirectory of the [`RocksStorage`] that holds what is rarely written.
@@ -111,10 +112,10 @@ impl JournalOptions {
 /// the one before it ends. A frame is written only when the one before it is durable. So a damaged frame with a valid one behind it was acknowledged, and the journal is refused.
 ///
 /// The very last frame is refused, too, if a single flipped bit explains why it is invalid. Other damage to it looks like a write that a power failure interrupted, which it nearly
-/// always is: the log ends before that frame.
+/// always is: the log ends before that frame, unless the [high-water mark](crate#the-high-water-mark) lies behind it. A newest segment that is shorter than it was made is refused.
 ///
 /// A write repeats the page in which the frame before it ends. The disk must leave each sector of it old or new, also if the write fails: if it loses the page instead, the
-/// acknowledged frames in it are taken for a part of the interrupted write.
+/// acknowledged frames in it are taken for a part of the interrupted write, as far as the mark has not reached them.
 ///
 /// A batch may have at most 1 GiB. A larger one is an error, after which nothing can be written any more, as after any other. (`raft-node` writes about 64 MiB at a time.)
 ///
@@ -130,6 +131,8 @@ pub struct JournalStorage {
     logs: BTreeMap<GroupId, RecoveredLog>,
     index: Arc<RwLock<Index>>,
     active: Active,
+    /// Where the durable frames end, for the thread that keeps the high-water mark.
+    end: Arc<Mutex<Position>>,
     /// The segment after the active one, if it was found prepared when the journal was opened; otherwise it comes from `spares`.
     next: Option<SegmentFile>,
     /// Entries that are still to move out of the oldest segment: group and first index of each location.
@@ -154,17 +157,29 @@ impl JournalStorage {
     /// The directory is in use, belongs to another node or cluster, was made by another store, comes from a newer version, or is damaged. The message says where, and the data are
     /// left as they are.
     pub fn open(dir: impl AsRef<Path>, owner: &Identity, options: &JournalOptions) -> Result<Self, StorageError> {
-        let (dir, begin) = (dir.as_ref(), Instant::now());
-        create_dir(dir).map_err(|error| StorageError::engine("create the log's directory", error))?;
-        check_dir(dir)?;
+        Self::open_with_mark(dir.as_ref(), owner, options, None)
+    }
+
+    /// See [`StoreOptions::mark_file`](crate::StoreOptions::mark_file).
+    pub(crate) fn open_with_mark(
+        dir: &Path,
+        owner: &Identity,
+        options: &JournalOptions,
+        mark_file: Option<PathBuf>,
+    ) -> Result<Self, StorageError> {
+        let begin = Instant::now();
+        let marks = MarkFile::read(mark_file.unwrap_or_else(|| dir.join(META).join(mark::NAME)))?;
+        check_exists(&dir.join(META), &marks)?;
+        create_log_dir(dir)?;
+        check_dir(dir, &marks)?;
         // Opening `meta` locks the directory.
-        let mut meta = RocksStorage::open_without_records(&dir.join(META), owner, &small())?;
+        let mut meta = RocksStorage::open_without_records(&dir.join(META), owner, &small(), &marks)?;
         file::settle_names(dir).map_err(|error| StorageError::engine("sync the log's directory", error))?;
         let (numbers, _) = file::list(dir).map_err(|error| StorageError::engine("list the log's directory", error))?;
         let deleted: BTreeSet<GroupId> = meta.deleted_groups().collect();
-        let replayed = match replay::replay(dir, owner, &numbers, &deleted)? {
+        let replayed = match replay::replay(dir, owner, &numbers, &deleted, &marks)? {
             Some(replayed) => replayed,
-            None if meta.is_unused() && replay::never_begun(dir, &numbers)? => {
+            None if marks.mark().is_none() && meta.is_unused() && replay::never_begun(dir, &numbers)? => {
                 // Either a creation was interrupted, or all segments are lost: that looks the same. So the node gets a new incarnation.
                 meta.begin_life(owner)?;
                 create(dir, owner, options.limit())?
@@ -192,6 +207,9 @@ impl JournalStorage {
             millis = begin.elapsed().as_millis() as u64,
             "journal opened and verified"
         );
+        let end = Arc::new(Mutex::new(active.end()));
+        let shared = end.clone();
+        meta.keep_mark(marks, move || *shared.lock().unwrap_or_else(PoisonError::into_inner))?;
         let spares = Spares::start(dir.to_owned(), options.spare_segments)?;
         let mut storage = JournalStorage {
             dir: dir.to_owned(),
@@ -202,6 +220,7 @@ impl JournalStorage {
             logs,
             index: Arc::new(RwLock::new(index)),
             active,
+            end,
             next: spare,
             spares,
             moving: VecDeque::new(),
@@ -281,6 +300,7 @@ impl JournalStorage {
         } else {
             self.active.append(self.journal, body)?;
         }
+        *self.end.lock().unwrap_or_else(PoisonError::into_inner) = self.active.end();
         let size = frame::size(body.len()) as u64;
         // So that no write has to wait for the next segment.
         if self.active.at > self.active.file.capacity / 4 * 3 {
@@ -311,6 +331,7 @@ impl JournalStorage {
             previous_end: self.active.at,
             previous: self.active.previous,
             owner: self.owner.clone(),
+            capacity: Some(file.capacity),
         };
         let pages = self.options.is_direct(&self.logs).then(|| self.active.pass_on_pages()).flatten();
         let begun = Active::begin(file, &title, body, pages)?;
@@ -527,7 +548,7 @@ fn small() -> Options {
 }
 
 /// Refuses a directory that holds anything but the files of a journal.
-fn check_dir(dir: &Path) -> Result<(), StorageError> {
+fn check_dir(dir: &Path, marks: &MarkFile) -> Result<(), StorageError> {
     let (numbers, others) = file::list(dir).map_err(|error| StorageError::engine("list the log's directory", error))?;
     if !numbers.is_empty() && !has_database(&dir.join(META))? {
         let what = format!("its folder `{META}` is missing; which groups were deleted is not known any more");
@@ -537,7 +558,7 @@ fn check_dir(dir: &Path) -> Result<(), StorageError> {
     if others.iter().any(|name| name == "CURRENT") {
         return strange("it is one, but of the engine `rocksdb`, not a journal".to_owned());
     }
-    match others.iter().find(|name| ![META, "lost+found"].contains(&name.as_str())) {
+    match others.iter().find(|name| ![META, "lost+found"].contains(&name.as_str()) && !marks.is_at(&dir.join(name))) {
         Some(other) => strange(format!("it holds `{other}`")),
         None => Ok(()),
     }
@@ -552,7 +573,8 @@ fn create(dir: &Path, owner: &Identity, limit: u64) -> Result<Replayed, StorageE
         .map_err(|error| StorageError::engine("draw a random number", error.to_string()))?;
     let journal = u128::from_be_bytes(random);
     let file = SegmentFile::create(dir, 1, FIRST_CAPACITY.min(limit), |_| Fill::On).map_err(failed)?;
-    let title = Title { journal, number: 1, previous_end: 0, previous: 0, owner: owner.clone() };
+    let title =
+        Title { journal, number: 1, previous_end: 0, previous: 0, owner: owner.clone(), capacity: Some(file.capacity) };
     let Active { file: active, at: end, previous, .. } = Active::begin(file, &title, &Parts::default(), None)?;
     let mut index = Index::default();
     index.add_segment(active.clone());

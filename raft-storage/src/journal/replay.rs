@@ -15,6 +15,7 @@ use super::newest::Newest;
 use super::record::{self, Piece, Record, Start};
 use super::spans::Spans;
 use crate::error::StorageError;
+use crate::mark::{MarkFile, Position};
 use crate::outline::{self, Misfit};
 use crate::rocks::Identity;
 use crate::storage::RecoveredLog;
@@ -50,6 +51,7 @@ struct Replay<'a> {
     states: BTreeMap<GroupId, Group>,
     spans: BTreeMap<GroupId, Spans>,
     deleted: &'a BTreeSet<GroupId>,
+    marks: &'a MarkFile,
 }
 
 /// Why some segments could not be replayed.
@@ -90,12 +92,14 @@ struct Ends {
 /// together with all older ones.
 ///
 /// # Errors
-/// The journal belongs to another node or cluster, comes from a newer version, or is damaged; or the disk fails.
+/// The journal belongs to another node or cluster, comes from a newer version, is damaged, or ends below its
+/// high-water mark; or the disk fails.
 pub(super) fn replay(
     dir: &Path,
     owner: &Identity,
     numbers: &[u64],
     deleted: &BTreeSet<GroupId>,
+    marks: &MarkFile,
 ) -> Result<Option<Replayed>, StorageError> {
     let (mut titles, mut unreadable) = (Vec::new(), Vec::new());
     for (at, number) in numbers.iter().enumerate() {
@@ -136,7 +140,7 @@ pub(super) fn replay(
     }
     let run = |from: usize, reached: &mut usize| {
         let (states, spans) = (BTreeMap::new(), BTreeMap::new());
-        let replay = Replay { owner, dir, index: Index::default(), states, spans, deleted };
+        let replay = Replay { owner, dir, index: Index::default(), states, spans, deleted, marks };
         replay.run(&begun[from..], &numbers[last + 1..], reached)
     };
     // Each segment begins with a checkpoint of every group. So if all needed entries lie behind the damage, the rest of
@@ -186,6 +190,11 @@ impl Replay<'_> {
             let file = self.open(title.number)?;
             let bytes = Bytes::from(file.read_whole(std::mem::take(&mut buffer)).map_err(read_error)?);
             let is_last = at + 1 == begun.len();
+            // Where the others end is known from the title of the next.
+            if is_last && was_shortened(title, &file) {
+                let what = format!("it has been cut short to {} bytes, and may have lost writes", file.capacity);
+                return Err(damaged(self.dir, title.number, &what).into());
+            }
             if is_last && let Some(at) = frame_with_flipped_bit(title, &bytes) {
                 return Err(damaged(self.dir, title.number, &format!("one bit of the frame at {at} is wrong")).into());
             }
@@ -223,11 +232,20 @@ impl Replay<'_> {
         }
         drop(buffer);
         let Some(newest) = active else { return Ok(None) };
+        self.check_end(Position { file: newest.file.number, offset: end })?;
         self.index.complete();
         let logs = self.outlines()?;
         newest.settle().map_err(unwritten("write the log"))?;
         spare.as_ref().map_or(Ok(()), wipe).map_err(unwritten("wipe a segment"))?;
         Ok(Some(Replayed { journal, index: self.index, logs, active: newest.file, end, previous, spare }))
+    }
+
+    fn check_end(&self, end: Position) -> Result<(), StorageError> {
+        let Some(mark) = self.marks.mark().filter(|mark| end < mark.journal) else { return Ok(()) };
+        let [end, mark] = [end, mark.journal].map(|at| format!("byte {} of segment {}", at.offset, at.file));
+        Err(self
+            .marks
+            .refuse(self.dir, &format!("the log has lost its end: it goes up to {end}, but had reached {mark}")))
     }
 
     fn open(&self, number: u64) -> Result<SegmentFile, StorageError> {
@@ -430,6 +448,11 @@ pub(super) fn never_begun(dir: &Path, numbers: &[u64]) -> Result<bool, StorageEr
         }
         _ => Ok(false),
     }
+}
+
+/// A file has its length before its segment is begun, so no interrupted write explains that it is shorter.
+fn was_shortened(title: &Title, file: &SegmentFile) -> bool {
+    title.capacity.map_or(!file.capacity.is_multiple_of(PAGE as u64), |capacity| file.capacity < capacity)
 }
 
 /// Offset of the first invalid frame, if a single flipped bit explains why it is invalid.

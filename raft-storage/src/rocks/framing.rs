@@ -52,6 +52,20 @@ pub(super) fn current_manifest(dir: &Path) -> io::Result<PathBuf> {
     Ok(dir.join(String::from_utf8_lossy(&fs::read(dir.join(CURRENT))?).trim_end()))
 }
 
+/// Paths of the files of the write-ahead log, the oldest first.
+pub(super) fn write_ahead_logs(dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut logs = Vec::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        let number = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok());
+        if path.extension().is_some_and(|extension| extension == "log") {
+            logs.extend(number.map(|number| (number, path)));
+        }
+    }
+    logs.sort_unstable();
+    Ok(logs.into_iter().map(|(_, path)| path).collect())
+}
+
 /// Checks the files of a RocksDB database for damage that RocksDB would not notice.
 ///
 /// Looks at every write-ahead log of the database in `dir`, and at its current MANIFEST. Call this before RocksDB opens
@@ -214,9 +228,27 @@ pub(super) fn frame_at(file: &[u8], at: usize) -> Frame {
     Frame::Whole { begins_record: kind <= 2, ends_record: matches!(kind, 1 | 4), end: at + HEADER + length }
 }
 
+/// The records from offset `at` on, each with the offset behind it, up to the first one that is incomplete or damaged.
+pub(super) fn records(file: &[u8], mut at: usize) -> impl Iterator<Item = (Vec<u8>, usize)> {
+    std::iter::from_fn(move || {
+        let mut record = Vec::new();
+        while let Frame::Whole { begins_record, ends_record, end } = frame_at(file, at) {
+            if begins_record {
+                record.clear();
+            }
+            record.extend_from_slice(&file[begin_of(at) + HEADER..end]);
+            at = end;
+            if ends_record {
+                return Some((record, end));
+            }
+        }
+        None
+    })
+}
+
 /// Offset at which the frame at `at` really begins: with the next block, if the rest of this one is too short for a
 /// header.
-pub(super) fn begin_of(at: usize) -> usize {
+fn begin_of(at: usize) -> usize {
     let room = BLOCK - at % BLOCK;
     if room < HEADER { at + room } else { at }
 }

@@ -173,6 +173,8 @@ pub fn manifest(data: &[u8]) -> bool {
     let torn = 1 + choices.pick(record.len());
     let junk = choices.rest();
     numbers_of(junk, &sizes);
+    super::manifest::last_sequence(junk);
+    super::extent::last_of(junk);
     let mut file = frame(1, &junk[..junk.len().min(BLOCK / 2)]);
     let before = numbers_of(&file, &sizes);
     for (at, part) in parts.iter().enumerate() {

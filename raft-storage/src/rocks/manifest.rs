@@ -1,4 +1,4 @@
-//! Reads from RocksDB's MANIFEST which numbers it has given to new files.
+//! Reads from RocksDB's MANIFEST which numbers it has given to new files, and to the keys in them.
 //!
 //! A record is a row of fields, each with a tag. Numbers are LEB128 and bytes have their length before them, as in
 //! postcard. (RocksDB, `db/version_edit.cc`.)
@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 
 use postcard::take_from_bytes;
 
-use super::framing::{Frame, HEADER, begin_of, current_manifest, frame_at};
+use super::framing::{current_manifest, records};
 
 /// Tags of the fields that hold one number, and may come before the new files of a record.
 const COUNTERS: [u64; 6] = [2, 3, 4, 9, 10, 203];
+const LAST_SEQUENCE: u64 = 4;
 pub(super) const NEW_FILE: u64 = 103;
 /// The tag that ends the optional properties of a new file.
 pub(super) const NO_MORE: u64 = 1;
@@ -34,22 +35,23 @@ pub fn ingested_paths(dir: &Path, sizes: &[u64]) -> io::Result<Option<Vec<PathBu
 
 /// The numbers of the files for [`ingested_paths`], from the bytes of the MANIFEST.
 pub(super) fn numbers_of(manifest: &[u8], sizes: &[u64]) -> Option<Vec<u64>> {
-    let (mut at, mut record, mut found) = (0, Vec::new(), None);
-    while let Frame::Whole { begins_record, ends_record, end } = frame_at(manifest, at) {
-        if begins_record {
-            record.clear();
+    let adds_them = |(record, _): (Vec<u8>, usize)| {
+        let mut rest = &record[..];
+        let (numbers, added): (Vec<_>, Vec<_>) = std::iter::from_fn(|| next_file(&mut rest)).unzip();
+        (!added.is_empty() && added == sizes).then_some(numbers)
+    };
+    records(manifest, 0).filter_map(adds_them).last()
+}
+
+/// The sequence number of the last key that was flushed, if the record has it among the counters that it begins with.
+pub(super) fn last_sequence(mut record: &[u8]) -> Option<u64> {
+    loop {
+        let tag = number(&mut record).filter(|tag| COUNTERS.contains(tag))?;
+        let value = number(&mut record)?;
+        if tag == LAST_SEQUENCE {
+            return Some(value);
         }
-        record.extend_from_slice(&manifest[begin_of(at) + HEADER..end]);
-        if ends_record {
-            let mut rest = &record[..];
-            let (numbers, added): (Vec<_>, Vec<_>) = std::iter::from_fn(|| next_file(&mut rest)).unzip();
-            if !added.is_empty() && added == sizes {
-                found = Some(numbers);
-            }
-        }
-        at = end;
     }
-    found
 }
 
 /// Takes the next new file off a record, and returns its number and size. `None` at any other field but a counter.

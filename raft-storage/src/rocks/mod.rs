@@ -5,6 +5,7 @@ mod bounds;
 mod buffer;
 mod catalog;
 mod changes;
+mod extent;
 mod framing;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
@@ -37,10 +38,12 @@ use bounds::Bounds;
 use buffer::Buffer;
 use catalog::Catalog;
 use changes::{Changes, Head};
+use extent::ManifestEnd;
+pub(crate) use extent::check_exists;
 pub use framing::{FramingError, check_framing};
 pub use manifest::ingested_paths;
 pub use meta::Identity;
-pub(crate) use open::{create_dir, has_database, room};
+pub(crate) use open::{create_dir, create_log_dir, has_database, room, sync_parent};
 pub use options::Options;
 pub use peers::{Acquaintance, KnownPeers};
 use purge::Purger;
@@ -52,6 +55,7 @@ pub use torn::cut_unfinished_write;
 use crate::background::{Disposal, Purpose};
 use crate::error::StorageError;
 use crate::fold::Effect;
+use crate::mark::{self, Mark, MarkFile, Marker, Position};
 use crate::metrics::StorageMetrics;
 use crate::outline;
 use crate::storage::{RecoveredLog, Storage};
@@ -67,6 +71,8 @@ const META: &str = "meta";
 pub struct RocksStorage {
     /// Dropped first, which ends the leave of its flush to rest: closing waits for that flush.
     buffer: Buffer,
+    /// `None` only while the store is being opened.
+    marker: Option<Marker>,
     db: Arc<DB>,
     dir: PathBuf,
     incarnation: u128,
@@ -112,21 +118,43 @@ impl RocksStorage {
     /// The directory is in use, belongs to another node or cluster, comes from a newer version, is damaged, or holds
     /// something else. The message says where, and the data are left as they are.
     pub fn open(dir: impl AsRef<Path>, identity: &Identity, options: &Options) -> Result<Self, StorageError> {
-        Self::open_as(meta::STORE_FORMAT, dir.as_ref(), identity, options)
+        Self::open_with_mark(dir.as_ref(), identity, options, None)
     }
 
-    /// For a store that keeps its entries elsewhere, and never calls [`write`](Storage::write).
+    /// See [`StoreOptions::mark_file`](crate::StoreOptions::mark_file).
+    pub(crate) fn open_with_mark(
+        dir: &Path,
+        identity: &Identity,
+        options: &Options,
+        mark_file: Option<PathBuf>,
+    ) -> Result<Self, StorageError> {
+        let marks = MarkFile::read(mark_file.unwrap_or_else(|| dir.join(mark::NAME)))?;
+        let mut storage = Self::open_as(meta::STORE_FORMAT, dir, identity, options, &marks)?;
+        storage.keep_mark(marks, Position::default)?;
+        Ok(storage)
+    }
+
+    /// For a store that keeps its entries elsewhere, and never calls [`write`](Storage::write). It calls
+    /// [`keep_mark`](Self::keep_mark) when it has verified them.
     pub(crate) fn open_without_records(
         dir: &Path,
         identity: &Identity,
         options: &Options,
+        marks: &MarkFile,
     ) -> Result<Self, StorageError> {
-        Self::open_as(meta::FORMAT_WITHOUT_RECORDS, dir, identity, options)
+        Self::open_as(meta::FORMAT_WITHOUT_RECORDS, dir, identity, options, marks)
     }
 
-    fn open_as(format: u32, dir: &Path, identity: &Identity, options: &Options) -> Result<Self, StorageError> {
+    fn open_as(
+        format: u32,
+        dir: &Path,
+        identity: &Identity,
+        options: &Options,
+        marks: &MarkFile,
+    ) -> Result<Self, StorageError> {
         let (begin, catalog) = (Instant::now(), Arc::default());
-        let (db, incarnation) = open::open(dir, identity, options, format, &catalog)?;
+        open::prepare(dir, identity, marks)?;
+        let (db, incarnation) = open::open(dir, identity, options, format, &catalog, marks)?;
         let Scanned { groups, mut ledger, generation } = scan::scan(&db, options)?;
         tracing::info!(
             dir = %dir.display(),
@@ -144,6 +172,7 @@ impl RocksStorage {
         purger.offer(&mut ledger, generation);
         Ok(RocksStorage {
             purger,
+            marker: None,
             _disposal: if format == meta::FORMAT_WITHOUT_RECORDS {
                 None
             } else {
@@ -163,6 +192,25 @@ impl RocksStorage {
             known_peers: Mutex::default(),
             metrics: Arc::default(),
         })
+    }
+
+    /// Brings the high-water mark up to date, and keeps it so. `journal` says where the durable frames end.
+    pub(crate) fn keep_mark(
+        &mut self,
+        marks: MarkFile,
+        journal: impl Fn() -> Position + Send + 'static,
+    ) -> Result<(), StorageError> {
+        if marks.mark().is_none() && !self.is_unused() {
+            tracing::warn!(dir = %self.dir.display(), "the log has no high-water mark: it is taken to be complete, and gets one");
+        }
+        let (db, incarnation, mut manifest) = (self.db.clone(), self.incarnation, ManifestEnd::new(&self.dir));
+        // Every write is synced, and RocksDB counts it only when that has succeeded. What it recovers, it flushes.
+        let durable = move || {
+            let manifest = manifest.durable()?;
+            Ok(Mark { incarnation, sequence: db.latest_sequence_number(), journal: journal(), manifest })
+        };
+        self.marker = Some(Marker::start(marks, self.poison.clone(), durable)?);
+        Ok(())
     }
 
     /// Random id, drawn when the directory was created. A node that has lost its disk can be recognised by its new one.

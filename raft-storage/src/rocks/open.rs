@@ -1,7 +1,8 @@
 //! Checks that a directory belongs to this node before anything in it is changed, and opens or creates the database.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -13,24 +14,31 @@ use super::catalog::Catalog;
 use super::framing::{CURRENT, FramingError, check_framing};
 use super::purge::Sieves;
 use super::upgrade::{self, OLD_RECORDS};
-use super::{Identity, META, Options, RECORDS, column, cut_unfinished_write, meta, read_error};
+use super::{Identity, META, Options, RECORDS, column, cut_unfinished_write, extent, meta, read_error};
 use crate::error::StorageError;
+use crate::mark::MarkFile;
 
 /// All column families that a directory may have.
 const FAMILIES: [&str; 3] = [RECORDS, OLD_RECORDS, META];
 
-/// Opens the database, raises it to `format`, and returns it with its incarnation.
+/// Makes the checks that change nothing, and then creates the directory if there is none.
+pub(super) fn prepare(dir: &Path, identity: &Identity, marks: &MarkFile) -> Result<(), StorageError> {
+    if !(1..=255).contains(&identity.cluster.len()) {
+        return Err(StorageError::BadClusterName(identity.cluster.len()));
+    }
+    extent::check(dir, marks)?;
+    create_log_dir(dir)
+}
+
+/// Opens the database in a [prepared](prepare) directory, raises it to `format`, and returns it with its incarnation.
 pub(super) fn open(
     dir: &Path,
     identity: &Identity,
     options: &Options,
     format: u32,
     catalog: &Arc<Catalog>,
+    marks: &MarkFile,
 ) -> Result<(DB, u128), StorageError> {
-    if !(1..=255).contains(&identity.cluster.len()) {
-        return Err(StorageError::BadClusterName(identity.cluster.len()));
-    }
-    create_dir(dir).map_err(|error| StorageError::engine("create the log's directory", error))?;
     let mut db = match open_database(dir, options, catalog) {
         Err(StorageError::Damaged { .. }) if cut(dir)? => open_database(dir, options, catalog),
         opened => opened,
@@ -40,6 +48,7 @@ pub(super) fn open(
     let incarnation = match stored {
         Some(value) => {
             let (found, incarnation) = identity.verify(&value, dir)?;
+            marks.check_incarnation(dir, Some(incarnation))?;
             if found < format {
                 tracing::info!(dir = %dir.display(), "the log is upgraded from format {found} to {format}");
                 upgrade::copy_records(&db, options)?;
@@ -48,6 +57,7 @@ pub(super) fn open(
             incarnation
         }
         None => {
+            marks.check_incarnation(dir, None)?;
             check_empty(&db, dir, &FAMILIES)?;
             begin_life(&db, identity, format)?
         }
@@ -89,16 +99,32 @@ fn cut(dir: &Path) -> Result<bool, StorageError> {
     cut_unfinished_write(dir).map_err(|error| StorageError::engine("cut off an unfinished write", error))
 }
 
-/// Creates `dir` and its missing parents, and makes them durable: a log is worth nothing when its directory is lost.
+/// Keeps only the error's text: a path that leads nowhere is no damage.
+pub(crate) fn create_log_dir(dir: &Path) -> Result<(), StorageError> {
+    create_dir(dir)
+        .map_err(|error| StorageError::engine("create the log's directory", format!("{}: {error}", dir.display())))
+}
+
+/// Creates `dir` and its missing parents, for their owner only, and makes them durable: a log is worth nothing when its
+/// directory is lost.
 pub(crate) fn create_dir(dir: &Path) -> io::Result<()> {
     let missing: Vec<&Path> = dir.ancestors().take_while(|d| !d.as_os_str().is_empty() && !d.exists()).collect();
-    fs::create_dir_all(dir)?;
-    // Also for a `dir` that exists: the process that created it may have been killed before its sync.
-    for created in missing.into_iter().chain([dir]) {
-        let parent = created.parent().filter(|parent| !parent.as_os_str().is_empty());
-        File::open(parent.unwrap_or(Path::new(".")))?.sync_all()?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    if !missing.is_empty() {
+        return missing.into_iter().try_for_each(sync_parent);
     }
-    Ok(())
+    // The process that created it may have been killed before its sync. But not if the parent is closed to us, or is on
+    // a file system that cannot sync.
+    match sync_parent(dir) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput) => Ok(()),
+        synced => synced,
+    }
+}
+
+/// Makes the name of a file or directory durable.
+pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 /// Free bytes on the disk; `u64::MAX` if that is not known.

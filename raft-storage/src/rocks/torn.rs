@@ -43,15 +43,7 @@ pub fn cut_unfinished_write(dir: &Path) -> io::Result<bool> {
 /// The files that a power failure may have caught during a write: the newest write-ahead log, and the MANIFEST.
 fn last_written(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let manifest = super::framing::current_manifest(dir)?;
-    let mut logs = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        let number = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok());
-        if path.extension().is_some_and(|extension| extension == "log") {
-            logs.extend(number.map(|number| (number, path)));
-        }
-    }
-    let newest = logs.into_iter().max().map(|(_, path)| path);
+    let newest = super::framing::write_ahead_logs(dir)?.pop();
     Ok(newest.into_iter().chain(manifest.is_file().then_some(manifest)).collect())
 }
 

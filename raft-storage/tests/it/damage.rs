@@ -10,7 +10,7 @@ use raft_core::{
 use raft_storage::{RecordDamage, RecoveredLog, Storage, StorageError, StorageReader};
 use rocksdb::{DB, IteratorMode, Options, WriteBatch};
 
-use super::{GROUP, append, copy_dir, open, payloads};
+use super::{GROUP, append, copy_dir, forget_mark, open, payloads};
 
 /// The column family of the records.
 const RECORDS: &str = "default";
@@ -302,6 +302,8 @@ fn history(dir: &Path) -> Vec<(Vec<Vec<u8>>, u64)> {
         model.extend(payloads);
         states.push((model.clone(), fs::metadata(&wal).unwrap().len()));
     }
+    drop(storage);
+    forget_mark(dir);
     states
 }
 
@@ -336,6 +338,7 @@ fn a_last_write_of_which_pages_never_arrived_is_gone_and_nothing_else() {
     let begin = fs::metadata(wal(dir.path())).unwrap().len() as usize;
     storage.write(&[append(last + 2, 13, &[&vec![7; 50_000]])]).unwrap();
     drop(storage);
+    forget_mark(dir.path());
     let bytes = fs::read(wal(dir.path())).unwrap();
     let pages = (begin / 4096..bytes.len().div_ceil(4096)).map(|page| page * 4096);
     // One sector of it, one page, or all from there on.
@@ -414,6 +417,7 @@ fn the_start_is_durable_with_the_rest_of_its_write() {
         states.push((storage.recover(GROUP).unwrap(), fs::metadata(&wal).unwrap().len()));
     }
     drop(storage);
+    forget_mark(dir.path());
     let bytes = fs::read(&wal).unwrap();
     let (begin, end) = (states[0].1, states[14].1);
     for cut in (begin..=end).step_by(19).chain(states.iter().map(|(_, len)| *len)) {
@@ -487,9 +491,7 @@ fn a_flipped_bit_in_any_file_is_refused_or_does_no_harm() {
         let good = fs::read(&file).unwrap();
         // The name of a file of a kind: `000012.sst` is `sst`, `MANIFEST-000005` is `MANIFEST`.
         let kind = name.trim_matches(|c: char| c.is_ascii_digit() || ".-".contains(c)).to_owned();
-        // The write-ahead log is left out, as it holds only the last two writes: damage there can look like a write
-        // that a power failure tore.
-        let end = if kind == "log" { 0 } else { good.len() };
+        let end = good.len();
         let positions = std::env::var("RAFT_DAMAGE_EVERY_BYTE").map_or(40, |_| usize::MAX);
         for at in (0..end).step_by((end / positions).max(1)) {
             let copy = tempfile::tempdir().unwrap();
@@ -504,18 +506,15 @@ fn a_flipped_bit_in_any_file_is_refused_or_does_no_harm() {
                     let found = (payloads(&storage), storage.recover(GROUP).unwrap().hard_state);
                     assert_eq!(found, expected, "byte {at} of {name}");
                 }
-                Err(StorageError::Damaged { .. } | StorageError::Gap { .. } | StorageError::Record { .. }) => {
-                    *failed += 1;
-                }
                 Err(error) => {
-                    eprintln!("byte {at} of {name}: {error}");
+                    assert!(error.is_damage(), "byte {at} of {name}: {error}");
                     *failed += 1;
                 }
             }
         }
     }
     eprintln!("flips and refusals: {refused:?}");
-    for kind in ["sst", "MANIFEST", "CURRENT"] {
+    for kind in ["sst", "log", "MANIFEST", "CURRENT"] {
         assert!(refused.get(kind).is_some_and(|(_, failed)| *failed > 5), "no damage to {kind}: {refused:?}");
     }
 }

@@ -7,6 +7,7 @@ use std::process::Command;
 use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term, Write};
 use raft_storage::{Engine, Storage, StorageError, StorageReader, Store, StoreOptions};
 
+use super::mark::file_with;
 use super::waiting::wait_until;
 use super::{GROUP, append, me, open};
 
@@ -15,6 +16,8 @@ const SYNC_DIR: &str = "RAFT_STORAGE_TEST_FAILED_SYNC";
 const DIRECT_DIR: &str = "RAFT_STORAGE_TEST_FAILED_DIRECT_WRITE";
 const PIN_DIR: &str = "RAFT_STORAGE_TEST_FAILED_PIN";
 const OPEN_DIR: &str = "RAFT_STORAGE_TEST_FAILED_OPENING";
+const MARK_DIR: &str = "RAFT_STORAGE_TEST_FAILED_MARK";
+const UNSYNCED_DIR: &str = "RAFT_STORAGE_TEST_UNSYNCED_WRITE";
 const MEET_DIR: &str = "RAFT_STORAGE_TEST_FAILED_MEETING";
 
 /// The operating system refuses to let a file of this process grow beyond a limit, as a full disk would. The limit cannot be taken
@@ -245,6 +248,67 @@ fn a_failed_sync_of_who_is_who_is_final_for_the_log() {
         return println!("poisoned");
     }
     dies_of_a_failed_sync(MEET_DIR, "a_failed_sync_of_who_is_who_is_final_for_the_log");
+}
+
+/// Without its mark, a log could lose its end unnoticed. The mark is synced by a thread of its own, and not for each write.
+#[test]
+fn a_failed_sync_of_the_mark_is_final_for_the_log() {
+    if let Some(dir) = env::var_os(MARK_DIR) {
+        let mut storage = open_store(Path::new(&dir));
+        (1..=10).for_each(|index| storage.write(&[append(index, 1, &[b"x"])]).unwrap());
+        wait_until("it is poisoned", || storage.founders(GROUP).is_err());
+        return println!("{}", storage.write(&[append(11, 1, &[b"x"])]).unwrap_err());
+    }
+    if !strace_works() {
+        return;
+    }
+    for (engine, mark) in [(Engine::RocksDb, "MARK"), (Engine::Journal, "meta/MARK")] {
+        let dir = made_with(engine);
+        std::fs::remove_file(dir.path().join(mark)).unwrap();
+        let output = Command::new("strace")
+            .args(["-f", "-qq", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=2", "-P"])
+            .arg(dir.path().canonicalize().unwrap().join(mark))
+            .arg(env::current_exe().unwrap())
+            .args(["--exact", "failing_disk::a_failed_sync_of_the_mark_is_final_for_the_log", "--nocapture"])
+            .env(MARK_DIR, dir.path())
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&output.stdout);
+        assert!(said.contains("cannot write the log's high-water mark") && said.contains("Input/output"), "{said}");
+        assert_eq!(open_store(dir.path()).recover(GROUP).unwrap().last_index, LogIndex(10));
+    }
+}
+
+/// The write whose sync failed is in the kernel's memory, and may never reach the disk.
+#[test]
+fn the_mark_does_not_count_a_write_whose_sync_has_failed() {
+    if let Some(dir) = env::var_os(UNSYNCED_DIR) {
+        let mut storage = open_store(Path::new(&dir));
+        let write = |index: &u64| storage.write(&[append(*index, 1, &[format!("entry {index}.").as_bytes()])]).is_ok();
+        return println!("acknowledged {} writes", (1..100).take_while(write).count());
+    }
+    if !strace_works() {
+        return;
+    }
+    for engine in [Engine::RocksDb, Engine::Journal] {
+        let dir = made_with(engine);
+        let output = Command::new("strace")
+            .args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=40"])
+            .arg(env::current_exe().unwrap())
+            .args(["--exact", "failing_disk::the_mark_does_not_count_a_write_whose_sync_has_failed", "--nocapture"])
+            .env(UNSYNCED_DIR, dir.path())
+            .output()
+            .unwrap();
+        let acknowledged = acknowledged(&String::from_utf8_lossy(&output.stdout)).unwrap();
+        let (path, mut bytes, at) = file_with(dir.path(), &format!("entry {}.", acknowledged + 1));
+        if engine == Engine::Journal {
+            bytes[at..].fill(0)
+        } else {
+            bytes.truncate(at)
+        }
+        std::fs::write(path, bytes).unwrap();
+        assert_eq!(open_store(dir.path()).recover(GROUP).unwrap().last_index, LogIndex(acknowledged));
+    }
 }
 
 /// Whether strace can be used. It may be missing, or not be allowed to trace other programs, as in some containers.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use raft_storage::{Storage, StorageError};
 
-use super::{GROUP, append, copy_dir, open, payloads};
+use super::{GROUP, append, copy_dir, forget_mark, open, payloads};
 
 /// A frame's header: checksum u32, length u16, kind u8.
 const HEADER: usize = 7;
@@ -20,6 +20,8 @@ fn reopened(dir: &Path) {
     for index in 3..6 {
         storage.write(&[append(index, index, &[b"more"])]).unwrap();
     }
+    drop(storage);
+    forget_mark(dir);
 }
 
 /// The newest file whose name passes.

@@ -2,12 +2,15 @@
 //! it is changed.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 
 use raft_core::{GroupId, LogIndex, NodeId};
-use raft_storage::{Acquaintance, Identity, Options, RocksStorage, Storage, StorageError};
+use raft_storage::{
+    Acquaintance, Identity, JournalOptions, JournalStorage, Options, RocksStorage, Storage, StorageError,
+};
 use rocksdb::DB;
 
-use super::{GROUP, append, open};
+use super::{GROUP, append, me, open};
 
 #[test]
 fn a_new_directory_gets_an_incarnation_for_life() {
@@ -16,6 +19,16 @@ fn a_new_directory_gets_an_incarnation_for_life() {
     let first = open(&dir).unwrap().incarnation();
     assert_eq!(open(&dir).unwrap().incarnation(), first);
     assert_ne!(open(&tmp.path().join("other")).unwrap().incarnation(), first);
+}
+
+#[test]
+fn new_directories_are_for_their_owner_only() {
+    let tmp = tempfile::tempdir().unwrap();
+    open(&tmp.path().join("data/log")).unwrap();
+    JournalStorage::open(tmp.path().join("journal"), &me(), &JournalOptions::default()).unwrap();
+    for dir in ["data", "data/log", "journal", "journal/meta"] {
+        assert_eq!(fs::metadata(tmp.path().join(dir)).unwrap().permissions().mode() & 0o777, 0o700, "{dir}");
+    }
 }
 
 #[test]
@@ -59,6 +72,7 @@ fn something_else_is_not_overwritten() {
 
     let file = dir.path().join("thesis.tex");
     assert!(matches!(open(&file), Err(StorageError::Engine { .. })), "a file is no directory");
+    assert!(!error.is_damage() && !open(&file).unwrap_err().is_damage());
 }
 
 #[test]

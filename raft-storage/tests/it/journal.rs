@@ -12,7 +12,7 @@ use raft_storage::{
     StorageReader,
 };
 
-use super::{GROUP, append, copy_dir, me};
+use super::{GROUP, append, copy_dir, forget_mark, me};
 
 fn tiny() -> JournalOptions {
     let mut options = JournalOptions::default();
@@ -113,8 +113,10 @@ fn a_torn_write_is_there_as_a_whole_or_not_at_all() {
             let before = contents(&mut memory);
             let copy = tempfile::tempdir().unwrap();
             let old = settled_images(dir.path());
+            let mark = fs::read(dir.path().join("meta/MARK")).unwrap();
             storage.write(&batch).unwrap();
             copy_dir(dir.path(), copy.path());
+            fs::write(copy.path().join("meta/MARK"), mark).unwrap();
             drop(storage);
             begun += u64::from(tear(&mut dice, &old, copy.path()));
             dir = copy;
@@ -145,6 +147,7 @@ fn ending_with(dir: &Path, before: usize, last: Write) -> (PathBuf, Vec<u8>) {
     storage.write(&[(GROUP, last)]).unwrap();
     let segments = storage.held().0;
     drop(storage);
+    forget_mark(dir);
     let mut images = images(dir);
     // A prepared segment would prove that the first frame of the one before it was durable.
     images.drain(segments..).for_each(|(path, _)| fs::remove_file(path).unwrap());
@@ -263,6 +266,7 @@ fn damage_is_refused() {
     storage.write(&[(GroupId(3), any_write(&mut dice, &memory.recover(GroupId(3)).unwrap(), 999))]).unwrap();
     let whole = contents(&mut storage);
     drop(storage);
+    forget_mark(dir.path());
     let (mut refused, mut unharmed) = (0, 0);
     for _ in 0..400 {
         let copy = tempfile::tempdir().unwrap();

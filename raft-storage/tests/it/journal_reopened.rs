@@ -9,7 +9,7 @@ use raft_core::{GroupId, HardState, LogId, LogIndex, Membership, NodeId, Snapsho
 use raft_storage::{JournalOptions, JournalStorage, Storage, StorageError, StorageReader};
 
 use super::waiting::wait_until;
-use super::{GROUP, append, copy_dir, me};
+use super::{GROUP, append, copy_dir, forget_mark, me};
 
 const OTHER: GroupId = GroupId(2);
 const PAGE: usize = 4096;
@@ -159,6 +159,7 @@ fn what_is_prepared_tells_what_has_been_there() {
     }
     prepared(dir.path(), 3);
     drop(storage);
+    forget_mark(dir.path());
     let refused = |what: &str, harm: &dyn Fn(&Path)| {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
@@ -217,6 +218,7 @@ fn the_only_segment_is_not_begun_anew() {
         fill(&mut storage, 1..=1, 10);
         prepared(dir.path(), 1);
         drop(storage);
+        forget_mark(dir.path());
         if !with_spare {
             fs::remove_file(&segments(dir.path())[1]).unwrap();
         }
@@ -231,6 +233,7 @@ fn the_only_segment_is_not_begun_anew() {
 fn an_interrupted_creation_goes_on() {
     let dir = tempfile::tempdir().unwrap();
     drop(open(dir.path()).unwrap());
+    forget_mark(dir.path());
     for keep in [0..0, 0..512, PAGE..PAGE + 512, 0..PAGE] {
         let copy = tempfile::tempdir().unwrap();
         copy_dir(dir.path(), copy.path());
@@ -246,8 +249,8 @@ fn an_interrupted_creation_goes_on() {
     }
 }
 
-/// Without any segment, the journal looks like an interrupted creation. But votes may be lost, so the node gets a new
-/// incarnation, and its peers do not take it for the one that it was.
+/// Without any segment or mark, the journal looks like an interrupted creation. But votes may be lost, so the node gets
+/// a new incarnation, and its peers do not take it for the one that it was.
 #[test]
 fn a_journal_without_any_segment_begins_as_somebody_else() {
     let dir = tempfile::tempdir().unwrap();
@@ -257,6 +260,8 @@ fn a_journal_without_any_segment_begins_as_somebody_else() {
     drop(storage);
     assert_eq!(open(dir.path()).unwrap().incarnation(), before);
     segments(dir.path()).iter().for_each(|path| fs::remove_file(path).unwrap());
+    assert!(open(dir.path()).unwrap_err().is_damage());
+    forget_mark(dir.path());
     let after = open(dir.path()).unwrap().incarnation();
     assert_ne!(after, before);
     assert_eq!(open(dir.path()).unwrap().incarnation(), after);
@@ -272,6 +277,26 @@ fn a_segment_of_an_impossible_length_is_refused() {
     fs::File::options().write(true).open(&segments(dir.path())[0]).unwrap().set_len(1 << 40).unwrap();
     let error = open(dir.path()).expect_err("it is no segment");
     assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
+}
+
+/// As by an interrupted copy. The title of a segment of version 0.1.0 does not say how long it was.
+#[test]
+fn a_newest_segment_that_was_cut_short_is_refused() {
+    for (size, says_its_length) in [(PAGE, true), (2 * PAGE, true), (6000, true), (6000, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        fill(&mut open(dir.path()).unwrap(), 1..=8, 900);
+        forget_mark(dir.path());
+        let files = segments(dir.path());
+        files[1..].iter().for_each(|path| fs::remove_file(path).unwrap());
+        if !says_its_length {
+            restore(&files[0], &[0; PAGE], 65..PAGE);
+            assert_eq!(open(dir.path()).unwrap().recover(GROUP).unwrap().last_index, LogIndex(8));
+            forget_mark(dir.path());
+        }
+        shorten(&files[0], size);
+        let error = open(dir.path()).unwrap_err();
+        assert!(error.is_damage() && error.to_string().contains("cut short"), "{size}: {error}");
+    }
 }
 
 /// Only the folder `meta` says which groups were deleted: without it they could come back, and vote again.
@@ -297,6 +322,7 @@ fn a_segment_that_is_begun_twice_has_nothing_of_the_first_time() {
     prepared(dir.path(), 1);
     assert_eq!(fill(&mut storage, 2..=2, 14_000), 2, "it had no room in the first segment");
     drop(storage);
+    forget_mark(dir.path());
     let second = segments(dir.path())[1].clone();
     let image = fs::read(&second).unwrap();
     restore(&second, &vec![0; image.len()], 0..PAGE);
@@ -315,6 +341,7 @@ fn a_segment_that_is_begun_twice_has_nothing_of_the_first_time() {
     for path in &segments(dir.path())[2..] {
         fs::remove_file(path).unwrap();
     }
+    forget_mark(dir.path());
     restore(&second, &before, PAGE..before.len());
     let mut storage = open(dir.path()).unwrap();
     assert_eq!(storage.recover(GROUP).unwrap().last_index, LogIndex(2));

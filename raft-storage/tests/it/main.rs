@@ -13,6 +13,7 @@ mod generations;
 mod identity;
 mod journal;
 mod journal_reopened;
+mod mark;
 mod model;
 mod space;
 mod upgrade;
@@ -56,6 +57,12 @@ fn copy_dir(from: &Path, to: &Path) {
     while try_copy(from, to).is_none_or(|names| names != list(from)) {
         std::fs::remove_dir_all(to).unwrap();
     }
+}
+
+/// For a test that makes the last writes of a closed store look interrupted, or that is about another check: the
+/// high-water mark would give it away.
+fn forget_mark(dir: &Path) {
+    std::fs::remove_file(dir.join("MARK")).or_else(|_| std::fs::remove_file(dir.join("meta/MARK"))).unwrap();
 }
 
 fn list(dir: &Path) -> BTreeSet<OsString> {
