@@ -21,12 +21,12 @@ pub struct Options {
     /// Largest record, in bytes of packed entries; an entry that is larger gets a record of its own. At most 1 GiB. Larger records cost less
     /// CPU per entry, but a reader always reads whole records. Default: 1 MiB.
     pub max_record_bytes: usize,
-    /// Bytes collected in memory before they go to a sorted file, from 64 KiB to 1 GiB. Default: 16 MiB.
+    /// Bytes collected in memory before they go to a sorted file, from 64 KiB to 1 GiB, and at most a 64th of the disk. Default: 16 MiB.
     pub write_buffer_bytes: usize,
     /// Write buffers, the present one included, and at least 3; when all are full, writes stall. Default: 4.
     pub max_write_buffers: u32,
     /// Size of the write-ahead log, in bytes, at which the oldest data are flushed so that it can shrink. Bounds the time to replay it
-    /// at open. Default: 256 MiB.
+    /// at open. At most a 16th of the disk. Default: 256 MiB.
     pub max_wal_bytes: u64,
     /// Largest size of a sorted file that a compaction makes, in bytes. Default: 64 MiB.
     pub file_bytes: u64,
@@ -63,6 +63,13 @@ impl Default for Options {
 }
 
 impl Options {
+    /// For a disk of so many bytes. The write-ahead log holds entries a second time, and RocksDB allocates 1.65 write
+    /// buffers for each of its files in advance.
+    pub(super) fn for_disk(&self, bytes: u64) -> Options {
+        let write_buffer_bytes = self.write_buffer_bytes.min(usize::try_from(bytes / 64).unwrap_or(usize::MAX));
+        Options { write_buffer_bytes, max_wal_bytes: self.max_wal_bytes.min(bytes / 16), ..self.clone() }
+    }
+
     /// Largest record, in bytes of packed entries, limited so that its length always fits into 32 bits.
     pub(crate) fn record_limit(&self) -> usize {
         self.max_record_bytes.clamp(1, 1 << 30)
@@ -91,6 +98,8 @@ impl Options {
         // Notices at open that a file of the write-ahead log has vanished, unless it is the newest.
         db.set_track_and_verify_wals_in_manifest(true);
         db.set_max_total_wal_size(self.max_wal_bytes);
+        // The default of 4 MiB is much on a small disk.
+        db.set_manifest_preallocation_size(64 << 10);
         db.set_bytes_per_sync(self.bytes_per_sync);
         if self.bytes_per_sync > 0 {
             // No piece is smaller than the buffer.
@@ -164,6 +173,22 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn a_log_takes_little_more_of_a_small_disk_than_its_entries() {
+        use std::os::unix::fs::MetadataExt as _;
+
+        use crate::Storage as _;
+
+        assert_eq!(Options::default().for_disk(4 << 30), Options::default());
+        let (dir, options) = (tempfile::tempdir().unwrap(), Options::default().for_disk(48 << 20));
+        let identity = crate::Identity::new("test", raft_core::NodeId(1));
+        let mut storage = crate::RocksStorage::open(dir.path(), &identity, &options).unwrap();
+        storage.write(&[(raft_core::GroupId::FIRST, crate::testing::append(1, 100))]).unwrap();
+        let files = fs::read_dir(dir.path()).unwrap().filter_map(|file| file.unwrap().metadata().ok());
+        let taken: u64 = files.map(|file| file.blocks() * 512).sum();
+        assert!(taken < 2 << 20, "{taken}");
+    }
 
     #[test]
     fn rocksdb_knows_the_options_that_have_no_setter() {
