@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_core::{Membership, NodeId};
+use raft_net::harmless;
 use serde::{Deserialize, Serialize};
 
 #[cfg(doc)]
@@ -53,6 +54,11 @@ impl MemberInfo {
         let is_fit = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         let is_name = (1..=63).contains(&name.len()) && name.chars().all(is_fit);
         if is_name { Ok(()) } else { Err("must be 1 to 63 letters, digits, `-`, `_` or `.`") }
+    }
+
+    /// This information, with escapes for the characters that would act on a terminal.
+    pub(crate) fn printable(&self) -> Self {
+        MemberInfo { address: harmless(&self.address), name: harmless(&self.name) }
     }
 
     /// This information, with empty fields filled in from `known`.
@@ -108,15 +114,15 @@ pub(crate) fn identity(membership: &Membership, id: NodeId) -> u64 {
     }
 }
 
-/// Copies the founders' identities from `membership` to the new information `info`, which lacks them.
+/// Makes the new information `info` fit for the log: it gets the founders' identities from `membership`, and escapes for
+/// control characters.
 pub(crate) fn keep_founders(membership: &Membership, info: &mut [(NodeId, Bytes)]) {
     for (id, new) in info {
-        let known = Entry::decode(&membership.info(*id)).map_or(0, |entry| entry.founder);
-        if known != 0
-            && membership.identity(*id) == 0
-            && let Some(entry) = Entry::decode(new)
-        {
-            *new = Entry { founder: known, ..entry }.encode();
+        let Some(given) = Entry::decode(new) else { continue };
+        let known = if membership.identity(*id) == 0 { identity(membership, *id) } else { 0 };
+        let kept = Entry { info: given.info.printable(), founder: if known == 0 { given.founder } else { known } };
+        if kept != given {
+            *new = kept.encode();
         }
     }
 }
@@ -236,6 +242,15 @@ mod tests {
         let joined = begin.with_identity(NodeId(2), 5);
         assert_eq!(corrections(&joined, &told, met(&[2])), [], "of others the core knows");
         assert_eq!(identity(&joined, NodeId(2)), 5);
+    }
+
+    /// A client need not be this library's, which refuses them.
+    #[test]
+    fn no_control_character_gets_into_the_log() {
+        let info = |text: &str| MemberInfo { address: format!("a:1{text}"), name: format!("a{text}") }.encode();
+        let mut new = [(NodeId(1), info("\x1b[2J\n")), (NodeId(2), Bytes::from_static(b"\xff\n"))];
+        keep_founders(&Membership::of_voters([NodeId(1)]), &mut new);
+        assert_eq!(new.map(|(_, info)| info), [info(r"\u{1b}[2J\n"), Bytes::from_static(b"\xff\n")]);
     }
 
     #[test]

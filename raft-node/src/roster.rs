@@ -90,6 +90,10 @@ impl Roster {
 
     /// Notes what a peer says of itself. Returns whether the peer is a member and this is new.
     pub(crate) fn tells(&mut self, peer: NodeId, info: MemberInfo) -> bool {
+        if info.printable() != info {
+            tracing::warn!(%peer, "the address or name that it gives itself contains a control character: ignored");
+            return false;
+        }
         let is_member = self.views.values().any(|view| view.members.contains(&peer));
         is_member && self.told.insert(peer, info.clone()) != Some(info)
     }
@@ -554,6 +558,7 @@ mod tests {
         let moved = |id: u64| (NodeId(id), MemberInfo::at("elsewhere:1"));
         assert!(roster.tells(moved(2).0, moved(2).1) && !roster.tells(moved(2).0, moved(2).1), "once");
         assert!(!roster.tells(moved(9).0, moved(9).1), "nobody");
+        assert!(!roster.tells(NodeId(3), MemberInfo::at("\x1b[2J:1")), "no address");
         assert_eq!(roster.corrections(&of(&[1, 2, 3])), [(NodeId(2), moved(2).1.encode())]);
         for members in [&[3][..], &[1, 2, 3]] {
             roster.follow(GroupId(1), (LogIndex(1), &of(members)), &mut transport);

@@ -1,11 +1,13 @@
 //! `raft-node cert`: a private certificate authority in a folder.
 
 use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
+use raft_net::TlsIdentity;
 use raft_net::pki::{CertificateAuthority, Credentials};
 
 use super::{AuthorityArgs, CertCommand, Done, OutArgs, output};
@@ -27,11 +29,13 @@ pub(super) fn run(command: CertCommand) -> Result<Done> {
         CertCommand::Node { authority, id, out } => {
             let (authority, cluster) = load(&authority)?;
             let credentials = authority.issue_node(&cluster, NodeId(id), out.validity())?;
+            check(&authority, &credentials)?;
             output::text(&write(&out, &format!("node-{id}"), &credentials)?)?;
         }
         CertCommand::Client { authority, name, out } => {
             let (authority, cluster) = load(&authority)?;
             let credentials = authority.issue_client(&cluster, &name, out.validity())?;
+            check(&authority, &credentials)?;
             output::text(&write(&out, &format!("client-{name}"), &credentials)?)?;
         }
     }
@@ -45,17 +49,36 @@ impl OutArgs {
 }
 
 fn load(args: &AuthorityArgs) -> Result<(CertificateAuthority, String)> {
+    if args.dir.is_file() {
+        bail!("{} is a file: --ca takes the folder with ca.pem, ca.key and {CLUSTER_FILE}", args.dir.display());
+    }
     let authority = CertificateAuthority::load(&args.dir.join("ca.pem"), &args.dir.join("ca.key"))
         .context("cannot use the certificate authority (`raft-node cert ca` makes one)")?;
     let file = args.dir.join(CLUSTER_FILE);
-    let cluster = fs::read_to_string(&file)
+    let cluster = fs::read(&file)
         .with_context(|| format!("cannot read {}, which holds the name of the cluster", file.display()))?;
-    Ok((authority, cluster.trim().to_owned()))
+    // Editors on Windows add a byte order mark, or write UTF-16.
+    let marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
+    let cluster = marks.iter().find_map(|mark| cluster.strip_prefix(*mark)).unwrap_or(&cluster);
+    let cluster = String::from_utf8_lossy(cluster).replace('\0', "").trim().to_owned();
+    // The contents are not quoted: they may be a key.
+    if raft_net::CertifiedName::node(cluster.as_str(), NodeId(1)).dns_name().is_err() {
+        bail!("{} must hold only the cluster's name: lower-case letters, digits and inner hyphens", file.display());
+    }
+    Ok((authority, cluster))
+}
+
+/// An authority that another tool has made may be restricted, so that what it signs here is of no use.
+fn check(authority: &CertificateAuthority, issued: &Credentials) -> Result<()> {
+    TlsIdentity::from_pem(&authority.credentials().cert_pem, &issued.cert_pem, &issued.key_pem)
+        .context("the authority in ca.pem cannot issue this certificate")?;
+    Ok(())
 }
 
 /// Writes a certificate and its key. Returns the names of the files, each on a line.
 fn write(out: &OutArgs, name: &str, credentials: &Credentials) -> Result<String> {
-    fs::create_dir_all(&out.dir).with_context(|| format!("cannot create {}", out.dir.display()))?;
+    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&out.dir);
+    made.with_context(|| format!("cannot create {}", out.dir.display()))?;
     let [cert, key] = ["pem", "key"].map(|extension| out.dir.join(format!("{name}.{extension}")));
     if !out.force {
         refuse_overwriting(&[&cert, &key])?;

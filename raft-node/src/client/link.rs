@@ -8,13 +8,14 @@ use bytes::{Bytes, BytesMut};
 use foldhash::HashMap;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use raft_core::GroupId;
+use raft_net::{explain, harmless};
 use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::patience::Span;
 use super::pending::{Outcome, Pending, Waiter};
-use super::protocol::{FrameError, FrameReader, Request};
+use super::protocol::{FrameError, FrameReader, Request, Response};
 use super::service::CLOSE_TOO_MANY;
 
 /// Longest response that is accepted, in bytes. Answers of our state machines stay far below.
@@ -95,7 +96,7 @@ impl State {
 impl Link {
     /// Opens the stream on a fresh connection. The link is given up when an answer is owed and nothing at all arrives for `silence`.
     pub(super) async fn open(connection: Connection, silence: Duration) -> Result<Arc<Link>, String> {
-        let (send, recv) = connection.open_bi().await.map_err(|e| e.to_string())?;
+        let (send, recv) = connection.open_bi().await.map_err(|e| explain(&e))?;
         let (work, room, alarm) = Default::default();
         let (turn, runtime) = ((silence / SILENT_TURNS).max(Duration::from_millis(1)), Handle::current().id());
         let link = Arc::new(Link { connection, state: Mutex::default(), work, room, alarm, turn, runtime });
@@ -272,7 +273,7 @@ impl Link {
     /// Why the connection is gone, as the other end put it if it did; `error` by itself does not say.
     fn lost(&self, error: &dyn std::error::Error) -> String {
         match self.connection.close_reason() {
-            Some(reason) => format!("connection lost: {reason}"),
+            Some(reason) => format!("connection lost: {}", explain(&reason)),
             None => format!("connection lost: {error}"),
         }
     }
@@ -314,7 +315,13 @@ impl Link {
                 Ok(Some(frame)) => {
                     state.newest_long.take_if(|long| frame.id > *long);
                     let Some(waiter) = state.waiting.remove(&frame.id) else { continue };
-                    let response = frame.into_response().map_err(|e| format!("the node sent nonsense: {e}"))?;
+                    let mut response = frame.into_response().map_err(|e| format!("the node sent nonsense: {e}"))?;
+                    if let Response::BadRequest(text)
+                    | Response::Refused { why: text, .. }
+                    | Response::NotLeader { hint: Some((_, text)) } = &mut response
+                    {
+                        *text = harmless(text);
+                    }
                     waiter.end(Ok(response));
                 }
                 // Only this response is lost: there are others on the connection.

@@ -22,6 +22,9 @@
 //! There, a second copy of a write has no effect of its own, so everything is repeated until [`ClientConfig::timeout`].
 //! For your own state machine see [`sessions`](crate::sessions).
 //!
+//! Texts that come from a node, in errors and in a status, have been made [`harmless`], so they can be printed. Keys,
+//! values and the replies of state machines are bytes, and are handed on as they are.
+//!
 //! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `pending` a request on it, `nodes` all
 //! connections, `failure` says when to dial again, `lookups` resolves host names, `search` looks for the leader and
 //! decides what is repeated, `readers` sends reads to other nodes, `session` numbers the writes, `kv` has the methods of
@@ -55,6 +58,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{GroupId, NodeId};
+use raft_net::harmless;
 use tokio::time::Instant;
 
 pub use config::ClientConfig;
@@ -222,6 +226,10 @@ impl Client {
     /// # Errors
     /// [`Error::ChangeRefused`] says why it cannot be done, or not yet; otherwise see [`Error`].
     pub async fn change_membership(&self, change: MemberChange) -> Result<u64, Error> {
+        if let Some((id, _)) = change.info.iter().find(|(_, info)| info.printable() != *info) {
+            let why = format!("the address or name of node {id} contains a control character");
+            return Err(Error::ChangeRefused { later: false, why });
+        }
         let request = Request::Member { group: self.inner.group, change: Box::new(change) };
         let (body, _) = self.run(&request, Copies::Count, self.span()).await?;
         postcard::from_bytes(&body).map_err(|e| Error::BadAnswer(e.to_string()))
@@ -252,7 +260,7 @@ impl Client {
     /// [`Error::Timeout`] when it cannot be reached.
     pub async fn status(&self, node: NodeId) -> Result<NodeStatus, Error> {
         let body = self.ask(node, &Request::Status { group: self.inner.group }, self.span()).await?;
-        postcard::from_bytes(&body).map_err(|e| Error::BadAnswer(e.to_string()))
+        postcard::from_bytes(&body).map(printable).map_err(|e| Error::BadAnswer(e.to_string()))
     }
 
     /// Has one node make a snapshot of what it has applied, and compact its log. Returns the index of the last entry in
@@ -532,6 +540,19 @@ impl Client {
         self.inner.leader.unset(node);
         self.inner.contact.unset(node);
     }
+}
+
+/// The status with all its texts made [`harmless`].
+fn printable(mut status: NodeStatus) -> NodeStatus {
+    let NodeStatus { cluster, version, role, not_ready, members, unsent_snapshots, refusals, metrics, .. } =
+        &mut status;
+    let members = members.values_mut().flat_map(|member| [&mut member.role, &mut member.address, &mut member.name]);
+    let reasons = unsent_snapshots.values_mut().chain(refusals.values_mut());
+    for text in [cluster, version, role, not_ready].into_iter().chain(members).chain(reasons) {
+        *text = harmless(text);
+    }
+    *metrics = metrics.iter().map(|(name, count)| (harmless(name), *count)).collect();
+    status
 }
 
 /// Finds the leader, and repeats the command there, until [`ClientConfig::timeout`].
