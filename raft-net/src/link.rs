@@ -179,8 +179,8 @@ pub(crate) struct Session {
     let_in: Notify,
     /// Channels for which the peer has opened a stream, a bit each.
     opened: AtomicU8,
-    /// Set once this is the current session and the link reset has been reported.
-    pub(crate) in_use: OnceCell<()>,
+    /// Set once this is the current session and the link reset has been reported: the peer's data directory.
+    pub(crate) in_use: OnceCell<u128>,
 }
 
 impl Session {

@@ -68,7 +68,9 @@ pub(crate) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, connection: Conn
             },
             stream = connection.accept_bi() => match stream {
                 Ok((reply, stream)) => {
-                    tasks.spawn(transfer::receive(shared.clone(), link.peer, connection.clone(), reply, stream));
+                    // QUIC allows such a stream only once the session is in use.
+                    let Some(&data_dir) = session.in_use.get() else { continue };
+                    tasks.spawn(transfer::receive(shared.clone(), (link.peer, data_dir), connection.clone(), reply, stream));
                 }
                 Err(reason) => break reason,
             },
@@ -117,7 +119,7 @@ fn is_alert(reason: &ConnectionError) -> bool {
 ///
 /// Only for a peer that has passed the [`PeerCheck`](crate::PeerCheck): otherwise a node with the same id and another
 /// data directory could cut off the real one.
-async fn put_in_use(shared: &Shared, link: &Link, session: &Arc<Session>) -> Result<(), Stopped> {
+async fn put_in_use(shared: &Shared, link: &Link, session: &Arc<Session>, data_dir: u128) -> Result<(), Stopped> {
     let (metrics, connection) = (&shared.metrics, &session.connection);
     let begin = async || {
         match link.install(session)? {
@@ -133,14 +135,15 @@ async fn put_in_use(shared: &Shared, link: &Link, session: &Arc<Session>) -> Res
         } else {
             tracing::info!(peer = %link.peer, address = %connection.remote_address(), "connected");
         }
-        // From now on the peer may open streams for snapshots.
-        connection.set_max_concurrent_bi_streams(shared.limits.snapshot_streams().into());
         // An error means that nobody listens any more: the node is going down.
         let _ = shared.inbound.send(Inbound::LinkReset { peer: link.peer }).await;
-        Ok(())
+        Ok(data_dir)
     };
     // Waits if the other stream's reader is doing this: so the link reset comes before the messages of both.
-    session.in_use.get_or_try_init(begin).await.copied()
+    session.in_use.get_or_try_init(begin).await?;
+    // From now on the peer may open streams for snapshots.
+    connection.set_max_concurrent_bi_streams(shared.limits.snapshot_streams().into());
+    Ok(())
 }
 
 /// Writes the queue of `channel` to its stream, until the connection ends.
@@ -226,7 +229,8 @@ async fn read(shared: &Shared, link: &Link, session: &Arc<Session>, mut stream: 
                 first.then_some(()).ok_or(Violation::Stream("a second stream for one channel"))
             })?;
         }
-        if before.is_none() && reader.channel().is_some() && put_in_use(shared, link, session).await.is_err() {
+        if before.is_none() && reader.channel().is_some() && put_in_use(shared, link, session, data_dir).await.is_err()
+        {
             CloseCode::Removed.close(&session.connection, "no longer a peer");
             return Ok(());
         }

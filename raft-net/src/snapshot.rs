@@ -135,6 +135,22 @@ pub trait SnapshotReceiver: Send + Sync + fmt::Debug {
     /// # Errors
     /// The snapshot is refused.
     fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(u64, Box<dyn SnapshotSink>), Refusal>;
+
+    /// [`begin`](Self::begin), with the data directory of the sender, as in
+    /// [`Inbound::Messages`](crate::Inbound::Messages): by the time the snapshot has arrived, another node may have been
+    /// admitted under its id. QUIC calls this one. The default implementation ignores `data_dir`.
+    ///
+    /// # Errors
+    /// The snapshot is refused.
+    fn begin_from(
+        &self,
+        from: NodeId,
+        data_dir: u128,
+        header: &SnapshotHeader,
+    ) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
+        let _ = data_dir;
+        self.begin(from, header)
+    }
 }
 
 /// Takes the bytes of one snapshot, in order. If it is dropped unfinished, the bytes may serve to resume the transfer.

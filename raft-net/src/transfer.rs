@@ -285,16 +285,16 @@ async fn read_verdict(
     }
 }
 
-/// Serves a stream on which `peer` offers a snapshot.
+/// Serves a stream on which `peer`, which has `data_dir`, offers a snapshot.
 pub(crate) async fn receive(
     shared: Arc<Shared>,
-    peer: NodeId,
+    (peer, data_dir): (NodeId, u128),
     connection: Connection,
     mut reply: SendStream,
     mut stream: RecvStream,
 ) {
     let _ = reply.set_priority(PRIORITY);
-    match receive_checked(&shared, peer, &mut reply, &mut stream).await {
+    match receive_checked(&shared, (peer, data_dir), &mut reply, &mut stream).await {
         Ok(()) => {
             let _ = reply.write_all(&[0]).await;
         }
@@ -338,7 +338,7 @@ impl From<FrameError> for Trouble {
 
 async fn receive_checked(
     shared: &Shared,
-    peer: NodeId,
+    (peer, data_dir): (NodeId, u128),
     reply: &mut SendStream,
     stream: &mut RecvStream,
 ) -> Result<(), Trouble> {
@@ -350,7 +350,7 @@ async fn receive_checked(
         .map_err(|_| Refusal::from("enough snapshots are being received; try again later"))?;
     let mut place = Place::new(Some(permit), shared);
     let (end, is_growing) = (header.end(), header.is_growing);
-    let begun = blocking(move || receiver.begin(peer, &header)).await?;
+    let begun = blocking(move || receiver.begin_from(peer, data_dir, &header)).await?;
     let (offset, mut sink) = begun;
     if offset > end {
         return Err(Refusal::from("more is here than there is").into());

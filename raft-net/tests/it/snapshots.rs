@@ -11,7 +11,7 @@ use raft_net::snapshot::{
     OutgoingSnapshot, Refusal, SNAPSHOT_CHUNK, SnapshotError, SnapshotHeader, SnapshotProgress, SnapshotReceiver,
     SnapshotSink, SnapshotSource, encode_snapshot_header,
 };
-use raft_net::{ALPN_NODE, FrameSink, Limits, Reject, Transport};
+use raft_net::{ALPN_NODE, FrameSink, Incarnation, Limits, OwnIncarnation, Reject, Transport};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::support::{CLUSTER, Node, Pki, cluster, connect, heartbeat, soon};
@@ -66,6 +66,7 @@ struct Receiver {
     parts: Arc<Mutex<BTreeMap<u64, Vec<u8>>>>,
     done: Arc<Mutex<Vec<(NodeId, SnapshotHeader)>>>,
     offsets: Arc<Mutex<Vec<u64>>>,
+    data_dirs: Arc<Mutex<Vec<u128>>>,
 }
 
 struct Sink {
@@ -77,11 +78,21 @@ struct Sink {
 impl SnapshotReceiver for Receiver {
     fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
         if header.id == 13 {
-            return Err("thirteen is not wanted".into());
+            return Err("thirteen is not wanted\x1b[2J".into());
         }
         let here = self.parts.lock().unwrap().entry(header.id).or_default().len() as u64;
         self.offsets.lock().unwrap().push(here);
         Ok((here, Box::new(Sink { receiver: self.clone(), from, header: header.clone() })))
+    }
+
+    fn begin_from(
+        &self,
+        from: NodeId,
+        data_dir: u128,
+        header: &SnapshotHeader,
+    ) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
+        self.data_dirs.lock().unwrap().push(data_dir);
+        self.begin(from, header)
     }
 }
 
@@ -167,6 +178,24 @@ async fn a_snapshot_arrives_whole_while_messages_go_ahead() {
     outcome(sent).await.unwrap();
     let (sent, _) = send(&mut nodes[1].transport, 9, header(2, 0), plain(&data));
     assert!(matches!(outcome(sent).await, Err(SnapshotError::Lost(_))));
+}
+
+#[tokio::test]
+async fn a_snapshot_comes_with_the_data_directory_of_its_sender() {
+    let (pki, receiver) = (Pki::new(), Receiver::default());
+    let mut nodes = [1, 2].map(|id| {
+        let mut config = pki.config(id);
+        let own = move || Incarnation { data_dir: u128::from(id) * 11, belongs_to: Vec::new() };
+        config.incarnation = OwnIncarnation(Arc::new(own));
+        let mut node = Node::start(config);
+        node.transport.receive_snapshots(Arc::new(receiver.clone()));
+        node
+    });
+    connect(&mut nodes).await;
+    for (node, to) in nodes.iter_mut().zip([2, 1]) {
+        outcome(send(&mut node.transport, to, header(to, 5), plain(&bytes(5))).0).await.unwrap();
+    }
+    assert_eq!(*receiver.data_dirs.lock().unwrap(), [11, 22]);
 }
 
 #[tokio::test]
