@@ -33,8 +33,8 @@ const GREETS_AGAIN_WITHIN: Duration = Duration::from_mins(10);
 /// with the former identity had made other promises. In other groups that have its former identity, all its messages
 /// are ignored.
 ///
-/// A message is judged by the data directory of its [`Sender`], not by that of the peer last admitted: while it waits for the
-/// loop, another node may be admitted under the same id.
+/// A message or snapshot is judged by the data directory of its [`Sender`], not by that of the peer last admitted: while it
+/// is under way, another node may be admitted under the same id.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Doorkeeper {
     /// The data directories that were seen first, for ids whose identity is not in a log. `None` with a storage of the
@@ -235,11 +235,11 @@ impl Doorkeeper {
         Trusted { version: self.version.load(Ordering::Relaxed), peers }
     }
 
-    /// Whether the peer last admitted under this id may lead the group, as far as this node knows.
-    pub(crate) fn may_ask(&self, group: GroupId, peer: NodeId) -> bool {
+    /// Whether the sender of a snapshot may lead the group, as far as this node knows.
+    pub(crate) fn may_ask(&self, group: GroupId, sender: Sender) -> bool {
         let state = self.lock();
-        let recognise = |present: &Incarnation| state.recognise(group, (peer, present.data_dir), self.known.as_ref());
-        state.present.get(&peer).map(recognise) != Some(Recognition::Nobody)
+        !state.present.contains_key(&sender.0)
+            || state.recognise(group, sender, self.known.as_ref()) != Recognition::Nobody
     }
 
     /// Whether a peer whose message was ignored in a group is to reconnect, because it has not named that group.

@@ -157,7 +157,7 @@ fn who_belongs_by_a_newer_membership_is_let_in_but_its_votes_do_not_count_yet() 
     assert_eq!((check.0)(NodeId(2), &newcomer(9)), Ok(()));
     let reads = message(Message::ReadIndex(ReadIndex { id: 1 }));
     assert_eq!([&asks, &votes, &reads].map(|message| doorkeeper.counts(G[1], message, 6)), [true, false, false]);
-    assert!(doorkeeper.may_ask(G[1], NodeId(2)));
+    assert!(doorkeeper.may_ask(G[1], (NodeId(2), 6)));
 
     // The log here reaches the membership that names the new node 2.
     assert!(doorkeeper.follow(G[1], (LogIndex(2), &of(&[1, 2, 3]))).is_empty());
@@ -207,7 +207,7 @@ fn who_was_replaced_in_one_group_is_nobody_in_the_others() {
     let body = Message::PreVote(VoteRequest { last_log: LogId::ZERO, transfer: false });
     let asks = Envelope { from: NodeId(2), to: NodeId(1), term: Term(7), body };
     assert_eq!([G[1], G[2]].map(|group| doorkeeper.counts(group, &asks, 6)), [true, false]);
-    assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, NodeId(2))), [true, false]);
+    assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, (NodeId(2), 6))), [true, false]);
 
     // It may have opened group 2 only after it had connected: it is made to reconnect, with a backoff.
     let asked = |ms, group| doorkeeper.is_to_greet_again(Instant::from_millis(ms), group, (NodeId(2), 6));
@@ -221,7 +221,7 @@ fn who_was_replaced_in_one_group_is_nobody_in_the_others() {
     // With the next connection it can name the other group, too.
     let later = Incarnation { data_dir: 6, belongs_to: vec![(G[2], LogIndex(8))] };
     assert_eq!((check.0)(NodeId(2), &later), Ok(()));
-    assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, NodeId(2))), [true, true]);
+    assert_eq!([G[1], G[2]].map(|group| doorkeeper.may_ask(group, (NodeId(2), 6))), [true, true]);
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn who_came_in_before_a_group_was_open_is_judged_when_it_is() {
         [NodeId(2)],
         "it is not the one that is meant there"
     );
-    assert!(!doorkeeper.may_ask(G[1], NodeId(2)), "it may still be connected");
+    assert!(!doorkeeper.may_ask(G[1], (NodeId(2), 5)), "it may still be connected");
     assert_eq!(doorkeeper.met(NodeId(2)), None, "its identity would be written into the log as the founder's");
     assert!((check.0)(NodeId(2), &own(5)).is_err() && (check.0)(NodeId(2), &own(7)).is_err(), "nobody is both");
 }
@@ -296,10 +296,10 @@ fn founded_after_a_removal(meanwhile: fn(&Doorkeeper)) {
     meanwhile(&doorkeeper);
     for group in [G[2], G[3]] {
         assert_eq!(doorkeeper.follow(group, (LogIndex(1), &of(&[1, 2]))), [NodeId(2)], "it has to show itself again");
-        assert!(!doorkeeper.may_ask(group, NodeId(2)) && doorkeeper.met(NodeId(2)).is_none());
+        assert!(!doorkeeper.may_ask(group, (NodeId(2), 5)) && doorkeeper.met(NodeId(2)).is_none());
     }
     assert_eq!((check.0)(NodeId(2), &own(6)), Ok(()));
-    assert!(doorkeeper.may_ask(G[2], NodeId(2)) && (check.0)(NodeId(2), &own(5)).is_err());
+    assert!(doorkeeper.may_ask(G[2], (NodeId(2), 6)) && (check.0)(NodeId(2), &own(5)).is_err());
 }
 
 /// A node that has lost its disk goes on connecting after it was removed. Then its directory is emptied once more, and
@@ -315,5 +315,5 @@ fn what_connects_under_an_id_that_no_group_has_is_not_held_against_the_next() {
     doorkeeper.follow(G[1], (LogIndex(3), &of(&[1, 2]).with_identity(NodeId(2), identity_of(6))));
     assert_eq!((check.0)(NodeId(2), &own(6)), Ok(()));
     assert!(doorkeeper.follow(G[2], (LogIndex(1), &of(&[1, 2]))).is_empty());
-    assert!(doorkeeper.may_ask(G[1], NodeId(2)));
+    assert!(doorkeeper.may_ask(G[1], (NodeId(2), 6)));
 }

@@ -86,10 +86,11 @@ impl Group {
                 if let Input::SnapshotSent { to, epoch, last: None } = &input {
                     self.own.snapshots.holds.failed(*to, *epoch);
                 }
-                if let Input::SnapshotReceived(received) = &input {
-                    self.own.arrived.push(received.id);
-                }
                 self.driver.step(now, input);
+            }
+            Internal::SnapshotReceived(received, _) => {
+                self.own.arrived.push(received.id);
+                self.driver.step(now, Input::SnapshotReceived(received));
             }
             Internal::SnapshotCarried(to, carried) => self.driver.limit_catch_up(to, carried.rate, carried.bytes),
             Internal::SnapshotBegun(growth) => self.own.snapshots.begun(growth, &mut node.transport),

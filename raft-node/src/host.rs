@@ -361,8 +361,8 @@ impl<T: Transport> Host<T> {
             group.wake_others(now, &mut self.outlets);
             return self.end(life.group, Err(why));
         }
-        if let Internal::Core(Input::SnapshotReceived(received)) = &internal
-            && !(group.participation.is_free() && self.outlets.roster.may_ask(life.group, received.from))
+        if let Internal::SnapshotReceived(received, data_dir) = &internal
+            && !(group.participation.is_free() && self.outlets.roster.may_ask(life.group, (received.from, *data_dir)))
         {
             // The core is not told of it, so the next turn discards it.
             group.own.arrived.push(received.id);

@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use raft_core::driver::Ports;
 use raft_core::{
     AppendEntries, Entries, EntryKind, Envelope, HardState, Heartbeat, LogId, LogIndex, Membership, Message, Segment,
-    SnapshotMeta, Term, VoteReply, Write, WriteSeq,
+    SnapshotId, SnapshotMeta, SnapshotReceived, Term, VoteReply, Write, WriteSeq,
 };
 use raft_net::Incarnation;
 use raft_net::memory::{MemoryNetwork, MemoryTransport};
@@ -214,6 +214,26 @@ async fn a_queued_message_does_not_pass_for_one_of_the_node_that_was_admitted_si
             doorkeeper.follow(GROUP, (LogIndex(1), &membership));
             assert_eq!((doorkeeper.check().0)(NodeId(2), &member), Ok(()));
             hear_from(data_dir, host, Term(1), heartbeat());
+            host.groups[&GROUP].driver.core().leader()
+        })
+    })
+    .await;
+    assert_eq!(leaders, [None, Some(NodeId(2))]);
+}
+
+/// The same for a snapshot, which may be under way for minutes. The stranger's state would replace this node's.
+#[tokio::test]
+async fn a_snapshot_does_not_pass_for_one_of_the_node_that_was_admitted_since() {
+    let leaders = with_host(|host| {
+        run_group(host);
+        let (doorkeeper, member) = (host.tools.doorkeeper.clone(), Incarnation { data_dir: 5, belongs_to: Vec::new() });
+        let membership = Membership::of_voters([1, 2].map(NodeId)).with_identity(NodeId(2), identity_of(5));
+        doorkeeper.follow(GROUP, (LogIndex(1), &membership));
+        assert_eq!((doorkeeper.check().0)(NodeId(2), &member), Ok(()));
+        [8, 5].map(|data_dir| {
+            let meta = SnapshotMeta { last: LogId::new(Term(1), LogIndex(9)), membership: membership.clone() };
+            let received = SnapshotReceived { from: NodeId(2), term: Term(1), epoch: 0, meta, id: SnapshotId(1) };
+            host.news(host.now(), host.groups[&GROUP].life(), Internal::SnapshotReceived(received, data_dir));
             host.groups[&GROUP].driver.core().leader()
         })
     })

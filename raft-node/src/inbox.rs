@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotId, WriteSeq};
+use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotId, SnapshotReceived, WriteSeq};
 use raft_storage::StorageError;
 use smallvec::SmallVec;
 use tokio::sync::mpsc as queue;
@@ -81,6 +81,8 @@ pub(crate) enum Internal {
     SnapshotBegun(Arc<Growth>),
     /// A snapshot file is complete, or could not be made.
     SnapshotMade(Result<Stored, SnapshotError>),
+    /// A snapshot has arrived from a node with this data directory.
+    SnapshotReceived(SnapshotReceived, u128),
     /// A follower has got a snapshot, at this rate. The core hears of the transfer's end next.
     SnapshotCarried(NodeId, Carried),
     /// The state machine's own state is durable up to here. A snapshot of it would have about `size` bytes, if that is known.

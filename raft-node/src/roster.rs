@@ -300,8 +300,8 @@ impl Roster {
     }
 
     /// Whether a peer may lead the group, for all that is known here.
-    pub(crate) fn may_ask(&self, group: GroupId, peer: NodeId) -> bool {
-        self.doorkeeper.may_ask(group, peer)
+    pub(crate) fn may_ask(&self, group: GroupId, sender: Sender) -> bool {
+        self.doorkeeper.may_ask(group, sender)
     }
 
     /// Removes a group that is not open any more.

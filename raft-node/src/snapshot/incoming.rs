@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, Weak};
 
-use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotReceived, Term};
+use raft_core::{GroupId, LogIndex, NodeId, SnapshotReceived, Term};
 use raft_net::snapshot::{RECEIVED_CHUNK, Refusal, SnapshotHeader, SnapshotProgress, SnapshotReceiver, SnapshotSink};
 
 use super::directory::Directory;
@@ -69,6 +69,15 @@ impl Incoming {
 
 impl SnapshotReceiver for Incoming {
     fn begin(&self, from: NodeId, header: &SnapshotHeader) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
+        self.begin_from(from, 0, header)
+    }
+
+    fn begin_from(
+        &self,
+        from: NodeId,
+        data_dir: u128,
+        header: &SnapshotHeader,
+    ) -> Result<(u64, Box<dyn SnapshotSink>), Refusal> {
         let shelf = lock(&self.shelves).get(&header.group).cloned();
         // `presence` is bound first, so that it is dropped last.
         let Some(Shelf { presence, directory: Some(directory), inbox, metrics, stager }) = shelf else {
@@ -87,6 +96,7 @@ impl SnapshotReceiver for Incoming {
             busy: self.busy.clone(),
             shelves: self.shelves.clone(),
             from,
+            data_dir,
             metrics,
             progress: SnapshotProgress::of(if header.is_growing { 0 } else { header.size }),
         };
@@ -150,6 +160,8 @@ struct Claim {
     busy: Arc<Mutex<BTreeMap<PathBuf, Busy>>>,
     shelves: Arc<Mutex<BTreeMap<GroupId, Shelf>>>,
     from: NodeId,
+    /// The sender's.
+    data_dir: u128,
     metrics: Arc<SnapshotMetrics>,
     /// In `metrics` from when the transfer begins.
     progress: Arc<SnapshotProgress>,
@@ -360,7 +372,7 @@ fn arrived(
     let SnapshotHeader { term, epoch, meta, .. } = header;
     tracing::info!(group = %directory.group(), from = %claim.from, last = %meta.last, "a snapshot has arrived");
     let received = SnapshotReceived { from: claim.from, term, epoch, meta, id };
-    inbox.send(Internal::Core(Input::SnapshotReceived(received)));
+    inbox.send(Internal::SnapshotReceived(received, claim.data_dir));
     Ok(())
 }
 

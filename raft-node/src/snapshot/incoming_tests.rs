@@ -48,9 +48,18 @@ fn bench() -> Bench {
 
 fn announced(inbox: &mut UnboundedReceiver<News>) -> Option<SnapshotReceived> {
     match inbox.try_recv() {
-        Ok(News::Group(_, Internal::Core(Input::SnapshotReceived(received)))) => Some(received),
+        Ok(News::Group(_, Internal::SnapshotReceived(received, _))) => Some(received),
         _ => None,
     }
+}
+
+#[test]
+fn a_snapshot_is_announced_with_the_data_directory_of_its_sender() {
+    let mut bench = bench();
+    let (_, mut sink) = bench.incoming.begin_from(NodeId(1), 77, &bench.header).unwrap();
+    sink.write(&bench.bytes).unwrap();
+    sink.finish().unwrap();
+    assert!(matches!(bench.inbox.try_recv(), Ok(News::Group(_, Internal::SnapshotReceived(_, 77)))));
 }
 
 /// A stager that notes when it has begun, and in the end what it has read.
