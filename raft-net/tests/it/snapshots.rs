@@ -203,7 +203,7 @@ async fn a_refusal_comes_with_its_reason() {
     let mut nodes = cluster(&Pki::new(), 2).await;
     nodes[1].transport.receive_snapshots(Arc::new(Receiver::default()));
     let data = bytes(3 << 20);
-    for (id, reason) in [(13, "thirteen is not wanted"), (14, "the disk is full")] {
+    for (id, reason) in [(13, r"thirteen is not wanted\u{1b}[2J"), (14, "the disk is full")] {
         let (sent, _) = send(&mut nodes[0].transport, 2, header(id, data.len()), plain(&data));
         match outcome(sent).await {
             Err(SnapshotError::Refused(why)) => assert_eq!(why, reason),
