@@ -291,6 +291,7 @@ impl Limits {
     pub(crate) fn transport_of_client(&self, payload: u16) -> TransportConfig {
         let mut transport = self.transport();
         transport.mtu_discovery_config(Some(mtu::try_first(payload.min(self.max_udp_payload))));
+        transport.datagram_receive_buffer_size(None);
         transport
     }
 
@@ -324,7 +325,8 @@ impl Limits {
             .stream_receive_window(VarInt::from_u32(self.stream_receive_window))
             .receive_window(VarInt::from_u32(receive_window))
             .send_window(u64::from(send_window))
-            .datagram_receive_buffer_size(None)
+            .datagram_receive_buffer_size(Some(crate::reports::BUFFER))
+            .datagram_send_buffer_size(crate::reports::BUFFER)
             .congestion_controller_factory(Arc::new(cubic))
             .ack_frequency_config(Some(ack))
             .mtu_discovery_config(Some(search));

@@ -24,6 +24,7 @@ use crate::identity::{CertifiedName, PeerIdentity};
 use crate::link::{Link, lock};
 use crate::metrics::{NetMetrics, Reject, bump};
 use crate::refusal::{Refusal, Seldom, TurnedAway};
+use crate::reports::Reports;
 use crate::snapshot::{OutgoingSnapshot, SnapshotError, SnapshotReceiver};
 use crate::tls::{ALPN_CLIENT, ALPN_NODE, TlsIdentity};
 use crate::{Inbound, Transport, mtu, session, socket, transfer};
@@ -56,7 +57,7 @@ pub(crate) struct Shared {
     pub(crate) dialling: Mutex<ClientConfig>,
     accepting: Mutex<ServerConfig>,
     clients: mpsc::Sender<ClientConnection>,
-    links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
+    pub(crate) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     handshakes: AtomicUsize,
     /// Handshakes in progress, by source: a peer's address, or the [`network`] of anybody else.
     sources: Mutex<HashMap<IpAddr, usize>>,
@@ -248,6 +249,11 @@ impl QuicTransport {
     /// A handle to replace the certificates when they have been renewed.
     pub fn certificates(&self) -> Certificates {
         Certificates(Arc::downgrade(&self.shared))
+    }
+
+    /// A handle to exchange reports with the peers. Make one, and clone it: each report arrives at one handle only.
+    pub fn reports(&self) -> Reports {
+        Reports::new(&self.shared)
     }
 
     /// Closes all connections, telling the other ends, and waits until they know (a second at most). The port is free

@@ -12,5 +12,6 @@ mod hostile;
 mod introductions;
 mod moves;
 mod refusals;
+mod reports;
 mod snapshots;
 mod support;

@@ -1,0 +1,61 @@
+//! Short reports that nodes exchange beside the protocol, as QUIC datagrams (RFC 9221).
+//!
+//! Each end says in the handshake whether it takes datagrams. So a node that knows of no reports is sent none.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, Weak};
+use std::task::{Context, Poll, Waker};
+
+use bytes::Bytes;
+use quinn::Connection;
+use raft_core::NodeId;
+
+use crate::link::lock;
+use crate::quic::Shared;
+
+/// Bytes of reports that a connection keeps in each direction. The oldest are dropped.
+pub(crate) const BUFFER: usize = 4 << 10;
+
+/// Exchanges reports with the peers of a [`QuicTransport`](crate::QuicTransport), from any thread. Does not keep the
+/// transport alive.
+///
+/// A report says how a node is at present, in a form that is the caller's business. It may be lost or come late, so
+/// send it again and again, and base no decision on it that safety depends on.
+#[derive(Clone, Debug)]
+pub struct Reports {
+    shared: Weak<Shared>,
+    /// The last report of each peer, with the id of the connection on which it came.
+    last: Arc<Mutex<BTreeMap<NodeId, (usize, Bytes)>>>,
+}
+
+impl Reports {
+    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
+        Reports { shared: Arc::downgrade(shared), last: Arc::default() }
+    }
+
+    /// Sends `own`, which must fit into a packet (1000 bytes do), to all peers that are connected. Returns these peers,
+    /// each with the last report that has come on its connection, if any has. Never waits.
+    pub fn exchange(&self, own: &Bytes) -> BTreeMap<NodeId, Option<Bytes>> {
+        let Some(shared) = self.shared.upgrade() else { return BTreeMap::new() };
+        let links: Vec<_> = lock(&shared.links).values().cloned().collect();
+        let connected: BTreeMap<_, _> = links.iter().filter_map(|link| Some((link.peer, link.connection()?))).collect();
+        let mut last = lock(&self.last);
+        last.retain(|peer, (id, _)| connected.get(peer).is_some_and(|connection| connection.stable_id() == *id));
+        for (peer, connection) in &connected {
+            // Fails if the peer takes no datagrams, or has just gone.
+            let _ = connection.send_datagram(own.clone());
+            last.extend(
+                std::iter::from_fn(|| arrived(connection)).last().map(|it| (*peer, (connection.stable_id(), it))),
+            );
+        }
+        connected.into_keys().map(|peer| (peer, last.get(&peer).map(|(_, report)| report.clone()))).collect()
+    }
+}
+
+fn arrived(connection: &Connection) -> Option<Bytes> {
+    match pin!(connection.read_datagram()).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(Ok(report)) => Some(report),
+        Poll::Ready(Err(_)) | Poll::Pending => None,
+    }
+}

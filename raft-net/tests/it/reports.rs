@@ -1,0 +1,31 @@
+//! Reports between nodes.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::NodeId;
+use raft_net::Reports;
+
+use crate::support::{Pki, cluster, soon};
+
+#[tokio::test]
+async fn each_connected_peer_is_listed_with_its_last_report() {
+    let mut nodes = cluster(&Pki::new(), 3).await;
+    let [first, second] = [0, 1].map(|at| nodes[at].transport.reports());
+    let until = async |sender: &Reports, report: &'static str, expected: &[(u64, Option<&'static str>)]| {
+        let expected: BTreeMap<_, _> = expected.iter().map(|(id, it)| (NodeId(*id), it.map(Bytes::from))).collect();
+        let exchange = async {
+            while first.exchange(&Bytes::new()) != expected {
+                sender.exchange(&report.into());
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        soon("the report", exchange).await;
+    };
+    until(&second, "old", &[(2, Some("old")), (3, None)]).await;
+    until(&second, "new", &[(2, Some("new")), (3, None)]).await;
+    nodes.remove(1).transport.close().await;
+    until(&second, "", &[(3, None)]).await;
+    assert_eq!(second.exchange(&Bytes::new()), BTreeMap::new());
+}
