@@ -2,10 +2,11 @@
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use raft_core::{GroupId, LogId, LogIndex, SnapshotMeta};
-use raft_storage::{Engine, Identity, RecoveredLog, Storage, Store};
+use raft_storage::{Identity, RecoveredLog, Storage};
 
 use crate::background::{Breather, PIECE};
 use crate::builder::{Builder, StartError};
@@ -15,7 +16,7 @@ use crate::snapshot::file::{self, FileReader};
 use crate::snapshot::names::sync_dir;
 use crate::snapshot::{SnapshotFileError, remove};
 use crate::state_machine::StateMachine;
-use crate::{member, open};
+use crate::{data_dir, member, open};
 
 /// Attempts to copy the newest snapshot. The node may remove it meanwhile, when there is a newer one.
 const TRIES: u32 = 5;
@@ -29,7 +30,8 @@ pub struct Backup {
     pub bytes: u64,
 }
 
-/// Copies the newest snapshot of a node into the new file `to`, verifies the copy, and makes it durable.
+/// Copies the newest snapshot of a node into the new file `to`, verifies the copy, and makes it durable. Only its owner
+/// may read it.
 ///
 /// `data_dir` is the node's data directory; the node may be running. Returns `None` if there is no snapshot yet:
 /// [`Raft::snapshot`](crate::Raft::snapshot) makes one.
@@ -71,7 +73,8 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
         // Only with the lock: whoever had it before may have just finished.
         check_unused(to).map_err(io(to))?;
         fill(&source, &target, folder).map_err(io(&part))?;
-        let (header, bytes) = file::check(&part)?;
+        // If the copy is damaged because the snapshot is, the error names the snapshot.
+        let (header, bytes) = file::check(&part).or_else(|error| file::check(from).and(Err(error)))?;
         check_unused(to).and_then(|()| std::fs::rename(&part, to)).map_err(io(to))?;
         Ok(Backup { last: header.meta.last, bytes })
     };
@@ -88,7 +91,7 @@ fn create_locked(path: &Path) -> io::Result<File> {
         lock(&left)?;
     }
     remove(path);
-    let file = File::create_new(path)?;
+    let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
     lock(&file).map(|()| file)
 }
 
@@ -148,7 +151,7 @@ impl<M: StateMachine> Builder<M> {
     ///
     /// # Errors
     /// [`StartError::NotEmpty`]: no state was changed. After any other error begin anew with an empty data directory.
-    pub fn restore(mut self, backup: &Path) -> Result<Backup, StartError> {
+    pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
         let named = self.start.cluster.clone().zip(self.start.id);
         let (cluster, node) = named.ok_or(StartError::Missing("identity"))?;
         let data_dir = self.start.data_dir.clone().ok_or(StartError::Missing("data_dir"))?;
@@ -158,11 +161,7 @@ impl<M: StateMachine> Builder<M> {
         if self.machine.applied() > LogIndex::ZERO || newest(&open::folder(&data_dir, GroupId::FIRST))?.is_some() {
             return Err(StartError::NotEmpty(data_dir));
         }
-        let log = data_dir.join("log");
-        // The same default as in `start`: a new directory gets the journal.
-        let engine = &mut self.start.storage.engine;
-        *engine = engine.or_else(|| Engine::found_in(&log).is_none().then_some(Engine::Journal));
-        let mut storage = Store::open(&log, &Identity { cluster, node }, &self.start.storage)?;
+        let mut storage = data_dir::open_log(&data_dir, &Identity { cluster, node }, &self.start.storage)?;
         let is_new =
             storage.recover(GroupId::FIRST)? == RecoveredLog::default() && storage.founders(GroupId::FIRST)?.is_none();
         if !is_new {

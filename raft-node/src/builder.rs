@@ -5,9 +5,10 @@ use std::future::Future;
 
 use raft_core::{Config, ConfigError, GroupId, NodeId};
 use raft_net::{ClientConnection, Inbound, NetError, Transport};
-use raft_storage::{Engine, Storage, StorageError};
+use raft_storage::{Storage, StorageError};
 use tokio::sync::mpsc;
 
+use crate::damage::Damage;
 use crate::handle::Raft;
 use crate::host::Host;
 use crate::launch::{self, ClientService, Ends, Prepared, Start, node_settings};
@@ -74,6 +75,18 @@ pub enum StartError {
     /// Clients were to be served with a transport of the user's: they are accepted by the built-in transport only.
     #[error("with another transport the node has no clients to serve: run the client service with its handle")]
     NoClients,
+    /// The node has found damage before. Replace it as if its disk was lost.
+    #[error(transparent)]
+    Damaged(#[from] Damage),
+    /// The data directory cannot be made or used.
+    #[error("cannot use {} as the data directory: {source}", dir.display())]
+    #[non_exhaustive]
+    DataDir {
+        /// The directory.
+        dir: std::path::PathBuf,
+        /// What the operating system says.
+        source: std::io::Error,
+    },
     /// The node's thread died while starting.
     #[error("the node's thread ended while starting")]
     Died,
@@ -159,7 +172,7 @@ impl<M: StateMachine> Builder<M> {
     /// Nothing is left running. The message says what to mend.
     pub async fn start(mut self) -> Result<Raft, StartError> {
         let plan = self.plan()?;
-        let opening = self.start.quic(Engine::Journal)?;
+        let opening = self.start.quic()?;
         launch::launch(opening, open_sole(self.machine, plan), self.clients).await
     }
 

@@ -21,6 +21,7 @@ use crate::open::CATCH_UP_RATE;
 use crate::ports::{Desk, GroupState, Outlets};
 use crate::queries::trimmed;
 use crate::reply::Responder;
+use crate::snapshot::SnapshotError;
 use crate::snapshot::manager::Task;
 use crate::standing::Participation;
 use crate::timings::Probe;
@@ -95,6 +96,10 @@ impl Group {
             Internal::SnapshotCarried(to, carried) => self.driver.limit_catch_up(to, carried.rate, carried.bytes),
             Internal::SnapshotBegun(growth) => self.own.snapshots.begun(growth, &mut node.transport),
             Internal::SnapshotMade(made) => {
+                if matches!(made, Err(SnapshotError::Failed(_))) {
+                    // If the state could not be read, the machine says so when it is used next.
+                    self.desk(node).order(Some(Task::Persist));
+                }
                 let task = self.own.snapshots.made(made, &mut node.transport);
                 self.desk(node).order(task);
             }
@@ -163,6 +168,10 @@ impl Group {
                 let task = self.own.snapshots.ask(reply);
                 self.desk(node).order(task);
             }
+            Request::CompactLog => {
+                let task = self.own.snapshots.compact_fully();
+                self.desk(node).order(task);
+            }
             Request::SetPriority(priority) => self.driver.set_priority(now, priority),
             Request::Shutdown => self.leave(now),
         }
@@ -212,7 +221,9 @@ impl Group {
             Request::Transfer { done, .. } => drop(done.send(Err(TransferError::NotLeader { hint: None }.into()))),
             // If it learned the time, the core would start an election.
             Request::SetPriority(priority) => self.driver.set_priority(Instant(0), priority),
-            Request::Status(_) | Request::Snapshot(_) | Request::Shutdown => self.request(now, request, node),
+            Request::Status(_) | Request::Snapshot(_) | Request::CompactLog | Request::Shutdown => {
+                self.request(now, request, node)
+            }
         }
     }
 

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use raft_core::{GroupId, LogId, LogIndex, MembershipChange, NodeId, Proposed, Status, TransferError};
+use raft_net::Reports;
 use smallvec::{SmallVec, smallvec};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -103,6 +105,7 @@ pub(crate) enum Request {
         done: oneshot::Sender<Result<NodeId, TransferFailure>>,
     },
     Snapshot(oneshot::Sender<Result<LogIndex, SnapshotError>>),
+    CompactLog,
     SetPriority(u8),
     Shutdown,
 }
@@ -151,6 +154,8 @@ pub(crate) struct Links {
     pub(crate) addresses: watch::Receiver<BTreeMap<NodeId, String>>,
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) stopped: watch::Receiver<Stopped>,
+    pub(crate) reports: Option<Reports>,
+    pub(crate) lost_entries: Arc<AtomicBool>,
 }
 
 impl Raft {
@@ -212,6 +217,11 @@ impl Raft {
     /// Whether [`stopped`](Self::stopped) would return at once.
     pub(crate) fn has_stopped(&self) -> bool {
         self.links.stopped.borrow().0.is_some()
+    }
+
+    /// See [`raft_core::Raft::lost_entries`].
+    pub(crate) fn lost_entries(&self) -> bool {
+        self.links.lost_entries.load(Ordering::Relaxed)
     }
 
     /// Proposes a command and waits until it is committed, and applied on this node.
@@ -316,6 +326,17 @@ impl Raft {
         receiver.await.unwrap_or(Err(SnapshotError::ShuttingDown))
     }
 
+    /// Has the log compacted soon, to free space on the disk. Whatever the policy says, only entries stay that members
+    /// still lack. A state machine without a disk writes a snapshot first.
+    pub fn compact_log(&self) {
+        self.send(Request::CompactLog);
+    }
+
+    /// A way to exchange short reports with the other nodes. `None` with a transport of the user's.
+    pub fn reports(&self) -> Option<&Reports> {
+        self.links.reports.as_ref()
+    }
+
     /// Sets this node's priority as a leader, until it is restarted. A leader hands over to a voter of higher priority
     /// that keeps up. By default all have 0.
     pub fn set_priority(&self, priority: u8) {
@@ -382,6 +403,7 @@ pub(crate) fn refuse(request: Request) {
         | Request::Status(_)
         | Request::Transfer { .. }
         | Request::Snapshot(_)
+        | Request::CompactLog
         | Request::SetPriority(_)
         | Request::Shutdown => {}
     }

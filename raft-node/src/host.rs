@@ -175,6 +175,9 @@ impl<T: Transport> Host<T> {
             }
             self.follow_up(now).await;
             self.outlets.flush();
+            if let Some(failure) = self.outlets.failure.take() {
+                return Err(failure);
+            }
             if let Some(thread) = self.outlets.lost {
                 return Err(self.why_lost(thread));
             }

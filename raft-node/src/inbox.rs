@@ -1,5 +1,6 @@
 //! Messages to the loop from the node's own threads, each with the group that it is for.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotId, SnapshotReceived, WriteSeq};
@@ -28,6 +29,37 @@ pub enum Fatal {
     /// A thread of the node ended unexpectedly (it panicked). It ends the node.
     #[error("the {0} thread is gone")]
     ThreadLost(&'static str),
+    /// The log's folder, or the data directory around it, was taken away while the node ran. It ends the node. Writes of
+    /// the last second may be lost here although this node has acknowledged them.
+    #[error("the log in {} has been deleted, moved, replaced or unmounted while the node ran", .0.display())]
+    LogGone(PathBuf),
+    /// Another node contradicts an entry that is committed here, so the cluster has two histories. It ends the node,
+    /// whose files may hold the only copy of acknowledged writes: keep them.
+    #[error(
+        "the log of node {from} conflicts with entry {index} of group {group}, which is committed here: the nodes' histories \
+         differ, as after a disk was reverted, and this one may have the only copy of acknowledged writes"
+    )]
+    #[non_exhaustive]
+    CommittedConflict {
+        /// The group.
+        group: GroupId,
+        /// The other node.
+        from: NodeId,
+        /// The entry.
+        index: LogIndex,
+    },
+}
+
+impl Fatal {
+    /// Whether the node's log cannot be trusted, so that a restart is no remedy: replace the node as if its disk was
+    /// lost. With the built-in storage that is [on record](crate::Damage) in the data directory, if that still exists.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Fatal::Storage(error) => error.is_damage(),
+            Fatal::LogGone(_) | Fatal::CommittedConflict { .. } => true,
+            Fatal::StateMachine(_) | Fatal::Network | Fatal::ThreadLost(_) => false,
+        }
+    }
 }
 
 /// One run of a group on this node, from when it is opened until it is stopped.

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{Config, GroupId, HardState, LogIndex, NodeId};
-use raft_net::{Certificates, ClientConnection, Inbound, NetConfig, QuicTransport, TlsIdentity, Transport};
-use raft_storage::{Engine, Identity, Storage, StorageError, Store, StoreOptions};
+use raft_net::{Certificates, ClientConnection, Inbound, NetConfig, QuicTransport, Reports, TlsIdentity, Transport};
+use raft_storage::{Identity, Storage, StorageError, Store, StoreOptions};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -22,6 +22,7 @@ use crate::activity::Activity;
 use crate::builder::StartError;
 use crate::clock::Clock;
 use crate::courtesy::Courtesy;
+use crate::data_dir::{self, Monitor};
 use crate::doorkeeper::Doorkeeper;
 use crate::handle::{Asked, Stopped};
 use crate::host::{Ended, Host, Inlets};
@@ -93,8 +94,9 @@ macro_rules! node_settings {
             self
         }
 
-        /// Directory for the node's data: the log in `log`, snapshots in `snapshots`, and in `quic.keys` the keys that
-        /// let peers notice a restart at once.
+        /// Directory for the node's data: the log in `log`, its high-water mark in `log.mark`, snapshots in `snapshots`,
+        /// and in `quic.keys` the keys that let peers notice a restart at once. It is made
+        /// [for its owner only](crate::prepare_data_dir).
         pub fn data_dir(mut self, dir: impl Into<std::path::PathBuf>) -> Self {
             self.start.data_dir = Some(dir.into());
             self
@@ -135,8 +137,7 @@ macro_rules! node_settings {
 
         /// Settings of the log's storage: its engine, and the options of that.
         ///
-        /// By default a new directory gets the journal if the node has a single group, and RocksDB if it may have any
-        /// number.
+        /// By default a new directory gets RocksDB, and an existing one keeps its engine.
         pub fn storage_options(mut self, options: raft_storage::StoreOptions) -> Self {
             self.start.storage = options;
             self
@@ -174,6 +175,10 @@ pub(crate) struct Parts<S, T> {
     /// How long to wait for each of the other founders before taking part, if nothing was ever written here: see
     /// [`Reception`].
     patience: Option<Duration>,
+    /// Only with the built-in storage.
+    monitor: Option<Monitor>,
+    /// Only with the built-in transport.
+    reports: Option<Reports>,
 }
 
 /// Opens a node's parts, on its thread.
@@ -216,14 +221,10 @@ impl Start {
     }
 
     /// Prepares a node with a log on the disk, and QUIC.
-    ///
-    /// The log's engine is the one in the options, or else the one that made the directory; a new directory gets
-    /// `engine`.
-    pub(crate) fn quic(self, engine: Engine) -> Result<Prepared<Store, QuicTransport>, StartError> {
+    pub(crate) fn quic(self) -> Result<Prepared<Store, QuicTransport>, StartError> {
         let site = self.site()?;
-        let Start {
-            cluster, data_dir, listen, tls, renewed_tls, limits, storage: mut options, peers: elsewhere, ..
-        } = self;
+        let Start { cluster, data_dir, listen, tls, renewed_tls, limits, storage: options, peers: elsewhere, .. } =
+            self;
         let cluster = cluster.ok_or(StartError::Missing("identity"))?;
         let data_dir = data_dir.ok_or(StartError::Missing("data_dir"))?;
         let listen = listen.ok_or(StartError::Missing("listen"))?;
@@ -232,9 +233,7 @@ impl Start {
         let about = if site.info == MemberInfo::default() { Bytes::new() } else { site.info.encode() };
         let open = move || {
             let owner = Identity { cluster: cluster.clone(), node: id };
-            let log = data_dir.join("log");
-            options.engine = options.engine.or_else(|| Engine::found_in(&log).is_none().then_some(engine));
-            let mut storage = Store::open(log, &owner, &options)?;
+            let mut storage = data_dir::open_log(&data_dir, &owner, &options)?;
             let (dormant, is_blank) = members_on_disk(&mut storage)?;
             if let Err(error) = open::delete_leftovers(&data_dir, &mut storage) {
                 tracing::warn!(%error, "cannot clear away the snapshots of deleted groups");
@@ -250,6 +249,7 @@ impl Start {
             let (client_sender, clients) = mpsc::channel(CLIENT_QUEUE);
             let mut net = NetConfig::new(id, cluster, listen, tls);
             (net.incarnation, net.peer_check) = (doorkeeper.incarnation(id, incarnation), doorkeeper.check());
+            let monitor = Some(Monitor::start(&data_dir, inbox.0.clone())?);
             net.data_dir = Some(data_dir);
             // The address in the log may be out of date, and the configured one may be newer.
             (net.elsewhere, net.about) = (elsewhere, about);
@@ -262,7 +262,7 @@ impl Start {
             let address = Some(transport.local_addr()?);
             let metrics =
                 Metrics { storage: Some(storage.metrics()), net: Some(transport.metrics()), ..Metrics::default() };
-            let clients = Some(clients);
+            let (clients, reports) = (Some(clients), Some(transport.reports()));
             Ok(Parts {
                 storage,
                 transport,
@@ -275,6 +275,8 @@ impl Start {
                 inbox,
                 room,
                 patience,
+                monitor,
+                reports,
             })
         };
         Ok((site, Box::new(open)))
@@ -304,6 +306,8 @@ impl Start {
                 inbox: Inbox::new(),
                 room: Room { frame: usize::MAX, queue: usize::MAX },
                 patience: None,
+                monitor: None,
+                reports: None,
             })
         };
         Ok((self.site()?, Box::new(open)))
@@ -413,6 +417,7 @@ where
 struct Wired<T> {
     host: Host<T>,
     threads: Vec<JoinHandle<()>>,
+    monitor: Option<Monitor>,
     stopped: watch::Sender<Stopped>,
 }
 
@@ -438,7 +443,7 @@ fn wire<S: Storage, T: Transport, H>(
 ) -> Result<WiredNode<T, H>, StartError> {
     let Site { id, configured, info, data_dir, applier_threads, timings, pace } = site;
     let Parts { storage, mut transport, network, clients, address, mut metrics, .. } = parts;
-    let Parts { incarnation, doorkeeper, inbox: (inbox, internal), room, patience, .. } = parts;
+    let Parts { incarnation, doorkeeper, inbox: (inbox, internal), room, patience, monitor, reports, .. } = parts;
     let reception = Reception::new(patience);
     metrics.timings.clone_from(&timings);
     let (requests, asked) = mpsc::unbounded_channel();
@@ -468,6 +473,7 @@ fn wire<S: Storage, T: Transport, H>(
         address,
         doorkeeper: doorkeeper.clone(),
         standing: reception.watch(),
+        reports,
         metrics: metrics.clone(),
         pace: pace.clone(),
         call_off: CallOff::default(),
@@ -489,6 +495,7 @@ fn wire<S: Storage, T: Transport, H>(
         reader,
         incoming,
         lost: None,
+        failure: None,
         flusher: Flusher::default(),
         timings,
         pace,
@@ -500,10 +507,11 @@ fn wire<S: Storage, T: Transport, H>(
     let inlets = Inlets { internal, network, requests: asked };
     let mut host = Host::new(inlets, outlets, tools, reception, metrics.strays);
     match begin(&mut host, ends) {
-        Ok(handle) => Ok((Wired { host, threads, stopped }, handle, clients)),
+        Ok(handle) => Ok((Wired { host, threads, monitor, stopped }, handle, clients)),
         Err(error) => {
             // Waits until the threads are gone: what they had opened may be opened again at once.
             drop(host);
+            threads.extend(monitor.map(|monitor| monitor.end(None)));
             join(threads);
             Err(error)
         }
@@ -513,11 +521,12 @@ fn wire<S: Storage, T: Transport, H>(
 impl<T: Transport> Wired<T> {
     /// Runs the node to its end, and makes sure that what was handed to its threads is finished.
     async fn run(self) -> End {
-        let Wired { host, threads, stopped } = self;
+        let Wired { host, mut threads, monitor, stopped } = self;
         let Ended { mut result, transport, sole } = host.run().await;
         if let Err(error) = &result {
             tracing::error!(%error, "the node stops");
         }
+        threads.extend(monitor.map(|monitor| monitor.end(result.as_ref().err().map(Arc::as_ref))));
         // With the loop its senders are gone, so the threads finish what is queued, and end. They are joined on a
         // thread of its own. Not on this one: a client service that was about to open a group has senders, too, and
         // only drops them when it learns here that the node ends. Nor on one of the runtime's blocking threads, which

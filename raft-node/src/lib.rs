@@ -111,6 +111,8 @@ mod commits;
 pub mod config;
 pub mod conformance;
 mod courtesy;
+mod damage;
+mod data_dir;
 mod disk;
 mod doorkeeper;
 mod durations;
@@ -150,6 +152,8 @@ mod writer;
 
 pub use backup::{Backup, back_up};
 pub use builder::{Builder, StartError};
+pub use damage::Damage;
+pub use data_dir::prepare_data_dir;
 pub use durations::Durations;
 pub use group_options::GroupOptions;
 pub use handle::{Consistency, Proposal, Raft, ReadRequest, TransferFailure};

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 use raft_core::driver::Budgets;
 use raft_core::{Config, GroupId, LogIndex, NodeId, Role, Term};
 use raft_net::{ClientConnection, Inbound, NetMetrics, Transport};
-use raft_storage::{Engine, Storage, StorageMetrics};
+use raft_storage::{Storage, StorageMetrics};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -425,7 +425,7 @@ impl NodeBuilder {
     /// Nothing is left running. The message says what to mend.
     pub async fn start(mut self) -> Result<Node, StartError> {
         let id = self.make_room()?;
-        let opening = self.start.quic(Engine::RocksDb)?;
+        let opening = self.start.quic()?;
         launch::launch(opening, handle(id, self.max_cached_bytes), self.clients).await
     }
 

@@ -13,6 +13,7 @@ use raft_core::driver::Driver;
 use raft_core::{
     Config, GroupId, Instant, LogId, LogIndex, Membership, NodeId, Raft as Core, Recovered, SnapshotMeta, Thrift,
 };
+use raft_net::Reports;
 use raft_storage::{RecoveredLog, Storage, StorageError, head_start};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
@@ -41,7 +42,7 @@ use crate::snapshot::keeper::{self, Shelf};
 use crate::snapshot::manager::Manager;
 use crate::snapshot::names::sync_dir;
 use crate::snapshot::policy::Ledger;
-use crate::snapshot::{SnapshotFileError, SnapshotPolicy};
+use crate::snapshot::{SnapshotFileError, SnapshotMetrics, SnapshotPolicy};
 use crate::standing::{Participation, Standing};
 use crate::state_machine::{RestoreError, StateMachine};
 use crate::timings::{Probe, Pulse};
@@ -70,6 +71,7 @@ pub(crate) struct Tools {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) doorkeeper: Doorkeeper,
     pub(crate) standing: watch::Receiver<Standing>,
+    pub(crate) reports: Option<Reports>,
     /// Metrics of the node. Each group has its own metrics of snapshots.
     pub(crate) metrics: Metrics,
     /// Throttle for background work.
@@ -226,7 +228,8 @@ pub(crate) fn open<M: StateMachine>(
     let max_unapplied_bytes = config.max_unapplied_bytes;
     let core = Core::new(config, recovered, tools.now())?;
 
-    let metrics = Metrics { snapshots: Arc::default(), ..tools.metrics.clone() };
+    let snapshots = SnapshotMetrics::new(directory.as_deref());
+    let metrics = Metrics { snapshots: Arc::new(snapshots), ..tools.metrics.clone() };
     let (inbox, stager) = (tools.inbox.of(life), machine.stager());
     let shelf = Shelf { directory, inbox, metrics: metrics.snapshots.clone(), stager, presence: Presence::default() };
     let progress = Arc::new(Progress::default());
@@ -250,6 +253,7 @@ pub(crate) fn open<M: StateMachine>(
         arrived: Vec::new(),
         unsettled: Some(core.membership().0),
         look_at_members: Instant(0),
+        lost_entries: Arc::default(),
         pulse: Pulse::default(),
     };
     let (leader, leader_seen) = watch::channel(None);
@@ -261,6 +265,8 @@ pub(crate) fn open<M: StateMachine>(
         addresses,
         standing: tools.standing.clone(),
         stopped: stopped_seen,
+        reports: tools.reports.clone(),
+        lost_entries: own.lost_entries.clone(),
     };
     let group = Group {
         driver: Driver::new(core),
@@ -457,6 +463,7 @@ pub(crate) fn restore<M: StateMachine>(
                 tracing::error!(%error, "a snapshot cannot be used; an older one may do");
                 // Otherwise the older one would be removed for it, and the log be compacted up to it.
                 directory.leave_out(&stored.path);
+                directory.note_damage(&error);
                 unusable.push((last, error));
                 continue;
             }

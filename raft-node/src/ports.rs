@@ -1,6 +1,7 @@
 //! Where the outputs of the groups' cores go: parts that all groups of the node share, and parts of each group.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 
 use raft_core::driver::{Ports, RequestError};
@@ -12,7 +13,7 @@ use crate::applier::{Job, requests_in};
 use crate::courtesy::Courtesy;
 use crate::durations::Durations;
 use crate::handle::ReadRequest;
-use crate::inbox::Life;
+use crate::inbox::{Fatal, Life};
 use crate::outbox::{Outbox, Taken};
 use crate::pace::Pace;
 use crate::pool::Submit;
@@ -33,6 +34,8 @@ pub(crate) struct Outlets<T> {
     pub(crate) incoming: Arc<Incoming>,
     /// Name of a thread that has ended and does not take its work any more. The node stops then.
     pub(crate) lost: Option<&'static str>,
+    /// Why the node must stop, if a group has found that out.
+    pub(crate) failure: Option<Fatal>,
     pub(crate) flusher: Flusher,
     pub(crate) timings: Option<Arc<Timings>>,
     /// Throttle for background work.
@@ -69,6 +72,8 @@ pub(crate) struct GroupState {
     pub(crate) unsettled: Option<LogIndex>,
     /// When the leader compares the log's information about the members with what they say of themselves.
     pub(crate) look_at_members: Instant,
+    /// Tells the handles whether the core has [lost entries](raft_core::Raft::lost_entries).
+    pub(crate) lost_entries: Arc<AtomicBool>,
     /// Measures heartbeats, if timings are on.
     pub(crate) pulse: Pulse,
 }
@@ -177,6 +182,22 @@ impl<T: Transport> Ports for Desk<'_, T> {
             }
             Event::Truncated { from } => tracing::info!(%group, %from, "uncommitted entries gave way to the leader's"),
             Event::Rejected { from, reason } => tracing::warn!(%group, %from, ?reason, "input rejected"),
+            Event::EntriesLost { leader, index } => {
+                tracing::error!(%group, %leader, %index, "this node has lost entries that it had acknowledged: was its \
+                    disk reverted to an older copy? The leader sends them again");
+                self.own.lost_entries.store(true, Ordering::Relaxed);
+            }
+            Event::EntriesRegained { index } => {
+                tracing::info!(%group, %index, "this node has the lost entries again");
+                self.own.lost_entries.store(false, Ordering::Relaxed);
+            }
+            Event::FollowerLostEntries { follower, match_index } => {
+                tracing::error!(%group, %follower, %match_index, "a follower has lost entries that it had acknowledged: \
+                    was its disk reverted to an older copy? It gets them again");
+            }
+            &Event::CommittedConflict { from, index } => {
+                self.node.failure = Some(Fatal::CommittedConflict { group, from, index });
+            }
             other => tracing::debug!(%group, ?other, "event"),
         }
     }

@@ -6,6 +6,7 @@ use raft_core::{GroupId, Instant, Raft as Core, Status, Write};
 use raft_storage::{Identity, Storage, StorageError, Store};
 
 use crate::builder::{Builder, StartError};
+use crate::data_dir;
 use crate::member::{self, MemberInfo};
 use crate::open::{self, Wanted};
 use crate::pace::Pace;
@@ -75,7 +76,7 @@ impl<M: StateMachine> Builder<M> {
         let Builder { mut machine, start, .. } = self;
         let cluster = start.cluster.ok_or(StartError::Missing("identity"))?;
         let data_dir = start.data_dir.ok_or(StartError::Missing("data_dir"))?;
-        let mut storage = Store::open(data_dir.join("log"), &Identity { cluster, node: config.id }, &start.storage)?;
+        let mut storage = data_dir::open_log(&data_dir, &Identity { cluster, node: config.id }, &start.storage)?;
         let log = storage.recover(GroupId::FIRST)?;
         let founders = storage.founders(GroupId::FIRST)?.unwrap_or_default();
         config.identity = open::identity(&founders, storage.incarnation());

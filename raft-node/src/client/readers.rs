@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::patience::Span;
 use super::protocol::{Request, Response};
 use super::search::{Attempt, Copies, Purpose, Search};
-use super::{Client, Error, Inner};
+use super::{AGAIN, Client, Complaints, Error, Inner, Missing};
 use crate::handle::Consistency;
 
 /// Least time from the end of one check of a node to the next.
@@ -74,6 +74,32 @@ fn is_failure(attempt: &Attempt) -> bool {
 }
 
 impl Client {
+    /// Has a query answered by this node, and by no other.
+    ///
+    /// After a linearizable read the node is known to have applied every write that was acknowledged before.
+    ///
+    /// # Errors
+    /// [`Error::Timeout`] when it cannot be reached or cannot answer, for lack of a leader, say; otherwise see [`Error`].
+    pub async fn read_at(&self, node: NodeId, query: Bytes, consistency: Consistency) -> Result<Bytes, Error> {
+        let (span, request) = (self.span(), Request::Read { group: self.inner.group, consistency, query });
+        loop {
+            let (reason, why) = match self.repeat(node, &request, span).await {
+                Attempt::Response(Response::Done(body)) => return Ok(body),
+                Attempt::Response(Response::BadRequest(why)) => return Err(Error::BadRequest(why)),
+                Attempt::Response(Response::TooLarge { size, limit }) => return Err(Error::TooLarge { size, limit }),
+                Attempt::Unusable(why) => return Err(Error::BadAnswer(why)),
+                Attempt::Response(Response::NotLeader { .. }) => (Missing::Leader, "has no leader".to_owned()),
+                Attempt::Response(_) => (Missing::Answer, "is busy, or stopping".to_owned()),
+                Attempt::NotSent(why) | Attempt::MaybeSent(why) => (Missing::Node, why),
+            };
+            if reason == Missing::Node || span.left() <= 2 * AGAIN {
+                let nodes = Complaints([(node, why)].into());
+                return Err(Error::Timeout { waited: span.start.elapsed(), reason, nodes });
+            }
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
     /// [`read`](Self::read), for a client that has readers.
     pub(super) async fn read_at_reader(&self, query: Bytes, consistency: Consistency) -> Result<Bytes, Error> {
         let (span, reader) = (self.span(), self.reader(&query, consistency));

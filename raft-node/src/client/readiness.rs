@@ -25,8 +25,14 @@ impl Raft {
     /// Only [`RequestError::ShuttingDown`].
     pub async fn not_ready(&self) -> Result<Option<String>, RequestError> {
         let status = self.status().await?;
-        Ok(not_ready(&status, &self.metrics().snapshots.snapshot(), &standing(self)))
+        Ok(lost_entries(self).or_else(|| not_ready(&status, &self.metrics().snapshots.snapshot(), &standing(self))))
     }
+}
+
+pub(super) fn lost_entries(raft: &Raft) -> Option<String> {
+    let why =
+        "it has lost entries that it had acknowledged, as after its disk was reverted, and waits to get them again";
+    raft.lost_entries().then(|| why.to_owned())
 }
 
 /// The node's [`Standing`], without the refusals by nodes that are not members of the group.

@@ -79,6 +79,7 @@ pub struct Service {
     limits: ServiceLimits,
     admission: Admission,
     metrics: Metrics,
+    not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
     connections: AtomicUsize,
     clients: Clients,
 }
@@ -102,6 +103,7 @@ impl Service {
             limits,
             admission: Arc::new(|_, _| Ok(())),
             metrics: Arc::new(BTreeMap::new),
+            not_ready: Box::new(|| None),
             connections: AtomicUsize::new(0),
             clients: Clients::default(),
         }
@@ -118,6 +120,14 @@ impl Service {
     #[must_use]
     pub fn metrics(mut self, metrics: Metrics) -> Self {
         self.metrics = metrics;
+        self
+    }
+
+    /// Sets where reasons for [`NodeStatus::not_ready`] come from that the node does not know itself, such as a full
+    /// disk. They come before its own.
+    #[must_use]
+    pub fn not_ready(mut self, why: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        self.not_ready = Box::new(why);
         self
     }
 
@@ -335,6 +345,8 @@ impl Service {
         metrics.insert("appends.deferred".to_owned(), deferred);
         let transfers = raft.metrics().snapshots.snapshot();
         let standing = readiness::standing(raft);
+        let reasons =
+            [(self.not_ready)(), readiness::lost_entries(raft), readiness::not_ready(status, &transfers, &standing)];
         NodeStatus {
             node: raft.id(),
             cluster: self.cluster.clone(),
@@ -352,7 +364,7 @@ impl Service {
             followers: status.followers.iter().map(|f| (f.id, f.match_index.0)).collect(),
             lags: readiness::lags(status),
             transferring_to: status.transferring_to,
-            not_ready: readiness::not_ready(status, &transfers, &standing).unwrap_or_default(),
+            not_ready: reasons.into_iter().flatten().collect::<Vec<_>>().join("; "),
             snapshots: readiness::transfers(&transfers),
             unsent_snapshots: readiness::unsent(status, &transfers),
             refusals: standing.refusals.into_iter().map(|(id, refusal)| (id, refusal.reason)).collect(),

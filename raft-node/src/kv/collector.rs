@@ -20,9 +20,12 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use raft_core::GroupId;
+use raft_storage::background::free_bytes;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
+use super::MAX_VALUE_BYTES;
 use super::backlog::Backlog;
+use super::monitor::KvMonitor;
 use super::open::KvOptions;
 use super::tuning::{BLOB_FILE_BYTES, level_bytes};
 use crate::disk::Reserve;
@@ -34,6 +37,8 @@ const AFTER_A_FAILURE: Duration = Duration::from_mins(1);
 /// Share of waste in all files, in percent, from which values are relocated. If keys are written at random, two fifths
 /// mean that half a byte is relocated for each byte that is written.
 const MOST_WASTE_PERCENT: u64 = 40;
+/// Share of garbage in the blob files, in percent, from which values are relocated when the disk is short of space.
+const MOST_GARBAGE_PERCENT_WHEN_SHORT: u64 = 2;
 /// Waste that a blob file counts as, in bytes. So tiny files are merged before there are millions of them: each buffer
 /// with a single large value leaves one.
 const WASTE_OF_A_FILE: u64 = 256 << 10;
@@ -71,6 +76,11 @@ pub(super) struct Usage {
     pub(super) blob_files: u64,
 }
 
+/// [`ROOM_FOR_TABLES`], in bytes.
+pub(super) fn room_for_tables(options: &KvOptions) -> u64 {
+    ROOM_FOR_TABLES * level_bytes(options)
+}
+
 fn property(db: &DB, name: &str) -> Result<u64, rocksdb::Error> {
     db.property_int_value(name).map(Option::unwrap_or_default)
 }
@@ -88,6 +98,12 @@ impl Usage {
     /// Bytes of large values that are not known to be obsolete.
     pub(super) fn large_values(&self) -> u64 {
         self.blobs.saturating_sub(self.garbage)
+    }
+
+    /// Free bytes with which garbage can be collected: for the files of the keys, up to `room_for_tables`, and for the
+    /// values of one blob file.
+    pub(super) fn room_to_compact(&self, room_for_tables: u64) -> u64 {
+        self.tables.min(room_for_tables) + self.large_values().min(BLOB_FILE_BYTES + MAX_VALUE_BYTES as u64)
     }
 
     /// Bytes that must stay free while there is a cut: for all files of keys once more, since it keeps the old ones, and
@@ -216,7 +232,7 @@ impl Schedule {
         let (respite, holds) = (INTERVAL, Arc::default());
         Schedule {
             least,
-            room_for_tables: ROOM_FOR_TABLES * level_bytes(options),
+            room_for_tables: room_for_tables(options),
             last: now,
             respite,
             swept: None,
@@ -249,6 +265,22 @@ impl Schedule {
         Some(job)
     }
 
+    /// Like [`next`](Self::next), when the disk is short of space: whatever frees some is worth it. `free` is all the
+    /// space that is left.
+    fn next_for_space(&mut self, usage: &Usage, sequence: u64, free: u64, now: Instant) -> Option<Job> {
+        // A cut would keep the old files.
+        if Arc::weak_count(&self.holds) > 0 || free < usage.tables.min(self.room_for_tables) {
+            return None;
+        }
+        if self.swept != Some(sequence) {
+            (self.last, self.swept, self.fewest_blobs) = (now, Some(sequence), u64::MAX);
+            return Some(Job::Sweep);
+        }
+        let is_worth_it = usage.garbage > usage.blobs / 100 * MOST_GARBAGE_PERCENT_WHEN_SHORT;
+        let room = free.checked_sub(usage.room_to_compact(self.room_for_tables)).filter(|_| is_worth_it)?;
+        Some(Job::Relocate { files: usage.files_to_empty(room).unwrap_or(1), all: usage.blob_files })
+    }
+
     /// Notes what a sweep has found.
     fn has_swept(&mut self, before: &Usage, after: &Usage) {
         let is_in_vain = before.large_values().saturating_sub(after.large_values()) < WASTE_OF_A_FILE;
@@ -256,10 +288,13 @@ impl Schedule {
     }
 
     /// Does the next job, if one is due. Returns the time until the next look.
-    fn step(&mut self, db: &DB, now: Instant) -> Result<Duration, Failure> {
+    fn step(&mut self, db: &DB, is_short_of_space: bool, now: Instant) -> Result<Duration, Failure> {
         let before = Usage::of(db)?;
         let job = match self.restored {
             Some(space) => Some(Job::SweepBefore(space)),
+            None if is_short_of_space => {
+                self.next_for_space(&before, db.latest_sequence_number(), free_bytes(db.path())?, now)
+            }
             None if before.blob_files == 0 => None,
             None => self.next(&before, db.latest_sequence_number(), Reserve::fair(db.path())?.room(db.path())?, now),
         };
@@ -287,7 +322,7 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    pub(super) fn start(db: Arc<DB>, options: &KvOptions) -> io::Result<Self> {
+    pub(super) fn start(db: Arc<DB>, options: &KvOptions, monitor: KvMonitor) -> io::Result<Self> {
         let ((restored, news), stopping) = (channel(), Arc::new(AtomicBool::new(false)));
         let (shared, is_stopping) = (db.clone(), stopping.clone());
         let mut schedule = Schedule::new(options, Instant::now());
@@ -295,17 +330,20 @@ impl Collector {
         let thread = Builder::new().name("kv-collector".into()).spawn(move || {
             let mut pause = INTERVAL;
             loop {
+                if let Ok(usage) = Usage::of(&shared) {
+                    monitor.set_for_compaction(usage.room_to_compact(schedule.room_for_tables));
+                }
                 match news.recv_timeout(pause) {
                     Ok(space) => schedule.restored = Some(space),
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
-                pause = match schedule.step(&shared, Instant::now()) {
+                pause = match schedule.step(&shared, monitor.is_short_of_space(), Instant::now()) {
                     Ok(pause) => pause,
                     Err(_) if is_stopping.load(Ordering::Acquire) => return,
                     Err(error) => {
                         tracing::warn!(%error, "obsolete values stay on the disk for now");
-                        AFTER_A_FAILURE
+                        if monitor.is_short_of_space() { 5 * INTERVAL } else { AFTER_A_FAILURE }
                     }
                 };
             }

@@ -64,7 +64,7 @@ fn a_sweep_is_in_vain_if_no_value_was_replaced() {
     let mut respite_after = |keys: Range<u64>, minutes| {
         keys.for_each(|key| db.put(key.to_be_bytes(), value(key, minutes)).unwrap());
         db.flush().unwrap();
-        schedule.step(&db, begin + Duration::from_mins(minutes)).unwrap();
+        schedule.step(&db, false, begin + Duration::from_mins(minutes)).unwrap();
         schedule.respite.as_secs()
     };
     assert_eq!([respite_after(0..200, 1), respite_after(200..400, 2), respite_after(0..100, 3)], [2, 4, 1]);
@@ -319,7 +319,7 @@ fn values_that_are_all_needed_are_never_rewritten_even_after_a_relocation() {
     }
     let (mut schedule, begin) = schedule();
     schedule.least = MIB;
-    schedule.step(&store.db, begin + INTERVAL).unwrap();
+    schedule.step(&store.db, false, begin + INTERVAL).unwrap();
     assert_eq!(store.db.property_int_value("rocksdb.num-files-at-level0").unwrap(), Some(0));
     assert_eq!((written.len(), blob_files(dir.path())), (20, written));
 }
@@ -418,6 +418,53 @@ fn a_store_without_all_its_large_values_is_refused() {
     assert_values(&mut open(dir.path()), 0..3, |_| 0);
 }
 
+/// Little garbage is not worth a compaction, unless the space is needed.
+#[test]
+fn deleted_values_give_their_room_back_at_once_when_the_disk_is_short_of_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = open(dir.path());
+    put(&mut store, 0..20, 0);
+    let needed = store.monitor().needed_bytes();
+    assert!(needed >= 20 * VALUE, "{needed}");
+    write(&mut store, (0..4u64).map(|key| Command::Delete { key: &key.to_be_bytes() }.encode()));
+    store.monitor().set_short_of_space(true);
+    wait_until("freed", || blob_bytes(dir.path()) < 17 * VALUE && store.monitor().needed_bytes() < needed);
+    assert_values(&mut store, 4..20, |_| 0);
+}
+
+/// It opens without an error, so only a record of the damage keeps it from looking sound.
+#[test]
+fn a_store_that_has_found_damage_fails_and_stays_closed() {
+    let finds: [fn(&mut KvStore) -> bool; 2] = [
+        |store| store.query(&get(0), &mut BytesMut::new()).is_err(),
+        |store| store.cut().unwrap().unwrap().write_to(&mut Vec::new()).is_err(),
+    ];
+    for finds in finds {
+        let dir = tempfile::tempdir().unwrap();
+        put(&mut open(dir.path()), 0..1, 0);
+        let path = blob_files(dir.path()).pop_first().unwrap();
+        let mut bytes = fs::read(&path).unwrap();
+        bytes[VALUE as usize / 2] ^= 1;
+        fs::write(&path, bytes).unwrap();
+        let mut store = open(dir.path());
+        assert!(store.monitor().check().is_ok() && finds(&mut store));
+        assert!(store.monitor().check().unwrap_err().is_damage() && store.persist().is_err());
+        drop(store);
+        let error = try_open(dir.path()).err().expect("it remembers");
+        assert!(error.is_damage() && error.to_string().contains("found earlier"), "{error}");
+    }
+}
+
+#[test]
+fn a_store_whose_files_are_taken_away_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(&dir.path().join("kv"));
+    fs::rename(dir.path().join("kv"), dir.path().join("moved")).unwrap();
+    wait_until("noticed", || {
+        store.monitor().check().is_err_and(|error| error.to_string().contains("deleted or moved"))
+    });
+}
+
 #[test]
 fn the_sweep_after_a_restore_is_due_until_it_has_succeeded() {
     let dir = tempfile::tempdir().unwrap();
@@ -430,7 +477,7 @@ fn the_sweep_after_a_restore_is_due_until_it_has_succeeded() {
     let mut bytes = fs::read(&path).unwrap();
     bytes[0] ^= 1;
     fs::write(&path, bytes).unwrap();
-    assert!(matches!(schedule.step(&store.db, begin), Err(Failure::Compaction)));
+    assert!(matches!(schedule.step(&store.db, false, begin), Err(Failure::Compaction)));
     assert_eq!(schedule.restored, Some(GroupId(2)));
 
     // That database does not recover, so another one stands for it.
@@ -438,6 +485,6 @@ fn the_sweep_after_a_restore_is_due_until_it_has_succeeded() {
     let mut store = open(dir.path());
     (0..2).for_each(|version| put(&mut store, 0..3, version));
     assert_eq!(blob_files(dir.path()).len(), 2);
-    schedule.step(&store.db, begin).unwrap();
+    schedule.step(&store.db, false, begin).unwrap();
     assert_eq!((schedule.restored, Usage::of(&store.db).unwrap().blob_files), (None, 1));
 }

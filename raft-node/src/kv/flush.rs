@@ -11,8 +11,10 @@ use rocksdb::{DB, ErrorKind, WriteBatch};
 
 use super::backlog::Backlog;
 use super::buffer::Buffer;
+use super::collector::{Usage, room_for_tables};
 use super::eviction::Eviction;
 use super::layout::{applied_entry, data_key, session_key, write_options};
+use super::monitor::KvMonitor;
 use super::open::{KvError, KvOptions};
 use super::spread::{Spread, Urgency};
 use super::tables::TableError;
@@ -78,18 +80,26 @@ pub(super) struct Flusher {
 }
 
 impl Flusher {
-    pub(super) fn start(db: Arc<DB>, dir: PathBuf, options: &KvOptions) -> std::io::Result<Self> {
+    pub(super) fn start(db: Arc<DB>, dir: PathBuf, options: &KvOptions, monitor: KvMonitor) -> std::io::Result<Self> {
         let (queue, tasks) = channel::<Task>();
         let (report, done) = channel();
         let failure = Arc::new(OnceLock::new());
         let urgency = Arc::<Urgency>::default();
         let (place, remember) = (dir.clone(), failure.clone());
         let mut writer = BufferWriter::new(options, urgency.clone());
+        let room_for_tables = room_for_tables(options);
         let thread = Builder::new().name("kv-flusher".into()).spawn(move || {
             background::yield_to_others();
-            if let Err((doing, error)) = serve(&db, &tasks, &mut writer, || drop(report.send(Ok(())))) {
+            let written = || {
+                // Before the buffer stops counting.
+                if let Ok(usage) = Usage::of(&db) {
+                    monitor.set_for_compaction(usage.room_to_compact(room_for_tables));
+                }
+                drop(report.send(Ok(())));
+            };
+            if let Err((doing, error)) = serve(&db, &tasks, &mut writer, written) {
                 remember.get_or_init(|| error.to_string());
-                let _ = report.send(Err(error.of_store(&place, doing)));
+                let _ = report.send(Err(monitor.fail(error.of_store(&place, doing))));
             }
         })?;
         Ok(Flusher { dir, queue: Some(queue), done, failure, began: Instant::now(), urgency, thread: Some(thread) })
@@ -181,6 +191,11 @@ fn serve(
             Ok(Task::Forget(_)) => {}
             Err(RecvTimeoutError::Timeout) => {
                 check_compactions(db).map_err(|error| ("compacting", error.into()))?;
+                // Files that are open could be read for a long time yet.
+                if db.path().join("CURRENT").try_exists().is_ok_and(|exists| !exists) {
+                    let gone = std::io::Error::other("its files have been deleted or moved while the node ran");
+                    return Err(("running", gone.into()));
+                }
                 backlog.update(db);
             }
             Err(RecvTimeoutError::Disconnected) => return Ok(()),

@@ -30,6 +30,7 @@ mod ingestion;
 mod key;
 mod layout;
 mod lookup;
+mod monitor;
 mod open;
 mod recent;
 mod records;
@@ -46,6 +47,7 @@ mod trickle;
 mod tuning;
 
 pub use command::{Answer, Command, DecodeError, Item, Query, Refusal, Reply};
+pub use monitor::KvMonitor;
 pub use open::{KvError, KvIdentity, KvOptions};
 pub use store::KvStore;
 

@@ -1,7 +1,8 @@
 //! Opening the store's directory, and refusing the wrong one.
 
-use std::fs;
+use std::fs::{self, DirBuilder};
 use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use raft_core::{GroupId, LogIndex, NodeId};
@@ -13,6 +14,7 @@ use super::files;
 use super::layout::{PREFIX, group_key, write_options};
 use super::spread::Spread;
 use super::tuning::database_options;
+use crate::damage::Damage;
 
 /// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2.
 const FORMAT: u32 = 2;
@@ -131,6 +133,15 @@ pub enum KvError {
         /// What RocksDB or the operating system said then.
         why: String,
     },
+    /// The store has failed earlier, or in the background.
+    #[error("{}: {why}", dir.display())]
+    #[non_exhaustive]
+    Failed {
+        /// The directory.
+        dir: PathBuf,
+        /// What failed.
+        why: String,
+    },
     /// RocksDB failed.
     #[error("{}: {doing}: {source}", dir.display())]
     Database {
@@ -143,25 +154,33 @@ pub enum KvError {
     },
 }
 
+impl KvError {
+    /// Whether files of the store are damaged or missing. A restart is no remedy: replace the node as if its disk was
+    /// lost.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            KvError::Damaged { .. } => true,
+            KvError::Database { source, .. } => {
+                source.kind() == ErrorKind::Corruption || source.as_ref().contains("No such file or directory")
+            }
+            _ => false,
+        }
+    }
+}
+
 /// Opens the database in `dir`, creates it if there is none, and checks its identity.
 pub(super) fn open(dir: &Path, identity: &KvIdentity, options: &KvOptions) -> Result<DB, KvError> {
     let directory = |source| KvError::Directory { dir: dir.to_owned(), source };
-    fs::create_dir_all(dir).map_err(directory)?;
+    Damage::check(dir).map_err(|damage| KvError::Damaged { dir: dir.to_owned(), what: damage.to_string() })?;
+    DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(directory)?;
     let db = match open_database(dir, options) {
-        Err(error) if is_damage(&error) && cut_unfinished_write(dir).map_err(directory)? => open_database(dir, options),
+        Err(error) if error.is_damage() && cut_unfinished_write(dir).map_err(directory)? => open_database(dir, options),
         opened => opened,
     }?;
+    check_table_files(&db, dir)?;
     check_identity(&db, dir, identity)?;
     check_blob_files(&db, dir)?;
     Ok(db)
-}
-
-fn is_damage(error: &KvError) -> bool {
-    match error {
-        KvError::Damaged { .. } => true,
-        KvError::Database { source, .. } => source.kind() == ErrorKind::Corruption,
-        _ => false,
-    }
 }
 
 fn open_database(dir: &Path, options: &KvOptions) -> Result<DB, KvError> {
@@ -189,6 +208,27 @@ fn check_frames(dir: &Path) -> Result<(), KvError> {
         FramingError::Unreadable { path, source } => KvError::Directory { dir: path, source },
         damaged => KvError::Damaged { dir: dir.to_owned(), what: damaged.to_string() },
     })
+}
+
+/// Refuses a database with a table file that is missing or has another size. With a limit of open files, RocksDB opens
+/// and checks only a few.
+fn check_table_files(db: &DB, dir: &Path) -> Result<(), KvError> {
+    let doing = "listing its files";
+    let live = || db.live_files().map_err(|source| KvError::Database { dir: dir.to_owned(), doing, source });
+    for file in live()? {
+        let name = file.name.trim_start_matches('/');
+        let what = match fs::metadata(dir.join(name)) {
+            Ok(found) if found.len() == file.size as u64 => continue,
+            Ok(found) => format!("the file {name} has {} bytes, but must have {}", found.len(), file.size),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => format!("the file {name} is missing"),
+            Err(source) => return Err(KvError::Directory { dir: dir.join(name), source }),
+        };
+        // Otherwise a compaction has removed it meanwhile.
+        if live()?.iter().any(|other| other.name == file.name) {
+            return Err(KvError::Damaged { dir: dir.to_owned(), what });
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a database with a blob file that is missing or too short. RocksDB would only notice when a value is read.

@@ -21,6 +21,7 @@ use super::buffer::Buffer;
 use super::collector::Hold;
 use super::files::Files;
 use super::layout::{DATA, PREFIX, SESSION, applied_entry, group_key, write_options};
+use super::monitor::KvMonitor;
 use super::open::{KvError, KvIdentity, KvOptions, encode_identity, identity_key};
 use super::scan::walk;
 use super::store::{KvStore, load_session};
@@ -82,7 +83,13 @@ impl Drop for KvCut {
 
 impl KvCut {
     /// Returns when the view of the database has been made.
-    pub(super) fn begin(db: Arc<DB>, space: GroupId, buffer: Option<Arc<Buffer>>, hold: Hold) -> io::Result<Self> {
+    pub(super) fn begin(
+        db: Arc<DB>,
+        space: GroupId,
+        buffer: Option<Arc<Buffer>>,
+        hold: Hold,
+        monitor: KvMonitor,
+    ) -> io::Result<Self> {
         let (go, gone) = channel::<SyncSender<io::Result<Vec<u8>>>>();
         let (fixed, is_fixed) = channel();
         let thread = Builder::new().name("kv-cut".into()).spawn(move || {
@@ -92,7 +99,7 @@ impl KvCut {
             crate::background::yield_to_others();
             // The cut was dropped, so nobody wants it any more.
             let Ok(out) = gone.recv() else { return };
-            let mut stream = Stream { out, batch: Vec::with_capacity(BATCH), items: 0 };
+            let mut stream = Stream { out, batch: Vec::with_capacity(BATCH), items: 0, monitor };
             if let Err(error) = stream.write_all(view, space, buffer.as_deref()) {
                 let _ = stream.out.send(Err(error));
             }
@@ -131,6 +138,7 @@ struct Stream {
     out: SyncSender<io::Result<Vec<u8>>>,
     batch: Vec<u8>,
     items: u64,
+    monitor: KvMonitor,
 }
 
 impl Stream {
@@ -151,7 +159,7 @@ impl Stream {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => ControlFlow::Break(error),
         });
-        failed.map_err(io::Error::other)?.map_or(Ok(()), Err)
+        failed.map_err(|error| self.unreadable(error))?.map_or(Ok(()), Err)
     }
 
     fn write_sessions(
@@ -167,7 +175,7 @@ impl Stream {
             sessions.insert(key.get(PREFIX..).unwrap_or_default().to_vec(), value.to_vec());
             stored.next();
         }
-        stored.status().map_err(io::Error::other)?;
+        stored.status().map_err(|error| self.unreadable(error))?;
         for (id, state) in changed {
             let key = id.to_be_bytes().to_vec();
             match state {
@@ -176,6 +184,11 @@ impl Stream {
             }
         }
         sessions.iter().try_for_each(|(key, value)| self.item(SESSION, key, value))
+    }
+
+    /// A store that cannot be read has failed: every later snapshot would fail as well.
+    fn unreadable(&self, error: rocksdb::Error) -> io::Error {
+        io::Error::other(self.monitor.database("reading it for a snapshot", error))
     }
 
     fn item(&mut self, tag: u8, key: &[u8], value: &[u8]) -> io::Result<()> {

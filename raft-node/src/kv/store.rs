@@ -20,6 +20,7 @@ use super::files;
 use super::flush::{Brake, Flusher, Full, brake};
 use super::layout::{APPLIED, PREFIX, SESSION, group_key};
 use super::lookup::{self, Reach};
+use super::monitor::KvMonitor;
 use super::open::{self, KvError, KvIdentity, KvOptions};
 use super::recent::Recent;
 use super::snapshot::{self, KvCut, NoCut};
@@ -52,6 +53,7 @@ pub struct KvStore {
     /// Is being written to the database.
     pub(super) flushing: Option<Arc<Buffer>>,
     throttle: Throttle,
+    monitor: KvMonitor,
     flusher: Flusher,
     /// Is dropped after `flusher`, which could not flush without it.
     pub(super) collector: Collector,
@@ -88,8 +90,9 @@ impl KvStore {
         // Only now: the open database locks the directory.
         files::clear_away(dir);
         let no_thread = |source| KvError::Directory { dir: dir.to_owned(), source };
-        let flusher = Flusher::start(db.clone(), dir.to_owned(), options).map_err(no_thread)?;
-        let collector = Collector::start(db.clone(), options).map_err(no_thread)?;
+        let monitor = KvMonitor::new(dir);
+        let flusher = Flusher::start(db.clone(), dir.to_owned(), options, monitor.clone()).map_err(no_thread)?;
+        let collector = Collector::start(db.clone(), options, monitor.clone()).map_err(no_thread)?;
         let mut store = KvStore {
             db,
             dir: dir.to_owned(),
@@ -103,6 +106,7 @@ impl KvStore {
             active: Buffer::default(),
             flushing: None,
             throttle: Throttle::default(),
+            monitor,
             flusher,
             collector,
             _disposal: Disposal::where_needed(dir, Purpose::State),
@@ -137,6 +141,11 @@ impl KvStore {
             store.collector.sweep_before(store.space);
         }
         Ok(store)
+    }
+
+    /// A handle with which to watch the store after it has been given to a node.
+    pub fn monitor(&self) -> KvMonitor {
+        self.monitor.clone()
     }
 
     /// Term and index of the last entry that the state contains.
@@ -184,6 +193,11 @@ impl KvStore {
         self.flusher.forget(self.flushing.take());
         self.recent.expire();
         self.flushed = self.flushing_to;
+        self.note_buffered();
+    }
+
+    fn note_buffered(&self) {
+        self.monitor.set_buffered(self.active.bytes() + self.flushing.as_ref().map_or(0, |buffer| buffer.bytes()));
     }
 
     /// Takes note of a flush that is done.
@@ -216,7 +230,7 @@ impl KvStore {
     /// [`fill`](Self::fill) before the last batch.
     fn keep_step(&mut self, before: f64) -> Result<(), KvError> {
         if self.flushing.is_none() {
-            return self.flusher.check();
+            return self.flusher.check().and_then(|()| self.monitor.check());
         }
         let after = self.fill();
         self.flusher.urgency().next_is(after);
@@ -256,6 +270,7 @@ impl KvStore {
         snapshot::switch(self, &self.identity, space, meta)?;
         // From here on the new state counts, and nothing of the old one must be written any more.
         self.active = Buffer::default();
+        self.note_buffered();
         self.recent.expire();
         (self.replay_bytes, self.torn, self.cut_is_wanted) = (0, false, false);
         (self.space, self.restored) = (space, Some(meta.clone()));
@@ -296,8 +311,7 @@ impl KvStore {
         let from = group_key(self.space, SESSION);
         let stored = self.db.iterator_opt(IteratorMode::From(&from, Direction::Forward), options);
         for item in stored {
-            let (key, value) =
-                item.map_err(|e| KvError::Database { dir: self.dir.clone(), doing: "reading sessions", source: e })?;
+            let (key, value) = item.map_err(|e| self.database("reading sessions", e))?;
             if !load_session(&mut self.sessions, &key, &value) {
                 return Err(self.damaged("a session cannot be decoded"));
             }
@@ -389,11 +403,11 @@ impl KvStore {
     }
 
     pub(super) fn damaged(&self, what: &str) -> KvError {
-        KvError::Damaged { dir: self.dir.clone(), what: what.to_owned() }
+        self.monitor.fail(KvError::Damaged { dir: self.dir.clone(), what: what.to_owned() })
     }
 
     pub(super) fn database(&self, doing: &'static str, source: rocksdb::Error) -> KvError {
-        KvError::Database { dir: self.dir.clone(), doing, source }
+        self.monitor.database(doing, source)
     }
 }
 
@@ -428,6 +442,7 @@ impl StateMachine for KvStore {
         self.applied = LogId::new(term, index);
         self.torn = false;
         self.replay_bytes += entries.byte_len();
+        self.note_buffered();
         self.keep_step(before)?;
         self.flush_if_due();
         Ok(())
@@ -485,6 +500,7 @@ impl StateMachine for KvStore {
         self.poll_flush()?;
         if self.flushing.is_none() {
             self.flusher.check()?;
+            self.monitor.check()?;
             if may_flush_early(waiting(&self.db), self.flusher.began().elapsed()) {
                 self.begin_flush();
             }
@@ -513,10 +529,18 @@ impl StateMachine for KvStore {
         self.cut_is_wanted = false;
         self.finish_flush()?;
         self.begin_flush();
-        Ok(Some(match KvCut::begin(self.db.clone(), self.space, self.flushing.clone(), self.collector.hold()) {
-            Ok(cut) => Box::new(cut),
-            Err(error) => Box::new(NoCut(error)),
-        }))
+        Ok(Some(
+            match KvCut::begin(
+                self.db.clone(),
+                self.space,
+                self.flushing.clone(),
+                self.collector.hold(),
+                self.monitor(),
+            ) {
+                Ok(cut) => Box::new(cut),
+                Err(error) => Box::new(NoCut(error)),
+            },
+        ))
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn Read) -> Result<(), RestoreError<KvError>> {

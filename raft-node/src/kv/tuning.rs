@@ -113,7 +113,6 @@ fn table_options(cache: &Cache, index: Index) -> BlockBasedOptions {
     blocks.set_bloom_filter(10.0, false);
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    blocks.set_format_version(5);
     if index == Index::Partitioned {
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         blocks.set_partition_filters(true);
@@ -216,6 +215,14 @@ mod tests {
     #[test]
     fn rocksdb_leaves_a_backlog_to_the_throttle() {
         assert!(saved_options().contains(&format!("level0_slowdown_writes_trigger={MOST_BUFFERS}")));
+    }
+
+    /// From format 6 on, checksums cover the footer and notice misplaced blocks.
+    #[test]
+    fn table_files_have_a_format_with_all_checksums() {
+        let saved = saved_options();
+        let format = saved.lines().find_map(|line| line.trim().strip_prefix("format_version=")?.parse::<u32>().ok());
+        assert!(format >= Some(6), "{format:?}");
     }
 
     #[test]

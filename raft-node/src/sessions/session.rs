@@ -180,6 +180,8 @@ mod tests {
             addresses: watch::channel(BTreeMap::new()).1,
             standing: watch::channel(Standing::default()).1,
             stopped: watch::channel(Stopped::default()).1,
+            reports: None,
+            lost_entries: std::sync::Arc::default(),
         };
         let life = Life { group: GroupId::FIRST, number: 1 };
         Raft::new(NodeId(1), life, None, Metrics::default(), links)

@@ -12,7 +12,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Instant;
 
 use raft_core::{GroupId, LogId, LogIndex, NodeId, SnapshotId, SnapshotMeta, Term};
@@ -73,6 +73,8 @@ pub(crate) struct Directory {
     /// The intake of the transfer that broke off last, waiting for the next attempt.
     parked: Mutex<Option<Intake>>,
     removers: Removers,
+    /// The first damage that was found in a whole file.
+    pub(super) damage: Arc<OnceLock<String>>,
 }
 
 /// A received snapshot. Its file is in `State::stored`, too.
@@ -126,6 +128,7 @@ impl Directory {
         // The process may have been killed after it had renamed a file, and before that was durable.
         sync_dir(dir).map_err(io)?;
         let (mut stored, mut parts, mut unreadable) = (Vec::new(), Vec::new(), Vec::new());
+        let damage = Arc::new(OnceLock::new());
         for entry in fs::read_dir(dir).map_err(io)? {
             let path = entry.map_err(io)?.path();
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -138,6 +141,7 @@ impl Directory {
                     Err(error @ SnapshotFileError::Damaged { .. }) => {
                         // No error yet: a state machine with a disk of its own does not need the file.
                         tracing::error!(%error, "this snapshot is put aside: its name begins with `damaged-` now, and it may be deleted");
+                        damage.get_or_init(|| error.to_string());
                         fs::rename(&path, dir.join(format!("damaged-{name}"))).map_err(io)?;
                         continue;
                     }
@@ -162,7 +166,7 @@ impl Directory {
         let state = Mutex::new(State { stored, unreadable, ..State::default() });
         let (term, shortage) = (AtomicU64::new(0), Mutex::default());
         let (dir, are_spare, removers) = (dir.to_owned(), AtomicBool::new(false), Removers::default());
-        Ok(Directory { dir, group, pace, state, are_spare, term, shortage, parked: Mutex::default(), removers })
+        Ok(Directory { dir, group, pace, state, are_spare, term, shortage, parked: Mutex::default(), removers, damage })
     }
 
     pub(crate) fn group(&self) -> GroupId {
@@ -240,14 +244,18 @@ impl Directory {
         lock(&self.state).doubted.insert(id);
     }
 
-    /// Reads the [doubted](Self::doubt) files, and removes those that are damaged. Spare ones are only read if their room is needed.
+    /// Notes why a whole file cannot be read, if that is damage.
+    pub(crate) fn note_damage(&self, error: &SnapshotFileError) {
+        if matches!(error, SnapshotFileError::Damaged { .. }) {
+            self.damage.get_or_init(|| error.to_string());
+        }
+    }
+
+    /// Reads the [doubted](Self::doubt) files, and removes those that are damaged.
     pub(super) fn remove_damaged(&self, call_off: &CallOff) {
         let (is_spare, mut files) = (self.are_spare.load(Ordering::Relaxed), self.all());
         lock(&self.state).doubted.retain(|id| files.iter().any(|file| file.header.id == *id));
         files.retain(|file| lock(&self.state).doubted.contains(&file.header.id));
-        if is_spare && lock(&self.shortage).is_none() {
-            return;
-        }
         for file in files {
             let reader = FileReader::watched(call_off, &file.path);
             match reader.and_then(|reader| reader.in_background(Breather::new(self.pace())).check_rest()) {
@@ -255,6 +263,7 @@ impl Directory {
                 Err(_) if call_off.is_called() => return,
                 Err(error) if is_spare || matches!(error, SnapshotFileError::Damaged { .. }) => {
                     tracing::error!(%error, "this snapshot is given up");
+                    self.note_damage(&error);
                     self.remove_later(|other, _| *other != file);
                 }
                 Err(error) => tracing::error!(%error, "this snapshot cannot be checked, and stays for now"),

@@ -22,6 +22,8 @@ use crate::inbox::{GroupInbox, Internal};
 
 /// After this time a compaction that was put off is tried again.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
+/// A full compaction does not wait for a follower that has been silent for so long.
+const AWAY_AFTER: Duration = Duration::from_secs(30);
 
 /// What the state machine is to do for snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +65,8 @@ pub(crate) struct Manager {
     asked: Vec<(LogIndex, oneshot::Sender<Result<LogIndex, SnapshotError>>)>,
     /// Whether the next compaction was asked for by a caller.
     is_asked: bool,
+    /// Whether the last compaction that became due is to keep only what members lack.
+    is_full: bool,
     /// Whether the log is never compacted, because the state machine has no snapshots.
     keeps_log: bool,
     /// Last indices of the received snapshots that the core did not ask for.
@@ -101,6 +105,7 @@ impl Manager {
             put_off: None,
             asked: Vec::new(),
             is_asked: false,
+            is_full: false,
             keeps_log: false,
             ignored: BTreeSet::new(),
         }
@@ -111,6 +116,19 @@ impl Manager {
         if self.directory.is_none() || !self.ledger.is_due() {
             return None;
         }
+        self.is_full = false;
+        self.persist()
+    }
+
+    /// What the state machine is to do now, so that the log can be compacted as far as members allow.
+    pub(crate) fn compact_fully(&mut self) -> Option<Task> {
+        self.directory.as_ref()?;
+        self.ledger.demand();
+        (self.is_asked, self.is_full) = (true, true);
+        self.persist()
+    }
+
+    fn persist(&mut self) -> Option<Task> {
         if self.machine_is_durable { Some(Task::Persist) } else { self.cut() }
     }
 
@@ -137,6 +155,7 @@ impl Manager {
             // A machine without a disk is restored from a snapshot file at the next start, and that may be damaged. So
             // the log reaches back to the second newest file, unless a caller wants it to be short.
             let is_asked = std::mem::take(&mut self.is_asked);
+            let due = if self.is_full { durable } else { due };
             if self.machine_is_durable || is_asked { due } else { due.min(directory.older()) }
         });
         if self.keeps_log {
@@ -186,7 +205,11 @@ impl Manager {
         let size = self.size.max(self.expected_size);
         let is_kept = |at: &LogIndex| self.ledger.lag(*at, size).is_some_and(|lag| directory.has_room_for_log(lag));
         let places = followers.iter().map(|follower| follower.match_index).chain([needed_after]);
-        places.filter(|at| due.contains(at)).filter(is_kept).min().unwrap_or(due.end)
+        // A full compaction leaves no margin for followers that are a moment behind, and they may have no room for a
+        // snapshot either.
+        let near = followers.iter().filter(|follower| self.is_full && follower.silent_for < AWAY_AFTER);
+        let near = near.map(|follower| follower.match_index).filter(|at| due.contains(at));
+        places.filter(|at| due.contains(at)).filter(is_kept).chain(near).min().unwrap_or(due.end)
     }
 
     /// Notes about how many bytes a snapshot would have, if the state machine knows.
@@ -208,7 +231,7 @@ impl Manager {
             return None;
         }
         self.asked.push((self.ledger.demand(), answer));
-        self.is_asked = true;
+        (self.is_asked, self.is_full) = (true, false);
         self.cut().or(self.machine_is_durable.then_some(Task::Persist))
     }
 

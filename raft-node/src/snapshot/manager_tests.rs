@@ -83,6 +83,21 @@ fn the_log_is_kept_for_a_machine_without_snapshots() {
     }
 }
 
+/// A follower that is a moment behind would otherwise need a snapshot, for which it may have no room.
+#[test]
+fn a_full_compaction_keeps_only_what_followers_lack_that_are_not_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Arc::new(Directory::open(dir.path(), GroupId(1), Pace::new()).unwrap());
+    for (at, silent_for, up_to) in [(100, Duration::ZERO, 100), (97, Duration::ZERO, 97), (97, AWAY_AFTER, 100)] {
+        let policy = SnapshotPolicy { lag_bytes: 0, ..SnapshotPolicy::default() };
+        let mut manager = Manager::new(Ledger::new(policy, LogIndex::ZERO, LogIndex::ZERO, 0), true, shelf(&directory));
+        (1..=100).for_each(|index| manager.ledger.applied(LogIndex(index), 1));
+        assert_eq!((manager.task(), manager.compact_fully()), (None, Some(Task::Persist)));
+        let others = || (LogIndex(100), vec![FollowerStatus { silent_for, ..follower(2, at, false) }]);
+        assert_eq!(manager.compact(Instant(0), LogIndex(100), LogIndex::ZERO, others), Some(LogIndex(up_to)));
+    }
+}
+
 /// After an election while it arrived, the core ignores a snapshot, and the same leader may offer it again. It is
 /// useless only when the log has brought as much.
 #[test]
@@ -398,7 +413,8 @@ impl Refused {
 fn a_refused_file_gives_up_its_room_if_it_is_damaged() {
     for is_damaged in [false, true] {
         let refused = Refused::new(is_damaged, true);
-        assert_eq!(refused.attempt(&CallOff::default()), [true, true], "a spare file is not read while there is room");
+        assert_eq!(refused.attempt(&CallOff::default()), [true, !is_damaged]);
+        assert_eq!(SnapshotMetrics::new(Some(&refused.directory)).damage().is_some(), is_damaged);
         assert_eq!(refused.attempt(&CallOff::default()), [is_damaged, !is_damaged]);
     }
 }

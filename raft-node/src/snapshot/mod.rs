@@ -22,7 +22,7 @@ pub(crate) mod source;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 pub use file::SnapshotFileError;
 pub use policy::SnapshotPolicy;
@@ -60,6 +60,7 @@ pub struct SnapshotMetrics {
     outgoing: Mutex<BTreeMap<NodeId, Arc<SnapshotProgress>>>,
     incoming: Mutex<BTreeMap<NodeId, Arc<SnapshotProgress>>>,
     unsent: Mutex<BTreeMap<NodeId, String>>,
+    damage: Arc<OnceLock<String>>,
 }
 
 /// The values of [`SnapshotMetrics`] at one moment.
@@ -89,6 +90,19 @@ pub struct SnapshotStats {
 }
 
 impl SnapshotMetrics {
+    pub(crate) fn new(directory: Option<&directory::Directory>) -> Self {
+        let damage = directory.map(|directory| directory.damage.clone()).unwrap_or_default();
+        SnapshotMetrics { damage, ..SnapshotMetrics::default() }
+    }
+
+    /// What was wrong with the first snapshot file of this group that was found to be damaged, if one was.
+    ///
+    /// The group does without that file if it can. But a disk that has damaged one file may have damaged others, so
+    /// consider replacing the node.
+    pub fn damage(&self) -> Option<&str> {
+        self.damage.get().map(String::as_str)
+    }
+
     /// The values at present.
     pub fn snapshot(&self) -> SnapshotStats {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);

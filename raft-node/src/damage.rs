@@ -1,0 +1,77 @@
+//! Remembers that damage was found, so that a restart does not hide it.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+
+/// Name of the file that says what was found.
+const FILE: &str = "DAMAGED";
+
+/// Damage that was found in a directory at an earlier time. The directory is refused as long as [`file`](Self::file)
+/// exists.
+///
+/// Much damage shows only when the damaged bytes are read. Without this record a restarted node would look sound.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("damage was found earlier: {cause} ({} says so; delete that file only if the cause is repaired)", file.display())]
+#[non_exhaustive]
+pub struct Damage {
+    /// The record.
+    pub file: PathBuf,
+    /// What was found.
+    pub cause: String,
+}
+
+impl Damage {
+    /// Durably records damage in `dir`. An earlier record stays as it is. A failure is logged: the caller stops anyway.
+    pub fn record(dir: &Path, cause: &str) {
+        let write = || {
+            let mut file = File::create_new(dir.join(FILE))?;
+            // On a full disk the file stays empty, which counts as well.
+            let written = writeln!(file, "{cause}").and_then(|()| file.sync_all());
+            File::open(dir)?.sync_all().and(written)
+        };
+        match write() {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+                tracing::warn!(dir = %dir.display(), %error, "cannot record the damage");
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks that no damage is on record in `dir`, which need not exist.
+    ///
+    /// # Errors
+    /// The record, even if it cannot be read.
+    pub fn check(dir: &Path) -> Result<(), Damage> {
+        let file = dir.join(FILE);
+        if file.symlink_metadata().is_err() {
+            return Ok(());
+        }
+        let text = fs::read(&file).unwrap_or_default();
+        let cause = match String::from_utf8_lossy(&text).trim() {
+            "" => "the log of that time says what".to_owned(),
+            cause => cause.to_owned(),
+        };
+        Err(Damage { file, cause })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_cause_is_kept_and_an_empty_record_counts() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!((Damage::check(dir.path()), Damage::check(&dir.path().join("none"))), (Ok(()), Ok(())));
+        for cause in ["a bad block", "what followed from it"] {
+            Damage::record(dir.path(), cause);
+        }
+        let damage = Damage::check(dir.path()).unwrap_err();
+        assert_eq!(damage.cause, "a bad block");
+        fs::write(&damage.file, "").unwrap();
+        assert!(Damage::check(dir.path()).is_err());
+        fs::remove_file(&damage.file).unwrap();
+        assert_eq!(Damage::check(dir.path()), Ok(()));
+    }
+}

@@ -1,0 +1,82 @@
+//! What a store and the program around it tell each other while the node has the store.
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use super::open::KvError;
+use crate::damage::Damage;
+
+/// Watches a [`KvStore`](super::KvStore) from another thread. Made by [`KvStore::monitor`](super::KvStore::monitor).
+#[derive(Clone, Debug)]
+pub struct KvMonitor(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    dir: PathBuf,
+    /// The first failure, and whether it is damage.
+    failure: OnceLock<(String, bool)>,
+    /// Bytes of changes that are in memory only.
+    buffered: AtomicU64,
+    /// Free bytes that a compaction of the present files needs.
+    for_compaction: AtomicU64,
+    is_short_of_space: AtomicBool,
+}
+
+impl KvMonitor {
+    pub(super) fn new(dir: &Path) -> Self {
+        KvMonitor(Arc::new(Shared { dir: dir.to_owned(), ..Shared::default() }))
+    }
+
+    /// Checks that the store has not failed. It may do so in the background, and would say so only when it is used next.
+    ///
+    /// # Errors
+    /// The node must stop. [Damage](KvError::is_damage) is on record by then: the store cannot be opened again.
+    pub fn check(&self) -> Result<(), KvError> {
+        let Some((why, is_damage)) = self.0.failure.get() else { return Ok(()) };
+        let (dir, why) = (self.0.dir.clone(), why.clone());
+        Err(if *is_damage { KvError::Damaged { dir, what: why } } else { KvError::Failed { dir, why } })
+    }
+
+    /// Free bytes that the store needs on its disk to write what it has in memory, and then to compact its files.
+    pub fn needed_bytes(&self) -> u64 {
+        // What is written out has to be compacted, too.
+        2 * self.0.buffered.load(Ordering::Relaxed) + self.0.for_compaction.load(Ordering::Relaxed)
+    }
+
+    /// While the disk is short of space, the store frees that of deleted and replaced values as soon as they are written
+    /// out, whatever that costs.
+    pub fn set_short_of_space(&self, is_short: bool) {
+        self.0.is_short_of_space.store(is_short, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_short_of_space(&self) -> bool {
+        self.0.is_short_of_space.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_buffered(&self, bytes: usize) {
+        self.0.buffered.store(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_for_compaction(&self, bytes: u64) {
+        self.0.for_compaction.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Notes an error after which the store cannot go on, and returns it.
+    pub(super) fn fail(&self, error: KvError) -> KvError {
+        let text = error.to_string();
+        // `check` names the directory again.
+        let why = text.strip_prefix(&format!("{}: ", self.0.dir.display())).unwrap_or(&text);
+        let why = why.strip_prefix("damaged: ").unwrap_or(why);
+        if error.is_damage() {
+            Damage::record(&self.0.dir, why);
+        }
+        self.0.failure.get_or_init(|| (why.to_owned(), error.is_damage()));
+        error
+    }
+
+    /// [`fail`](Self::fail) for an error of the database.
+    pub(super) fn database(&self, doing: &'static str, source: rocksdb::Error) -> KvError {
+        self.fail(KvError::Database { dir: self.0.dir.clone(), doing, source })
+    }
+}
