@@ -1,13 +1,97 @@
-//! `raft-node backup` and `raft-node restore`.
+//! `raft-node snapshot`, `raft-node backup` and `raft-node restore`.
 
-use anyhow::{Context as _, Result, bail};
-use raft_node::Backup;
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail};
+use bytes::Bytes;
+use raft_core::NodeId;
+use raft_node::client::protocol::NodeStatus;
+use raft_node::client::{self, Client};
+use raft_node::{Backup, Consistency};
 use serde_json::json;
 
-use super::{BackupArgs, Done, RestoreArgs, offline, output, serve};
+use super::{BackupArgs, Done, MakeBackupArgs, RestoreArgs, SnapshotArgs, commands, offline, output, stale};
 
-pub(super) fn back_up(args: &BackupArgs) -> Result<Done> {
+pub(super) fn snapshot(args: &SnapshotArgs) -> Result<Done> {
+    commands::with_client(&args.client, false, async |client| {
+        let nodes = match args.node {
+            Some(id) => vec![NodeId(id)],
+            // Members that the configuration does not name are found by their answers.
+            None => members(client.status_of_all().await),
+        };
+        let (mut made, mut failure) = (Vec::new(), None);
+        for node in nodes {
+            if args.node.is_some() && client.status(node).await.is_err() {
+                // The node may have moved: the other nodes may know its address.
+                client.status_of_all().await;
+            }
+            match snapshot_at(&client, node, args).await {
+                Ok(index) => {
+                    made.push(json!({ "node": node.0, "index": index }));
+                    if !args.client.json {
+                        output::text(&format!("node {node}: everything up to index {index}"))?;
+                    }
+                }
+                // The other nodes make their snapshots all the same.
+                Err(error) => {
+                    made.push(json!({ "node": node.0, "error": super::told(&error) }));
+                    failure = failure.or(Some(error));
+                }
+            }
+        }
+        if args.client.json {
+            output::json(&json!({ "nodes": made }))?;
+        }
+        failure.map_or(Ok(Done::Ok), Err)
+    })
+}
+
+/// Has one node make a snapshot: one with every write that has been acknowledged, unless old data are asked for.
+async fn snapshot_at(client: &Client, node: NodeId, args: &SnapshotArgs) -> Result<u64> {
+    if !args.stale {
+        let status = client.status(node).await.map_err(|error| no_snapshot(node, error))?;
+        let is_old = |why: &str| {
+            format!("no snapshot at node {node}, whose data may be old ({why}; --stale takes them all the same)")
+        };
+        if status.members.get(&node).is_none_or(|member| member.identity != status.identity) {
+            bail!(is_old("it is no member of the cluster"));
+        }
+        if let Err(error) = client.read_at(node, Bytes::new(), Consistency::Linearizable).await {
+            let said = client.status(node).await.map(|status| status.not_ready).ok().filter(|why| !why.is_empty());
+            let why = said.unwrap_or_else(|| "it is cut off, or far behind".to_owned());
+            return Err(anyhow::Error::new(error).context(is_old(&why)));
+        }
+    }
+    client.snapshot(node, args.wait).await.map_err(|error| no_snapshot(node, error))
+}
+
+fn no_snapshot(node: NodeId, error: client::Error) -> anyhow::Error {
+    let what = match error {
+        client::Error::OutcomeUnknown { .. } => {
+            format!("node {node} may still be writing its snapshot; --wait gives it more time")
+        }
+        _ => format!("no snapshot at node {node}"),
+    };
+    anyhow::Error::new(error).context(what)
+}
+
+/// The members, according to the node with the newest membership; or all nodes that were asked, if none has answered.
+fn members(answers: BTreeMap<NodeId, Result<NodeStatus, client::Error>>) -> Vec<NodeId> {
+    let newest = answers.values().flatten().max_by_key(|status| status.membership_index);
+    match newest.map(|status| status.members.keys().copied().collect::<Vec<_>>()) {
+        Some(members) if !members.is_empty() => members,
+        _ => answers.into_keys().collect(),
+    }
+}
+
+pub(super) fn back_up(MakeBackupArgs { backup: args, stale }: &MakeBackupArgs) -> Result<Done> {
     let config = offline::config(&args.node)?;
+    if !stale && let Some(why) = stale::lasting(&config.data_dir) {
+        bail!(
+            "no backup at node {}, whose data may be old: {why}. Take another node; --stale takes them all the same",
+            config.id
+        );
+    }
     let Some(backup) = raft_node::back_up(&config.data_dir, &args.file)? else {
         bail!(
             "node {id} has no snapshot: `raft-node snapshot --node {id}` makes one, which stays until the log is compacted beyond it",
@@ -22,7 +106,6 @@ pub(super) fn restore(RestoreArgs { backup: args, engine }: &RestoreArgs) -> Res
     let mut config = offline::config(&args.node)?;
     config.engine = engine.map(Into::into).or(config.engine);
     let id = config.id;
-    serve::create_durably(&config.data_dir).context("cannot create the data directory")?;
     let backup = offline::node(config)?.restore(&args.file).map_err(|error| offline::explain(id, error))?;
     told(
         args,

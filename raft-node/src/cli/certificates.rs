@@ -1,17 +1,14 @@
 //! Keeps a node's certificate valid: files that were replaced are read again without a restart, and the log warns
 //! before the certificate expires.
-//!
-//! A leader whose certificate expires hands over. Otherwise it would go on leading the nodes that are connected, while
-//! no new client could connect to it, and so write.
 
 use std::fs;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
-use raft_node::Raft;
 use raft_node::config::TlsFiles;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// Interval at which the files are checked. New files are used only if they have not changed since the last check,
@@ -21,11 +18,6 @@ const LOOKS_EVERY: Duration = Duration::from_secs(2);
 const EXPIRES_SOON: Duration = Duration::from_hours(14 * 24);
 /// Time between two such warnings.
 const TOLD_EVERY: Duration = Duration::from_hours(24);
-/// Pause after a leader with an expired certificate has handed over. If the certificates of all nodes have expired,
-/// they hand over in a circle.
-const YIELDS_EVERY: Duration = Duration::from_mins(5);
-/// Pause after an attempt to hand over that has failed. Each attempt delays writes for a moment.
-const YIELDS_AGAIN_AFTER: Duration = Duration::from_secs(10);
 
 /// Contents of the files (authority, certificate, key); `None` for one that cannot be read.
 type Contents = [Option<Vec<u8>>; 3];
@@ -58,13 +50,12 @@ impl Certificates {
         self.current.subscribe()
     }
 
-    /// Checks the files as long as the node runs. `priority` is the node's configured priority as a leader.
-    pub(super) async fn keep(mut self, raft: Raft, priority: u8) {
-        let (mut told_at, mut yields_from): (Option<Instant>, Option<Instant>) = (None, None);
-        let mut is_lowered = false;
+    /// Checks the files as long as the node runs, and at once when it is told to `reload`.
+    pub(super) async fn keep(mut self, reload: Arc<Notify>) {
+        let mut told_at: Option<Instant> = None;
         loop {
             if self.look() {
-                (told_at, yields_from) = (None, None);
+                told_at = None;
             }
             let left = self.current.borrow().valid_until().duration_since(SystemTime::now()).unwrap_or_default();
             if left < EXPIRES_SOON && told_at.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
@@ -73,22 +64,10 @@ impl Certificates {
                 let what = if left.is_zero() { "has expired" } else { "expires soon" };
                 tracing::warn!(%cert, days, "the certificate {what}: replace its files; no restart is needed");
             }
-            let expires = left < LOOKS_EVERY * 2;
-            // Also restores the priority, even with the same files: the clock may have been wrong for a moment.
-            if expires != is_lowered {
-                // With its usual priority, it might get the leadership back at once.
-                raft.set_priority(if expires { 0 } else { priority });
-                is_lowered = expires;
+            if tokio::time::timeout(LOOKS_EVERY, reload.notified()).await.is_ok() {
+                // Whoever asks has finished writing them.
+                (self.seen, self.is_told) = (contents(&self.files), false);
             }
-            if expires {
-                let is_due = yields_from.is_none_or(|from| Instant::now() >= from);
-                if is_due && *raft.leader().borrow() == Some(raft.id()) {
-                    tracing::error!("the certificate expires now, and no client could connect: handing over");
-                    let pause = if hand_over(&raft).await { YIELDS_EVERY } else { YIELDS_AGAIN_AFTER };
-                    yields_from = Some(Instant::now() + pause);
-                }
-            }
-            tokio::time::sleep(LOOKS_EVERY).await;
         }
     }
 
@@ -119,27 +98,6 @@ impl Certificates {
             }
         }
     }
-}
-
-/// Hands over to the voter with the next id, or else to the one after that. Returns `false` if it should be tried again
-/// soon.
-///
-/// The certificates of other nodes may have expired as well. In this order, each voter has its turn before one leads
-/// again.
-async fn hand_over(raft: &Raft) -> bool {
-    let Ok(status) = raft.status().await else { return false };
-    let (lower, higher): (Vec<NodeId>, Vec<NodeId>) =
-        status.membership.voters().iter().partition(|id| **id < raft.id());
-    let others: Vec<NodeId> = higher.into_iter().chain(lower).filter(|id| *id != raft.id()).collect();
-    for next in &others {
-        match raft.transfer_leadership(Some(*next)).await {
-            Ok(_) => return true,
-            Err(error) => tracing::warn!(%error, "handing over"),
-        }
-    }
-    // Without other voters, it is of no use to try again soon. And a node that took over too late for its attempt leads
-    // all the same.
-    others.is_empty() || raft.leader().borrow().is_some_and(|leader| leader != raft.id())
 }
 
 fn load(files: &TlsFiles, cluster: &str, id: NodeId) -> Result<TlsIdentity, raft_net::TlsError> {

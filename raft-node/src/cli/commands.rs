@@ -1,6 +1,5 @@
 //! The commands that read and write keys.
 
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::future::Future;
 use std::io::Read as _;
@@ -9,15 +8,13 @@ use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
 use raft_net::PeerIdentity;
 use raft_node::Consistency;
-use raft_node::client::protocol::NodeStatus;
-use raft_node::client::{self, CasOutcome, Client, ClientConfig, Page};
+use raft_node::client::{CasOutcome, Client, ClientConfig, Page};
 use raft_node::config::ClientFile;
 use raft_node::kv::MAX_VALUE_BYTES;
 use serde_json::json;
 
 use super::{
-    CasArgs, ClientArgs, DeleteArgs, Done, Freshness, FreshnessArgs, GetArgs, PutArgs, ScanArgs, SnapshotArgs,
-    TransferArgs, output,
+    CasArgs, ClientArgs, DeleteArgs, Done, Freshness, FreshnessArgs, GetArgs, PutArgs, ScanArgs, TransferArgs, output,
 };
 
 /// Most keys in one request of a scan.
@@ -112,58 +109,6 @@ pub(super) fn transfer(args: &TransferArgs) -> Result<Done> {
         output::line(&args.client, &json!({ "leader": leader.0 }), &format!("node {leader} leads"))?;
         Ok(Done::Ok)
     })
-}
-
-pub(super) fn snapshot(args: &SnapshotArgs) -> Result<Done> {
-    with_client(&args.client, false, async |client| {
-        let nodes = match args.node {
-            Some(id) => vec![NodeId(id)],
-            // Members that the configuration does not name are found by their answers.
-            None => members(client.status_of_all().await),
-        };
-        let (mut made, mut failure) = (Vec::new(), None);
-        for node in nodes {
-            let mut answer = client.snapshot(node, args.wait).await;
-            if args.node.is_some() && matches!(answer, Err(client::Error::Timeout { .. })) {
-                // The node may have moved: the other nodes may know its address.
-                client.status_of_all().await;
-                answer = client.snapshot(node, args.wait).await;
-            }
-            match answer {
-                Ok(index) => {
-                    made.push(json!({ "node": node.0, "index": index }));
-                    if !args.client.json {
-                        output::text(&format!("node {node}: everything up to index {index}"))?;
-                    }
-                }
-                // The other nodes make their snapshots all the same.
-                Err(error) => {
-                    made.push(json!({ "node": node.0, "error": error.to_string() }));
-                    failure = failure.or(Some((node, error)));
-                }
-            }
-        }
-        if args.client.json {
-            output::json(&json!({ "nodes": made }))?;
-        }
-        let Some((node, error)) = failure else { return Ok(Done::Ok) };
-        let what = match error {
-            client::Error::OutcomeUnknown { .. } => {
-                format!("node {node} may still be writing its snapshot; --wait gives it more time")
-            }
-            _ => format!("no snapshot at node {node}"),
-        };
-        Err(anyhow::Error::new(error).context(what))
-    })
-}
-
-/// The members, according to the node with the newest membership; or all nodes that were asked, if none has answered.
-fn members(answers: BTreeMap<NodeId, Result<NodeStatus, client::Error>>) -> Vec<NodeId> {
-    let newest = answers.values().flatten().max_by_key(|status| status.membership_index);
-    match newest.map(|status| status.members.keys().copied().collect::<Vec<_>>()) {
-        Some(members) if !members.is_empty() => members,
-        _ => answers.into_keys().collect(),
-    }
 }
 
 /// Reads pages until the limit of the command is reached.

@@ -23,9 +23,11 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use raft_core::Status;
-use raft_node::{Durations, Raft};
+use raft_node::{Consistency, Durations, Raft};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
+
+use super::monitor::Findings;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=utf-8";
@@ -35,6 +37,8 @@ const CONNECTIONS: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause after a connection could not be accepted (because there are too many open files, say).
 const PAUSE: Duration = Duration::from_millis(100);
+/// How long the node may take to answer for `/health` or `/metrics`.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// Counters of the node: the name in its status, the name in Prometheus (which adds `_total`), and what is counted.
 const COUNTERS: [(&str, &str, &str); 18] = [
@@ -59,7 +63,10 @@ const COUNTERS: [(&str, &str, &str); 18] = [
 ];
 
 /// The same for gauges.
-const GAUGES: [(&str, &str, &str); 3] = [
+const GAUGES: [(&str, &str, &str); 6] = [
+    ("disk.size_bytes", "disk_size_bytes", "Size of the file system with the data directory"),
+    ("disk.free_bytes", "disk_free_bytes", "Free space of that file system"),
+    ("disk.reserved_bytes", "disk_reserved_bytes", "Free space below which the node has no room for puts"),
     ("net.peers_connected", "connected_peers", "Other nodes that are connected"),
     ("net.clients_connected", "connected_clients", "Connections of clients"),
     ("certificate.expires", "certificate_expiry_timestamp_seconds", "When the node's certificate expires"),
@@ -84,13 +91,55 @@ pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener> {
     TcpListener::bind(address).await.with_context(|| format!("cannot listen at `metrics.listen`, {address}"))
 }
 
+/// The counters of a node, by their names in its status.
+type Counters = Box<dyn Fn(&Raft) -> BTreeMap<String, u64> + Send + Sync>;
+
+/// The node that is reported on.
+pub(super) struct Node {
+    /// `None` while it starts.
+    pub(super) raft: watch::Receiver<Option<Raft>>,
+    pub(super) findings: Arc<Findings>,
+    pub(super) counters: Counters,
+}
+
+impl Node {
+    fn running(&self) -> Result<Raft, String> {
+        let raft = self.raft.borrow().clone();
+        raft.ok_or_else(|| "it is starting: it opens and verifies its store and its log".to_owned())
+    }
+
+    async fn metrics(&self) -> Result<String, String> {
+        let raft = self.running()?;
+        let status = in_time(raft.status(), "it does not answer").await?;
+        Ok(render(status, (self.counters)(&raft), waits(&raft)))
+    }
+
+    /// Fails with the reason why a client could not use the node now.
+    async fn health(&self) -> Result<String, String> {
+        let raft = self.running()?;
+        if let Some(why) = self.findings.last().problem {
+            return Err(why);
+        }
+        if let Some(why) = in_time(raft.not_ready(), "it does not answer").await? {
+            return Err(why);
+        }
+        // Whatever the node believes: this takes a leader with a majority, all committed entries, and the state machine.
+        let read = raft.read(Bytes::new(), Consistency::Linearizable);
+        in_time(read, "it cannot serve a linearizable read").await?;
+        Ok("ready\n".to_owned())
+    }
+}
+
+async fn in_time<T>(answer: impl Future<Output = Result<T, impl fmt::Display>>, failure: &str) -> Result<T, String> {
+    match tokio::time::timeout(ANSWER_WITHIN, answer).await {
+        Ok(answer) => answer.map_err(|error| format!("{failure}: {error}")),
+        Err(_) => Err(format!("{failure} within {ANSWER_WITHIN:?}")),
+    }
+}
+
 /// Answers requests until it is dropped.
-pub(super) async fn serve(
-    listener: TcpListener,
-    raft: Raft,
-    counters: impl Fn() -> BTreeMap<String, u64> + Send + Sync + 'static,
-) {
-    let (places, counters) = (Arc::new(Semaphore::new(CONNECTIONS)), Arc::new(counters));
+pub(super) async fn serve(listener: TcpListener, node: Node) {
+    let (places, node) = (Arc::new(Semaphore::new(CONNECTIONS)), Arc::new(node));
     loop {
         // The semaphore is never closed.
         let Ok(place) = places.clone().acquire_owned().await else { return };
@@ -102,9 +151,9 @@ pub(super) async fn serve(
                 continue;
             }
         };
-        let (raft, counters) = (raft.clone(), counters.clone());
+        let node = node.clone();
         tokio::spawn(async move {
-            let answer = service_fn(|request| respond(request, &raft, &*counters));
+            let answer = service_fn(|request| respond(request, &node));
             let mut http = http1::Builder::new();
             let http = http.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
             // Errors are the client's: it is gone, too slow, or does not speak HTTP.
@@ -114,21 +163,14 @@ pub(super) async fn serve(
     }
 }
 
-async fn respond(
-    request: Request<Incoming>,
-    raft: &Raft,
-    counters: impl Fn() -> BTreeMap<String, u64>,
-) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Full<Bytes>>, Infallible> {
+    let answer = |kind, found| match found {
+        Ok(text) => (StatusCode::OK, kind, text),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),
+    };
     let (code, kind, text) = match request.uri().path() {
-        "/metrics" => match raft.status().await {
-            Ok(status) => (StatusCode::OK, OPEN_METRICS, render(status, counters(), waits(raft))),
-            Err(error) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{error}\n")),
-        },
-        "/health" => match raft.not_ready().await {
-            Ok(None) => (StatusCode::OK, PLAIN, "ready\n".to_owned()),
-            Ok(Some(why)) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),
-            Err(error) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{error}\n")),
-        },
+        "/metrics" => answer(OPEN_METRICS, node.metrics().await),
+        "/health" => answer(PLAIN, node.health().await),
         _ => (StatusCode::NOT_FOUND, PLAIN, "there are /metrics and /health\n".to_owned()),
     };
     let mut response = Response::new(Full::from(text));

@@ -5,12 +5,18 @@ mod cert;
 mod certificates;
 mod commands;
 mod exporter;
+mod health;
 mod limits;
 mod member;
+mod monitor;
 mod offline;
 mod output;
 mod recover;
+mod remedy;
 mod serve;
+mod signals;
+mod space;
+mod stale;
 mod status;
 
 use std::ffi::OsString;
@@ -89,7 +95,7 @@ enum Command {
     /// Copy the newest snapshot of a node into a file, on the node's machine; the node may run
     ///
     /// `raft-node snapshot` makes a new one before.
-    Backup(BackupArgs),
+    Backup(MakeBackupArgs),
     /// Begin a cluster with the state in a backup: this node, whose data directory must be empty, becomes its only voter
     Restore(RestoreArgs),
 }
@@ -151,6 +157,15 @@ struct BackupArgs {
     /// File of the backup
     #[arg(value_name = "BACKUP")]
     file: PathBuf,
+}
+
+#[derive(Debug, Args)]
+struct MakeBackupArgs {
+    #[command(flatten)]
+    backup: BackupArgs,
+    /// Also if the node is removed, cut off or damaged, so that its data may be old
+    #[arg(long)]
+    stale: bool,
 }
 
 #[derive(Debug, Args)]
@@ -295,6 +310,9 @@ struct SnapshotArgs {
     /// How long to wait for each node, which writes its whole state: 90s, 500ms
     #[arg(long, value_name = "TIME", default_value = "3600s", value_parser = parse_duration)]
     wait: Duration,
+    /// Also at a node that is removed or cut off, so that its data may be old
+    #[arg(long)]
+    stale: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -379,7 +397,7 @@ pub(crate) fn run(cli: Cli) -> ExitCode {
         Command::Status(args) => status::run(&args.client, args.timings),
         Command::Member(args) => member::run(&args),
         Command::Transfer(args) => commands::transfer(&args),
-        Command::Snapshot(args) => commands::snapshot(&args),
+        Command::Snapshot(args) => backup::snapshot(&args),
         Command::Recover(args) => recover::run(&args),
         Command::Backup(args) => backup::back_up(&args),
         Command::Restore(args) => backup::restore(&args),
@@ -424,7 +442,7 @@ impl Command {
         match self {
             Command::Serve(_) | Command::Cert(_) => false,
             Command::Recover(RecoverArgs { node, .. })
-            | Command::Backup(BackupArgs { node, .. })
+            | Command::Backup(MakeBackupArgs { backup: BackupArgs { node, .. }, .. })
             | Command::Restore(RestoreArgs { backup: BackupArgs { node, .. }, .. }) => node.json,
             Command::Put(PutArgs { client, .. })
             | Command::Get(GetArgs { client, .. })

@@ -6,14 +6,22 @@ use raft_node::config::{NodeConfig, Overrides};
 use raft_node::kv::{KvError, KvIdentity, KvStore};
 use raft_node::{Builder, Raft, StartError};
 use raft_storage::{Engine, StorageError, StoreOptions};
+use rustix::fs::Mode;
 
-use super::{OfflineArgs, limits};
+use super::space::Disk;
+use super::{OfflineArgs, limits, remedy};
 
 /// For a command that opens the log and the store.
 pub(super) fn prepare(args: &OfflineArgs) -> Result<()> {
     show_warnings(args);
+    keep_files_private();
     limits::raise_for_files();
     limits::check_threads()
+}
+
+/// Makes the files that this process creates from now on readable by their owner only, also those of RocksDB.
+pub(super) fn keep_files_private() {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
 }
 
 /// Prints warnings on standard error from now on, such as those of damaged files.
@@ -33,23 +41,27 @@ pub(super) fn config(args: &OfflineArgs) -> Result<NodeConfig> {
 /// A builder with the store and the settings with which the node would be started, except for those of the network.
 pub(super) fn node(config: NodeConfig) -> Result<Builder<KvStore>> {
     let NodeConfig { id, cluster, data_dir, peers, raft, engine, kv, .. } = config;
+    raft_node::prepare_data_dir(&data_dir).map_err(|error| explain(id, error))?;
     let identity = KvIdentity { cluster: cluster.clone(), node: id };
     let store = KvStore::open(data_dir.join("kv"), &identity, &kv).map_err(|error| match error {
         KvError::InUse { .. } => running(id, error.into()),
-        error => anyhow::Error::new(error).context(format!("the state of node {id} cannot be read")),
+        error => remedy::add(id, anyhow::Error::new(error).context(format!("the state of node {id} cannot be read"))),
     })?;
     let mut storage = StoreOptions::default();
     // The engine on the disk counts: `serve --engine` may have chosen another one than the file.
     storage.engine = Engine::found_in(data_dir.join("log")).or(engine);
+    Disk::of(&data_dir)?.fit(&mut storage);
     let builder = Raft::builder(store).identity(id, cluster).data_dir(data_dir).peers(peers).storage_options(storage);
     Ok(builder.tune(move |config| *config = raft))
 }
 
-/// Adds to the error that the node has to be stopped first, if that is the cause.
+/// Adds to the error what has to be done, if the node runs or its data are damaged.
 pub(super) fn explain(id: NodeId, error: StartError) -> anyhow::Error {
     match error {
         StartError::Storage(StorageError::InUse { .. }) => running(id, error.into()),
-        error => error.into(),
+        // That may be the backup.
+        StartError::Snapshot(_) => error.into(),
+        error => remedy::add(id, error.into()),
     }
 }
 

@@ -1,25 +1,20 @@
 //! `raft-node serve`: a node of the key-value store.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, IsTerminal as _};
+use std::io::IsTerminal as _;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
 use raft_net::TlsIdentity;
 use raft_node::client::Service;
 use raft_node::client::protocol::{Request, Response};
 use raft_node::config::{Access, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
-use raft_node::kv::{Command, KvError, KvIdentity, KvStore, Refusal};
-use raft_node::{Metrics, Raft, SnapshotFileError, StartError};
-use raft_storage::StorageError;
-use rustix::process::{Signal, getpid, kill_process};
+use raft_node::kv::{Command, KvIdentity, KvStore, Refusal};
+use raft_node::{Damage, Fatal, Metrics, Raft};
 use tokio::runtime;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 use tracing::dispatcher::{self, Dispatch};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
@@ -29,14 +24,15 @@ use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::certificates::Certificates;
-use super::{Done, ServeArgs, exporter, limits, output};
+use super::monitor::{Findings, Monitor};
+use super::signals::{self, Signals};
+use super::space::Disk;
+use super::{Done, ServeArgs, exporter, limits, offline, output, remedy};
 
 /// Most lines of the log that wait to be written. Memory for the whole queue is allocated at the start.
 const LOG_QUEUE: usize = 8192;
 /// How long a process that ends at once waits until its last line of the log is written.
 const LAST_WORDS: Duration = Duration::from_millis(200);
-/// A signal that is repeated within this time counts once. `timeout` sends it to the process, and then to its group.
-const ECHO: Duration = Duration::from_millis(250);
 
 pub(super) fn run(args: ServeArgs) -> Result<Done> {
     let ServeArgs { config, data_dir, listen, join, engine, log_level, log_format } = args;
@@ -45,58 +41,12 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
     // Writes the last lines of the log when it is dropped.
     let _log = init_logging(&config.log)?;
     limits::raise_for_files();
+    offline::keep_files_private();
     // Before the node is started: otherwise a signal during a long recovery would kill the process.
-    let signalled = catch_signals(config.log.clone())?;
+    let (id, log) = (config.id, config.log.clone());
+    let signals = signals::catch(move |signal| last_words(log, signal))?;
     let runtime = runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
-    runtime.block_on(serve(config, signalled))
-}
-
-/// Handles SIGTERM and SIGINT: the first signal asks for an orderly end, the second ends the process at once, unless
-/// it is an [`ECHO`].
-///
-/// The second one must work even if the node hangs, so this has a thread of its own.
-fn catch_signals(log: LogSettings) -> Result<oneshot::Receiver<()>> {
-    let runtime = runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
-    let entered = runtime.enter();
-    let mut terminate = signal(SignalKind::terminate()).context("cannot catch SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot catch SIGINT")?;
-    drop(entered);
-    let (first, signalled) = oneshot::channel();
-    let wait = move || {
-        runtime.block_on(async {
-            let mut next = async || {
-                tokio::select! {
-                    _ = terminate.recv() => "SIGTERM",
-                    _ = interrupt.recv() => "SIGINT",
-                }
-            };
-            let signal = next().await;
-            tracing::info!("{signal}: stopping; another signal, after {ECHO:?}, ends the process at once");
-            // An error means that the node is ending already.
-            let _ = first.send(());
-            last_words(log, second_signal(signal, Instant::now() + ECHO, next).await);
-            // `exit` would clean up, and might wait for whatever hangs.
-            let _ = kill_process(getpid(), Signal::KILL);
-            // The first process of a container does not die of its own SIGKILL.
-            std::process::abort();
-        });
-    };
-    thread::Builder::new().name("raft-signals".into()).spawn(wait)?;
-    Ok(signalled)
-}
-
-/// Waits for the `next` signal that is no [`ECHO`] of the `first`.
-async fn second_signal(
-    first: &str,
-    echoes_until: Instant,
-    mut next: impl AsyncFnMut() -> &'static str,
-) -> &'static str {
-    loop {
-        let signal = next().await;
-        if signal != first || Instant::now() >= echoes_until {
-            return signal;
-        }
-    }
+    runtime.block_on(serve(config, signals)).map_err(|error| remedy::add(id, error))
 }
 
 /// Logs the second signal directly: the thread that writes the log would come too late.
@@ -108,77 +58,84 @@ fn last_words(log: LogSettings, signal: &'static str) {
     });
 }
 
-async fn serve(config: NodeConfig, mut signalled: oneshot::Receiver<()>) -> Result<Done> {
-    let figures = match config.metrics_listen {
-        Some(address) => Some(exporter::bind(address).await?),
-        None => None,
-    };
+async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals) -> Result<Done> {
     let certificates = Certificates::load(config.tls.clone(), &config.cluster, config.id)?;
-    let (tls, priority) = (certificates.current(), config.raft.priority);
-    let raft = tokio::select! {
-        started = start(config, tls.clone()) => started.map_err(with_remedy)?,
+    let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
+    let (findings, (running, seen)) = (Arc::<Findings>::default(), watch::channel(None));
+    if let Some(address) = config.metrics_listen {
+        let (tls, found) = (tls.clone(), findings.clone());
+        let counters = move |raft: &Raft| {
+            let expires = tls.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+            let mut all = counters(raft.metrics(), &found);
+            all.insert("certificate.expires".to_owned(), expires.as_secs());
+            all
+        };
+        let node = exporter::Node { raft: seen, findings: findings.clone(), counters: Box::new(counters) };
+        tokio::spawn(exporter::serve(exporter::bind(address).await?, node));
+    }
+    let starting = async {
+        let store = open_store(&config).await?;
+        let monitor = Monitor::new(&config, tls.clone(), store.monitor(), findings.clone());
+        anyhow::Ok((start(config, store, tls, findings).await?, monitor))
+    };
+    let (raft, mut monitor) = tokio::select! {
+        started = starting => started?,
         // Reading a large log or restoring a snapshot can take minutes. No request has been answered yet, so the node
         // need not be stopped in an orderly way.
-        _ = &mut signalled => {
+        _ = &mut stop => {
             tracing::info!("stopped before it was ready");
             return Ok(Done::Ok);
         }
     };
-    tokio::spawn(certificates.keep(raft.clone(), priority));
-    if let Some(listener) = figures {
-        let metrics = raft.metrics().clone();
-        tokio::spawn(exporter::serve(listener, raft.clone(), move || {
-            let expires = tls.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            let mut all = counters(&metrics);
-            all.insert("certificate.expires".to_owned(), expires.as_secs());
-            all
-        }));
-    }
-    tokio::select! {
-        _ = signalled => {}
-        ended = raft.stopped() => {
-            if let Err(error) = ended {
-                bail!("the node has stopped: {error}");
-            }
+    tokio::spawn(certificates.keep(reload));
+    running.send_replace(Some(raft.clone()));
+    let failure = tokio::select! {
+        biased;
+        ended = raft.stopped() => ended.err().map(anyhow::Error::new),
+        failure = monitor.run(&raft) => {
+            tracing::error!(error = %failure, "the node stops");
+            Some(failure)
         }
-    }
+        _ = stop => None,
+    };
+    monitor.stop();
     raft.shutdown();
-    raft.stopped().await.map_err(|error| anyhow::anyhow!("the node did not stop cleanly: {error}"))?;
+    let stopped = raft.stopped().await;
+    // Whichever part has noticed that first. Without a record, a restart would begin anew in an empty directory.
+    if data_dir.join("log").try_exists().is_ok_and(|exists| !exists) {
+        let gone = Arc::new(Fatal::LogGone(data_dir.join("log")));
+        if raft_node::prepare_data_dir(&data_dir).is_ok() {
+            Damage::record(&data_dir, &gone.to_string());
+        }
+        return Err(gone).context("the node has stopped");
+    }
+    // Damage may have been found since the monitor's last look.
+    let late = monitor.check(&raft);
+    failure.map_or(late, Err).context("the node has stopped")?;
+    stopped.context("the node did not stop cleanly")?;
     tracing::info!("stopped");
     Ok(Done::Ok)
 }
 
-/// If the error is about damaged data, adds what has to be done.
-fn with_remedy(error: anyhow::Error) -> anyhow::Error {
-    let is_damage = match (error.downcast_ref::<StartError>(), error.downcast_ref::<KvError>()) {
-        (Some(StartError::Storage(error)), _) => {
-            matches!(error, StorageError::Gap { .. } | StorageError::Record { .. } | StorageError::Damaged { .. })
-        }
-        (Some(StartError::Config(raft_core::ConfigError::Recovered(_))), _) => true,
-        (Some(StartError::Snapshot(error)), _) => matches!(error, SnapshotFileError::Damaged { .. }),
-        (_, Some(KvError::Database { source, .. })) => source.kind() == rocksdb::ErrorKind::Corruption,
-        (_, Some(KvError::Damaged { .. })) => true,
-        _ => false,
+/// Opens the store on a thread of its own, so that signals and `/health` are answered meanwhile.
+async fn open_store(config: &NodeConfig) -> Result<KvStore> {
+    let identity = KvIdentity { cluster: config.cluster.clone(), node: config.id };
+    let (data_dir, options) = (config.data_dir.clone(), config.kv.clone());
+    let open = move || {
+        raft_node::prepare_data_dir(&data_dir)?;
+        Ok(KvStore::open(data_dir.join("kv"), &identity, &options)?)
     };
-    if !is_damage {
-        return error;
-    }
-    anyhow::anyhow!(
-        "{}. If this does not go away, replace the node as if its disk was lost (docs/operations.md)",
-        super::told(&error)
-    )
+    let (opened, store) = oneshot::channel();
+    thread::Builder::new().name("kv-open".into()).spawn(move || drop(opened.send(open())))?;
+    store.await.context("the thread that opens the store is gone")?
 }
 
-/// Creates the data directory. It holds votes, so it must survive a power failure.
-pub(super) fn create_durably(dir: &Path) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    match dir.canonicalize()?.parent() {
-        Some(parent) => File::open(parent)?.sync_all(),
-        None => Ok(()),
-    }
-}
-
-async fn start(config: NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Result<Raft> {
+async fn start(
+    config: NodeConfig,
+    store: KvStore,
+    tls: watch::Receiver<TlsIdentity>,
+    findings: Arc<Findings>,
+) -> Result<Raft> {
     let net_limits = config.net_limits();
     let NodeConfig { id, cluster, name, data_dir, listen, join, peers, raft: settings, limits, access, .. } = config;
     let (snapshot, timings) = (config.snapshot, config.timings);
@@ -187,9 +144,7 @@ async fn start(config: NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Result<
     storage.journal.direct_io = config.direct_io;
     let first = tls.borrow().clone();
     let told = peers.get(&id).and_then(|address| address.parse::<SocketAddr>().ok());
-    create_durably(&data_dir).with_context(|| format!("cannot create {}", data_dir.display()))?;
-    let identity = KvIdentity { cluster: cluster.clone(), node: id };
-    let store = KvStore::open(data_dir.join("kv"), &identity, &config.kv)?;
+    Disk::of(&data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
 
     let service_cluster = cluster.clone();
     let raft = Raft::builder(store)
@@ -210,7 +165,7 @@ async fn start(config: NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Result<
             let seed = config.seed;
             *config = raft_core::Config { seed, ..settings };
         })
-        .serve_clients(move |raft, clients| service(raft, service_cluster, limits, access).run(clients))
+        .serve_clients(move |raft, clients| service(raft, service_cluster, limits, access, findings).run(clients))
         .start()
         .await?;
     let address = raft.address().unwrap_or(listen);
@@ -221,18 +176,19 @@ async fn start(config: NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Result<
     Ok(raft)
 }
 
-fn service(raft: Raft, cluster: String, limits: Limits, access: Access) -> Service {
-    let metrics = raft.metrics().clone();
+fn service(raft: Raft, cluster: String, limits: Limits, access: Access, findings: Arc<Findings>) -> Service {
+    let (id, leader, found) = (raft.id(), raft.leader(), findings.clone());
     let admission = move |client: &str, request: &Request| {
         access.admit(client, request)?;
-        match request {
-            Request::Write { command, .. } => admit(command, limits.max_value_bytes),
-            _ => Ok(()),
-        }
+        let Request::Write { command, .. } = request else { return Ok(()) };
+        admit(command, limits.max_value_bytes)?;
+        found.quota.admit(command, || *leader.borrow() == Some(id))
     };
+    let (metrics, found) = (raft.metrics().clone(), findings.clone());
     Service::new(raft, cluster, limits.service)
         .admission(Arc::new(admission))
-        .metrics(Arc::new(move || counters(&metrics)))
+        .metrics(Arc::new(move || counters(&metrics, &found)))
+        .not_ready(move || findings.last().problem)
 }
 
 /// Refuses a command that the store would refuse, before it is replicated.
@@ -247,11 +203,16 @@ fn admit(command: &[u8], max_value: usize) -> Result<(), Response> {
     })
 }
 
-fn counters(metrics: &Metrics) -> BTreeMap<String, u64> {
+fn counters(metrics: &Metrics, findings: &Findings) -> BTreeMap<String, u64> {
     let mut counters = BTreeMap::new();
     let mut add = |name: &str, value: u64| {
         counters.insert(name.to_owned(), value);
     };
+    if let Some((disk, reserve)) = findings.last().disk {
+        add("disk.size_bytes", disk.size);
+        add("disk.free_bytes", disk.free);
+        add("disk.reserved_bytes", reserve);
+    }
     if let Some(log) = &metrics.storage {
         add("log.writes", log.writes());
         add("log.syncs", log.syncs());
@@ -338,15 +299,6 @@ fn filter(level: &str) -> Result<EnvFilter> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[tokio::test]
-    async fn a_signal_that_is_repeated_at_once_counts_once() {
-        for (echoes_for, second) in [(Duration::from_hours(1), "SIGINT"), (Duration::ZERO, "SIGTERM")] {
-            let mut signals = ["SIGTERM", "SIGTERM", "SIGINT"].into_iter();
-            let next = async || signals.next().unwrap();
-            assert_eq!(second_signal("SIGTERM", Instant::now() + echoes_for, next).await, second);
-        }
-    }
 
     #[test]
     fn a_misspelt_level_is_noticed() {

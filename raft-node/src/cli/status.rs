@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use raft_core::NodeId;
 use raft_node::Stage;
 use raft_node::client::Error;
-use raft_node::client::protocol::{Lag, NodeStatus, SnapshotTransfer};
+use raft_node::client::protocol::{Lag, Member, NodeStatus, SnapshotTransfer};
 use serde_json::{Value, json};
 
 use super::{ClientArgs, Done, commands, output};
 
 type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 
-const HEADERS: [&str; 10] = ["NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "NOTE"];
+const HEADERS: [&str; 11] =
+    ["NODE", "ROLE", "TERM", "LEADER", "START", "COMMIT", "APPLIED", "DURABLE", "LAST", "FREE", "NOTE"];
 
 pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
     commands::with_client(args, false, async |client| {
@@ -24,9 +25,41 @@ pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
             let table = if timings { timings_table(&answers) } else { as_table(&answers) };
             output::text(table.trim_end())?;
         }
+        if let Some([one, other]) = separate_leaders(&answers) {
+            bail!(
+                "the nodes are separate clusters, whose data differ: node {one} leads one, and node {other} another. Keep one \
+                 of them; stop the nodes of the others, and add them to it with empty directories and --join"
+            );
+        }
         let led = answers.values().flatten().any(|status| status.role == "leader");
         Ok(if led { Done::Ok } else { Done::NoLeader })
     })
+}
+
+/// Two leaders that cannot belong to one cluster, if there are any.
+///
+/// A leader that has been deposed and does not know yet has an older term than its successor, has members in common
+/// with it, and is not followed by a majority.
+fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
+    let leaders: Vec<_> = answers.values().flatten().filter(|status| status.role == "leader").collect();
+    let has_majority = |leader: &NodeStatus| {
+        let voters: Vec<_> = leader.members.iter().filter(|(_, member)| member.role != "learner").collect();
+        let follows = |id: &NodeId, member: &Member| {
+            let is_led = |it: &NodeStatus| {
+                (it.term, it.leader, it.identity) == (leader.term, Some(leader.node), member.identity)
+            };
+            matches!(answers.get(id), Some(Ok(status)) if is_led(status))
+        };
+        voters.iter().filter(|(id, member)| follows(id, member)).count() > voters.len() / 2
+    };
+    let are_separate = |one: &NodeStatus, other: &NodeStatus| {
+        let is_shared =
+            |(id, member): (&NodeId, &Member)| other.members.get(id).is_some_and(|it| it.identity == member.identity);
+        one.term == other.term || !one.members.iter().any(is_shared) || has_majority(one) && has_majority(other)
+    };
+    let mut pairs =
+        leaders.iter().enumerate().flat_map(|(at, one)| leaders[at + 1..].iter().map(move |other| (one, other)));
+    pairs.find(|(one, other)| are_separate(one, other)).map(|(one, other)| [one.node, other.node])
 }
 
 fn as_json(answers: &Answers) -> Value {
@@ -57,6 +90,7 @@ fn as_table(answers: &Answers) -> String {
                 status.applied_index.to_string(),
                 status.durable_index.to_string(),
                 status.last_index.to_string(),
+                status.metrics.get("disk.free_bytes").map_or("-".into(), |free| size(*free).replace(' ', "")),
                 note(status),
             ],
             Err(error) => {
@@ -168,11 +202,12 @@ fn silence(millis: u64) -> String {
 }
 
 /// Formats a number of bytes for people.
-fn size(bytes: u64) -> String {
+pub(super) fn size(bytes: u64) -> String {
     match bytes {
         0..=9_999 => format!("{bytes} B"),
         10_000..=9_999_999 => format!("{} KiB", bytes >> 10),
-        _ => format!("{} MiB", bytes >> 20),
+        10_000_000..=9_999_999_999 => format!("{} MiB", bytes >> 20),
+        _ => format!("{} GiB", bytes >> 30),
     }
 }
 
@@ -188,7 +223,6 @@ pub(super) fn reason(id: NodeId, error: &Error) -> String {
 mod tests {
     use std::time::Duration;
 
-    use raft_node::client::protocol::Member;
     use raft_node::client::{Complaints, Missing};
 
     use super::*;
@@ -224,7 +258,7 @@ mod tests {
             not_ready: "it hands over".into(),
             snapshots: vec![SnapshotTransfer { peer: NodeId(3), outgoing: true, bytes: 5 << 20, total: 20 << 20 }],
             refusals: [(NodeId(3), "who are you".into())].into(),
-            metrics: [("log.syncs".into(), 9), ("log.start".into(), 100)].into(),
+            metrics: [("log.syncs".into(), 9), ("log.start".into(), 100), ("disk.free_bytes".into(), 80 << 30)].into(),
         };
         let nodes = Complaints([(NodeId(2), "no answer".into())].into());
         let lost = Error::Timeout { waited: Duration::from_secs(1), reason: Missing::Answer, nodes };
@@ -234,11 +268,11 @@ mod tests {
     #[test]
     fn the_table_has_a_line_for_each_node() {
         let expected = "\
-NODE  ROLE         TERM  LEADER  START  COMMIT  APPLIED  DURABLE  LAST  NOTE
-1     leader       3     1       100    120     119      121      121   not ready: it hands over, node 2 lacks 4 entries (512 B), \
+NODE  ROLE         TERM  LEADER  START  COMMIT  APPLIED  DURABLE  LAST  FREE   NOTE
+1     leader       3     1       100    120     119      121      121   80GiB  not ready: it hands over, node 2 lacks 4 entries (512 B), \
 node 3 not heard for 4.3 s and lacks 9000 entries (about 32 MiB), node 4 lacks 121 entries and did not get a snapshot: 11 MiB are free: too few for 31 MiB, node 5 has everything, \
 snapshot to node 3: 25 % of 20 MiB
-2     unreachable                                                       no answer
+2     unreachable                                                              no answer
 ";
         assert_eq!(as_table(&answers()), expected);
     }
@@ -268,6 +302,31 @@ snapshot to node 3: 25 % of 20 MiB
         assert!(!note(status).contains("refused by"), "{}", note(status));
         status.not_ready.clear();
         assert!(note(status).starts_with("refused by node 3: who are you, node 2 lacks"), "{}", note(status));
+    }
+
+    #[test]
+    fn separate_clusters_are_told_from_a_leader_that_does_not_know_its_successor_yet() {
+        // Id, term, leader, and the voters with their identities.
+        type Node<'a> = (u64, u64, u64, &'a [(u64, u64)]);
+        let are_separate = |nodes: &[Node<'_>]| {
+            let status = |&(id, term, leader, voters): &Node<'_>| {
+                let member =
+                    |identity| Member { role: "voter".into(), address: String::new(), name: String::new(), identity };
+                let members: BTreeMap<_, _> =
+                    voters.iter().map(|&(id, identity)| (NodeId(id), member(identity))).collect();
+                let (node, role) = (NodeId(id), if id == leader { "leader" } else { "follower" }.to_owned());
+                let (leader, identity) = (Some(NodeId(leader)), members[&node].identity);
+                (node, Ok(NodeStatus { node, role, term, leader, identity, members, ..NodeStatus::default() }))
+            };
+            separate_leaders(&nodes.iter().map(status).collect()).is_some()
+        };
+        let all = &[(1, 0), (2, 0), (3, 0)];
+        assert!(!are_separate(&[(1, 2, 1, all), (2, 2, 1, all)]), "a node is down");
+        assert!(!are_separate(&[(1, 2, 1, all), (2, 3, 2, all), (3, 3, 2, all)]), "a leader of an older term");
+        assert!(!are_separate(&[(1, 2, 1, all), (2, 3, 2, &all[1..]), (3, 3, 2, &all[1..])]), "that was removed");
+        assert!(are_separate(&[(1, 2, 1, &[(1, 7)]), (2, 5, 2, &[(2, 8)])]), "each was restored");
+        assert!(are_separate(&[(1, 9, 1, &[(1, 7)]), (2, 3, 2, all)]), "one was restored");
+        assert!(are_separate(&[(1, 1, 1, &all[..1]), (2, 3, 2, all), (3, 3, 2, all)]), "one began anew, alone");
     }
 
     #[test]

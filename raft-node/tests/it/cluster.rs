@@ -215,7 +215,8 @@ impl Cluster {
         self.ended(id)
     }
 
-    fn ended(&mut self, id: NodeId) -> ExitStatus {
+    /// Waits until a node has ended.
+    pub(crate) fn ended(&mut self, id: NodeId) -> ExitStatus {
         let mut process = self.node(id).process.take().expect("it runs");
         let start = Instant::now();
         loop {
@@ -289,8 +290,19 @@ impl Cluster {
         reader
     }
 
+    /// As [`Cluster::spawn`], but `wrapper` is run, with the program and its arguments behind its own.
+    pub(crate) fn spawn_in(&mut self, id: NodeId, mut wrapper: Command) {
+        let log = File::options().create(true).append(true).open(self.file(id, "log")).expect("a log file");
+        wrapper.arg(program().get_program());
+        self.serve(wrapper, id, &[], log.into());
+    }
+
     fn spawn_with(&mut self, id: NodeId, flags: &[&str], log: Stdio) {
-        let process = program()
+        self.serve(program(), id, flags, log);
+    }
+
+    fn serve(&mut self, mut program: Command, id: NodeId, flags: &[&str], log: Stdio) {
+        let process = program
             .args(["serve", "--config"])
             .arg(self.file(id, "toml"))
             .args(flags)
@@ -306,6 +318,18 @@ impl Cluster {
         self.dir.path().join(format!("node-{id}.{extension}"))
     }
 
+    /// Runs a command of the program with the client's file, or with that of a node. Returns its exit code, and all that
+    /// it has printed.
+    pub(crate) fn run(&self, node: Option<NodeId>, words: &[&str]) -> (i32, String) {
+        let config = node.map_or_else(|| "client.toml".into(), |id| self.file(id, "toml"));
+        let output = program().current_dir(self.dir()).args(words).arg("--config").arg(config).output();
+        let output = output.expect("the program starts");
+        (
+            output.status.code().expect("no signal"),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into(),
+        )
+    }
+
     /// A client command of the program, to be completed and run.
     pub(crate) fn command(&self, name: &str) -> Command {
         let mut command = program();
@@ -313,7 +337,7 @@ impl Cluster {
         command
     }
 
-    fn signal(&mut self, id: NodeId, signal: Signal) {
+    pub(crate) fn signal(&mut self, id: NodeId, signal: Signal) {
         let pid = i32::try_from(self.pid(id)).ok().and_then(Pid::from_raw).expect("a process id");
         kill_process(pid, signal).expect("a child can be signalled");
     }

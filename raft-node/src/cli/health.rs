@@ -1,0 +1,238 @@
+//! Whether a node can serve clients, by what it sees of itself and what the other voters report. No I/O.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft_core::{LogIndex, NodeId, Role, Status};
+use serde::{Deserialize, Serialize};
+
+use super::space::{Disk, UsedUp};
+use super::status::size;
+
+/// Difference between clocks, in seconds, from which one is wrong. It judges the dates of clients' certificates.
+const WRONG_CLOCK: u64 = 3600;
+/// An index that has work before it and does not move for so long is stuck.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
+
+/// What a node tells the others of itself, in postcard. Later versions may append fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// Whether it could serve clients as the leader, room apart.
+    pub(super) can_serve: bool,
+    /// Free bytes on its disk beyond those that must stay free.
+    pub(super) room: u64,
+    /// Its clock, in seconds since 1970.
+    pub(super) clock: u64,
+}
+
+impl Report {
+    pub(super) fn encode(self) -> Bytes {
+        // Numbers can always be encoded.
+        postcard::to_stdvec(&self).unwrap_or_default().into()
+    }
+
+    /// How well the node would lead, if it needs more room than `least`: higher is better.
+    fn rank(self, least: u64) -> (bool, bool) {
+        (self.can_serve, self.room > least)
+    }
+
+    pub(super) fn is_fit_to_lead(self) -> bool {
+        self.rank(0) == (true, true)
+    }
+}
+
+/// The other voters that are connected, with their reports.
+pub(super) struct Voters {
+    reports: BTreeMap<NodeId, Report>,
+    majority: usize,
+    /// Whether this node is a voter, too.
+    has_vote: bool,
+}
+
+impl Voters {
+    /// A peer without a report, such as one of version 0.1.0, is taken to be well, and to agree with this `clock`.
+    pub(super) fn new(status: &Status, peers: &BTreeMap<NodeId, Option<Bytes>>, clock: u64) -> Self {
+        let voters = status.membership.voters();
+        let decode = |report: Option<&Bytes>| {
+            let decoded = report.and_then(|bytes| postcard::take_from_bytes(bytes).ok());
+            decoded.map_or(Report { can_serve: true, room: u64::MAX, clock }, |(report, _)| report)
+        };
+        let reports = voters.iter().filter_map(|id| Some((*id, decode(peers.get(id)?.as_ref())))).collect();
+        Voters { reports, majority: voters.len() / 2 + 1, has_vote: voters.contains(&status.id) }
+    }
+
+    /// Says so if a majority has quite another time than this node's `clock`.
+    pub(super) fn wrong_clock(&self, clock: u64) -> Option<String> {
+        let apart = self.reports.values().map(|report| report.clock.abs_diff(clock));
+        let apart: Vec<_> = apart.filter(|seconds| *seconds >= WRONG_CLOCK).collect();
+        let hours = apart.iter().min().filter(|_| apart.len() >= self.majority)? / 3600;
+        Some(format!(
+            "its clock is {hours} h or more off those of the other nodes, so it may refuse valid certificates"
+        ))
+    }
+
+    /// The room that a majority has, if this node has `own`. Without a connected majority, disks are not what is missing.
+    fn room_of_majority(&self, own: u64) -> u64 {
+        let mut all: Vec<_> = self.reports.values().map(|it| it.room).chain(self.has_vote.then_some(own)).collect();
+        all.sort_unstable_by_key(|room| Reverse(*room));
+        all.get(self.majority - 1).copied().unwrap_or(own)
+    }
+
+    /// The room for puts, what becomes of those beyond it, and why this node is not healthy if there is none.
+    ///
+    /// A minority without room holds nobody up. A leader without room [hands over](Self::better_leaders) if it can.
+    pub(super) fn room(&self, id: NodeId, disk: Disk, reserve: u64) -> (u64, UsedUp, Option<String>) {
+        let own = disk.free.saturating_sub(reserve);
+        let of_majority = self.room_of_majority(own);
+        let full = self.reports.iter().filter(|(_, report)| report.room == 0).map(|(id, _)| id.to_string());
+        let cause = match (own, of_majority) {
+            (0, _) => {
+                let (free, reserve) = (size(disk.free), size(reserve));
+                format!("the disk of node {id} is nearly full: {free} of space are free, and {reserve} must stay so")
+            }
+            (_, 0) => {
+                let full = full.collect::<Vec<_>>().join(", ");
+                format!("no majority has free space: the disk is nearly full at node {full}")
+            }
+            _ => return (own.min(of_majority), UsedUp::Wait, None),
+        };
+        if of_majority > reserve {
+            return (0, UsedUp::Wait, Some(format!("{cause}; the others go on writing, so give it more space")));
+        }
+        let why = format!("{cause}; puts are refused until keys are deleted or there is more space");
+        (0, UsedUp::Refuse(why.clone()), Some(why))
+    }
+
+    /// The voters that would lead better than a node with this report, the best first.
+    ///
+    /// Their room counts only if it is more than this node's `reserve`. Otherwise nodes whose disks fill up together
+    /// would hand over again and again.
+    pub(super) fn better_leaders(&self, own: Report, reserve: u64) -> Vec<NodeId> {
+        let mut better: Vec<_> = self.reports.iter().filter(|(_, report)| report.rank(reserve) > own.rank(0)).collect();
+        better.sort_by_key(|(_, report)| Reverse(report.rank(reserve)));
+        better.into_iter().map(|(id, _)| *id).collect()
+    }
+}
+
+/// Notices an index that does not move although it should.
+#[derive(Debug, Default)]
+struct Stall(Option<(LogIndex, Instant)>);
+
+impl Stall {
+    /// For how many seconds `index` has stayed below `goal`, if it is stuck.
+    fn update(&mut self, index: LogIndex, goal: LogIndex, now: Instant) -> Option<u64> {
+        self.0 = (index < goal).then(|| self.0.filter(|(seen, _)| *seen == index).unwrap_or((index, now)));
+        self.0.map(|(_, since)| now - since).filter(|time| *time >= STUCK_AFTER).map(|time| time.as_secs())
+    }
+}
+
+/// Notices that entries are not applied, or not committed.
+#[derive(Debug, Default)]
+pub(super) struct Progress {
+    applied: Stall,
+    committed: Stall,
+}
+
+impl Progress {
+    /// Says so if the state machine is stuck. Another node would do better.
+    pub(super) fn not_applied(&mut self, status: &Status, now: Instant) -> Option<String> {
+        let goal = if status.is_restoring { LogIndex::ZERO } else { status.commit_index.min(status.durable_index) };
+        let seconds = self.applied.update(status.applied_index, goal, now)?;
+        Some(format!("its state machine has applied nothing for {seconds} s, although entries wait"))
+    }
+
+    /// Says so if this node leads, and its followers answer but store nothing.
+    pub(super) fn not_committed(&mut self, status: &Status, now: Instant) -> Option<String> {
+        let goal = if status.role == Role::Leader { status.last_log.index } else { LogIndex::ZERO };
+        let seconds = self.committed.update(status.commit_index, goal, now)?;
+        Some(format!("no majority has stored entry {} for {seconds} s", status.commit_index.next()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Config, Membership, Raft, Recovered};
+
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+    const WELL: Report = Report { can_serve: true, room: 100 * MIB, clock: 50_000 };
+    const FULL: Report = Report { room: 0, ..WELL };
+    const UNREACHABLE: Report = Report { can_serve: false, ..WELL };
+
+    fn status() -> Status {
+        let founders = Recovered::fresh(Membership::of_voters([1, 2, 3].map(NodeId)));
+        Raft::new(Config::new(NodeId(1), 0), founders, raft_core::Instant(0)).unwrap().status()
+    }
+
+    /// Nodes 2 and 3, as far as they are connected, and a learner whose disk is full.
+    fn voters(reports: &[Option<Report>]) -> Voters {
+        let peers = (2..).map(NodeId).zip(reports.iter().map(|report| report.map(Report::encode)));
+        Voters::new(&status(), &peers.chain([(NodeId(9), Some(FULL.encode()))]).collect(), WELL.clock)
+    }
+
+    #[test]
+    fn puts_are_refused_unless_a_majority_has_room() {
+        let room = |own_mib: u64, others: &[Option<Report>]| {
+            let disk = Disk { size: 1 << 40, free: (own_mib + 30) * MIB };
+            let (room, used_up, problem) = voters(others).room(NodeId(1), disk, 30 * MIB);
+            (room / MIB, matches!(used_up, UsedUp::Refuse(_)), problem.unwrap_or_default())
+        };
+        assert_eq!(room(500, &[Some(WELL), Some(FULL)]), (100, false, String::new()));
+        assert_eq!(room(500, &[None, Some(FULL)]), (500, false, String::new()), "an older version");
+        assert_eq!(room(500, &[]), (500, false, String::new()), "it has no majority at all");
+        for (own, others, is_refused, cause) in [
+            (500, &[Some(FULL), Some(FULL)][..], true, "nearly full at node 2, 3;"),
+            (500, &[Some(FULL)], true, "nearly full at node 2;"),
+            (0, &[Some(FULL), Some(WELL)], true, "node 1 is nearly full: 30 MiB"),
+            (0, &[Some(WELL), Some(WELL)], false, "the others go on"),
+        ] {
+            let found = room(own, others);
+            assert!(found.0 == 0 && found.1 == is_refused && found.2.contains(cause), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn leadership_only_goes_to_a_better_node_so_never_in_a_circle() {
+        let better = |own, others: [Report; 2]| -> Vec<u64> {
+            voters(&others.map(Some)).better_leaders(own, MIB).iter().map(|id| id.0).collect()
+        };
+        assert_eq!(better(UNREACHABLE, [FULL, WELL]), [3, 2]);
+        assert_eq!(better(FULL, [UNREACHABLE, WELL]), [3]);
+        assert_eq!(better(FULL, [Report { room: MIB, ..WELL }; 2]), [0; 0], "they are about to be full, too");
+        for same in [WELL, FULL, UNREACHABLE] {
+            assert_eq!(better(same, [same; 2]), [0; 0]);
+        }
+    }
+
+    #[test]
+    fn a_clock_is_wrong_if_a_majority_says_so() {
+        let late = Some(Report { clock: WELL.clock + 2 * 3600, ..WELL });
+        assert!(voters(&[late, late]).wrong_clock(WELL.clock).unwrap().contains("2 h"));
+        assert_eq!(voters(&[late, Some(WELL)]).wrong_clock(WELL.clock), None);
+        assert_eq!(voters(&[late]).wrong_clock(WELL.clock), None);
+    }
+
+    #[test]
+    fn a_longer_report_is_understood_and_nonsense_is_ignored() {
+        let longer = Bytes::from([&FULL.encode()[..], b"more"].concat());
+        let peers = [(NodeId(2), Some(longer)), (NodeId(3), Some(Bytes::from_static(&[7])))].into();
+        let rooms: Vec<_> = Voters::new(&status(), &peers, 0).reports.values().map(|report| report.room).collect();
+        assert_eq!(rooms, [0, u64::MAX]);
+    }
+
+    #[test]
+    fn slow_progress_is_no_stall() {
+        let (mut progress, mut status, begin) = (Progress::default(), status(), Instant::now());
+        (status.role, status.last_log.index, status.durable_index) = (Role::Leader, LogIndex(99), LogIndex(99));
+        for (seconds, index, is_stuck) in [(0, 1, false), (9, 1, false), (12, 2, false), (22, 2, true), (23, 3, false)]
+        {
+            (status.applied_index, status.commit_index) = (LogIndex(index), LogIndex(index + 1));
+            let now = begin + Duration::from_secs(seconds);
+            let found = [progress.not_applied(&status, now), progress.not_committed(&status, now)];
+            assert_eq!(found.map(|why| why.is_some()), [is_stuck; 2], "{seconds}");
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Looks after a running node: finds out whether it can serve, says so, and has it hand over if another node would do
+//! better.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use raft_core::{LogIndex, NodeId, Status};
+use raft_net::TlsIdentity;
+use raft_node::config::{Limits, NodeConfig};
+use raft_node::kv::KvMonitor;
+use raft_node::{Damage, Raft};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use super::health::{Progress, Report, Voters};
+use super::space::{Disk, Quota};
+use super::stale::StaleFile;
+
+/// Time between two looks.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// A certificate counts as expired so much earlier, so that a leader has handed over by then.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
+/// Pause after an attempt to hand over that has failed. Each attempt delays writes for a moment.
+const HAND_OVER_AGAIN_AFTER: Duration = Duration::from_secs(3);
+/// Least time between two compactions of the log on a disk that is short of space.
+const COMPACT_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// What the monitor has found at its last look, for the client service and the exporter.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) quota: Quota,
+    last: watch::Sender<Look>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Look {
+    /// Why clients cannot use the node, apart from what the node knows itself.
+    pub(super) problem: Option<String>,
+    /// The disk, and the bytes that must stay free on it; `None` before the first look.
+    pub(super) disk: Option<(Disk, u64)>,
+}
+
+impl Findings {
+    pub(super) fn last(&self) -> Look {
+        self.last.borrow().clone()
+    }
+}
+
+pub(super) struct Monitor {
+    data_dir: PathBuf,
+    limits: Limits,
+    /// The node's configured priority as a leader, and whether it is lowered to 0.
+    priority: (u8, bool),
+    tls: watch::Receiver<TlsIdentity>,
+    store: KvMonitor,
+    findings: Arc<Findings>,
+    progress: Progress,
+    stale: StaleFile,
+    /// The report that is sent next.
+    report: Option<Report>,
+    handing_over: Option<JoinHandle<()>>,
+    /// When the log was last compacted for lack of space, and what was applied then.
+    compacted: Option<(Instant, LogIndex)>,
+}
+
+impl Monitor {
+    pub(super) fn new(
+        config: &NodeConfig,
+        tls: watch::Receiver<TlsIdentity>,
+        store: KvMonitor,
+        findings: Arc<Findings>,
+    ) -> Self {
+        Monitor {
+            data_dir: config.data_dir.clone(),
+            limits: config.limits,
+            priority: (config.raft.priority, false),
+            tls,
+            store,
+            findings,
+            progress: Progress::default(),
+            stale: StaleFile::new(&config.data_dir, Instant::now()),
+            report: None,
+            handing_over: None,
+            compacted: None,
+        }
+    }
+
+    /// Returns only when the node must be stopped, with the reason.
+    pub(super) async fn run(&mut self, raft: &Raft) -> anyhow::Error {
+        loop {
+            if let Err(error) = self.check(raft) {
+                return error;
+            }
+            // Otherwise the node is ending.
+            if let Ok(status) = raft.status().await {
+                self.look(raft, &status);
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// Checks that neither the store nor a snapshot has turned out to be damaged.
+    pub(super) fn check(&self, raft: &Raft) -> anyhow::Result<()> {
+        self.store.check()?;
+        let Some(cause) = raft.metrics().snapshots.damage() else { return Ok(()) };
+        Damage::record(&self.data_dir, cause);
+        Err(super::remedy::Damaged(cause.to_owned()).into())
+    }
+
+    /// The node is about to be stopped.
+    pub(super) fn stop(&mut self) {
+        self.stale.stop(Instant::now());
+        self.findings.last.send_modify(|look| look.problem = Some("it is stopping".to_owned()));
+    }
+
+    fn look(&mut self, raft: &Raft, status: &Status) {
+        let (now, time) = (Instant::now(), SystemTime::now());
+        let clock = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        self.stale.update(status, now);
+        // If the directory is gone, the node is about to notice.
+        let Ok(disk) = Disk::of(&self.data_dir) else { return };
+        let reserve = disk.reserve(self.store.needed_bytes(), self.limits.max_value_bytes);
+        let room = disk.free.saturating_sub(reserve);
+        // Begins before puts have to be refused.
+        self.free_space(raft, status, room < reserve, now);
+
+        let report = Report { can_serve: self.report.is_none_or(|last| last.can_serve), room, clock };
+        let peers = raft.reports().map(|reports| reports.exchange(&report.encode())).unwrap_or_default();
+        let voters = Voters::new(status, &peers, clock);
+        let not_applied = self.progress.not_applied(status, now);
+        let unfit = self.certificate(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
+        let report = *self.report.insert(Report { can_serve: unfit.is_none(), ..report });
+
+        let (for_puts, when_used_up, no_room) = voters.room(status.id, disk, reserve);
+        self.findings.quota.renew(for_puts, when_used_up);
+        let not_committed = self.progress.not_committed(status, now);
+        let problem = unfit.or(no_room).or(not_committed).or_else(|| self.connections(raft));
+        let before = self.findings.last.send_replace(Look { problem: problem.clone(), disk: Some((disk, reserve)) });
+        match (before.problem, problem) {
+            (None, Some(why)) => tracing::warn!("this node cannot serve: {why}"),
+            (Some(_), None) => tracing::info!("what kept this node from serving is over"),
+            _ => {}
+        }
+        self.lead_if_fit(raft, status, report, voters.better_leaders(report, reserve));
+    }
+
+    fn certificate(&self, time: SystemTime) -> Option<String> {
+        let tls = self.tls.borrow();
+        let error = tls.check_at(time).and_then(|()| tls.check_at(time + EXPIRY_MARGIN)).err()?;
+        Some(format!("no client can connect: {error}"))
+    }
+
+    fn connections(&self, raft: &Raft) -> Option<String> {
+        let (open, limit) =
+            (raft.metrics().net.as_ref()?.snapshot().clients_connected, self.limits.service.connections);
+        (open >= limit as u64).then(|| format!("no client can connect: all {limit} connections are in use"))
+    }
+
+    /// On a disk that `is_short` of space, has what is deleted or applied removed from store and log.
+    fn free_space(&mut self, raft: &Raft, status: &Status, is_short: bool, now: Instant) {
+        self.store.set_short_of_space(is_short);
+        let is_due =
+            |(at, applied): (Instant, LogIndex)| now >= at + COMPACT_AGAIN_AFTER && status.applied_index > applied;
+        if is_short && status.applied_index > status.log_start.index && self.compacted.is_none_or(is_due) {
+            self.compacted = Some((now, status.applied_index));
+            raft.compact_log();
+        }
+    }
+
+    fn lead_if_fit(&mut self, raft: &Raft, status: &Status, report: Report, better: Vec<NodeId>) {
+        let (priority, is_lowered) = &mut self.priority;
+        if report.is_fit_to_lead() == *is_lowered {
+            *is_lowered = !*is_lowered;
+            // With its usual priority, it might get the leadership back at once.
+            raft.set_priority(if *is_lowered { 0 } else { *priority });
+        }
+        let is_free = self.handing_over.as_ref().is_none_or(JoinHandle::is_finished);
+        if is_free && status.leader == Some(status.id) && !better.is_empty() {
+            self.handing_over = Some(tokio::spawn(hand_over(raft.clone(), better)));
+        }
+    }
+}
+
+async fn hand_over(raft: Raft, candidates: Vec<NodeId>) {
+    tracing::warn!("this node cannot serve as the leader: handing over");
+    for to in candidates {
+        match raft.transfer_leadership(Some(to)).await {
+            Ok(_) => return,
+            Err(error) => tracing::warn!(%error, "handing over"),
+        }
+    }
+    tokio::time::sleep(HAND_OVER_AGAIN_AFTER).await;
+}

@@ -1,0 +1,58 @@
+//! Tells damage from other errors, and says what to do about it.
+
+use std::sync::Arc;
+
+use raft_core::NodeId;
+use raft_node::kv::KvError;
+use raft_node::{Fatal, SnapshotFileError, StartError};
+
+/// Damage of which there is only a description.
+#[derive(Debug, thiserror::Error)]
+#[error("damaged data: {0}")]
+pub(super) struct Damaged(pub(super) String);
+
+/// If the error of node `id` is about damaged data, adds what has to be done.
+pub(super) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
+    if !error.chain().any(is_damage) {
+        return error;
+    }
+    anyhow::anyhow!(
+        "{}. Replace the node as if its disk was lost: `raft-node member remove {id}`, move its data directory aside, start it \
+         with --join, and `raft-node member add {id} ADDRESS`. Without a majority of sound nodes: `raft-node recover` at one \
+         of them, or `raft-node restore` (docs/operations.md)",
+        super::told(&error)
+    )
+}
+
+fn is_damage(error: &(dyn std::error::Error + 'static)) -> bool {
+    let at_start = |error: &StartError| match error {
+        StartError::Storage(error) => error.is_damage(),
+        StartError::Damaged(_)
+        | StartError::Config(raft_core::ConfigError::Recovered(_))
+        | StartError::Snapshot(SnapshotFileError::Damaged { .. }) => true,
+        _ => false,
+    };
+    error.is::<Damaged>()
+        || error.downcast_ref().is_some_and(at_start)
+        || error.downcast_ref().is_some_and(KvError::is_damage)
+        || error.downcast_ref::<Arc<Fatal>>().is_some_and(|fatal| fatal.is_damage())
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_storage::StorageError;
+
+    use super::*;
+
+    #[test]
+    fn damage_has_a_remedy_at_the_start_and_later_and_a_full_disk_has_not() {
+        let log = || StorageError::Damaged { place: "log".into(), what: "a bit".into() };
+        let store = || KvError::Damaged { dir: "kv".into(), what: "a bit".into() };
+        let running = |fatal: Fatal| anyhow::Error::new(Arc::new(fatal)).context("the node has stopped");
+        let has_remedy = |error| add(NodeId(3), error).to_string().contains("`raft-node member remove 3`");
+        assert!(has_remedy(StartError::Storage(log()).into()) && has_remedy(store().into()));
+        assert!(has_remedy(running(Fatal::Storage(log()))) && has_remedy(running(Fatal::StateMachine(store().into()))));
+        let full = StorageError::engine("write", std::io::Error::from(std::io::ErrorKind::StorageFull));
+        assert!(!has_remedy(running(Fatal::Storage(full))));
+    }
+}

@@ -1,0 +1,212 @@
+//! Nodes whose files are damaged, gone, or older than what they have acknowledged.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use raft_core::NodeId;
+use raft_node::Consistency;
+use rand::RngCore as _;
+
+use crate::cluster::Cluster;
+use crate::groups::sleep::eventually;
+
+const KEEPS_NO_LOG: &str = "[snapshot]\nkeep_entries = 1\nlag_bytes = 0\n";
+
+/// Bytes that cannot be compressed.
+pub(crate) fn noise(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    rand::rng().fill_bytes(&mut bytes);
+    bytes
+}
+
+/// The largest file in `dir` with this part in its name.
+fn largest(dir: &Path, part: &str) -> PathBuf {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let named = paths.filter(|path| path.file_name().unwrap().to_string_lossy().contains(part));
+    named.max_by_key(|path| fs::metadata(path).unwrap().len()).expect("there is one")
+}
+
+fn flip_a_bit(file: &Path, at: impl FnOnce(usize) -> usize) {
+    let mut bytes = fs::read(file).unwrap();
+    let at = at(bytes.len());
+    bytes[at] ^= 4;
+    fs::write(file, bytes).unwrap();
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+/// Checks that the node ends by itself and names the cause and the remedy, and does so again when it is restarted.
+fn stops_for_good(cluster: &mut Cluster, id: NodeId, cause: &str) {
+    for is_restart in [false, true] {
+        if is_restart {
+            cluster.spawn(id);
+        }
+        assert_eq!(cluster.ended(id).code(), Some(1));
+        let log = cluster.log(id);
+        let said = log.lines().rfind(|line| line.starts_with("error: ")).unwrap_or_default();
+        assert!(said.contains(cause) && said.contains(&format!("member remove {id}")), "{said}");
+    }
+    let (code, said) = cluster.run(Some(id), &["recover", "--force"]);
+    assert!(code == 1 && (said.contains(cause) || said.contains("there is no log")), "{said}");
+}
+
+/// Three nodes with `keys` values in their files and in a snapshot, and a fourth that is yet to be added.
+async fn filled(keys: u32) -> Cluster {
+    let mut cluster = Cluster::prepare_to_grow(3, 4, KEEPS_NO_LOG);
+    (1..=3).for_each(|id| cluster.spawn(NodeId(id)));
+    cluster.leader().await;
+    let client = cluster.client();
+    for key in 0..keys {
+        client.put(&key.to_be_bytes(), &noise(3000)).await.unwrap();
+    }
+    client.close().await;
+    assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+    cluster
+}
+
+/// Has node 1 lead, and then adds node 4, which needs a snapshot.
+async fn add_a_node_through_the_first(cluster: &mut Cluster) {
+    cluster.lead(&cluster.client(), NodeId(1)).await;
+    cluster.restart(NodeId(4)).await;
+    let (code, said) = cluster.run(None, &["member", "add", "4", &cluster.address(NodeId(4)), "--wait", "30s"]);
+    assert_eq!(code, 0, "{said}");
+}
+
+#[tokio::test]
+async fn a_leader_that_finds_its_store_damaged_stops_and_another_sends_the_snapshot() {
+    let (mut cluster, id) = (filled(40).await, NodeId(1));
+    assert!(cluster.terminate(id).success());
+    let data = cluster.file(id, "data");
+    fs::remove_dir_all(data.join("snapshots")).unwrap();
+    flip_a_bit(&largest(&data.join("kv"), ".sst"), |size| size / 2);
+    cluster.restart(id).await;
+    add_a_node_through_the_first(&mut cluster).await;
+    stops_for_good(&mut cluster, id, "Corruption");
+}
+
+#[tokio::test]
+async fn a_leader_that_finds_its_snapshot_damaged_stops_and_no_backup_is_made_of_it() {
+    let (mut cluster, id) = (filled(1000).await, NodeId(1));
+    let snapshot = largest(&cluster.file(id, "data").join("snapshots"), "snapshot-");
+    flip_a_bit(&snapshot, |_| 100_000);
+    let (code, said) = cluster.run(Some(id), &["backup", "backup"]);
+    assert!(code == 1 && said.contains("snapshots/snapshot-") && !cluster.dir().join("backup").exists(), "{said}");
+    add_a_node_through_the_first(&mut cluster).await;
+    stops_for_good(&mut cluster, id, "not a whole snapshot");
+}
+
+/// With few descriptors, RocksDB itself looks at only some files when it opens.
+#[tokio::test]
+async fn a_node_does_not_start_without_any_one_table_file_of_its_store() {
+    let (mut cluster, id) = (Cluster::start(1).await, NodeId(1));
+    let client = cluster.client_with(|config| config.sessions = false);
+    for key in 0..8u8 {
+        client.put(&[key], b"v").await.unwrap();
+        client.snapshot(id, client.timeout()).await.unwrap();
+    }
+    assert!(cluster.terminate(id).success());
+    let files = fs::read_dir(cluster.file(id, "data").join("kv")).unwrap().map(|entry| entry.unwrap().path());
+    let tables: Vec<_> = files.filter(|path| path.extension().is_some_and(|it| it == "sst")).collect();
+    assert!(tables.len() >= 8, "{tables:?}");
+    for table in tables {
+        let aside = cluster.file(id, "aside");
+        fs::rename(&table, &aside).unwrap();
+        let mut limited = Command::new("sh");
+        limited.args(["-c", "ulimit -n 64 && exec \"$@\"", "sh"]);
+        cluster.spawn_in(id, limited);
+        assert_eq!(cluster.ended(id).code(), Some(1));
+        let (log, name) = (cluster.log(id), table.file_name().unwrap().to_string_lossy().into_owned());
+        assert!(log.lines().last().is_some_and(|said| said.contains(&name) && said.contains("member remove")), "{log}");
+        fs::rename(aside, table).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_node_stops_when_its_files_vanish_and_does_not_begin_anew() {
+    let ways: [fn(&Path); 3] = [
+        |data| fs::rename(data, data.with_extension("moved")).unwrap(),
+        |data| fs::rename(data.join("log"), data.with_extension("moved")).unwrap(),
+        |data| fs::remove_file(largest(&data.join("log"), ".log")).unwrap(),
+    ];
+    for take_away in ways {
+        let (mut cluster, id) = (Cluster::start(1).await, NodeId(1));
+        cluster.client().put(b"k", b"v").await.unwrap();
+        take_away(&cluster.file(id, "data"));
+        stops_for_good(&mut cluster, id, "deleted, moved");
+    }
+}
+
+#[tokio::test]
+async fn an_older_copy_of_the_log_alone_is_refused_with_either_engine() {
+    let mut cluster = Cluster::start(2).await;
+    let paths = |cluster: &Cluster, id| [cluster.file(id, "data").join("log"), cluster.file(id, "copy")];
+    for id in cluster.ids() {
+        cluster.kill(id);
+        let [log, old] = paths(&cluster, id);
+        copy(&log, &old);
+        cluster.restart(id).await;
+    }
+    cluster.leader().await;
+    cluster.client().put(b"k", b"v").await.unwrap();
+    for id in cluster.ids() {
+        assert!(cluster.terminate(id).success());
+        let [log, old] = paths(&cluster, id);
+        fs::remove_dir_all(&log).and_then(|()| fs::rename(old, log)).unwrap();
+        cluster.spawn(id);
+        stops_for_good(&mut cluster, id, "mark");
+    }
+}
+
+#[tokio::test]
+async fn a_follower_that_is_reverted_to_an_older_copy_catches_up() {
+    let mut cluster = Cluster::start_with(3, "[raft]\nelection_timeout_ms = 2000\n").await;
+    let (client, leader) = (cluster.client(), cluster.leader().await);
+    let id = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
+    let (data, old) = (cluster.file(id, "data"), cluster.file(id, "copy"));
+    client.put(b"k", b"old").await.unwrap();
+    cluster.kill(id);
+    copy(&data, &old);
+    cluster.restart(id).await;
+    let revision = client.put(b"k", b"new").await.unwrap();
+    let is_counted = async || (*client.status(leader).await.ok()?.followers.get(&id)? >= revision).then_some(());
+    eventually("it acknowledges", is_counted).await;
+    cluster.kill(id);
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(old, &data)).unwrap();
+    cluster.restart(id).await;
+    let there = cluster.client_with(|config| config.nodes.retain(|node, _| *node == id));
+    let has_it = async || there.get(b"k", Consistency::Stale).await.ok()?.filter(|found| found.value == "new");
+    eventually("it has the write again", has_it).await;
+}
+
+/// Node 1 and a later copy of node 3 commit a write. Then nodes 2 and 3 commit another in its place.
+#[tokio::test]
+async fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() {
+    let mut cluster = Cluster::start(3).await;
+    let [first, second, third] = [1, 2, 3].map(NodeId);
+    let (data, old) = (cluster.file(third, "data"), cluster.file(third, "copy"));
+    cluster.client().put(b"owner", b"nobody").await.unwrap();
+    cluster.lead(&cluster.client(), first).await;
+    [second, third].into_iter().for_each(|id| cluster.kill(id));
+    copy(&data, &old);
+    cluster.restart(third).await;
+    cluster.leader().await;
+    cluster.client().put(b"owner", b"alice").await.unwrap();
+    assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+    [first, third].into_iter().for_each(|id| cluster.kill(id));
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(old, &data)).unwrap();
+    for id in [second, third] {
+        cluster.restart(id).await;
+    }
+    // Terms beyond those of node 1, and entries of these terms at its indexes.
+    for id in [second, third, second, third, second, third] {
+        cluster.lead(&cluster.client(), id).await;
+    }
+    cluster.client().put(b"owner", b"bob").await.unwrap();
+    cluster.spawn(first);
+    stops_for_good(&mut cluster, first, "histories differ");
+    assert_eq!(cluster.run(Some(first), &["backup", "--stale", "backup"]).0, 0);
+    assert!(fs::read(cluster.dir().join("backup")).unwrap().windows(5).any(|bytes| bytes == b"alice"));
+}

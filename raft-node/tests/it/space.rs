@@ -1,0 +1,126 @@
+//! Nodes on small disks that clients fill.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use raft_core::NodeId;
+use raft_node::Consistency;
+use raft_node::client::{Client, Error};
+
+use crate::cluster::Cluster;
+use crate::damage::noise;
+use crate::groups::sleep::eventually;
+use crate::health::{export, get, has_health};
+
+/// Runs a command with a disk of so many MiB at `dir`, which only it sees, and which goes with it.
+fn on_a_disk_of(mib: u32, dir: PathBuf) -> Command {
+    fs::create_dir(&dir).unwrap();
+    let mut command = Command::new("unshare");
+    let script = format!("mount -t tmpfs -o size={mib}m none \"$0\" && exec \"$@\"");
+    command.args(["--map-root-user", "--mount", "sh", "-c", &script]).arg(dir);
+    command
+}
+
+/// `None` if there can be no small disks here.
+fn prepare() -> Option<Cluster> {
+    let cluster = Cluster::prepare(3, "");
+    let tried = on_a_disk_of(1, cluster.dir().join("trial")).arg("true").status();
+    if !tried.is_ok_and(|status| status.success()) {
+        eprintln!("skipped: `unshare` cannot mount a tmpfs here");
+        return None;
+    }
+    Some(cluster)
+}
+
+async fn start(cluster: &mut Cluster, mib: [u32; 3]) -> Client {
+    for (id, mib) in cluster.ids().into_iter().zip(mib) {
+        cluster.spawn_in(id, on_a_disk_of(mib, cluster.file(id, "data")));
+    }
+    cluster.leader().await;
+    cluster.client_with(|config| config.timeout = Duration::from_secs(30))
+}
+
+/// Writes values of so many bytes until that has been refused for three seconds. Returns their number, and the reason.
+async fn fill(client: &Client, bytes: usize) -> (u32, String) {
+    let (mut written, mut refused) = (0u32, 0);
+    loop {
+        let mut puts = tokio::task::JoinSet::new();
+        let batch = (1_000_000 / bytes) as u32;
+        for key in written..written + batch {
+            let client = client.clone();
+            puts.spawn(async move { client.put(&key.to_be_bytes(), &noise(bytes)).await });
+        }
+        match puts.join_all().await.into_iter().find_map(Result::err) {
+            None => (written, refused) = (written + batch, 0),
+            Some(Error::ChangeRefused { later: true, why }) if refused == 15 => return (written, why),
+            Some(Error::ChangeRefused { later: true, .. }) => {
+                refused += 1;
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            Some(error) => panic!("after {written} values: {error}"),
+        }
+    }
+}
+
+async fn writes_return(client: &Client) {
+    eventually("writes return", async || client.put(b"again", &noise(100_000)).await.ok()).await;
+}
+
+async fn all_run(client: &Client) {
+    let answers = client.status_of_all().await;
+    assert!(answers.values().all(Result::is_ok), "{answers:?}");
+}
+
+/// Large values are in files of their own, small ones beside their keys.
+#[tokio::test]
+async fn puts_are_refused_in_time_and_return_when_keys_are_deleted() {
+    for bytes in [1_000_000, 3000] {
+        let Some(mut cluster) = prepare() else { return };
+        let address = export(&cluster, NodeId(1));
+        let client = start(&mut cluster, [48; 3]).await;
+        let (written, why) = fill(&client, bytes).await;
+        assert!(why.contains("nearly full") && written as usize * bytes > 8_000_000, "{written}: {why}");
+        has_health(address, "503", "nearly full").await;
+        assert!(get(address, "/metrics").1.contains("\nraft_disk_size_bytes 50331648\n"));
+        let (code, said) = cluster.run(None, &["status"]);
+        assert!(code == 0 && said.contains("FREE") && said.contains("nearly full"), "{said}");
+        assert!(client.get(&0u32.to_be_bytes(), Consistency::Linearizable).await.unwrap().is_some());
+        let mut deletes = tokio::task::JoinSet::new();
+        for key in (0..written).step_by(2) {
+            let client = client.clone();
+            deletes.spawn(async move { client.delete(&key.to_be_bytes()).await });
+        }
+        assert!(deletes.join_all().await.into_iter().all(|deleted| deleted == Ok(true)));
+        writes_return(&client).await;
+        has_health(address, "200", "ready").await;
+        all_run(&client).await;
+    }
+}
+
+#[tokio::test]
+async fn a_leader_with_room_does_not_fill_the_disks_of_a_majority() {
+    let Some(mut cluster) = prepare() else { return };
+    let client = start(&mut cluster, [2048, 48, 48]).await;
+    let (_, why) = fill(&client, 1_000_000).await;
+    assert!(why.contains("nearly full at node"), "{why}");
+    all_run(&client).await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_disk_is_filled_by_others_hands_over_and_is_well_again_when_there_is_room() {
+    let (Some(mut cluster), id) = (prepare(), NodeId(1)) else { return };
+    let address = export(&cluster, id);
+    let client = start(&mut cluster, [48, 2048, 2048]).await;
+    cluster.lead(&client, id).await;
+    let disk = format!("/proc/{}/root{}", cluster.pid(id), cluster.file(id, "data").display());
+    let free = rustix::fs::statvfs(&disk).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+    let ballast = format!("{disk}/ballast");
+    fs::write(&ballast, vec![1; free as usize - (6 << 20)]).unwrap();
+    has_health(address, "503", "the others go on").await;
+    client.put(b"k", b"v").await.expect("another node leads");
+    assert_ne!(cluster.leader().await, id);
+    fs::remove_file(ballast).unwrap();
+    has_health(address, "200", "ready").await;
+}
