@@ -74,7 +74,7 @@ enum Kind {
         /// The short form of each (an hour)
         #[arg(long)]
         quick: bool,
-        /// Minutes for which write amplification is measured; with the logs in RocksDB as long, but 10 at most
+        /// Minutes for which write amplification is measured; with the logs in a journal as long, but 10 at most
         /// [default: 60; with --quick: 3]
         #[arg(long)]
         minutes: Option<f64>,
@@ -111,7 +111,7 @@ struct Load {
     #[arg(long, value_name = "FILE")]
     baseline: Option<PathBuf>,
     /// Measure another cluster in turn with this build's: of a raft-node program, FILE or NAME=FILE; of this build with
-    /// another engine for its log, `rocksdb`; or `etcd`. May be given several times
+    /// another engine for its log, `journal`; or `etcd`. May be given several times
     #[arg(long, value_name = "WHAT", value_parser = Rival::parse)]
     against: Vec<Rival>,
     /// Measure the profile-guided build (`cargo xtask pgo`), in turn with the release build
@@ -162,7 +162,7 @@ fn all(args: &Load, minutes: Option<f64>) -> Result<()> {
     omitted.extend(no_etcd);
     build(etcd)?;
     build_the_rest()?;
-    let with_engines = Load { against: vec![Rival::Engine("rocksdb")], ..args.clone() };
+    let with_engines = Load { against: vec![Rival::Engine("journal")], ..args.clone() };
     let mut all = vec![
         // With etcd, the same run also measures this build.
         if etcd {

@@ -295,15 +295,15 @@ mod tests {
         let files = [("1T-failover-pause.json", times("100")), ("2T-failover-pause.json", times("20"))];
         assert_eq!(chosen(&files), ["2T-failover-pause.json"]);
         let minutes = |minutes| trial("minutes", minutes);
-        let files = [("1T-amplification-rocksdb.json", minutes("10")), ("2T-amplification-rocksdb.json", minutes("3"))];
-        assert_eq!(chosen(&files), ["1T-amplification-rocksdb.json"]);
+        let files = [("1T-amplification-journal.json", minutes("10")), ("2T-amplification-journal.json", minutes("3"))];
+        assert_eq!(chosen(&files), ["1T-amplification-journal.json"]);
         let files =
-            [("1T-amplification-rocksdb.json", minutes("60")), ("2T-amplification-rocksdb.json", minutes("10"))];
-        assert_eq!(chosen(&files), ["1T-amplification-rocksdb.json"], "though `bench all` makes no longer one");
+            [("1T-amplification-journal.json", minutes("60")), ("2T-amplification-journal.json", minutes("10"))];
+        assert_eq!(chosen(&files), ["1T-amplification-journal.json"], "though `bench all` makes no longer one");
         let files = [("1T-saturation.json", minutes("20")), ("2T-saturation.json", minutes("10"))];
         assert_eq!(chosen(&files), ["2T-saturation.json"], "longer than whole is no better");
         let log = |entries| trial("longest log", entries);
-        for kind in ["restart", "restart-rocksdb"] {
+        for kind in ["restart", "restart-journal"] {
             let names = [1, 2].map(|number| format!("{number}T-{kind}.json"));
             let files = [(names[0].as_str(), log("10000000")), (names[1].as_str(), log("1000000"))];
             assert_eq!(chosen(&files), [names[0].as_str()]);

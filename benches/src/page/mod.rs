@@ -407,7 +407,7 @@ mod tests {
     #[test]
     fn what_was_measured_with_another_engine_has_its_place() {
         for trial in ["amplification", "catchup", "restart"] {
-            assert!(TEMPLATE.contains(&opening(&format!("{trial}-rocksdb"))), "{trial}");
+            assert!(TEMPLATE.contains(&opening(&format!("{trial}-journal"))), "{trial}");
         }
     }
 

@@ -16,7 +16,7 @@ use crate::plot::{Axis, Scale, Series};
 const DEFAULTS: [(&str, &str); 5] = [
     ("--idle", "0"),
     ("--groups", "1"),
-    ("--engine", "journal"),
+    ("--engine", "rocksdb"),
     ("--clients", "1,16,64,256,1024"),
     ("--seconds", "3"),
 ];

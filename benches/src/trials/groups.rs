@@ -25,8 +25,8 @@ const TRIES: u32 = 3;
 /// Arguments of the example, unless the command line sets them. There are as many clients as there are groups at most,
 /// so that each group has one.
 ///
-/// RocksDB, the default of a node with many groups, is measured with all numbers of groups. The journal, the default of
-/// a node with one group, is only measured with that: it is a single point in the charts.
+/// RocksDB, the default, is measured with all numbers of groups. The journal suits a node with one group, and is only
+/// measured with that: it is a single point in the charts.
 const DEFAULTS: [(&str, &str); 4] =
     [("--groups", "1,10,100,1000"), ("--clients", "1000"), ("--engine", "rocksdb,journal"), ("--seconds", "2")];
 
@@ -282,7 +282,7 @@ fn report(args: &Args, runs: &[Found]) -> Outcome {
     if let Some(idle) = &found.idle {
         about_idle(&mut outcome, idle, runs);
     }
-    outcome.note("engine: what keeps the logs; by default a node with many groups has RocksDB, and one with a single group the journal");
+    outcome.note("engine: what keeps the logs; by default RocksDB");
     outcome.note("clients run in the processes of the nodes: no client network, so these rates do not compare with those of the other tables");
     charts(&mut outcome, &found.spread);
     outcome

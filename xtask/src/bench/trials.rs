@@ -51,8 +51,8 @@ impl Common {
     }
 }
 
-/// Flags for trials that are run a second time, with the logs in RocksDB.
-const ROCKSDB: &str = "--engine rocksdb";
+/// Flags for trials that are run a second time, with the logs in a journal.
+const JOURNAL: &str = "--engine journal";
 /// Flags of a catch-up at a little more than half of what a link of 200 Mbit/s carries.
 const HALF_THE_LINK: &str = "--max-bytes-per-second 12600000";
 /// Flags of a catch-up with a state of small values.
@@ -321,7 +321,7 @@ impl Trial {
             catchup("behind", CATCHUP_RATE, Link::of(200), SCATTERED),
             catchup("behind", CATCHUP_RATE, Link::of(200), HALF_THE_LINK),
             catchup("wiped", CATCHUP_RATE, Link::of(200), HALF_THE_LINK),
-            catchup("wiped", CATCHUP_RATE, Link::default(), ROCKSDB),
+            catchup("wiped", CATCHUP_RATE, Link::default(), JOURNAL),
             catchup("wiped", 0, Link::default(), ""),
             Trial::Space { common: Common::with(if quick { "--gib 0.25" } else { "" }) },
             Trial::Absence {
@@ -332,7 +332,7 @@ impl Trial {
             },
             Trial::Restart {
                 logs: if quick { "1000000x16" } else { "1000000x16,10000000x16" }.to_owned(),
-                common: Common::with(ROCKSDB),
+                common: Common::with(JOURNAL),
             },
             Trial::Growth { gib: if quick { 0.5 } else { 3.0 }, common: Common::with("") },
             Trial::Saturation { minutes: if quick { 1.0 } else { 10.0 }, common: Common::with("") },
@@ -351,10 +351,10 @@ impl Trial {
         matches!(self, Trial::Reads { against: Some(Rival::Etcd), .. })
     }
 
-    /// The longest trial, and before it a shorter one with the logs in RocksDB.
+    /// The longest trial, and before it a shorter one with the logs in a journal.
     pub(super) fn amplification(minutes: f64) -> [Trial; 2] {
         let trial = |minutes, rest| Trial::Amplification { minutes, common: Common::with(rest) };
-        [trial(minutes.min(10.0), ROCKSDB), trial(minutes, "")]
+        [trial(minutes.min(10.0), JOURNAL), trial(minutes, "")]
     }
 
     /// Minutes that the trial takes, about.
@@ -540,18 +540,18 @@ mod tests {
             "catchup, behind, 200 Mbit/s --state-value-size 256 --scattered",
             "catchup, behind, 200 Mbit/s --max-bytes-per-second 12600000",
             "catchup, wiped, 200 Mbit/s --max-bytes-per-second 12600000",
-            "catchup, wiped --engine rocksdb",
+            "catchup, wiped --engine journal",
             "catchup, wiped, idle",
             "space",
             "absence",
-            "restart, 1000000x16,10000000x16 --engine rocksdb",
+            "restart, 1000000x16,10000000x16 --engine journal",
             "growth",
             "saturation",
         ];
         assert_eq!(names, expected);
         let last = |minutes| Trial::amplification(minutes).map(|trial| trial.name());
-        assert_eq!(last(60.0), ["amplification, 10 minutes --engine rocksdb", "amplification, 60 minutes"]);
-        assert_eq!(last(3.0)[0], "amplification, 3 minutes --engine rocksdb");
+        assert_eq!(last(60.0), ["amplification, 10 minutes --engine journal", "amplification, 60 minutes"]);
+        assert_eq!(last(3.0)[0], "amplification, 3 minutes --engine journal");
         let room = Trial::all(false).iter().map(Trial::room).fold(0.0, f64::max);
         assert!((20.9..21.1).contains(&room), "{room}");
         let minutes = |trials: &[Trial]| trials.iter().map(Trial::minutes).sum::<f64>();

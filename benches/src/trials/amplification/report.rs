@@ -163,7 +163,7 @@ fn at_rest(args: &Args) -> Result<f64> {
     let each = Workload::command_bytes(args.value_size)? as f64;
     let journal = JournalOptions::default();
     // The segment that is written, the next one, which is prepared, and spare ones.
-    let segments = if args.stage.engine.as_deref() == Some("rocksdb") { 0 } else { 2 + journal.spare_segments };
+    let segments = if args.stage.engine.as_deref() == Some("journal") { 2 + journal.spare_segments } else { 0 };
     let log = (args.snapshot_entries + args.keep_entries) as f64 * each * RECORD;
     Ok(log + segments as f64 * journal.segment_bytes as f64 + args.keys as f64 * each * STATE)
 }
@@ -320,13 +320,15 @@ mod tests {
         let spans = (1..=6).map(|minute| span(minute, 20)).collect();
         let found = Found { spans, at_rest: vec![1 << 20, 500 << 20], ..Found::new().unwrap() };
         let text = |args: &Args| report(args, &found).unwrap().render();
-        let journal = text(&args());
+        let in_journal = || Stage { engine: Some("journal".to_owned()), ..Stage::nowhere() };
+        let journal = text(&Args { stage: in_journal(), ..args() });
         assert!(journal.contains("met: bytes on the disk for a byte in the end"), "{journal}");
         assert!(journal.contains("MISSED: bytes on the disk of a node for each byte proposed: 20,"), "{journal}");
         assert!(journal.contains("MISSED: data directory of a node at rest: 500 MiB"), "{journal}");
         let usual = Args { keys: 100_000, snapshot_entries: 100_000, keep_entries: 10_000, ..args() };
-        assert!(text(&usual).contains("met: data directory of a node at rest: 500 MiB"));
-        let stage = Stage { engine: Some("rocksdb".to_owned()), ..Stage::nowhere() };
-        assert!(text(&Args { stage, ..usual }).contains("MISSED: data directory of a node at rest: 500 MiB"));
+        assert!(text(&usual).contains("MISSED: data directory of a node at rest: 500 MiB"));
+        assert!(
+            text(&Args { stage: in_journal(), ..usual }).contains("met: data directory of a node at rest: 500 MiB")
+        );
     }
 }
