@@ -277,6 +277,11 @@ impl<P, R> Driver<P, R> {
         self.core.set_priority(now, priority);
     }
 
+    /// See [`Raft::set_identity`].
+    pub fn set_identity(&mut self, identity: u64) {
+        self.core.set_identity(identity);
+    }
+
     /// See [`Raft::suspend_throttle`].
     pub fn suspend_throttle(&mut self, suspended: bool) {
         self.core.suspend_throttle(suspended);

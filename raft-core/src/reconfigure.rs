@@ -255,6 +255,17 @@ impl Raft {
         }
     }
 
+    /// Changes the [identity](crate::Config::identity) of a follower; in other roles nothing happens.
+    ///
+    /// For a server that was added without its identity, and so has 0 in the membership. The caller must know that this
+    /// server is meant, and not one that had its id before: by a membership of long ago it might elect itself.
+    pub fn set_identity(&mut self, identity: u64) {
+        if matches!(self.role, RoleState::Follower) && self.config.identity != identity {
+            self.config.identity = identity;
+            self.belongs = self.memberships.at(self.log.commit).has_member(self.config.id, identity);
+        }
+    }
+
     /// Whether this server votes, by the newest membership in its log. While it catches up, that may be one of long ago, when another server had its id.
     pub(crate) fn is_voter(&self) -> bool {
         self.memberships.current().has_voter(self.config.id, self.config.identity)

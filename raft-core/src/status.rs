@@ -309,6 +309,13 @@ impl Raft {
         self.leader_commit > self.log.last_index()
     }
 
+    /// Whether this server has committed what the leader of its term had committed when that last sent entries, an entry
+    /// of this term included. Then its log does not end in a membership from before the leader began to send to it.
+    pub fn has_caught_up(&self) -> bool {
+        let is_current = self.log.term_at(self.leader_commit) == Some(self.hard_state.current_term);
+        is_current && self.leader_commit > LogIndex::ZERO && self.leader_commit <= self.log.commit
+    }
+
     /// The index after which some member still needs the log. A server that may lead next should keep those entries,
     /// too, if it can.
     ///

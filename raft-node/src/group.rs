@@ -147,7 +147,7 @@ impl Group {
             Request::Read(reads) => self.read(reads),
             Request::ChangeMembership { mut change, responder } => {
                 let core = self.driver.core();
-                node.roster.keep_founders(core.membership().1, &mut change.info);
+                node.roster.complete(core.membership().1, &mut change);
                 let (status, patience) = (core.status(), core.config().election_timeout / 2);
                 let is_silent = |id| status.followers.iter().any(|f| f.id == id && f.silent_for >= patience);
                 // Otherwise what a silent member said of itself before would overwrite the new information.
@@ -275,8 +275,15 @@ impl Group {
         if let Some(up_to) = self.own.snapshots.compact(now, self.durable, start, others) {
             self.driver.compact(now, up_to);
         }
-        if self.driver.core().is_leader() && now >= self.own.look_at_members {
-            self.correct_members(now, node);
+        if now >= self.own.look_at_members {
+            if self.driver.core().is_leader() {
+                self.correct_members(now, node);
+            } else if let Some(identity) = node.roster.own_identity(self.own.life.group, self.driver.core()) {
+                self.driver.set_identity(identity);
+                if self.driver.core().config().identity == identity {
+                    self.own.look_at_members = Instant::NEVER;
+                }
+            }
         }
         if self.handover.seeks_successor(self.driver.core()) {
             // If nobody can take over now, somebody may be able to before the time limit.
@@ -328,7 +335,7 @@ impl Group {
     /// identities of founders.
     fn correct_members<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
         let core = self.driver.core();
-        let info = node.roster.corrections(core.membership().1);
+        let info = node.roster.corrections(self.own.life.group, core.membership().1);
         if info.is_empty() {
             self.own.look_at_members = Instant::NEVER;
             return;

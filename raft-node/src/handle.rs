@@ -270,8 +270,8 @@ impl Raft {
     /// The information about each member is a [`MemberInfo`](crate::MemberInfo), so that the others know how to reach
     /// it.
     ///
-    /// A node that joins must be named with its identity, too ([`Status::identity`] on the new node, which was started
-    /// with [`join`](crate::Builder::join)). Otherwise it does not count as the member, and never gets a vote.
+    /// A node that joins should be named with its identity, too ([`Status::identity`] on the new node, which was started
+    /// with [`join`](crate::Builder::join)). Otherwise the first node that answers under its id is the member.
     ///
     /// The change goes on if the caller stops waiting.
     ///

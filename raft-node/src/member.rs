@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use raft_core::{Membership, NodeId};
+use raft_core::{Membership, MembershipChange, NodeId};
 use raft_net::harmless;
 use serde::{Deserialize, Serialize};
 
@@ -75,7 +75,7 @@ impl MemberInfo {
 struct Entry {
     info: MemberInfo,
     /// For a founder, the [identity](identity_of) of its data directory; 0 until a leader has written it, and for
-    /// members that joined later. Once set, it never changes.
+    /// members that were added with their identity. One that was added without is treated as a founder. Once set, it never changes.
     founder: u64,
 }
 
@@ -111,6 +111,29 @@ pub(crate) fn identity(membership: &Membership, id: NodeId) -> u64 {
     match membership.identity(id) {
         0 => Entry::decode(&membership.info(id)).map_or(0, |entry| entry.founder),
         identity => identity,
+    }
+}
+
+/// Writes the identities of learners that were added without one into the change that gives them the vote. So they can
+/// stand for election from then on, also after a restart without a leader.
+///
+/// `met` returns the identity of a peer's data directory. Any leader may vouch for a learner, on whose promises nothing
+/// depends.
+pub(crate) fn name_promoted(
+    membership: &Membership,
+    change: &mut MembershipChange,
+    met: impl Fn(NodeId) -> Option<u64>,
+) {
+    for &id in change.voters.iter().filter(|id| membership.learners().contains(id) && identity(membership, **id) == 0) {
+        let given = change.info.iter().position(|(named, _)| *named == id);
+        let info = given.map_or_else(|| membership.info(id), |at| change.info[at].1.clone());
+        if let (Some(entry), Some(founder)) = (Entry::decode(&info), met(id)) {
+            let named = Entry { founder, ..entry }.encode();
+            match given {
+                Some(at) => change.info[at].1 = named,
+                None => change.info.push((id, named)),
+            }
+        }
     }
 }
 

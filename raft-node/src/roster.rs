@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use raft_core::{Envelope, GroupId, Instant, LogIndex, Membership, NodeId, Term};
+use raft_core::{Envelope, GroupId, Instant, LogIndex, Membership, MembershipChange, NodeId, Raft as Core, Term};
 use raft_net::Transport;
 use tokio::sync::watch;
 
@@ -106,18 +106,38 @@ impl Roster {
     }
 
     /// New information about members, where `membership` is outdated: see [`member::corrections`].
-    pub(crate) fn corrections(&self, membership: &Membership) -> Vec<(NodeId, Bytes)> {
+    pub(crate) fn corrections(&self, group: GroupId, membership: &Membership) -> Vec<(NodeId, Bytes)> {
         // Only founders can vouch for founders, since they met in the beginning. A node that joined later may have met
         // one with a founder's id that has lost its disk.
-        let is_founder = membership.contains(self.own) && membership.identity(self.own) == 0;
+        let has_joined = self.views.get(&group).is_none_or(|view| view.own.identity != 0);
+        let is_founder = membership.contains(self.own) && !has_joined;
         member::corrections(membership, &self.told, |id| self.doorkeeper.met(id).filter(|_| is_founder))
     }
 
-    /// Keeps the founders' identities when members get new information: see [`member::keep_founders`]. With a transport
-    /// of the user, the information is the user's own, and stays as it is.
-    pub(crate) fn keep_founders(&self, membership: &Membership, info: &mut [(NodeId, Bytes)]) {
+    /// Completes the information in a change: see [`member::name_promoted`] and [`member::keep_founders`]. With a
+    /// transport of the user, the information is the user's own, and stays as it is.
+    pub(crate) fn complete(&self, membership: &Membership, change: &mut MembershipChange) {
         if self.doorkeeper.met(self.own).is_some() {
-            member::keep_founders(membership, info);
+            member::name_promoted(membership, change, |id| self.doorkeeper.met(id));
+            member::keep_founders(membership, &mut change.info);
+        }
+    }
+
+    /// The identity that this node's core is to have by its newest membership; `None` while that cannot be told.
+    ///
+    /// A node that was added without its identity has 0 there, like a founder. Unless its core takes that, it never stands
+    /// for election. But a log that is still being filled may have a founder with the same id. So the node waits until a
+    /// leader has [written](member::identity) which data directory is meant, or else until it has caught up.
+    pub(crate) fn own_identity(&self, group: GroupId, core: &Core) -> Option<u64> {
+        let LocalMember { id, identity, .. } = self.views.get(&group)?.own;
+        let (membership, present) = (core.membership().1, core.config().identity);
+        if !membership.contains(id) {
+            return Some(present);
+        }
+        match member::identity(membership, id) {
+            0 => (present == 0 || core.has_caught_up()).then_some(0),
+            meant if meant == identity => Some(membership.identity(id)),
+            _ => Some(identity),
         }
     }
 
@@ -177,7 +197,11 @@ impl Roster {
             });
         }
         let LocalMember { id, identity, .. } = view.own;
-        view.belongs = membership.contains(id) && membership.identity(id) == identity;
+        view.belongs = membership.contains(id)
+            && (membership.identity(id) == identity || member::identity(membership, id) == identity);
+        // Also a node that was added without its identity has joined, and may have to show that to a peer that was away.
+        let membership =
+            &if view.belongs { membership.clone().with_identity(id, identity) } else { membership.clone() };
         view.introduced.retain(|id, _| {
             let stays = !view.belongs || (view.leader == Some(*id) && !view.members.contains(id));
             if !stays {
@@ -559,13 +583,44 @@ mod tests {
         assert!(roster.tells(moved(2).0, moved(2).1) && !roster.tells(moved(2).0, moved(2).1), "once");
         assert!(!roster.tells(moved(9).0, moved(9).1), "nobody");
         assert!(!roster.tells(NodeId(3), MemberInfo::at("\x1b[2J:1")), "no address");
-        assert_eq!(roster.corrections(&of(&[1, 2, 3])), [(NodeId(2), moved(2).1.encode())]);
+        assert_eq!(roster.corrections(GroupId(1), &of(&[1, 2, 3])), [(NodeId(2), moved(2).1.encode())]);
         for members in [&[3][..], &[1, 2, 3]] {
             roster.follow(GroupId(1), (LogIndex(1), &of(members)), &mut transport);
         }
-        assert!(roster.corrections(&of(&[1, 2, 3])).is_empty(), "it is another now");
+        assert!(roster.corrections(GroupId(1), &of(&[1, 2, 3])).is_empty(), "it is another now");
         let elsewhere = of(&[1, 2]).with_info(NodeId(1), moved(1).1.encode());
-        assert_eq!(roster.corrections(&elsewhere), [(NodeId(1), own().1.encode())], "itself it knows");
+        assert_eq!(roster.corrections(GroupId(1), &elsewhere), [(NodeId(1), own().1.encode())], "itself it knows");
+    }
+
+    /// The log of a node that has replaced the only founder begins with that founder, who could elect itself.
+    #[test]
+    fn a_node_that_joins_takes_the_identity_0_only_when_it_has_caught_up() {
+        use raft_core::{AppendEntries, Config, EntryKind, Input, Message, Recovered, Segment};
+        let (mut roster, group) = (Roster::new(Addresses::new(), own(), Doorkeeper::default()), GroupId::FIRST);
+        let joins = LocalMember { identity: 11, ..ONE };
+        roster.enter(group, joins, (LogIndex::ZERO, &Membership::default()), seen().0, &mut Peers::default());
+        let config = Config { identity: 11, ..Config::new(NodeId(1), 0) };
+        let mut core = Core::new(config, Recovered::fresh(Membership::default()), Instant(0)).unwrap();
+        let mut hear = |(term, index), membership: Membership, (leader_term, commit)| {
+            let entries = Segment::pack(LogIndex(index), Term(term), EntryKind::Membership, &[membership.encode()]);
+            let (prev_log, entries) = (core.status().last_log, entries.unwrap().into());
+            let append = AppendEntries { epoch: 1, seq: index, prev_log, leader_commit: LogIndex(commit), entries };
+            let body = Message::AppendEntries(append);
+            core.step(
+                Instant(0),
+                Input::Message(Envelope { from: NodeId(2), to: NodeId(1), term: Term(leader_term), body }),
+            );
+            assert_eq!(core.last_index(), LogIndex(index));
+            roster.own_identity(group, &core)
+        };
+        assert_eq!(hear((1, 1), of(&[1]), (1, 4)), None, "the leader has committed more");
+        assert_eq!(hear((1, 2), of(&[1, 2]), (2, 1)), None, "a new leader does not know yet what is committed");
+        let first = of(&[1, 2]);
+        let corrected = member::corrections(&first, &BTreeMap::new(), |_| Some(7)).remove(0).1;
+        assert_eq!(hear((2, 3), first.with_info(NodeId(1), corrected), (2, 3)), Some(11), "another directory is meant");
+        assert_eq!(hear((2, 4), of(&[2]), (2, 4)), Some(11));
+        assert_eq!(hear((2, 5), of(&[1, 2]), (2, 4)), Some(0));
+        assert_eq!(hear((2, 6), of(&[1, 2]).with_identity(NodeId(1), 11), (2, 6)), Some(11));
     }
 
     /// Two nodes with one id and different data directories: the link to the one that is no member is cut.
