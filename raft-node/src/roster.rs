@@ -60,7 +60,8 @@ struct View {
     /// Peers that the log does not name, or not yet.
     ///
     /// While the group looks for unknown peers, these are nodes that have introduced themselves, and the configured
-    /// nodes if the log named no members at first. Afterwards only the leader stays, until the log names it.
+    /// nodes if the log named no members at first. Afterwards only the leader stays, until the log names it, and
+    /// members that have no other address: a founder that was started alone may have none.
     introduced: Addresses,
     /// Addresses of the present members and of the `introduced` peers.
     current: Addresses,
@@ -202,18 +203,20 @@ impl Roster {
         // Also a node that was added without its identity has joined, and may have to show that to a peer that was away.
         let membership =
             &if view.belongs { membership.clone().with_identity(id, identity) } else { membership.clone() };
-        view.introduced.retain(|id, _| {
-            let stays = !view.belongs || (view.leader == Some(*id) && !view.members.contains(id));
-            if !stays {
-                view.current.remove(id);
-            }
-            stays
-        });
         let mut present = if view.members.is_empty() {
             self.configured.clone()
         } else {
             member::addresses(membership, &self.configured)
         };
+        view.introduced.retain(|id, _| {
+            let is_needed =
+                if view.members.contains(id) { !present.contains_key(id) } else { view.leader == Some(*id) };
+            let stays = !view.belongs || is_needed;
+            if !stays {
+                view.current.remove(id);
+            }
+            stays
+        });
         present.extend(view.introduced.clone());
         let former = std::mem::replace(&mut view.current, present);
         let linked = former.keys().chain(view.current.keys()).copied().collect();
@@ -277,8 +280,8 @@ impl Roster {
         if view.belongs && leader.is_some() {
             // Drops all other nodes that have introduced themselves. They may have been removed from the group, and
             // learn of it when they are refused.
-            let others = view.introduced.extract_if(.., |id, _| leader != Some(*id)).map(|(id, _)| id);
-            not_needed.extend(others.filter(|id| !view.members.contains(id)));
+            let others = view.introduced.extract_if(.., |id, _| leader != Some(*id) && !view.members.contains(id));
+            not_needed.extend(others.map(|(id, _)| id));
             for id in &not_needed {
                 view.current.remove(id);
                 view.linked.remove(id);
