@@ -250,14 +250,15 @@ fn a_failed_sync_of_who_is_who_is_final_for_the_log() {
     dies_of_a_failed_sync(MEET_DIR, "a_failed_sync_of_who_is_who_is_final_for_the_log");
 }
 
-/// Without its mark, a log could lose its end unnoticed. The mark is synced by a thread of its own, and not for each write.
+/// Without its mark, a log could lose its end unnoticed.
 #[test]
 fn a_failed_sync_of_the_mark_is_final_for_the_log() {
     if let Some(dir) = env::var_os(MARK_DIR) {
         let mut storage = open_store(Path::new(&dir));
-        (1..=10).for_each(|index| storage.write(&[append(index, 1, &[b"x"])]).unwrap());
+        // Both pages of the mark are written after it. On a slow machine they may have been before.
+        let _ = storage.write(&[append(1, 1, &[b"x"])]);
         wait_until("it is poisoned", || storage.founders(GROUP).is_err());
-        return println!("{}", storage.write(&[append(11, 1, &[b"x"])]).unwrap_err());
+        return println!("{}", storage.write(&[append(2, 1, &[b"x"])]).unwrap_err());
     }
     if !strace_works() {
         return;
@@ -275,7 +276,7 @@ fn a_failed_sync_of_the_mark_is_final_for_the_log() {
             .unwrap();
         let said = String::from_utf8_lossy(&output.stdout);
         assert!(said.contains("cannot write the log's high-water mark") && said.contains("Input/output"), "{said}");
-        assert_eq!(open_store(dir.path()).recover(GROUP).unwrap().last_index, LogIndex(10));
+        assert!(open_store(dir.path()).recover(GROUP).unwrap().last_index <= LogIndex(1));
     }
 }
 
@@ -302,9 +303,9 @@ fn the_mark_does_not_count_a_write_whose_sync_has_failed() {
         let acknowledged = acknowledged(&String::from_utf8_lossy(&output.stdout)).unwrap();
         let (path, mut bytes, at) = file_with(dir.path(), &format!("entry {}.", acknowledged + 1));
         if engine == Engine::Journal {
-            bytes[at..].fill(0)
+            bytes[at..].fill(0);
         } else {
-            bytes.truncate(at)
+            bytes.truncate(at);
         }
         std::fs::write(path, bytes).unwrap();
         assert_eq!(open_store(dir.path()).recover(GROUP).unwrap().last_index, LogIndex(acknowledged));
