@@ -7,6 +7,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use serde::Deserialize;
 
+use super::value::{Id, millis};
 use super::{ConfigError, Content, Source, TlsFiles};
 
 /// What the client commands of `raft-node` need to know, validated.
@@ -29,9 +30,10 @@ pub struct ClientFile {
 #[serde(deny_unknown_fields)]
 struct File {
     cluster: String,
+    #[serde(default, deserialize_with = "millis")]
     timeout_ms: Option<u64>,
     #[serde(default)]
-    read_from: Vec<u64>,
+    read_from: Vec<Id>,
     nodes: BTreeMap<String, String>,
     tls: TlsFiles,
 }
@@ -39,7 +41,8 @@ struct File {
 impl Content for File {
     const SECTION: &str = "nodes";
     const OTHER_SECTION: &str = "node";
-    const MIXED_UP: &str = "This looks like a node's file, but a client's is needed, with a client's certificate.";
+    const MIXED_UP: &str =
+        "looks like a node's file, but a client's is needed, with `[nodes]` and a client's certificate";
 }
 
 impl ClientFile {
@@ -62,22 +65,23 @@ impl ClientFile {
     }
 
     fn validate(source: &Source<'_>, file: File) -> Result<Self, ConfigError> {
-        if let Err(error) = raft_net::CertifiedName::node(file.cluster.as_str(), NodeId(1)).dns_name() {
+        let cluster = file.cluster.trim().to_owned();
+        if let Err(error) = raft_net::CertifiedName::node(cluster.as_str(), NodeId(1)).dns_name() {
             return Err(source.invalid("cluster", format!("cannot be used: {error}")));
         }
         if file.timeout_ms == Some(0) {
             return Err(source.invalid("timeout_ms", "is 0, but must be at least 1 (ms)"));
         }
         let nodes = source.addresses("nodes", file.nodes)?;
-        let read_from: BTreeSet<_> = file.read_from.into_iter().map(NodeId).collect();
+        let read_from: BTreeSet<_> = file.read_from.into_iter().map(|id| NodeId(id.0)).collect();
         if let Some(node) = read_from.iter().find(|node| !nodes.contains_key(node)) {
             return Err(source.invalid("read_from", format!("names node {node}, which needs an address in `[nodes]`")));
         }
         Ok(ClientFile {
-            cluster: file.cluster,
+            cluster,
             nodes,
             read_from,
-            tls: file.tls.relative_to(source.path),
+            tls: file.tls.validate(source)?,
             timeout: file.timeout_ms.map(Duration::from_millis),
         })
     }

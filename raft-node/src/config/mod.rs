@@ -1,7 +1,8 @@
 //! The configuration files of a node and of a client.
 //!
 //! Both are TOML. Relative paths in a file are relative to the file. A key that does not exist is an error, as is a
-//! value that cannot work: the message names the file, the key, and what to do about it.
+//! value that cannot work: the message names the file, the key, and what to do about it. Sizes and times are plain numbers
+//! (bytes, milliseconds) or have units (`"32MiB"`, `"1.5s"`).
 //!
 //! A node's file must have these sections:
 //!
@@ -31,7 +32,7 @@
 //!   (`hold_bytes`). A snapshot is sent with `max_bytes_per_second` at most; with 0, the default, as fast as it goes
 //!   without slowing down the writes of clients, but with 12.6 MB a second at least if the link has room for that.
 //!   Beside clients, the limit also holds for making, receiving and restoring snapshots, down to that rate;
-//! - `[storage]`: `engine` (keeps the log in a new data directory: `journal`, the default, or `rocksdb`; an existing
+//! - `[storage]`: `engine` (keeps the log in a new data directory: `rocksdb`, the default, or `journal`; an existing
 //!   directory stays with the engine that made it), `direct_io` (whether a journal's writes bypass the page cache; by
 //!   default they do), and the memory for the state: `write_buffer_bytes`, `block_cache_bytes`, `value_cache_bytes`,
 //!   with the defaults of [`KvOptions`](crate::kv::KvOptions);
@@ -42,8 +43,12 @@
 //! A client's file must have `cluster`, `[nodes]` (`id = "host:port"`) and `[tls]`; `timeout_ms` is optional.
 
 mod access;
+mod address;
 mod client;
 mod node;
+mod path;
+mod text;
+mod value;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -55,8 +60,18 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 pub use access::Access;
+pub use address::is_address;
 pub use client::ClientFile;
 pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
+
+/// What the flags of the program `raft-node` share with the files. No part of the library's interface.
+#[doc(hidden)]
+pub mod flags {
+    pub use super::address::{parse_listen_address, parse_peer_address};
+    pub use super::path::{check_path, is_descriptor};
+    pub use super::text::is_key_material;
+    pub use super::value::parse_time;
+}
 
 /// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -111,8 +126,12 @@ impl TlsFiles {
         TlsIdentity::load(&self.ca, &self.cert, &self.key)
     }
 
-    fn relative_to(self, file: &Path) -> Self {
-        TlsFiles { ca: beside(file, &self.ca), cert: beside(file, &self.cert), key: beside(file, &self.key) }
+    fn validate(self, source: &Source<'_>) -> Result<Self, ConfigError> {
+        Ok(TlsFiles {
+            ca: source.file("tls.ca", &self.ca)?,
+            cert: source.file("tls.cert", &self.cert)?,
+            key: source.file("tls.key", &self.key)?,
+        })
     }
 }
 
@@ -131,40 +150,23 @@ struct Source<'a> {
     path: &'a Path,
 }
 
-/// Whether `text` has the form `host:port`. The host is not looked up.
-pub fn is_address(text: &str) -> bool {
-    let port = text.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
-    matches!(port, Some(Ok(1..)))
-}
-
 impl Source<'_> {
-    fn invalid(&self, key: impl Into<String>, problem: impl Into<String>) -> ConfigError {
-        ConfigError::Invalid { path: self.path.to_owned(), key: key.into(), problem: problem.into() }
+    fn invalid(&self, key: impl AsRef<str>, problem: impl Into<String>) -> ConfigError {
+        let problem = text::visible(&text::with_cause(problem.into()));
+        ConfigError::Invalid { path: self.path.to_owned(), key: text::visible(key.as_ref()), problem }
     }
 
     fn parse<T: Content>(&self, text: &str) -> Result<T, ConfigError> {
-        toml::from_str(text).map_err(|error| {
-            let mut message = error.to_string().trim_end().to_owned();
-            let sections: toml::Table = toml::from_str(text).unwrap_or_default();
-            if sections.contains_key(T::OTHER_SECTION) && !sections.contains_key(T::SECTION) {
-                message = format!("{message}\n{}", T::MIXED_UP);
-            }
-            ConfigError::Parse { path: self.path.to_owned(), message }
-        })
+        text::parse(text)
+            .map_err(|message| ConfigError::Parse { path: self.path.to_owned(), message: text::visible(&message) })
     }
 
     fn read<T: Content>(&self) -> Result<T, ConfigError> {
-        let text = std::fs::read_to_string(self.path)
-            .map_err(|source| ConfigError::Read { path: self.path.to_owned(), source })?;
-        self.parse(&text)
+        self.parse(&text::read(self.path).map_err(|source| ConfigError::Read { path: self.path.to_owned(), source })?)
     }
 
-    /// Returns `address` if it has the form `host:port`.
-    fn address(&self, key: &str, address: String) -> Result<String, ConfigError> {
-        if !is_address(&address) {
-            return Err(self.invalid(key, format!("is `{address}`, but must be an address like \"127.0.0.1:7401\"")));
-        }
-        Ok(address)
+    fn address<T>(&self, key: &str, text: &str, parse: fn(&str) -> Result<T, String>) -> Result<T, ConfigError> {
+        parse(text).map_err(|problem| self.invalid(key, format!("{}, but {problem}", address::quoted(text))))
     }
 
     /// Parses a table of node ids and addresses.
@@ -173,15 +175,15 @@ impl Source<'_> {
         section: &str,
         table: BTreeMap<String, String>,
     ) -> Result<BTreeMap<NodeId, String>, ConfigError> {
-        let mut addresses = BTreeMap::new();
+        let mut addresses = BTreeMap::<_, String>::new();
         for (id, address) in table {
             let key = format!("{section}.{id}");
-            let id = match id.parse() {
+            let id = match id.trim().parse() {
                 Ok(0) | Err(_) => return Err(self.invalid(key, "must be a node id, a number from 1 on")),
                 Ok(id) => NodeId(id),
             };
-            let address = self.address(&key, address)?;
-            if let Some((other, _)) = addresses.iter().find(|(_, other)| **other == address) {
+            let address = self.address(&key, &address, address::parse_peer_address)?;
+            if let Some((other, _)) = addresses.iter().find(|(_, other)| address::is_same(other, &address)) {
                 return Err(self.invalid(key, format!("is `{address}`, which is the address of node {other}")));
             }
             if addresses.insert(id, address).is_some() {
@@ -195,7 +197,5 @@ impl Source<'_> {
     }
 }
 
-fn beside(file: &Path, path: &Path) -> PathBuf {
-    // `join` keeps an absolute path as it is.
-    file.parent().unwrap_or(Path::new("")).join(path)
-}
+#[cfg(test)]
+mod tests;

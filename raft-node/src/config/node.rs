@@ -9,7 +9,9 @@ use raft_core::{Lease, NodeId, Thrift};
 use raft_storage::{Engine, JournalOptions};
 use serde::Deserialize;
 
-use super::{Access, ConfigError, Content, Source, TlsFiles, beside};
+use super::address::{is_same, parse_listen_address, parse_peer_address};
+use super::value::{Id, count, millis, optional_word, rate, size, switch, word};
+use super::{Access, ConfigError, Content, Source, TlsFiles};
 use crate::client::ServiceLimits;
 use crate::kv::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::member::MemberInfo;
@@ -56,7 +58,7 @@ pub struct NodeConfig {
     pub snapshot: SnapshotPolicy,
     /// Most bytes a second with which each snapshot is sent; 0: no fixed limit.
     pub snapshot_bytes_per_second: u64,
-    /// Storage engine of the log. Absent: the one that made the data directory; in a new one, the journal.
+    /// Storage engine of the log. Absent: the one that made the data directory; in a new one, RocksDB.
     pub engine: Option<Engine>,
     /// Whether the writes of a journal bypass the kernel's page cache.
     pub direct_io: bool,
@@ -86,6 +88,7 @@ pub struct LogSettings {
     /// `error`, `warn`, `info`, `debug`, `trace`, or directives such as `info,raft_net=debug`.
     pub level: String,
     /// For people, or for programs.
+    #[serde(deserialize_with = "word")]
     pub format: LogFormat,
 }
 
@@ -171,19 +174,20 @@ struct File {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NodeSection {
-    id: u64,
+    id: Id,
     cluster: String,
     name: Option<String>,
     data_dir: PathBuf,
     listen: String,
     advertise: Option<String>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "switch")]
     join: bool,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct MetricsSection {
+    #[serde(deserialize_with = "switch")]
     timings: bool,
     listen: Option<String>,
 }
@@ -191,33 +195,56 @@ struct MetricsSection {
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct StorageSection {
+    #[serde(deserialize_with = "optional_word")]
     engine: Option<EngineName>,
+    #[serde(deserialize_with = "switch")]
     direct_io: Option<bool>,
+    #[serde(deserialize_with = "size")]
     write_buffer_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
     block_cache_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
     value_cache_bytes: Option<usize>,
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RaftSection {
+    #[serde(deserialize_with = "millis")]
     election_timeout_ms: Option<u64>,
+    #[serde(deserialize_with = "millis")]
     heartbeat_interval_ms: Option<u64>,
+    #[serde(deserialize_with = "millis")]
     max_write_stall_ms: Option<u64>,
+    #[serde(deserialize_with = "switch")]
     pre_vote: Option<bool>,
+    #[serde(deserialize_with = "switch")]
     check_quorum: Option<bool>,
+    #[serde(deserialize_with = "switch")]
     no_op_on_election: Option<bool>,
+    #[serde(deserialize_with = "count")]
     priority: Option<u8>,
+    #[serde(deserialize_with = "count")]
     lease_drift_per_mille: Option<u32>,
+    #[serde(deserialize_with = "count")]
     max_promotion_lag: Option<u64>,
+    #[serde(deserialize_with = "size")]
     max_append_bytes: Option<usize>,
+    #[serde(deserialize_with = "count")]
     max_inflight_appends: Option<usize>,
+    #[serde(deserialize_with = "size")]
     max_inflight_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
     max_uncommitted_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
     max_unapplied_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
     max_cached_bytes: Option<usize>,
+    #[serde(deserialize_with = "rate")]
     catch_up_bytes_per_second: Option<usize>,
+    #[serde(deserialize_with = "word")]
     thrift: ThriftMode,
+    #[serde(deserialize_with = "millis")]
     thrift_patience_ms: Option<u64>,
 }
 
@@ -225,7 +252,7 @@ struct RaftSection {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum ThriftMode {
-    /// While that is measured to be quicker.
+    /// The default of the core, with which a node sends every batch to every follower at once.
     #[default]
     Auto,
     Always,
@@ -235,12 +262,19 @@ enum ThriftMode {
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct SnapshotSection {
+    #[serde(deserialize_with = "count")]
     entries: Option<u64>,
+    #[serde(deserialize_with = "size")]
     bytes: Option<u64>,
+    #[serde(deserialize_with = "count")]
     keep_entries: Option<u64>,
+    #[serde(deserialize_with = "size")]
     keep_bytes: Option<u64>,
+    #[serde(deserialize_with = "size")]
     lag_bytes: Option<u64>,
+    #[serde(deserialize_with = "size")]
     hold_bytes: Option<u64>,
+    #[serde(deserialize_with = "rate")]
     max_bytes_per_second: Option<u64>,
 }
 
@@ -248,16 +282,20 @@ struct SnapshotSection {
 #[serde(default, deny_unknown_fields)]
 #[expect(clippy::struct_field_names, reason = "the names are the keys of the file")]
 struct LimitsSection {
+    #[serde(deserialize_with = "size")]
     max_value_bytes: Option<usize>,
+    #[serde(deserialize_with = "count")]
     max_client_connections: Option<usize>,
+    #[serde(deserialize_with = "count")]
     max_requests_per_client: Option<usize>,
+    #[serde(deserialize_with = "size")]
     max_reply_bytes_per_connection: Option<usize>,
 }
 
 impl Content for File {
     const SECTION: &str = "node";
     const OTHER_SECTION: &str = "nodes";
-    const MIXED_UP: &str = "This looks like a client's file, but a node's is needed.";
+    const MIXED_UP: &str = "looks like a client's file, but a node's is needed, with `[node]`";
 }
 
 impl NodeConfig {
@@ -296,22 +334,19 @@ impl NodeConfig {
 
     fn validate(source: &Source<'_>, file: File, overrides: Overrides) -> Result<Self, ConfigError> {
         let File { node, peers, tls, raft, limits, access, snapshot, log, metrics, storage } = file;
-        if node.id == 0 {
+        if node.id.0 == 0 {
             return Err(source.invalid("node.id", "must be at least 1; 0 is no node"));
         }
-        let id = NodeId(node.id);
-        if let Err(error) = raft_net::CertifiedName::node(node.cluster.as_str(), id).dns_name() {
+        let (id, cluster) = (NodeId(node.id.0), node.cluster.trim().to_owned());
+        if let Err(error) = raft_net::CertifiedName::node(cluster.as_str(), id).dns_name() {
             return Err(source.invalid("node.cluster", format!("cannot be used: {error}")));
         }
-        access.validate(source, &node.cluster)?;
+        access.validate(source, &cluster)?;
         let listen = match overrides.listen {
             Some(listen) => listen,
-            None => node.listen.parse().map_err(|_| {
-                let problem =
-                    format!("is `{}`, but must be an IP address and a port like \"127.0.0.1:7401\"", node.listen);
-                source.invalid("node.listen", problem)
-            })?,
+            None => source.address("node.listen", &node.listen, parse_listen_address)?,
         };
+        let data_dir = overrides.data_dir.map_or_else(|| source.data_dir(&node.data_dir), Ok)?;
         let join = overrides.join || node.join;
         let mut peers = match peers.is_empty() {
             true if join => BTreeMap::new(),
@@ -322,23 +357,17 @@ impl NodeConfig {
             false => source.addresses("peers", peers)?,
         };
         if let Some(address) = node.advertise {
-            let own = source.address("node.advertise", address)?;
-            if let Some((other, _)) = peers.iter().find(|(other, address)| **other != id && **address == own) {
+            let own = source.address("node.advertise", &address, parse_peer_address)?;
+            if let Some((other, _)) = peers.iter().find(|(other, address)| **other != id && is_same(address, &own)) {
                 let problem = format!("is `{own}`, which is the address of node {other}");
                 return Err(source.invalid("node.advertise", problem));
             }
-            if let Some(other) = peers.insert(id, own.clone()).filter(|other| *other != own) {
+            if let Some(other) = peers.insert(id, own.clone()).filter(|other| !is_same(other, &own)) {
                 let problem = format!("is `{own}`, but `peers.{id}` is `{other}`: the others are told one address");
                 return Err(source.invalid("node.advertise", problem));
             }
         }
-        if let Some(own) = peers.get(&id)
-            && own.parse::<SocketAddr>().is_ok_and(|own| own.ip().is_unspecified())
-        {
-            let problem = format!("is `{own}`, but must be where the others reach this node");
-            return Err(source.invalid(format!("peers.{id}"), problem));
-        }
-        let name = node.name.unwrap_or_default();
+        let name = node.name.unwrap_or_default().trim().to_owned();
         if !name.is_empty() {
             MemberInfo::check_name(&name)
                 .map_err(|problem| source.invalid("node.name", format!("is `{name}`, but {problem}")))?;
@@ -351,24 +380,19 @@ impl NodeConfig {
         let limits = limits.validate(source)?;
         let raft = raft.validate(source, id, &limits)?;
         let log = LogSettings {
-            level: overrides.log_level.unwrap_or(log.level),
+            level: plain_level(&overrides.log_level.unwrap_or(log.level)),
             format: overrides.log_format.unwrap_or(log.format),
         };
-        let metrics_listen = metrics.listen.map(|address| {
-            address.parse().map_err(|_| {
-                let problem = format!("is `{address}`, but must be an IP address and a port like \"127.0.0.1:9464\"");
-                source.invalid("metrics.listen", problem)
-            })
-        });
+        let metrics_listen = metrics.listen.map(|text| source.address("metrics.listen", &text, parse_listen_address));
         Ok(NodeConfig {
             id,
-            cluster: node.cluster,
+            cluster,
             name,
-            data_dir: overrides.data_dir.unwrap_or_else(|| beside(source.path, &node.data_dir)),
+            data_dir,
             listen,
             join,
             peers,
-            tls: tls.relative_to(source.path),
+            tls: tls.validate(source)?,
             raft,
             limits,
             access,
@@ -510,6 +534,13 @@ impl LimitsSection {
         };
         Ok(Limits { max_value_bytes, service })
     }
+}
+
+/// Log directives without blanks around them, and with `warn` for the `warning` of other programs.
+fn plain_level(level: &str) -> String {
+    let directives = level.split(',').map(str::trim).filter(|directive| !directive.is_empty());
+    let plain = directives.map(|word| if word.eq_ignore_ascii_case("warning") { "warn" } else { word });
+    plain.collect::<Vec<_>>().join(",")
 }
 
 fn positive(source: &Source<'_>, key: &str, value: Option<usize>, default: usize) -> Result<usize, ConfigError> {

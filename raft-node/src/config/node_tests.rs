@@ -68,7 +68,7 @@ fn who_lets_more_be_on_its_way_gets_windows_for_it() {
 }
 
 #[test]
-fn a_leader_is_thrifty_where_that_is_quicker_unless_the_file_says_otherwise() {
+fn thrift_is_the_default_of_the_core_unless_the_file_says_otherwise() {
     let thrift = |more: &str| parse(&format!("{GOOD}[raft]\n{more}")).map(|config| config.raft.thrift);
     let usual = Thrift { only_if_quicker: true, ..Thrift::default() };
     assert_eq!((thrift(""), thrift("thrift = \"auto\"")), (Ok(Some(usual)), Ok(Some(usual))));
@@ -210,7 +210,7 @@ fn settings_that_cannot_work_are_refused() {
         ("[limits]\nmax_client_connections = 0", "`limits.max_client_connections` is 0"),
         ("[storage]\nwrite_buffer_bytes = 1000", "`storage.write_buffer_bytes` is 1000, but must be at least 1048576"),
         ("[storage]\nvalue_cache_bytes = 0", "`storage.value_cache_bytes` is 0, but must be at least 1"),
-        ("[snapshot]\nentries = -1", "invalid value"),
+        ("[snapshot]\nentries = -1", "`snapshot.entries`: is `-1`, but must be a whole number"),
         ("[snapshot]\nkeep = 5", "unknown field `keep`"),
         ("[log]\nformat = \"xml\"", "unknown variant `xml`, expected `text` or `json`"),
         ("[log]\nlevel = 3", "invalid type"),

@@ -53,11 +53,13 @@ fn check_client(file: &ClientFile) {
 
 fn check_address(address: &str) {
     let (host, port) = address.rsplit_once(':').expect("host and port");
+    assert!(crate::config::is_address(address) && address.bytes().all(|c| c.is_ascii_graphic()), "{address}");
     assert!(!host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0), "{address}");
 }
 
 fn check_error(error: &ConfigError) {
     assert!(error.to_string().starts_with("dir/raft.toml: "), "{error}");
+    assert!(!error.to_string().contains(|c: char| c.is_control() && c != '\t'), "{error:?}");
     assert!(!matches!(error, ConfigError::Read { .. }), "nothing was read");
 }
 
@@ -88,6 +90,10 @@ fn value(choices: &mut Choices<'_>, key: &str) -> String {
         let odd =
             ["-1", "0", "18446744073709551615", "9223372036854775807", "1e9", "nan", "\"\"", "[]", "{}", "1979-05-27"];
         return odd[choices.pick(odd.len())].to_owned();
+    }
+    if choices.chance(1, 12) {
+        let units = ["", ".5", "ms", "s", "h30m", "y", "B", " MB", "Mi", "TiB", "M", "e3"];
+        return format!("\"{}{}\"", choices.number(1), units[choices.pick(units.len())]);
     }
     match key {
         "pre_vote" | "check_quorum" | "no_op_on_election" | "direct_io" => choices.flip().to_string(),

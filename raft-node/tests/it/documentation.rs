@@ -38,6 +38,26 @@ fn the_defaults_on_the_page_are_those_of_the_program() {
 }
 
 #[test]
+fn every_size_and_time_takes_a_unit_and_every_value_quotes() {
+    let file = examples()[0].replace("\n# ", "\n");
+    let reworded = file.lines().map(|line| match line.split_once(" = ") {
+        Some((key, value)) if !value.starts_with(['"', '[']) => {
+            let unit = if key.ends_with("_ms") {
+                "ms"
+            } else if key.contains("bytes") {
+                "B"
+            } else {
+                ""
+            };
+            format!("{key} = \"{value}{unit}\"")
+        }
+        _ => line.to_owned(),
+    });
+    let reworded = reworded.collect::<Vec<_>>().join("\n");
+    assert_eq!(format!("{:?}", node(&reworded).unwrap()), format!("{:?}", node(&file).unwrap()));
+}
+
+#[test]
 fn every_key_is_on_the_page() {
     let [file, client_file] = examples();
     let sections = file.lines().filter(|line| line.starts_with('[') && *line != "[peers]");
@@ -63,6 +83,8 @@ fn every_key_is_on_the_page() {
 fn the_file_of_a_client_is_understood() {
     let [_, file] = examples();
     let with = client(file).unwrap();
+    let reworded = client(&file.replace("5000", "\"5s\"").replace("[]", "[\"2\"]")).unwrap();
+    assert_eq!((reworded.timeout, reworded.read_from), (with.timeout, [raft_core::NodeId(2)].into()));
     let authority = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
     let own = authority.issue_client(&with.cluster, "admin", DEFAULT_VALIDITY).unwrap();
     let tls = TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap();

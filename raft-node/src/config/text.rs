@@ -1,0 +1,229 @@
+//! From the bytes of a file to its sections, and what to say if it is not TOML of the expected shape.
+//!
+//! No message quotes a line of the file: it may be a private key that was given by mistake.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use toml::de::{DeTable, DeValue};
+
+use super::Content;
+
+/// Most bytes of a file. A device or a pipe may have no end.
+const MAX_FILE_BYTES: u64 = 16 << 20;
+/// Stands for bytes that cannot be decoded, which do no harm in a comment. Unicode keeps this code out of all text.
+const UNDECODABLE: char = '\u{ffff}';
+const NOT_UTF_8: &str = "has characters that are not in UTF-8: save the file as UTF-8";
+const PASTED_KEY: &str = "holds a key or a certificate itself (not shown): \
+                          keep that in a file of its own, and write the file's path into `[tls]`";
+pub(super) const PLACEHOLDER: &str = "a placeholder was not filled in, and raft-node expands no variables";
+
+/// Reads a file in UTF-8, or in UTF-16 as Windows PowerShell writes it.
+pub(super) fn read(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| match error.kind() {
+        kind @ io::ErrorKind::IsADirectory => io::Error::new(kind, "is a directory, but a TOML file is needed"),
+        _ => error,
+    })?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        let why = format!("has more than {} MiB, so it is no configuration file", MAX_FILE_BYTES >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+    }
+    let utf_16 = |unit: fn([u8; 2]) -> u16| {
+        let (pairs, rest) = bytes.as_chunks();
+        let chars = char::decode_utf16(pairs.iter().copied().map(unit)).map(|c| c.unwrap_or(UNDECODABLE));
+        chars.chain(rest.iter().map(|_| UNDECODABLE)).collect()
+    };
+    Ok(match bytes[..] {
+        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => utf_16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => utf_16(u16::from_be_bytes),
+        _ => bytes
+            .utf8_chunks()
+            .flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().first().map(|_| UNDECODABLE)))
+            .collect(),
+    })
+}
+
+/// Parses a file. The error names line, key, cause and remedy.
+pub(super) fn parse<T: Content>(text: &str) -> Result<T, String> {
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    let mut table = DeTable::parse(&text).map_err(|error| syntax_error(&text, &error))?;
+    let sections = table.get_mut();
+    if sections.is_empty() {
+        return Err(format!("is empty, but needs at least `[{}]` and `[tls]`", T::SECTION));
+    }
+    if sections.contains_key(T::OTHER_SECTION) && !sections.contains_key(T::SECTION) {
+        return Err(T::MIXED_UP.to_owned());
+    }
+    for (key, value) in sections.iter_mut() {
+        prepare(key.get_ref(), value.get_mut())?;
+    }
+    T::deserialize(toml::de::Deserializer::from(table)).map_err(|error| shape_error(&text, error))
+}
+
+/// Refuses text that no later message may repeat. Turns numbers into text: there `1.000` differs from `1.0`, and
+/// integers do not end at 2^63.
+fn prepare(key: &str, value: &mut DeValue<'_>) -> Result<(), String> {
+    match value {
+        DeValue::String(text) if is_key_material(text) => return Err(format!("`{key}` {PASTED_KEY}")),
+        DeValue::String(text) if text.contains(UNDECODABLE) => return Err(format!("`{key}` {NOT_UTF_8}")),
+        DeValue::Float(number) => *value = DeValue::String(number.as_str().to_owned().into()),
+        DeValue::Integer(number) => {
+            if let Ok(large) = u64::from_str_radix(number.as_str(), number.radix())
+                && i64::try_from(large).is_err()
+            {
+                *value = DeValue::String(large.to_string().into());
+            }
+        }
+        DeValue::Array(items) => items.iter_mut().try_for_each(|item| prepare(key, item.get_mut()))?,
+        DeValue::Table(table) => {
+            for (inner, value) in table.iter_mut() {
+                prepare(&format!("{key}.{}", inner.get_ref()), value.get_mut())?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The lines up to the one with the error, which is the last.
+fn lines_up_to<'a>(text: &'a str, error: &toml::de::Error) -> Vec<&'a str> {
+    let start = error.span().map_or(0, |span| span.start);
+    let breaks = text.bytes().take(start).filter(|byte| *byte == b'\n').count();
+    text.split('\n').take(breaks + 1).collect()
+}
+
+fn syntax_error(text: &str, error: &toml::de::Error) -> String {
+    let lines = lines_up_to(text, error);
+    let line = lines.last().map_or("", |line| line.trim_ascii());
+    let code = if line.starts_with('#') { "" } else { line.split(" #").next().unwrap_or(line).trim_ascii() };
+    let is_name = |name: &&str| {
+        (1..=40).contains(&name.len()) && name.bytes().all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'.'))
+    };
+    let (key, value) = code.split_once('=').map(|(key, value)| (key.trim(), value.trim_ascii())).unzip();
+    let section = lines.iter().rev().find_map(|line| line.trim().strip_prefix('[')?.split(']').next()).filter(is_name);
+    let place = match (section, key.filter(is_name)) {
+        (Some(section), Some(key)) => format!("line {}, `{section}.{key}`,", lines.len()),
+        (None, Some(key)) => format!("line {}, `{key}`,", lines.len()),
+        (_, None) => format!("line {}", lines.len()),
+    };
+    let cause = if text.contains('\0') {
+        return "is not text in UTF-8 or UTF-16, but a TOML file is needed".to_owned();
+    } else if text.trim_start().starts_with("-----BEGIN") {
+        return "is a key or a certificate (not shown), but a TOML file is needed, which names it in `[tls]`"
+            .to_owned();
+    } else if [code, value.unwrap_or(code)].iter().any(|text| is_key_material(text.trim_matches(['"', '\'']))) {
+        PASTED_KEY.to_owned()
+    } else if error.message().starts_with("duplicate key") {
+        "repeats a key or a section: keep one of the two".to_owned()
+    } else if code.contains(UNDECODABLE) {
+        NOT_UTF_8.to_owned()
+    } else if let Some(c) = code.chars().find(|c| is_invisible(*c)).or(line.chars().find(|c| is_control(*c))) {
+        let what = if matches!(c, '\u{a0}' | '\u{202f}') { "a no-break space" } else { "an invisible character" };
+        format!("has {what} (U+{:04X}): remove it, or type a plain space", u32::from(c))
+    } else if has_placeholder(code) {
+        format!("is not TOML: {PLACEHOLDER}")
+    } else {
+        mistake(code, value).map_or_else(|| format!("is not TOML: {}", error.message()), str::to_owned)
+    };
+    format!("{place} {cause}")
+}
+
+/// The usual mistakes in a line without its comment. `value` is what follows the `=`.
+fn mistake(code: &str, value: Option<&str>) -> Option<&'static str> {
+    let is_switch = |word: &str| ["true", "false", "yes", "no", "on", "off"].contains(&&*word.to_ascii_lowercase());
+    Some(match value {
+        _ if code.contains(['“', '”', '„', '‘', '’', '«', '»']) => {
+            "has typographic quotes: type straight ones (\")"
+        }
+        _ if code.starts_with("```") => "is a code fence of Markdown: remove it, and the one at the end",
+        _ if code.starts_with(';') || code.starts_with("//") => "is not TOML, whose comments begin with `#`",
+        _ if code.starts_with('{') => "looks like JSON, but the file must be TOML: `[section]`, then `key = value`",
+        None if code == "---" || code.ends_with(':') || code.contains(": ") => {
+            "looks like YAML, but the file must be TOML: `[section]`, then `key = value`"
+        }
+        Some("") => "has no value, perhaps from a variable that was not set: give one, or leave the key out",
+        Some(value) if value.contains('\\') => "has a backslash, which begins an escape in TOML: write paths with `/`",
+        Some(value) if is_switch(value) && !matches!(value, "true" | "false") => "must be true or false, in lower case",
+        Some(value) if !value.contains(['"', '\'']) && DeValue::parse(value).is_err() => {
+            "is no plain number, so it needs quotes, like \"32MiB\", \"400ms\" or \"host:7401\""
+        }
+        _ => return None,
+    })
+}
+
+/// Words an error of serde: a key is unknown or missing, or its value is refused.
+fn shape_error(text: &str, mut error: toml::de::Error) -> String {
+    // Without the input, the error prints the key in place of the line.
+    error.set_input(None);
+    let printed = error.to_string();
+    let key = printed.strip_prefix(error.message()).and_then(|rest| rest.trim().strip_prefix("in "));
+    let mut message = error
+        .message()
+        .replace("expected a sequence", "expected a list in square brackets")
+        .replace("expected a string", "expected text in quotes")
+        .replace("expected path string", "expected a path in quotes")
+        .replace("expected a map", "expected a section");
+    if let Some((start, _)) = message.split_once("expected struct ") {
+        message = format!("{start}expected a section");
+    }
+    if message.starts_with("missing field") {
+        return format!("{message}{}: add it", key.map(|key| format!(" in {key}")).unwrap_or_default());
+    }
+    if message.starts_with("unknown ")
+        && let Some(meant) = most_similar(&message)
+    {
+        message = format!("{message}; did you mean `{meant}`?");
+    }
+    let key = key.map(|key| format!(", {key}")).unwrap_or_default();
+    with_cause(format!("line {}{key}: {message}", lines_up_to(text, &error).len()))
+}
+
+/// Of the names in backticks, the one that is most like the first, if any is much like it.
+fn most_similar(message: &str) -> Option<&str> {
+    let mut names = message.split('`').skip(1).step_by(2);
+    let written = names.next()?.to_lowercase();
+    let alike = names.map(|name| (strsim::jaro_winkler(&written, name), name)).filter(|(score, _)| *score > 0.85);
+    alike.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, name)| name)
+}
+
+/// Adds to a message that repeats a value that the value is a placeholder, if it is one.
+pub(super) fn with_cause(message: String) -> String {
+    let is_untold = has_placeholder(&message) && !message.contains(PLACEHOLDER);
+    if is_untold { format!("{message}; {PLACEHOLDER}") } else { message }
+}
+
+/// Whether `text` has what a shell, a template or systemd should have replaced.
+pub(super) fn has_placeholder(text: &str) -> bool {
+    let begins_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    let is_name =
+        |name: &str| name.len() > 2 && begins_name(name) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    ["${", "$(", "{{", "{%", "<%", "<no value>", "<nil>"].iter().any(|mark| text.contains(mark))
+        || text.split('$').skip(1).any(begins_name)
+        || text.split_inclusive('%').skip(1).any(|part| part.strip_suffix('%').is_some_and(is_name))
+}
+
+/// Whether `text` looks like a key or a certificate: PEM, PEM in base64 as in a secret of Kubernetes, or PEM without
+/// its first and last line.
+pub fn is_key_material(text: &str) -> bool {
+    let is_base64 = text.len() >= 60 && text.chars().all(|c| c.is_ascii_alphanumeric() || "+/= \r\n\\".contains(c));
+    let begins_as_der = ["MI", "MH", "MC4", "ME"].iter().any(|start| text.trim_start().starts_with(start));
+    ["-----BEGIN", "-----END", "LS0tLS1CRUdJT"].iter().any(|mark| text.contains(mark)) || is_base64 && begins_as_der
+}
+
+fn is_control(c: char) -> bool {
+    c.is_control() && c != '\t'
+}
+
+/// Controls, and characters that look like a space or like nothing.
+fn is_invisible(c: char) -> bool {
+    is_control(c)
+        || c.is_whitespace() && !c.is_ascii()
+        || matches!(c, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
+}
+
+/// `message` with escapes for what could not be seen in it.
+pub(super) fn visible(message: &str) -> String {
+    message.chars().map(|c| if is_invisible(c) { c.escape_default().to_string() } else { c.to_string() }).collect()
+}
