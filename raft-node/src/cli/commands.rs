@@ -2,7 +2,9 @@
 
 use std::ffi::OsStr;
 use std::future::Future;
-use std::io::Read as _;
+use std::io::{self, IsTerminal as _, Read as _};
+use std::time::Duration;
+use std::{fs, thread};
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
@@ -10,19 +12,24 @@ use raft_net::PeerIdentity;
 use raft_node::Consistency;
 use raft_node::client::{CasOutcome, Client, ClientConfig, Page};
 use raft_node::config::ClientFile;
+use raft_node::config::flags::is_descriptor;
 use raft_node::kv::MAX_VALUE_BYTES;
+use rustix::fs::{OFlags, Stat, fcntl_getfl, fstat, stat};
 use serde_json::json;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::Signals;
+use signal_hook::low_level::emulate_default_handler;
 
 use super::{
-    CasArgs, ClientArgs, DeleteArgs, Done, Freshness, FreshnessArgs, GetArgs, PutArgs, ScanArgs, TransferArgs, output,
+    CasArgs, ClientArgs, DeleteArgs, Done, Freshness, FreshnessArgs, GetArgs, PutArgs, ScanArgs, SessionArgs,
+    TransferArgs, output,
 };
 
 /// Most keys in one request of a scan.
 const PAGE: u32 = 1000;
 
 pub(super) fn put(args: &PutArgs) -> Result<Done> {
-    let value = read_value(&args.value)?;
-    with_client(&args.client, !args.session.no_session, async |client| {
+    write(&args.client, &args.session, &args.value, async |client, value| {
         let revision = client.put(bytes(&args.key), &value).await?;
         output::line(&args.client, &json!({ "revision": revision }), &format!("revision {revision}"))?;
         Ok(Done::Ok)
@@ -47,7 +54,7 @@ pub(super) fn get(args: &GetArgs) -> Result<Done> {
 }
 
 pub(super) fn delete(args: &DeleteArgs) -> Result<Done> {
-    with_client(&args.client, !args.session.no_session, async |client| {
+    write(&args.client, &args.session, OsStr::new(""), async |client, _| {
         if !client.delete(bytes(&args.key)).await? {
             return not_found(&args.client);
         }
@@ -57,8 +64,7 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<Done> {
 }
 
 pub(super) fn cas(args: &CasArgs) -> Result<Done> {
-    let value = read_value(&args.value)?;
-    with_client(&args.client, !args.session.no_session, async |client| {
+    write(&args.client, &args.session, &args.value, async |client, value| {
         match client.cas(bytes(&args.key), args.expected, &value).await? {
             CasOutcome::Written { revision } => {
                 let json = json!({ "written": true, "revision": revision });
@@ -102,6 +108,7 @@ pub(super) fn scan(args: &ScanArgs) -> Result<Done> {
 
 pub(super) fn transfer(args: &TransferArgs) -> Result<Done> {
     with_client(&args.client, false, async |client| {
+        report_interruption(&args.client);
         let leader = client.transfer_leadership(args.to.map(NodeId)).await?;
         if let Some(to) = args.to.filter(|to| *to != leader.0) {
             bail!("node {leader} leads now, not node {to}");
@@ -127,13 +134,51 @@ async fn scan_pages(client: &Client, mut start: Vec<u8>, end: Option<&[u8]>, arg
     Ok(all)
 }
 
+/// Runs a command that changes a key, with a client and the value. A wrong file is reported before the value is waited for.
+fn write<F: Future<Output = Result<Done>>>(
+    args: &ClientArgs,
+    session: &SessionArgs,
+    value: &OsStr,
+    work: impl FnOnce(Client, Vec<u8>) -> F,
+) -> Result<Done> {
+    let config = ClientConfig { sessions: !session.no_session, ..client_config(args)? };
+    let value = if value == "-" { read_value(args)? } else { bytes(value).to_vec() };
+    report_interruption(args);
+    with_config(config, |client| work(client, value))
+}
+
+/// From now on, SIGINT and SIGTERM say that the outcome is unknown. They still end the process, so a script stops, too.
+pub(super) fn report_interruption(args: &ClientArgs) {
+    // A shell has the commands that it runs in the background ignore SIGINT.
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let heeded = [SIGINT, SIGTERM].into_iter().filter(move |signal| ignored.unwrap_or(0) & (1 << (signal - 1)) == 0);
+    let message = "interrupted: the outcome is unknown, the change may or may not take effect";
+    let line = if args.json { json!({ "error": message }).to_string() } else { output::labelled("error", message) };
+    // Without this thread, the signals end the process in silence.
+    let _ = thread::Builder::new().spawn(move || {
+        let Ok(mut signals) = Signals::new(heeded) else { return };
+        if let Some(signal) = signals.forever().next() {
+            let _ = output::say_within(Duration::from_millis(200), move || output::hint(&line));
+            let _ = emulate_default_handler(signal);
+        }
+    });
+}
+
 /// Sets up a client as the arguments say, and runs `work` with it.
 pub(super) fn with_client<F: Future<Output = Result<Done>>>(
     args: &ClientArgs,
     sessions: bool,
     work: impl FnOnce(Client) -> F,
 ) -> Result<Done> {
-    let config = ClientConfig { sessions, ..client_config(args)? };
+    with_config(ClientConfig { sessions, ..client_config(args)? }, work)
+}
+
+/// Runs `work` with a client that has these settings.
+pub(super) fn with_config<F: Future<Output = Result<Done>>>(
+    config: ClientConfig,
+    work: impl FnOnce(Client) -> F,
+) -> Result<Done> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
     let done = runtime.block_on(async {
         let client = Client::new(config)?;
@@ -190,16 +235,32 @@ fn bytes(text: &OsStr) -> &[u8] {
     text.as_encoded_bytes()
 }
 
-fn read_value(argument: &OsStr) -> Result<Vec<u8>> {
-    if argument != "-" {
-        return Ok(bytes(argument).to_vec());
+/// Reads a value from standard input.
+fn read_value(args: &ClientArgs) -> Result<Vec<u8>> {
+    let stdin = io::stdin();
+    let input = fstat(&stdin)?;
+    let is_input = |file: Stat| (file.st_dev, file.st_ino) == (input.st_dev, input.st_ino);
+    // Rust opens /dev/null for reading and writing in place of a closed descriptor, and reads nothing from one that is
+    // only for writing. Either would overwrite the key with an empty value.
+    let mode = fcntl_getfl(&stdin)? & OFlags::RWMODE;
+    if mode == OFlags::WRONLY || mode == OFlags::RDWR && stat("/dev/null").is_ok_and(is_input) {
+        bail!("standard input is closed, so `-` has no value to read; for an empty value, write \"\"");
+    }
+    if is_descriptor(&args.config) && stat(&args.config).is_ok_and(is_input) {
+        bail!("standard input cannot hold both the file of --config and the value");
+    }
+    if stdin.is_terminal() {
+        output::notice(args, "waiting", "type the value, and end it with Ctrl-D");
     }
     let mut value = Vec::new();
     // One more than allowed, so that what is too long is refused without being read to its end.
-    std::io::stdin()
+    stdin
         .take(MAX_VALUE_BYTES as u64 + 1)
         .read_to_end(&mut value)
         .context("cannot read the value from standard input")?;
+    if value.len() > MAX_VALUE_BYTES {
+        bail!("the value on standard input is over the limit: no node takes more than {MAX_VALUE_BYTES} bytes");
+    }
     Ok(value)
 }
 

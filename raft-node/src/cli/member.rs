@@ -8,6 +8,7 @@ use raft_core::{NodeId, Term};
 use raft_node::MemberInfo;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
 use raft_node::client::{Client, ClientConfig, Complaints, Error, Missing};
+use raft_node::config::flags::parse_peer_address;
 use serde_json::json;
 
 use super::status::reason;
@@ -60,7 +61,7 @@ struct AddArgs {
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
     /// Where the other nodes reach it, `host:port`
-    #[arg(value_parser = parse_address)]
+    #[arg(value_parser = parse_peer_address)]
     address: String,
     /// Name of the node for people, if its own settings have none
     #[arg(long, value_parser = parse_name)]
@@ -68,7 +69,7 @@ struct AddArgs {
     /// Leave it a learner: it gets every write and has no vote
     #[arg(long)]
     learner: bool,
-    /// How long to wait while the node makes no progress with catching up: 90s, 500ms
+    /// How long to wait while the node makes no progress with catching up: 90s, 10m
     #[arg(long, value_name = "TIME", default_value = "300s", value_parser = parse_duration)]
     wait: Duration,
 }
@@ -103,16 +104,11 @@ struct UpdateArgs {
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
     /// Where the other nodes reach it, `host:port`
-    #[arg(long, required_unless_present = "name", value_parser = parse_address)]
+    #[arg(long, required_unless_present = "name", value_parser = parse_peer_address)]
     address: Option<String>,
     /// Name of the node for people
     #[arg(long, value_parser = parse_name)]
     name: Option<String>,
-}
-
-fn parse_address(address: &str) -> Result<String, &'static str> {
-    let is_one = raft_node::config::is_address(address);
-    is_one.then(|| address.to_owned()).ok_or("must be an address like 127.0.0.1:7401")
 }
 
 fn parse_name(name: &str) -> Result<String, &'static str> {
@@ -130,8 +126,12 @@ struct RemoveArgs {
 }
 
 pub(super) fn run(args: &MemberArgs) -> Result<Done> {
-    commands::with_client(&args.client, false, async |client| {
-        let operator = Operator { args: &args.client, client };
+    let config = commands::client_config(&args.client)?;
+    if !matches!(args.command, MemberCommand::List) {
+        commands::report_interruption(&args.client);
+    }
+    commands::with_config(ClientConfig { sessions: false, ..config.clone() }, async |client| {
+        let operator = Operator { args: &args.client, config, client };
         match &args.command {
             MemberCommand::List => list(&args.client, &operator.client).await,
             MemberCommand::Add(add) => operator.add(add).await,
@@ -234,6 +234,8 @@ fn obstacle(id: NodeId, known: Option<&Member>, found: Option<&NodeStatus>, newe
 /// Changes the membership, and prints the outcome.
 struct Operator<'a> {
     args: &'a ClientArgs,
+    /// The file is read only once: it may be a pipe.
+    config: ClientConfig,
     client: Client,
 }
 
@@ -244,7 +246,7 @@ impl Operator<'_> {
         let known = newest.members.get(&id);
         // Asks the node at this address, and not one that is known by the same id at another.
         let nodes = [(id, address.clone())].into();
-        let there = Client::new(ClientConfig { nodes, read_from: [].into(), ..commands::client_config(self.args)? })?;
+        let there = Client::new(ClientConfig { nodes, read_from: [].into(), ..self.config.clone() })?;
         let answer = there.status(id).await;
         there.close().await;
         if let Some(why) = obstacle(id, known, answer.as_ref().ok(), &newest) {

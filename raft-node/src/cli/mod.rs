@@ -1,5 +1,6 @@
 //! The command line.
 
+mod arguments;
 mod backup;
 mod cert;
 mod certificates;
@@ -20,7 +21,6 @@ mod stale;
 mod status;
 
 use std::ffi::OsString;
-use std::fmt;
 use std::io::Write as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -30,8 +30,10 @@ use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use raft_node::client;
+use raft_node::config::flags::parse_listen_address;
 use raft_node::config::{EngineName, LogFormat};
 
+use self::arguments::{parse_days, parse_duration};
 use self::member::MemberArgs;
 
 /// How long to wait until an error message is written: its reader may have stalled.
@@ -58,7 +60,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 /// A node of a replicated key-value store, and the tools to talk to it.
 #[derive(Debug, Parser)]
 #[command(name = "raft-node", version = VERSION.as_str(), after_help = EXIT_CODES, disable_help_subcommand = true)]
-pub(crate) struct Cli {
+struct Cli {
     #[command(subcommand)]
     command: Command,
 }
@@ -110,7 +112,7 @@ struct ServeArgs {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Instead of `node.listen`
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_listen_address)]
     listen: Option<SocketAddr>,
     /// Join a cluster that has begun without this node; `raft-node member add` then adds it. Of no effect on a node
     /// that has started before
@@ -221,8 +223,8 @@ struct OutArgs {
     /// Folder for the new files; created if need be
     #[arg(id = "out", long = "out", value_name = "DIR")]
     dir: PathBuf,
-    /// How many days the certificate is valid
-    #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    /// How many days the certificate is valid: 90, 90d or 1y. Nodes and clients do not check the dates of an authority
+    #[arg(long, default_value_t = 3650, value_parser = parse_days)]
     days: u32,
     /// Overwrite files that exist
     #[arg(long)]
@@ -234,7 +236,7 @@ struct ClientArgs {
     /// TOML file of the client
     #[arg(long, value_name = "FILE", env = "RAFT_CLIENT_CONFIG")]
     config: PathBuf,
-    /// How long to try in all, like 5, 1.5s or 300ms [default: 5s, or `timeout_ms` of the file]
+    /// How long to try in all, like 5 (seconds), 300ms or 2m [default: 5s, or `timeout_ms` of the file]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     timeout: Option<Duration>,
     /// Print JSON, errors too
@@ -254,8 +256,9 @@ struct StatusArgs {
 #[derive(Debug, Args)]
 struct PutArgs {
     /// The key
+    #[arg(allow_negative_numbers = true)]
     key: OsString,
-    /// The value; `-` reads it from standard input
+    /// The value; `-` reads it from standard input. Write `--` before a key or a value that may look like a flag
     #[arg(allow_hyphen_values = true)]
     value: OsString,
     #[command(flatten)]
@@ -274,6 +277,7 @@ struct SessionArgs {
 #[derive(Debug, Args)]
 struct GetArgs {
     /// The key
+    #[arg(allow_negative_numbers = true)]
     key: OsString,
     #[command(flatten)]
     freshness: FreshnessArgs,
@@ -329,6 +333,7 @@ struct TransferArgs {
 #[derive(Debug, Args)]
 struct DeleteArgs {
     /// The key
+    #[arg(allow_negative_numbers = true)]
     key: OsString,
     #[command(flatten)]
     session: SessionArgs,
@@ -339,11 +344,12 @@ struct DeleteArgs {
 #[derive(Debug, Args)]
 struct CasArgs {
     /// The key
+    #[arg(allow_negative_numbers = true)]
     key: OsString,
     /// The revision that the key must have, as `get --json` shows it; 0: the key must not exist
     #[arg(long = "expect", value_name = "REVISION")]
     expected: u64,
-    /// The new value; `-` reads it from standard input
+    /// The new value; `-` reads it from standard input. Write `--` before a key or a value that may look like a flag
     #[arg(allow_hyphen_values = true)]
     value: OsString,
     #[command(flatten)]
@@ -355,12 +361,13 @@ struct CasArgs {
 #[derive(Debug, Args)]
 struct ScanArgs {
     /// First key [default: the first there is]
+    #[arg(allow_negative_numbers = true)]
     start: Option<OsString>,
     /// End before this key
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", allow_negative_numbers = true)]
     end: Option<OsString>,
     /// Only keys that begin with this
-    #[arg(long, conflicts_with_all = ["start", "end"])]
+    #[arg(long, conflicts_with_all = ["start", "end"], allow_negative_numbers = true)]
     prefix: Option<OsString>,
     /// Most keys to list
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
@@ -383,8 +390,14 @@ enum Done {
     DryRun,
 }
 
+/// Does what the command line says.
+pub(crate) fn main() -> ExitCode {
+    let line: Vec<OsString> = std::env::args_os().collect();
+    arguments::parse(&line).map_or_else(|error| arguments::report(&error), run)
+}
+
 /// Runs the command and reports its error.
-pub(crate) fn run(cli: Cli) -> ExitCode {
+fn run(cli: Cli) -> ExitCode {
     let json = cli.command.wants_json();
     let outcome = match cli.command {
         Command::Serve(args) => serve::run(args),
@@ -411,9 +424,9 @@ pub(crate) fn run(cli: Cli) -> ExitCode {
             let code = exit_code(&error);
             let message = told(&error);
             let line = if json {
-                serde_json::json!({ "error": message, "exit_code": code }).to_string()
+                output::json_line(&serde_json::json!({ "error": message, "exit_code": code }))
             } else {
-                format!("error: {message}")
+                output::labelled("error", &message)
             };
             // The exit code counts even when nobody reads the message.
             let say = move || drop(writeln!(std::io::stderr(), "{line}"));
@@ -465,32 +478,8 @@ fn exit_code(error: &anyhow::Error) -> u8 {
     }
 }
 
-/// `5`, `1.5s` or `300ms`.
-fn parse_duration(text: &str) -> Result<Duration, DurationError> {
-    let (number, unit) = match text.strip_suffix("ms") {
-        Some(number) => (number, 1e-3),
-        None => (text.strip_suffix('s').unwrap_or(text), 1.0),
-    };
-    let seconds = number.trim().parse::<f64>().map_err(|_| DurationError)? * unit;
-    // A day is more than anybody waits, and far less than a `Duration` can hold.
-    if (0.001..=86_400.0).contains(&seconds) { Ok(Duration::from_secs_f64(seconds)) } else { Err(DurationError) }
-}
-
-#[derive(Debug)]
-struct DurationError;
-
-impl fmt::Display for DurationError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("must be a time from 1ms to 86400s, like 5, 1.5s or 300ms")
-    }
-}
-
-impl std::error::Error for DurationError {}
-
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]
@@ -501,13 +490,9 @@ mod tests {
         assert_eq!(told(&anyhow::Error::new(io()).context("cannot start")), "cannot start: no disk");
     }
 
-    #[test]
-    fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
-    }
-
     fn parse(line: &str) -> Result<Command, clap::error::ErrorKind> {
-        Cli::try_parse_from(line.split_whitespace()).map(|cli| cli.command).map_err(|e| e.kind())
+        let line: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
+        arguments::parse(&line).map(|cli| cli.command).map_err(|e| e.kind())
     }
 
     #[test]
@@ -521,6 +506,8 @@ mod tests {
             "raft-node put --config c.toml key value",
             "raft-node put --config c.toml key -",
             "raft-node put --config c.toml key -5",
+            "raft-node put --config c.toml -5 -V",
+            "raft-node serve --config - --listen :7400 --engine RocksDB --log-format JSON",
             "raft-node get key --config c.toml --json --timeout 300ms --stale",
             "raft-node delete --config c.toml key",
             "raft-node cas --config c.toml key --expect 0 value",
@@ -569,16 +556,6 @@ mod tests {
             ("raft-node frobnicate", ErrorKind::InvalidSubcommand),
         ] {
             assert_eq!(parse(line).err(), Some(kind), "{line}");
-        }
-    }
-
-    #[test]
-    fn times_are_read() {
-        assert_eq!(parse_duration("5").unwrap(), Duration::from_secs(5));
-        assert_eq!(parse_duration("1.5s").unwrap(), Duration::from_millis(1500));
-        assert_eq!(parse_duration("300ms").unwrap(), Duration::from_millis(300));
-        for bad in ["", "0", "-1", "1e300", "nan", "inf", "5m", "ms"] {
-            assert!(parse_duration(bad).is_err(), "{bad}");
         }
     }
 

@@ -1,23 +1,27 @@
 //! What the client commands print.
+//!
+//! Text in any script is printed as it is. Characters that would command a terminal are escaped here, for all callers.
 
+use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use data_encoding::BASE64;
 use raft_node::client::Page;
 use serde_json::{Map, Value};
+use unicode_width::UnicodeWidthStr as _;
 
 use super::ClientArgs;
 
 /// Ignores a broken pipe. If the reader of the output stops early, this changes neither what the command has done nor
 /// its exit code.
-fn written(result: io::Result<()>) -> Result<()> {
+pub(super) fn written(result: io::Result<()>) -> Result<()> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        result => Ok(result?),
+        result => result.context("cannot write to standard output"),
     }
 }
 
@@ -38,36 +42,54 @@ pub(super) fn say_within(patience: Duration, say: impl FnOnce() + Send + 'static
 /// Prints a hint for people on standard error.
 pub(super) fn hint(text: &str) {
     // The command goes on if it cannot be printed.
-    let _ = writeln!(io::stderr(), "{text}");
+    let _ = writeln!(io::stderr(), "{}", lines(text.as_bytes()));
 }
 
-/// JSON for programs, text for people.
+/// Prints what a command has done: JSON for programs, text for people.
 pub(super) fn line(args: &ClientArgs, json_value: &Value, text: &str) -> Result<()> {
-    if args.json { json(json_value) } else { self::text(text) }
+    let printed = if args.json { json(json_value) } else { self::text(text) };
+    printed.with_context(|| format!("the command was carried out ({text})"))
 }
 
 /// Prints news on standard error while the command goes on, as JSON if that was asked for.
 pub(super) fn notice(args: &ClientArgs, kind: &str, text: &str) {
-    let line = if args.json { serde_json::json!({ kind: text }).to_string() } else { format!("{kind}: {text}") };
+    let line = if args.json { json_line(&serde_json::json!({ kind: text })) } else { labelled(kind, text) };
     // The command goes on if it cannot be printed.
     let _ = writeln!(io::stderr(), "{line}");
 }
 
+/// A message with its kind before it. Further lines are indented, so that none passes for a message of its own.
+pub(super) fn labelled(kind: &str, text: &str) -> String {
+    format!("{kind}: {}", lines(text.as_bytes()).replace('\n', "\n  "))
+}
+
 /// Prints a line for people.
 pub(super) fn text(text: &str) -> Result<()> {
-    written(writeln!(io::stdout(), "{text}"))
+    written(writeln!(io::stdout(), "{}", lines(text.as_bytes())))
 }
 
 /// Prints a JSON document on one line.
 pub(super) fn json(value: &Value) -> Result<()> {
-    written(writeln!(io::stdout(), "{value}"))
+    written(writeln!(io::stdout(), "{}", json_line(value)))
 }
 
-/// Prints a value as it is. On a terminal, a line end follows, so that the prompt begins on a new line.
+/// A JSON document on one line. JSON itself demands escapes only for the controls below the space.
+pub(super) fn json_line(value: &Value) -> String {
+    let mut line = String::new();
+    for c in value.to_string().chars() {
+        // Writing to a string does not fail.
+        let _ = if is_control(c) { write!(line, "\\u{:04x}", u32::from(c)) } else { line.write_char(c) };
+    }
+    line
+}
+
+/// Prints a value: byte for byte into a file or a pipe; on a terminal with escapes, and with a line end before the prompt.
 pub(super) fn raw(value: &[u8]) -> Result<()> {
     let mut out = io::stdout();
-    let end: &[u8] = if out.is_terminal() && !value.ends_with(b"\n") { b"\n" } else { b"" };
-    written(out.write_all(value).and_then(|()| out.write_all(end)).and_then(|()| out.flush()))
+    if out.is_terminal() {
+        return written(writeln!(out, "{}", lines(value.strip_suffix(b"\n").unwrap_or(value))));
+    }
+    written(out.write_all(value).and_then(|()| out.flush()))
 }
 
 /// Prints rows with aligned columns. The first row is the heading.
@@ -77,10 +99,13 @@ pub(super) fn columns<const N: usize>(rows: &[[String; N]]) -> Result<()> {
 
 /// The same table as a text.
 pub(super) fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
-    let widths: [usize; N] = std::array::from_fn(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(|cell| one_line(cell))).collect();
+    let widths: [usize; N] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].width()).max().unwrap_or(0));
     let mut table = String::new();
     for row in rows {
-        let cells: Vec<String> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
+        let padded = |(cell, width): (&String, usize)| format!("{cell}{}", " ".repeat(width - cell.width()));
+        let cells: Vec<String> = row.iter().zip(widths).map(padded).collect();
         table.push_str(cells.join("  ").trim_end());
         table.push('\n');
     }
@@ -93,7 +118,7 @@ pub(super) fn table(page: &Page) -> Result<()> {
     let mut lines = page
         .items
         .iter()
-        .map(|item| writeln!(out, "{}\t{}\t{}", item.key.escape_ascii(), item.revision, printable(&item.value)));
+        .map(|item| writeln!(out, "{}\t{}\t{}", reversible(&item.key), item.revision, printable(&item.value)));
     let all = lines.try_for_each(|line| line);
     written(all.and_then(|()| out.flush()))?;
     if page.more {
@@ -118,10 +143,45 @@ fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     };
 }
 
+/// Whether a character commands a terminal, breaks the line, or reorders the text around it.
+fn is_control(c: char) -> bool {
+    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Writes the characters that `is_escaped` picks, and bytes that are not UTF-8, as escapes like `\n` and `\x1b`.
+fn escape(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    let escapes = |text: &mut String, bytes: &[u8]| text.extend(bytes.escape_ascii().map(char::from));
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if is_escaped(c) { escapes(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes()) } else { text.push(c) }
+        }
+        escapes(&mut text, chunk.invalid());
+    }
+    text
+}
+
+/// Text that stays on its line.
+pub(super) fn one_line(text: &str) -> String {
+    escape(text.as_bytes(), is_control)
+}
+
+/// Text that keeps its tabs and its line ends, those of Windows too.
+fn lines(bytes: &[u8]) -> String {
+    let line = |line: &[u8]| escape(line.strip_suffix(b"\r").unwrap_or(line), |c| is_control(c) && c != '\t');
+    bytes.split(|byte| *byte == b'\n').map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// One line from which the bytes can be told: backslashes are doubled.
+fn reversible(bytes: &[u8]) -> String {
+    escape(bytes, |c| is_control(c) || c == '\\')
+}
+
+/// A value in a line of a scan. Backslashes are doubled only if something else needs an escape.
 fn printable(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
-        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => bytes.escape_ascii().to_string(),
+        Ok(text) if !text.contains(is_control) => text.to_owned(),
+        _ => reversible(bytes),
     }
 }
 
@@ -142,5 +202,20 @@ mod tests {
         assert_eq!(printable("\u{fc} x".as_bytes()), "\u{fc} x");
         assert_eq!(printable(b"a\nb"), "a\\nb");
         assert_eq!(printable(b"\xff"), "\\xff");
+        assert_eq!(printable("東京\n\\".as_bytes()), r"東京\n\\");
+    }
+
+    #[test]
+    fn columns_are_aligned_by_width_and_cells_stay_in_them() {
+        let rows = [["東京", "a"], ["e\u{301}", "b"], ["\n", "\x1b[2J\u{202e}"]].map(|row| row.map(str::to_owned));
+        assert_eq!(aligned(&rows), "東京  a\ne\u{301}     b\n\\n    \\x1b[2J\\xe2\\x80\\xae\n");
+    }
+
+    #[test]
+    fn a_message_cannot_command_the_terminal_or_forge_another() {
+        assert_eq!(labelled("error", "ü\x1b]0;\x07\r\nerror: no\rx"), "error: ü\\x1b]0;\\x07\n  error: no\\rx");
+        let value = Value::from("ü\u{7f}\u{9b}\u{202e}");
+        assert_eq!(json_line(&value), r#""ü\u007f\u009b\u202e""#);
+        assert_eq!(serde_json::from_str::<Value>(&json_line(&value)).unwrap(), value);
     }
 }
