@@ -94,10 +94,24 @@ fn lines_up_to<'a>(text: &'a str, error: &toml::de::Error) -> Vec<&'a str> {
     text.split('\n').take(breaks + 1).collect()
 }
 
+fn without_comment(line: &str) -> &str {
+    let line = line.trim_ascii();
+    if line.starts_with('#') { "" } else { line.split(" #").next().unwrap_or(line).trim_ascii() }
+}
+
+/// Whether a line, or the value in it, is the beginning of a key or a certificate.
+fn has_key_material(line: &str) -> bool {
+    let value = line.split_once('=').map_or("", |(_, value)| value.trim().trim_matches(['"', '\'']));
+    is_key_material(line) || is_key_material(value)
+}
+
 fn syntax_error(text: &str, error: &toml::de::Error) -> String {
-    let lines = lines_up_to(text, error);
+    let mut lines = lines_up_to(text, error);
+    // The parser may stumble only over a later line of a key.
+    let pasted_key = lines.iter().position(|line| has_key_material(without_comment(line)));
+    lines.truncate(pasted_key.map_or(lines.len(), |index| index + 1));
     let line = lines.last().map_or("", |line| line.trim_ascii());
-    let code = if line.starts_with('#') { "" } else { line.split(" #").next().unwrap_or(line).trim_ascii() };
+    let code = without_comment(line);
     let is_name = |name: &&str| {
         (1..=40).contains(&name.len()) && name.bytes().all(|c| matches!(c, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'.'))
     };
@@ -113,7 +127,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     } else if text.trim_start().starts_with("-----BEGIN") {
         return "is a key or a certificate (not shown), but a TOML file is needed, which names it in `[tls]`"
             .to_owned();
-    } else if [code, value.unwrap_or(code)].iter().any(|text| is_key_material(text.trim_matches(['"', '\'']))) {
+    } else if pasted_key.is_some() {
         PASTED_KEY.to_owned()
     } else if error.message().starts_with("duplicate key") {
         "repeats a key or a section: keep one of the two".to_owned()
@@ -208,7 +222,7 @@ pub(super) fn has_placeholder(text: &str) -> bool {
 /// its first and last line.
 pub fn is_key_material(text: &str) -> bool {
     let is_base64 = text.len() >= 60 && text.chars().all(|c| c.is_ascii_alphanumeric() || "+/= \r\n\\".contains(c));
-    let begins_as_der = ["MI", "MH", "MC4", "ME"].iter().any(|start| text.trim_start().starts_with(start));
+    let begins_as_der = ["MI", "MH", "MF", "MC4", "ME"].iter().any(|start| text.trim_start().starts_with(start));
     ["-----BEGIN", "-----END", "LS0tLS1CRUdJT"].iter().any(|mark| text.contains(mark)) || is_base64 && begins_as_der
 }
 
