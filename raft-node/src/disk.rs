@@ -33,6 +33,11 @@ impl Reserve {
         Ok(Reserve(full.min(disk.f_bavail.saturating_mul(disk.f_frsize) / 2)))
     }
 
+    /// For work that frees space on a disk that is nearly full: only what the log may need meanwhile.
+    pub(crate) fn least(path: &Path) -> io::Result<Self> {
+        Ok(Reserve(Reserve::full(path)?.0.min(RESERVE / 16)))
+    }
+
     /// Bytes that may be written to the disk of `path` without taking from the reserve.
     pub(crate) fn room(self, path: &Path) -> io::Result<u64> {
         Ok(free_bytes(path)?.saturating_sub(self.0))

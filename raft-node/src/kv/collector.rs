@@ -20,7 +20,6 @@ use std::thread::{Builder, JoinHandle};
 use std::time::{Duration, Instant};
 
 use raft_core::GroupId;
-use raft_storage::background::free_bytes;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
 use super::MAX_VALUE_BYTES;
@@ -95,6 +94,13 @@ impl Usage {
         })
     }
 
+    /// Tells the monitor what the files take, and what it takes to compact them.
+    pub(super) fn tell(db: &DB, monitor: &KvMonitor, room_for_tables: u64) {
+        if let Ok(usage) = Usage::of(db) {
+            monitor.set_files(usage.tables + usage.blobs, usage.room_to_compact(room_for_tables));
+        }
+    }
+
     /// Bytes of large values that are not known to be obsolete.
     pub(super) fn large_values(&self) -> u64 {
         self.blobs.saturating_sub(self.garbage)
@@ -102,7 +108,7 @@ impl Usage {
 
     /// Free bytes with which garbage can be collected: for the files of the keys, up to `room_for_tables`, and for the
     /// values of one blob file.
-    pub(super) fn room_to_compact(&self, room_for_tables: u64) -> u64 {
+    fn room_to_compact(&self, room_for_tables: u64) -> u64 {
         self.tables.min(room_for_tables) + self.large_values().min(BLOB_FILE_BYTES + MAX_VALUE_BYTES as u64)
     }
 
@@ -266,7 +272,7 @@ impl Schedule {
     }
 
     /// Like [`next`](Self::next), when the disk is short of space: whatever frees some is worth it. `free` is all the
-    /// space that is left.
+    /// space that the log can spare.
     fn next_for_space(&mut self, usage: &Usage, sequence: u64, free: u64, now: Instant) -> Option<Job> {
         // A cut would keep the old files.
         if Arc::weak_count(&self.holds) > 0 || free < usage.tables.min(self.room_for_tables) {
@@ -293,7 +299,11 @@ impl Schedule {
         let job = match self.restored {
             Some(space) => Some(Job::SweepBefore(space)),
             None if is_short_of_space => {
-                self.next_for_space(&before, db.latest_sequence_number(), free_bytes(db.path())?, now)
+                // Removes files that a read was using when they were replaced. They would stay until the next compaction,
+                // which may need their room.
+                db.disable_file_deletions().and_then(|()| db.enable_file_deletions())?;
+                let free = Reserve::least(db.path())?.room(db.path())?;
+                self.next_for_space(&before, db.latest_sequence_number(), free, now)
             }
             None if before.blob_files == 0 => None,
             None => self.next(&before, db.latest_sequence_number(), Reserve::fair(db.path())?.room(db.path())?, now),
@@ -330,9 +340,7 @@ impl Collector {
         let thread = Builder::new().name("kv-collector".into()).spawn(move || {
             let mut pause = INTERVAL;
             loop {
-                if let Ok(usage) = Usage::of(&shared) {
-                    monitor.set_for_compaction(usage.room_to_compact(schedule.room_for_tables));
-                }
+                Usage::tell(&shared, &monitor, schedule.room_for_tables);
                 match news.recv_timeout(pause) {
                     Ok(space) => schedule.restored = Some(space),
                     Err(RecvTimeoutError::Timeout) => {}

@@ -92,9 +92,7 @@ impl Flusher {
             background::yield_to_others();
             let written = || {
                 // Before the buffer stops counting.
-                if let Ok(usage) = Usage::of(&db) {
-                    monitor.set_for_compaction(usage.room_to_compact(room_for_tables));
-                }
+                Usage::tell(&db, &monitor, room_for_tables);
                 drop(report.send(Ok(())));
             };
             if let Err((doing, error)) = serve(&db, &tasks, &mut writer, written) {

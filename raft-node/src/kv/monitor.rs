@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use raft_storage::background::numbered_files;
+
 use super::open::KvError;
 use crate::damage::Damage;
 
@@ -20,6 +22,8 @@ struct Shared {
     buffered: AtomicU64,
     /// Free bytes that a compaction of the present files needs.
     for_compaction: AtomicU64,
+    /// Bytes of the files that belong to the database.
+    live: AtomicU64,
     is_short_of_space: AtomicBool,
 }
 
@@ -39,9 +43,19 @@ impl KvMonitor {
     }
 
     /// Free bytes that the store needs on its disk to write what it has in memory, and then to compact its files.
+    /// Looks at the disk if that is [short of space](Self::set_short_of_space).
     pub fn needed_bytes(&self) -> u64 {
+        let load = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed);
+        // A compaction that is under way has taken a part of its room already.
+        let on_disk = if self.is_short_of_space() { self.file_bytes() } else { 0 };
+        let taken = on_disk.saturating_sub(load(&self.0.live));
         // What is written out has to be compacted, too.
-        2 * self.0.buffered.load(Ordering::Relaxed) + self.0.for_compaction.load(Ordering::Relaxed)
+        2 * load(&self.0.buffered) + load(&self.0.for_compaction).saturating_sub(taken)
+    }
+
+    fn file_bytes(&self) -> u64 {
+        let files = numbered_files(&self.0.dir, &["sst", "blob"]);
+        files.filter_map(|(_, path)| path.metadata().ok()).map(|file| file.len()).sum()
     }
 
     /// While the disk is short of space, the store frees that of deleted and replaced values as soon as they are written
@@ -58,8 +72,9 @@ impl KvMonitor {
         self.0.buffered.store(bytes as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn set_for_compaction(&self, bytes: u64) {
-        self.0.for_compaction.store(bytes, Ordering::Relaxed);
+    pub(super) fn set_files(&self, live: u64, for_compaction: u64) {
+        self.0.live.store(live, Ordering::Relaxed);
+        self.0.for_compaction.store(for_compaction, Ordering::Relaxed);
     }
 
     /// Notes an error after which the store cannot go on, and returns it.
