@@ -223,7 +223,7 @@ struct OutArgs {
     /// Folder for the new files; created if need be
     #[arg(id = "out", long = "out", value_name = "DIR")]
     dir: PathBuf,
-    /// How many days the certificate is valid: 90, 90d or 1y. Nodes and clients do not check the dates of an authority
+    /// How many days the certificate is valid. Nodes and clients do not check the dates of an authority: 90, 90d or 1y. Nodes and clients do not check the dates of an authority
     #[arg(long, default_value_t = 3650, value_parser = parse_days)]
     days: u32,
     /// Overwrite files that exist

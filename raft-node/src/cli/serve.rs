@@ -35,11 +35,11 @@ const LOG_QUEUE: usize = 8192;
 const LAST_WORDS: Duration = Duration::from_millis(200);
 
 pub(super) fn run(args: ServeArgs) -> Result<Done> {
-    let ServeArgs { config, data_dir, listen, join, engine, log_level, log_format } = args;
-    let config = NodeConfig::load(&config, Overrides { data_dir, listen, join, engine, log_level, log_format })?;
+    let ServeArgs { config: file, data_dir, listen, join, engine, log_level, log_format } = args;
+    let config = NodeConfig::load(&file, Overrides { data_dir, listen, join, engine, log_level, log_format })?;
     limits::check_threads()?;
     // Writes the last lines of the log when it is dropped.
-    let _log = init_logging(&config.log)?;
+    let _log = init_logging(&config.log).with_context(|| format!("{}, or --log-level", file.display()))?;
     limits::raise_for_files();
     offline::keep_files_private();
     // Before the node is started: otherwise a signal during a long recovery would kill the process.
