@@ -98,6 +98,12 @@ pub(super) fn back_up(MakeBackupArgs { backup: args, stale }: &MakeBackupArgs) -
             id = config.id
         );
     };
+    if !stale && !args.node.json && stale::is_stopped(&config.data_dir) {
+        output::hint(&format!(
+            "warning: node {} is stopped, so the backup lacks whatever the cluster has written since",
+            config.id
+        ));
+    }
     told(args, &backup, "a node with an empty data directory can begin a cluster with it: `raft-node restore`")
 }
 

@@ -15,6 +15,9 @@ use super::status::size;
 const WRONG_CLOCK: u64 = 3600;
 /// An index that has work before it and does not move for so long is stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
+/// Room with which a node takes over from a leader that has none, in bytes. Without a margin, nodes whose disks fill up
+/// together would hand over again and again.
+const ROOM_TO_TAKE_OVER: u64 = 4 << 20;
 
 /// What a node tells the others of itself, in postcard. Later versions may append fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +28,8 @@ pub(super) struct Report {
     pub(super) room: u64,
     /// Its clock, in seconds since 1970.
     pub(super) clock: u64,
+    /// Whether it knows of nothing in itself that keeps clients from writing there.
+    pub(super) is_healthy: bool,
 }
 
 impl Report {
@@ -38,8 +43,9 @@ impl Report {
         (self.can_serve, self.room > least)
     }
 
-    pub(super) fn is_fit_to_lead(self) -> bool {
-        self.rank(0) == (true, true)
+    /// Whether the node can serve, and has more room than `least`.
+    pub(super) fn is_fit_to_lead(self, least: u64) -> bool {
+        self.rank(least) == (true, true)
     }
 }
 
@@ -57,7 +63,7 @@ impl Voters {
         let voters = status.membership.voters();
         let decode = |report: Option<&Bytes>| {
             let decoded = report.and_then(|bytes| postcard::take_from_bytes(bytes).ok());
-            decoded.map_or(Report { can_serve: true, room: u64::MAX, clock }, |(report, _)| report)
+            decoded.map_or(Report { can_serve: true, room: u64::MAX, clock, is_healthy: true }, |(report, _)| report)
         };
         let reports = voters.iter().filter_map(|id| Some((*id, decode(peers.get(id)?.as_ref())))).collect();
         Voters { reports, majority: voters.len() / 2 + 1, has_vote: voters.contains(&status.id) }
@@ -98,20 +104,24 @@ impl Voters {
             }
             _ => return (own.min(of_majority), UsedUp::Wait, None),
         };
-        if of_majority > reserve {
+        if of_majority > ROOM_TO_TAKE_OVER {
             return (0, UsedUp::Wait, Some(format!("{cause}; the others go on writing, so give it more space")));
         }
         let why = format!("{cause}; puts are refused until keys are deleted or there is more space");
         (0, UsedUp::Refuse(why.clone()), Some(why))
     }
 
+    /// Says so if another node leads, and reports that clients cannot write there.
+    pub(super) fn unhealthy_leader(&self, leader: Option<NodeId>) -> Option<String> {
+        let leader = leader.filter(|id| self.reports.get(id).is_some_and(|report| !report.is_healthy))?;
+        Some(format!("its leader, node {leader}, cannot serve; the status of that node says why"))
+    }
+
     /// The voters that would lead better than a node with this report, the best first.
-    ///
-    /// Their room counts only if it is more than this node's `reserve`. Otherwise nodes whose disks fill up together
-    /// would hand over again and again.
-    pub(super) fn better_leaders(&self, own: Report, reserve: u64) -> Vec<NodeId> {
-        let mut better: Vec<_> = self.reports.iter().filter(|(_, report)| report.rank(reserve) > own.rank(0)).collect();
-        better.sort_by_key(|(_, report)| Reverse(report.rank(reserve)));
+    pub(super) fn better_leaders(&self, own: Report) -> Vec<NodeId> {
+        let mut better: Vec<_> =
+            self.reports.iter().filter(|(_, report)| report.rank(ROOM_TO_TAKE_OVER) > own.rank(0)).collect();
+        better.sort_by_key(|(_, report)| Reverse(report.rank(ROOM_TO_TAKE_OVER)));
         better.into_iter().map(|(id, _)| *id).collect()
     }
 }
@@ -158,7 +168,7 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const WELL: Report = Report { can_serve: true, room: 100 * MIB, clock: 50_000 };
+    const WELL: Report = Report { can_serve: true, room: 100 * MIB, clock: 50_000, is_healthy: true };
     const FULL: Report = Report { room: 0, ..WELL };
     const UNREACHABLE: Report = Report { can_serve: false, ..WELL };
 
@@ -197,7 +207,7 @@ mod tests {
     #[test]
     fn leadership_only_goes_to_a_better_node_so_never_in_a_circle() {
         let better = |own, others: [Report; 2]| -> Vec<u64> {
-            voters(&others.map(Some)).better_leaders(own, MIB).iter().map(|id| id.0).collect()
+            voters(&others.map(Some)).better_leaders(own).iter().map(|id| id.0).collect()
         };
         assert_eq!(better(UNREACHABLE, [FULL, WELL]), [3, 2]);
         assert_eq!(better(FULL, [UNREACHABLE, WELL]), [3]);
@@ -205,6 +215,14 @@ mod tests {
         for same in [WELL, FULL, UNREACHABLE] {
             assert_eq!(better(same, [same; 2]), [0; 0]);
         }
+    }
+
+    #[test]
+    fn a_follower_is_no_healthier_than_its_leader() {
+        let voters = voters(&[Some(Report { is_healthy: false, ..WELL }), Some(WELL)]);
+        let found =
+            [None, Some(1), Some(2), Some(3)].map(|leader| voters.unhealthy_leader(leader.map(NodeId)).is_some());
+        assert_eq!(found, [false, false, true, false]);
     }
 
     #[test]

@@ -25,6 +25,8 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
 const HAND_OVER_AGAIN_AFTER: Duration = Duration::from_secs(3);
 /// Least time between two compactions of the log on a disk that is short of space.
 const COMPACT_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// A compaction removes the snapshots before it. A new one is kept for a backup for so long, while there is any room.
+const SNAPSHOT_STAYS: Duration = Duration::from_mins(10);
 
 /// What the monitor has found at its last look, for the client service and the exporter.
 #[derive(Debug, Default)]
@@ -62,6 +64,8 @@ pub(super) struct Monitor {
     handing_over: Option<JoinHandle<()>>,
     /// When the log was last compacted for lack of space, and what was applied then.
     compacted: Option<(Instant, LogIndex)>,
+    /// How many snapshots have been made, and until when the last one is kept.
+    snapshots: (u64, Instant),
 }
 
 impl Monitor {
@@ -83,6 +87,7 @@ impl Monitor {
             report: None,
             handing_over: None,
             compacted: None,
+            snapshots: (0, Instant::now()),
         }
     }
 
@@ -104,8 +109,11 @@ impl Monitor {
     pub(super) fn check(&self, raft: &Raft) -> anyhow::Result<()> {
         self.store.check()?;
         let Some(cause) = raft.metrics().snapshots.damage() else { return Ok(()) };
-        Damage::record(&self.data_dir, cause);
-        Err(super::remedy::Damaged(cause.to_owned()).into())
+        let cause = format!(
+            "{cause}; store and log were not found damaged, so if you trust the disk, delete DAMAGED in the data directory"
+        );
+        Damage::record(&self.data_dir, &cause);
+        Err(super::remedy::Damaged(cause).into())
     }
 
     /// The node is about to be stopped.
@@ -122,27 +130,29 @@ impl Monitor {
         let Ok(disk) = Disk::of(&self.data_dir) else { return };
         let reserve = disk.reserve(self.store.needed_bytes(), self.limits.max_value_bytes);
         let room = disk.free.saturating_sub(reserve);
-        // Begins before puts have to be refused.
-        self.free_space(raft, status, room < reserve, now);
+        self.free_space(raft, status, (room, reserve), now);
 
-        let report = Report { can_serve: self.report.is_none_or(|last| last.can_serve), room, clock };
-        let peers = raft.reports().map(|reports| reports.exchange(&report.encode())).unwrap_or_default();
-        let voters = Voters::new(status, &peers, clock);
+        let last = self.report.unwrap_or(Report { can_serve: true, room, clock, is_healthy: true });
+        let report = Report { room, clock, ..last }.encode();
+        let voters = Voters::new(status, &raft.reports().map(|it| it.exchange(&report)).unwrap_or_default(), clock);
         let not_applied = self.progress.not_applied(status, now);
         let unfit = self.certificate(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
-        let report = *self.report.insert(Report { can_serve: unfit.is_none(), ..report });
-
         let (for_puts, when_used_up, no_room) = voters.room(status.id, disk, reserve);
         self.findings.quota.renew(for_puts, when_used_up);
         let not_committed = self.progress.not_committed(status, now);
+        let can_serve = unfit.is_none();
         let problem = unfit.or(no_room).or(not_committed).or_else(|| self.connections(raft));
+        let report = *self.report.insert(Report { can_serve, room, clock, is_healthy: problem.is_none() });
+
+        let problem = problem.or_else(|| voters.unhealthy_leader(status.leader));
         let before = self.findings.last.send_replace(Look { problem: problem.clone(), disk: Some((disk, reserve)) });
         match (before.problem, problem) {
             (None, Some(why)) => tracing::warn!("this node cannot serve: {why}"),
             (Some(_), None) => tracing::info!("what kept this node from serving is over"),
             _ => {}
         }
-        self.lead_if_fit(raft, status, report, voters.better_leaders(report, reserve));
+        self.set_priority(raft, report, reserve);
+        self.hand_over(raft, status, voters.better_leaders(report));
     }
 
     fn certificate(&self, time: SystemTime) -> Option<String> {
@@ -157,24 +167,33 @@ impl Monitor {
         (open >= limit as u64).then(|| format!("no client can connect: all {limit} connections are in use"))
     }
 
-    /// On a disk that `is_short` of space, has what is deleted or applied removed from store and log.
-    fn free_space(&mut self, raft: &Raft, status: &Status, is_short: bool, now: Instant) {
-        self.store.set_short_of_space(is_short);
+    /// Has what is deleted or applied removed from store and log, well before the `room` beyond the `reserve` is used up.
+    fn free_space(&mut self, raft: &Raft, status: &Status, (room, reserve): (u64, u64), now: Instant) {
+        self.store.set_short_of_space(room < reserve);
+        let made = raft.metrics().snapshots.snapshot().made;
+        if made > self.snapshots.0 {
+            self.snapshots = (made, now + SNAPSHOT_STAYS);
+        }
+        let is_needed = room == 0 || room < reserve && now >= self.snapshots.1;
         let is_due =
             |(at, applied): (Instant, LogIndex)| now >= at + COMPACT_AGAIN_AFTER && status.applied_index > applied;
-        if is_short && status.applied_index > status.log_start.index && self.compacted.is_none_or(is_due) {
+        if is_needed && status.applied_index > status.log_start.index && self.compacted.is_none_or(is_due) {
             self.compacted = Some((now, status.applied_index));
             raft.compact_log();
         }
     }
 
-    fn lead_if_fit(&mut self, raft: &Raft, status: &Status, report: Report, better: Vec<NodeId>) {
+    /// With its usual priority, a node that has handed over might get the leadership back at once. So that is lowered,
+    /// until it has room to spare.
+    fn set_priority(&mut self, raft: &Raft, report: Report, reserve: u64) {
         let (priority, is_lowered) = &mut self.priority;
-        if report.is_fit_to_lead() == *is_lowered {
+        if report.is_fit_to_lead(if *is_lowered { reserve } else { 0 }) == *is_lowered {
             *is_lowered = !*is_lowered;
-            // With its usual priority, it might get the leadership back at once.
             raft.set_priority(if *is_lowered { 0 } else { *priority });
         }
+    }
+
+    fn hand_over(&mut self, raft: &Raft, status: &Status, better: Vec<NodeId>) {
         let is_free = self.handing_over.as_ref().is_none_or(JoinHandle::is_finished);
         if is_free && status.leader == Some(status.id) && !better.is_empty() {
             self.handing_over = Some(tokio::spawn(hand_over(raft.clone(), better)));

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use raft_core::Status;
 use raft_node::Damage;
+use rustix::process::{FlockType, fcntl_getlk};
 
 const FILE: &str = "STALE";
 /// A node without a leader counts as cut off after this time, which is more than an election takes.
@@ -74,6 +75,12 @@ pub(super) fn lasting(data_dir: &Path) -> Option<String> {
     read(data_dir)?;
     std::thread::sleep(CUT_OFF_AFTER);
     read(data_dir)
+}
+
+/// Whether no node runs in this data directory. Then nothing there tells what the cluster has done since.
+pub(super) fn is_stopped(data_dir: &Path) -> bool {
+    let is_free = |lock| fcntl_getlk(lock, &FlockType::WriteLock.into()).is_ok_and(|holder| holder.is_none());
+    fs::File::open(data_dir.join("kv/LOCK")).is_ok_and(is_free)
 }
 
 fn read(data_dir: &Path) -> Option<String> {

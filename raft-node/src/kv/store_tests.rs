@@ -499,6 +499,7 @@ fn a_batch_that_breaks_off_is_never_written() {
     let half = entries(2, 1, &[put(b"a", b"2"), delete(b"damaged")]);
     assert!(matches!(store.apply(&half, &mut Replies::new(false)), Err(KvError::Damaged { .. })));
     drop(store);
+    std::fs::remove_file(crate::Damage::check(dir.path()).unwrap_err().file).unwrap();
     let mut store = open(dir.path());
     let before = (store.applied(), get(&mut store, b"a"));
     assert!(matches!(before, (LogIndex(1), Some((1, _))) | (LogIndex::ZERO, None)), "{before:?}");

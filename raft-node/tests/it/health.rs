@@ -138,7 +138,13 @@ async fn a_node_that_is_removed_or_cut_off_gives_old_data_only_on_request() {
     cluster.restart(NodeId(3)).await;
     cluster.leader().await;
     assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
-    assert_eq!(cluster.run(Some(NodeId(1)), &["backup", "again"]).0, 0);
+    for (file, is_stopped) in [("running", false), ("stopped", true)] {
+        if is_stopped {
+            assert!(cluster.terminate(NodeId(1)).success());
+        }
+        let (code, said) = cluster.run(Some(NodeId(1)), &["backup", file]);
+        assert_eq!((code, said.contains("is stopped")), (0, is_stopped), "{said}");
+    }
 }
 
 #[tokio::test]

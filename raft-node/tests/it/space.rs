@@ -64,6 +64,14 @@ async fn fill(client: &Client, bytes: usize) -> (u32, String) {
     }
 }
 
+/// Fills the disk of a node but for so many MiB. Returns the file that does so.
+fn leave_free(cluster: &Cluster, id: NodeId, mib: usize) -> PathBuf {
+    let disk = PathBuf::from(format!("/proc/{}/root{}", cluster.pid(id), cluster.file(id, "data").display()));
+    let free = rustix::fs::statvfs(&disk).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+    fs::write(disk.join("ballast"), vec![1; free as usize - (mib << 20)]).unwrap();
+    disk.join("ballast")
+}
+
 async fn writes_return(client: &Client) {
     eventually("writes return", async || client.put(b"again", &noise(100_000)).await.ok()).await;
 }
@@ -114,13 +122,27 @@ async fn a_leader_whose_disk_is_filled_by_others_hands_over_and_is_well_again_wh
     let address = export(&cluster, id);
     let client = start(&mut cluster, [48, 2048, 2048]).await;
     cluster.lead(&client, id).await;
-    let disk = format!("/proc/{}/root{}", cluster.pid(id), cluster.file(id, "data").display());
-    let free = rustix::fs::statvfs(&disk).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
-    let ballast = format!("{disk}/ballast");
-    fs::write(&ballast, vec![1; free as usize - (6 << 20)]).unwrap();
+    let ballast = leave_free(&cluster, id, 6);
     has_health(address, "503", "the others go on").await;
     client.put(b"k", b"v").await.expect("another node leads");
     assert_ne!(cluster.leader().await, id);
     fs::remove_file(ballast).unwrap();
     has_health(address, "200", "ready").await;
+}
+
+#[tokio::test]
+async fn a_snapshot_stays_for_a_backup_while_there_is_any_room() {
+    let (Some(mut cluster), id) = (prepare(), NodeId(1)) else { return };
+    let client = start(&mut cluster, [48, 2048, 2048]).await;
+    let snapshots = leave_free(&cluster, id, 16).with_file_name("snapshots");
+    client.put(b"k", b"before").await.unwrap();
+    eventually("it is short of space", async || cluster.log(id).contains("the log is compacted").then_some(())).await;
+    assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+    // The monitor has seen the snapshot by the first write, and would have compacted the log by the last.
+    for _ in 0..3 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        client.put(b"k", b"after").await.unwrap();
+    }
+    let names = fs::read_dir(snapshots).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(names.filter(|name| name.to_string_lossy().starts_with("snapshot-")).count(), 1);
 }
