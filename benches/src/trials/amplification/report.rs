@@ -247,7 +247,7 @@ mod tests {
     use crate::meter::histogram;
 
     fn args() -> Args {
-        let stage = Stage::nowhere();
+        let stage = Stage { engine: Some("journal".to_owned()), ..Stage::nowhere() };
         Args {
             stage,
             minutes: 6.0,
@@ -320,15 +320,15 @@ mod tests {
         let spans = (1..=6).map(|minute| span(minute, 20)).collect();
         let found = Found { spans, at_rest: vec![1 << 20, 500 << 20], ..Found::new().unwrap() };
         let text = |args: &Args| report(args, &found).unwrap().render();
-        let in_journal = || Stage { engine: Some("journal".to_owned()), ..Stage::nowhere() };
-        let journal = text(&Args { stage: in_journal(), ..args() });
+        let journal = text(&args());
         assert!(journal.contains("met: bytes on the disk for a byte in the end"), "{journal}");
         assert!(journal.contains("MISSED: bytes on the disk of a node for each byte proposed: 20,"), "{journal}");
         assert!(journal.contains("MISSED: data directory of a node at rest: 500 MiB"), "{journal}");
         let usual = Args { keys: 100_000, snapshot_entries: 100_000, keep_entries: 10_000, ..args() };
-        assert!(text(&usual).contains("MISSED: data directory of a node at rest: 500 MiB"));
+        assert!(text(&usual).contains("met: data directory of a node at rest: 500 MiB"));
         assert!(
-            text(&Args { stage: in_journal(), ..usual }).contains("met: data directory of a node at rest: 500 MiB")
+            text(&Args { stage: Stage::nowhere(), ..usual })
+                .contains("MISSED: data directory of a node at rest: 500 MiB")
         );
     }
 }
