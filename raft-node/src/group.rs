@@ -222,7 +222,7 @@ impl Group {
             // If it learned the time, the core would start an election.
             Request::SetPriority(priority) => self.driver.set_priority(Instant(0), priority),
             Request::Status(_) | Request::Snapshot(_) | Request::CompactLog | Request::Shutdown => {
-                self.request(now, request, node)
+                self.request(now, request, node);
             }
         }
     }
