@@ -300,7 +300,10 @@ async fn a_snapshot_may_take_its_time() {
         Request::Snapshot { .. } => {
             SayLater(Duration::from_secs(2), Response::Done(Bytes::from_static(&[9, 0, 0, 0, 0, 0, 0, 0])))
         }
-        _ => status(&leader_with(None)),
+        _ => {
+            let own = Member { role: "voter".into(), address: String::new(), name: String::new(), identity: 0 };
+            status(&NodeStatus { members: [(NodeId(1), own)].into(), ..NodeStatus::default() })
+        }
     });
     let (code, made, error) = run(&cluster, "snapshot", &["--timeout", "1s", "--json"]).await;
     assert_eq!((code, made.as_str()), (Some(0), "{\"nodes\":[{\"index\":9,\"node\":1}]}\n"), "{error}");
