@@ -7,6 +7,7 @@ use std::process::Command;
 use raft_core::NodeId;
 use raft_node::Consistency;
 use rand::RngCore as _;
+use rocksdb::{DB, Options, SstFileWriter};
 
 use crate::cluster::Cluster;
 use crate::groups::sleep::eventually;
@@ -102,15 +103,22 @@ async fn a_leader_that_finds_its_snapshot_damaged_stops_and_no_backup_is_made_of
 #[tokio::test]
 async fn a_node_does_not_start_without_any_one_table_file_of_its_store() {
     let (mut cluster, id) = (Cluster::start(1).await, NodeId(1));
-    let client = cluster.client_with(|config| config.sessions = false);
-    for key in 0..8u8 {
-        client.put(&[key], b"v").await.unwrap();
-        client.snapshot(id, client.timeout()).await.unwrap();
+    assert!(cluster.terminate(id).success());
+    // Files with one key each, none of which a start has to read.
+    let (db, options) = (DB::open_default(cluster.file(id, "data").join("kv")).unwrap(), Options::default());
+    for key in 0..20u8 {
+        let (mut table, path) = (SstFileWriter::create(&options), cluster.file(id, "table"));
+        table.open(&path).unwrap();
+        table.put([&1u64.to_be_bytes()[..], b"d", &[key]].concat(), 1u64.to_be_bytes()).unwrap();
+        table.finish().and_then(|()| db.ingest_external_file(vec![path])).unwrap();
     }
+    drop(db);
+    cluster.restart(id).await;
+    assert!(cluster.client().get(&[19], Consistency::Stale).await.unwrap().is_some());
     assert!(cluster.terminate(id).success());
     let files = fs::read_dir(cluster.file(id, "data").join("kv")).unwrap().map(|entry| entry.unwrap().path());
     let tables: Vec<_> = files.filter(|path| path.extension().is_some_and(|it| it == "sst")).collect();
-    assert!(tables.len() >= 8, "{tables:?}");
+    assert!(tables.len() >= 20, "{tables:?}");
     for table in tables {
         let aside = cluster.file(id, "aside");
         fs::rename(&table, &aside).unwrap();
