@@ -46,11 +46,11 @@ fn table(report: &Report) -> String {
         let theirs = peer.map(|peer| find(&peer.scenarios, clients).unwrap_or_else(|| " - | - |".to_owned()));
         let _ = writeln!(text, "| {clients} |{ours}{}", theirs.unwrap_or_default());
     }
-    let (cores, commit) = (report.machine.cores, &report.commit);
+    let cores = report.machine.cores;
     // `about` begins with the peer's name and version.
     let beside = peer.and_then(|peer| peer.about.split(',').next()).filter(|named| !named.is_empty());
     let beside = beside.map(|named| format!(" beside {named}")).unwrap_or_default();
-    let _ = writeln!(text, "\nMeasured{beside} on a machine with {cores} cores; commit `{commit}`.");
+    let _ = writeln!(text, "\nMeasured{beside} on a machine with {cores} cores.");
     text
 }
 
