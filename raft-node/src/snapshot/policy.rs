@@ -55,7 +55,7 @@ const LAG_STEPS: u64 = 256;
 /// A follower that lacks more than this many times the bytes of a snapshot gets one.
 ///
 /// More than one, because a snapshot also has to be made and restored: it is written three times, and the log once. Over
-/// a link of 200 Mbit/s a GiB takes about as long either way (`docs/performance.md`).
+/// a link of 200 Mbit/s a GiB takes about as long either way (`cargo xtask bench catchup`).
 const LAG_TO_SNAPSHOT: u64 = 2;
 /// A follower that lacks more entries than this gets a snapshot, too: the journal needs 24 bytes of memory for each
 /// entry that was written by itself.
