@@ -105,6 +105,8 @@ pub use tls::explain::explain;
 pub use tls::identity::{ALPN_CLIENT, ALPN_NODE, TlsError, TlsIdentity};
 pub use tls::names::{CertifiedName, NameError, PeerIdentity};
 pub use tls::pki;
+#[doc(hidden)]
+pub use tls::tcp;
 pub use transport::{Inbound, Transport};
 pub use wire::close::CloseCode;
 pub use wire::codec::{Channel, Decoded, Preface, append_frame_len, decode, encode, encode_preface};

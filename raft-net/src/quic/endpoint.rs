@@ -25,7 +25,7 @@ use crate::quic::refusal::{Refusal, Seldom, TurnedAway};
 use crate::quic::reports::Reports;
 use crate::quic::{mtu, session, socket, transfer};
 use crate::tls::explain::explain;
-use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, ALPN_NODE, TlsIdentity};
+use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, ALPN_NEWEST, ALPN_NODE, TlsIdentity};
 use crate::tls::names::{CertifiedName, PeerIdentity};
 use crate::transport::{Inbound, Transport};
 use crate::wire::close::CloseCode;
@@ -70,6 +70,8 @@ pub(crate) struct Shared {
     accepting: Mutex<ServerConfig>,
     /// Whether nodes may connect as clients do.
     forwarding: bool,
+    /// Whether peers must speak [`ALPN_NEWEST`].
+    pub(crate) requires_newest: AtomicBool,
     clients: mpsc::Sender<ClientConnection>,
     pub(crate) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     handshakes: AtomicUsize,
@@ -133,6 +135,17 @@ impl Shared {
         self.metrics.reject(reason);
         tracing::debug!(address = %connection.remote_address(), ?reason, detail, "connection refused, as before");
         code.close(connection, detail);
+    }
+
+    /// Refuses a peer that lacks the newest protocol, if that is required. Returns whether it has done so.
+    pub(crate) fn refuses_older(&self, peer: NodeId, connection: &Connection) -> bool {
+        let refuses = self.requires_newest.load(Ordering::Relaxed) && !speaks_newest(connection);
+        if refuses {
+            let detail =
+                format!("node {peer} is too old for this cluster, which needs the protocol raft/9: upgrade it");
+            self.reject_node(connection, (&self.cluster, peer), Reject::WrongRole, CloseCode::WrongRole, &detail);
+        }
+        refuses
     }
 
     /// [`reject`](Self::reject) for a client. Clients may be many, and connect anew for each request: so only some refusals are logged.
@@ -267,6 +280,7 @@ impl QuicTransport {
             dialling: Mutex::new(dialling(&tls, &limits, ALPN_NODE)?),
             accepting: Mutex::new(server),
             forwarding,
+            requires_newest: AtomicBool::new(false),
             sending: Semaphore::new(limits.max_snapshots),
             receiving: Semaphore::new(limits.max_snapshots),
             receiver: Mutex::new(None),
@@ -531,20 +545,26 @@ enum Admitted {
     Client(String),
 }
 
+/// The ALPN protocol on which the two ends have agreed.
+fn protocol(connection: &Connection) -> Vec<u8> {
+    let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
+    data.and_then(|data| data.protocol).unwrap_or_default()
+}
+
+pub(crate) fn speaks_newest(connection: &Connection) -> bool {
+    protocol(connection) == ALPN_NEWEST
+}
+
 /// Decides who may use the connection, by certificate and protocol, before anything is read. The handshake has only proved that our CA signed the dialler's certificate.
 fn admit(shared: &Shared, connection: &Connection) -> Result<Admitted, (Reject, CloseCode, String)> {
-    let alpn = connection
-        .handshake_data()
-        .and_then(|data| data.downcast::<HandshakeData>().ok())
-        .and_then(|data| data.protocol)
-        .unwrap_or_default();
+    let alpn = protocol(connection);
     let name = certified_name(connection).map_err(|what| (Reject::Unnamed, CloseCode::Unnamed, what))?;
     if name.cluster != shared.cluster {
         let detail = format!("this is not your cluster, {name}: it is `{}`", shared.cluster);
         return Err((Reject::WrongCluster, CloseCode::WrongCluster, detail));
     }
     match (alpn.as_slice(), name.identity) {
-        (ALPN_NODE, PeerIdentity::Node(id)) => match shared.links.lock().get(&id) {
+        (ALPN_NODE | ALPN_NEWEST, PeerIdentity::Node(id)) => match shared.links.lock().get(&id) {
             Some(link) if id < shared.node => {
                 link.see_at(origin(connection));
                 Ok(Admitted::Peer(link.clone()))

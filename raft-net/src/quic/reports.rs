@@ -2,8 +2,9 @@
 //!
 //! Each end says in the handshake whether it takes datagrams. So a node that knows of no reports is sent none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
@@ -12,7 +13,7 @@ use parking_lot::Mutex;
 use quinn::Connection;
 use raft_core::NodeId;
 
-use crate::quic::endpoint::Shared;
+use crate::quic::endpoint::{Shared, speaks_newest};
 
 /// Bytes of reports that a connection keeps in each direction. The oldest are dropped.
 pub(crate) const BUFFER: usize = 4 << 10;
@@ -38,8 +39,7 @@ impl Reports {
     /// each with the last report that has come on its connection, if any has. Never waits.
     pub fn exchange(&self, own: &Bytes) -> BTreeMap<NodeId, Option<Bytes>> {
         let Some(shared) = self.shared.upgrade() else { return BTreeMap::new() };
-        let links: Vec<_> = shared.links.lock().values().cloned().collect();
-        let connected: BTreeMap<_, _> = links.iter().filter_map(|link| Some((link.peer, link.connection()?))).collect();
+        let connected = connected(&shared);
         let mut last = self.last.lock();
         last.retain(|peer, (id, _)| connected.get(peer).is_some_and(|connection| connection.stable_id() == *id));
         for (peer, connection) in &connected {
@@ -51,6 +51,27 @@ impl Reports {
         }
         connected.into_keys().map(|peer| (peer, last.get(&peer).map(|(_, report)| report.clone()))).collect()
     }
+
+    /// The peers that are connected, and speak `raft/9`. Nodes of version 0.1.0 speak only `raft/8`.
+    pub fn upgraded_peers(&self) -> BTreeSet<NodeId> {
+        let connected = self.shared.upgrade().map(|shared| connected(&shared)).unwrap_or_default();
+        connected.into_iter().filter(|(_, connection)| speaks_newest(connection)).map(|(peer, _)| peer).collect()
+    }
+
+    /// Refuses peers that do not speak `raft/9`, until the node stops, and cuts off those that are connected. For a
+    /// state machine that is about to get commands which they would misunderstand.
+    pub fn require_upgraded_peers(&self) {
+        let Some(shared) = self.shared.upgrade() else { return };
+        shared.requires_newest.store(true, Ordering::Relaxed);
+        for (peer, connection) in connected(&shared) {
+            shared.refuses_older(peer, &connection);
+        }
+    }
+}
+
+fn connected(shared: &Shared) -> BTreeMap<NodeId, Connection> {
+    let links: Vec<_> = shared.links.lock().values().cloned().collect();
+    links.iter().filter_map(|link| Some((link.peer, link.connection()?))).collect()
 }
 
 fn arrived(connection: &Connection) -> Option<Bytes> {

@@ -38,6 +38,9 @@ pub(crate) enum Outcome {
 
 /// Serves an authenticated connection to `link`'s peer until it ends.
 pub(crate) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, connection: Connection) -> Outcome {
+    if shared.refuses_older(link.peer, &connection) {
+        return Outcome::Refused;
+    }
     let metrics = &shared.metrics;
     let session = Arc::new(Session::new(connection.clone(), shared, link.peer));
     metrics.add_peer(&connection);

@@ -27,6 +27,9 @@ use crate::tls::pem::Source;
 /// The number is the version of the wire format and of its meaning: nodes with the same number may run side by side,
 /// whatever else is new in one of them.
 pub const ALPN_NODE: &[u8] = b"raft/8";
+/// ALPN protocol between nodes that also know the commands of the key-value store's history. It has the format of
+/// [`ALPN_NODE`]. Nodes speak both, and prefer this one.
+pub(crate) const ALPN_NEWEST: &[u8] = b"raft/9";
 /// ALPN protocol between clients and nodes. The number is the version of its format.
 pub const ALPN_CLIENT: &[u8] = b"raft-client/2";
 /// ALPN protocol in which a node forwards requests to another. It has the format of [`ALPN_CLIENT`].
@@ -141,11 +144,7 @@ impl TlsIdentity {
     }
 
     fn new(ca: &Source, cert: &Source, key: &Source) -> Result<Self, TlsError> {
-        let (authorities, mut roots) = (ca.certificates("CA certificate")?, RootCertStore::empty());
-        for authority in &authorities {
-            let unfit = |_| ca.unusable("CA certificate", "it holds a malformed certificate");
-            roots.add(authority.clone()).map_err(unfit)?;
-        }
+        let (authorities, roots) = authorities(ca)?;
         let (origin, mut chain) = (cert.origin.clone(), cert.certificates("certificate")?);
         let (private_key, own) = key.key(&chain)?;
         chain[..=own.unwrap_or(0)].rotate_right(1);
@@ -275,7 +274,7 @@ impl TlsIdentity {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(self.verifier()?)
             .with_single_cert(self.chain.clone(), self.key.clone_key())?;
-        config.alpn_protocols = vec![ALPN_NODE.to_vec(), ALPN_CLIENT.to_vec()];
+        config.alpn_protocols = vec![ALPN_NEWEST.to_vec(), ALPN_NODE.to_vec(), ALPN_CLIENT.to_vec()];
         config.alpn_protocols.extend(forwarding.then(|| ALPN_FORWARD.to_vec()));
         config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -288,11 +287,22 @@ impl TlsIdentity {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(self.roots.clone())
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())?;
-        config.alpn_protocols = vec![alpn.to_vec()];
+        config.alpn_protocols.extend((alpn == ALPN_NODE).then(|| ALPN_NEWEST.to_vec()));
+        config.alpn_protocols.push(alpn.to_vec());
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_early_data = false;
         config.try_into().map_err(|_| no_initial_suite())
     }
+}
+
+/// The certificates of the authorities in a file, and a store that trusts them.
+pub(super) fn authorities(ca: &Source) -> Result<(Vec<CertificateDer<'static>>, RootCertStore), TlsError> {
+    let (authorities, mut roots) = (ca.certificates("CA certificate")?, RootCertStore::empty());
+    for authority in &authorities {
+        let unfit = |_| ca.unusable("CA certificate", "it holds a malformed certificate");
+        roots.add(authority.clone()).map_err(unfit)?;
+    }
+    Ok((authorities, roots))
 }
 
 /// The `ring` provider, with AES-128-GCM first: it costs a quarter less than AES-256 and is as good for this purpose.

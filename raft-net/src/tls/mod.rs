@@ -5,3 +5,5 @@ pub(crate) mod identity;
 pub(crate) mod names;
 mod pem;
 pub mod pki;
+#[doc(hidden)]
+pub mod tcp;

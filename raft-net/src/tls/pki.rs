@@ -191,6 +191,23 @@ impl CertificateAuthority {
         self.issue(&CertifiedName::client(cluster, name), validity)
     }
 
+    /// A certificate for a server that clients reach under these host names or IP addresses. It is of no use to a node
+    /// or a client.
+    ///
+    /// # Errors
+    /// A name is not ASCII, or signing failed.
+    pub fn issue_server(&self, hosts: &[String], validity: Duration) -> Result<Credentials, PkiError> {
+        let key = KeyPair::generate()?;
+        let mut params = valid_for(CertificateParams::new(hosts)?, validity);
+        params.distinguished_name = rcgen::DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, hosts.first().map_or("server", String::as_str));
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        let certificate = params.signed_by(&key, &self.issuer)?;
+        Ok(Credentials { cert_pem: certificate.pem(), key_pem: key.serialize_pem() })
+    }
+
     fn issue(&self, holder: &CertifiedName, validity: Duration) -> Result<Credentials, PkiError> {
         let dns_name = holder.dns_name()?;
         let key = KeyPair::generate()?;

@@ -369,3 +369,19 @@ async fn a_connection_that_stands_is_not_cut_by_who_is_refused() {
     assert_eq!((stats.connects, stats.disconnects, stats.peers_connected), (1, 0, 1));
     assert!(real.close_reason().is_none());
 }
+
+/// The test's node speaks only `raft/8`, like version 0.1.0.
+#[tokio::test]
+async fn an_older_peer_is_served_until_upgraded_ones_are_required() {
+    let pki = Pki::new();
+    let (mut victim, own) = (victim(&pki), pki.node(CLUSTER, 1));
+    let reports = victim.transport.reports();
+    let before = pki.dial(Some(&own), ALPN_NODE, victim.address, 2).await.unwrap();
+    let mut stream = before.open_uni().await.unwrap();
+    stream.write_all(&control(&[])).await.unwrap();
+    victim.link_reset(NodeId(1)).await;
+    assert!(reports.upgraded_peers().is_empty());
+    reports.require_upgraded_peers();
+    let after = pki.dial(Some(&own), ALPN_NODE, victim.address, 2).await.unwrap();
+    assert_eq!([closed_with(&before).await, closed_with(&after).await], [CloseCode::WrongRole as u64; 2]);
+}
