@@ -47,6 +47,8 @@ pub use raft_node_api::{
 pub use snapshot::policy::SnapshotPolicy;
 pub use workers::data_dir::prepare_data_dir;
 
+#[doc(hidden)]
+pub use node::backup::{NewBackup, open_newest_snapshot};
 // For the key-value store and the configuration file of `raft-node`.
 #[doc(hidden)]
 pub use base::{defaults::INFLIGHT_BYTES, defaults::suited, reserve::Reserve};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use raft_core::{GroupId, LogId, LogIndex, SnapshotMeta};
+use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
 use raft_node_api::StateMachine;
 use raft_storage::{Identity, RecoveredLog, Storage};
 
@@ -17,7 +17,7 @@ use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::reserve::Reserve;
 use crate::event_loop::open;
 use crate::peers::member;
-use crate::snapshot::file::{self, FileReader};
+use crate::snapshot::file::{self, FileHeader, FileReader};
 use crate::snapshot::names::sync_dir;
 use crate::snapshot::remove;
 use crate::workers::data_dir;
@@ -61,6 +61,122 @@ pub fn back_up(data_dir: &Path, to: &Path) -> Result<Option<Backup>, SnapshotFil
     }
 }
 
+/// Opens the newest snapshot of a node, which may be running, to be sent as a backup. The file stays whole until it is
+/// closed.
+///
+/// # Errors
+/// It cannot be read, or is being removed. `None` if there is none.
+#[doc(hidden)]
+pub fn open_newest_snapshot(data_dir: &Path) -> Result<Option<File>, SnapshotFileError> {
+    let Some(path) = newest(&open::folder(data_dir, GroupId::FIRST))? else { return Ok(None) };
+    let locked = |file: File| check_lock(&file.try_lock_shared(), "the node is removing it").map(|()| file);
+    let file =
+        File::open(&path).and_then(locked).map_err(|source| SnapshotFileError::Io { path: path.clone(), source })?;
+    file::check(&path).map(|_| Some(file))
+}
+
+/// A backup of a state that comes from elsewhere, while it is written to `<to>.part`. That is removed when this is
+/// dropped.
+#[doc(hidden)]
+pub struct NewBackup {
+    to: PathBuf,
+    part: PathBuf,
+    /// Holds the lock.
+    _file: File,
+}
+
+impl NewBackup {
+    /// Begins the new file `to`.
+    ///
+    /// # Errors
+    /// It exists, or cannot be created.
+    pub fn create(to: &Path) -> Result<Self, SnapshotFileError> {
+        let part = to.with_added_extension("part");
+        check_unused(to).map_err(|source| SnapshotFileError::Io { path: to.to_owned(), source })?;
+        let file = create_locked(&part).map_err(|source| SnapshotFileError::Io { path: part.clone(), source })?;
+        Ok(NewBackup { to: to.to_owned(), part, _file: file })
+    }
+
+    /// Has `state` write what [`StateMachine::restore`] reads, and makes that durable. The file lacks its header, so
+    /// nothing takes it for a backup before [`finish`](Self::finish).
+    ///
+    /// # Errors
+    /// Those of `state` and of the disk.
+    pub fn write(&self, state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<()> {
+        let mut file = File::options().write(true).open(&self.part)?;
+        file.write_all(&vec![0; Self::header().encode().len()])?;
+        let mut chunks = io::BufWriter::with_capacity(file::CHUNK, Chunks { file: &file, count: 0, bytes: 0 });
+        state(&mut chunks)?;
+        let Chunks { count, bytes, .. } = chunks.into_inner().map_err(io::IntoInnerError::into_error)?;
+        file.write_all(&file::footer(count, bytes))?;
+        file.sync_all()
+    }
+
+    /// Reads back the state.
+    ///
+    /// # Errors
+    /// The file cannot be opened.
+    pub fn read(&self) -> io::Result<(SnapshotMeta, impl io::Read + use<>)> {
+        let (mut file, header) = (File::open(&self.part)?, Self::header());
+        file.read_exact(&mut header.encode())?;
+        let whole = io::Cursor::new(header.encode()).chain(file);
+        Ok((header.meta, FileReader::read(whole, &self.part).map_err(io::Error::other)?))
+    }
+
+    /// Makes the file a backup, and gives it its name. Returns its size.
+    ///
+    /// # Errors
+    /// Those of the disk; or the name has been taken meanwhile.
+    pub fn finish(self) -> io::Result<u64> {
+        let mut file = File::options().write(true).open(&self.part)?;
+        file.write_all(&Self::header().encode())?;
+        file.sync_all()?;
+        check_unused(&self.to)?;
+        std::fs::rename(&self.part, &self.to)?;
+        sync_dir(folder_of(&self.to))?;
+        Ok(file.metadata()?.len())
+    }
+
+    /// [`Builder::restore`] replaces the id and the membership.
+    fn header() -> FileHeader {
+        let (last, membership) = (LogId::new(Term(1), LogIndex(1)), Membership::of_voters([NodeId(1)]));
+        FileHeader { group: GroupId::FIRST, id: 1, meta: SnapshotMeta { last, membership } }
+    }
+}
+
+impl Drop for NewBackup {
+    fn drop(&mut self) {
+        // After `finish` there is no such file.
+        let _ = std::fs::remove_file(&self.part);
+    }
+}
+
+/// Makes a chunk of each write.
+struct Chunks<'a> {
+    file: &'a File,
+    count: u64,
+    bytes: u64,
+}
+
+impl io::Write for Chunks<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let data = &data[..data.len().min(file::CHUNK)];
+        if !data.is_empty() {
+            self.file.write_all(&[&file::chunk_head(self.count, data), data].concat())?;
+            (self.count, self.bytes) = (self.count + 1, self.bytes + data.len() as u64);
+        }
+        Ok(data.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn folder_of(file: &Path) -> &Path {
+    file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
 /// Copies a snapshot into `<to>.part`, checks that, and renames it. What an interrupted copy has left there is replaced.
 fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
     let io = |path: &Path| {
@@ -72,7 +188,7 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
     check_lock(&source.try_lock_shared(), "the node is removing it").map_err(io(from))?;
     let part = to.with_added_extension("part");
     let target = create_locked(&part).map_err(io(&part))?;
-    let folder = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder = folder_of(to);
     let write = || {
         // Only with the lock: whoever had it before may have just finished.
         check_unused(to).map_err(io(to))?;
@@ -164,7 +280,9 @@ impl<M: StateMachine> Builder<M> {
         let (cluster, node) = named.ok_or(StartError::Missing("identity"))?;
         let data_dir = self.start.data_dir.clone().ok_or(StartError::Missing("data_dir"))?;
         // Check the backup before anything is created.
-        let (header, bytes) = file::check(backup)?;
+        let mut checked = FileReader::open_backup(backup)?;
+        checked.check_rest()?;
+        let (header, bytes) = (checked.header, std::fs::metadata(backup).map_or(0, |file| file.len()));
         // Not after the log has been opened: that creates one in an unused directory.
         if self.machine.applied() > LogIndex::ZERO || newest(&open::folder(&data_dir, GroupId::FIRST))?.is_some() {
             return Err(StartError::NotEmpty(data_dir));
@@ -182,7 +300,7 @@ impl<M: StateMachine> Builder<M> {
         // Nodes that join are sent this file, so it must not name members of the former cluster.
         let membership = member::founders(&[node], &self.start.peers).with_identity(node, identity);
         let meta = SnapshotMeta { last: header.meta.last, membership };
-        let mut data = FileReader::open(backup)?;
+        let mut data = FileReader::open_backup(backup)?;
         if let Some(directory) = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())? {
             directory.make(meta, |file| io::copy(&mut data, file).map(drop))?;
         }
@@ -199,8 +317,6 @@ impl<M: StateMachine> Builder<M> {
 #[cfg(test)]
 mod tests {
     use std::fs;
-
-    use raft_core::{Membership, NodeId, Term};
 
     use super::*;
     use crate::Raft;
@@ -236,6 +352,36 @@ mod tests {
         assert!(fs::read(other).unwrap() == b"stays");
         assert!(back_up(&from, &file).is_err() && !part.exists());
         assert!(fs::read(file).unwrap() == fs::read(snapshot).unwrap());
+    }
+
+    #[test]
+    fn a_new_backup_is_none_until_it_is_finished_and_may_be_padded() {
+        let dir = tempfile::tempdir().unwrap();
+        let [file, part] = ["backup", "backup.part"].map(|name| dir.path().join(name));
+        let state = vec![7; 600_000];
+        let begin = || {
+            let backup = NewBackup::create(&file).unwrap();
+            backup.write(|out| out.write_all(&state)).unwrap();
+            backup
+        };
+        let backup = begin();
+        assert!(backup.read().unwrap().1.bytes().map(Result::unwrap).eq(state.iter().copied()));
+        assert!(FileReader::open_backup(&part).is_err() && !file.exists());
+        drop(backup);
+        assert!(!part.exists());
+        let size = begin().finish().unwrap() as usize;
+        assert!(NewBackup::create(&file).is_err(), "it exists");
+
+        let whole = fs::read(&file).unwrap();
+        let is_taken = |behind: &[u8]| {
+            fs::write(&file, [&whole, behind].concat()).unwrap();
+            FileReader::open_backup(&file).unwrap().check_rest().is_ok()
+        };
+        let padding = [vec![0; size.next_multiple_of(512) - size], vec![9; 32]].concat();
+        assert!(is_taken(&[]) && is_taken(&padding));
+        assert!(file::check(&file).is_err(), "a node's own snapshots are never padded");
+        assert!(!is_taken(&padding[1..]) && !is_taken(&[&[1], &padding[1..]].concat()));
+        assert!(!is_taken(&[&[0; 512], &padding[..]].concat()));
     }
 
     /// The locks are all that keeps the node from truncating a snapshot that is copied, and two backups apart.

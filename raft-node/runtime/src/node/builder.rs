@@ -101,7 +101,7 @@ impl<M: StateMachine> Builder<M> {
         self
     }
 
-    /// Lets other nodes connect to the [service](Self::serve_clients), with their own certificates. For `Replica`.
+    /// Lets other nodes connect to the [service](Self::serve_clients), with their own certificates. For `Replica` and the program.
     #[doc(hidden)]
     pub fn accept_forwarding(mut self) -> Self {
         self.start.forwarding = true;

@@ -24,13 +24,17 @@ use crate::base::reserve::Reserve;
 
 const MAGIC: &[u8; 8] = b"raftsnap";
 /// Most bytes of data in a chunk.
-const CHUNK: usize = 256 << 10;
+pub(crate) const CHUNK: usize = 256 << 10;
 /// Bytes of a chunk before its data.
 const HEAD: usize = 8;
 /// Longest encoded membership that is accepted, in bytes.
 const MAX_MEMBERSHIP: u32 = 1 << 20;
 /// Bytes of the header before the membership.
 const FIXED: usize = 48;
+
+/// Bytes of the blocks of a [padded](FileReader::open_backup) backup, and of the hash behind them.
+const BLOCK: usize = 512;
+const HASH: usize = 32;
 
 /// The header of a snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -205,6 +209,8 @@ pub(crate) struct FileReader<R = File> {
     failure: Option<SnapshotFileError>,
     /// Limits a reader in the background.
     limit: Option<Arc<RateLimiter>>,
+    /// Whether the file has the size of a backup that was [padded](Self::open_backup).
+    may_be_padded: bool,
 }
 
 impl FileReader {
@@ -212,6 +218,14 @@ impl FileReader {
     pub(crate) fn open(path: &Path) -> Result<Self, SnapshotFileError> {
         let file = File::open(path).map_err(|source| SnapshotFileError::Io { path: path.to_owned(), source })?;
         FileReader::read(file, path)
+    }
+
+    /// Like [`open`](Self::open), for a backup. One that was fetched through etcd's API is filled up with zeros to a
+    /// multiple of [`BLOCK`] bytes, and ends with a hash for `etcdctl`. Our own checksums cover all that counts.
+    pub(crate) fn open_backup(path: &Path) -> Result<Self, SnapshotFileError> {
+        let reader = FileReader::open(path)?;
+        let may_be_padded = reader.file.metadata().is_ok_and(|file| file.len() % BLOCK as u64 == HASH as u64);
+        Ok(FileReader { may_be_padded, ..reader })
     }
 
     /// Reads a whole file to check it.
@@ -248,6 +262,7 @@ impl<R: Read> FileReader<R> {
             ended: false,
             failure: None,
             limit: None,
+            may_be_padded: false,
         })
     }
 
@@ -303,9 +318,13 @@ impl<R: Read> FileReader<R> {
         if crc32c::crc32c(&counts) != crc || counts != *[self.chunks.to_be_bytes(), self.data.to_be_bytes()].concat() {
             return Err(self.damaged("the footer does not fit"));
         }
-        let mut more = [0];
-        match self.file.read(&mut more) {
-            Ok(0) => {
+        let mut more = Vec::new();
+        let is_padding = |more: &[u8]| {
+            more.split_last_chunk::<HASH>()
+                .is_some_and(|(zeros, _)| zeros.len() < BLOCK && zeros.iter().all(|it| *it == 0))
+        };
+        match (&mut self.file).take((BLOCK + HASH) as u64).read_to_end(&mut more) {
+            Ok(length) if length == 0 || self.may_be_padded && is_padding(&more) => {
                 self.ended = true;
                 Ok(())
             }
