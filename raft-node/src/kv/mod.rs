@@ -3,7 +3,8 @@
 //! Keys and values are bytes. Each key carries the *revision* of its last change: the log index of the command that made
 //! it, so revisions grow along the whole store, and compare-and-swap on a revision cannot be fooled by a value that
 //! came back. (The exception is a revision that was read before the cluster began anew from one surviving node or a
-//! backup.) Revision 0 means that the key is absent.
+//! backup.) Revision 0 means that the key is absent. In a cluster that has switched history on, as the program does for etcd's
+//! API, the revision is a counter of changes instead, which begins above all earlier revisions.
 //!
 //! - [`Command`] is what goes into the log, [`Reply`] what its proposer gets;
 //! - [`Query`] is what a read asks, [`Answer`] what it gets;
@@ -16,11 +17,13 @@
 //! Limits on keys, values and sessions are constants of the format, because every node must come to the same verdict on the same
 //! command. A node may refuse more at its edge (see [`Command::check`]), before a command gets into the log.
 
-// Each folder imports only those before it: `buffer`, `db`, `store`.
+// Each folder imports only those before it: `history`, `buffer`, `db`, `store`.
 mod buffer;
 mod db;
 #[cfg(test)]
 mod golden;
+#[doc(hidden)]
+pub mod history;
 #[cfg(test)]
 mod simulated;
 mod store;
@@ -34,3 +37,5 @@ pub use raft_node_api::kv::{
     MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply,
 };
 pub use store::KvStore;
+#[doc(hidden)]
+pub use store::import::Import;

@@ -8,6 +8,7 @@ mod cache_lines;
 mod key;
 pub(super) mod recent;
 pub(super) mod records;
+mod tagged;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -21,6 +22,7 @@ use smallvec::SmallVec;
 
 use key::{Head, Key};
 use records::{Change, Place, Records, Update};
+use tagged::Tagged;
 
 /// Size from which a value is stored in a blob file, apart from its key, in bytes. It would have a block to itself
 /// anyway.
@@ -82,6 +84,7 @@ pub(super) struct Buffer {
     session_bytes: usize,
     /// Sessions that have changed, encoded (`None`: ended); set when the buffer takes no more changes.
     sessions: Vec<(u64, Option<Vec<u8>>)>,
+    pub(super) tagged: Tagged,
 }
 
 impl Buffer {
@@ -208,7 +211,7 @@ impl Buffer {
 
     /// Memory it takes, in bytes, roughly.
     pub(super) fn bytes(&self) -> usize {
-        self.record_bytes() + self.session_bytes + self.len() * OVERHEAD
+        self.record_bytes() + self.session_bytes + self.tagged.bytes() + self.len() * OVERHEAD
     }
 
     /// The part of [`bytes`](Self::bytes) that is keys and values.
@@ -218,7 +221,7 @@ impl Buffer {
 
     /// Whether a value for a blob file was put. It may have been replaced since.
     pub(super) fn had_large_values(&self) -> bool {
-        self.had_large_values
+        self.had_large_values || self.tagged.had_large_values()
     }
 
     /// Whether a key was deleted. It may have been put again since.
@@ -239,7 +242,7 @@ impl Buffer {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.slots.is_empty()
+        self.slots.is_empty() && self.tagged.is_empty()
     }
 }
 

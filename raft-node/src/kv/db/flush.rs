@@ -12,7 +12,7 @@ use raft_storage::background::yield_to_others;
 use rocksdb::{DB, ErrorKind, WriteBatch};
 
 use super::collector::{Usage, room_for_tables};
-use super::layout::{applied_entry, data_key, session_key, write_options};
+use super::layout::{applied_entry, data_key, session_key, tagged_key, write_options};
 use super::monitor::KvMonitor;
 use super::open::{KvError, KvOptions};
 use super::tables::TableError;
@@ -228,8 +228,9 @@ fn write_batch(db: &DB, full: &Full) -> Result<(), rocksdb::Error> {
             None => batch.delete(&key),
         }
     }
-    for (session, state) in full.buffer.sessions() {
-        let key = session_key(full.space, *session);
+    let history = full.buffer.tagged.all().map(|(key, value)| (tagged_key(full.space, key), value));
+    let sessions = full.buffer.sessions().iter().map(|(id, state)| (session_key(full.space, *id), state.as_deref()));
+    for (key, state) in history.chain(sessions) {
         match state {
             Some(bytes) => batch.put(key, bytes),
             None => batch.delete(key),

@@ -20,7 +20,7 @@ use rocksdb::{DB, ReadOptions};
 
 use super::files::Files;
 use super::flush::Full;
-use super::layout::{DATA, PREFIX, SESSION, applied_entry, data_key, group_key, session_key};
+use super::layout::{DATA, PREFIX, SESSION, applied_entry, data_key, group_key, session_key, tagged_key};
 use super::open::KvOptions;
 use super::tables::{TableError, Tables};
 use super::tuning::{Index, file_options};
@@ -97,6 +97,9 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
         data_key(*space, name, &mut key);
         write(&mut tables, &key, change)?;
     }
+    for (key, value) in buffer.tagged.all() {
+        write(&mut tables, &tagged_key(*space, key), value)?;
+    }
     if tail.is_some() && !buffer.sessions().is_empty() {
         tables.next_file()?;
         // This is no key, and comes before all sessions. Without it new sessions would be a tail, too, in a tiny file.
@@ -111,9 +114,9 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
 /// The number of keys that come before the tail of a buffer, if that is worth a file. Only costs depend on this.
 ///
 /// Not where keys are deleted, as in a queue. A key and its tombstone would meet only in the last level, and scans would
-/// have to skip both until then.
+/// have to skip both until then. Nor with history, which lies behind all keys.
 fn tail_of(db: &DB, Full { space, buffer, .. }: &Full) -> Option<usize> {
-    if buffer.had_deletes() || buffer.record_bytes() < LEAST_WITH_TAIL {
+    if buffer.had_deletes() || !buffer.tagged.is_empty() || buffer.record_bytes() < LEAST_WITH_TAIL {
         return None;
     }
     buffer.keys_up_to(&last_key(db, *space)?, buffer.len() / ALL_BUT_ONE_IN)

@@ -12,6 +12,17 @@
 //! space u64 BE | 's' | session u64 BE  what is remembered of it (postcard)
 //! ```
 //!
+//! Format 3 adds history. If the top bit of a revision under 'd' is set, the create revision, the version and the lease
+//! follow it. Numbers have 64 bits and are big-endian, unless it says otherwise.
+//!
+//! ```text
+//! space | 'h' | revision | number u32       deleted u8 | key length u16 | user's key | the value under 'd' before, if any
+//! space | 'k' | lease | user's key          empty
+//! space | 'm' | 'l' | lease                 time to live | index of the last renewal
+//! space | 'm' | 's'                         revision, compaction mark, alarms and URLs (`history::State`)
+//! space | 'p' | escaped key | revision      the number under 'h'
+//! ```
+//!
 //! The *space* is the group's number, until the store is first restored from a snapshot. A restore fills another space.
 //! Then one batch switches to it: it has the applied index, and the value under 'r', which says which space counts and
 //! what it came from. Every other space is garbage.
@@ -22,6 +33,15 @@ use rocksdb::WriteOptions;
 pub(crate) const DATA: u8 = b'd';
 pub(crate) const APPLIED: u8 = b'a';
 pub(crate) const SESSION: u8 = b's';
+pub(crate) const CHANGE: u8 = b'h';
+pub(crate) const LEASED: u8 = b'k';
+pub(crate) const META: u8 = b'm';
+pub(crate) const BY_KEY: u8 = b'p';
+/// The tags of history, in order. They lie between [`DATA`] and [`SESSION`].
+pub(crate) const HISTORY: [u8; 4] = [CHANGE, LEASED, META, BY_KEY];
+/// Keys under [`META`].
+pub(crate) const LEASE_KEY: u8 = b'l';
+pub(crate) const STATE_KEY: &[u8] = b"s";
 pub(crate) const PREFIX: usize = 9;
 
 /// No write-ahead log, hence nothing to sync.
@@ -42,6 +62,11 @@ pub(crate) fn data_key(group: GroupId, name: &[u8], key: &mut Vec<u8>) {
     key.clear();
     key.extend_from_slice(&group_key(group, DATA));
     key.extend_from_slice(name);
+}
+
+/// The database's key for one that begins with its tag.
+pub(super) fn tagged_key(group: GroupId, tagged: &[u8]) -> Vec<u8> {
+    [&group.0.to_be_bytes(), tagged].concat()
 }
 
 /// The database's key for a session.

@@ -8,5 +8,6 @@ pub(super) mod ingestion;
 pub(super) mod layout;
 pub(super) mod monitor;
 pub(super) mod open;
+pub(super) mod record;
 pub(super) mod tables;
 pub(super) mod tuning;

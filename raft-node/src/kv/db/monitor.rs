@@ -1,13 +1,16 @@
 //! What a store and the program around it tell each other while the node has the store.
 
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use raft_storage::background::numbered_files;
+use tokio::sync::watch;
 
 use super::open::KvError;
 use crate::Damage;
+use crate::kv::history::Progress;
 
 /// Watches a [`KvStore`](crate::kv::KvStore) from another thread. Made by [`KvStore::monitor`](crate::kv::KvStore::monitor).
 #[derive(Clone, Debug)]
@@ -25,6 +28,8 @@ struct Shared {
     /// Bytes of the files that belong to the database.
     live: AtomicU64,
     is_short_of_space: AtomicBool,
+    /// No panic can leave it half changed.
+    progress: AssertUnwindSafe<watch::Sender<Progress>>,
 }
 
 impl KvMonitor {
@@ -64,7 +69,23 @@ impl KvMonitor {
         self.0.is_short_of_space.store(is_short, Ordering::Relaxed);
     }
 
-    pub(super) fn is_short_of_space(&self) -> bool {
+    /// What the store has applied, as it changes. While history is off, the index and the term are not kept up.
+    #[doc(hidden)]
+    pub fn progress(&self) -> watch::Receiver<Progress> {
+        self.0.progress.subscribe()
+    }
+
+    pub(crate) fn set_progress(&self, progress: Progress) {
+        self.0.progress.send_replace(progress);
+    }
+
+    /// Bytes of the store's files and buffers.
+    #[doc(hidden)]
+    pub fn size(&self) -> u64 {
+        self.0.live.load(Ordering::Relaxed) + self.0.buffered.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_short_of_space(&self) -> bool {
         self.0.is_short_of_space.load(Ordering::Relaxed)
     }
 

@@ -15,8 +15,10 @@ use super::layout::{PREFIX, group_key, write_options};
 use super::tuning::database_options;
 use crate::Damage;
 
-/// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2.
-const FORMAT: u32 = 2;
+/// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2,
+/// and one that may have history 3. So older versions can open it for as long as possible.
+const FORMAT: u32 = 3;
+const RESTORED: u32 = 2;
 const NEW: u32 = 1;
 
 /// The cluster and the node that a store's directory belongs to. Written when the directory is created, and compared at
@@ -323,9 +325,20 @@ pub(crate) fn identity_key() -> [u8; PREFIX] {
     group_key(GroupId(0), b'i')
 }
 
-/// The identity of a store of the newest format.
-pub(crate) fn encode_identity(identity: &KvIdentity) -> Vec<u8> {
-    encode(FORMAT, identity)
+/// The identity of a store that was restored.
+pub(crate) fn encode_identity(identity: &KvIdentity, allows_history: bool) -> Vec<u8> {
+    encode(if allows_history { FORMAT } else { RESTORED }, identity)
+}
+
+/// Whether the directory has a format that versions without history refuse.
+pub(crate) fn allows_history(db: &DB) -> Result<bool, rocksdb::Error> {
+    Ok(db.get_pinned(identity_key())?.is_some_and(|value| value.starts_with(&FORMAT.to_be_bytes())))
+}
+
+/// Gives it that format, durably.
+pub(crate) fn allow_history(db: &DB, identity: &KvIdentity) -> Result<(), rocksdb::Error> {
+    db.put_opt(identity_key(), encode(FORMAT, identity), &write_options())?;
+    db.flush()
 }
 
 fn encode(format: u32, identity: &KvIdentity) -> Vec<u8> {

@@ -5,8 +5,10 @@ use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 
 use super::KvStore;
 use crate::kv::buffer::records::Change;
-use crate::kv::db::layout::data_key;
+use crate::kv::db::layout::{data_key, group_key};
 use crate::kv::db::open::KvError;
+use crate::kv::db::record::Record;
+use crate::kv::history::is_marked;
 use crate::kv::{Command, Query};
 
 /// Where a key is looked for.
@@ -57,7 +59,22 @@ pub(super) fn key_of_query(query: &[u8]) -> Option<&[u8]> {
 }
 
 impl KvStore {
-    /// Finds the newest revision and value of a key, and returns what `found` makes of them. `None`: they are beyond
+    /// [`look_up`](Self::look_up), with the record decoded.
+    pub(super) fn look_up_record<T>(
+        &mut self,
+        key: &[u8],
+        reach: Reach,
+        is_read: bool,
+        found: impl FnOnce(Option<Record<'_>>) -> T,
+    ) -> Result<Option<T>, KvError> {
+        let decoded = self.look_up(key, reach, is_read, |parts| match parts {
+            None => Some(found(None)),
+            Some((first, rest)) => Record::of_parts(first, rest).map(|record| found(Some(record))),
+        })?;
+        decoded.map(|decoded| decoded.ok_or_else(|| self.damaged("a value without a revision"))).transpose()
+    }
+
+    /// Finds the newest record of a key, as its first number and the rest, and returns what `found` makes of them. `None`: they are beyond
     /// `reach`, which never happens with [`Reach::Disk`].
     ///
     /// `is_read`: a client reads the key, and may do so again, so the value is remembered.
@@ -100,16 +117,30 @@ impl KvStore {
     /// Whether an encoded command can be carried out without a look at the disk, or at all sessions. Not for certain: a
     /// block may leave the cache before the command is applied.
     pub(super) fn is_at_hand(&self, command: &[u8]) -> bool {
-        if key_of_usual_put(command).is_some() {
+        if key_of_usual_put(command).is_some() && !self.history.is_on() {
             return true;
         }
         match without_session(command) {
-            Some(Command::Delete { key } | Command::Cas { key, .. }) => {
-                self.changed(key).is_some() || self.recent.get(key).is_some() || self.is_cached(key)
-            }
+            None if is_marked(command) => self.is_history_at_hand(command),
+            Some(Command::Put { key, .. }) if self.history.is_on() => self.is_key_at_hand(key),
+            Some(Command::Delete { key } | Command::Cas { key, .. }) => self.is_key_at_hand(key),
             // When the table is full, all sessions are sorted now and then, to find the least recently used ones.
             Some(Command::Register) => false,
             Some(Command::Put { .. } | Command::EndSession { .. } | Command::InSession { .. }) | None => true,
+        }
+    }
+
+    pub(super) fn is_key_at_hand(&self, key: &[u8]) -> bool {
+        self.changed(key).is_some() || self.recent.get(key).is_some() || self.is_cached(key)
+    }
+
+    /// The value of a key under one of history's tags.
+    pub(super) fn tagged(&self, tag: u8, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        match self.active.tagged.get(tag, key).or_else(|| self.flushing.as_ref()?.tagged.get(tag, key)) {
+            Some(change) => Ok(change.map(<[u8]>::to_vec)),
+            None => {
+                self.db.get([&group_key(self.space, tag), key].concat()).map_err(|e| self.database("reading a key", e))
+            }
         }
     }
 

@@ -1,6 +1,8 @@
 //! The store itself: the newest changes in memory, everything else in a RocksDB, where the mutations of many batches and the
 //! applied index become visible together.
 
+mod history;
+pub(super) mod import;
 mod lookup;
 mod scan;
 mod snapshot;
@@ -27,9 +29,12 @@ use crate::kv::db::ingestion::URGENT_FROM;
 use crate::kv::db::layout::{APPLIED, PREFIX, SESSION, group_key};
 use crate::kv::db::monitor::KvMonitor;
 use crate::kv::db::open::{self, KvError, KvIdentity, KvOptions};
+use crate::kv::db::record::Record;
+use crate::kv::history::{Phase, is_marked};
 use crate::kv::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
 use crate::sessions::{SessionLimits, Sessions, Ticket};
 use crate::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
+use history::History;
 use lookup::Reach;
 use snapshot::{KvCut, NoCut};
 use staging::{Content, Staging};
@@ -64,6 +69,7 @@ pub struct KvStore {
     /// A snapshot is to be cut as soon as no buffer is being written: see `can_cut`.
     cut_is_wanted: bool,
     sessions: Sessions<Reply>,
+    history: History,
     /// Bytes of log entries that a crash would have to replay, `flushing` not counted.
     replay_bytes: usize,
     /// Part of the limits by which the first buffer is written out before it is full, so that nodes take turns. Then
@@ -74,7 +80,7 @@ pub struct KvStore {
     options: KvOptions,
     /// For reads of what RocksDB has in memory, and nothing else.
     at_hand: ReadOptions,
-    /// A key under construction; kept for its capacity.
+    /// A key or a record under construction; kept for its capacity.
     key: Vec<u8>,
 }
 
@@ -115,6 +121,7 @@ impl KvStore {
                 replies: MAX_SESSION_REPLIES,
                 ..SessionLimits::default()
             }),
+            history: History::default(),
             replay_bytes: 0,
             ahead: head_start(identity.node, GroupId::FIRST),
             torn: false,
@@ -127,6 +134,7 @@ impl KvStore {
         store.applied = store.read_applied()?;
         store.flushed = store.applied.index;
         store.read_sessions()?;
+        store.load_history()?;
         // In this order: dropping a file may remove a tombstone, but not the data that it deletes. Clearing deletes
         // such data again.
         snapshot::drop_files_of_other_spaces(&store.db, store.space)
@@ -167,6 +175,7 @@ impl KvStore {
         }
         self.ahead = 0.0;
         self.active.set_sessions(self.sessions.take_changed());
+        self.save_history();
         let next = self.active.next();
         let buffer = Arc::new(std::mem::replace(&mut self.active, next));
         self.replay_bytes = 0;
@@ -187,6 +196,7 @@ impl KvStore {
     fn flush_done(&mut self) {
         self.flusher.forget(self.flushing.take());
         self.recent.expire();
+        self.history.flush_done();
         self.flushed = self.flushing_to;
         self.note_buffered();
     }
@@ -273,6 +283,7 @@ impl KvStore {
         (self.applied, self.flushed) = (meta.last, meta.last.index);
         self.sessions.clear();
         self.read_sessions()?;
+        self.load_history()?;
         // Only when the tombstones are in a file does RocksDB give back the room of the old state, which the next
         // snapshot may need.
         let cleared = snapshot::clear_other_spaces(&self.db, space).and_then(|()| self.db.flush());
@@ -352,6 +363,12 @@ impl KvStore {
 
     /// A put, a delete or a compare-and-swap; nothing else comes here.
     fn apply_data(&mut self, command: Command<'_>, revision: u64) -> Result<Reply, KvError> {
+        if self.history.is_on() {
+            return self.apply_native(command);
+        }
+        if std::mem::take(&mut self.history.is_untouched) {
+            self.publish_progress();
+        }
         match command {
             Command::Put { key, value } => {
                 self.active.put(key, revision, value);
@@ -380,15 +397,17 @@ impl KvStore {
 
     /// The revision of a key; 0: absent.
     fn revision(&mut self, key: &[u8]) -> Result<u64, KvError> {
-        let revision = self.look_up(key, Reach::Disk, false, |found| found.map_or(0, |(revision, _)| revision))?;
-        Ok(revision.unwrap_or_default())
+        let revision = self.look_up_record(key, Reach::Disk, false, |found| found.map(|record| record.mod_revision))?;
+        Ok(revision.flatten().unwrap_or_default().cast_unsigned())
     }
 
     /// Answers with the value of a key. Returns `false`, without an answer, if that is beyond `reach`.
     fn get(&mut self, key: &[u8], reach: Reach, answer: &mut BytesMut) -> Result<bool, KvError> {
-        let answered = self.look_up(key, reach, true, |found| match found {
+        let answered = self.look_up_record(key, reach, true, |found| match found {
             None => Answer::Absent.encode_to(answer),
-            Some((revision, value)) => Answer::Value { revision, value }.encode_to(answer),
+            Some(Record { mod_revision, value, .. }) => {
+                Answer::Value { revision: mod_revision.cast_unsigned(), value }.encode_to(answer);
+            }
         });
         Ok(answered?.is_some())
     }
@@ -396,6 +415,10 @@ impl KvStore {
     fn split<'v>(&self, stored: &'v [u8]) -> Result<(u64, &'v [u8]), KvError> {
         let (revision, value) = stored.split_first_chunk().ok_or_else(|| self.damaged("a value without a revision"))?;
         Ok((u64::from_be_bytes(*revision), value))
+    }
+
+    fn record<'v>(&self, stored: &'v [u8]) -> Result<Record<'v>, KvError> {
+        Record::decode(stored).ok_or_else(|| self.damaged("a value without a revision"))
     }
 
     fn damaged(&self, what: &str) -> KvError {
@@ -432,11 +455,18 @@ impl StateMachine for KvStore {
                 let next = ahead.by_ref().take(AT_ONCE);
                 self.active.prefetch(next.filter_map(|entry| lookup::key_of_command(entry.payload)));
             }
+            if is_marked(entry.payload) {
+                self.apply_to_history(entry.id(), entry.payload, replies)?;
+                continue;
+            }
             let reply = self.apply_command(&entry)?;
             replies.push_with(|buf| reply.encode_to(buf));
         }
         self.applied = LogId::new(term, index);
         self.torn = false;
+        if self.history.state.phase != Phase::Off {
+            self.publish_progress();
+        }
         self.replay_bytes += entries.byte_len();
         self.note_buffered();
         self.keep_step(before)?;
@@ -445,7 +475,7 @@ impl StateMachine for KvStore {
     }
 
     /// A put only touches memory, unless it fills the buffer: then it waits for the one that is being written out, or
-    /// encodes all sessions that have changed. A delete and a compare-and-swap may have to look at the disk, and a new
+    /// encodes all sessions that have changed. A delete, a compare-and-swap, and with history a put may have to look at the disk, and a new
     /// session may take a look at all others. Any write may wait while compactions are behind. For queries only
     /// the attempt tells: see [`query_promptly`](Self::query_promptly).
     fn is_prompt(&self, work: Work<'_>) -> bool {
@@ -464,6 +494,7 @@ impl StateMachine for KvStore {
     fn query_promptly(&mut self, query: &[u8], answer: &mut BytesMut) -> Result<bool, KvError> {
         match lookup::key_of_query(query) {
             Some(key) => self.get(key, Reach::Memory, answer),
+            None if is_marked(query) => self.query_history(query, Reach::Memory, answer),
             None if matches!(Query::decode(query), Ok(Query::Scan { .. })) => Ok(false),
             None => self.query(query, answer).map(|()| true),
         }
@@ -525,6 +556,7 @@ impl StateMachine for KvStore {
                 self.db.clone(),
                 self.space,
                 self.flushing.clone(),
+                self.history.state.compacted,
                 self.collector.hold(),
                 self.monitor(),
             ) {
@@ -560,6 +592,7 @@ impl StateMachine for KvStore {
                 Err(refusal) => Answer::Refused(refusal).encode_to(answer),
             },
             Ok(Query::Scan { start, end, limit }) => self.scan(start, end.map(|end| &**end), limit, answer)?,
+            Err(_) if is_marked(query) => drop(self.query_history(query, Reach::Disk, answer)?),
             Err(_) => Answer::Refused(Refusal::Malformed).encode_to(answer),
         }
         Ok(())

@@ -7,9 +7,11 @@ use bytes::BytesMut;
 use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::KvStore;
+use super::lookup::Reach;
 use crate::kv::buffer::Changed;
-use crate::kv::db::layout::{DATA, PREFIX, data_key, group_key};
+use crate::kv::db::layout::{DATA, PREFIX, group_key};
 use crate::kv::db::open::KvError;
+use crate::kv::db::record::Record;
 use crate::kv::{Answer, Item, MAX_SCAN_BYTES, MAX_SCAN_ITEMS};
 
 /// Merges the changes of two buffers, both in the order of their keys. Of a key that is in both, the `newer` one counts.
@@ -95,7 +97,67 @@ impl Page {
     }
 }
 
+/// The first key of a walk, and the one before which it ends.
+pub(super) type Bounds<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// What a visitor of a walk returns.
+type Visited<B> = Result<ControlFlow<B>, KvError>;
+
 impl KvStore {
+    /// [Walks](walk) the user's keys. The records in `past`, which is in order, count in place of the present ones.
+    pub(super) fn walk_keys<B>(
+        &self,
+        (start, end): Bounds<'_>,
+        past: &[(Vec<u8>, Option<Vec<u8>>)],
+        visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
+    ) -> Result<Option<B>, KvError> {
+        let older = self.flushing.iter().flat_map(|buffer| buffer.range(start, end));
+        let past = past.iter().map(|(key, record)| (&key[..], record.as_deref()));
+        self.walk_stored(DATA, (start, end), newest(past, newest(self.active.range(start, end), older)), visit)
+    }
+
+    /// [Walks](walk) one of history's tags. With [`Reach::Memory`] it leaves out the database.
+    pub(super) fn walk_tag<B>(
+        &self,
+        tag: u8,
+        (start, end): Bounds<'_>,
+        reach: Reach,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
+    ) -> Result<Option<B>, KvError> {
+        let older = self.flushing.iter().flat_map(|buffer| buffer.tagged.range(tag, start, end));
+        let changes = newest(self.active.tagged.range(tag, start, end), older);
+        if reach == Reach::Disk {
+            return self.walk_stored(tag, (start, end), changes, visit);
+        }
+        for (key, value) in changes.filter_map(|(key, value)| Some((key, value?))) {
+            if let ControlFlow::Break(why) = visit(key, value)? {
+                return Ok(Some(why));
+            }
+        }
+        Ok(None)
+    }
+
+    fn walk_stored<'a, B>(
+        &self,
+        tag: u8,
+        (start, end): Bounds<'_>,
+        changes: impl Iterator<Item = Changed<'a>>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
+    ) -> Result<Option<B>, KvError> {
+        let stored_key = |key: &[u8]| [&group_key(self.space, tag), key].concat();
+        // Each source ends where the walk does. Otherwise the search for one more key would go through all deleted keys
+        // behind the end.
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(end.map_or_else(|| group_key(self.space, tag + 1).to_vec(), stored_key));
+        let mut stored = self.db.raw_iterator_opt(options);
+        stored.seek(stored_key(start));
+        let ended = walk(changes, &mut stored, |key, value| match visit(key, value) {
+            Ok(flow) => flow.map_break(Ok),
+            Err(error) => ControlFlow::Break(Err(error)),
+        });
+        ended.map_err(|error| self.database("scanning", error))?.transpose()
+    }
+
     /// Answers a [`Query::Scan`](crate::kv::Query::Scan).
     pub(super) fn scan(
         &self,
@@ -104,26 +166,12 @@ impl KvStore {
         limit: u32,
         answer: &mut BytesMut,
     ) -> Result<(), KvError> {
-        // Each source ends where the scan does. Otherwise the search for one more key would go through all deleted keys
-        // behind the end.
-        let mut bound = group_key(self.space, DATA + 1).to_vec();
-        if let Some(end) = end {
-            data_key(self.space, end, &mut bound);
-        }
-        let mut options = ReadOptions::default();
-        options.set_iterate_upper_bound(bound);
-        let mut stored = self.db.raw_iterator_opt(options);
-        stored.seek([&group_key(self.space, DATA)[..], start].concat());
-        let older = self.flushing.iter().flat_map(|buffer| buffer.range(start, end));
-        let changes = newest(self.active.range(start, end), older);
-
         let (mut page, limit) = (Page::default(), limit.min(MAX_SCAN_ITEMS) as usize);
-        let ended = walk(changes, &mut stored, |key, value| page.add(key, value, limit));
-        let more = ended.map_err(|error| self.database("scanning", error))?.is_some();
+        let more = self.walk_keys((start, end), &[], |key, value| Ok(page.add(key, value, limit)))?.is_some();
         let mut items = Vec::with_capacity(page.lengths.len());
         for (key, stored) in page.items() {
-            let (revision, value) = self.split(stored)?;
-            items.push(Item { key, revision, value });
+            let Record { mod_revision, value, .. } = self.record(stored)?;
+            items.push(Item { key, revision: mod_revision.cast_unsigned(), value });
         }
         Answer::Items { more, items }.encode_to(answer);
         Ok(())

@@ -1,11 +1,12 @@
 //! The whole store as a stream of bytes, and back.
 //!
 //! ```text
-//! item   tag u8 ('d' or 's') | key length u32 | value length u32 | key | value
+//! item   tag u8 | key length u32 | value length u32 | key | value
 //! end    0 u8 | number of items u64
 //! ```
 //!
-//! Keys and values are those of the database, without the space; keys ascend within a tag. Numbers are big-endian.
+//! Keys and values are those of the database, without the space; tags ascend, and keys within a tag. Numbers are
+//! big-endian. Changes below the compaction mark are left out. Versions without history refuse its tags.
 
 use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
@@ -19,13 +20,16 @@ use raft_storage::background::yield_to_others;
 use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
 use super::scan::walk;
-use super::{KvStore, load_session};
-use crate::kv::buffer::Buffer;
+use super::{KvStore, history, load_session};
+use crate::kv::buffer::{Buffer, Changed};
 use crate::kv::db::collector::Hold;
 use crate::kv::db::files::Files;
-use crate::kv::db::layout::{DATA, PREFIX, SESSION, applied_entry, group_key, write_options};
+use crate::kv::db::layout::{
+    BY_KEY, CHANGE, DATA, HISTORY, META, PREFIX, SESSION, STATE_KEY, applied_entry, group_key, write_options,
+};
 use crate::kv::db::monitor::KvMonitor;
-use crate::kv::db::open::{KvError, KvIdentity, KvOptions, encode_identity, identity_key};
+use crate::kv::db::open::{KvError, KvIdentity, KvOptions, allows_history, encode_identity, identity_key};
+use crate::kv::db::record::{ChangeId, Record, by_key};
 use crate::kv::db::tables::{FILE_BYTES, TableError, Tables};
 use crate::kv::db::tuning::database_options;
 use crate::kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
@@ -48,16 +52,18 @@ const MAX_STORED: usize = MAX_VALUE_BYTES + (1 << 20);
 /// It is not one of RocksDB's snapshots. When such a one is released, RocksDB rewrites each file with nothing below it
 /// whose keys still have sequence numbers: on the leader, at full speed, just when a follower needs the log.
 ///
-/// The two iterators are made one after the other. The only write that can come between them is that of the cut's
+/// The iterators are made one after the other. The only write that can come between them is that of the cut's
 /// buffer, which counts before the database in either case.
 struct View<'a> {
     data: DBRawIterator<'a>,
+    history: [DBRawIterator<'a>; HISTORY.len()],
     sessions: DBRawIterator<'a>,
 }
 
 impl<'a> View<'a> {
     fn of(db: &'a DB, space: GroupId) -> Self {
-        View { data: db.raw_iterator_opt(range(space, DATA)), sessions: db.raw_iterator_opt(range(space, SESSION)) }
+        let of = |tag| db.raw_iterator_opt(range(space, tag));
+        View { data: of(DATA), history: HISTORY.map(of), sessions: of(SESSION) }
     }
 }
 
@@ -86,6 +92,7 @@ impl KvCut {
         db: Arc<DB>,
         space: GroupId,
         buffer: Option<Arc<Buffer>>,
+        compacted: i64,
         hold: Hold,
         monitor: KvMonitor,
     ) -> io::Result<Self> {
@@ -98,7 +105,7 @@ impl KvCut {
             yield_to_others();
             // The cut was dropped, so nobody wants it any more.
             let Ok(out) = gone.recv() else { return };
-            let mut stream = Stream { out, batch: Vec::with_capacity(BATCH), items: 0, monitor };
+            let mut stream = Stream { out, batch: Vec::with_capacity(BATCH), items: 0, compacted, monitor };
             if let Err(error) = stream.write_all(view, space, buffer.as_deref()) {
                 let _ = stream.out.send(Err(error));
             }
@@ -137,24 +144,37 @@ struct Stream {
     out: SyncSender<io::Result<Vec<u8>>>,
     batch: Vec<u8>,
     items: u64,
+    compacted: i64,
     monitor: KvMonitor,
 }
 
 impl Stream {
     fn write_all(&mut self, view: View<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
-        self.write_data(view.data, space, buffer)?;
+        self.write_tag(DATA, view.data, space, buffer.into_iter().flat_map(Buffer::in_order))?;
+        for (tag, stored) in HISTORY.into_iter().zip(view.history) {
+            self.write_tag(
+                tag,
+                stored,
+                space,
+                buffer.into_iter().flat_map(|buffer| buffer.tagged.range(tag, &[], None)),
+            )?;
+        }
         self.write_sessions(view.sessions, space, buffer)?;
-        self.batch.push(END);
-        self.batch.extend_from_slice(&self.items.to_be_bytes());
+        add_end(&mut self.batch, self.items);
         self.flush()?;
         // An empty piece says that this was all.
         self.flush()
     }
 
-    fn write_data(&mut self, mut stored: DBRawIterator<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
-        stored.seek(group_key(space, DATA));
-        let changes = buffer.into_iter().flat_map(Buffer::in_order);
-        let failed = walk(changes, &mut stored, |key, value| match self.item(DATA, key, value) {
+    fn write_tag<'a>(
+        &mut self,
+        tag: u8,
+        mut stored: DBRawIterator<'_>,
+        space: GroupId,
+        changes: impl Iterator<Item = Changed<'a>>,
+    ) -> io::Result<()> {
+        stored.seek(group_key(space, tag));
+        let failed = walk(changes, &mut stored, |key, value| match self.item(tag, key, value) {
             Ok(()) => ControlFlow::Continue(()),
             Err(error) => ControlFlow::Break(error),
         });
@@ -191,12 +211,16 @@ impl Stream {
     }
 
     fn item(&mut self, tag: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
+        let revision = match tag {
+            CHANGE => ChangeId::decode(key).map(|change| change.revision),
+            BY_KEY => by_key::revision(key),
+            _ => None,
+        };
+        if revision.is_some_and(|revision| revision < self.compacted) {
+            return Ok(());
+        }
         self.items += 1;
-        self.batch.push(tag);
-        self.batch.extend_from_slice(&(key.len() as u32).to_be_bytes());
-        self.batch.extend_from_slice(&(value.len() as u32).to_be_bytes());
-        self.batch.extend_from_slice(key);
-        self.batch.extend_from_slice(value);
+        add_item(&mut self.batch, tag, key, value);
         if self.batch.len() >= BATCH { self.flush() } else { Ok(()) }
     }
 
@@ -204,6 +228,19 @@ impl Stream {
         let piece = std::mem::replace(&mut self.batch, Vec::with_capacity(BATCH));
         self.out.send(Ok(piece)).map_err(|_| io::Error::other("nobody wants it any more"))
     }
+}
+
+pub(super) fn add_item(bytes: &mut Vec<u8>, tag: u8, key: &[u8], value: &[u8]) {
+    bytes.push(tag);
+    bytes.extend_from_slice(&(key.len() as u32).to_be_bytes());
+    bytes.extend_from_slice(&(value.len() as u32).to_be_bytes());
+    bytes.extend_from_slice(key);
+    bytes.extend_from_slice(value);
+}
+
+pub(super) fn add_end(bytes: &mut Vec<u8>, items: u64) {
+    bytes.push(END);
+    bytes.extend_from_slice(&items.to_be_bytes());
 }
 
 fn range(space: GroupId, tag: u8) -> ReadOptions {
@@ -242,10 +279,13 @@ pub(super) fn read(
         let tag = match tag {
             [END] => break,
             [tag @ (DATA | SESSION)] => tag,
+            [tag] if HISTORY.contains(&tag) => tag,
             [other] => return Err(senseless(format!("an item of unknown kind {other}"))),
         };
         let (key_len, value_len) = (number(data)?, number(data)?);
-        if key_len > MAX_KEY_BYTES || value_len > MAX_STORED || (tag == DATA && value_len < 8) {
+        // History escapes keys, and adds numbers to them.
+        let longest_key = if HISTORY.contains(&tag) { 3 * MAX_KEY_BYTES } else { MAX_KEY_BYTES };
+        if key_len > longest_key || value_len > MAX_STORED || (tag == DATA && value_len < 8) {
             return Err(senseless(format!("an item with a key of {key_len} and a value of {value_len} bytes")));
         }
         key.clear();
@@ -257,6 +297,13 @@ pub(super) fn read(
         // After the switch it would be too late: the store could not even be opened again.
         if tag == SESSION && !load_session(&mut Sessions::new(SessionLimits::default()), &key, &value) {
             return Err(senseless("a session cannot be decoded".into()));
+        }
+        let is_valid = match tag {
+            DATA => Record::decode(&value).is_some(),
+            _ => tag == SESSION || history::is_valid(tag, &key[PREFIX..], &value),
+        };
+        if !is_valid {
+            return Err(senseless(format!("an item of kind {tag} cannot be decoded")));
         }
         tables.put(&key, &value).map_err(failed)?;
         items += 1;
@@ -296,8 +343,9 @@ pub(super) fn switch(
     let (key, value) = applied_entry(space, meta.last);
     batch.put(key, value);
     batch.put(RESTORED_KEY, encode_restored(space, meta));
-    batch.put(identity_key(), encode_identity(identity));
     let failed = |e| store.database("switching to what was restored", e);
+    let has_history = store.db.get_pinned([&group_key(space, META), STATE_KEY].concat()).map_err(failed)?.is_some();
+    batch.put(identity_key(), encode_identity(identity, has_history || allows_history(&store.db).map_err(failed)?));
     store.db.write_opt(batch, &write_options()).map_err(failed)?;
     store.db.flush().map_err(failed)
 }

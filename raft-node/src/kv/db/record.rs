@@ -1,0 +1,172 @@
+//! The bytes of a key's record, and of what history keeps about a change: see the [layout](super::layout).
+
+use bytes::Bytes;
+
+use crate::kv::history::KeyValue;
+
+/// Set in the revision of a record that has a create revision, a version and a lease.
+const LONG: u64 = 1 << 63;
+
+/// What is stored for a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Record<'a> {
+    pub(crate) mod_revision: i64,
+    pub(crate) create_revision: i64,
+    pub(crate) version: i64,
+    pub(crate) lease: i64,
+    pub(crate) value: &'a [u8],
+}
+
+impl<'a> Record<'a> {
+    pub(crate) fn decode(stored: &'a [u8]) -> Option<Self> {
+        let (first, rest) = stored.split_first_chunk()?;
+        Self::of_parts(u64::from_be_bytes(*first), rest)
+    }
+
+    /// Decodes the first number of a record, and the bytes behind it.
+    #[inline]
+    pub(crate) fn of_parts(first: u64, rest: &'a [u8]) -> Option<Self> {
+        let mod_revision = (first & !LONG).cast_signed();
+        if first & LONG == 0 {
+            return Some(Record { mod_revision, create_revision: mod_revision, version: 1, lease: 0, value: rest });
+        }
+        let (numbers, value) = rest.split_first_chunk::<24>()?;
+        let [create_revision, version, lease] = [0, 1, 2].map(|at| i64::from_be_bytes(numbers.as_chunks().0[at]));
+        Some(Record { mod_revision, create_revision, version, lease, value })
+    }
+
+    /// Returns the first number, and puts the bytes behind it into `rest`.
+    pub(crate) fn to_parts(self, rest: &mut Vec<u8>) -> u64 {
+        let Record { mod_revision, create_revision, version, lease, value } = self;
+        let is_long = (create_revision, version, lease) != (mod_revision, 1, 0);
+        rest.clear();
+        if is_long {
+            rest.extend_from_slice([create_revision, version, lease].map(i64::to_be_bytes).as_flattened());
+        }
+        rest.extend_from_slice(value);
+        mod_revision.cast_unsigned() | if is_long { LONG } else { 0 }
+    }
+
+    pub(crate) fn with_key(self, key: &[u8]) -> KeyValue {
+        let Record { mod_revision, create_revision, version, lease, value } = self;
+        let [key, value] = [key, value].map(Bytes::copy_from_slice);
+        KeyValue { key, value, create_revision, mod_revision, version, lease }
+    }
+}
+
+/// Names a change: its revision, and its position there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ChangeId {
+    pub(crate) revision: i64,
+    pub(crate) number: u32,
+}
+
+impl ChangeId {
+    pub(crate) fn first_of(revision: i64) -> Self {
+        ChangeId { revision: revision.max(0), number: 0 }
+    }
+
+    pub(crate) fn encode(self) -> [u8; 12] {
+        let mut bytes = [0; 12];
+        bytes[..8].copy_from_slice(&self.revision.to_be_bytes());
+        bytes[8..].copy_from_slice(&self.number.to_be_bytes());
+        bytes
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (revision, number) = bytes.split_first_chunk()?;
+        Some(ChangeId { revision: i64::from_be_bytes(*revision), number: u32::from_be_bytes(number.try_into().ok()?) })
+    }
+}
+
+/// What is stored for a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Undo<'a> {
+    pub(crate) is_delete: bool,
+    pub(crate) key: &'a [u8],
+    /// The key's record before, as it was stored.
+    pub(crate) replaced: Option<&'a [u8]>,
+}
+
+impl<'a> Undo<'a> {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let length = (self.key.len() as u16).to_be_bytes();
+        [&[u8::from(self.is_delete)][..], &length, self.key, self.replaced.unwrap_or_default()].concat()
+    }
+
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let [kind @ (0 | 1), high, low, rest @ ..] = bytes else { return None };
+        let (key, replaced) = rest.split_at_checked(u16::from_be_bytes([*high, *low]).into())?;
+        Some(Undo { is_delete: *kind == 1, key, replaced: (!replaced.is_empty()).then_some(replaced) })
+    }
+}
+
+/// Keys of the index that lists the changes of each user's key. They sort by that key, and then by revision.
+pub(crate) mod by_key {
+    /// Ends a user's key, in which each zero is followed by 0xff.
+    const END: [u8; 2] = [0, 1];
+
+    /// Comes before the changes of `key`, and after those of all keys before it.
+    pub(crate) fn before(key: &[u8]) -> Vec<u8> {
+        let mut escaped = Vec::with_capacity(key.len() + 10);
+        for byte in key {
+            escaped.push(*byte);
+            escaped.extend((*byte == 0).then_some(u8::MAX));
+        }
+        escaped
+    }
+
+    pub(crate) fn at(key: &[u8], revision: i64) -> Vec<u8> {
+        let mut bytes = before(key);
+        bytes.extend_from_slice(&END);
+        bytes.extend_from_slice(&revision.to_be_bytes());
+        bytes
+    }
+
+    /// Comes after the changes of `key`, and before those of all keys after it.
+    pub(crate) fn after(key: &[u8]) -> Vec<u8> {
+        at(key, -1)
+    }
+
+    pub(crate) fn revision(bytes: &[u8]) -> Option<i64> {
+        bytes.last_chunk().map(|revision| i64::from_be_bytes(*revision))
+    }
+
+    pub(crate) fn key(bytes: &[u8]) -> Option<Vec<u8>> {
+        let mut escaped = bytes.split_last_chunk::<8>()?.0.strip_suffix(&END)?.iter();
+        let mut key = Vec::with_capacity(escaped.len());
+        while let Some(&byte) = escaped.next() {
+            (byte != 0 || escaped.next() == Some(&u8::MAX)).then(|| key.push(byte))?;
+        }
+        Some(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_sort_by_key_and_then_by_revision() {
+        let keys: [&[u8]; 8] = [b"\0", b"\0\0", b"\0\x01", b"\0\xff", b"a", b"a\0", b"a\x01", b"\xff"];
+        let places =
+            |key: &[u8]| [by_key::before(key), by_key::at(key, 1), by_key::at(key, i64::MAX), by_key::after(key)];
+        assert!(keys.into_iter().flat_map(places).is_sorted_by(|a, b| a < b));
+        for key in keys {
+            let bytes = by_key::at(key, 7);
+            assert_eq!((by_key::key(&bytes).as_deref(), by_key::revision(&bytes)), (Some(key), Some(7)));
+        }
+    }
+
+    #[test]
+    fn a_record_from_before_history_was_created_at_its_revision() {
+        let old = Record::decode(b"\0\0\0\0\0\0\0\x07value").unwrap();
+        assert_eq!(old, Record { mod_revision: 7, create_revision: 7, version: 1, lease: 0, value: b"value" });
+        for (record, length) in [(old, 5), (Record { lease: -1, ..old }, 29)] {
+            let mut rest = Vec::new();
+            let first = record.to_parts(&mut rest);
+            assert_eq!((Record::of_parts(first, &rest), rest.len()), (Some(record), length));
+        }
+        assert_eq!(Record::of_parts(LONG | 7, b"short"), None);
+    }
+}

@@ -1,0 +1,306 @@
+//! Commands and queries of the store's history: revisions, transactions, changes and leases, with the meaning that etcd
+//! gives them. They serve the program, and are no part of the library's interface.
+//!
+//! History is off until [`Command::Enable`]. From then on the revision is a counter, which grows by one with each command
+//! that changes a key, and each change keeps the record that it has replaced, until [`Command::Compact`].
+//!
+//! The encoding is [`MARK`] and then postcard. Variants are only ever appended: these bytes lie in logs on disk.
+#![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
+
+mod range;
+mod txn;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
+pub use txn::{Compare, MAX_DEPTH, Op, OpReply, Put, Relation, Txn, TxnReply};
+
+/// The first byte of every message here. No native command, query, reply or answer begins with it.
+const MARK: u8 = 0x40;
+
+/// Shortest and longest time to live of a lease, in seconds.
+pub const MIN_TTL: i64 = 2;
+pub const MAX_TTL: i64 = 9_000_000_000;
+/// Most leases at a time. Each node has all of them in memory.
+pub const MAX_LEASES: usize = 1_000_000;
+
+/// A change of the store. Each variant names the type of its reply, unless that is `()`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Command {
+    /// Raises the format of the directory, so that versions without history refuse it. Changes no data.
+    Prepare,
+    /// Switches history on. The revision begins at the entry's index, above all earlier ones; or at 1, if the proposer
+    /// knows that the cluster `is_new`, and there is no key.
+    Enable { is_new: bool },
+    /// [`TxnReply`] with one operation.
+    Put(Put),
+    /// [`TxnReply`].
+    Txn(Txn),
+    /// Gives up the revisions before this one.
+    Compact { revision: i64 },
+    /// Skips so many revisions, and gives up all before. Every watch ends, so caches start over.
+    Bump { by: u32 },
+    /// The time to live that was granted, as `i64`.
+    Grant { lease: i64, ttl: i64 },
+    /// Ends a lease, and deletes its keys in one revision.
+    Revoke { lease: i64 },
+    /// The time to live of each lease, as `Vec<i64>`; 0 for one that does not exist.
+    Renew { leases: Vec<i64> },
+    /// Revokes each lease that has not been renewed since the entry with this index.
+    Expire { leases: Vec<(i64, u64)> },
+    /// Sets where a node serves etcd's API; empty: nowhere.
+    Publish { node: u64, url: String },
+    /// Raises or clears a node's alarm for lack of space. Whether it had one before, as `bool`.
+    Alarm { node: u64, alarm: Option<Alarm> },
+}
+
+/// A question to the store. Each variant names the type of its answer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Query {
+    /// [`State`]. It is also answered while history is off.
+    State,
+    /// The first [`Slice`] of a range. One that `continues` a [`Reading`] may be below the compaction mark, as long as
+    /// this node has not removed that revision.
+    Slice { range: Range, continues: bool },
+    /// [`TxnReply`], for a transaction that cannot write.
+    Txn(Txn),
+    /// [`Changes`] of these keys, from a revision on. That may be below the compaction mark, too.
+    Changes { keys: KeyRange, from: i64 },
+    /// `Option<`[`Lease`]`>`.
+    Lease { lease: i64, with_keys: bool },
+    /// The ids of all leases, as `Vec<i64>`.
+    Leases,
+    /// Some leases for [`Command::Expire`], by the clock of this node, which has been the leader for so long.
+    Expired { leading_for: Duration },
+    /// Has this node remove some of the history `below` a revision, as far as it is compacted. Whether there is more, as
+    /// `bool`. With `frees_space`, it then rewrites its files.
+    Sweep { below: i64, frees_space: bool },
+}
+
+/// What a command or a query gets.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Response<T> {
+    /// The last entry that was applied.
+    pub index: u64,
+    pub term: u64,
+    /// The current revision.
+    pub revision: i64,
+    pub result: Result<T, Failure>,
+}
+
+/// Why a request is refused. Nothing was changed, except with [`ReplyTooLarge`](Self::ReplyTooLarge).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Failure {
+    #[error("the request cannot be decoded")]
+    Malformed,
+    #[error("history is off in this cluster: `raft-node history enable` switches it on")]
+    Off,
+    #[error("key is not provided")]
+    EmptyKey,
+    #[error("key is too long: at most 4096 bytes are allowed")]
+    KeyTooLong,
+    #[error("key not found")]
+    KeyNotFound,
+    #[error("value is provided")]
+    ValueProvided,
+    #[error("lease is provided")]
+    LeaseProvided,
+    #[error("too many operations in txn request")]
+    TooManyOperations,
+    #[error("duplicate key given in txn request")]
+    DuplicateKey,
+    #[error("request is too large")]
+    TooLarge,
+    #[error("request compares or deletes more than 256 MiB: take smaller ranges")]
+    RangeTooLarge,
+    #[error("reply is too large: any writes were made; read in pages")]
+    ReplyTooLarge,
+    #[error("mvcc: required revision has been compacted")]
+    Compacted,
+    #[error("mvcc: required revision is a future revision")]
+    FutureRevision,
+    #[error("requested lease not found")]
+    LeaseNotFound,
+    #[error("lease already exists")]
+    LeaseExists,
+    #[error("too large lease TTL")]
+    TtlTooLarge,
+    #[error("too many leases")]
+    TooManyLeases,
+}
+
+/// How far a store has come with switching history on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Phase {
+    #[default]
+    Off,
+    Prepared,
+    On,
+}
+
+/// Who has raised an alarm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Alarm {
+    /// The leader, which also clears it.
+    Automatic,
+    Manual,
+}
+
+/// What the store keeps beside keys, changes and leases.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    pub phase: Phase,
+    pub revision: i64,
+    /// The oldest revision that can be read; -1 in a new cluster.
+    pub compacted: i64,
+    pub alarms: BTreeMap<u64, Alarm>,
+    pub urls: BTreeMap<u64, String>,
+}
+
+/// What a store has applied, for those who watch it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    pub phase: Phase,
+    pub index: u64,
+    pub term: u64,
+    pub revision: i64,
+    pub compacted: i64,
+    pub leases: usize,
+    pub has_alarm: bool,
+    /// The store has seen the log from its beginning, and no write in it.
+    pub is_untouched: bool,
+}
+
+/// One change of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// The key afterwards. Of a deleted one, only `key` and `mod_revision` are set.
+    pub current: KeyValue,
+    pub previous: Option<KeyValue>,
+}
+
+impl Change {
+    pub fn is_delete(&self) -> bool {
+        self.current.version == 0
+    }
+
+    /// Memory that it takes, roughly.
+    pub fn bytes(&self) -> usize {
+        self.current.bytes() + self.previous.as_ref().map_or(0, KeyValue::bytes)
+    }
+}
+
+/// The changes of some whole revisions, in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Changes {
+    pub changes: Vec<Change>,
+    /// The first revision that is not covered.
+    pub next: i64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lease {
+    /// Seconds that were granted, and that are left by the clock of the node that answers.
+    pub ttl: i64,
+    pub remaining: i64,
+    pub keys: Vec<Bytes>,
+}
+
+impl Command {
+    /// Checks what can be checked without the store.
+    pub fn check(&self) -> Result<(), Failure> {
+        match self {
+            Command::Put(put) => put.check(),
+            Command::Txn(txn) => txn.check(),
+            Command::Grant { lease: 0, .. } => Err(Failure::Malformed),
+            Command::Grant { ttl, .. } if *ttl > MAX_TTL => Err(Failure::TtlTooLarge),
+            _ => Ok(()),
+        }
+    }
+
+    /// The length of the longest value that it may store; `None` if it takes no more room in the store.
+    pub fn longest_value(&self) -> Option<usize> {
+        match self {
+            Command::Put(put) => Some(put.value.len()),
+            Command::Txn(txn) => txn.longest_value(),
+            Command::Grant { .. } => Some(0),
+            _ => None,
+        }
+    }
+}
+
+/// A random id for a lease. It is not small: some clients take the low 32 bits for a time to live.
+pub fn new_lease_id() -> i64 {
+    rand::random_range(1 << 32..i64::MAX) | 1 << 30
+}
+
+/// Whether these bytes are meant to be a message of this module.
+#[inline]
+pub fn is_marked(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&MARK)
+}
+
+pub fn encode(message: &impl Serialize) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(1 + postcard::experimental::serialized_size(message).unwrap_or(0));
+    encode_to(message, &mut bytes);
+    bytes.freeze()
+}
+
+pub(crate) fn encode_to(message: &impl Serialize, bytes: &mut BytesMut) {
+    bytes.put_u8(MARK);
+    postcard::to_io(message, bytes.writer()).expect("these types can be serialized, and memory can be written");
+}
+
+/// Nothing may be left over.
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
+    match bytes.strip_prefix(&[MARK]).map(postcard::take_from_bytes) {
+        Some(Ok((message, []))) => Ok(message),
+        _ => Err(Failure::Malformed),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv;
+
+    /// Logs on disk hold these bytes: a change here is a change of format.
+    #[test]
+    fn the_encoding_is_fixed_and_means_nothing_to_the_native_commands() {
+        let put = Put { lease: 1, with_previous: true, ..Put::new("k", "v") };
+        let compare = Compare::new(KeyRange::one("k"), Field::ModRevision, Relation::Less, 2);
+        let delete = Op::Delete { keys: KeyRange::prefix(b"k"), with_previous: false };
+        let txn = Txn { compare: vec![compare], success: vec![delete], failure: vec![Op::Txn(Txn::default())] };
+        let commands: [(Command, &[u8]); 13] = [
+            (Command::Prepare, b"\x00"),
+            (Command::Enable { is_new: true }, b"\x01\x01"),
+            (Command::Put(put), b"\x02\x01k\x01v\x02\x01\x00\x00"),
+            (Command::Txn(txn), b"\x03\x01\x01k\x00\x03\x02\x04\x00\x01\x02\x01k\x01l\x00\x01\x03\x00\x00\x00"),
+            (
+                Command::Txn(Txn::of(Op::Range(Range::of(KeyRange::one("k"))))),
+                b"\x03\x00\x01\x00\x01k\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00",
+            ),
+            (Command::Compact { revision: 3 }, b"\x04\x06"),
+            (Command::Bump { by: 3 }, b"\x05\x03"),
+            (Command::Grant { lease: 1, ttl: 2 }, b"\x06\x02\x04"),
+            (Command::Revoke { lease: -1 }, b"\x07\x01"),
+            (Command::Renew { leases: vec![1] }, b"\x08\x01\x02"),
+            (Command::Expire { leases: vec![(1, 9)] }, b"\x09\x01\x02\x09"),
+            (Command::Publish { node: 1, url: "u".into() }, b"\x0a\x01\x01u"),
+            (Command::Alarm { node: 1, alarm: Some(Alarm::Manual) }, b"\x0b\x01\x01\x01"),
+        ];
+        for (command, expected) in commands {
+            let bytes = encode(&command);
+            assert_eq!(bytes, [b"\x40", expected].concat(), "{command:?}");
+            assert_eq!(decode(&bytes), Ok(command));
+            assert!(kv::Command::decode(&bytes).is_err() && kv::Query::decode(&bytes).is_err());
+            assert!((0..bytes.len()).all(|cut| decode::<Command>(&bytes[..cut]).is_err()));
+            assert!(decode::<Command>(&[&bytes[..], &[0]].concat()).is_err());
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Ranges of keys, and how the slices in which they are read add up to one reply.
+
+use std::cmp::Ordering;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyValue {
+    pub key: Bytes,
+    pub value: Bytes,
+    pub create_revision: i64,
+    pub mod_revision: i64,
+    /// The number of puts since the key was created.
+    pub version: i64,
+    /// 0: none.
+    pub lease: i64,
+}
+
+impl KeyValue {
+    /// What a key counts for in limits, besides its bytes.
+    pub const OVERHEAD: usize = 96;
+
+    /// Memory that it takes, roughly. No encoding of it in a reply is longer.
+    pub fn bytes(&self) -> usize {
+        self.key.len() + self.value.len() + Self::OVERHEAD
+    }
+
+    /// Continues a checksum of a sequence of keys.
+    pub fn checksum(&self, sum: u32) -> u32 {
+        let lengths = [&self.key, &self.value].map(|bytes| bytes.len() as u64).map(u64::to_be_bytes);
+        let numbers = [self.create_revision, self.mod_revision, self.version, self.lease].map(i64::to_be_bytes);
+        let parts = [lengths.as_flattened(), numbers.as_flattened(), &self.key, &self.value];
+        parts.into_iter().fold(sum, crc32c::crc32c_append)
+    }
+}
+
+/// The keys from `start` on and before `end`. An empty `end` stands for the one key `start`, and a zero byte for no end.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct KeyRange {
+    pub start: Bytes,
+    pub end: Bytes,
+}
+
+const ZERO: Bytes = Bytes::from_static(&[0]);
+
+impl KeyRange {
+    pub const ALL: KeyRange = KeyRange { start: ZERO, end: ZERO };
+
+    pub fn one(key: impl Into<Bytes>) -> Self {
+        KeyRange { start: key.into(), end: Bytes::new() }
+    }
+
+    pub fn prefix(prefix: &[u8]) -> Self {
+        let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map(|at| [&prefix[..at], &[prefix[at] + 1]].concat());
+        let start = if prefix.is_empty() { ZERO } else { Bytes::copy_from_slice(prefix) };
+        KeyRange { start, end: end.map_or(ZERO, Bytes::from) }
+    }
+
+    pub fn is_one(&self) -> bool {
+        self.end.is_empty()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        !self.contains(&self.start)
+    }
+
+    /// The first key behind a range that is not [one key](Self::is_one), if there is any.
+    pub fn bound(&self) -> Option<&[u8]> {
+        (self.end != ZERO).then_some(&self.end)
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        if self.is_one() {
+            key == self.start
+        } else {
+            key >= &self.start[..] && self.bound().is_none_or(|end| key < end)
+        }
+    }
+
+    /// The part of a range that comes after `key`.
+    #[must_use]
+    pub fn after(&self, key: &[u8]) -> Self {
+        KeyRange { start: [key, &[0]].concat().into(), end: self.end.clone() }
+    }
+}
+
+/// What keys are sorted or compared by.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Field {
+    #[default]
+    Key,
+    Version,
+    CreateRevision,
+    ModRevision,
+    Value,
+    Lease,
+}
+
+impl Field {
+    pub(crate) fn compare(self, a: &KeyValue, b: &KeyValue) -> Ordering {
+        match self {
+            Field::Key => a.key.cmp(&b.key),
+            Field::Version => a.version.cmp(&b.version),
+            Field::CreateRevision => a.create_revision.cmp(&b.create_revision),
+            Field::ModRevision => a.mod_revision.cmp(&b.mod_revision),
+            Field::Value => a.value.cmp(&b.value),
+            Field::Lease => a.lease.cmp(&b.lease),
+        }
+    }
+}
+
+/// A read. The keys are filtered, then sorted, then limited. Keys that sort alike stay in their own order.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Range {
+    pub keys: KeyRange,
+    /// 0 or less: the current one.
+    pub revision: i64,
+    /// 0: none.
+    pub limit: u64,
+    pub sort_by: Field,
+    pub descending: bool,
+    pub keys_only: bool,
+    pub count_only: bool,
+    /// Least and greatest value; 0: any.
+    pub mod_revisions: [i64; 2],
+    pub create_revisions: [i64; 2],
+}
+
+impl Range {
+    pub fn of(keys: KeyRange) -> Self {
+        Range { keys, ..Range::default() }
+    }
+
+    pub fn is_in_key_order(&self) -> bool {
+        self.sort_by == Field::Key && !self.descending
+    }
+
+    pub fn has_filter(&self) -> bool {
+        [self.mod_revisions, self.create_revisions] != [[0; 2]; 2]
+    }
+
+    pub(crate) fn admits(&self, create_revision: i64, mod_revision: i64) -> bool {
+        let is_within =
+            |revision, [least, most]: [i64; 2]| (least == 0 || revision >= least) && (most == 0 || revision <= most);
+        !self.count_only
+            && is_within(mod_revision, self.mod_revisions)
+            && is_within(create_revision, self.create_revisions)
+    }
+}
+
+/// As much of a range as can be read without holding up writes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slice {
+    /// The revision that was read.
+    pub revision: i64,
+    /// The keys that pass the filter, in their own order.
+    pub items: Vec<KeyValue>,
+    /// The keys in the slice, whatever the filter.
+    pub count: u64,
+    /// Where the next slice begins, if there is one.
+    pub next: Option<Bytes>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RangeReply {
+    pub items: Vec<KeyValue>,
+    /// Whether the limit has left out keys.
+    pub more: bool,
+    /// The keys in the whole range, whatever filter and limit.
+    pub count: u64,
+}
+
+/// A range that is being read, slice by slice, at one revision.
+#[derive(Debug)]
+pub struct Reading {
+    limit: usize,
+    /// The rest of the range.
+    rest: Range,
+    is_done: bool,
+    reply: RangeReply,
+    bytes: usize,
+}
+
+impl Reading {
+    pub fn new(range: Range) -> Self {
+        let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        Reading { limit, rest: range, is_done: false, reply: RangeReply::default(), bytes: 0 }
+    }
+
+    /// What to ask for next; `None` at the end.
+    pub fn rest(&self) -> Option<&Range> {
+        (!self.is_done).then_some(&self.rest)
+    }
+
+    pub fn add(&mut self, Slice { revision, items, count, next }: Slice) {
+        let Reading { limit, rest, reply, bytes, .. } = self;
+        *bytes += items.iter().map(KeyValue::bytes).sum::<usize>();
+        reply.count += count;
+        reply.items.extend(items);
+        if reply.items.len() > *limit {
+            sort(rest, &mut reply.items);
+            *bytes -= reply.items.drain(*limit..).map(|item| item.bytes()).sum::<usize>();
+            (reply.more, rest.count_only) = (true, rest.is_in_key_order());
+        } else if rest.limit > 0 && rest.is_in_key_order() {
+            rest.limit = (*limit - reply.items.len()).max(1) as u64;
+        }
+        (rest.revision, self.is_done) = (revision, next.is_none());
+        rest.keys.start = next.unwrap_or_default();
+    }
+
+    /// Whether further slices can only add to the count.
+    pub fn is_full(&self) -> bool {
+        self.rest.count_only
+    }
+
+    /// Memory that the keys take so far.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn finish(mut self) -> RangeReply {
+        sort(&self.rest, &mut self.reply.items);
+        if self.rest.keys_only {
+            self.reply.items.iter_mut().for_each(|item| item.value.clear());
+        }
+        self.reply
+    }
+}
+
+fn sort(range: &Range, items: &mut [KeyValue]) {
+    if range.descending {
+        items.sort_by(|a, b| range.sort_by.compare(b, a));
+    } else if range.sort_by != Field::Key {
+        items.sort_by(|a, b| range.sort_by.compare(a, b));
+    }
+}

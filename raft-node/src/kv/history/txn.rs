@@ -1,0 +1,271 @@
+//! Transactions, and the rules for them that need no store.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, de};
+
+use super::{Failure, Field, KeyRange, KeyValue, Range, RangeReply};
+use crate::kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+
+/// Most comparisons, or operations of one branch. A nested transaction gets what those around it have left.
+const MAX_OPERATIONS: usize = 128;
+/// Most comparisons and operations in all branches together.
+const MAX_TOTAL: usize = 16_384;
+/// Most transactions within each other.
+pub const MAX_DEPTH: usize = 32;
+
+/// If all comparisons hold, the operations in `success` are carried out, and otherwise those in `failure`.
+///
+/// All comparisons, nested ones too, see the state before the transaction. A read sees the writes before it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Txn {
+    pub compare: Vec<Compare>,
+    pub success: Vec<Op>,
+    pub failure: Vec<Op>,
+}
+
+/// Holds if it does for each of the keys. If there is none, numbers compare as 0, and a value never does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Compare {
+    pub keys: KeyRange,
+    pub field: Field,
+    pub relation: Relation,
+    /// What the field is compared with: one of these.
+    pub number: i64,
+    pub bytes: Bytes,
+}
+
+impl Compare {
+    pub fn new(keys: KeyRange, field: Field, relation: Relation, number: i64) -> Self {
+        Compare { keys, field, relation, number, bytes: Bytes::new() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Relation {
+    Equal,
+    Greater,
+    Less,
+    NotEqual,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Op {
+    Range(Range),
+    Put(Put),
+    Delete { keys: KeyRange, with_previous: bool },
+    Txn(#[serde(deserialize_with = "nested")] Txn),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Put {
+    pub key: Bytes,
+    pub value: Bytes,
+    /// 0: none, also if the key has had one.
+    pub lease: i64,
+    pub with_previous: bool,
+    /// With either of these, the key must exist.
+    pub keeps_value: bool,
+    pub keeps_lease: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TxnReply {
+    pub succeeded: bool,
+    /// Each with the revision after its operation.
+    pub replies: Vec<(i64, OpReply)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OpReply {
+    Range(RangeReply),
+    Put { previous: Option<KeyValue> },
+    Delete { deleted: u64, previous: Vec<KeyValue> },
+    Txn(#[serde(deserialize_with = "nested")] TxnReply),
+}
+
+impl TxnReply {
+    /// The first key that the read at this position has found.
+    pub fn found(&self, position: usize) -> Option<&KeyValue> {
+        match self.replies.get(position)? {
+            (_, OpReply::Range(range)) => range.items.first(),
+            _ => None,
+        }
+    }
+}
+
+/// Decodes a nested transaction, unless that is too deep. Otherwise a few kilobytes would overflow the stack.
+fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<T, D::Error> {
+    thread_local!(static DEPTH: Cell<usize> = const { Cell::new(1) });
+    let depth = DEPTH.get();
+    if depth == MAX_DEPTH {
+        return Err(de::Error::custom("nested too deeply"));
+    }
+    DEPTH.set(depth + 1);
+    let decoded = T::deserialize(deserializer);
+    DEPTH.set(depth);
+    decoded
+}
+
+impl Put {
+    pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        Put { key: key.into(), value: value.into(), ..Put::default() }
+    }
+
+    pub(super) fn check(&self) -> Result<(), Failure> {
+        Err(match self {
+            _ if self.key.is_empty() => Failure::EmptyKey,
+            _ if self.keeps_value && !self.value.is_empty() => Failure::ValueProvided,
+            _ if self.keeps_lease && self.lease != 0 => Failure::LeaseProvided,
+            _ if self.key.len() > MAX_KEY_BYTES => Failure::KeyTooLong,
+            _ if self.value.len() > MAX_VALUE_BYTES => Failure::TooLarge,
+            _ => return Ok(()),
+        })
+    }
+}
+
+impl Txn {
+    /// One operation without a condition.
+    pub fn of(op: Op) -> Self {
+        Txn { success: vec![op], ..Txn::default() }
+    }
+
+    pub(crate) fn branch(&self, succeeded: bool) -> &[Op] {
+        if succeeded { &self.success } else { &self.failure }
+    }
+
+    fn ops(&self) -> impl Iterator<Item = &Op> {
+        self.success.iter().chain(&self.failure)
+    }
+
+    pub fn may_write(&self) -> bool {
+        self.ops().any(|op| match op {
+            Op::Range(_) => false,
+            Op::Put(_) | Op::Delete { .. } => true,
+            Op::Txn(txn) => txn.may_write(),
+        })
+    }
+
+    pub(super) fn longest_value(&self) -> Option<usize> {
+        let longest = |op: &Op| match op {
+            Op::Put(put) => Some(put.value.len()),
+            Op::Txn(txn) => txn.longest_value(),
+            Op::Range(_) | Op::Delete { .. } => None,
+        };
+        self.ops().filter_map(longest).max()
+    }
+
+    /// Checks the limits, and that no choice of branches changes a key twice.
+    pub fn check(&self) -> Result<(), Failure> {
+        self.check_shape(MAX_OPERATIONS, MAX_DEPTH, &mut 0)?;
+        Writes::of_txn(self).map(drop)
+    }
+
+    fn check_shape(&self, most: usize, depth: usize, total: &mut usize) -> Result<(), Failure> {
+        let lengths = [self.compare.len(), self.success.len(), self.failure.len()];
+        let widest = lengths.into_iter().max().unwrap_or(0);
+        *total += lengths.iter().sum::<usize>();
+        if widest > most || depth == 0 || *total > MAX_TOTAL {
+            return Err(Failure::TooManyOperations);
+        }
+        let has_key = |keys: &KeyRange| if keys.start.is_empty() { Err(Failure::EmptyKey) } else { Ok(()) };
+        self.compare.iter().try_for_each(|compare| has_key(&compare.keys))?;
+        self.ops().try_for_each(|op| match op {
+            Op::Range(Range { keys, .. }) | Op::Delete { keys, .. } => has_key(keys),
+            Op::Put(put) => put.check(),
+            Op::Txn(txn) => txn.check_shape(most - widest, depth - 1, total),
+        })
+    }
+}
+
+/// What some operations may put and delete. Deletes may overlap: the later one finds nothing.
+#[derive(Default)]
+struct Writes<'a> {
+    puts: BTreeSet<&'a [u8]>,
+    deletes: Vec<&'a KeyRange>,
+}
+
+impl<'a> Writes<'a> {
+    fn of_txn(txn: &'a Txn) -> Result<Self, Failure> {
+        // The two branches exclude each other.
+        let mut writes = Self::of_branch(&txn.success)?;
+        writes.extend(Self::of_branch(&txn.failure)?);
+        Ok(writes)
+    }
+
+    fn of_branch(ops: &'a [Op]) -> Result<Self, Failure> {
+        let mut all = Writes::default();
+        for op in ops {
+            let next = match op {
+                Op::Range(_) => continue,
+                Op::Put(put) => Writes { puts: [&put.key[..]].into(), deletes: Vec::new() },
+                Op::Delete { keys, .. } => Writes { puts: BTreeSet::new(), deletes: vec![keys] },
+                Op::Txn(txn) => Self::of_txn(txn)?,
+            };
+            if !all.puts.is_disjoint(&next.puts) || all.deletes_any(&next.puts) || next.deletes_any(&all.puts) {
+                return Err(Failure::DuplicateKey);
+            }
+            all.extend(next);
+        }
+        Ok(all)
+    }
+
+    fn deletes_any(&self, keys: &BTreeSet<&'a [u8]>) -> bool {
+        self.deletes.iter().any(|range| keys.range(&range.start[..]..).next().is_some_and(|key| range.contains(key)))
+    }
+
+    fn extend(&mut self, other: Self) {
+        self.puts.extend(other.puts);
+        self.deletes.extend(other.deletes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::history::{Command, decode, encode};
+
+    fn all(success: Vec<Op>) -> Txn {
+        Txn { success, ..Txn::default() }
+    }
+
+    #[test]
+    fn no_choice_of_branches_may_change_a_key_twice() {
+        let put = |key: &'static str| Op::Put(Put::new(key, ""));
+        let delete = |start: &'static str, end: &'static str| Op::Delete {
+            keys: KeyRange { start: start.into(), end: end.into() },
+            with_previous: false,
+        };
+        let either = |a, b| Op::Txn(Txn { compare: Vec::new(), success: vec![a], failure: vec![b] });
+        for (ops, is_allowed) in [
+            (vec![put("a"), put("b"), delete("c", "\0"), delete("d", ""), delete("b", "a")], true),
+            (vec![either(put("a"), put("a")), either(put("b"), delete("b", ""))], true),
+            (vec![put("a"), put("a")], false),
+            (vec![put("b"), delete("a", "c")], false),
+            (vec![delete("a", "\0"), put("z")], false),
+            (vec![either(put("x"), put("a")), either(delete("a", ""), put("y"))], false),
+        ] {
+            let txn = all(ops);
+            assert_eq!(txn.check(), if is_allowed { Ok(()) } else { Err(Failure::DuplicateKey) }, "{txn:?}");
+        }
+    }
+
+    #[test]
+    fn width_and_depth_are_limited() {
+        let read = || Op::Range(Range::of(KeyRange::ALL));
+        let deep = |depth| (1..depth).fold(Txn::default(), |inner, _| Txn::of(Op::Txn(inner)));
+        let wide = |inner| all(vec![Op::Txn(all(vec![read(); inner])); 100]);
+        let cube = all(vec![Op::Txn(all(vec![Op::Txn(all(vec![read(); 30])); 30])); 30]);
+        for txn in [all(vec![read(); 128]), wide(28), deep(MAX_DEPTH)] {
+            assert_eq!(txn.check(), Ok(()));
+            assert!(decode::<Txn>(&encode(&txn)).is_ok());
+        }
+        for txn in [all(vec![read(); 129]), wide(29), deep(MAX_DEPTH + 1), cube] {
+            assert_eq!(txn.check(), Err(Failure::TooManyOperations));
+        }
+        let bottomless = [&b"\x40\x03"[..], &b"\x00\x01\x03".repeat(1_000_000)].concat();
+        assert_eq!(decode::<Command>(&bottomless), Err(Failure::Malformed));
+    }
+}

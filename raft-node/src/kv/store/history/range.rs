@@ -1,0 +1,163 @@
+//! Reading keys at a revision.
+
+use std::ops::ControlFlow::{Break, Continue};
+
+use super::Stop;
+use crate::kv::KvStore;
+use crate::kv::db::layout::{BY_KEY, CHANGE};
+use crate::kv::db::open::KvError;
+use crate::kv::db::record::{ChangeId, Record, Undo, by_key};
+use crate::kv::history::{Failure, Field, Range, Slice};
+use crate::kv::store::lookup::Reach;
+use crate::kv::store::scan::Bounds;
+
+/// Keys and bytes that one slice looks at, at most: the work of a millisecond or two.
+pub(super) const SLICE_KEYS: usize = 2048;
+pub(super) const SLICE_BYTES: usize = 2 << 20;
+/// Changes of one key that are stepped over, before a seek is cheaper.
+const STEPS_PER_SEEK: usize = 32;
+
+/// The keys that have changed since a revision, with their records then.
+#[derive(Default)]
+struct Past {
+    records: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// The key before which the list ends, if that is before the end of the range.
+    end: Option<Vec<u8>>,
+}
+
+fn add(slice: &mut Slice, range: &Range, key: &[u8], record: Record<'_>) {
+    slice.count += 1;
+    if range.admits(record.create_revision, record.mod_revision) {
+        let value = if range.keys_only && range.sort_by != Field::Value { &[] } else { record.value };
+        slice.items.push(Record { value, ..record }.with_key(key));
+    }
+}
+
+impl KvStore {
+    /// Reads one key at the current revision. `None`: that is beyond `reach`.
+    pub(super) fn present_key(&mut self, range: &Range, reach: Reach) -> Result<Option<Slice>, KvError> {
+        let mut slice = Slice { revision: self.history.state.revision, ..Slice::default() };
+        let key = &range.keys.start;
+        let read =
+            self.look_up_record(key, reach, true, |found| found.map(|record| add(&mut slice, range, key, record)))?;
+        Ok(read.map(|_| slice))
+    }
+
+    pub(super) fn checked_slice(&mut self, range: &Range, continues: bool) -> Result<Slice, Stop> {
+        let oldest = if continues { self.history.whole_from } else { self.history.state.compacted };
+        if range.revision > 0 {
+            self.check_revision(range.revision, oldest)?;
+        }
+        Ok(self.slice(range)?.0)
+    }
+
+    pub(super) fn check_revision(&self, revision: i64, oldest: i64) -> Result<(), Failure> {
+        match revision {
+            _ if revision > self.history.state.revision => Err(Failure::FutureRevision),
+            _ if revision < oldest => Err(Failure::Compacted),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads the beginning of a range whose revision has been checked. Also returns the bytes that it has looked at.
+    pub(super) fn slice(&mut self, range: &Range) -> Result<(Slice, usize), KvError> {
+        let (keys, current) = (&range.keys, self.history.state.revision);
+        let revision = if range.revision > 0 { range.revision } else { current };
+        let mut slice = Slice { revision, ..Slice::default() };
+        if keys.is_one() {
+            let stored = self.stored_at(&keys.start, revision)?;
+            self.decode(stored.as_deref())?.inspect(|record| add(&mut slice, range, &keys.start, *record));
+            return Ok((slice, stored.map_or(0, |stored| stored.len())));
+        }
+        if keys.is_empty() {
+            return Ok((slice, 0));
+        }
+        let Past { records, end } =
+            if revision < current { self.past((&keys.start, keys.bound()), revision)? } else { Past::default() };
+        let mut bytes = 0;
+        let is_limited = range.limit > 0 && range.is_in_key_order();
+        let next = self.walk_keys((&keys.start, end.as_deref().or(keys.bound())), &records, |key, stored| {
+            // One key beyond the limit shows that there are more.
+            let is_enough = is_limited && slice.items.len() as u64 > range.limit;
+            if is_enough || slice.count >= SLICE_KEYS as u64 || bytes >= SLICE_BYTES {
+                return Ok(Break(key.to_vec()));
+            }
+            bytes += key.len() + stored.len();
+            add(&mut slice, range, key, self.record(stored)?);
+            Ok(Continue(()))
+        })?;
+        bytes += if end.is_some() { SLICE_BYTES } else { 0 };
+        slice.next = next.or(end).map(Into::into);
+        Ok((slice, bytes))
+    }
+
+    /// A key's record at a revision that this node has not removed.
+    pub(super) fn stored_at(&mut self, key: &[u8], revision: i64) -> Result<Option<Vec<u8>>, KvError> {
+        let stored = self.stored(key)?;
+        let is_unchanged = self.decode(stored.as_deref())?.is_some_and(|record| record.mod_revision <= revision);
+        if is_unchanged || revision >= self.history.state.revision {
+            return Ok(stored);
+        }
+        let (start, end) = (by_key::at(key, revision + 1), by_key::after(key));
+        let first = |name: &[u8], number: &[u8]| self.change_id(name, number).map(Break);
+        match self.walk_tag(BY_KEY, (&start, Some(&end)), self.reach_of(revision + 1), first)? {
+            Some(change) => self.replaced_by(change),
+            None if stored.is_none() => Ok(None),
+            None => Err(self.damaged("a change is missing in its history")),
+        }
+    }
+
+    /// Finds the keys at the beginning of a range that have changed since `revision`.
+    fn past(&self, (start, end): Bounds<'_>, revision: i64) -> Result<Past, KvError> {
+        let (mut past, end) = (Past { records: Vec::new(), end: None }, end.map(by_key::before));
+        let (mut from, mut last) = (Some(by_key::before(start)), Vec::new());
+        let (mut steps, mut bytes) = (0, 0);
+        while let Some(start) = from {
+            let mut skipped = 0;
+            let visit = |name: &[u8], number: &[u8]| {
+                let change = self.change_id(name, number)?;
+                let key = by_key::key(name).ok_or_else(|| self.damaged("a key of its history cannot be decoded"))?;
+                if key != last {
+                    if steps >= SLICE_KEYS || bytes >= SLICE_BYTES {
+                        past.end = Some(key);
+                        return Ok(Break(None));
+                    }
+                    (last, skipped) = (key, 0);
+                }
+                steps += 1;
+                let is_known = past.records.last().is_some_and(|(known, _)| *known == last);
+                if !is_known && change.revision > revision {
+                    let replaced = self.replaced_by(change)?;
+                    bytes += replaced.as_ref().map_or(0, Vec::len);
+                    past.records.push((last.clone(), replaced));
+                    return Ok(Continue(()));
+                }
+                skipped += 1;
+                if skipped < STEPS_PER_SEEK {
+                    return Ok(Continue(()));
+                }
+                Ok(Break(Some(if is_known { by_key::after(&last) } else { by_key::at(&last, revision + 1) })))
+            };
+            from = self.walk_tag(BY_KEY, (&start, end.as_deref()), self.reach_of(revision + 1), visit)?.flatten();
+        }
+        Ok(past)
+    }
+
+    /// Where the changes from this revision on are.
+    pub(super) fn reach_of(&self, revision: i64) -> Reach {
+        if revision > self.history.stored_revision { Reach::Memory } else { Reach::Disk }
+    }
+
+    /// Decodes an entry under [`BY_KEY`].
+    fn change_id(&self, name: &[u8], number: &[u8]) -> Result<ChangeId, KvError> {
+        let id = by_key::revision(name).zip(number.try_into().ok().map(u32::from_be_bytes));
+        let (revision, number) = id.ok_or_else(|| self.damaged("a key of its history cannot be decoded"))?;
+        Ok(ChangeId { revision, number })
+    }
+
+    fn replaced_by(&self, change: ChangeId) -> Result<Option<Vec<u8>>, KvError> {
+        let undo = self.tagged(CHANGE, &change.encode())?;
+        let undo = undo.as_deref().and_then(Undo::decode);
+        Ok(undo.ok_or_else(|| self.damaged("a change is missing in its history"))?.replaced.map(<[u8]>::to_vec))
+    }
+}

@@ -1,0 +1,213 @@
+//! The interpreter of transactions. It first chooses the branches and checks them, and only then changes anything.
+//!
+//! The verdict is the same on every node. Reads serve only the reply, so a node where nobody waits leaves them out.
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow::{self, Break, Continue};
+
+use super::Stop;
+use crate::kv::KvStore;
+use crate::kv::db::open::KvError;
+use crate::kv::db::record::Record;
+use crate::kv::history::{Compare, Failure, Field, KeyRange, KeyValue, Op, OpReply, Put, Range, RangeReply, Reading};
+use crate::kv::history::{Relation, Txn, TxnReply};
+
+/// Most bytes of keys that a transaction compares and deletes. Every node keeps what is deleted in memory for a while.
+const MAX_TOUCHED: usize = 256 << 20;
+/// Most bytes of a reply. It may have to go to another node, and those take 64 MiB.
+const MAX_REPLY: usize = 60 << 20;
+/// Most bytes that the reads of a transaction look at. Writes wait meanwhile.
+const MAX_READ: usize = 1 << 30;
+
+/// The branches that a transaction takes.
+#[derive(Default)]
+struct Plan<'a> {
+    /// The outcome of each transaction, in the order in which they begin.
+    outcomes: Vec<bool>,
+    ops: Vec<&'a Op>,
+    touched: usize,
+}
+
+/// What the reply has cost so far.
+struct Cost {
+    /// `false`: there will be none, since nobody waits or it is too large.
+    has_reply: bool,
+    bytes: usize,
+    read: usize,
+}
+
+impl Cost {
+    /// Returns whether there is still a reply.
+    fn add(&mut self, bytes: usize) -> bool {
+        self.bytes += bytes;
+        self.has_reply &= self.bytes <= MAX_REPLY && self.read <= MAX_READ;
+        self.has_reply
+    }
+}
+
+fn holds(compare: &Compare, key: &[u8], record: Record<'_>) -> bool {
+    let order = match compare.field {
+        Field::Key => key.cmp(&compare.bytes),
+        Field::Value => record.value.cmp(&compare.bytes),
+        Field::Version => record.version.cmp(&compare.number),
+        Field::CreateRevision => record.create_revision.cmp(&compare.number),
+        Field::ModRevision => record.mod_revision.cmp(&compare.number),
+        Field::Lease => record.lease.cmp(&compare.number),
+    };
+    match compare.relation {
+        Relation::Equal => order == Ordering::Equal,
+        Relation::Greater => order == Ordering::Greater,
+        Relation::Less => order == Ordering::Less,
+        Relation::NotEqual => order != Ordering::Equal,
+    }
+}
+
+impl KvStore {
+    /// Outside a transaction, etcd looks for the lease before the key.
+    pub(super) fn lone_put(&mut self, put: Put, is_wanted: bool) -> Result<TxnReply, Stop> {
+        self.check_lease(put.lease)?;
+        self.txn(&Txn::of(Op::Put(put)), is_wanted)
+    }
+
+    /// Carries out a transaction that has been [checked](Txn::check).
+    pub(super) fn txn(&mut self, txn: &Txn, is_wanted: bool) -> Result<TxnReply, Stop> {
+        let mut plan = Plan::default();
+        self.plan(txn, &mut plan)?;
+        for op in &plan.ops {
+            match op {
+                Op::Put(put) if (put.keeps_value || put.keeps_lease) && self.stored(&put.key)?.is_none() => {
+                    return Err(Failure::KeyNotFound.into());
+                }
+                Op::Put(put) => self.check_lease(put.lease)?,
+                Op::Delete { keys, .. } => drop(self.each_key(keys, &mut plan.touched, |_, _| Continue(()))?),
+                Op::Range(_) | Op::Txn(_) => {}
+            }
+        }
+        for op in &plan.ops {
+            if let Op::Range(range) = op
+                && range.revision != 0
+            {
+                self.check_revision(range.revision, self.history.state.compacted)?;
+            }
+        }
+        let mut cost = Cost { has_reply: is_wanted, bytes: 0, read: 0 };
+        let reply = self.run(txn, &mut plan.outcomes.into_iter(), &mut cost)?;
+        if cost.has_reply == is_wanted { Ok(reply) } else { Err(Failure::ReplyTooLarge.into()) }
+    }
+
+    fn check_lease(&self, lease: i64) -> Result<(), Failure> {
+        if lease == 0 || self.history.leases.get(lease).is_some() { Ok(()) } else { Err(Failure::LeaseNotFound) }
+    }
+
+    fn plan<'a>(&mut self, txn: &'a Txn, plan: &mut Plan<'a>) -> Result<(), Stop> {
+        let mut succeeded = true;
+        for compare in &txn.compare {
+            succeeded = succeeded && self.compare(compare, &mut plan.touched)?;
+        }
+        plan.outcomes.push(succeeded);
+        for op in txn.branch(succeeded) {
+            match op {
+                Op::Txn(nested) => self.plan(nested, plan)?,
+                _ => plan.ops.push(op),
+            }
+        }
+        Ok(())
+    }
+
+    fn compare(&mut self, compare: &Compare, touched: &mut usize) -> Result<bool, Stop> {
+        let mut is_empty = true;
+        let fails = self.each_key(&compare.keys, touched, |key, record| {
+            is_empty = false;
+            if holds(compare, key, record) { Continue(()) } else { Break(()) }
+        })?;
+        Ok(if is_empty { compare.field != Field::Value && holds(compare, &[], Record::default()) } else { !fails })
+    }
+
+    /// Shows `visit` the present keys of a range, and adds their bytes to `touched`. Returns whether it broke off.
+    fn each_key(
+        &mut self,
+        keys: &KeyRange,
+        touched: &mut usize,
+        mut visit: impl FnMut(&[u8], Record<'_>) -> ControlFlow<()>,
+    ) -> Result<bool, Stop> {
+        let mut count = |key: &[u8], record: Record<'_>| {
+            // What history keeps of a deleted key has it three times.
+            *touched += 3 * (key.len() + KeyValue::OVERHEAD) + record.value.len();
+            if *touched > MAX_TOUCHED { Break(()) } else { visit(key, record) }
+        };
+        let broke_off = if keys.is_one() {
+            let stored = self.stored(&keys.start)?;
+            self.decode(stored.as_deref())?.is_some_and(|record| count(&keys.start, record).is_break())
+        } else {
+            self.walk_keys((&keys.start, keys.bound()), &[], |key, stored| Ok(count(key, self.record(stored)?)))?
+                .is_some()
+        };
+        if *touched > MAX_TOUCHED { Err(Failure::RangeTooLarge.into()) } else { Ok(broke_off) }
+    }
+
+    fn run(
+        &mut self,
+        txn: &Txn,
+        outcomes: &mut impl Iterator<Item = bool>,
+        cost: &mut Cost,
+    ) -> Result<TxnReply, KvError> {
+        let mut reply = TxnReply { succeeded: outcomes.next() == Some(true), replies: Vec::new() };
+        for op in txn.branch(reply.succeeded) {
+            let done = match op {
+                Op::Range(range) => OpReply::Range(self.read(range, cost)?),
+                Op::Put(put) => self.put(put, cost)?,
+                Op::Delete { keys, with_previous } => self.delete(keys, *with_previous, cost)?,
+                Op::Txn(nested) => OpReply::Txn(self.run(nested, outcomes, cost)?),
+            };
+            if cost.has_reply {
+                reply.replies.push((self.history.state.revision, done));
+            }
+        }
+        Ok(reply)
+    }
+
+    fn read(&mut self, range: &Range, cost: &mut Cost) -> Result<RangeReply, KvError> {
+        let (mut reading, mut counted) = (Reading::new(range.clone()), 0);
+        while let Some(rest) = reading.rest().filter(|_| cost.has_reply) {
+            let (slice, bytes) = self.slice(rest)?;
+            cost.read += bytes + slice.count as usize * KeyValue::OVERHEAD;
+            reading.add(slice);
+            cost.bytes -= std::mem::replace(&mut counted, reading.bytes());
+            cost.add(counted);
+        }
+        Ok(reading.finish())
+    }
+
+    fn put(&mut self, put: &Put, cost: &mut Cost) -> Result<OpReply, KvError> {
+        let stored = self.stored(&put.key)?;
+        let old = self.decode(stored.as_deref())?;
+        let value = old.filter(|_| put.keeps_value).map_or(&put.value[..], |old| old.value);
+        let lease = old.filter(|_| put.keeps_lease).map_or(put.lease, |old| old.lease);
+        self.change(&put.key, stored.as_deref(), Some((value, lease)))?;
+        Ok(OpReply::Put { previous: previous(&put.key, old.filter(|_| put.with_previous), cost) })
+    }
+
+    fn delete(&mut self, keys: &KeyRange, with_previous: bool, cost: &mut Cost) -> Result<OpReply, KvError> {
+        let mut found = Vec::new();
+        if keys.is_one() {
+            found.extend(self.stored(&keys.start)?.map(|stored| (keys.start.to_vec(), stored)));
+        } else {
+            self.walk_keys::<()>((&keys.start, keys.bound()), &[], |key, stored| {
+                found.push((key.to_vec(), stored.to_vec()));
+                Ok(Continue(()))
+            })?;
+        }
+        let (deleted, mut all) = (found.len() as u64, Vec::new());
+        for (key, stored) in found {
+            self.change(&key, Some(&stored), None)?;
+            all.extend(previous(&key, Some(self.record(&stored)?).filter(|_| with_previous), cost));
+        }
+        Ok(OpReply::Delete { deleted, previous: all })
+    }
+}
+
+fn previous(key: &[u8], record: Option<Record<'_>>, cost: &mut Cost) -> Option<KeyValue> {
+    record
+        .filter(|record| cost.add(key.len() + record.value.len() + KeyValue::OVERHEAD))
+        .map(|record| record.with_key(key))
+}
