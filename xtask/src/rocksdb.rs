@@ -82,7 +82,7 @@ struct Entry {
 impl Entry {
     /// The entry that fits this workspace and this machine; `None` when there is no cache directory at all.
     fn for_this_machine() -> Result<Option<Entry>> {
-        let Some(cache) = cache_dir() else { return Ok(None) };
+        let Some(cache) = xtask_cluster::cache_dir() else { return Ok(None) };
         let root = workspace::root();
         let read = |name: &str| {
             let path = root.join(name);
@@ -189,13 +189,6 @@ fn jobs() -> usize {
     let available = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
     let gigabytes = available.and_then(|kib| kib.parse::<usize>().ok()).map(|kib| kib >> 20);
     [gigabytes, limit, wanted].into_iter().flatten().fold(processors, usize::min).max(1)
-}
-
-/// `$XDG_CACHE_HOME/raft-xtask`, or `~/.cache/raft-xtask`.
-fn cache_dir() -> Option<PathBuf> {
-    let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let base = absolute("XDG_CACHE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".cache")))?;
-    Some(base.join("raft-xtask"))
 }
 
 /// The version of `librocksdb-sys` in a `Cargo.lock`.

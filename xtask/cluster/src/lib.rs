@@ -18,6 +18,7 @@
 #![allow(clippy::missing_errors_doc, reason = "callers only show an error, and its text names the file or process")]
 
 mod description;
+pub mod etcd;
 mod strace;
 #[cfg(all(test, unix))]
 mod tests;
@@ -25,7 +26,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -289,6 +290,23 @@ pub fn free_address() -> Result<SocketAddr> {
 /// A [`free_address`] for each of the nodes 1 to `count`.
 pub fn free_addresses(count: u64) -> Result<Addresses> {
     (1..=count).map(|id| Ok((id, free_address()?))).collect()
+}
+
+/// A [`free_address`] whose port is free for TCP too.
+pub fn free_tcp_address() -> Result<SocketAddr> {
+    loop {
+        let address = free_address()?;
+        if TcpListener::bind(address).is_ok() {
+            return Ok(address);
+        }
+    }
+}
+
+/// `$XDG_CACHE_HOME/raft-xtask`, or `~/.cache/raft-xtask`.
+pub fn cache_dir() -> Option<PathBuf> {
+    let absolute = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let base = absolute("XDG_CACHE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".cache")))?;
+    Some(base.join("raft-xtask"))
 }
 
 fn tls(owner: &str) -> String {
