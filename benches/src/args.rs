@@ -61,13 +61,11 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME=FILE", value_parser = against)]
     pub(crate) against: Vec<Against>,
     /// Start an etcd cluster of as many nodes, with its data in this new folder, and measure it in turn with the first
-    #[cfg(feature = "etcd")]
     #[arg(long, value_name = "DIR")]
     pub(crate) etcd_dir: Option<PathBuf>,
-    /// The etcd program
-    #[cfg(feature = "etcd")]
-    #[arg(long, value_name = "FILE", default_value = "etcd")]
-    pub(crate) etcd: PathBuf,
+    /// The etcd program [default: 3.5, which is installed if need be]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) etcd: Option<PathBuf>,
 }
 
 /// Another cluster of this project.
@@ -121,11 +119,7 @@ impl Args {
 
     /// How many clusters take turns.
     pub(crate) fn targets(&self) -> usize {
-        #[cfg(feature = "etcd")]
-        let peers = usize::from(self.etcd_dir.is_some());
-        #[cfg(not(feature = "etcd"))]
-        let peers = 0;
-        1 + self.against.len() + peers
+        1 + self.against.len() + usize::from(self.etcd_dir.is_some())
     }
 
     /// Approximate duration of the whole run.

@@ -23,7 +23,6 @@ mod machine;
 mod meter;
 mod pace;
 mod page;
-#[cfg(feature = "etcd")]
 mod peers;
 mod pgo;
 mod plot;
@@ -146,9 +145,9 @@ fn benches(args: &Args, description: &Description, report: &mut Report) -> Resul
         };
         add(bench, name, format!("{build}; engine of the log: {engine}"));
     }
-    #[cfg(feature = "etcd")]
     if let Some(dir) = &args.etcd_dir {
-        let etcd = peers::etcd::Etcd::start(&args.etcd, dir, description.nodes.len())?;
+        let program = peers::etcd::program(args.etcd.as_deref())?;
+        let etcd = peers::etcd::Etcd::start(&program, dir, description.nodes.len())?;
         let about = etcd.about();
         add(Bench::of(target::Target::Etcd(Box::new(etcd))), report::ETCD, about);
     }

@@ -174,18 +174,22 @@ fn named(report: &Report, target: usize) -> String {
 
 /// Waits until no cluster is busy with remaining work of its last repetition, which would slow down the others.
 pub(crate) async fn quiet<'a>(benches: impl Iterator<Item = &'a Bench> + Clone) {
-    let clusters = benches.clone().count();
+    let pids: Vec<u32> = benches.clone().flat_map(Bench::pids).copied().collect();
+    quiet_processes(&pids, benches.count(), QUIET_WITHIN).await;
+}
+
+/// Like [`quiet`], for the processes of so many `clusters`. Gives up after `patience`.
+pub(crate) async fn quiet_processes(pids: &[u32], clusters: usize, patience: Duration) {
     let begin = Instant::now();
-    let pids: Vec<u32> = benches.flat_map(Bench::pids).copied().collect();
     // The file system discards the blocks of removed files with a commit of its journal, seconds later, and that delays
     // all syncs. This makes it happen now.
     if clusters > 1 {
-        let _ = tokio::time::timeout(QUIET_WITHIN, tokio::task::spawn_blocking(rustix::fs::sync)).await;
+        let _ = tokio::time::timeout(patience, tokio::task::spawn_blocking(rustix::fs::sync)).await;
     }
-    while begin.elapsed() < QUIET_WITHIN {
-        let (before, since) = (Cpu::read(&pids), Instant::now());
+    while begin.elapsed() < patience {
+        let (before, since) = (Cpu::read(pids), Instant::now());
         tokio::time::sleep(QUIET).await;
-        let Some(used) = Cpu::read(&pids).since(&before).nodes else { return };
+        let Some(used) = Cpu::read(pids).since(&before).nodes else { return };
         if used <= QUIET_SHARE * clusters as f64 * since.elapsed().as_secs_f64() * 1e6 {
             return;
         }

@@ -15,7 +15,6 @@ use crate::cluster::{Description, Leadership, Observer, agreed};
 use crate::lane::Lane;
 use crate::lines::{Lanes, Line, Loop};
 use crate::meter::Meter;
-#[cfg(feature = "etcd")]
 use crate::peers::etcd::Etcd;
 use crate::probe::Counters;
 use crate::scenario::Call;
@@ -26,7 +25,6 @@ pub(crate) enum Target {
     /// Of this project, of this build or another.
     Raft(Box<RaftCluster>),
     /// Of etcd.
-    #[cfg(feature = "etcd")]
     Etcd(Box<Etcd>),
 }
 
@@ -43,7 +41,6 @@ impl Target {
     pub(crate) fn pids(&self) -> &[u32] {
         match self {
             Target::Raft(cluster) => &cluster.pids,
-            #[cfg(feature = "etcd")]
             Target::Etcd(etcd) => etcd.pids(),
         }
     }
@@ -52,7 +49,6 @@ impl Target {
     pub(crate) async fn leadership(&self) -> Result<Leadership> {
         match self {
             Target::Raft(cluster) => cluster.observer.leadership().await,
-            #[cfg(feature = "etcd")]
             Target::Etcd(etcd) => etcd.leadership().await,
         }
     }
@@ -61,7 +57,6 @@ impl Target {
     pub(crate) async fn look(&self) -> Result<Moment> {
         match self {
             Target::Raft(cluster) => cluster.look().await,
-            #[cfg(feature = "etcd")]
             Target::Etcd(etcd) => etcd.look().await,
         }
     }
@@ -70,7 +65,6 @@ impl Target {
     pub(crate) fn workload(&self, keys: u64, value_size: usize, seed: u64) -> Result<Workload> {
         match self {
             Target::Raft(_) => Workload::new(keys, value_size, seed),
-            #[cfg(feature = "etcd")]
             Target::Etcd(_) => crate::peers::etcd::workload(keys, value_size, seed),
         }
     }
@@ -79,7 +73,6 @@ impl Target {
     pub(crate) fn reading(&self, puts: Workload, percent: u32, consistency: Consistency) -> Result<Workload> {
         match self {
             Target::Raft(_) => puts.reading(percent, consistency),
-            #[cfg(feature = "etcd")]
             Target::Etcd(_) => crate::peers::etcd::reading(puts, percent, consistency),
         }
     }
@@ -88,7 +81,6 @@ impl Target {
     pub(crate) fn others(&self, leader: NodeId) -> Vec<NodeId> {
         let all: Vec<NodeId> = match self {
             Target::Raft(cluster) => cluster.description.nodes.iter().map(|node| NodeId(node.id)).collect(),
-            #[cfg(feature = "etcd")]
             Target::Etcd(etcd) => etcd.members(),
         };
         all.into_iter().filter(|id| *id != leader).collect()
@@ -112,7 +104,6 @@ impl Target {
                     lanes.tasks.spawn_local(lane.clone().run());
                     lane
                 }
-                #[cfg(feature = "etcd")]
                 Target::Etcd(etcd) => {
                     etcd.connect(node, kind, meter.clone(), workload(number)?, &mut lanes.tasks).await?
                 }
@@ -136,7 +127,6 @@ impl Target {
         for number in 0..count {
             let client = match self {
                 Target::Raft(cluster) => cluster.client(call != Call::PutWithoutSession)?,
-                #[cfg(feature = "etcd")]
                 Target::Etcd(_) => anyhow::bail!("our client cannot speak to etcd"),
             };
             lanes.all.push(Rc::new(Caller::open(client, call, workload(number)?, returned.clone()).await?));
@@ -148,7 +138,6 @@ impl Target {
     pub(crate) async fn close(&self) {
         match self {
             Target::Raft(cluster) => cluster.close().await,
-            #[cfg(feature = "etcd")]
             Target::Etcd(_) => {}
         }
     }

@@ -135,12 +135,10 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     match &args.kind {
         Some(Kind::Criterion { filter }) => criterion(filter.as_deref()),
         Some(Kind::Peers { only, load }) => fits(*only, load).and_then(|()| peers(*only, load)),
-        Some(Kind::Page) => build(false).and_then(|()| page()),
-        Some(Kind::Trial(trial)) => {
-            trial.prepare().and_then(|()| build(trial.is_beside_etcd())).and_then(|()| trial.run())
-        }
-        Some(Kind::Retries { increments }) => build(false).and_then(|()| retries(*increments)),
-        Some(Kind::Submit) => build(false).and_then(|()| submit()),
+        Some(Kind::Page) => build().and_then(|()| page()),
+        Some(Kind::Trial(trial)) => trial.prepare().and_then(|()| build()).and_then(|()| trial.run()),
+        Some(Kind::Retries { increments }) => build().and_then(|()| retries(*increments)),
+        Some(Kind::Submit) => build().and_then(|()| submit()),
         Some(Kind::Curves { quick }) => curves(*quick),
         Some(Kind::All { quick, minutes }) => all(&Load { quick: *quick, ..args.load.clone() }, *minutes),
         None => load(&args.load),
@@ -149,7 +147,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
 /// Features of the benchmarks for all peers. Always all of them: with another set, what they depend on would be
 /// compiled anew.
-const PEERS: &str = "etcd,raft-rs,openraft";
+const PEERS: &str = "raft-rs,openraft";
 /// The benchmarks that use criterion.
 const CRITERION: [&str; 4] = ["core", "storage", "machine", "net"];
 
@@ -162,7 +160,7 @@ fn all(args: &Load, minutes: Option<f64>) -> Result<()> {
     trials.retain(|trial| etcd || !trial.is_beside_etcd());
     let (trials, mut omitted) = possible(trials);
     omitted.extend(no_etcd);
-    build(etcd)?;
+    build()?;
     build_the_rest()?;
     let with_engines = Load { against: vec![Rival::Engine("journal")], ..args.clone() };
     let mut all = vec![
@@ -187,7 +185,7 @@ fn all(args: &Load, minutes: Option<f64>) -> Result<()> {
 /// The curves alone.
 fn curves(quick: bool) -> Result<()> {
     let (trials, omitted) = possible(Trial::curves(quick));
-    build(false)?;
+    build()?;
     steps::run(trials.into_iter().map(step).collect(), &omitted)
 }
 
@@ -352,15 +350,12 @@ fn program(pgo: bool) -> PathBuf {
     if pgo { pgo::program() } else { workspace::target_dir().join("release").join("raft-node") }
 }
 
-/// Builds the release programs. With `etcd`, the load generator can load etcd, too.
-pub(crate) fn build(etcd: bool) -> Result<()> {
+/// Builds the release programs.
+pub(crate) fn build() -> Result<()> {
     let started = Instant::now();
     eprintln!("bench: building release binaries (minutes the first time)");
     let mut command = workspace::cargo();
     command.args(["build", "--release", "-p", "raft-node", "-p", "raft-benches", "--bins"]);
-    if etcd {
-        command.args(["--features", "raft-benches/etcd"]);
-    }
     workspace::run(&mut command)?;
     eprintln!("bench: built in {}", human(started.elapsed()));
     signals::catch()
@@ -375,11 +370,10 @@ fn load(load: &Load) -> Result<()> {
         .map(|path| path.canonicalize().with_context(|| format!("no baseline {}", path.display())));
     let baseline = baseline.transpose()?;
 
-    let with_etcd = load.against.contains(&Rival::Etcd);
-    if with_etcd {
+    if load.against.contains(&Rival::Etcd) {
         needs::ensure_etcd()?;
     }
-    build(with_etcd)?;
+    build()?;
     let load = &mut load.clone();
     if load.pgo {
         pgo::build(|| Ok(()))?;

@@ -60,7 +60,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     setup::run(false)?;
     build(args.release)?;
     if args.pgo && !args.plan {
-        pgo::build(|| bench::build(false))?;
+        pgo::build(bench::build)?;
     }
     drive(&mut command(args))
 }

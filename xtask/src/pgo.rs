@@ -31,7 +31,7 @@ pub(crate) struct Args {}
 /// Entry point of the subcommand.
 pub(crate) fn run(_: &Args) -> Result<()> {
     setup::run(false)?;
-    build(|| bench::build(false))?;
+    build(bench::build)?;
     println!("{}", workspace::shorten(&program()));
     Ok(())
 }

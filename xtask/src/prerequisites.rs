@@ -77,15 +77,14 @@ pub(crate) fn ensure() -> Result<()> {
 
 /// Installs Debian's `package` when one of its `programs` is missing.
 ///
-/// Returns the rights with which it was installed, or `None` if nothing was missing. `others` is added to messages, and
-/// says what to do on other systems.
+/// `others` is added to messages, and says what to do on other systems.
 ///
 /// # Errors
 ///
 /// When it cannot be installed from here; the message holds the line to type.
-pub(crate) fn ensure_programs(programs: &[&str], package: &str, others: &str) -> Result<Option<Rights>> {
+pub(crate) fn ensure_programs(programs: &[&str], package: &str, others: &str) -> Result<()> {
     if programs.iter().all(|program| workspace::on_path(program)) {
-        return Ok(None);
+        return Ok(());
     }
     let names = programs.join("` and `");
     if !workspace::on_path("apt-get") {
@@ -94,8 +93,7 @@ pub(crate) fn ensure_programs(programs: &[&str], package: &str, others: &str) ->
     let Some(rights) = Rights::of_this_user() else {
         bail!("`{names}` is missing{others}. Type this and try again:\n\n  {}\n", debian_line(&[package]));
     };
-    rights.install(&[package]).with_context(|| format!("`{names}` is missing{others}"))?;
-    Ok(Some(rights))
+    rights.install(&[package]).with_context(|| format!("`{names}` is missing{others}"))
 }
 
 /// The instructions that `.cargo/config.toml` asks for and the processor lacks, if any. Known from Linux on x86-64
@@ -133,7 +131,7 @@ pub(crate) fn as_root(line: &str) -> String {
 const LOCKED: Duration = Duration::from_mins(5);
 
 /// How this user may install packages.
-pub(crate) enum Rights {
+enum Rights {
     Root,
     Sudo,
 }
@@ -188,19 +186,6 @@ impl Rights {
                     std::thread::sleep(Duration::from_secs(2));
                 }
                 outcome => return outcome.map(drop).context("apt-get could not install what is missing"),
-            }
-        }
-    }
-
-    /// Stops a service that a package has started, now and at every start of the machine. Without systemd none was started.
-    pub(crate) fn end_service(&self, name: &str) {
-        if !Path::new("/run/systemd/system").exists() {
-            return;
-        }
-        match workspace::read(self.env().args(["systemctl", "disable", "--now", name])) {
-            Ok(_) => eprintln!("note: the package had started a service {name:?}; it is stopped and disabled"),
-            Err(error) => {
-                eprintln!("warning: the package may have started a service {name:?}, which runs on: {error:#}");
             }
         }
     }

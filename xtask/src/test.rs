@@ -12,8 +12,8 @@ use anyhow::{Context, Result, bail};
 use crate::report::{human, table};
 use crate::{chaos, setup, sim, workspace};
 
-/// Code that is tested although a plain build leaves it out: the load generator's client for etcd, and the chaos program.
-const FEATURES: &str = "raft-benches/etcd,raft-node-chaos/program";
+/// Code that is tested although a plain build leaves it out: the chaos program.
+const FEATURES: &str = "raft-node-chaos/program";
 /// Test threads at least. Most tests with real processes wait, for elections and timeouts, and leave their core idle.
 const THREADS: usize = 4;
 
@@ -249,7 +249,7 @@ mod tests {
             workspace::show(&cargo_test(&args, &["--no-run"]))
         };
         assert_eq!(line(None), format!("cargo test --workspace --features {FEATURES} --no-run"));
-        assert!(line(Some("raft-benches")).contains("--features"));
+        assert!(line(Some("raft-node-chaos")).contains("--features"));
         assert_eq!(line(Some("raft-core")), "cargo test --package raft-core --no-run");
     }
 

@@ -191,8 +191,7 @@ mod tests {
             tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>()
         };
         let alone = packages(&["-p", "raft-node"]);
-        let together =
-            packages(&["-praft-node", "-praft-benches", "-praft-node-chaos", "--features=raft-benches/etcd"]);
+        let together = packages(&["-praft-node", "-praft-benches", "-praft-node-chaos"]);
         assert!(alone.len() > 1, "{alone:?}");
         let changed: Vec<_> = alone.difference(&together).collect();
         assert!(changed.is_empty(), "name the additional features in the workspace's Cargo.toml: {changed:?}");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -11,13 +11,14 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node::Consistency;
+use raft_node_etcd_proto::etcdserverpb::{PutRequest, RangeRequest, StatusRequest, StatusResponse};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use super::grpc::{CallError, Channel, GrpcLine};
+use super::grpc::{Channel, GrpcLine, STATUS};
 use super::members::{Members, without_settings};
-use super::messages::{self, MemberStatus};
+use super::messages;
 use crate::cluster::Leadership;
 use crate::lines::{Line, Loop};
 use crate::meter::Meter;
@@ -45,15 +46,9 @@ pub(crate) struct Etcd {
 impl Etcd {
     /// Starts `count` members with an empty state in `dir`.
     pub(crate) fn start(program: &Path, dir: &Path, count: usize) -> Result<Self> {
-        let mut command = Command::new(program);
-        without_settings(&mut command);
-        let version = command.arg("--version").output();
-        let version = version.with_context(|| format!("cannot start {}", program.display()))?;
-        let version = version_of(&String::from_utf8_lossy(&version.stdout))?;
-        let members = Members::start(program, dir, count)?;
-        let clients = members.0.iter().map(|member| member.client).collect();
-        let pids = members.0.iter().map(|member| member.process.id()).collect();
-        Ok(Etcd { members: members.into(), clients, pids, version })
+        let version = version(program)?;
+        let members = Members::start(program, dir, count, &[])?;
+        Ok(Etcd { clients: members.clients(), pids: members.pids(), members: members.into(), version })
     }
 
     /// What must be known to judge its figures.
@@ -77,23 +72,13 @@ impl Etcd {
 
     /// Waits until there is a leader that all members agree on.
     pub(crate) async fn leadership(&self) -> Result<Leadership> {
-        let begin = Instant::now();
-        loop {
-            self.members.borrow_mut().check()?;
-            let last = match self.statuses().await.map(|statuses| agreed(&statuses)) {
-                Ok(Some(leadership)) => return Ok(leadership),
-                Ok(None) => "the members do not agree on a leader".to_owned(),
-                Err(error) => format!("{error:#}"),
-            };
-            ensure!(begin.elapsed() < LEADER_WITHIN, "etcd has no leader within {LEADER_WITHIN:?}: {last}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        agreement(&self.clients, LEADER_WITHIN, || self.members.borrow_mut().check()).await
     }
 
     /// Asks all members about themselves.
     pub(crate) async fn look(&self) -> Result<Moment> {
         self.members.borrow_mut().check()?;
-        let leadership = agreed(&self.statuses().await?);
+        let leadership = agreed(&statuses(&self.clients).await?);
         let mut all = Vec::new();
         for &client in &self.clients {
             all.push(metrics(client).await.with_context(|| format!("the metrics of {client}"))?);
@@ -119,52 +104,85 @@ impl Etcd {
     ) -> Result<Rc<dyn Line>> {
         let at = (node.0 as usize).checked_sub(1).and_then(|at| self.clients.get(at));
         let (channel, connection) = Channel::connect(*at.context("there is no such member")?).await?;
-        let line = GrpcLine::new(channel, kind, meter, workload)?;
+        let line = GrpcLine::new(channel, kind, meter, workload);
         tasks.spawn_local(line.clone().run(connection));
         Ok(line)
     }
+}
 
-    async fn statuses(&self) -> Result<Vec<MemberStatus>> {
-        let mut all = Vec::new();
-        for &client in &self.clients {
-            let status = tokio::time::timeout(ANSWER_WITHIN, status(client)).await;
-            all.push(status.with_context(|| format!("{client} does not answer"))??);
-        }
-        Ok(all)
+/// The program of etcd: the `given` one, or else version 3.5, which is installed if need be.
+pub(crate) fn program(given: Option<&Path>) -> Result<PathBuf> {
+    given.map_or_else(|| Ok(xtask_cluster::etcd::install()?.join("etcd")), |given| Ok(given.to_owned()))
+}
+
+/// Asks a program of etcd for its version.
+pub(crate) fn version(program: &Path) -> Result<String> {
+    let mut command = Command::new(program);
+    without_settings(&mut command);
+    let output = command.arg("--version").output().with_context(|| format!("cannot start {}", program.display()))?;
+    version_of(&String::from_utf8_lossy(&output.stdout))
+}
+
+/// Waits until all servers of etcd's API at `clients` agree on a leader. Gives up after `patience`, or if `check` fails.
+pub(crate) async fn agreement(
+    clients: &[SocketAddr],
+    patience: Duration,
+    mut check: impl FnMut() -> Result<()>,
+) -> Result<Leadership> {
+    let begin = Instant::now();
+    loop {
+        check()?;
+        let last = match statuses(clients).await.map(|statuses| agreed(&statuses)) {
+            Ok(Some(leadership)) => return Ok(leadership),
+            Ok(None) => "the members do not agree on a leader".to_owned(),
+            Err(error) => format!("{error:#}"),
+        };
+        ensure!(begin.elapsed() < patience, "no leader within {patience:?}: {last}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 /// Puts of `value_size` bytes over `keys` keys.
 pub(crate) fn workload(keys: u64, value_size: usize, seed: u64) -> Result<Workload> {
-    Workload::with(keys, value_size, seed, messages::put)
+    Workload::with(keys, value_size, seed, |key, value| {
+        let (key, value) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        Ok(messages::frame(&PutRequest { key, value, ..PutRequest::default() })?.into())
+    })
 }
 
 /// Makes `percent` of 100 requests of `puts` gets of the same keys.
 pub(crate) fn reading(puts: Workload, percent: u32, consistency: Consistency) -> Result<Workload> {
     ensure!(consistency != Consistency::Lease, "etcd does not read by a lease");
-    puts.reading_with(percent, |key| messages::get(key, consistency == Consistency::Stale))
+    puts.reading_with(percent, |key| {
+        let (key, serializable) = (Bytes::copy_from_slice(key), consistency == Consistency::Stale);
+        Ok(messages::frame(&RangeRequest { key, serializable, ..RangeRequest::default() })?.into())
+    })
 }
 
-async fn status(client: SocketAddr) -> Result<MemberStatus> {
+async fn statuses(clients: &[SocketAddr]) -> Result<Vec<StatusResponse>> {
+    let mut all = Vec::new();
+    for &client in clients {
+        let status = tokio::time::timeout(ANSWER_WITHIN, status(client)).await;
+        all.push(status.with_context(|| format!("{client} does not answer"))??);
+    }
+    Ok(all)
+}
+
+async fn status(client: SocketAddr) -> Result<StatusResponse> {
     let (channel, connection) = Channel::connect(client).await?;
-    let method = channel.method("/etcdserverpb.Maintenance/Status")?;
-    let answer = tokio::select! {
-        answer = channel.call(&method, Bytes::from(messages::empty())) => answer,
+    tokio::select! {
+        answer = channel.ask(STATUS, &StatusRequest {}) => Ok(answer?),
         _ = connection => bail!("the connection broke"),
-    };
-    match answer {
-        Ok(answer) => MemberStatus::decode(&answer),
-        Err(CallError::Busy) => bail!("it is busy"),
-        Err(CallError::Failed(error)) => Err(error),
     }
 }
 
 /// The leadership in which all members agree, if they do. Members are numbered from 1, in the order in which they were started.
-fn agreed(statuses: &[MemberStatus]) -> Option<Leadership> {
+fn agreed(statuses: &[StatusResponse]) -> Option<Leadership> {
     let first = statuses.first()?;
-    let all = statuses.iter().all(|status| (status.leader, status.term) == (first.leader, first.term));
-    let at = statuses.iter().position(|status| status.member == first.leader)?;
-    (all && first.leader != 0).then_some(Leadership { leader: NodeId(at as u64 + 1), term: first.term })
+    let all = statuses.iter().all(|status| (status.leader, status.raft_term) == (first.leader, first.raft_term));
+    let at =
+        statuses.iter().position(|status| status.header.as_ref().is_some_and(|own| own.member_id == first.leader))?;
+    (all && first.leader != 0).then_some(Leadership { leader: NodeId(at as u64 + 1), term: first.raft_term })
 }
 
 /// The counters of a member, without their labels.
@@ -205,6 +223,8 @@ fn version_of(text: &str) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
+
     use super::*;
     use crate::run::Bench;
     use crate::scenario::{Load, Place, Repetition, Settings, Traffic};
@@ -212,7 +232,12 @@ mod tests {
 
     #[test]
     fn the_leader_is_the_one_that_all_members_name() {
-        let member = |member, leader, term| MemberStatus { member, leader, term };
+        let member = |member_id, leader, raft_term| StatusResponse {
+            header: Some(ResponseHeader { member_id, ..ResponseHeader::default() }),
+            leader,
+            raft_term,
+            ..StatusResponse::default()
+        };
         let good = [member(7, 9, 3), member(9, 9, 3), member(8, 9, 3)];
         assert_eq!(agreed(&good), Some(Leadership { leader: NodeId(2), term: 3 }));
         assert_eq!(agreed(&[member(7, 9, 3), member(9, 9, 4)]), None);
@@ -248,15 +273,11 @@ mod tests {
     }
 
     #[test]
-    fn it_is_started_and_loaded_where_there_is_one() {
-        if Command::new("etcd").arg("--version").output().is_err() {
-            eprintln!("skipped: there is no etcd");
-            return;
-        }
+    fn it_is_started_and_loaded() {
         let dir = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
-            let etcd = Etcd::start(Path::new("etcd"), &dir.path().join("etcd"), 3).unwrap();
+            let etcd = Etcd::start(&program(None).unwrap(), &dir.path().join("etcd"), 3).unwrap();
             assert!(etcd.about().starts_with("etcd 3."), "{}", etcd.about());
             let bench = Bench::of(Target::Etcd(Box::new(etcd)));
             let settings = Settings {

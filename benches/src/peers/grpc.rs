@@ -1,7 +1,7 @@
-//! As much of gRPC as it takes to load etcd: unary calls over HTTP/2, many at a time on one connection.
+//! As much of gRPC as it takes to load etcd's API: unary calls and streams of answers, many at a time on one connection.
 //!
 //! This uses the HTTP/2 library directly. A complete gRPC client would do the same and more, and take processor time
-//! from the nodes on the same machine: etcd's figures would suffer.
+//! from the nodes on the same machine: their figures would suffer.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -11,9 +11,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bytes::{Bytes, BytesMut};
-use h2::client::{Builder, Connection, SendRequest};
+use h2::client::{Builder, Connection, ResponseFuture, SendRequest};
+use h2::{RecvStream, SendStream};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri};
+use prost::Message;
+use raft_node_etcd_proto::etcdserverpb::RangeResponse;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
 
@@ -31,25 +34,41 @@ const STREAM_WINDOW: u32 = 1 << 20;
 /// gRPC's number for "resource exhausted".
 const EXHAUSTED: u32 = 8;
 
+/// Paths of methods.
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+pub(super) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+
 /// Why a call did not succeed.
 #[derive(Debug)]
-pub(super) enum CallError {
+pub(crate) enum CallError {
     /// The server is busy; nothing happened.
     Busy,
     /// Anything else.
     Failed(anyhow::Error),
 }
 
+impl From<CallError> for anyhow::Error {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Busy => anyhow::anyhow!("the server is busy"),
+            CallError::Failed(error) => error,
+        }
+    }
+}
+
 /// Makes calls on one connection.
 #[derive(Clone)]
-pub(super) struct Channel {
+pub(crate) struct Channel {
     sender: SendRequest<Bytes>,
     authority: Authority,
 }
 
 impl Channel {
     /// Connects; the second part carries bytes to and fro and must be polled.
-    pub(super) async fn connect(address: SocketAddr) -> Result<(Channel, Connection<TcpStream, Bytes>)> {
+    pub(crate) async fn connect(address: SocketAddr) -> Result<(Channel, Connection<TcpStream, Bytes>)> {
         let stream = TcpStream::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
         stream.set_nodelay(true)?;
         let mut builder = Builder::new();
@@ -58,42 +77,93 @@ impl Channel {
         Ok((Channel { sender, authority: Authority::try_from(address.to_string())? }, connection))
     }
 
-    /// URI of a method.
-    pub(super) fn method(&self, path: &'static str) -> Result<Uri> {
-        let builder = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
-        Ok(builder.path_and_query(PathAndQuery::from_static(path)).build()?)
+    /// One call.
+    pub(crate) async fn ask<A: Message + Default>(
+        &self,
+        method: &'static str,
+        request: &impl Message,
+    ) -> Result<A, CallError> {
+        let answer = self.call(method, messages::frame(request).map_err(CallError::Failed)?).await?;
+        messages::decode(&answer).map_err(CallError::Failed)
+    }
+
+    /// Opens a stream in both directions, and sends one request on it.
+    pub(crate) async fn open(&self, method: &'static str, request: &impl Message) -> Result<Answers> {
+        let (response, requests) = self.send(method, messages::frame(request)?, false).await?;
+        let (head, body) = response.await.context("no answer")?.into_parts();
+        if let Ok(status) = Status::read(&head.headers) {
+            bail!("the stream was refused: {status}");
+        }
+        Ok(Answers { body, received: BytesMut::new(), _requests: requests })
     }
 
     /// One call. Message and answer include gRPC's prefix.
-    pub(super) async fn call(&self, method: &Uri, message: Bytes) -> Result<Bytes, CallError> {
+    async fn call(&self, method: &'static str, message: Bytes) -> Result<Bytes, CallError> {
         let (status, answer) = self.exchange(method, message).await.map_err(CallError::Failed)?;
-        match status {
-            Status { code: 0, .. } => Ok(answer),
-            Status { code: EXHAUSTED, .. } => Err(CallError::Busy),
-            Status { code, message } => {
-                Err(CallError::Failed(anyhow::anyhow!("the call was refused: {message} (code {code})")))
-            }
+        match status.code {
+            0 => Ok(answer),
+            // A database that is full has the same code.
+            EXHAUSTED if !status.message.contains("space") => Err(CallError::Busy),
+            _ => Err(CallError::Failed(anyhow::anyhow!("the call was refused: {status}"))),
         }
     }
 
-    async fn exchange(&self, method: &Uri, message: Bytes) -> Result<(Status, Bytes)> {
+    async fn send(
+        &self,
+        method: &'static str,
+        message: Bytes,
+        is_last: bool,
+    ) -> Result<(ResponseFuture, SendStream<Bytes>)> {
+        let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
         let mut request = Request::new(());
-        (*request.method_mut(), *request.uri_mut()) = (Method::POST, method.clone());
+        *request.uri_mut() = uri.path_and_query(PathAndQuery::from_static(method)).build()?;
+        *request.method_mut() = Method::POST;
         let headers = request.headers_mut();
-        headers.insert("content-type", HeaderValue::from_static("application/grpc"));
-        headers.insert("te", HeaderValue::from_static("trailers"));
+        headers.insert(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(http::header::TE, HeaderValue::from_static("trailers"));
         let mut sender = self.sender.clone().ready().await.context("the connection broke")?;
         let (response, mut stream) = sender.send_request(request, false)?;
-        stream.send_data(message, true)?;
+        stream.send_data(message, is_last)?;
+        Ok((response, stream))
+    }
+
+    async fn exchange(&self, method: &'static str, message: Bytes) -> Result<(Status, Bytes)> {
+        let (response, _) = self.send(method, message, true).await?;
         let (head, mut body) = response.await.context("no answer")?.into_parts();
         let mut answer = BytesMut::new();
-        while let Some(chunk) = body.data().await {
-            let chunk = chunk.context("the answer broke off")?;
-            body.flow_control().release_capacity(chunk.len())?;
-            answer.extend_from_slice(&chunk);
-        }
+        while receive(&mut body, &mut answer).await? {}
         let trailers = body.trailers().await.context("the answer broke off")?;
         Ok((Status::read(trailers.as_ref().unwrap_or(&head.headers))?, answer.freeze()))
+    }
+}
+
+/// Appends the next bytes of `body`. Returns false at its end.
+async fn receive(body: &mut RecvStream, received: &mut BytesMut) -> Result<bool> {
+    let Some(chunk) = body.data().await.transpose().context("the answer broke off")? else { return Ok(false) };
+    body.flow_control().release_capacity(chunk.len())?;
+    received.extend_from_slice(&chunk);
+    Ok(true)
+}
+
+/// The answers of a stream.
+pub(crate) struct Answers {
+    body: RecvStream,
+    received: BytesMut,
+    /// Stays open, as with etcd's own client.
+    _requests: SendStream<Bytes>,
+}
+
+impl Answers {
+    /// Waits for the next answer. The end of the stream is an error.
+    pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<A> {
+        loop {
+            if let Some(frame) = messages::split(&mut self.received) {
+                return messages::decode(&frame);
+            }
+            if !receive(&mut self.body, &mut self.received).await? {
+                bail!("the stream ended: {}", Status::read(&self.body.trailers().await?.unwrap_or_default())?);
+            }
+        }
     }
 }
 
@@ -112,6 +182,12 @@ impl Status {
     }
 }
 
+impl std::fmt::Display for Status {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} (code {})", self.message, self.code)
+    }
+}
+
 /// A request in progress.
 #[derive(Clone, Copy)]
 struct Sent {
@@ -123,8 +199,6 @@ struct Sent {
 pub(super) struct GrpcLine {
     this: Weak<GrpcLine>,
     channel: Channel,
-    put: Uri,
-    range: Uri,
     kind: Loop,
     meter: Rc<Meter>,
     workload: RefCell<Workload>,
@@ -136,13 +210,10 @@ pub(super) struct GrpcLine {
 }
 
 impl GrpcLine {
-    pub(super) fn new(channel: Channel, kind: Loop, meter: Rc<Meter>, workload: Workload) -> Result<Rc<Self>> {
-        let (put, range) = (channel.method("/etcdserverpb.KV/Put")?, channel.method("/etcdserverpb.KV/Range")?);
-        Ok(Rc::new_cyclic(|this| GrpcLine {
+    pub(super) fn new(channel: Channel, kind: Loop, meter: Rc<Meter>, workload: Workload) -> Rc<Self> {
+        Rc::new_cyclic(|this| GrpcLine {
             this: this.clone(),
             channel,
-            put,
-            range,
             kind,
             meter,
             workload: RefCell::new(workload),
@@ -151,7 +222,7 @@ impl GrpcLine {
             sent: RefCell::default(),
             failure: RefCell::default(),
             failed: Notify::new(),
-        }))
+        })
     }
 
     /// Carries bytes to and fro until the connection breaks or a call fails: never returns `Ok`.
@@ -208,10 +279,10 @@ impl GrpcLine {
         let mut message = BytesMut::new();
         let asked = self.workload.borrow_mut().append(0, &mut message);
         match asked {
-            Asked::Put => self.channel.call(&self.put, message.freeze()).await.map(drop),
+            Asked::Put => self.channel.call(PUT, message.freeze()).await.map(drop),
             Asked::Get => {
-                let answer = self.channel.call(&self.range, message.freeze()).await?;
-                let is_found = messages::has_value(&answer).map_err(CallError::Failed)?;
+                let answer = self.channel.call(RANGE, message.freeze()).await?;
+                let is_found = !messages::decode::<RangeResponse>(&answer).map_err(CallError::Failed)?.kvs.is_empty();
                 is_found.then_some(()).ok_or_else(|| CallError::Failed(anyhow::anyhow!("a value was not found")))
             }
         }

@@ -1,72 +1,85 @@
 //! The processes of an etcd cluster.
 
 use std::fs::{self, File};
-use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
+use xtask_cluster::free_tcp_address;
 
 /// Largest size of etcd's database in bytes, with all earlier versions of values. etcd's default of 2 GB only guards
 /// against accidents.
-const QUOTA: u64 = 64 << 30;
-
-/// One process.
-pub(super) struct Member {
-    /// Where it listens for clients.
-    pub(super) client: SocketAddr,
-    /// Its process.
-    pub(super) process: Child,
-}
+pub(crate) const QUOTA: u64 = 64 << 30;
 
 /// All processes of the cluster. They are killed when this is dropped.
-pub(super) struct Members(pub(super) Vec<Member>);
+pub(crate) struct Members {
+    program: PathBuf,
+    dir: PathBuf,
+    /// Where each member listens for the others, and for clients.
+    addresses: Vec<(SocketAddr, SocketAddr)>,
+    processes: Vec<Child>,
+}
 
 impl Members {
     /// Starts `count` members with an empty state. Data and logs go into `dir`, which must be empty or absent.
     ///
-    /// All settings but [`QUOTA`] are etcd's defaults: each write is synced by a majority.
-    pub(super) fn start(program: &Path, dir: &Path, count: usize) -> Result<Self> {
+    /// All settings but [`QUOTA`] and `more` are etcd's defaults: each write is synced by a majority.
+    pub(crate) fn start(program: &Path, dir: &Path, count: usize, more: &[&str]) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         ensure!(fs::read_dir(dir)?.next().is_none(), "{} is not empty", dir.display());
-        // Held open together, so that the system does not hand out the same port twice.
-        let sockets = (0..2 * count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<std::io::Result<Vec<_>>>();
-        let ports = sockets.context("no free TCP ports")?;
-        let addresses = ports.iter().map(TcpListener::local_addr).collect::<std::io::Result<Vec<SocketAddr>>>()?;
-        drop(ports);
-        let (peers, clients) = addresses.split_at(count);
-        let initial: Vec<String> = (1..).zip(peers).map(|(id, peer)| format!("n{id}=http://{peer}")).collect();
-        let mut members = Members(Vec::new());
-        for (id, (peer, &client)) in (1..).zip(peers.iter().zip(clients)) {
-            let mut command = xtask_cluster::leashed(program);
-            command.args(flags(id, *peer, client, &initial.join(",")));
-            command.arg("--data-dir").arg(dir.join(format!("member-{id}.data")));
-            let log = File::create(dir.join(format!("member-{id}.log")))?;
-            command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-            without_settings(&mut command);
-            let process = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
-            members.0.push(Member { client, process });
-        }
+        let addresses = (0..count).map(|_| Ok((free_tcp_address()?, free_tcp_address()?))).collect::<Result<_>>()?;
+        let mut members = Members { program: program.into(), dir: dir.into(), addresses, processes: Vec::new() };
+        members.restart(more)?;
         Ok(members)
     }
 
-    /// Fails if a member has ended by itself: figures of such a cluster mean nothing.
-    pub(super) fn check(&mut self) -> Result<()> {
-        for (number, member) in (1..).zip(&mut self.0) {
-            let ended = member.process.try_wait()?;
-            ensure!(ended.is_none(), "member {number} of etcd ended by itself; see its log");
+    /// Kills all members, and starts them with their data and with `more` flags.
+    pub(crate) fn restart(&mut self, more: &[&str]) -> Result<()> {
+        self.kill();
+        let numbered = || (1..).zip(&self.addresses);
+        let initial: Vec<String> = numbered().map(|(id, (peer, _))| format!("n{id}=http://{peer}")).collect();
+        for (id, &(peer, client)) in numbered() {
+            let mut command = xtask_cluster::leashed(&self.program);
+            command.args(flags(id, peer, client, &initial.join(","))).args(more);
+            command.arg("--data-dir").arg(self.dir.join(format!("member-{id}.data")));
+            let log = File::options().create(true).append(true).open(self.dir.join(format!("member-{id}.log")))?;
+            command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+            without_settings(&mut command);
+            self.processes.push(command.spawn().with_context(|| format!("cannot start {}", self.program.display()))?);
         }
         Ok(())
+    }
+
+    /// Where the members listen for clients.
+    pub(crate) fn clients(&self) -> Vec<SocketAddr> {
+        self.addresses.iter().map(|(_, client)| *client).collect()
+    }
+
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.processes.iter().map(Child::id).collect()
+    }
+
+    /// Fails if a member has ended by itself: figures of such a cluster mean nothing.
+    pub(crate) fn check(&mut self) -> Result<()> {
+        for (number, process) in (1..).zip(&mut self.processes) {
+            ensure!(process.try_wait()?.is_none(), "member {number} of etcd ended by itself; see its log");
+        }
+        Ok(())
+    }
+
+    fn kill(&mut self) {
+        for mut process in self.processes.drain(..) {
+            // It may have ended by itself.
+            let _ = process.kill();
+            let _ = process.wait();
+        }
     }
 }
 
 impl Drop for Members {
     fn drop(&mut self) {
-        for member in &mut self.0 {
-            // It may have ended by itself.
-            let _ = member.process.kill();
-            let _ = member.process.wait();
-        }
+        self.kill();
     }
 }
 

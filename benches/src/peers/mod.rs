@@ -2,6 +2,6 @@
 //! needs.
 
 pub(crate) mod etcd;
-mod grpc;
-mod members;
+pub(crate) mod grpc;
+pub(crate) mod members;
 mod messages;

@@ -5,6 +5,7 @@
 
 mod catchup;
 mod client;
+mod etcd_api;
 mod failover;
 mod flame;
 mod fleet;
@@ -76,6 +77,7 @@ pub(crate) enum Command {
     Growth(sustained::Growth),
     Reads(reads::Args),
     Client(client::Args),
+    EtcdApi(etcd_api::Args),
     Fleet(fleet::Args),
     Stages(stages::Args),
     Payload(sweep::Payload),
@@ -103,6 +105,7 @@ impl Command {
             Command::Growth(args) => &args.stage,
             Command::Reads(args) => &args.stage,
             Command::Client(args) => &args.stage,
+            Command::EtcdApi(args) => &args.stage,
             Command::Fleet(args) => &args.stage,
             Command::Stages(args) => &args.stage,
             Command::Payload(args) => &args.stage,
@@ -177,6 +180,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
                 Command::Growth(args) => sustained::growth(args).await,
                 Command::Reads(args) => reads::run(args).await,
                 Command::Client(args) => client::run(args).await,
+                Command::EtcdApi(args) => etcd_api::run(args).await,
                 Command::Fleet(args) => fleet::run(args).await,
                 Command::Stages(args) => stages::run(args).await,
                 Command::Payload(args) => sweep::payload(args).await,

@@ -33,10 +33,23 @@ impl Nodes {
     /// Starts nodes 1 to `count` in `dir`, which must be empty or absent. `settings` are further sections of every
     /// node's configuration file.
     pub(crate) fn start(dir: &Path, program: &Path, count: u64, settings: &str) -> Result<Nodes> {
+        Nodes::start_each(dir, program, count, |_| settings.to_owned())
+    }
+
+    /// Like [`start`](Self::start), with settings that depend on the node's address.
+    pub(crate) fn start_each(
+        dir: &Path,
+        program: &Path,
+        count: u64,
+        settings: impl Fn(SocketAddr) -> String,
+    ) -> Result<Nodes> {
         ensure!(!fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some()), "{} is not empty", dir.display());
         let mut cluster = Cluster::create(dir, program, "bench", free_addresses(count)?)?;
         let tls = Description(cluster.describe()).tls()?;
-        cluster.start_all(settings)?;
+        for (id, address) in cluster.addresses.clone() {
+            cluster.configure(id, &cluster.addresses, &settings(address))?;
+            cluster.start(id, &[])?;
+        }
         Ok(Nodes { cluster, tls, elsewhere: BTreeMap::new(), ended: Vec::new() })
     }
 

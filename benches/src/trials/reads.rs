@@ -8,6 +8,7 @@ use raft_node::Consistency;
 use super::grid::{Grid, Point};
 use super::outcome::Outcome;
 use super::{Arena, Stage};
+use crate::peers::etcd;
 use crate::report::{ETCD, OURS};
 use crate::run::Bench;
 use crate::scenario::{Place, Settings, Traffic};
@@ -94,17 +95,14 @@ impl Rival {
                     filled(args, &Stage { program: program.clone(), ..args.stage.clone() }, &dir).await?;
                 Ok((Some(arena), bench, format!("{name}, the program {}", crate::shorten(program).display())))
             }
-            #[cfg(feature = "etcd")]
             Rival::Etcd => {
-                let etcd = crate::peers::etcd::Etcd::start(ETCD.as_ref(), &dir, NODES as usize)?;
+                let etcd = etcd::Etcd::start(&etcd::program(None)?, &dir, NODES as usize)?;
                 let about =
                     etcd.about() + "; gRPC costs the load generator more than our protocol, so compare CPU, too";
                 let bench = Bench::of(crate::target::Target::Etcd(Box::new(etcd)));
                 bench.fill_keys(args.keys, args.value_size).await?;
                 Ok((None, bench, about))
             }
-            #[cfg(not(feature = "etcd"))]
-            Rival::Etcd => anyhow::bail!("this program was built without the feature `etcd`"),
         }
     }
 }

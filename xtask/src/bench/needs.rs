@@ -9,17 +9,13 @@ use anyhow::{Context, Result, bail, ensure};
 use crate::prerequisites::{as_root, ensure_programs};
 use crate::workspace;
 
-/// Looks for etcd, which some benchmarks measure beside ours, and installs it when it is missing. Debian's package then
-/// starts a service, which would disturb every measurement: it is stopped.
+/// Installs etcd 3.5, which some benchmarks measure beside ours, where the load generator finds it.
 ///
 /// # Errors
 ///
-/// When it is missing and cannot be installed from here; the message holds the line to type.
+/// When it cannot be installed from here; the message says how to name another one.
 pub(super) fn ensure_etcd() -> Result<()> {
-    if let Some(rights) = ensure_programs(&["etcd"], "etcd-server", "")? {
-        rights.end_service("etcd");
-    }
-    Ok(())
+    xtask_cluster::etcd::install().map(drop)
 }
 
 /// Looks for perf, which records profiles, and installs it when it is missing.
@@ -144,7 +140,7 @@ fn namespaces(value: impl Fn(&str) -> Option<String>) -> String {
 ///
 /// When they are missing and cannot be installed from here; the message holds the line to type.
 pub(super) fn ensure_iproute() -> Result<()> {
-    ensure_programs(&["ip", "tc"], "iproute2", ". There is none but for Linux").map(drop)
+    ensure_programs(&["ip", "tc"], "iproute2", ". There is none but for Linux")
 }
 
 #[cfg(test)]

@@ -138,6 +138,26 @@ pub(super) enum Trial {
         #[command(flatten)]
         common: Common,
     },
+    /// etcd's API, in turn with etcd 3.5: lists, gets, puts, watchers, and Kubernetes' compare-and-put (8 minutes)
+    EtcdApi {
+        /// Fewer keys and rounds (a minute or two)
+        #[arg(long)]
+        quick: bool,
+        /// Numbers of keys of 1 KiB, each in new clusters [default: 100000,1000000; with --quick: 10000]
+        #[arg(long, value_delimiter = ',', value_name = "N,N,...")]
+        keys: Vec<u32>,
+        /// Only these loads
+        #[arg(long, value_delimiter = ',', value_name = "LOAD,...", value_parser = ["list", "get", "lone-put", "watch", "put", "cas"])]
+        only: Vec<String>,
+        /// Seconds that each round measures [default: 1]
+        #[arg(long)]
+        seconds: Option<f64>,
+        /// Rounds of each load [default: 5; with --quick: 3]
+        #[arg(long)]
+        rounds: Option<u32>,
+        #[command(flatten)]
+        common: Common,
+    },
     /// 100 and 800 clients with connections of their own start at once, are idle, and lose their leader (2 minutes)
     Fleet {
         #[command(flatten)]
@@ -284,6 +304,14 @@ impl Trial {
             Trial::Stages { common: Common::with("") },
             Trial::reads(quick, None),
             Trial::reads(quick, Some(Rival::Etcd)),
+            Trial::EtcdApi {
+                quick,
+                keys: Vec::new(),
+                only: Vec::new(),
+                seconds: None,
+                rounds: None,
+                common: Common::with(""),
+            },
             Trial::Client { common: Common::with(if quick { "--repetitions 2" } else { "" }) },
             Trial::Fleet { common: Common::with(if quick { "--repetitions 1" } else { "" }) },
             flame(false),
@@ -332,9 +360,9 @@ impl Trial {
         Trial::Reads { clients, against, common: Common::with("") }
     }
 
-    /// Whether it needs etcd, and a load generator that can speak to it.
+    /// Whether it needs etcd.
     pub(super) fn is_beside_etcd(&self) -> bool {
-        matches!(self, Trial::Reads { against: Some(Rival::Etcd), .. })
+        matches!(self, Trial::Reads { against: Some(Rival::Etcd), .. } | Trial::EtcdApi { .. })
     }
 
     /// The longest trial, and before it a shorter one with the logs in a journal.
@@ -349,6 +377,13 @@ impl Trial {
             Trial::Reads { clients, against, .. } => clients.len() as f64 * if against.is_some() { 1.7 } else { 1.0 },
             Trial::Flame { clients, seconds, library, .. } => {
                 clients.len() as f64 * (seconds + 7.0) * if *library { 2.0 } else { 1.0 } / 60.0
+            }
+            Trial::EtcdApi { quick, .. } => {
+                if *quick {
+                    1.5
+                } else {
+                    8.0
+                }
             }
             Trial::Stages { .. } | Trial::Log { .. } => 0.3,
             Trial::Groups { repetitions, .. } => f64::from(*repetitions) * 0.6,
@@ -402,6 +437,10 @@ impl Trial {
             Trial::Catchup { gib, .. } => gib * 10.0 + 2.0,
             Trial::Restart { logs, .. } => logs.split(',').map(room_of_log).fold(0.0, f64::max) + 2.0,
             Trial::Growth { gib, .. } => gib * 6.0 + 3.0,
+            Trial::EtcdApi { quick, keys, .. } => {
+                let most = keys.iter().copied().max().unwrap_or(if *quick { 10_000 } else { 1_000_000 });
+                f64::from(most) * 16_000.0 / f64::from(1 << 30) + 4.0
+            }
             Trial::Keys { .. } => 10.0,
             Trial::Space { .. } => 4.0,
             Trial::Absence { gib, .. } => gib * 6.0 + 2.0,
@@ -443,6 +482,15 @@ impl Trial {
                 ("failover", common, vec![("--kills", kills.to_string()), ("--mode", mode.clone())])
             }
             Trial::Client { common } => ("client", common, Vec::new()),
+            Trial::EtcdApi { keys, only, seconds, rounds, common, .. } => {
+                let flags = [
+                    (!keys.is_empty()).then(|| ("--keys", numbers(keys))),
+                    (!only.is_empty()).then(|| ("--only", only.join(","))),
+                    seconds.map(|seconds| ("--seconds", seconds.to_string())),
+                    rounds.map(|rounds| ("--rounds", rounds.to_string())),
+                ];
+                ("etcd-api", common, flags.into_iter().flatten().collect())
+            }
             Trial::Fleet { common } => ("fleet", common, Vec::new()),
             Trial::Stages { common } => ("stages", common, Vec::new()),
             Trial::Transfer { transfers, common } => ("transfer", common, vec![("--transfers", transfers.to_string())]),
@@ -501,6 +549,7 @@ impl Trial {
         for (flag, value) in flags.into_iter().chain(self.link().description().map(|link| ("--link", link))) {
             command.arg(flag).arg(value);
         }
+        command.args(matches!(self, Trial::EtcdApi { quick: true, .. }).then_some("--quick"));
         if common.keep {
             command.arg("--keep");
         }
@@ -581,6 +630,8 @@ mod tests {
         let earlier = std::env::current_exe().expect("a program").canonicalize().expect("a path");
         let line = shown(&["groups", "--baseline", &earlier.display().to_string(), "--", "--idle", "0"]);
         assert!(line.contains(" --baseline ") && line.ends_with(" -- --idle 0"), "{line}");
+        let line = shown(&["etcd-api", "--quick", "--only", "put,get", "--keys", "1000,2000", "--rounds", "2"]);
+        assert!(line.ends_with("/bench --keys 1000,2000 --only put,get --rounds 2 --quick"), "{line}");
         assert!(shown(&["overload"]).ends_with("/bench"));
         assert!(shown(&["flame", "--clients", "1,64"]).ends_with(" --clients 1,64 --seconds 10"));
         assert!(shown(&["reads", "--clients", "1,64"]).ends_with(" --clients 1,64"));

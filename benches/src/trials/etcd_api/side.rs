@@ -1,0 +1,129 @@
+//! The two clusters: started, filled with keys, and started again.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use raft_core::NodeId;
+
+use super::client::{Client, Keys};
+use crate::cluster::Leadership;
+use crate::peers::etcd::agreement;
+use crate::peers::members::Members;
+use crate::report::{ETCD, OURS};
+use crate::trials::processes::Nodes;
+use crate::trials::{Stage, with_engine};
+
+const NODES: usize = 3;
+/// Time limit for a cluster to have a leader, and to serve. etcd reads all its keys at a start.
+const READY_WITHIN: Duration = Duration::from_mins(3);
+/// etcd keeps the entries since its last snapshot in memory, by default up to 100 000. That would be all the large
+/// transactions that fill it. So it makes snapshots often meanwhile, and is then started with its defaults.
+const WHILE_FILLING: &str = "--snapshot-count=100";
+
+enum Servers {
+    Ours(Box<Nodes>),
+    Etcd(Members),
+}
+
+/// A cluster that serves etcd's API. Its processes end with it.
+pub(super) struct Side {
+    servers: Servers,
+    /// Where the nodes serve the API, in the order of their numbers.
+    addresses: Vec<SocketAddr>,
+    keys: Rc<Keys>,
+}
+
+impl Side {
+    /// A cluster of this build with `keys` keys.
+    pub(super) async fn ours(stage: &Stage, dir: &Path, keys: u32) -> Result<Side> {
+        let settings = |address| {
+            with_engine(&format!("[etcd]\nlisten = \"{address}\"\ninsecure = true\n"), stage.engine.as_deref())
+        };
+        let nodes = Nodes::start_each(dir, &stage.program, NODES as u64, settings)?;
+        let addresses = nodes.ids().into_iter().map(|id| nodes.address(id)).collect::<Result<_>>()?;
+        Side { servers: Servers::Ours(Box::new(nodes)), addresses, keys: Keys::new(keys) }.filled().await
+    }
+
+    /// A cluster of etcd with `keys` keys.
+    pub(super) async fn etcd(program: &Path, dir: &Path, keys: u32) -> Result<Side> {
+        let members = Members::start(program, dir, NODES, &[WHILE_FILLING])?;
+        Side { addresses: members.clients(), servers: Servers::Etcd(members), keys: Keys::new(keys) }.filled().await
+    }
+
+    async fn filled(mut self) -> Result<Side> {
+        let leader = self.leadership().await?.leader;
+        let (name, keys, begin) = (self.name(), self.keys.count(), Instant::now());
+        eprintln!("etcd-api: {name}: writing {keys} keys");
+        self.client(Some(leader), 0).await?.fill().await.context("cannot write the keys")?;
+        eprintln!("etcd-api: {name}: written in {:.1} s; starting it again", begin.elapsed().as_secs_f64());
+        self.caught_up().await?;
+        self.restart().await?;
+        self.caught_up().await?;
+        Ok(self)
+    }
+
+    /// Both sides are treated alike, so that neither has the memory or the caches that filling has left.
+    async fn restart(&mut self) -> Result<()> {
+        match &mut self.servers {
+            Servers::Etcd(members) => members.restart(&[]),
+            Servers::Ours(nodes) => {
+                for id in nodes.ids() {
+                    nodes.kill(id).await?;
+                }
+                nodes.ids().into_iter().try_for_each(|id| nodes.spawn(id, false))
+            }
+        }
+    }
+
+    /// Waits until each node serves a linearizable read, and so has applied all writes.
+    async fn caught_up(&mut self) -> Result<()> {
+        let begin = Instant::now();
+        for node in (1..=NODES as u64).map(NodeId) {
+            loop {
+                self.leadership().await?;
+                let client = self.client(Some(node), 0).await?;
+                let revision = tokio::time::timeout(READY_WITHIN, client.revision()).await;
+                let Err(error) = revision.with_context(|| format!("node {node} does not answer"))? else { break };
+                ensure!(begin.elapsed() < READY_WITHIN, "node {node} does not serve: {error:#}");
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Its name in tables.
+    pub(super) fn name(&self) -> &'static str {
+        match self.servers {
+            Servers::Ours(_) => OURS,
+            Servers::Etcd(_) => ETCD,
+        }
+    }
+
+    pub(super) fn pids(&self) -> Vec<u32> {
+        match &self.servers {
+            Servers::Ours(nodes) => nodes.pids(),
+            Servers::Etcd(members) => members.pids(),
+        }
+    }
+
+    /// Waits for a leader that all nodes agree on. Fails if a node has ended.
+    pub(super) async fn leadership(&mut self) -> Result<Leadership> {
+        let check = || match &mut self.servers {
+            Servers::Ours(nodes) => nodes.check(),
+            Servers::Etcd(members) => members.check(),
+        };
+        agreement(&self.addresses, READY_WITHIN, check).await
+    }
+
+    /// A client with a connection to each node, or with as many to one `node`.
+    pub(super) async fn client(&self, node: Option<NodeId>, seed: u32) -> Result<Rc<Client>> {
+        let addresses = match node {
+            Some(NodeId(number)) => vec![self.addresses[number as usize - 1]; NODES],
+            None => self.addresses.clone(),
+        };
+        Client::connect(addresses, self.keys.clone(), seed).await
+    }
+}
