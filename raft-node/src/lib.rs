@@ -104,9 +104,14 @@
 
 pub mod client;
 pub mod config;
+#[cfg(feature = "etcd")]
+#[doc(hidden)]
+pub mod etcd;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
+#[doc(hidden)]
+pub mod history;
 pub mod kv;
 mod replica;
 pub mod sessions;

@@ -46,6 +46,25 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
             check(&authority, &credentials)?;
             write(&out, &format!("client-{name}"), &credentials)
         }
+        CertCommand::Etcd { authority, hosts, out } => {
+            let (authority, _) = load(&authority)?;
+            write(&out, "etcd", &authority.issue_server(&hosts, out.validity())?)
+        }
+    }
+}
+
+/// A host name, or an IP address without brackets.
+pub(super) fn parse_host(text: &str) -> Result<String, &'static str> {
+    let host = text.trim().trim_start_matches('[').trim_end_matches(']');
+    let is_label = |label: &str| {
+        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+    };
+    let is_host = host.parse::<std::net::IpAddr>().is_ok()
+        || host.trim_start_matches("*.").trim_end_matches('.').split('.').all(is_label);
+    if is_host {
+        Ok(host.trim_end_matches('.').to_ascii_lowercase())
+    } else {
+        Err("must be a host name or an IP address, without a port")
     }
 }
 

@@ -14,6 +14,7 @@ use raft_node::client::{CasOutcome, Client, ClientConfig, Page};
 use raft_node::config::ClientFile;
 use raft_node::config::flags::{Variables, is_descriptor};
 use raft_node::kv::MAX_VALUE_BYTES;
+use raft_node::kv::history::{Command, Put, TxnReply, new_lease_id};
 use rustix::fs::{OFlags, Stat, fcntl_getfl, fstat, stat};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -22,7 +23,7 @@ use signal_hook::low_level::emulate_default_handler;
 
 use super::{
     CasArgs, ClientArgs, DeleteArgs, Done, Freshness, FreshnessArgs, GetArgs, PutArgs, ScanArgs, SessionArgs,
-    TransferArgs, output, signals,
+    TransferArgs, history, output, signals,
 };
 
 /// Most keys in one request of a scan.
@@ -30,10 +31,22 @@ const PAGE: u32 = 1000;
 
 pub(super) fn put(args: &PutArgs) -> Result<Done> {
     write(&args.client, &args.session, &args.value, async |client, value| {
-        let revision = client.put(bytes(&args.key), &value).await?;
+        let revision = match args.ttl {
+            Some(ttl) => put_with_lease(&client, Put::new(bytes(&args.key).to_vec(), value), ttl).await?,
+            None => client.put(bytes(&args.key), &value).await?,
+        };
         output::line(&args.client, &json!({ "revision": revision }), &format!("revision {revision}"))?;
         Ok(Done::Ok)
     })
+}
+
+/// A lease that is left without its key ends by itself.
+async fn put_with_lease(client: &Client, put: Put, ttl: i64) -> Result<u64> {
+    let lease = new_lease_id();
+    let put = Command::Put(Put { lease, ..put });
+    put.check()?;
+    history::write::<i64>(client, &Command::Grant { lease, ttl }).await?;
+    Ok(history::write::<TxnReply>(client, &put).await?.0.cast_unsigned())
 }
 
 pub(super) fn get(args: &GetArgs) -> Result<Done> {

@@ -28,6 +28,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
 use super::monitor::Findings;
+use super::services::Register;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=utf-8";
@@ -100,6 +101,7 @@ pub(super) struct Node {
     pub(super) raft: watch::Receiver<Option<Raft>>,
     pub(super) findings: Arc<Findings>,
     pub(super) counters: Counters,
+    pub(super) more: Register,
 }
 
 impl Node {
@@ -111,7 +113,7 @@ impl Node {
     async fn metrics(&self) -> Result<String, String> {
         let raft = self.running()?;
         let status = in_time(raft.status(), "it does not answer").await?;
-        Ok(render(status, (self.counters)(&raft), waits(&raft)))
+        Ok(render(status, (self.counters)(&raft), waits(&raft), &self.more))
     }
 
     /// Fails with the reason why a client could not use the node now.
@@ -179,8 +181,9 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Ful
     Ok(response)
 }
 
-fn render(status: Status, counters: BTreeMap<String, u64>, waits: Waits) -> String {
+fn render(status: Status, counters: BTreeMap<String, u64>, waits: Waits, more: &dyn Fn(&mut Registry)) -> String {
     let mut registry = Registry::with_prefix("raft");
+    more(&mut registry);
     registry.register_collector(Box::new(Figures { status, counters, waits }));
     let mut text = String::new();
     // Writing to a string does not fail.
@@ -262,7 +265,7 @@ mod tests {
         let core = raft_core::Raft::new(Config::new(NodeId(1), 0), Recovered::fresh(founders), Instant(0)).unwrap();
         let counters = [("log.syncs".to_owned(), 7), ("net.peers_connected".to_owned(), 1), ("unknown".to_owned(), 1)];
         let waits = [("log_sync_seconds", "", Arc::default()), ("commit_seconds", "", Arc::default())];
-        let text = render(core.status(), counters.into(), waits);
+        let text = render(core.status(), counters.into(), waits, &|_| {});
         for line in [
             "raft_voters 2",
             "raft_has_leader 0",

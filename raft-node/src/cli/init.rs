@@ -34,6 +34,9 @@ pub(super) struct InitArgs {
     /// How many days the certificates are valid: 90, 90d or 1y
     #[arg(long, default_value_t = cert::DAYS, value_parser = parse_days)]
     days: u32,
+    /// Serve etcd's v3 API too, with TLS, at this TCP port; further nodes on the same host take the ports after it
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "2379", value_parser = clap::value_parser!(u16).range(1..))]
+    etcd: Option<u16>,
 }
 
 fn parse_node(text: &str) -> Result<(u64, String), String> {
@@ -45,6 +48,7 @@ fn parse_node(text: &str) -> Result<(u64, String), String> {
 pub(super) fn run(args: &InitArgs) -> Result<Done> {
     let nodes = distinct(&args.nodes)?;
     raft_net::CertifiedName::node(args.cluster.as_str(), NodeId(1)).dns_name().context("--cluster cannot be used")?;
+    let etcd = args.etcd.map(|port| etcd_addresses(&nodes, port)).transpose()?.unwrap_or_default();
     let out = args.out.display();
     let made = DirBuilder::new().recursive(true).mode(0o700).create(&args.out);
     let mut found =
@@ -53,7 +57,7 @@ pub(super) fn run(args: &InitArgs) -> Result<Done> {
         bail!("{out} exists and is not empty; nothing was written. Give --out a new folder");
     }
     let mut made = Vec::new();
-    if let Err(error) = write(args, &nodes, &mut made) {
+    if let Err(error) = write(args, &nodes, &etcd, &mut made) {
         // Half a cluster is of no use, and would stand in the way of the next attempt.
         made.iter().for_each(|folder| drop(fs::remove_dir_all(folder)));
         return Err(error.context(format!("cannot write into {out}")));
@@ -69,7 +73,31 @@ pub(super) fn run(args: &InitArgs) -> Result<Done> {
          Then: raft-node status --config {}",
         output::quoted(&args.out.join("client/client.toml"))
     ))?;
+    if !etcd.is_empty() {
+        let urls: Vec<_> = etcd.values().map(|address| format!("https://{address}")).collect();
+        let [ca, cert, key] = ["ca.pem".to_owned(), format!("client-{CLIENT}.pem"), format!("client-{CLIENT}.key")]
+            .map(|name| output::quoted(&args.out.join("client").join(name)));
+        output::text(&format!(
+            "And:  etcdctl --endpoints {} --cacert {ca} --cert {cert} --key {key} member list",
+            urls.join(",")
+        ))?;
+    }
     Ok(Done::Ok)
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Where each node serves etcd's API.
+fn etcd_addresses(nodes: &BTreeMap<u64, String>, first: u16) -> Result<BTreeMap<u64, String>> {
+    let address = |(id, own): (&u64, &String)| {
+        let before = nodes.range(..id).filter(|(_, other)| host_of(other) == host_of(own)).count();
+        let port =
+            u16::try_from(usize::from(first) + before).context("--etcd is too high for the nodes on one host")?;
+        Ok((*id, format!("{}:{port}", host_of(own))))
+    };
+    nodes.iter().map(address).collect()
 }
 
 fn distinct(given: &[(u64, String)]) -> Result<BTreeMap<u64, String>> {
@@ -87,7 +115,12 @@ fn distinct(given: &[(u64, String)]) -> Result<BTreeMap<u64, String>> {
 }
 
 /// Writes all folders, and notes in `made` those that it has created.
-fn write(args: &InitArgs, nodes: &BTreeMap<u64, String>, made: &mut Vec<PathBuf>) -> Result<()> {
+fn write(
+    args: &InitArgs,
+    nodes: &BTreeMap<u64, String>,
+    etcd: &BTreeMap<u64, String>,
+    made: &mut Vec<PathBuf>,
+) -> Result<()> {
     // Fails on a folder that exists, so of two commands at a time only one writes.
     let mut folder = |name: &str| {
         let dir = args.out.join(name);
@@ -105,8 +138,19 @@ fn write(args: &InitArgs, nodes: &BTreeMap<u64, String>, made: &mut Vec<PathBuf>
         cert::make(CertCommand::Node { authority: authority(), id, out: out(&dir) })?;
         fs::copy(ca.join("ca.pem"), dir.join("ca.pem"))?;
         founding::mark(&folder(&format!("node-{id}/{}", founding::DATA_DIR))?)?;
+        let mut text = templates.node(id, founding::DATA_DIR, listen(address)?, JOIN);
+        if let Some(address) = etcd.get(&id) {
+            let own = cert::parse_host(host_of(address)).map_err(anyhow::Error::msg)?;
+            let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().filter(|host| *host != own);
+            let hosts = [own.clone()].into_iter().chain(local).collect();
+            cert::make(CertCommand::Etcd { authority: authority(), hosts, out: out(&dir) })?;
+            let security = format!(
+                "advertise = \"https://{address}\"\nca = \"ca.pem\"\ncert = \"etcd.pem\"\nkey = \"etcd.key\"\n"
+            );
+            text += &Templates::etcd(listen(address)?, &security);
+        }
         // Last, so that no node can be started from a folder that is not complete.
-        fs::write(dir.join("node.toml"), templates.node(id, founding::DATA_DIR, listen(address)?, JOIN))?;
+        fs::write(dir.join("node.toml"), text)?;
     }
     let dir = folder("client")?;
     cert::make(CertCommand::Client { authority: authority(), name: CLIENT.to_owned(), out: out(&dir) })?;

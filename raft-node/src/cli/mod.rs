@@ -1,5 +1,6 @@
 //! The command line.
 
+mod admission;
 mod arguments;
 mod backup;
 mod cert;
@@ -9,8 +10,12 @@ mod dev;
 mod exporter;
 mod founding;
 mod health;
+mod history;
+#[cfg(feature = "etcd")]
+mod import;
 mod init;
 mod limits;
+mod lock;
 mod manual;
 mod member;
 mod monitor;
@@ -20,11 +25,13 @@ mod progress;
 mod recover;
 mod remedy;
 mod serve;
+mod services;
 mod signals;
 mod space;
 mod stale;
 mod status;
 mod templates;
+mod watch;
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -103,6 +110,19 @@ enum Command {
     Cas(CasArgs),
     /// List keys in the order of their bytes
     Scan(ScanArgs),
+    /// Print the changes of a key, or of all with a prefix, until Ctrl-C; needs history
+    ///
+    /// Each line has `put` or `delete`, the key, the revision and the value. No change is lost or repeated when nodes fail.
+    Watch(watch::WatchArgs),
+    /// Wait for a lock, and run a command while holding it; needs history
+    ///
+    /// The exit code is that of the command. It gets `RAFT_LOCK_KEY`, and `RAFT_LOCK_REVISION`, which is higher for each
+    /// holder: pass that on to whatever must refuse a holder that was paused for too long. If the lock is about to be
+    /// lost, the command gets SIGTERM, then SIGKILL, and the exit code is 1.
+    Lock(lock::LockArgs),
+    /// Show, switch on or compact the history of the keys, which watches, locks and etcd's API need
+    #[command(subcommand)]
+    History(history::HistoryCommand),
     /// Show what each node knows of itself
     Status(StatusArgs),
     /// Show or change who belongs to the cluster
@@ -121,6 +141,11 @@ enum Command {
     Backup(MakeBackupArgs),
     /// Begin a cluster with the state in a backup: this node, whose data directory must be empty, becomes its only voter
     Restore(RestoreArgs),
+    /// Copy the keys and leases of a running etcd into a backup, for `raft-node restore`
+    ///
+    /// Stop etcd's writers first. The keys keep their revisions; old revisions, users and roles stay behind.
+    #[cfg(feature = "etcd")]
+    Import(import::ImportArgs),
     /// Print a script with which a shell completes commands and flags
     Completions {
         /// The shell
@@ -247,6 +272,16 @@ enum CertCommand {
         #[command(flatten)]
         out: OutArgs,
     },
+    /// Make the certificate of a node's port for etcd's API: etcd.pem and etcd.key
+    Etcd {
+        #[command(flatten)]
+        authority: AuthorityArgs,
+        /// A host name or IP address under which clients reach the node; give this for each
+        #[arg(long = "host", value_name = "HOST", required = true, value_delimiter = ',', value_parser = cert::parse_host)]
+        hosts: Vec<String>,
+        #[command(flatten)]
+        out: OutArgs,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -299,6 +334,9 @@ struct PutArgs {
     /// The value; `-` reads it from standard input. Write `--` before a key or a value that may look like a flag
     #[arg(allow_hyphen_values = true)]
     value: OsString,
+    /// Delete the key after this time, unless it is put again: 30 (seconds), 2m; needs history, and uses no session
+    #[arg(long, value_name = "TIME", value_parser = history::parse_ttl)]
+    ttl: Option<i64>,
     #[command(flatten)]
     session: SessionArgs,
     #[command(flatten)]
@@ -426,6 +464,8 @@ enum Done {
     NoLeader,
     /// Nothing was changed: the command has only shown what it would do.
     DryRun,
+    /// Another program was run, and has ended with this code.
+    Exit(u8),
 }
 
 /// Does what the command line says.
@@ -448,6 +488,11 @@ fn run(cli: Cli) -> ExitCode {
         Command::Delete(args) => commands::delete(&args),
         Command::Cas(args) => commands::cas(&args),
         Command::Scan(args) => commands::scan(&args),
+        Command::Watch(args) => watch::run(&args),
+        Command::Lock(args) => lock::run(&args),
+        Command::History(command) => history::run(&command),
+        #[cfg(feature = "etcd")]
+        Command::Import(args) => import::run(&args),
         Command::Status(args) => status::run(&args.client, args.timings),
         Command::Member(args) => member::run(&args),
         Command::Transfer(args) => commands::transfer(&args),
@@ -463,6 +508,7 @@ fn run(cli: Cli) -> ExitCode {
         Ok(Done::NotFound) => ExitCode::from(3),
         Ok(Done::NoLeader) => ExitCode::from(4),
         Ok(Done::DryRun) => ExitCode::from(6),
+        Ok(Done::Exit(code)) => ExitCode::from(code),
         Err(error) => {
             let code = if_damaged.filter(|_| error.is::<remedy::NeedsRepair>()).unwrap_or_else(|| exit_code(&error));
             let message = told(&error);
@@ -495,6 +541,10 @@ fn told(error: &anyhow::Error) -> String {
 
 impl Command {
     fn wants_json(&self) -> bool {
+        #[cfg(feature = "etcd")]
+        if let Command::Import(args) = self {
+            return args.json;
+        }
         self.offline().is_some_and(|node| node.json) || self.client().is_some_and(|client| client.json)
     }
 
@@ -519,7 +569,10 @@ impl Command {
             | Command::Member(MemberArgs { client, .. })
             | Command::Transfer(TransferArgs { client, .. })
             | Command::Snapshot(SnapshotArgs { client, .. })
+            | Command::Watch(watch::WatchArgs { client, .. })
+            | Command::Lock(lock::LockArgs { client, .. })
             | Command::Status(StatusArgs { client, .. }) => Some(client),
+            Command::History(command) => Some(command.client()),
             _ => None,
         }
     }

@@ -116,16 +116,18 @@ pub(super) fn aligned<const N: usize>(rows: &[[String; N]]) -> String {
 /// Prints a page as lines of `key revision value`, with tabs in between and everything unprintable escaped.
 pub(super) fn table(page: &Page) -> Result<()> {
     let mut out = io::BufWriter::new(io::stdout().lock());
-    let mut lines = page
-        .items
-        .iter()
-        .map(|item| writeln!(out, "{}\t{}\t{}", reversible(&item.key), item.revision, printable(&item.value)));
+    let mut lines = page.items.iter().map(|item| writeln!(out, "{}", row(&item.key, item.revision, &item.value)));
     let all = lines.try_for_each(|line| line);
     written(all.and_then(|()| out.flush()))?;
     if page.more {
         hint("there are more keys: raise --limit, or go on after the last one");
     }
     Ok(())
+}
+
+/// One line of a [`table`].
+pub(super) fn row(key: &[u8], revision: u64, value: &[u8]) -> String {
+    format!("{}\t{revision}\t{}", reversible(key), printable(value))
 }
 
 /// A key as an object. What is not UTF-8 is given as base64 under another name.

@@ -15,8 +15,19 @@ const INTERVAL: Duration = Duration::from_millis(100);
 /// How far one step of a command has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Amount {
-    Bytes { done: u64, total: u64 },
-    Entries { done: u64, total: u64 },
+    Bytes {
+        done: u64,
+        total: u64,
+    },
+    Entries {
+        done: u64,
+        total: u64,
+    },
+    #[cfg(feature = "etcd")]
+    Keys {
+        done: u64,
+        total: u64,
+    },
 }
 
 /// A bar, which is erased when it is dropped.
@@ -32,6 +43,8 @@ impl Progress {
         let (done, total, template) = match amount {
             Amount::Bytes { done, total } => (done, total, "{msg} {wide_bar} {bytes}/{total_bytes} {elapsed}"),
             Amount::Entries { done, total } => (done, total, "{msg} {wide_bar} {pos}/{len} entries {elapsed}"),
+            #[cfg(feature = "etcd")]
+            Amount::Keys { done, total } => (done, total, "{msg} {wide_bar} {pos}/{len} keys {elapsed}"),
         };
         if let Ok(style) = ProgressStyle::with_template(template) {
             self.0.set_style(style);

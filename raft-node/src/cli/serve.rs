@@ -10,10 +10,10 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context as _, Result, bail};
 use raft_net::TlsIdentity;
 use raft_node::client::Service;
-use raft_node::client::protocol::{Request, Response};
 use raft_node::config::flags::Variables;
-use raft_node::config::{Access, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
-use raft_node::kv::{Command, KvIdentity, KvStore, Refusal};
+use raft_node::config::{Limits, LogFormat, LogSettings, NodeConfig, Overrides};
+use raft_node::kv::history::Phase;
+use raft_node::kv::{KvIdentity, KvStore};
 use raft_node::{Damage, Fatal, Metrics, Raft};
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
@@ -24,8 +24,10 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use super::admission::Admission;
 use super::certificates::Certificates;
 use super::monitor::{Findings, Monitor};
+use super::services::{self, Services};
 use super::signals::{self, Signals};
 use super::space::Disk;
 use super::{Done, ServeArgs, dev, exporter, founding, limits, offline, output, remedy};
@@ -66,6 +68,7 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
 fn report(config: &NodeConfig) -> Result<Done> {
     let NodeConfig { id, cluster, data_dir, listen, .. } = config;
     Certificates::load(config.tls.clone(), cluster, *id)?;
+    services::check(config)?;
     let dir = data_dir.display();
     if data_dir.ancestors().find(|path| path.exists()).is_some_and(|path| !path.is_dir()) {
         bail!("the data directory cannot be {dir}: a file is in the way");
@@ -98,6 +101,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
     let certificates = Certificates::load(config.tls.clone(), &config.cluster, config.id)?;
     let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
     let (findings, (running, seen)) = (Arc::<Findings>::default(), watch::channel(None));
+    let mut services = Services::prepare(&config)?;
     if let Some(address) = config.metrics_listen {
         let (tls, found) = (tls.clone(), findings.clone());
         let counters = move |raft: &Raft| {
@@ -106,13 +110,21 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
             all.insert("certificate.expires".to_owned(), expires.as_secs());
             all
         };
-        let node = exporter::Node { raft: seen, findings: findings.clone(), counters: Box::new(counters) };
+        let node = exporter::Node {
+            raft: seen,
+            findings: findings.clone(),
+            counters: Box::new(counters),
+            more: services.metrics(),
+        };
         tokio::spawn(exporter::serve(exporter::bind(address).await?, node));
     }
     let starting = async {
         let store = open_store(&config).await?;
         let monitor = Monitor::new(&config, tls.clone(), store.monitor(), findings.clone());
-        anyhow::Ok((start(config, joins, store, tls, findings).await?, monitor))
+        let watched = store.monitor();
+        let raft = start(config, joins, store, tls.clone(), findings.clone()).await?;
+        services.start(&raft, watched, tls, &findings)?;
+        anyhow::Ok((raft, monitor))
     };
     let (raft, mut monitor) = tokio::select! {
         started = starting => started?,
@@ -135,6 +147,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
         _ = stop => None,
     };
     monitor.stop();
+    services.stop().await;
     raft.shutdown();
     let stopped = raft.stopped().await;
     // Whichever part has noticed that first. Without a record, a restart would begin anew in an empty directory.
@@ -183,7 +196,7 @@ async fn start(
     let told = peers.get(&id).and_then(|address| address.parse::<SocketAddr>().ok());
     Disk::of(&data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
 
-    let service_cluster = cluster.clone();
+    let (service_cluster, progress) = (cluster.clone(), store.monitor().progress());
     let raft = Raft::builder(store)
         .identity(id, cluster.clone())
         .data_dir(&data_dir)
@@ -200,9 +213,20 @@ async fn start(
         .tune(move |config| {
             // The seed of the timeouts stays the one that the builder drew.
             let seed = config.seed;
-            *config = raft_core::Config { seed, ..settings };
+            // Another node may forward a transaction that is longer than any native command.
+            let max_entry_bytes = settings.max_entry_bytes.max(config.max_entry_bytes);
+            *config = raft_core::Config { seed, max_entry_bytes, ..settings };
         })
-        .serve_clients(move |raft, clients| service(raft, service_cluster, limits, access, findings).run(clients))
+        .accept_forwarding()
+        .serve_clients(move |raft, clients| {
+            // This runs before any peer is let in.
+            if let Some(reports) = raft.reports().filter(|_| progress.borrow().phase != Phase::Off) {
+                reports.require_upgraded_peers();
+            }
+            let (leader, max_value_bytes) = (raft.leader(), limits.max_value_bytes);
+            service(Admission { raft, leader, access, max_value_bytes, findings, progress }, service_cluster, limits)
+                .run(clients)
+        })
         .start()
         .await?;
     let address = raft.address().unwrap_or(listen);
@@ -219,31 +243,13 @@ async fn start(
     Ok(raft)
 }
 
-fn service(raft: Raft, cluster: String, limits: Limits, access: Access, findings: Arc<Findings>) -> Service {
-    let (id, leader, found) = (raft.id(), raft.leader(), findings.clone());
-    let admission = move |client: &str, request: &Request| {
-        access.admit(client, request)?;
-        let Request::Write { command, .. } = request else { return Ok(()) };
-        admit(command, limits.max_value_bytes)?;
-        found.quota.admit(command, || *leader.borrow() == Some(id))
-    };
+fn service(admission: Admission, cluster: String, limits: Limits) -> Service {
+    let (raft, findings) = (admission.raft.clone(), admission.findings.clone());
     let (metrics, found) = (raft.metrics().clone(), findings.clone());
     Service::new(raft, cluster, limits.service)
-        .admission(Arc::new(admission))
+        .admission(Arc::new(move |name, request| admission.admit(name, request)))
         .metrics(Arc::new(move || counters(&metrics, &found)))
         .not_ready(move || findings.last().problem)
-}
-
-/// Refuses a command that the store would refuse, before it is replicated.
-fn admit(command: &[u8], max_value: usize) -> Result<(), Response> {
-    let refusal = match Command::decode(command) {
-        Ok(command) => command.check(max_value),
-        Err(_) => Err(Refusal::Malformed),
-    };
-    refusal.map_err(|refusal| match refusal {
-        Refusal::ValueTooLong { size, limit } => Response::TooLarge { size, limit },
-        other => Response::BadRequest(other.to_string()),
-    })
 }
 
 fn counters(metrics: &Metrics, findings: &Findings) -> BTreeMap<String, u64> {
@@ -351,18 +357,5 @@ mod tests {
         for bad in ["", "inof", "info,verbose", "raft_net=loud"] {
             assert!(filter(bad).unwrap_err().to_string().contains("`log.level`"), "{bad}");
         }
-    }
-
-    #[test]
-    fn the_edge_refuses_what_the_store_would() {
-        assert_eq!(admit(&Command::Put { key: b"k", value: b"12" }.encode(), 2), Ok(()));
-        let too_large = Response::TooLarge { size: 3, limit: 2 };
-        assert_eq!(admit(&Command::Put { key: b"k", value: b"123" }.encode(), 2), Err(too_large));
-        let Err(Response::BadRequest(why)) = admit(b"garbage", 2) else { panic!("must be refused") };
-        assert_eq!(why, "the request cannot be decoded");
-        let Err(Response::BadRequest(why)) = admit(&Command::Delete { key: b"" }.encode(), 2) else {
-            panic!("must be refused")
-        };
-        assert_eq!(why, "the key is empty");
     }
 }

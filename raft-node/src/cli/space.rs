@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use raft_node::client::protocol::Response;
-use raft_node::kv::Command;
+use raft_node::kv::{Command, history};
 use raft_storage::StoreOptions;
 use tokio::sync::watch;
 
@@ -79,6 +79,11 @@ impl Quota {
         self.bytes.store(i64::try_from(room.div_ceil(COPIES)).unwrap_or(i64::MAX), Ordering::Relaxed);
     }
 
+    /// Whether puts are refused.
+    pub(super) fn is_full(&self) -> bool {
+        *self.when_used_up.borrow() != UsedUp::Wait
+    }
+
     /// Counts a command. Only those that store a value are ever refused, and only where `leads` says so: other nodes
     /// refer them to the leader.
     pub(super) fn admit(&self, command: &[u8], leads: impl FnOnce() -> bool) -> Result<(), Response> {
@@ -93,7 +98,10 @@ impl Quota {
     }
 }
 
-fn stores_a_value(command: &[u8]) -> bool {
+pub(super) fn stores_a_value(command: &[u8]) -> bool {
+    if history::is_marked(command) {
+        return history::decode(command).is_ok_and(|command: history::Command| command.longest_value().is_some());
+    }
     let command = match Command::decode(command) {
         Ok(Command::InSession { command, .. }) => Command::decode(command),
         other => other,

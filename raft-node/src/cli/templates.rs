@@ -24,6 +24,11 @@ impl Templates<'_> {
         )
     }
 
+    /// The section `[etcd]` of a node's file. `more` are its other keys.
+    pub(super) fn etcd(listen: SocketAddr, more: &str) -> String {
+        format!("\n[etcd]\nlisten = \"{listen}\"\n{more}")
+    }
+
     /// The client's file.
     pub(super) fn client(&self) -> String {
         let (cluster, nodes, tls) = (self.cluster, self.addresses(), self.tls(&format!("client-{CLIENT}")));

@@ -35,7 +35,10 @@
 //! - `[storage]`: `engine` (keeps the log in a new data directory: `rocksdb`, the default, or `journal`; an existing
 //!   directory stays with the engine that made it), `direct_io` (whether a journal's writes bypass the page cache; by
 //!   default they do), and the memory for the state: `write_buffer_bytes`, `block_cache_bytes`, `value_cache_bytes`,
-//!   with the defaults of [`KvOptions`](crate::kv::KvOptions);
+//!   with the defaults of [`KvOptions`](crate::kv::KvOptions); and `history_retention_ms`, after which old revisions are
+//!   compacted where history is on (absent: only on request);
+//! - `[etcd]`: `listen`, `advertise`, `ca`, `cert`, `key` or else `insecure`, `max_request_bytes`, `max_connections`,
+//!   `max_buffered_bytes` (etcd's v3 API: see [`EtcdConfig`]; without the section there is no such port);
 //! - `[log]`: `level` (a level, or directives), `format` (`text` or `json`);
 //! - `[metrics]`: `listen` (address at which Prometheus reads the node's metrics; absent: none), `timings` (whether to
 //!   measure where the time of writes goes, for `raft-node status --timings`; by default not).
@@ -45,6 +48,7 @@
 mod access;
 mod address;
 mod client;
+mod etcd;
 mod node;
 mod path;
 mod text;
@@ -65,6 +69,7 @@ use self::variables::{Naming, Variables};
 pub use access::Access;
 pub use address::is_address;
 pub use client::ClientFile;
+pub use etcd::EtcdConfig;
 pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
 
 /// What the flags of the program `raft-node` share with the files. No part of the library's interface.

@@ -12,6 +12,7 @@ use raft_storage::{Engine, JournalOptions};
 use serde::Deserialize;
 
 use super::address::{is_same, parse_listen_address, parse_peer_address};
+use super::etcd::{EtcdConfig, EtcdSection};
 use super::value::{Id, count, millis, optional_word, rate, size, switch, word};
 use super::{Access, ConfigError, Content, Naming, Source, TlsFiles, Variables};
 use crate::client::ServiceLimits;
@@ -73,6 +74,10 @@ pub struct NodeConfig {
     pub metrics_listen: Option<SocketAddr>,
     /// What is logged, and how.
     pub log: LogSettings,
+    /// Where and how etcd's API is served; absent: not at all.
+    pub etcd: Option<EtcdConfig>,
+    /// Where history is on, the age from which revisions are compacted; absent: only on request.
+    pub history_retention: Option<Duration>,
 }
 
 /// Limits for clients.
@@ -172,6 +177,7 @@ struct File {
     metrics: MetricsSection,
     #[serde(default)]
     storage: StorageSection,
+    etcd: Option<EtcdSection>,
 }
 
 #[derive(Deserialize)]
@@ -208,6 +214,8 @@ struct StorageSection {
     block_cache_bytes: Option<usize>,
     #[serde(deserialize_with = "size")]
     value_cache_bytes: Option<usize>,
+    #[serde(deserialize_with = "millis")]
+    history_retention_ms: Option<u64>,
 }
 
 #[derive(Default, Deserialize)]
@@ -301,7 +309,7 @@ impl Content for File {
     const MIXED_UP: &str = "looks like a client's file, but a node's is needed, with `[node]`";
     const NAMING: Naming = Naming {
         prefix: "RAFT_NODE_",
-        sections: &["tls", "raft", "limits", "access", "snapshot", "log", "metrics", "storage"],
+        sections: &["tls", "raft", "limits", "access", "snapshot", "log", "metrics", "storage", "etcd"],
         plain: Some("node"),
     };
 }
@@ -360,7 +368,7 @@ impl NodeConfig {
         overrides: Overrides,
         is_new_cluster: fn(&Path) -> bool,
     ) -> Result<Self, ConfigError> {
-        let File { node, peers, tls, raft, limits, access, snapshot, log, metrics, storage } = file;
+        let File { node, peers, tls, raft, limits, access, snapshot, log, metrics, storage, etcd } = file;
         if node.id.0 == 0 {
             return Err(source.invalid("node.id", "must be at least 1; 0 is no node"));
         }
@@ -417,7 +425,14 @@ impl NodeConfig {
             format: overrides.log_format.unwrap_or(log.format),
         };
         let metrics_listen = metrics.listen.map(|text| source.address("metrics.listen", &text, parse_listen_address));
+        let etcd = etcd.map(|etcd| etcd.validate(source, peers.get(&id).map(String::as_str))).transpose()?;
+        if storage.history_retention_ms.is_some_and(|ms| ms < 1000) {
+            let problem = "must be at least a second; write its unit, like \"1h\", or leave it out to keep everything";
+            return Err(source.invalid("storage.history_retention_ms", problem));
+        }
         Ok(NodeConfig {
+            etcd,
+            history_retention: storage.history_retention_ms.map(Duration::from_millis),
             id,
             cluster,
             name,

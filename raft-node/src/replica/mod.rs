@@ -10,7 +10,7 @@ mod app;
 
 mod admission;
 mod machine;
-mod route;
+pub(crate) mod route;
 
 mod members;
 mod sessions;

@@ -45,19 +45,19 @@ impl Miss {
 }
 
 /// This node, and its connections to the others.
-pub(super) struct Router {
-    pub(super) raft: Raft,
+pub(crate) struct Router {
+    pub(crate) raft: Raft,
     timeout: Duration,
     /// Replaced together, when the certificate is renewed.
     forwarder: Mutex<(Forwarder, TlsIdentity)>,
 }
 
 impl Router {
-    pub(super) fn new(raft: Raft, timeout: Duration, forwarder: Forwarder, tls: TlsIdentity) -> Self {
+    pub(crate) fn new(raft: Raft, timeout: Duration, forwarder: Forwarder, tls: TlsIdentity) -> Self {
         Router { raft, timeout, forwarder: Mutex::new((forwarder, tls)) }
     }
 
-    pub(super) fn forwarder(&self) -> Forwarder {
+    pub(crate) fn forwarder(&self) -> Forwarder {
         self.forwarder.lock().0.clone()
     }
 
@@ -71,7 +71,7 @@ impl Router {
     }
 
     /// Keeps the forwarder's addresses and certificate up to date until the node stops, and then closes it.
-    pub(super) async fn maintain(&self, mut renewed: watch::Receiver<TlsIdentity>) {
+    pub(crate) async fn maintain(&self, mut renewed: watch::Receiver<TlsIdentity>) {
         let mut addresses = self.raft.addresses();
         loop {
             let (forwarder, known) = (self.forwarder(), addresses.borrow_and_update().clone());

@@ -70,7 +70,7 @@ impl Folder {
     }
 
     /// Makes the certificates that are missing, and writes all configuration files anew.
-    pub(super) fn configure(&self, addresses: &Addresses, log_level: &str) -> Result<()> {
+    pub(super) fn configure(&self, addresses: &Addresses, log_level: &str, etcd: bool) -> Result<()> {
         let certs = self.dir.join("certs");
         let out = || OutArgs { dir: certs.clone(), days: cert::DAYS, force: true };
         let authority = || AuthorityArgs { dir: certs.clone() };
@@ -90,7 +90,8 @@ impl Folder {
             if lacks(format!("node-{id}")) {
                 cert::make(CertCommand::Node { authority: authority(), id, out: out() })?;
             }
-            write(&self.file(id, "toml"), &templates.node(id, &format!("node-{id}.data"), listen, &log))?;
+            let etcd = if etcd { Templates::etcd(listen, "insecure = true\n") } else { String::new() };
+            write(&self.file(id, "toml"), &(templates.node(id, &format!("node-{id}.data"), listen, &log) + &etcd))?;
         }
         write(&self.client_file(), &templates.client())
     }

@@ -3,7 +3,7 @@
 mod folder;
 mod processes;
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,12 +15,13 @@ use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::{Client, ClientConfig};
 use raft_node::config::ClientFile;
+use raft_node::kv::history::{Command, Phase, Query, State};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use self::folder::{Addresses, Folder};
 use self::processes::Processes;
 pub(super) use self::processes::end_with_parent;
-use super::{Done, commands, output, serve, signals};
+use super::{Done, commands, history, output, serve, signals};
 
 const MAX_NODES: u16 = 9;
 /// How long the nodes get to elect a leader. That takes about a second, after they have read their data.
@@ -42,6 +43,10 @@ pub(super) struct DevArgs {
     /// Log level of the nodes: error, warn, info, debug or trace
     #[arg(long, value_name = "LEVEL", default_value = "info")]
     log_level: String,
+    /// Serve etcd's v3 API too, without TLS, at the TCP ports with the same numbers; this switches history on for good.
+    /// The line `ETCD_ENDPOINTS=URL,...` is printed when it is ready
+    #[arg(long)]
+    etcd: bool,
 }
 
 pub(super) fn run(args: &DevArgs) -> Result<Done> {
@@ -62,18 +67,18 @@ pub(super) fn run(args: &DevArgs) -> Result<Done> {
         );
     }
     let (addresses, _reservation) = match args.base_port {
-        0 => free_addresses(count).map(|(addresses, socket)| (addresses, Some(socket)))?,
-        base => (addresses(count, base)?, None),
+        0 => free_addresses(count, args.etcd).map(|(addresses, socket)| (addresses, Some(socket)))?,
+        base => (addresses(count, base, args.etcd)?, None),
     };
     folder.describe(&program, &addresses, |_| None)?;
-    folder.configure(&addresses, &args.log_level)?;
-    let done = supervise(&folder, &program, &addresses, &stop);
+    folder.configure(&addresses, &args.log_level, args.etcd)?;
+    let done = supervise(&folder, &program, &addresses, args.etcd, &stop);
     let described = folder.describe(&program, &addresses, |_| None);
     described.and(done)
 }
 
 /// Runs the nodes until `stop` is set. A single node may end meanwhile: the others go on.
-fn supervise(folder: &Folder, program: &Path, addresses: &Addresses, stop: &AtomicBool) -> Result<Done> {
+fn supervise(folder: &Folder, program: &Path, addresses: &Addresses, etcd: bool, stop: &AtomicBool) -> Result<Done> {
     let mut nodes = Processes::new(folder);
     addresses.keys().try_for_each(|id| nodes.start(program, *id))?;
     folder.describe(program, addresses, |id| nodes.pid(id))?;
@@ -85,8 +90,8 @@ fn supervise(folder: &Folder, program: &Path, addresses: &Addresses, stop: &Atom
             if let Some((_, ended)) = nodes.take_ended() {
                 bail!(ended);
             }
-            match serves(&client, addresses).await {
-                Ok(()) => return introduce(folder, addresses, &nodes),
+            match serves(&client, addresses, etcd).await {
+                Ok(()) => return introduce(folder, addresses, &nodes, etcd),
                 Err(error) if Instant::now() > until => {
                     bail!("the cluster does not serve ({error}): see the logs in {}", folder.dir.display())
                 }
@@ -108,16 +113,35 @@ fn supervise(folder: &Folder, program: &Path, addresses: &Addresses, stop: &Atom
 }
 
 /// Succeeds if every node answers, and a leader has committed an entry.
-async fn serves(client: &Client, addresses: &Addresses) -> Result<()> {
+async fn serves(client: &Client, addresses: &Addresses, etcd: bool) -> Result<()> {
     for id in addresses.keys() {
         client.status(NodeId(*id)).await?;
     }
     client.get(b"any", Consistency::Linearizable).await?;
+    if etcd {
+        // The folder may have keys from a run without history.
+        if history::state(client).await?.phase == Phase::Off {
+            history::write::<()>(client, &Command::Prepare).await?;
+        }
+        let query = raft_node::kv::history::encode(&Query::State);
+        for id in addresses.keys() {
+            let answer = client.read_at(NodeId(*id), query.clone(), Consistency::Linearizable).await?;
+            let (_, State { urls, .. }) = history::decode(&answer)?;
+            ensure!(
+                addresses.iter().all(|(id, address)| urls.get(id) == Some(&url(address))),
+                "a node does not serve etcd's API"
+            );
+        }
+    }
     Ok(())
 }
 
-/// Prints one line for scripts on standard output, and the rest on standard error.
-fn introduce(folder: &Folder, addresses: &Addresses, nodes: &Processes<'_>) -> Result<Done> {
+fn url(address: &SocketAddr) -> String {
+    format!("http://{address}")
+}
+
+/// Prints the lines for scripts on standard output, and the rest on standard error.
+fn introduce(folder: &Folder, addresses: &Addresses, nodes: &Processes<'_>, etcd: bool) -> Result<Done> {
     let row = |(&id, address): (&u64, &SocketAddr)| {
         let (pid, log) = (nodes.pid(id).unwrap_or_default(), folder.file(id, "log"));
         [format!("  node {id}"), address.to_string(), format!("process {pid}"), log.display().to_string()]
@@ -130,6 +154,10 @@ fn introduce(folder: &Folder, addresses: &Addresses, nodes: &Processes<'_>) -> R
         output::quoted(&file)
     ));
     output::text(&format!("RAFT_CLIENT_CONFIG={}", file.display()))?;
+    if etcd {
+        let endpoints = addresses.values().map(url).collect::<Vec<_>>().join(",");
+        output::text(&format!("ETCD_ENDPOINTS={endpoints}"))?;
+    }
     Ok(Done::Ok)
 }
 
@@ -139,11 +167,12 @@ fn as_called() -> String {
 }
 
 /// The `count` ports after `base`, if they are free.
-fn addresses(count: u16, base: u16) -> Result<Addresses> {
+fn addresses(count: u16, base: u16, with_tcp: bool) -> Result<Addresses> {
     let address = |id: u16| {
         let port = base.checked_add(id).with_context(|| format!("--base-port {base} is too high for {count} nodes"))?;
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        UdpSocket::bind(address).with_context(|| {
+        let tcp = if with_tcp { TcpListener::bind(address).map(drop) } else { Ok(()) };
+        tcp.and_then(|()| UdpSocket::bind(address)).with_context(|| {
             format!("node {id} cannot listen on {address} (is another cluster running? --base-port 0 takes free ports)")
         })?;
         Ok((id.into(), address))
@@ -153,10 +182,10 @@ fn addresses(count: u16, base: u16) -> Result<Addresses> {
 
 /// Free ports, and a socket on the port before them. That keeps another `raft-node dev` from taking them while a node
 /// is down or has yet to start.
-fn free_addresses(count: u16) -> Result<(Addresses, UdpSocket)> {
+fn free_addresses(count: u16, with_tcp: bool) -> Result<(Addresses, UdpSocket)> {
     let reserve = |base| {
         let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, base)).ok()?;
-        Some((addresses(count, base).ok()?, reservation))
+        Some((addresses(count, base, with_tcp).ok()?, reservation))
     };
     let found = (7400..8400).step_by(usize::from(MAX_NODES) + 1).find_map(reserve);
     found.context("no UDP ports are free on 127.0.0.1 from 7400 to 8400: give --base-port")

@@ -465,6 +465,7 @@ impl StateMachine for KvStore {
         self.applied = LogId::new(term, index);
         self.torn = false;
         if self.history.state.phase != Phase::Off {
+            self.history.reply_bytes = 0;
             self.publish_progress();
         }
         self.replay_bytes += entries.byte_len();

@@ -11,6 +11,7 @@ mod range;
 mod txn;
 
 use std::ops::ControlFlow;
+use std::time::Instant;
 
 use bytes::BytesMut;
 use raft_core::LogId;
@@ -42,6 +43,8 @@ pub(super) struct History {
     stored_revision: i64,
     flushing_revision: i64,
     pub(super) is_untouched: bool,
+    /// Bytes of the replies in the batch that is being applied.
+    pub(super) reply_bytes: usize,
 }
 
 impl History {
@@ -161,7 +164,7 @@ impl KvStore {
             Ok(Command::Grant { lease, ttl }) => reply!(self.grant(lease, ttl, at)),
             Ok(Command::Revoke { lease }) => reply!(self.revoke(lease)),
             Ok(Command::Renew { leases }) => {
-                reply!(Ok(leases.into_iter().map(|id| self.renew(id, at)).collect::<Vec<_>>()))
+                reply!(Ok(leases.into_iter().map(|id| self.renew(id, at)).collect::<Vec<_>>()));
             }
             Ok(Command::Expire { leases }) => reply!(self.expire(&leases)),
             Ok(Command::Publish { node, url }) => {
@@ -206,7 +209,7 @@ impl KvStore {
             Ok(Query::Lease { lease, with_keys }) => answer!(self.lease(lease, with_keys)),
             Ok(Query::Leases) => answer!(Ok(self.history.leases.ids())),
             Ok(Query::Expired { leading_for }) => {
-                answer!(Ok(self.history.leases.expired(leading_for, std::time::Instant::now())))
+                answer!(Ok(self.history.leases.expired(leading_for, Instant::now())));
             }
             Ok(Query::Sweep { below, frees_space }) => answer!(self.sweep(below, frees_space)),
         }

@@ -16,6 +16,9 @@ use crate::kv::history::{Relation, Txn, TxnReply};
 const MAX_TOUCHED: usize = 256 << 20;
 /// Most bytes of a reply. It may have to go to another node, and those take 64 MiB.
 const MAX_REPLY: usize = 60 << 20;
+/// Most bytes of the replies of one batch of entries, beyond which only short ones are made.
+const MAX_REPLIES: usize = 256 << 20;
+const SHORT_REPLY: usize = 64 << 10;
 /// Most bytes that the reads of a transaction look at. Writes wait meanwhile.
 const MAX_READ: usize = 1 << 30;
 
@@ -33,6 +36,7 @@ struct Cost {
     /// `false`: there will be none, since nobody waits or it is too large.
     has_reply: bool,
     bytes: usize,
+    most_bytes: usize,
     read: usize,
 }
 
@@ -40,7 +44,7 @@ impl Cost {
     /// Returns whether there is still a reply.
     fn add(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
-        self.has_reply &= self.bytes <= MAX_REPLY && self.read <= MAX_READ;
+        self.has_reply &= self.bytes <= self.most_bytes && self.read <= MAX_READ;
         self.has_reply
     }
 }
@@ -90,8 +94,10 @@ impl KvStore {
                 self.check_revision(range.revision, self.history.state.compacted)?;
             }
         }
-        let mut cost = Cost { has_reply: is_wanted, bytes: 0, read: 0 };
+        let most_bytes = MAX_REPLIES.saturating_sub(self.history.reply_bytes).clamp(SHORT_REPLY, MAX_REPLY);
+        let mut cost = Cost { has_reply: is_wanted, bytes: 0, most_bytes, read: 0 };
         let reply = self.run(txn, &mut plan.outcomes.into_iter(), &mut cost)?;
+        self.history.reply_bytes += if txn.may_write() { cost.bytes } else { 0 };
         if cost.has_reply == is_wanted { Ok(reply) } else { Err(Failure::ReplyTooLarge.into()) }
     }
 

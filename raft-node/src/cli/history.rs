@@ -1,0 +1,150 @@
+//! `raft-node history`, and what the commands share that need history.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use clap::{Args, Subcommand};
+use raft_node::Consistency;
+use raft_node::client::{self, Client};
+use raft_node::kv::history::{self, Command, Phase, Query, Response, State};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::{ClientArgs, Done, commands, output};
+
+/// Time between two looks at the cluster, for commands that wait.
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
+/// How long the switch may take at least. It needs a few rounds through all members.
+const SWITCH_WITHIN: Duration = Duration::from_secs(30);
+const TOO_OLD: &str = "a node runs a version without history: upgrade all nodes";
+
+#[derive(Debug, Subcommand)]
+pub(super) enum HistoryCommand {
+    /// Show whether history is on, its revision, and how far it is compacted
+    Status(ClientArgs),
+    /// Switch history on, for good; all members must be running, and none with version 0.1.0
+    ///
+    /// The keys stay. Writes then cost more, and old values take room until they are compacted.
+    Enable(ClientArgs),
+    /// Give up old revisions, and free their room
+    Compact(CompactArgs),
+    /// Skip revisions and give up all before, so that watches end and caches start over
+    ///
+    /// Run this after `restore` or `recover`, before the clients return: they may know revisions that were lost.
+    Bump(BumpArgs),
+}
+
+#[derive(Debug, Args)]
+pub(super) struct CompactArgs {
+    /// The oldest revision that stays [default: the current one]
+    #[arg(value_parser = clap::value_parser!(i64).range(1..))]
+    revision: Option<i64>,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct BumpArgs {
+    /// How many: more than there can have been writes since the backup
+    #[arg(long, value_name = "N", default_value_t = 1_000_000_000, value_parser = clap::value_parser!(u32).range(2..))]
+    by: u32,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+impl HistoryCommand {
+    pub(super) fn client(&self) -> &ClientArgs {
+        match self {
+            HistoryCommand::Status(client)
+            | HistoryCommand::Enable(client)
+            | HistoryCommand::Compact(CompactArgs { client, .. })
+            | HistoryCommand::Bump(BumpArgs { client, .. }) => client,
+        }
+    }
+}
+
+pub(super) fn run(command: &HistoryCommand) -> Result<Done> {
+    commands::with_client(command.client(), false, async |client| {
+        match command {
+            HistoryCommand::Status(_) => {}
+            HistoryCommand::Enable(_) => enable(&client).await?,
+            HistoryCommand::Compact(args) => {
+                let revision =
+                    if let Some(revision) = args.revision { revision } else { state(&client).await?.revision };
+                write::<()>(&client, &Command::Compact { revision }).await?;
+            }
+            HistoryCommand::Bump(args) => write::<()>(&client, &Command::Bump { by: args.by }).await?.1,
+        }
+        let State { phase, revision, compacted, .. } = state(&client).await?;
+        let oldest = compacted.max(1);
+        let (document, text) = match phase {
+            Phase::Off => (json!({ "history": "off" }), "history is off".to_owned()),
+            Phase::Prepared => (
+                json!({ "history": "switching" }),
+                "history is being switched on, and waits for all members".to_owned(),
+            ),
+            Phase::On => (
+                json!({ "history": "on", "revision": revision, "oldest_revision": oldest }),
+                format!("history is on: revisions {oldest} to {revision}"),
+            ),
+        };
+        output::line(command.client(), &document, &text)?;
+        Ok(Done::Ok)
+    })
+}
+
+async fn enable(client: &Client) -> Result<()> {
+    if state(client).await?.phase == Phase::Off {
+        write::<()>(client, &Command::Prepare).await?;
+    }
+    // The leader does the rest.
+    let end = Instant::now() + client.timeout().max(SWITCH_WITHIN);
+    while state(client).await?.phase != Phase::On {
+        if Instant::now() > end {
+            let why = "history is switched on as soon as all members are up to date; `raft-node status` shows them"
+                .to_owned();
+            return Err(client::Error::OutcomeUnknown { why }.into());
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}
+
+pub(super) async fn state(client: &Client) -> Result<State> {
+    Ok(read(client, &Query::State).await?.1)
+}
+
+/// Returns the revision after the command, and its reply.
+pub(super) async fn write<T: DeserializeOwned>(client: &Client, command: &Command) -> Result<(i64, T)> {
+    command.check()?;
+    match client.write(history::encode(command)).await {
+        Err(client::Error::BadRequest(why)) if why == history::Failure::Malformed.to_string() => bail!(TOO_OLD),
+        reply => decode(&reply?),
+    }
+}
+
+/// Returns the current revision, and the answer.
+pub(super) async fn read<T: DeserializeOwned>(client: &Client, query: &Query) -> Result<(i64, T)> {
+    decode(&client.read(history::encode(query), Consistency::Linearizable).await?)
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(i64, T)> {
+    if !history::is_marked(bytes) {
+        bail!(TOO_OLD);
+    }
+    let response: Response<T> = history::decode(bytes)?;
+    Ok((response.revision, response.result?))
+}
+
+/// Whether a command that waits should try again after this error: the cluster may be back in a moment.
+pub(super) fn may_pass(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(client::Error::Timeout { .. } | client::Error::OutcomeUnknown { .. }))
+}
+
+/// A time to live in whole seconds, rounded up.
+pub(super) fn parse_ttl(text: &str) -> Result<i64, String> {
+    let seconds = super::parse_duration(text)?.as_nanos().div_ceil(1_000_000_000);
+    let ttl = i64::try_from(seconds).ok().filter(|ttl| (history::MIN_TTL..=history::MAX_TTL).contains(ttl));
+    ttl.ok_or_else(|| format!("must be at least {} s", history::MIN_TTL))
+}

@@ -1,0 +1,88 @@
+//! `raft-node watch`: prints the changes of keys. It asks for them again and again, so any node can answer the next time.
+
+use std::ffi::OsString;
+use std::io::{self, Write as _};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::Args;
+use raft_node::kv::history::{Change, Changes, Failure, KeyRange, Phase, Query};
+
+use super::history::{self, PAUSE};
+use super::{ClientArgs, Done, commands, output};
+
+#[derive(Debug, Args)]
+pub(super) struct WatchArgs {
+    /// The key [default: all keys]
+    #[arg(allow_negative_numbers = true)]
+    key: Option<OsString>,
+    /// All keys that begin with this
+    #[arg(long, conflicts_with = "key", allow_negative_numbers = true)]
+    prefix: Option<OsString>,
+    /// Begin with the changes of this revision [default: with the next change]
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..))]
+    from: Option<i64>,
+    /// End after so many changes
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+pub(super) fn run(args: &WatchArgs) -> Result<Done> {
+    let keys = match &args.key {
+        Some(key) => KeyRange::one(key.as_encoded_bytes().to_vec()),
+        None => KeyRange::prefix(args.prefix.as_deref().unwrap_or_default().as_encoded_bytes()),
+    };
+    ensure!(!keys.start.is_empty(), "the key is empty");
+    commands::with_client(&args.client, false, async |client| {
+        let state = history::state(&client).await?;
+        ensure!(state.phase == Phase::On, Failure::Off);
+        let (mut from, mut left) = (args.from.unwrap_or(state.revision + 1), args.count.unwrap_or(u64::MAX));
+        ensure!(from >= state.compacted, "revision {from} is compacted: the oldest is {}", state.compacted);
+        let mut is_connected = true;
+        loop {
+            let (revision, Changes { changes, next }) =
+                match history::read(&client, &Query::Changes { keys: keys.clone(), from }).await {
+                    Ok(answer) => answer,
+                    Err(error) if history::may_pass(&error) => {
+                        if std::mem::take(&mut is_connected) {
+                            output::notice(&args.client, "waiting", &super::told(&error));
+                        }
+                        continue;
+                    }
+                    Err(error) => {
+                        return Err(error.context(format!("the changes from revision {from} on cannot be read")));
+                    }
+                };
+            for change in &changes {
+                left -= 1;
+                match writeln!(io::stdout(), "{}", line(change, args.client.json)) {
+                    Err(error) if error.kind() == io::ErrorKind::BrokenPipe => left = 0,
+                    written => written.context("cannot write to standard output")?,
+                }
+                if left == 0 {
+                    return Ok(Done::Ok);
+                }
+            }
+            (from, is_connected) = (next, true);
+            if from > revision {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+    })
+}
+
+/// Like a line of `scan`, with the kind of change before it.
+fn line(change: &Change, json: bool) -> String {
+    let (kind, item) = (if change.is_delete() { "delete" } else { "put" }, &change.current);
+    let revision = item.mod_revision.cast_unsigned();
+    if !json {
+        return format!("{kind}\t{}", output::row(&item.key, revision, &item.value));
+    }
+    let mut object = output::key_value(&item.key, revision, &item.value);
+    object["type"] = kind.into();
+    if let Some(fields) = object.as_object_mut().filter(|_| change.is_delete()) {
+        fields.remove("value");
+    }
+    output::json_line(&object)
+}

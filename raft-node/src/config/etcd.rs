@@ -1,0 +1,105 @@
+//! The section `[etcd]` of a node's file.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+use super::address::{parse_listen_address, parse_peer_address};
+use super::value::{count, size, switch};
+use super::{ConfigError, Source, TlsFiles};
+
+/// Most bytes of a request. Its command may be twice as long, and must fit into an entry.
+const MAX_REQUEST_BYTES: usize = 4 << 20;
+
+/// Where and how a node serves etcd's v3 API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EtcdConfig {
+    /// TCP address to listen at.
+    pub listen: SocketAddr,
+    /// The URL at which clients reach the port.
+    pub advertise: String,
+    /// The port's certificate, and the authority of its clients. `None`: plain TCP, where everybody may do everything.
+    pub tls: Option<TlsFiles>,
+    /// Longest request, in bytes.
+    pub max_request_bytes: usize,
+    /// Connections at a time.
+    pub max_connections: usize,
+    /// Bytes of large requests and replies in progress. One connection may have half of them.
+    pub max_buffered_bytes: usize,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct EtcdSection {
+    listen: Option<String>,
+    advertise: Option<String>,
+    ca: Option<PathBuf>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    #[serde(default, deserialize_with = "switch")]
+    insecure: bool,
+    #[serde(default, deserialize_with = "size")]
+    max_request_bytes: Option<usize>,
+    #[serde(default, deserialize_with = "count")]
+    max_connections: Option<usize>,
+    #[serde(default, deserialize_with = "size")]
+    max_buffered_bytes: Option<usize>,
+}
+
+impl EtcdSection {
+    /// `own` is where the other nodes reach this one, if that is known.
+    pub(super) fn validate(self, source: &Source<'_>, own: Option<&str>) -> Result<EtcdConfig, ConfigError> {
+        let listen = self
+            .listen
+            .ok_or_else(|| source.invalid("etcd.listen", "is missing: a TCP address, like \"0.0.0.0:2379\""))?;
+        let listen = source.address("etcd.listen", &listen, parse_listen_address)?;
+        let file = |key: &str, path: Option<PathBuf>| match (path, self.insecure) {
+            (Some(path), false) => source.file(key, &path).map(Some),
+            (None, true) => Ok(None),
+            (Some(_), true) => Err(source.invalid(key, "contradicts `etcd.insecure`, which means plain TCP")),
+            (None, false) => Err(source.invalid(
+                key,
+                "is missing: the port needs `ca`, `cert` and `key` (see `raft-node cert etcd`), or `insecure = true`",
+            )),
+        };
+        let (ca, cert, key) = (file("etcd.ca", self.ca)?, file("etcd.cert", self.cert)?, file("etcd.key", self.key)?);
+        let tls = ca.zip(cert).zip(key).map(|((ca, cert), key)| TlsFiles { ca, cert, key });
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let address = match (self.advertise.as_deref().map(str::trim), own.and_then(|own| own.rsplit_once(':'))) {
+            (Some(url), _) => {
+                let (given, address) = url.split_once("://").unwrap_or((scheme, url));
+                if !given.eq_ignore_ascii_case(scheme) {
+                    return Err(source
+                        .invalid("etcd.advertise", format!("must begin with {scheme}://, as the port speaks that")));
+                }
+                source.address("etcd.advertise", address.trim_end_matches('/'), parse_peer_address)?
+            }
+            _ if !listen.ip().is_unspecified() => listen.to_string(),
+            (None, Some((host, _))) => format!("{host}:{}", listen.port()),
+            (None, None) => {
+                let problem =
+                    format!("is missing: where clients reach this node, like \"{scheme}://HOST:{}\"", listen.port());
+                return Err(source.invalid("etcd.advertise", problem));
+            }
+        };
+        let within = |key: &str, value: Option<usize>, default, range: std::ops::RangeInclusive<usize>| {
+            let (value, least, most) = (value.unwrap_or(default), range.start(), range.end());
+            let wrong = || source.invalid(key, format!("is {value}, but must be from {least} to {most}"));
+            Some(value).filter(|value| range.contains(value)).ok_or_else(wrong)
+        };
+        let max_request_bytes =
+            within("etcd.max_request_bytes", self.max_request_bytes, 3 << 19, 1 << 10..=MAX_REQUEST_BYTES)?;
+        // A reply has at most half of them, and gRPC counts its length in 32 bits.
+        let buffered = 4 * max_request_bytes..=usize::try_from(4u64 << 30).unwrap_or(usize::MAX);
+        Ok(EtcdConfig {
+            listen,
+            advertise: format!("{scheme}://{address}"),
+            tls,
+            max_request_bytes,
+            max_connections: within("etcd.max_connections", self.max_connections, 8192, 1..=1 << 20)?,
+            max_buffered_bytes: within("etcd.max_buffered_bytes", self.max_buffered_bytes, 1 << 30, buffered)?,
+        })
+    }
+}

@@ -1,0 +1,109 @@
+//! What the services share, and what they know of a client.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::BoxStream;
+use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::budget::{Budget, Charge};
+use super::errors::denied;
+use super::hub::Hub;
+use super::metrics::Metrics;
+use crate::config::Access;
+use crate::history::{Done, Error, History};
+use crate::kv::history::KeyRange;
+
+/// Messages up to this size do not count as buffered. The number of requests in progress limits them.
+pub(super) const SMALL_BYTES: usize = 8 << 10;
+
+/// The messages of a stream.
+pub(super) type Messages<T> = BoxStream<'static, Result<T, Status>>;
+
+/// The node whose API is served.
+pub struct Node {
+    pub history: Arc<History>,
+    pub cluster: String,
+    pub data_dir: PathBuf,
+    pub access: Access,
+    pub election_timeout: Duration,
+    /// Says why clients cannot use the node, if it knows of a reason.
+    pub problem: Box<dyn Fn() -> Option<String> + Send + Sync>,
+}
+
+pub(super) struct Api {
+    pub(super) node: Node,
+    pub(super) cluster_id: u64,
+    pub(super) max_request_bytes: usize,
+    pub(super) hub: Arc<Hub>,
+    pub(super) metrics: Arc<Metrics>,
+    /// Counts the requests and streams in progress.
+    pub(super) calls: Arc<Budget>,
+    /// The number of keys in the rest of a list at a revision, for its next page. Counting them anew for each page would
+    /// take quadratic time.
+    pub(super) counts: quick_cache::sync::Cache<(i64, KeyRange), u64>,
+    pub(super) is_stopping: watch::Receiver<bool>,
+}
+
+/// What a client may do. Each right includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Right {
+    Read,
+    Write,
+    Administer,
+}
+
+/// One connection.
+pub(super) struct Client {
+    pub(super) api: Arc<Api>,
+    pub(super) right: Right,
+    pub(super) buffered: Arc<Budget>,
+}
+
+impl Client {
+    pub(super) fn history(&self) -> &History {
+        &self.api.node.history
+    }
+
+    pub(super) fn may(&self, right: Right) -> Result<(), Status> {
+        if self.right >= right { Ok(()) } else { Err(denied()) }
+    }
+
+    /// Counts a message as buffered, or refuses it.
+    pub(super) fn charge(&self, bytes: usize) -> Result<Option<Charge>, Error> {
+        (bytes > SMALL_BYTES).then(|| self.buffered.charge(bytes).ok_or(Error::Busy)).transpose()
+    }
+
+    #[expect(clippy::unnecessary_wraps, reason = "that is the type of the field in every response")]
+    fn header_with(&self, revision: i64, raft_term: u64) -> Option<ResponseHeader> {
+        Some(ResponseHeader {
+            cluster_id: self.api.cluster_id,
+            member_id: self.history().raft().id().0,
+            revision,
+            raft_term,
+        })
+    }
+
+    pub(super) fn header_of<T>(&self, done: &Done<T>) -> Option<ResponseHeader> {
+        self.header_with(done.revision, done.term)
+    }
+
+    pub(super) fn header_at(&self, revision: i64) -> Option<ResponseHeader> {
+        self.header_with(revision, self.history().progress().term)
+    }
+
+    /// With what this node has applied.
+    pub(super) fn header(&self) -> Option<ResponseHeader> {
+        self.header_at(self.history().progress().revision)
+    }
+}
+
+impl Api {
+    /// Returns when the node is to stop.
+    pub(super) async fn stopping(&self) {
+        let _ = self.is_stopping.clone().wait_for(|is_stopping| *is_stopping).await;
+    }
+}

@@ -1,0 +1,68 @@
+//! Errors as etcd words them. Its clients compare the whole text.
+
+use tonic::{Code, Status};
+
+use crate::history::Error;
+use crate::kv::history::Failure;
+
+pub(super) fn status(code: Code, text: impl std::fmt::Display) -> Status {
+    Status::new(code, format!("etcdserver: {text}"))
+}
+
+pub(super) fn denied() -> Status {
+    status(Code::PermissionDenied, "permission denied")
+}
+
+impl From<Failure> for Status {
+    fn from(failure: Failure) -> Status {
+        let code = match failure {
+            Failure::Malformed => Code::Internal,
+            Failure::EmptyKey
+            | Failure::KeyTooLong
+            | Failure::KeyNotFound
+            | Failure::ValueProvided
+            | Failure::LeaseProvided
+            | Failure::TooManyOperations
+            | Failure::DuplicateKey
+            | Failure::TooLarge
+            | Failure::RangeTooLarge => Code::InvalidArgument,
+            Failure::Compacted | Failure::FutureRevision | Failure::TtlTooLarge => Code::OutOfRange,
+            Failure::LeaseNotFound => Code::NotFound,
+            Failure::Off | Failure::LeaseExists => Code::FailedPrecondition,
+            Failure::ReplyTooLarge | Failure::TooManyLeases => Code::ResourceExhausted,
+        };
+        status(code, failure)
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Status {
+        let code = match error {
+            Error::Refused(failure) => return failure.into(),
+            Error::NoLeader | Error::TimedOut | Error::Stopped => Code::Unavailable,
+            Error::Busy | Error::NoSpace => Code::ResourceExhausted,
+            Error::Rejected(_) => Code::FailedPrecondition,
+        };
+        status(code, error)
+    }
+}
+
+/// The status with which the JSON gateway reports a code.
+pub(super) fn http_status(code: Code) -> hyper::StatusCode {
+    use hyper::StatusCode as Http;
+    match code {
+        Code::Ok => Http::OK,
+        Code::InvalidArgument | Code::OutOfRange => Http::BAD_REQUEST,
+        Code::FailedPrecondition => Http::PRECONDITION_FAILED,
+        Code::Cancelled => Http::REQUEST_TIMEOUT,
+        Code::DeadlineExceeded => Http::GATEWAY_TIMEOUT,
+        Code::NotFound => Http::NOT_FOUND,
+        Code::AlreadyExists | Code::Aborted => Http::CONFLICT,
+        Code::PermissionDenied => Http::FORBIDDEN,
+        Code::Unauthenticated => Http::UNAUTHORIZED,
+        Code::ResourceExhausted => Http::TOO_MANY_REQUESTS,
+        Code::Unimplemented => Http::NOT_IMPLEMENTED,
+        Code::Unavailable => Http::SERVICE_UNAVAILABLE,
+        Code::Unknown | Code::Internal | Code::DataLoss => Http::INTERNAL_SERVER_ERROR,
+    }
+}

@@ -1,0 +1,162 @@
+//! The service Maintenance.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::sync::Arc;
+
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use raft_core::NodeId;
+use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
+use raft_node_runtime::open_newest_snapshot;
+use ring::digest::{Context, SHA256};
+use tokio::sync::mpsc;
+use tonic::{Code, Status};
+
+use super::api::{Client, Messages, Right};
+use super::errors::status;
+use crate::Consistency::Linearizable;
+use crate::history::{Done, Error};
+use crate::kv::history::{Alarm, Command, KeyRange, Query, Range, Slice, State};
+
+/// The version of etcd whose behaviour clients may count on. They read it as three numbers.
+pub(super) const VERSION: &str = "3.6.0";
+/// Bytes of a backup in one message.
+const PIECE: u64 = 256 << 10;
+/// `etcdctl` takes a backup only if it is a multiple of so many bytes, with their SHA-256 behind.
+const BLOCK: u64 = 512;
+
+pub(super) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
+    let history = client.history();
+    let node = history.raft().status().await.map_err(|_| Error::Stopped)?;
+    let State { alarms, .. } = history.peek(&Query::State).await?.value;
+    let alarms = alarms.into_keys().map(|node| format!("memberID:{node} alarm:NOSPACE "));
+    let no_leader = node.leader.is_none().then(|| format!("etcdserver: {}", Error::NoLeader));
+    let size = history.store().size().cast_signed();
+    Ok(pb::StatusResponse {
+        header: client.header_of(&Done { revision: history.progress().revision, term: node.current_term.0, value: () }),
+        version: VERSION.to_owned(),
+        db_size: size,
+        leader: node.leader.map_or(0, |leader| leader.0),
+        raft_index: node.commit_index.0,
+        raft_term: node.current_term.0,
+        raft_applied_index: node.applied_index.0,
+        errors: no_leader.into_iter().chain(alarms).chain((client.api.node.problem)()).collect(),
+        db_size_in_use: size,
+        is_learner: node.membership.learners().contains(&node.id),
+    })
+}
+
+pub(super) async fn alarm(client: Arc<Client>, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Status> {
+    let invalid = |_| status(Code::InvalidArgument, "invalid alarm option");
+    let (action, kind) = (request.action.try_into().map_err(invalid)?, request.alarm.try_into().map_err(invalid)?);
+    let node = request.member_id;
+    let nodes = match (action, kind) {
+        (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => {
+            client.history().state().await?.value.alarms.into_keys().collect()
+        }
+        (AlarmAction::Activate, AlarmType::Corrupt) => {
+            return Err(Status::unimplemented("there is no alarm CORRUPT: a node that finds damage stops serving"));
+        }
+        (AlarmAction::Activate | AlarmAction::Deactivate, AlarmType::Nospace) => {
+            client.may(Right::Administer)?;
+            let alarm = (action == AlarmAction::Activate).then_some(Alarm::Manual);
+            let had_one: bool = client.history().write(&Command::Alarm { node, alarm }).await?.value;
+            Vec::from_iter((had_one || alarm.is_some()).then_some(node))
+        }
+        _ => Vec::new(),
+    };
+    let alarms =
+        nodes.into_iter().map(|member_id| pb::AlarmMember { member_id, alarm: AlarmType::Nospace.into() }).collect();
+    Ok(pb::AlarmResponse { header: client.header(), alarms })
+}
+
+/// Returns when the files are being rewritten. The node serves meanwhile.
+pub(super) async fn defragment(
+    client: Arc<Client>,
+    _: pb::DefragmentRequest,
+) -> Result<pb::DefragmentResponse, Status> {
+    super::kv::sweep(&client, true).await?;
+    Ok(pb::DefragmentResponse { header: client.header() })
+}
+
+pub(super) async fn hash(client: Arc<Client>, _: pb::HashRequest) -> Result<pb::HashResponse, Status> {
+    let pb::HashKvResponse { header, hash, .. } = hash_kv(client, pb::HashKvRequest::default()).await?;
+    Ok(pb::HashResponse { header, hash })
+}
+
+/// A checksum of all keys at one revision.
+pub(super) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
+    let history = client.history();
+    let mut range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
+    let first = history.read::<Slice>(&Query::Slice { range: range.clone(), continues: false }, Linearizable).await?;
+    let (header, compact_revision) = (client.header_of(&first), history.progress().compacted);
+    let (mut slice, mut hash) = (first.value, 0);
+    loop {
+        hash = slice.items.iter().fold(hash, |hash, item| item.checksum(hash));
+        let Some(next) = slice.next else {
+            return Ok(pb::HashKvResponse { header, hash, compact_revision, hash_revision: slice.revision });
+        };
+        (range.keys.start, range.revision) = (next, slice.revision);
+        slice = history.peek(&Query::Slice { range: range.clone(), continues: true }).await?.value;
+    }
+}
+
+pub(super) async fn move_leader(
+    client: Arc<Client>,
+    request: pb::MoveLeaderRequest,
+) -> Result<pb::MoveLeaderResponse, Status> {
+    let (raft, to) = (client.history().raft(), NodeId(request.target_id));
+    let node = raft.status().await.map_err(|_| Error::Stopped)?;
+    if node.leader != Some(node.id) {
+        return Err(status(Code::FailedPrecondition, "not leader"));
+    }
+    if !node.membership.is_voter(to) {
+        return Err(status(Code::FailedPrecondition, "bad leader transferee"));
+    }
+    if to != node.id
+        && raft.transfer_leadership(Some(to)).await.map_err(|error| status(Code::Unavailable, error))? != to
+    {
+        return Err(status(Code::Unavailable, "leader changed"));
+    }
+    Ok(pb::MoveLeaderResponse { header: client.header() })
+}
+
+/// Makes a snapshot with every write that has been acknowledged, and sends it as a backup for `raft-node restore`.
+pub(super) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<pb::SnapshotResponse> {
+    let begin = async move {
+        let header = client.header_of(&client.history().state().await?);
+        client.history().raft().snapshot().await.map_err(|error| status(Code::Unavailable, error))?;
+        let ((pieces, mut received), data_dir) = (mpsc::channel(2), client.api.node.data_dir.clone());
+        tokio::task::spawn_blocking(move || {
+            let send = |remaining_bytes, blob: Vec<u8>| {
+                let piece =
+                    pb::SnapshotResponse { header, remaining_bytes, blob: blob.into(), version: VERSION.to_owned() };
+                pieces.blocking_send(Ok(piece)).map_err(|_| io::Error::other("the client is gone"))
+            };
+            let file = open_newest_snapshot(&data_dir).map_err(io::Error::other);
+            let file =
+                file.and_then(|file| file.ok_or_else(|| io::Error::other("the snapshot has been removed; try again")));
+            if let Err(error) = file.and_then(|file| send_padded(file, send)) {
+                let _ = pieces.blocking_send(Err(status(Code::Unavailable, error)));
+            }
+        });
+        Ok::<_, Status>(stream::poll_fn(move |context| received.poll_recv(context)))
+    };
+    stream::once(begin).try_flatten().boxed()
+}
+
+/// Calls `send` with each piece, and the bytes that are left after it, the hash not counted.
+fn send_padded(file: File, send: impl Fn(u64, Vec<u8>) -> io::Result<()>) -> io::Result<()> {
+    let size = file.metadata()?.len();
+    let (mut left, mut hash) = (size.next_multiple_of(BLOCK), Context::new(&SHA256));
+    let mut padded = file.take(size).chain(io::repeat(0).take(left - size));
+    while left > 0 {
+        let mut piece = vec![0; left.min(PIECE) as usize];
+        padded.read_exact(&mut piece)?;
+        hash.update(&piece);
+        left -= piece.len() as u64;
+        send(left, piece)?;
+    }
+    send(0, hash.finish().as_ref().to_vec())
+}

@@ -1,0 +1,96 @@
+//! What the API counts, for Prometheus.
+
+use std::time::Duration;
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+use tonic::Code;
+
+use super::budget::Budget;
+
+type Labels<const N: usize> = [(&'static str, &'static str); N];
+
+/// gRPC's names of its codes, by their numbers.
+const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+#[derive(Debug)]
+pub struct Metrics {
+    requests: Family<Labels<2>, Counter>,
+    seconds: Family<Labels<1>, Histogram, fn() -> Histogram>,
+    pub(super) connections: Gauge,
+    pub(super) refused_connections: Counter,
+    pub(super) watchers: Gauge,
+    pub(super) events: Counter,
+    pub(super) overflows: Counter,
+    pub(super) expires: Gauge,
+    pub(super) buffered: std::sync::Arc<Budget>,
+}
+
+impl Metrics {
+    pub(super) fn new(buffered: std::sync::Arc<Budget>) -> Self {
+        Metrics {
+            requests: Family::default(),
+            seconds: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16))),
+            connections: Gauge::default(),
+            refused_connections: Counter::default(),
+            watchers: Gauge::default(),
+            events: Counter::default(),
+            overflows: Counter::default(),
+            expires: Gauge::default(),
+            buffered,
+        }
+    }
+
+    /// Counts a request that was answered, or a stream that has begun.
+    pub(super) fn count(&self, method: &'static str, code: Code, took: Duration) {
+        self.requests.get_or_create(&[("method", method), ("code", CODES[code as usize])]).inc();
+        self.seconds.get_or_create(&[("method", method)]).observe(took.as_secs_f64());
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let etcd = registry.sub_registry_with_prefix("etcd");
+        etcd.register("requests", "Requests that were answered, and streams that have begun", self.requests.clone());
+        etcd.register("request_seconds", "How long that has taken", self.seconds.clone());
+        etcd.register("connections", "Connections of clients", self.connections.clone());
+        let refused = self.refused_connections.clone();
+        etcd.register("refused_connections", "Connections beyond the limit, or without a valid certificate", refused);
+        etcd.register("watchers", "Watchers, those of waiting locks and elections included", self.watchers.clone());
+        etcd.register("watch_events", "Events sent to watchers", self.events.clone());
+        let overflows = self.overflows.clone();
+        etcd.register(
+            "watch_overflows",
+            "How often a watcher's queue was full, so that it read history instead",
+            overflows,
+        );
+        let buffered = ConstGauge::new(self.buffered.used().cast_signed() as i64);
+        etcd.register("buffered_bytes", "Bytes of large requests and replies in progress", buffered);
+        if self.expires.get() > 0 {
+            etcd.register(
+                "certificate_expiry_timestamp_seconds",
+                "When the port's certificate expires",
+                self.expires.clone(),
+            );
+        }
+    }
+}

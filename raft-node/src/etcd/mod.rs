@@ -1,0 +1,39 @@
+//! etcd's v3 API, as gRPC and as JSON on one TCP port. It only translates: what a request means is up to
+//! [`kv::history`](crate::kv::history).
+//!
+//! It serves the program, and is no part of the library's interface.
+#![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
+
+// Each module imports only those above it.
+mod budget;
+
+mod convert;
+
+mod errors;
+
+mod metrics;
+
+mod hub;
+
+mod api;
+
+mod cluster;
+mod kv;
+mod lease;
+mod maintenance;
+mod watch;
+
+mod lock;
+
+mod call;
+
+mod routes;
+
+mod tls;
+
+mod server;
+
+pub use api::Node;
+pub use metrics::Metrics;
+pub use server::{Port, Server, StartError};
+pub use tls::check as check_certificates;

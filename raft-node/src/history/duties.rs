@@ -1,0 +1,167 @@
+//! What a node does for history by itself. Each duty looks at the node again and again, so a failure needs no handling.
+//!
+//! History is switched on in two entries, because version 0.1.0 would pass over its commands and diverge in silence:
+//!
+//! 1. [`Command::Prepare`] is proposed when all members speak `raft/9`. A node that applies it gives its directory a
+//!    format that 0.1.0 refuses, and from then on refuses peers that do not speak that.
+//! 2. [`Command::Enable`] follows when all members say that they are prepared.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use raft_core::{GroupId, NodeId, Role, Status};
+use raft_node_api::protocol::{self, Request};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::History;
+use crate::kv::history::{self, Alarm, Command, Phase, Query, Response, State};
+use crate::{Consistency, kv};
+
+/// Time between two looks. A lease outlives its time to live by about as much.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Compacted history stays for so long, for watches and reads that are under way.
+const SWEEP_AFTER: Duration = Duration::from_secs(1);
+
+/// The settings that the duties depend on.
+#[derive(Clone, Debug)]
+pub struct Duties {
+    /// Where this node serves etcd's API. Such a node switches history on in a cluster that it has `founded`, or that
+    /// has no keys.
+    pub url: Option<String>,
+    /// Whether this process has begun the cluster.
+    pub founded: bool,
+    /// Revisions that are older are compacted.
+    pub retention: Option<Duration>,
+    pub election_timeout: Duration,
+}
+
+impl Duties {
+    pub(super) async fn run(&self, history: &History) {
+        while history.progress().phase != Phase::On {
+            self.switch(history).await;
+            sleep(INTERVAL / 2).await;
+        }
+        require_upgraded_peers(history);
+        tokio::join!(expire(history), sweep(history), self.keep_state(history), self.retain(history));
+    }
+
+    async fn switch(&self, history: &History) -> Option<()> {
+        let is_prepared = history.progress().phase == Phase::Prepared;
+        if is_prepared {
+            require_upgraded_peers(history);
+        } else {
+            let is_wanted = self.url.is_some() && (self.founded || has_no_keys(history).await?);
+            history.is_switching.send_replace(is_wanted);
+            is_wanted.then_some(())?;
+        }
+        let status = leading(history).await?;
+        let mut least = history.progress().phase;
+        for member in status.membership.members().into_iter().filter(|id| *id != status.id) {
+            history.raft().reports()?.upgraded_peers().contains(&member).then_some(())?;
+            least = least.min(phase_of(history, member).await?);
+        }
+        // A member may have passed over the first `Prepare`, while it ran the older version once more.
+        let enable = Command::Enable { is_new: history.progress().is_untouched };
+        propose(history, if is_prepared && least > Phase::Off { &enable } else { &Command::Prepare }).await?;
+        if history.progress().phase == Phase::On {
+            tracing::info!("history is on");
+        }
+        Some(())
+    }
+
+    /// Keeps this node's URL up to date in the replicated state, and the leader's alarm.
+    async fn keep_state(&self, history: &History) {
+        let (node, url) = (history.raft().id().0, self.url.clone().unwrap_or_default());
+        loop {
+            if let Ok(state) = history.peek::<State>(&Query::State).await.map(|state| state.value) {
+                if state.urls.get(&node).map_or("", String::as_str) != url {
+                    let _ = history.write::<()>(&Command::Publish { node, url: url.clone() }).await;
+                }
+                let is_full = history.room.is_full();
+                if (is_full || !state.alarms.is_empty()) && leading(history).await.is_some() {
+                    let stale = state.alarms.iter().find(|(_, alarm)| **alarm == Alarm::Automatic && !is_full);
+                    if let Some((&node, _)) = stale {
+                        propose(history, &Command::Alarm { node, alarm: None }).await;
+                    } else if state.alarms.is_empty() {
+                        propose(history, &Command::Alarm { node, alarm: Some(Alarm::Automatic) }).await;
+                    }
+                }
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Every node notes the revision now and then, so that a new leader knows their ages, too.
+    async fn retain(&self, history: &History) {
+        let Some(retention) = self.retention else { return };
+        let mut noted = VecDeque::new();
+        loop {
+            noted.push_back((Instant::now(), history.progress().revision));
+            sleep((retention / 10).max(INTERVAL)).await;
+            let old = noted.partition_point(|(at, _)| at.elapsed() >= retention);
+            if let Some((_, revision)) = noted.drain(..old).next_back()
+                && revision > history.progress().compacted
+                && leading(history).await.is_some()
+            {
+                propose(history, &Command::Compact { revision }).await;
+            }
+        }
+    }
+}
+
+fn require_upgraded_peers(history: &History) {
+    history.raft().reports().inspect(|reports| reports.require_upgraded_peers());
+}
+
+async fn has_no_keys(history: &History) -> Option<bool> {
+    let scan = kv::Query::Scan { start: b"", end: None, limit: 0 }.encode();
+    let answer = history.raft().read(scan, Consistency::Linearizable).await.ok()?;
+    Some(matches!(kv::Answer::decode(&answer), Ok(kv::Answer::Items { more: false, .. })))
+}
+
+async fn phase_of(history: &History, member: NodeId) -> Option<Phase> {
+    let (consistency, query) = (Consistency::Stale, history::encode(&Query::State));
+    let (request, end) =
+        (Request::Read { group: GroupId::FIRST, consistency, query }, Instant::now() + history.timeout);
+    let Ok(protocol::Response::Done(answer)) = history.router.forwarder().ask(member, &request, end).await else {
+        return None;
+    };
+    Some(history::decode::<Response<State>>(&answer).ok()?.result.ok()?.phase)
+}
+
+/// This node's status, if it leads.
+async fn leading(history: &History) -> Option<Status> {
+    history.raft().status().await.ok().filter(|status| status.role == Role::Leader)
+}
+
+/// Never forwards: what a leader has decided does not hold for the next one.
+async fn propose(history: &History, command: &Command) -> Option<()> {
+    timeout(history.timeout, history.raft().propose(history::encode(command))).await.ok()?.ok().map(drop)
+}
+
+async fn expire(history: &History) {
+    let mut led = None;
+    loop {
+        sleep(INTERVAL).await;
+        while let Some(Status { current_term, .. }) = leading(history).await {
+            let (_, since) =
+                *led.insert(led.filter(|(term, _)| *term == current_term).unwrap_or((current_term, Instant::now())));
+            let expired = history.peek::<Vec<(i64, u64)>>(&Query::Expired { leading_for: since.elapsed() }).await;
+            let leases = expired.map(|expired| expired.value).unwrap_or_default();
+            if leases.is_empty() || propose(history, &Command::Expire { leases }).await.is_none() {
+                break;
+            }
+        }
+    }
+}
+
+async fn sweep(history: &History) {
+    let mut swept = 0;
+    loop {
+        let compacted = history.progress().compacted;
+        sleep(SWEEP_AFTER).await;
+        if compacted > swept && history.sweep(compacted, history.store.is_short_of_space()).await.is_ok() {
+            swept = compacted;
+        }
+    }
+}
