@@ -6,11 +6,13 @@
 mod commands;
 mod config;
 mod frames;
+mod history;
 mod states;
 
 pub use commands::commands;
 pub use config::config;
 pub use frames::{requests, responses};
+pub use history::history;
 pub use raft_core::fuzzing::Target;
 pub use raft_node_runtime::fuzzing::snapshots;
 pub use states::states;
@@ -19,6 +21,7 @@ pub use states::states;
 pub const TARGETS: &[Target] = &[
     Target { name: "commands", run: commands },
     Target { name: "config", run: config },
+    Target { name: "history", run: history },
     Target { name: "requests", run: requests },
     Target { name: "responses", run: responses },
     Target { name: "snapshots", run: snapshots },

@@ -59,7 +59,7 @@ fn state(choices: &mut Choices<'_>) -> Vec<u8> {
     state
 }
 
-fn cut(store: &mut KvStore) -> Vec<u8> {
+pub(super) fn cut(store: &mut KvStore) -> Vec<u8> {
     let mut bytes = Vec::new();
     let cut = store.cut().expect("the store works").expect("it has snapshots");
     cut.write_to(&mut bytes).expect("memory can be written");

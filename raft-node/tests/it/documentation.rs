@@ -62,6 +62,7 @@ fn every_size_and_time_takes_a_unit_and_every_value_quotes() {
 #[test]
 fn every_key_is_on_the_page() {
     let [file, client_file] = examples();
+    let file = file.replace("\n# ", "\n");
     let sections = file.lines().filter(|line| line.starts_with('[') && *line != "[peers]");
     // The error about an unknown key names all keys that exist.
     let mut complaints: Vec<String> = sections
@@ -69,7 +70,7 @@ fn every_key_is_on_the_page() {
         .chain([node(&format!("nonsense = 1\n{file}")).unwrap_err()])
         .collect();
     complaints.push(client(&format!("nonsense = 1\n{client_file}")).unwrap_err());
-    assert_eq!(complaints.len(), 11);
+    assert_eq!(complaints.len(), 12);
     for complaint in complaints {
         let (_, expected) = complaint.split_once("unknown field `nonsense`, expected ").expect(&complaint);
         let keys: Vec<&str> = expected.split('`').skip(1).step_by(2).collect();

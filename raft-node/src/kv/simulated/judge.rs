@@ -28,10 +28,12 @@ pub(super) struct Counts {
     /// Stores that were opened again with what they had on disk, and that were restored from a snapshot.
     pub(super) reopened: u64,
     pub(super) restored: u64,
+    /// Times that a store with history has removed what was compacted.
+    pub(super) swept: u64,
 }
 
 impl Counts {
-    fn parts(&mut self) -> [&mut u64; 9] {
+    fn parts(&mut self) -> [&mut u64; 10] {
         let Counts {
             done,
             in_doubt,
@@ -42,8 +44,9 @@ impl Counts {
             late,
             reopened,
             restored,
+            swept,
         } = self;
-        [done, in_doubt, repeated, under_another_leader, known_by_snapshot, expired, late, reopened, restored]
+        [done, in_doubt, repeated, under_another_leader, known_by_snapshot, expired, late, reopened, restored, swept]
     }
 
     /// Whether everything occurred.

@@ -21,7 +21,7 @@ use client::{Client, Histories};
 use judge::Counts;
 use stores::Stores;
 
-use super::Command;
+use super::{Command, history};
 
 const SERVERS: usize = 3;
 const CLIENTS: u64 = 4;
@@ -70,8 +70,16 @@ async fn script(sim: Sim, stores: Stores, seed: u64) -> Result<Counts, Failure> 
     });
     let clients: Vec<_> = clients.collect();
     let mut dice = Dice::new(seed, 3);
-    for _ in 0..25 {
+    for round in 0..25 {
         trouble(&sim, &mut dice).await;
+        // In a third of the runs, history is switched on in the midst of it, and then compacted again and again.
+        if seed % 3 == 1 && round >= 8 {
+            let command = match stores.revision() {
+                0 => history::Command::Enable { is_new: false },
+                revision => history::Command::Compact { revision: revision - 5 },
+            };
+            sim.with(|cluster| (0..SERVERS).for_each(|i| _ = cluster.propose(i, &history::encode(&command))));
+        }
     }
     sim.with(|cluster| {
         cluster.network_mut().weather_mut().reliable = true;

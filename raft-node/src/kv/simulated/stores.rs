@@ -12,7 +12,7 @@ use raft_core::{EntryKind, EntryRef, LogId, LogIndex, Membership, NodeId, Segmen
 use tempfile::TempDir;
 
 use super::judge::{Counts, Found, Judge};
-use crate::kv::{Answer, Command, KvError, KvIdentity, KvOptions, KvStore, Query, Reply};
+use crate::kv::{Answer, Command, KvError, KvIdentity, KvOptions, KvStore, Query, Reply, history};
 use crate::{Replies, StateMachine};
 
 /// The stores of all servers. Cheap to clone.
@@ -59,6 +59,12 @@ impl Stores {
 
     pub(super) fn counts(&self) -> Counts {
         self.0.borrow().judge.counts
+    }
+
+    /// The highest revision of any store's history; 0 if none has history.
+    pub(super) fn revision(&self) -> i64 {
+        let revision = |machine: &Machine| machine.store.monitor().progress().borrow().revision;
+        self.0.borrow().machines.iter().flatten().map(revision).max().unwrap_or(0)
     }
 
     /// The whole state of each store, data and sessions, with the index of the last entry in it.
@@ -144,11 +150,20 @@ impl Applier for Stores {
         let segment = Segment::pack(entry.index, entry.term, entry.kind, &[entry.payload]).ok_or("too large")?;
         let mut replies = Replies::new(true);
         machine.store.apply(&segment.into(), &mut replies).map_err(|error| error.to_string())?;
-        let reply = replies.get(0).map(Reply::decode).transpose().map_err(|error| error.to_string())?;
-        if reply.is_some() != (entry.kind == EntryKind::Command) {
+        let is_native = !history::is_marked(entry.payload);
+        let reply =
+            replies.get(0).filter(|_| is_native).map(Reply::decode).transpose().map_err(|error| error.to_string())?;
+        if reply.is_some() != (entry.kind == EntryKind::Command && is_native) {
             return Err(format!("{entry:?} is answered with {reply:?}"));
         }
         let after = key.as_ref().and_then(|key| machine.get(key));
+        let progress = *machine.store.monitor().progress().borrow();
+        // Each store removes compacted history at its own times.
+        if progress.phase == history::Phase::On && inner.dice.chance(1, 10) {
+            let sweep = history::encode(&history::Query::Sweep { below: progress.compacted, frees_space: false });
+            machine.store.query(&sweep, &mut BytesMut::new()).map_err(|error| error.to_string())?;
+            inner.judge.counts.swept += 1;
+        }
         if inner.dice.chance(1, 60) {
             machine.store.flush().map_err(|error| error.to_string())?;
         }

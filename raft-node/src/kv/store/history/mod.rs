@@ -356,3 +356,6 @@ impl KvStore {
         stored.map(|stored| self.record(stored)).transpose()
     }
 }
+
+#[cfg(test)]
+mod tests;

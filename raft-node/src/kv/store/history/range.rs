@@ -11,11 +11,11 @@ use crate::kv::history::{Failure, Field, Range, Slice};
 use crate::kv::store::lookup::Reach;
 use crate::kv::store::scan::Bounds;
 
-/// Keys and bytes that one slice looks at, at most: the work of a millisecond or two.
-pub(super) const SLICE_KEYS: usize = 2048;
+/// Keys and bytes that one slice looks at, at most: the work of a millisecond or two. Tests cross many slices.
+pub(super) const SLICE_KEYS: usize = if cfg!(test) { 8 } else { 2048 };
 pub(super) const SLICE_BYTES: usize = 2 << 20;
 /// Changes of one key that are stepped over, before a seek is cheaper.
-const STEPS_PER_SEEK: usize = 32;
+const STEPS_PER_SEEK: usize = if cfg!(test) { 2 } else { 32 };
 
 /// The keys that have changed since a revision, with their records then.
 #[derive(Default)]
