@@ -52,8 +52,7 @@ pub(super) fn http_status(code: Code) -> hyper::StatusCode {
     use hyper::StatusCode as Http;
     match code {
         Code::Ok => Http::OK,
-        Code::InvalidArgument | Code::OutOfRange => Http::BAD_REQUEST,
-        Code::FailedPrecondition => Http::PRECONDITION_FAILED,
+        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => Http::BAD_REQUEST,
         Code::Cancelled => Http::REQUEST_TIMEOUT,
         Code::DeadlineExceeded => Http::GATEWAY_TIMEOUT,
         Code::NotFound => Http::NOT_FOUND,

@@ -191,7 +191,9 @@ impl Watch {
 
     fn send_compacted(&mut self, id: i64) {
         let compact_revision = self.client.history().progress().compacted;
-        self.ready.push_back(WatchResponse { canceled: true, compact_revision, ..self.response(id) });
+        // No revision, behind which a client might resume.
+        let header = self.client.header_at(0);
+        self.ready.push_back(WatchResponse { header, canceled: true, compact_revision, ..self.response(id) });
     }
 
     fn send_events(&mut self, token: Token, changes: &[Arc<Change>]) {
