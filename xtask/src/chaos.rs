@@ -17,13 +17,16 @@ use crate::{bench, pgo, setup, signals, test, workspace};
 /// two minutes or more, each of the most important faults and changes must also have occurred a minimum number of
 /// times. The report lies below target/chaos; after a failure so do logs and data.
 ///
+/// There are two runs. The first has history off, and native clients. The second adds clients of the etcd API, and
+/// checks their watches, leases and lock as well.
+///
 /// The schedule of faults is a function of the seed. The run is not: processes, disks and packets have a timing of their own.
 #[derive(clap::Args, Default)]
 pub(crate) struct Args {
     /// Seed of the faults [default: by the clock; it is printed]
     #[arg(long)]
     seed: Option<u64>,
-    /// How long faults go on, in minutes [default: 2]
+    /// How long faults go on in each run, in minutes [default: 2]
     #[arg(long)]
     minutes: Option<f64>,
     /// Number of nodes, 3 to 7 [default: 3]
@@ -35,6 +38,9 @@ pub(crate) struct Args {
     /// Instead: one measurement, of pause, fsync-error, fsync-stall or full-disk
     #[arg(long)]
     scenario: Option<String>,
+    /// Only one of the two runs
+    #[arg(long, value_name = "RUN", conflicts_with_all = ["cycles", "scenario"])]
+    only: Option<Run>,
     /// Print the schedule of a seed and do nothing
     #[arg(long)]
     plan: bool,
@@ -55,6 +61,24 @@ pub(crate) struct Args {
     pgo: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Run {
+    /// History is off
+    Native,
+    /// History is on, and clients use the etcd API too
+    Etcd,
+}
+
+impl Args {
+    fn runs(&self) -> Vec<Run> {
+        match self.only {
+            Some(run) => vec![run],
+            None if self.plan || self.cycles.is_some() || self.scenario.is_some() => vec![Run::Native],
+            None => vec![Run::Native, Run::Etcd],
+        }
+    }
+}
+
 /// Entry point of the subcommand.
 pub(crate) fn run(args: &Args) -> Result<()> {
     setup::run(false)?;
@@ -62,15 +86,19 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     if args.pgo && !args.plan {
         pgo::build(bench::build)?;
     }
-    drive(&mut command(args))
+    args.runs().into_iter().try_for_each(|run| drive(&mut command(args, run)))
 }
 
-/// The run that belongs to the tests, with the same faults each time.
-pub(crate) fn for_tests(minutes: f64) -> Result<()> {
+/// The runs that belong to the tests, with the same faults each time.
+pub(crate) fn for_tests(long: bool) -> Result<()> {
     build(false)?;
     // Tests must not fail because the machine is busy with something else.
     let election_timeout = Some(1000);
-    drive(&mut command(&Args { seed: Some(1), minutes: Some(minutes), election_timeout, ..Args::default() }))
+    for (run, short) in [(Run::Native, 0.5), (Run::Etcd, 0.25)] {
+        let minutes = Some(if long { 2.0 } else { short });
+        drive(&mut command(&Args { seed: Some(1), minutes, election_timeout, ..Args::default() }, run))?;
+    }
+    Ok(())
 }
 
 fn build(release: bool) -> Result<()> {
@@ -79,7 +107,7 @@ fn build(release: bool) -> Result<()> {
 }
 
 /// The one place that knows the flags of the program.
-fn command(args: &Args) -> Command {
+fn command(args: &Args, run: Run) -> Command {
     let binaries = workspace::target_dir().join(if args.release { "release" } else { "debug" });
     let mut command = Command::new(binaries.join("chaos"));
     command.current_dir(workspace::root());
@@ -99,7 +127,7 @@ fn command(args: &Args) -> Command {
             command.arg(flag).arg(value);
         }
     }
-    for (flag, set) in [("--plan", args.plan), ("--keep", args.keep)] {
+    for (flag, set) in [("--plan", args.plan), ("--keep", args.keep), ("--native", run == Run::Native)] {
         if set {
             command.arg(flag);
         }
@@ -128,10 +156,21 @@ mod tests {
         args: Args,
     }
 
+    fn parse(words: &[&str]) -> Args {
+        Cli::try_parse_from([&["chaos"], words].concat()).map_err(|error| error.to_string()).expect("valid flags").args
+    }
+
     fn shown(words: &[&str]) -> String {
-        let cli = Cli::try_parse_from([&["chaos"], words].concat()).map_err(|error| error.to_string());
         // Whether a path is quoted depends on where the workspace is.
-        workspace::show(&command(&cli.expect("valid flags").args)).replace('\'', "")
+        workspace::show(&command(&parse(words), Run::Etcd)).replace('\'', "")
+    }
+
+    #[test]
+    fn a_schedule_runs_without_and_with_the_etcd_api() {
+        assert_eq!(parse(&[]).runs(), [Run::Native, Run::Etcd]);
+        assert_eq!(parse(&["--only", "etcd"]).runs(), [Run::Etcd]);
+        assert_eq!(parse(&["--cycles", "3"]).runs(), [Run::Native]);
+        assert!(workspace::show(&command(&parse(&[]), Run::Native)).ends_with(" --native"));
     }
 
     #[test]

@@ -24,7 +24,7 @@ const THREADS: usize = 4;
 #[derive(clap::Args, Default)]
 pub(crate) struct Args {
     /// More seeds and rounds: sets `RAFT_TEST_LONG=1` and `RAFT_TEST_SEEDS=200`, simulates 5000 seeds instead of 500, and
-    /// runs chaos for two minutes instead of half a minute
+    /// runs chaos for four minutes instead of 45 seconds
     #[arg(long)]
     long: bool,
     /// Seeds of each lab test; sets `RAFT_TEST_SEEDS`
@@ -78,7 +78,7 @@ fn further(args: &Args) -> Result<()> {
         return Ok(());
     }
     eprintln!("\ntests: chaos");
-    chaos::for_tests(if args.long { 2.0 } else { 0.5 })
+    chaos::for_tests(args.long)
 }
 
 /// Without flags that select targets `cargo test` takes libraries, programs, integration tests, examples and doc tests, but no

@@ -17,6 +17,7 @@ use crate::admin::{self, Admin, Books};
 use crate::clients::{self, LEDGER, Load, Shape, TALLY, Told};
 use crate::cluster::{Cluster, Stopped};
 use crate::disk::SmallDisk;
+use crate::etcd;
 use crate::history::{Findings, History, Ledger};
 use crate::journal::{Journal, human};
 use crate::monitor::{MADE, Monitor, REJECTED, RESTORED, SENT};
@@ -39,6 +40,8 @@ pub(crate) struct Options {
     pub(crate) nodes: u64,
     /// Whether there is one more node, which waits to be added.
     pub(crate) spare: bool,
+    /// Whether the nodes keep history and serve the etcd API, and clients use it.
+    pub(crate) etcd: bool,
     /// What the run is for. This decides how much must have happened in it.
     pub(crate) aim: Aim,
     /// Folder for everything; must not exist.
@@ -55,6 +58,7 @@ pub(crate) struct Options {
 /// Fields are dropped in this order: processes before the network and the disk that they use.
 pub(crate) struct Arena {
     pub(crate) load: Load,
+    etcd: Option<etcd::Clients>,
     pub(crate) monitor: Monitor,
     pub(crate) cluster: Cluster,
     pub(crate) network: Network,
@@ -92,7 +96,7 @@ impl Arena {
         let by_id = addresses.iter().map(|(&id, &address)| (NodeId(id), address)).collect();
         let network = Network::start(&by_id, options.seed).await?;
         let Options { dir, program, nodes, more, .. } = &options;
-        let mut cluster = Cluster::prepare(dir, program, addresses, *nodes, &network, more)?;
+        let mut cluster = Cluster::prepare(dir, program, addresses, *nodes, &network, more, options.etcd)?;
         let mut notes = Notes::default();
         let last = NodeId(options.nodes);
         let small = match SmallDisk::mount(&cluster.data_dir(last)) {
@@ -119,10 +123,12 @@ impl Arena {
             }
         };
         journal.say(&format!("{} nodes are up, node {leader} leads", options.nodes));
-        let load = Load::start(&cluster.client_config(), journal.origin(), options.seed, options.shape)?;
+        let (addresses, origin) = (cluster.etcd_addresses(), journal.origin());
+        let load = Load::start(&cluster.client_config(), &addresses, origin, options.seed, options.shape)?;
         load.next_write(RECOVERY_WITHIN).await?;
+        let etcd = if options.etcd { Some(etcd::Clients::start(addresses, origin, options.seed).await?) } else { None };
         let (extra, books) = (History::default(), Books::default());
-        Ok(Arena { load, monitor, cluster, network, small, journal, notes, extra, books, options })
+        Ok(Arena { load, etcd, monitor, cluster, network, small, journal, notes, extra, books, options })
     }
 
     /// Number of nodes with which the cluster began. It is to have as many voters.
@@ -160,8 +166,13 @@ impl Arena {
         };
         let (longest_gap, gap_began) = self.load.longest_gap();
         let writes = self.load.samples();
-        let Told { mut history, ledger, tallies, repeated, outcomes, violations } = self.load.finish().await;
+        let Told { mut history, ledger, tallies, repeated, outcomes, through_etcd, violations } =
+            self.load.finish().await;
         history.merge(self.extra);
+        let etcd = match self.etcd {
+            Some(clients) => Some(clients.finish(&history, through_etcd, &mut self.notes.violations).await),
+            None => None,
+        };
         self.journal.say("the clients have stopped; comparing");
         self.notes.violations.extend(violations);
         let (config, origin) = (self.cluster.client_config(), self.journal.origin());
@@ -219,6 +230,7 @@ impl Arena {
             increments: tallies.total(),
             counters: tallies.count(),
             repeated,
+            etcd,
             skipped: self.notes.skipped,
             packets: self.network.totals(),
             elections: self.monitor.elections(),
@@ -253,6 +265,9 @@ impl Arena {
         self.cluster.start_all()?;
         self.journal.say("all faults are over");
         let healed = Instant::now();
+        if let Some(etcd) = &self.etcd {
+            etcd.healed();
+        }
         self.monitor.forget();
         let served = self.load.next_write(RECOVERY_WITHIN).await?;
         if self.options.spare {
@@ -273,6 +288,9 @@ impl Arena {
             human(agreed)
         ));
         tokio::time::sleep(AFTERGLOW).await;
+        if let Some(etcd) = &self.etcd {
+            etcd.linger().await;
+        }
         Ok((served, agreed))
     }
 

@@ -1,8 +1,10 @@
 //! The load: clients that read and write a few keys and remember what they were told.
 //!
 //! Every other client writes within a session, and repeats each write until its outcome is known. It also increments a
-//! counter of its own. The other clients go on without having learnt the outcome of a write.
+//! counter of its own. The other clients go on without having learnt the outcome of a write. So do
+//! those of the etcd API, which use the same keys.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -11,9 +13,10 @@ use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
 use raft_core::sim::schedule::Dice;
 use raft_node::Consistency;
-use raft_node::client::{CasOutcome, Client, ClientConfig, Error, Versioned};
+use raft_node::client::{CasOutcome, Client, ClientConfig, Versioned};
 use tokio::task::JoinSet;
 
+use crate::api::{Api, Connection, Failure};
 use crate::history::{Did, History, Ledger, Record, Seen, Tallies};
 
 /// Keys that are in use at the same time.
@@ -82,6 +85,8 @@ pub(crate) struct Told {
     /// Writes that were sent again although an earlier copy may have taken effect.
     pub(crate) repeated: u64,
     pub(crate) outcomes: Outcomes,
+    /// Operations of the etcd API that were answered.
+    pub(crate) through_etcd: u64,
     /// Errors that no fault explains.
     pub(crate) violations: Vec<String>,
 }
@@ -92,6 +97,7 @@ impl Told {
         self.ledger.merge(other.ledger);
         self.tallies.merge(other.tallies);
         self.repeated += other.repeated;
+        self.through_etcd += other.through_etcd;
         self.outcomes.ok += other.outcomes.ok;
         self.outcomes.failed += other.outcomes.failed;
         self.outcomes.unknown += other.outcomes.unknown;
@@ -121,8 +127,14 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts clients. Their times count from `origin`.
-    pub(crate) fn start(config: &ClientConfig, origin: Instant, seed: u64, shape: Shape) -> Result<Load> {
+    /// Starts clients. Their times count from `origin`. If nodes serve the `etcd` API, half of the clients use that.
+    pub(crate) fn start(
+        config: &ClientConfig,
+        etcd: &[SocketAddr],
+        origin: Instant,
+        seed: u64,
+        shape: Shape,
+    ) -> Result<Load> {
         let shared = Arc::new(Shared {
             origin,
             seed,
@@ -134,14 +146,19 @@ impl Load {
             samples: Mutex::default(),
         });
         let mut clients = JoinSet::new();
-        for number in 0..shape.clients {
+        let native = if etcd.is_empty() { shape.clients } else { shape.clients / 2 };
+        for number in native..shape.clients {
+            let connection = Connection::new(etcd, Dice::new(seed, 200 + number), shape.timeout);
+            clients.spawn(Worker::new(number, false, Api::Etcd(Box::new(connection)), shared.clone()).run());
+        }
+        for number in 0..native {
             let sessions = number % 2 == 0;
             let timeout = if sessions { shape.patience } else { shape.timeout };
             // Half of either kind read at any node, which is mostly a follower.
             let read_from = config.nodes.keys().copied().filter(|_| number % 4 >= 2).collect();
             let client =
                 Client::new(ClientConfig { timeout, sessions, read_from, ..config.clone() }).context("no client")?;
-            clients.spawn(Worker::new(number, sessions, client, shared.clone()).run());
+            clients.spawn(Worker::new(number, sessions, Api::Native(client), shared.clone()).run());
         }
         Ok(Load { shared, clients })
     }
@@ -240,7 +257,7 @@ impl Counter {
 /// One client.
 struct Worker {
     number: u64,
-    client: Client,
+    client: Api,
     shared: Arc<Shared>,
     dice: Dice,
     /// Its counter, if it has a session.
@@ -253,7 +270,7 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(number: u64, sessions: bool, client: Client, shared: Arc<Shared>) -> Worker {
+    fn new(number: u64, sessions: bool, client: Api, shared: Arc<Shared>) -> Worker {
         let dice = Dice::new(shared.seed, 100 + number);
         let counter = sessions.then(|| Counter::new(number, 0));
         Worker { number, client, shared, dice, counter, count: 0, seen: Default::default(), told: Told::default() }
@@ -274,11 +291,16 @@ impl Worker {
             }
             tokio::time::sleep(self.dice.time(Duration::ZERO, self.shared.shape.think)).await;
         }
-        self.told.repeated = self.client.repeated();
         if let Some(Counter { key, count, .. }) = self.counter {
             self.told.tallies.put(key, count, false);
         }
-        self.client.close().await;
+        match self.client {
+            Api::Native(client) => {
+                self.told.repeated = client.repeated();
+                client.close().await;
+            }
+            Api::Etcd(_) => self.told.through_etcd = self.told.outcomes.ok,
+        }
         self.told
     }
 
@@ -306,7 +328,7 @@ impl Worker {
     async fn put(&mut self) {
         let ((slot, key), (value, bytes)) = (self.key(), self.value());
         let start = nanos(self.shared.origin);
-        let outcome = self.client.put(key.as_bytes(), &bytes).await;
+        let outcome = self.client.put(&key, &bytes).await;
         let revision = match self.written(start, outcome, slot, &key) {
             Outcome::Done(revision) => {
                 self.seen[slot].1 = Some(Seen { revision, value });
@@ -321,7 +343,7 @@ impl Worker {
     async fn get(&mut self) {
         let (slot, key) = self.key();
         let start = nanos(self.shared.origin);
-        let outcome = self.client.get(key.as_bytes(), Consistency::Linearizable).await;
+        let outcome = self.client.get(&key).await;
         match outcome.map(|found| found.as_ref().map(seen).transpose()) {
             Ok(Ok(found)) => {
                 self.told.outcomes.ok += 1;
@@ -337,7 +359,7 @@ impl Worker {
         let ((slot, key), (value, bytes)) = (self.key(), self.value());
         let expected = self.seen[slot].1;
         let start = nanos(self.shared.origin);
-        let outcome = self.client.cas(key.as_bytes(), expected.map_or(0, |seen| seen.revision), &bytes).await;
+        let outcome = self.client.cas(&key, expected.map_or(0, |seen| seen.revision), &bytes).await;
         let (answered, did) = match self.written(start, outcome, slot, &key) {
             Outcome::Done(CasOutcome::Mismatch { current }) => {
                 self.seen[slot].1 = None;
@@ -356,7 +378,7 @@ impl Worker {
     async fn delete(&mut self) {
         let (slot, key) = self.key();
         let start = nanos(self.shared.origin);
-        let outcome = self.client.delete(key.as_bytes()).await;
+        let outcome = self.client.delete(&key).await;
         let existed = match self.written(start, outcome, slot, &key) {
             Outcome::Done(existed) => Some(existed),
             Outcome::InDoubt => None,
@@ -371,7 +393,7 @@ impl Worker {
         let (value, bytes) = self.value();
         let key = format!("{LEDGER}{}/{:08}", self.number, self.count);
         let start = nanos(self.shared.origin);
-        let outcome = self.client.put(key.as_bytes(), &bytes).await;
+        let outcome = self.client.put(&key, &bytes).await;
         match self.written(start, outcome, usize::MAX, &key) {
             Outcome::Done(_) => drop(self.told.ledger.acknowledged.insert(key, value)),
             Outcome::InDoubt => drop(self.told.ledger.in_doubt.insert(key, value)),
@@ -386,7 +408,7 @@ impl Worker {
     async fn increment(&mut self, mut counter: Counter) {
         let next = counter.count + 1;
         let start = nanos(self.shared.origin);
-        let outcome = self.client.cas(counter.key.as_bytes(), counter.revision, format!("{next}:").as_bytes()).await;
+        let outcome = self.client.cas(&counter.key, counter.revision, format!("{next}:").as_bytes()).await;
         match self.written(start, outcome, usize::MAX, &counter.key) {
             Outcome::Done(CasOutcome::Written { revision }) => (counter.count, counter.revision) = (next, revision),
             Outcome::Done(CasOutcome::Mismatch { current }) => {
@@ -409,7 +431,7 @@ impl Worker {
     }
 
     /// Counts a write by its outcome.
-    fn written<T>(&mut self, start: u64, outcome: Result<T, Error>, slot: usize, key: &str) -> Outcome<T> {
+    fn written<T>(&mut self, start: u64, outcome: Result<T, Failure>, slot: usize, key: &str) -> Outcome<T> {
         match outcome {
             Ok(answer) => {
                 let end = nanos(self.shared.origin);
@@ -417,7 +439,7 @@ impl Worker {
                 self.shared.written(start, end);
                 Outcome::Done(answer)
             }
-            Err(Error::OutcomeUnknown { .. }) => {
+            Err(Failure::InDoubt) => {
                 self.told.outcomes.unknown += 1;
                 if let Some(slot) = self.shared.slots.get(slot) {
                     slot.fetch_add(WEIGHT_OF_DOUBT, Ordering::Relaxed);
@@ -431,9 +453,9 @@ impl Worker {
         }
     }
 
-    fn failed(&mut self, key: &str, error: &Error) {
+    fn failed(&mut self, key: &str, failure: &Failure) {
         self.told.outcomes.failed += 1;
-        if !matches!(error, Error::Timeout { .. }) {
+        if let Failure::Other(error) = failure {
             self.told.violations.push(format!("{key}: an error that no fault explains: {error}"));
         }
     }

@@ -20,6 +20,8 @@ pub(crate) struct Cluster {
     processes: xtask_cluster::Cluster,
     /// Optional sections for every configuration file.
     more: String,
+    /// Whether the nodes serve the etcd API, on the TCP port with the number of their UDP port.
+    etcd: bool,
     nodes: BTreeMap<NodeId, Node>,
     /// Addresses of the proxies, where the nodes reach one another.
     gates: Addresses,
@@ -98,6 +100,7 @@ impl Cluster {
         founders: u64,
         network: &Network,
         more: &str,
+        etcd: bool,
     ) -> Result<Cluster> {
         let gates: Addresses =
             addresses.iter().map(|(&id, &address)| (id, network.address(NodeId(id)).unwrap_or(address))).collect();
@@ -106,7 +109,7 @@ impl Cluster {
         let processes = xtask_cluster::Cluster::create(dir, program, "chaos", addresses)?;
         let [ca, cert, key] = processes.certificate("client-admin");
         let tls = TlsIdentity::load(&ca, &cert, &key)?;
-        let cluster = Cluster { processes, more: more.to_owned(), nodes, gates, ended: Vec::new(), tls };
+        let cluster = Cluster { processes, more: more.to_owned(), etcd, nodes, gates, ended: Vec::new(), tls };
         cluster.ids().into_iter().try_for_each(|id| cluster.configure(id, &peers))?;
         Ok(cluster)
     }
@@ -114,7 +117,14 @@ impl Cluster {
     fn configure(&self, id: NodeId, peers: &Addresses) -> Result<()> {
         // Each cluster has nodes of both engines.
         let engine = if id.0.is_multiple_of(2) { "journal" } else { "rocksdb" };
-        self.processes.configure(id.0, peers, &format!("{}[storage]\nengine = \"{engine}\"\n", self.more))
+        let listen = self.processes.addresses.get(&id.0).filter(|_| self.etcd);
+        let etcd = listen.map(|listen| format!("[etcd]\nlisten = \"{listen}\"\ninsecure = true\n")).unwrap_or_default();
+        self.processes.configure(id.0, peers, &format!("{}{etcd}[storage]\nengine = \"{engine}\"\n", self.more))
+    }
+
+    /// Where the nodes serve the etcd API, if they do.
+    pub(crate) fn etcd_addresses(&self) -> Vec<SocketAddr> {
+        self.processes.addresses.values().copied().filter(|_| self.etcd).collect()
     }
 
     /// All nodes, running or not.

@@ -88,6 +88,17 @@ impl History {
         self.0.keys().cloned().collect()
     }
 
+    /// The acknowledged writes of values.
+    pub(crate) fn writes(&self) -> impl Iterator<Item = (&str, Seen)> {
+        let records = self.0.iter().flat_map(|(key, records)| records.iter().map(move |record| (key, record)));
+        records.filter_map(|(key, record)| match record.did {
+            Did::Put { value, revision } | Did::Swap { value, revision, .. } => {
+                Some((key.as_str(), Seen { revision: revision?, value }))
+            }
+            _ => None,
+        })
+    }
+
     /// The operations on a key, in the order of their beginning, one a line.
     pub(crate) fn show(&self, key: &str) -> String {
         let mut records = self.0.get(key).cloned().unwrap_or_default();
@@ -125,7 +136,7 @@ fn check_key(records: &[Record]) -> Result<Verdict, String> {
 
 /// The value of each revision that some client was told.
 ///
-/// A revision is the log index of a write, so it has one value. If a value has two revisions, its write was carried out
+/// A revision belongs to one write, so it has one value. If a value has two revisions, its write was carried out
 /// twice. Both are errors.
 fn values_by_revision(records: &[Record]) -> Result<BTreeMap<u64, u64>, String> {
     let mut values = BTreeMap::new();

@@ -3,7 +3,7 @@
 //! Starts a cluster of `raft-node` processes whose packets to one another go through proxies, puts clients on it, and lets a schedule of faults
 //! loose that is a function of the seed. Meanwhile leadership is handed over, logs are compacted, members are removed and added, and disks are lost.
 //! At the end everything heals; then the cluster must recover, every client's history must be linearizable, every acknowledged write must be on
-//! every node, once, and all nodes must hold the same.
+//! every node, once, and all nodes must hold the same. Unless the run is `--native`, clients of the etcd API take part, with watches, leases and a lock.
 //!
 //! The faults repeat with the seed. What they hit does not: processes, disks and packets have a timing of their own.
 
@@ -11,6 +11,8 @@
 
 #[cfg(unix)]
 mod admin;
+#[cfg(unix)]
+mod api;
 #[cfg(unix)]
 mod arena;
 #[cfg(unix)]
@@ -23,6 +25,8 @@ mod deck;
 mod deeds;
 #[cfg(unix)]
 mod disk;
+#[cfg(unix)]
+mod etcd;
 #[cfg(unix)]
 mod history;
 #[cfg(unix)]

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use raft_core::NodeId;
 use raft_core::sim::schedule::Dice;
 use raft_node::client::Client;
@@ -15,7 +15,7 @@ use crate::arena::{Arena, Notes};
 use crate::cluster::{Cluster, Stopped, Trouble};
 use crate::disk::SmallDisk;
 use crate::journal::{Journal, human};
-use crate::monitor::Monitor;
+use crate::monitor::{Monitor, RESTORED};
 use crate::proxy::{Network, Policy};
 use crate::schedule::{Effect, Event, Fault, Links, Schedule, Who};
 
@@ -56,6 +56,30 @@ pub(crate) async fn run(arena: &mut Arena, schedule: &Schedule) -> Result<()> {
     arena.notes.add(admin_notes);
     arena.notes.endured = begin.elapsed();
     one.and(other).and(third)
+}
+
+/// Cuts a follower off until it needs a snapshot. So even the shortest run restores a node that has clients.
+pub(crate) async fn force_restore(arena: &Arena) -> Result<()> {
+    let before = arena.monitor.counted(RESTORED);
+    for lasts in [2, 4, 8, 16, 32].map(Duration::from_secs) {
+        let cast = Cast::now(&arena.monitor, &arena.cluster.ids());
+        let node = cast.node(Who::Follower(0));
+        arena.journal.say(&format!("node {node} is cut off for {}, so that it needs a snapshot", human(lasts)));
+        arena.network.change(|from, to| from == node || to == node, |policy| policy.cut = true);
+        sleep(lasts).await;
+        if let Err(error) = arena.cluster.client_of(cast.leader, lasts)?.snapshot(cast.leader, lasts).await {
+            arena.journal.say(&format!("the log is not compacted: {error}"));
+        }
+        arena.network.heal();
+        let healed = Instant::now();
+        while healed.elapsed() < 2 * lasts {
+            if arena.monitor.counted(RESTORED) > before {
+                return Ok(());
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+    bail!("no follower that was cut off has taken over a snapshot")
 }
 
 /// The roles of the nodes at one moment.

@@ -36,6 +36,9 @@ struct Args {
     /// Instead of the schedule: a measurement
     #[arg(long)]
     scenario: Option<Scenario>,
+    /// Leave history off, and use only native clients. Cycles and measurements always do
+    #[arg(long)]
+    native: bool,
     /// Print the schedule and do nothing
     #[arg(long)]
     plan: bool,
@@ -79,11 +82,17 @@ impl Args {
         Duration::try_from_secs_f64(self.minutes * 60.0).unwrap_or_default()
     }
 
+    /// Whether the nodes serve the etcd API.
+    fn etcd(&self) -> bool {
+        !self.native && self.cycles.is_none() && self.scenario.is_none()
+    }
+
     /// Name of this run, for its files.
     fn name(&self, seed: u64) -> String {
         match (self.cycles, self.scenario) {
             (Some(cycles), _) => format!("{cycles}-cycles-{seed}"),
             (None, Some(scenario)) => format!("{scenario:?}-{seed}").to_lowercase(),
+            (None, None) if self.etcd() => format!("etcd-seed-{seed}"),
             (None, None) => format!("seed-{seed}"),
         }
     }
@@ -164,8 +173,8 @@ fn more(args: &Args, seed: u64) -> String {
         let mut dice = Dice::new(seed, 6);
         let (entries, keep) = (dice.between(50, 500), dice.between(10, 100));
         let bytes = dice.between(16 << 10, 256 << 10);
-        // In half of the runs. In the others, the log is kept for such a node.
-        let lag = if dice.chance(1, 2) { "lag_bytes = 0\n" } else { "" };
+        // In half of the native runs. In the others, the log is kept for such a node.
+        let lag = if dice.chance(1, 2) || args.etcd() { "lag_bytes = 0\n" } else { "" };
         format!("[snapshot]\nentries = {entries}\nkeep_entries = {keep}\nkeep_bytes = {bytes}\n{lag}")
     });
     [log, raft, snapshot.unwrap_or_default()].concat()
@@ -188,6 +197,7 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
         nodes: args.nodes,
         // Only the schedule changes the membership.
         spare: matches!(aim, Aim::Schedule(_)),
+        etcd: args.etcd(),
         aim,
         dir: dir.to_owned(),
         program,
@@ -200,7 +210,8 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
         (None, Some(scenario)) => scenario.run(&mut arena).await,
         (None, None) => {
             let schedule = Schedule::new(seed, args.nodes as usize, args.length());
-            nemesis::run(&mut arena, &schedule).await
+            let restored = if args.etcd() { nemesis::force_restore(&arena).await } else { Ok(()) };
+            restored.and(nemesis::run(&mut arena, &schedule).await)
         }
     };
     if let Err(error) = outcome {

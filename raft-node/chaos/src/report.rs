@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::clients::{Outcomes, Sample};
 use crate::deeds::{LEADER_REMOVED, LOST_DISK, NEW_VOTER, REMOVED, TRANSFER};
+use crate::etcd;
 use crate::journal::human;
 use crate::proxy::Totals;
 
@@ -58,6 +59,8 @@ pub(crate) struct Report {
     pub(crate) counters: usize,
     /// Writes that were sent again although an earlier copy may have taken effect.
     pub(crate) repeated: u64,
+    /// `None` if the etcd API was not served.
+    pub(crate) etcd: Option<etcd::Counts>,
     pub(crate) skipped: BTreeMap<String, String>,
     pub(crate) packets: Totals,
     /// Terms that had a leader.
@@ -101,7 +104,7 @@ impl Report {
                 .sum()
         };
         let (faults, deeds) = (|of: &[&str]| sum(&self.faults, of), |of: &[&str]| sum(&self.deeds, of));
-        let least: Vec<(&str, u64, u64)> = match self.aim {
+        let mut least: Vec<(&str, u64, u64)> = match self.aim {
             Aim::Measurement => vec![],
             Aim::Cycles(count) => vec![("kills", faults(&["kill -9"]), count), ("increments", self.increments, 1)],
             Aim::Schedule(length) => {
@@ -129,6 +132,10 @@ impl Report {
                 least
             }
         };
+        if let Some(etcd) = &self.etcd {
+            let more = [("operations of the etcd API", etcd.operations), ("restores", self.snapshots_restored)];
+            least.extend(more.into_iter().chain(etcd.named()).map(|(what, actual)| (what, actual, 1)));
+        }
         let lacks = least.into_iter().filter(|(_, actual, least)| actual < least);
         lacks.map(|(what, actual, least)| Lack { what, actual, least }).collect()
     }
@@ -184,6 +191,10 @@ impl fmt::Display for Report {
             "  exactly once     {} steps of {} counters looked for on every node; {} writes were sent again",
             self.increments, self.counters, self.repeated
         )?;
+        if let Some(etcd) = &self.etcd {
+            let counts = etcd.named().map(|(what, count)| format!("{count} {what}"));
+            writeln!(f, "  etcd API         {} operations, {}", etcd.operations, counts.join(", "))?;
+        }
         writeln!(
             f,
             "  recovery         first write after {}, one leader for all after {}",
@@ -259,6 +270,7 @@ mod tests {
             increments: 90 * minutes,
             counters: 3,
             repeated: 9,
+            etcd: None,
             skipped: BTreeMap::new(),
             packets: Totals::default(),
             elections: 3,
@@ -300,6 +312,24 @@ mod tests {
         assert!(!good(|report| report.snapshots_restored = 1));
         assert!(!good(|report| report.repeated = 0));
         assert!(!good(|report| report.increments = 0));
+    }
+
+    #[test]
+    fn even_a_short_run_with_the_etcd_api_needs_something_of_everything() {
+        let good = |change: fn(&mut etcd::Counts, &mut u64)| {
+            let [operations, events, progress, resumed, cancelled, renewals, expiries, handovers] = [1; 8];
+            let mut counts =
+                etcd::Counts { operations, events, progress, resumed, cancelled, renewals, expiries, handovers };
+            let mut snapshots_restored = 1;
+            change(&mut counts, &mut snapshots_restored);
+            Report { etcd: Some(counts), snapshots_restored, ..report(1) }.is_good()
+        };
+        assert!(good(|_, _| {}));
+        assert!(!good(|_, restores| *restores = 0));
+        assert!(!good(|counts, _| counts.operations = 0));
+        assert!(!good(|counts, _| counts.events = 0));
+        assert!(!good(|counts, _| counts.expiries = 0));
+        assert!(!good(|counts, _| counts.handovers = 0));
     }
 
     #[test]
