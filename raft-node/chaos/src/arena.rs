@@ -94,7 +94,7 @@ impl Arena {
     pub(crate) async fn start(options: Options, journal: Journal) -> Result<Arena> {
         let addresses = xtask_cluster::free_addresses(options.nodes + u64::from(options.spare))?;
         let by_id = addresses.iter().map(|(&id, &address)| (NodeId(id), address)).collect();
-        let network = Network::start(&by_id, options.seed).await?;
+        let network = Network::start(&by_id, options.seed)?;
         let Options { dir, program, nodes, more, .. } = &options;
         let mut cluster = Cluster::prepare(dir, program, addresses, *nodes, &network, more, options.etcd)?;
         let mut notes = Notes::default();

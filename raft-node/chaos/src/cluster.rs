@@ -13,6 +13,7 @@ use raft_net::TlsIdentity;
 use raft_node::client::{Client, ClientConfig};
 use xtask_cluster::{Addresses, Ended, Injection, Signal, Syncs, Tracer};
 
+use crate::ports::Processes;
 use crate::proxy::Network;
 
 /// The nodes.
@@ -25,6 +26,8 @@ pub(crate) struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     /// Addresses of the proxies, where the nodes reach one another.
     gates: Addresses,
+    /// For the proxies, which tell by it who forwards.
+    pids: Processes,
     /// Nodes that had ended by themselves when they were to be killed. The next [`reap`](Self::reap) returns them.
     ended: Vec<Stopped>,
     tls: TlsIdentity,
@@ -109,7 +112,8 @@ impl Cluster {
         let processes = xtask_cluster::Cluster::create(dir, program, "chaos", addresses)?;
         let [ca, cert, key] = processes.certificate("client-admin");
         let tls = TlsIdentity::load(&ca, &cert, &key)?;
-        let cluster = Cluster { processes, more: more.to_owned(), etcd, nodes, gates, ended: Vec::new(), tls };
+        let pids = network.processes.clone();
+        let cluster = Cluster { processes, more: more.to_owned(), etcd, nodes, gates, pids, ended: Vec::new(), tls };
         cluster.ids().into_iter().try_for_each(|id| cluster.configure(id, &peers))?;
         Ok(cluster)
     }
@@ -173,7 +177,9 @@ impl Cluster {
         let node = self.node(id)?;
         node.troubles = node.trouble.into_iter().collect();
         let flags = node.joins.then_some("--join");
-        self.processes.start(id.0, flags.as_slice())
+        self.processes.start(id.0, flags.as_slice())?;
+        self.pids.insert(id, self.pid(id).context("the node has no process")?);
+        Ok(())
     }
 
     /// Kills a node, empties its disk and starts it.

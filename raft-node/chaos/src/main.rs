@@ -36,6 +36,8 @@ mod monitor;
 #[cfg(unix)]
 mod nemesis;
 #[cfg(unix)]
+mod ports;
+#[cfg(unix)]
 mod program;
 #[cfg(unix)]
 mod proxy;

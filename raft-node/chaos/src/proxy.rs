@@ -8,6 +8,9 @@
 //! for the lower one. What arrives at the gate of the higher node leaves through the back of the pair, and the other
 //! way round. Each direction has a policy of its own.
 //!
+//! A node forwards requests from another port. The gate finds out whose that is, and opens a back for it with the same
+//! policies. So what cuts a node off also cuts off the writes that it forwards.
+//!
 //! Which packets are hit depends on the seed and on the packets; the latter are never the same twice.
 
 use std::collections::BTreeMap;
@@ -20,9 +23,12 @@ use anyhow::{Context as _, Result};
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::NodeId;
 use raft_core::sim::schedule::Dice;
+use rustix::net::SendFlags;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+
+use crate::ports::Processes;
 
 /// Most packets that wait to be delivered late. More are dropped, as by a router.
 const MAX_WAITING: usize = 4096;
@@ -90,9 +96,14 @@ impl Path {
     }
 }
 
+/// The path from one node to another.
+type Paths = BTreeMap<(NodeId, NodeId), Arc<Path>>;
+
 /// All proxies. Dropping it stops them.
 pub(crate) struct Network {
-    paths: BTreeMap<(NodeId, NodeId), Arc<Path>>,
+    paths: Paths,
+    /// Whoever starts a node enters it here.
+    pub(crate) processes: Processes,
     /// Address where the others reach each node.
     gates: BTreeMap<NodeId, SocketAddr>,
     _tasks: JoinSet<()>,
@@ -100,28 +111,21 @@ pub(crate) struct Network {
 
 impl Network {
     /// Opens the sockets and begins to forward between nodes that listen at `nodes`.
-    pub(crate) async fn start(nodes: &BTreeMap<NodeId, SocketAddr>, seed: u64) -> Result<Network> {
-        let (mut paths, mut gates, mut tasks) = (BTreeMap::new(), BTreeMap::new(), JoinSet::new());
-        let mut direction = |from: NodeId, to: NodeId, outlet: Outlet| {
-            let path = Arc::new(Path::default());
-            paths.insert((from, to), path.clone());
-            Direction::new(path, outlet, Dice::new(seed, 1000 * from.0 + to.0))
-        };
-        for (&high, &high_address) in nodes {
-            let gate = Arc::new(socket().await?);
-            gates.insert(high, gate.local_addr()?);
-            let mut inward = BTreeMap::new();
-            for (&low, &low_address) in nodes.range(..high) {
-                let back = Arc::new(socket().await?);
-                let outlet = Outlet { socket: back.clone(), target: high_address };
-                inward.insert(low_address, direction(low, high, outlet));
-                let outlet = Outlet { socket: gate.clone(), target: low_address };
-                let outward = [(high_address, direction(high, low, outlet))].into();
-                tasks.spawn(Inlet { socket: back, directions: outward }.run());
+    pub(crate) fn start(nodes: &BTreeMap<NodeId, SocketAddr>, seed: u64) -> Result<Network> {
+        let pairs = nodes.keys().flat_map(|&from| nodes.keys().map(move |&to| (from, to)));
+        let paths: Paths = pairs.filter(|(from, to)| from != to).map(|pair| (pair, Arc::default())).collect();
+        let (processes, mut gates, mut tasks) = (Processes::default(), BTreeMap::new(), JoinSet::new());
+        for (&node, &address) in nodes {
+            let (socket, paths, processes) = (Arc::new(socket()?), paths.clone(), processes.clone());
+            gates.insert(node, socket.local_addr()?);
+            let gate = Gate { node, address, socket, paths, processes, seed, forwarders: BTreeMap::new() };
+            let mut directions = BTreeMap::new();
+            for (&low, &low_address) in nodes.range(..node) {
+                directions.insert(low_address, gate.open_back(low, low_address, &mut tasks)?);
             }
-            tasks.spawn(Inlet { socket: gate, directions: inward }.run());
+            tasks.spawn(Inlet { socket: gate.socket.clone(), directions }.run(Some(gate)));
         }
-        Ok(Network { paths, gates, _tasks: tasks })
+        Ok(Network { paths, processes, gates, _tasks: tasks })
     }
 
     /// The gate of a node, where the others reach it.
@@ -161,12 +165,52 @@ impl Network {
     }
 }
 
-async fn socket() -> Result<UdpSocket> {
-    let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot open a UDP socket")?;
+fn socket() -> Result<UdpSocket> {
+    let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).context("cannot open a UDP socket")?;
+    socket.set_nonblocking(true)?;
     // The kernel may allow less; then a burst is lost now and then, which is what networks do.
     let _ = rustix::net::sockopt::set_socket_recv_buffer_size(&socket, SOCKET_BUFFER);
     let _ = rustix::net::sockopt::set_socket_send_buffer_size(&socket, SOCKET_BUFFER);
-    Ok(socket)
+    Ok(UdpSocket::from_std(socket)?)
+}
+
+/// The way to a node that listens at `address`.
+struct Gate {
+    node: NodeId,
+    address: SocketAddr,
+    socket: Arc<UdpSocket>,
+    paths: Paths,
+    processes: Processes,
+    seed: u64,
+    /// The address from which each node has forwarded last, and the task of its back.
+    forwarders: BTreeMap<NodeId, (SocketAddr, JoinSet<()>)>,
+}
+
+impl Gate {
+    /// Passes answers on to `source`, a port of `sender`. Returns the direction for the packets from there.
+    fn open_back(&self, sender: NodeId, source: SocketAddr, tasks: &mut JoinSet<()>) -> Result<Direction> {
+        let direction = |from: NodeId, to: NodeId, socket: &Arc<UdpSocket>, target| {
+            let outlet = Outlet { socket: socket.clone(), target };
+            Direction::new(self.paths[&(from, to)].clone(), outlet, Dice::new(self.seed, 1000 * from.0 + to.0))
+        };
+        let back = Arc::new(socket()?);
+        let directions = [(self.address, direction(self.node, sender, &self.socket, source))].into();
+        tasks.spawn(Inlet { socket: back.clone(), directions }.run(None));
+        Ok(direction(sender, self.node, &back, self.address))
+    }
+
+    /// Adds `source` to `directions` if it belongs to another node, in place of that node's former process.
+    fn admit(&mut self, source: SocketAddr, directions: &mut BTreeMap<SocketAddr, Direction>) {
+        let mut task = JoinSet::new();
+        if let Some(sender) = self.processes.owner(source.port()).filter(|sender| *sender != self.node)
+            && let Ok(direction) = self.open_back(sender, source, &mut task)
+        {
+            if let Some((former, _)) = self.forwarders.insert(sender, (source, task)) {
+                directions.remove(&former);
+            }
+            directions.insert(source, direction);
+        }
+    }
 }
 
 /// Where the packets of a direction leave: through this socket, for this node.
@@ -182,7 +226,7 @@ struct Inlet {
 }
 
 impl Inlet {
-    async fn run(mut self) {
+    async fn run(mut self, mut gate: Option<Gate>) {
         let mut buffer = vec![0; 1 << 16];
         loop {
             let due = self.directions.values().filter_map(Direction::due).min();
@@ -194,6 +238,9 @@ impl Inlet {
                 received = self.socket.recv_from(&mut buffer) => {
                     // Packets of other senders are ignored, and an error on UDP concerns one packet.
                     let Ok((len, from)) = received else { continue };
+                    if let Some(gate) = gate.as_mut().filter(|_| !self.directions.contains_key(&from)) {
+                        gate.admit(from, &mut self.directions);
+                    }
                     if let Some(direction) = self.directions.get_mut(&from) {
                         direction.take(&mut buffer[..len]);
                     }
@@ -295,7 +342,8 @@ impl Direction {
 
     fn send(&self, packet: &[u8]) {
         // A full buffer loses the packet, as a network may.
-        if self.outlet.socket.try_send_to(packet, self.outlet.target).is_ok() {
+        // Not through Tokio, which would drop it until it has seen that a new socket is writable.
+        if rustix::net::sendto(&self.outlet.socket, packet, SendFlags::empty(), &self.outlet.target).is_ok() {
             self.path.counters.delivered.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -311,9 +359,9 @@ mod tests {
     /// Sends 200 packets from A to B through a network with this policy for the direction. Returns what arrives, and
     /// the totals.
     async fn seen(change: impl Fn(&mut Policy)) -> (Vec<Vec<u8>>, Totals) {
-        let (a, b) = (socket().await.unwrap(), socket().await.unwrap());
+        let (a, b) = (socket().unwrap(), socket().unwrap());
         let nodes = [(A, a.local_addr().unwrap()), (B, b.local_addr().unwrap())].into();
-        let network = Network::start(&nodes, 7).await.unwrap();
+        let network = Network::start(&nodes, 7).unwrap();
         let mut buffer = [0; 200];
         a.send_to(b"first", network.address(B).unwrap()).await.unwrap();
         let (_, lower) = tokio::time::timeout(Duration::from_secs(5), b.recv_from(&mut buffer)).await.unwrap().unwrap();
@@ -347,11 +395,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_gate_is_for_all_and_strangers_do_not_come_in() {
-        let nodes = [socket().await.unwrap(), socket().await.unwrap(), socket().await.unwrap()];
+        let nodes = [socket().unwrap(), socket().unwrap(), socket().unwrap()];
         let addresses = (1..).map(NodeId).zip(nodes.iter().map(|node| node.local_addr().unwrap())).collect();
-        let network = Network::start(&addresses, 7).await.unwrap();
+        let network = Network::start(&addresses, 7).unwrap();
         let gate = network.address(NodeId(3)).unwrap();
-        let stranger = socket().await.unwrap();
+        let stranger = socket().unwrap();
         stranger.send_to(b"0", gate).await.unwrap();
         let mut backs = Vec::new();
         for name in [b"1", b"2"] {
@@ -363,6 +411,25 @@ mod tests {
             backs.push(from);
         }
         assert_ne!(backs[0], backs[1], "the senders can be told apart");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn what_a_node_forwards_has_the_policies_of_that_node() {
+        let [a, b, forwarder] = [socket().unwrap(), socket().unwrap(), socket().unwrap()];
+        let nodes = [(A, a.local_addr().unwrap()), (B, b.local_addr().unwrap())].into();
+        let network = Network::start(&nodes, 7).unwrap();
+        network.processes.insert(B, std::process::id());
+        network.change(|from, _| from == B, |policy| policy.duplicate = 1000);
+        let (gate, mut buffer) = (network.address(A).unwrap(), [0; 9]);
+        let exchange = async {
+            forwarder.send_to(b"write", gate).await.unwrap();
+            let (_, back) = a.recv_from(&mut buffer).await.unwrap();
+            a.send_to(b"done", back).await.unwrap();
+            forwarder.recv_from(&mut buffer).await.unwrap()
+        };
+        assert_eq!(tokio::time::timeout(Duration::from_secs(20), exchange).await.unwrap(), (4, gate));
+        assert_eq!(network.totals().duplicated, 1, "the request, and not the answer");
     }
 
     #[tokio::test]

@@ -136,5 +136,6 @@ async fn revision(shared: &Shared, connection: &mut Connection) -> Result<i64> {
             }
         }
     };
-    timeout(WITHIN, answered).await.context("the etcd API does not answer")
+    let last_error = || shared.state.lock().violations.last().cloned().unwrap_or("no error but timeouts".to_owned());
+    timeout(WITHIN, answered).await.with_context(|| format!("the etcd API does not answer ({})", last_error()))
 }

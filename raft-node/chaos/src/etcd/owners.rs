@@ -31,8 +31,8 @@ pub(super) const LOCK_KEYS: &str = "lock/";
 const LOCK_PATIENCE: Duration = Duration::from_secs(2 * LONGEST_TTL);
 /// How often an owner looks whether its key is still there.
 const EVERY: Duration = Duration::from_millis(100);
-/// The error of a call whose lease has expired.
-const NOT_FOUND: &str = "etcdserver: requested lease not found";
+/// The errors of a call whose lease has expired: before it, or while it waited for the lock.
+const EXPIRED: [&str; 2] = ["etcdserver: requested lease not found", "mutex: session is expired"];
 
 /// Owns leases until the run stops, and the last one is gone.
 pub(super) async fn own(shared: Arc<Shared>, mut dice: Dice) {
@@ -76,7 +76,7 @@ impl Owner<'_> {
 
     /// As [`Shared::answer`], for a call that needs the lease.
     fn answer<T>(&self, call: &str, outcome: Result<T, Failure>) -> Option<T> {
-        if matches!(&outcome, Err(Failure::Other(error)) if error == NOT_FOUND) {
+        if matches!(&outcome, Err(Failure::Other(error)) if EXPIRED.contains(&error.as_str())) {
             self.gone();
             return None;
         }
