@@ -290,6 +290,7 @@ impl Arena {
         tokio::time::sleep(AFTERGLOW).await;
         if let Some(etcd) = &self.etcd {
             etcd.linger().await;
+            self.journal.say("the clients of the etcd API wind down");
         }
         Ok((served, agreed))
     }

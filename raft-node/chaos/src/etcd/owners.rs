@@ -48,7 +48,7 @@ pub(super) async fn own(shared: Arc<Shared>, mut dice: Dice) {
         let lease = Mutex::new(Lease { id, ttl, renewed: sent, abandoned: until, gone: None });
         let owner = Owner { shared: &shared, id, until, lease };
         tokio::join!(owner.observe(&mut reads), owner.renew(&mut renewals), async {
-            // After a failure the old call may still take effect, so the lease is of no more use for the lock.
+            // A call in doubt may still take effect, so after one the lease is of no more use for the lock.
             while owner.is_active() && owner.hold(&mut locks, &mut writes, &mut dice).await.is_some() {}
         });
         let (lease, mut state) = (owner.lease.into_inner(), shared.state.lock());
@@ -124,15 +124,21 @@ impl Owner<'_> {
         }
     }
 
-    /// Takes the lock, writes under it, and releases it. Sometimes it keeps writing until its lease has expired instead.
+    /// Takes the lock, writes under it, and releases it. Sometimes it writes for so long that its lease expires first.
     async fn hold(&self, locks: &mut Connection, writes: &mut Connection, dice: &mut Dice) -> Option<()> {
         let lock = LockRequest { name: LOCK.into(), lease: self.id };
         let locked = locks.call(lock, |channel, lock| async { LockClient::new(channel).lock(lock).await }).await;
+        if matches!(locked, Err(Failure::NotDone)) {
+            return Some(());
+        }
         let locked = self.answer("Lock", locked)?;
         let revision = api::revision(locked.header);
-        let keys = match writes.range(RangeRequest { revision, ..api::with_prefix(LOCK_KEYS) }).await {
-            Err(Failure::Other(error)) if error == COMPACTED => return None,
-            outcome => self.shared.answer("Range", outcome)?.kvs,
+        let keys = loop {
+            match writes.range(RangeRequest { revision, ..api::with_prefix(LOCK_KEYS) }).await {
+                Err(Failure::Other(error)) if error == COMPACTED => return None,
+                Err(Failure::NotDone | Failure::InDoubt) if self.is_active() => {}
+                outcome => break self.shared.answer("Range", outcome)?.kvs,
+            }
         };
         let fence = keys.iter().find(|kv| kv.key == locked.key).map(|kv| kv.create_revision);
         let oldest = keys.iter().map(|kv| kv.create_revision).min();
@@ -148,9 +154,9 @@ impl Owner<'_> {
         // Two keys, so that watchers get revisions with more than one event.
         let [a, b] = ["fenced/a", "fenced/b"].map(|key| Request::RequestPut(api::put_request(key, value.as_bytes())));
         let success = vec![a, b, Request::RequestRange(api::with_prefix(LOCK_KEYS))];
-        let rounds = if dice.chance(1, 20) { 100 } else { dice.between(1, 3) };
+        let rounds = if dice.chance(1, 30) { 200 } else { dice.between(1, 3) };
         for _ in 0..rounds {
-            sleep(dice.time(Duration::ZERO, 2 * EVERY)).await;
+            sleep(dice.time(Duration::ZERO, EVERY)).await;
             let outcome = writes.txn(compare.clone(), success.clone(), Vec::new()).await;
             let Some(txn) = self.shared.answer("Txn", outcome) else { continue };
             if !txn.succeeded {
