@@ -1,0 +1,13 @@
+//! Tests of the etcd API, with real processes of `raft-node` and of etcd.
+
+mod client;
+mod cluster;
+mod differential;
+mod gateway;
+mod import;
+mod limits;
+mod locks;
+mod maintenance;
+mod native;
+mod requests;
+mod tls;
