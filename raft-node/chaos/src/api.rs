@@ -19,8 +19,9 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-/// Wait after a call that has failed, so that nobody spins while nodes are down.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The wait after a call that has failed. It doubles, so that new connections do not starve an election on a slow machine.
+const FIRST_PAUSE: Duration = Duration::from_millis(20);
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 
 /// Why a call has no result.
 #[derive(Debug, PartialEq, Eq)]
@@ -59,13 +60,14 @@ pub(crate) struct Connection {
     nodes: Vec<SocketAddr>,
     dice: Dice,
     patience: Duration,
+    pause: Duration,
     channel: Option<Channel>,
 }
 
 impl Connection {
     /// Each call may take `patience`.
     pub(crate) fn new(nodes: &[SocketAddr], dice: Dice, patience: Duration) -> Connection {
-        Connection { nodes: nodes.to_vec(), dice, patience, channel: None }
+        Connection { nodes: nodes.to_vec(), dice, patience, pause: FIRST_PAUSE, channel: None }
     }
 
     /// Makes one call.
@@ -87,14 +89,15 @@ impl Connection {
             None => Failure::NotDone,
             Some(channel) => match timeout(self.patience, send(channel.clone(), request)).await {
                 Ok(Ok(response)) => {
-                    self.channel = Some(channel);
+                    (self.channel, self.pause) = (Some(channel), FIRST_PAUSE);
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => status.into(),
                 Err(_) => Failure::InDoubt,
             },
         };
-        sleep(PAUSE).await;
+        sleep(self.pause).await;
+        self.pause = (2 * self.pause).min(LONGEST_PAUSE);
         Err(failure)
     }
 
