@@ -33,7 +33,13 @@ impl Admission {
             None => self.admit_client(name, request)?,
         }
         let Request::Write { command, .. } = request else { return Ok(()) };
-        if self.progress.borrow().has_alarm && stores_a_value(command) && !self.findings.is_full() {
+        let Progress { has_alarm, must_compact, .. } = *self.progress.borrow();
+        if must_compact && may_delete(command) {
+            let why =
+                "the disks are full, and history keeps what is deleted: run `raft-node history compact`".to_owned();
+            return Err(Response::Refused { later: true, why });
+        }
+        if has_alarm && stores_a_value(command) && !self.findings.is_full() {
             let why = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it".to_owned();
             return Err(Response::Refused { later: true, why });
         }
@@ -95,6 +101,14 @@ impl Admission {
             }
             _ => Ok(()),
         }
+    }
+}
+
+fn may_delete(command: &[u8]) -> bool {
+    match Command::decode(command) {
+        Ok(Command::InSession { command, .. }) => matches!(Command::decode(command), Ok(Command::Delete { .. })),
+        Ok(command) => matches!(command, Command::Delete { .. }),
+        Err(_) => matches!(history::decode(command), Ok(history::Command::Txn(_))),
     }
 }
 

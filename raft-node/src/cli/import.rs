@@ -88,10 +88,16 @@ pub(super) fn run(args: &ImportArgs) -> Result<Done> {
     });
     let copied = copied?;
     written.with_context(|| format!("cannot write {}", args.file.display()))?;
+    let (read_at, copied) = copied;
     let found = verify(&backup, &args.file, copied.keys, &progress).context("the copy cannot be verified")?;
     ensure!(found == copied, "the copy differs from what etcd has sent: {found:?} instead of {copied:?}");
     if !args.allow_writes {
-        runtime.block_on(source.check_unchanged(copied.revision - 1))?;
+        let now = runtime.block_on(source.check_unchanged(read_at))?;
+        if now >= copied.revision && !args.json {
+            let warning = "warning: leases have ended in etcd meanwhile, so its watchers know later revisions: \
+                           run `raft-node history bump` after the restore";
+            progress.above(|| output::hint(warning));
+        }
     }
     let bytes = backup.finish().with_context(|| format!("cannot write {}", args.file.display()))?;
     drop(progress);
@@ -180,12 +186,12 @@ impl Source {
         Ok((first.header.context("etcd's answer has no header")?.revision, first.count.cast_unsigned()))
     }
 
-    /// Copies the keys of one revision, and the leases. The copy is at the next revision, and has no history.
-    async fn copy(&self, mut import: Import<'_>, progress: &Progress) -> Result<Summary> {
+    /// Copies the keys of one revision, and the leases. Returns that revision, too. The copy has no history, and
+    /// begins above all revisions that etcd has made by then.
+    async fn copy(&self, mut import: Import<'_>, progress: &Progress) -> Result<(i64, Summary)> {
         let (revision, total) = self.head().await?;
         ensure!((1..1 << 60).contains(&revision), "etcd's revision, {revision}, makes no sense");
-        let (mut copied, mut keys, mut limit) =
-            (Summary { revision: revision + 1, ..Summary::default() }, KeyRange::ALL, PAGE_KEYS[0]);
+        let (mut copied, mut keys, mut limit) = (Summary::default(), KeyRange::ALL, PAGE_KEYS[0]);
         loop {
             progress.show("copying the keys", Amount::Keys { done: copied.keys, total });
             let page = self.range(keys.clone(), revision, limit).await?;
@@ -208,8 +214,10 @@ impl Source {
             limit = (PAGE_BYTES * count / bytes).clamp(1, (4 * limit).min(PAGE_KEYS[1]));
         }
         ensure!(copied.keys == total, "etcd has sent {} keys, but counts {total}", copied.keys);
-        copied.leases = import.finish(copied.revision, &self.leases().await?).context("cannot write the backup")?;
-        Ok(copied)
+        let leases = self.leases().await?;
+        copied.revision = self.head().await?.0.saturating_add(1);
+        copied.leases = import.finish(copied.revision, &leases).context("cannot write the backup")?;
+        Ok((revision, copied))
     }
 
     /// The time to live that each lease was granted.
@@ -227,11 +235,13 @@ impl Source {
     }
 
     /// Fails if anything has happened since `revision`, except that leases have ended. They will in the copy, too.
-    async fn check_unchanged(&self, revision: i64) -> Result<()> {
+    /// Returns the current revision.
+    async fn check_unchanged(&self, revision: i64) -> Result<i64> {
         let (now, _) = self.head().await?;
         if now == revision {
-            return Ok(());
+            return Ok(now);
         }
+        let leases = self.leases().await?;
         let KeyRange { start: key, end: range_end } = KeyRange::ALL;
         let create = pb::WatchCreateRequest {
             key,
@@ -245,14 +255,15 @@ impl Source {
         let mut responses =
             client.watch(self.request(requests.chain(stream::pending()))).await.map_err(refused)?.into_inner();
         let is_expiry = |event: &mvccpb::Event| {
-            event.r#type() == EventType::Delete && event.prev_kv.as_ref().is_some_and(|it| it.lease != 0)
+            event.r#type() == EventType::Delete
+                && event.prev_kv.as_ref().is_some_and(|it| it.lease != 0 && !leases.contains_key(&it.lease))
         };
         while let Ok(Ok(Some(response))) = tokio::time::timeout(ANSWER_WITHIN, responses.message()).await
             && !response.canceled
             && response.events.iter().all(is_expiry)
         {
             if response.events.last().and_then(|event| event.kv.as_ref()).is_some_and(|item| item.mod_revision >= now) {
-                return Ok(());
+                return Ok(now);
             }
         }
         bail!(

@@ -49,6 +49,10 @@ pub(super) struct EtcdSection {
 }
 
 impl EtcdSection {
+    pub(super) fn has_authority(&self) -> bool {
+        self.ca.is_some()
+    }
+
     /// `own` is where the other nodes reach this one, if that is known.
     pub(super) fn validate(self, source: &Source<'_>, own: Option<&str>) -> Result<EtcdConfig, ConfigError> {
         let listen = self

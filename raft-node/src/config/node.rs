@@ -376,7 +376,10 @@ impl NodeConfig {
         if let Err(error) = raft_net::CertifiedName::node(cluster.as_str(), id).dns_name() {
             return Err(source.invalid("node.cluster", format!("cannot be used: {error}")));
         }
-        access.validate(source, &cluster)?;
+        // At the port of etcd's API, a certificate from another authority may have any name.
+        if !etcd.as_ref().is_some_and(EtcdSection::has_authority) {
+            access.validate(source, &cluster)?;
+        }
         let listen = match overrides.listen {
             Some(listen) => listen,
             None => source.address("node.listen", &node.listen, parse_listen_address)?,

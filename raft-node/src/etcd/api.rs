@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::budget::{Budget, Charge};
 use super::errors::denied;
-use super::hub::Hub;
+use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
 use crate::config::Access;
 use crate::history::{Done, Error, History};
@@ -66,6 +66,10 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn history(&self) -> &History {
         &self.api.node.history
+    }
+
+    pub(super) fn subscription(&self) -> Subscription {
+        Subscription::new(self.api.hub.clone(), self.buffered.clone())
     }
 
     pub(super) fn may(&self, right: Right) -> Result<(), Status> {

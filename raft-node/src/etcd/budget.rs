@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 /// Bytes that may be in use. They also count for the budget that this one is a part of.
 #[derive(Debug)]
 pub(super) struct Budget {
     used: AtomicUsize,
+    /// The number of charges that have ended.
+    released: AtomicUsize,
     limit: usize,
     whole: Option<Arc<Budget>>,
 }
@@ -20,11 +23,11 @@ pub(super) struct Charge {
 
 impl Budget {
     pub(super) fn new(limit: usize) -> Arc<Self> {
-        Arc::new(Budget { used: AtomicUsize::new(0), limit, whole: None })
+        Arc::new(Budget { used: 0.into(), released: 0.into(), limit, whole: None })
     }
 
     pub(super) fn part(self: &Arc<Self>, limit: usize) -> Arc<Self> {
-        Arc::new(Budget { used: AtomicUsize::new(0), limit, whole: Some(self.clone()) })
+        Arc::new(Budget { used: 0.into(), released: 0.into(), limit, whole: Some(self.clone()) })
     }
 
     pub(super) fn used(&self) -> usize {
@@ -50,10 +53,30 @@ impl Budget {
     pub(super) fn is_half_used(&self) -> bool {
         self.levels().any(|budget| budget.used() > budget.limit / 2)
     }
+
+    /// Whether even what is urgent must wait: this part is half used, or the whole is used up.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.used() > self.limit / 2 || self.levels().any(|budget| budget.used() > budget.limit)
+    }
+
+    /// Returns when this part has released nothing for so long, while others wait for room in the whole.
+    pub(super) async fn is_stuck(&self, patience: Duration) {
+        loop {
+            let (released, held) = (self.released.load(Relaxed), self.used());
+            tokio::time::sleep(patience).await;
+            if held > 0
+                && released == self.released.load(Relaxed)
+                && self.whole.as_deref().is_some_and(Budget::is_half_used)
+            {
+                return;
+            }
+        }
+    }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
+        self.budget.released.fetch_add(1, Relaxed);
         self.budget.levels().for_each(|budget| _ = budget.used.fetch_sub(self.bytes, Relaxed));
     }
 }
@@ -71,5 +94,19 @@ mod tests {
         assert!(second.charge(5).is_none() && second.charge(4).is_some() && second.is_half_used());
         drop(held);
         assert_eq!([whole.used(), first.used(), second.used()], [0; 3]);
+    }
+
+    #[tokio::test]
+    async fn only_a_part_that_holds_what_others_wait_for_is_stuck() {
+        let whole = Budget::new(10);
+        let (first, second) = (whole.part(6), whole.part(6));
+        let is_stuck = async |part: &Budget| {
+            tokio::time::timeout(Duration::from_millis(100), part.is_stuck(Duration::ZERO)).await.is_ok()
+        };
+        let _little = first.force(2);
+        assert!(!is_stuck(&first).await);
+        let _much = first.force(4);
+        assert!(!is_stuck(&second).await && !second.is_exhausted());
+        first.is_stuck(Duration::ZERO).await;
     }
 }

@@ -6,10 +6,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::task::JoinSet;
 
 use super::budget::{Budget, Charge};
 use super::metrics::Metrics;
@@ -27,8 +29,16 @@ const RECENT_BYTES: usize = 2 << 20;
 /// Revisions that a hub without watchers goes back for the first one.
 const REWIND: i64 = 1000;
 
+/// Reads of history at a time. Each may return a large revision, which counts only once it is there.
+const READS: usize = 2;
+/// Pause while too much is buffered.
+pub(super) const PAUSE: Duration = Duration::from_millis(50);
+
 /// Tells a watcher from all others of the node.
 pub(super) type Token = u64;
+
+/// Some history, which counts as buffered.
+type Read = Result<(Changes, Charge), Error>;
 
 pub(super) struct Hub {
     history: Arc<History>,
@@ -36,6 +46,7 @@ pub(super) struct Hub {
     queues: Arc<Budget>,
     state: Mutex<State>,
     has_watchers: Notify,
+    reads: Semaphore,
 }
 
 /// Invariant: every joined watcher has been sent its changes up to `revision`, and `recent` has all changes from
@@ -65,7 +76,7 @@ struct Queue {
 }
 
 enum Item {
-    Changes(Token, Vec<Arc<Change>>, #[expect(dead_code, reason = "it is dropped")] Charge),
+    Changes(Token, Vec<Arc<Change>>, Charge),
     /// The watcher has left the hub, and lacks the changes from this revision on.
     Behind(Token, i64),
     Mark(Mark),
@@ -148,7 +159,7 @@ impl State {
 impl Hub {
     pub(super) fn new(history: Arc<History>, metrics: Arc<Metrics>) -> Arc<Hub> {
         let (queues, state) = (Budget::new(ALL_QUEUES_BYTES), Mutex::default());
-        Arc::new(Hub { history, metrics, queues, state, has_watchers: Notify::new() })
+        Arc::new(Hub { history, metrics, queues, state, has_watchers: Notify::new(), reads: Semaphore::new(READS) })
     }
 
     /// The first revision that a joined watcher lacks, if there is any watcher.
@@ -179,6 +190,21 @@ impl Hub {
                 Err(_) => state.dismiss_all(),
             }
         }
+    }
+
+    /// Reads some history for a watcher that is behind, when there is room for it.
+    async fn read(&self, keys: KeyRange, from: i64, buffered: Arc<Budget>) -> Read {
+        let _turn = loop {
+            let turn = self.reads.acquire().await;
+            if !buffered.is_half_used() {
+                break turn;
+            }
+            drop(turn);
+            tokio::time::sleep(PAUSE).await;
+        };
+        let read = self.history.peek::<Changes>(&Query::Changes { keys, from }).await?.value;
+        let charge = buffered.force(read.changes.iter().map(Change::bytes).sum());
+        Ok((read, charge))
     }
 
     /// Returns `false` if the watcher is too far behind.
@@ -226,8 +252,9 @@ pub(super) struct Subscription {
     watchers: HashMap<Token, Watcher>,
     /// Those that are behind, each with the first revision that it lacks. They take turns.
     behind: VecDeque<(Token, i64)>,
-    /// Whether history has the next turn, and not the queue.
-    reads_next: bool,
+    /// The read for one more of them. It is a task, so that it ends even if the client stops reading meanwhile.
+    reading: JoinSet<(Token, Read)>,
+    buffered: Arc<Budget>,
     marks: u64,
 }
 
@@ -245,15 +272,16 @@ pub(super) struct Mark {
 }
 
 pub(super) enum Delivery {
-    /// Whole revisions, in order.
-    Changes(Token, Vec<Arc<Change>>),
+    /// Whole revisions, in order. They count until the charge is dropped.
+    Changes(Token, Vec<Arc<Change>>, Charge),
     /// The changes that the watcher needs next are gone, and so is the watcher.
     Compacted(Token),
     Mark(Mark),
 }
 
 impl Subscription {
-    pub(super) fn new(hub: Arc<Hub>) -> Self {
+    /// What it reads from history counts as `buffered`.
+    pub(super) fn new(hub: Arc<Hub>, buffered: Arc<Budget>) -> Self {
         let (sender, items) = mpsc::unbounded_channel();
         let queue = Arc::new(Queue { items: sender, budget: hub.queues.part(QUEUE_BYTES) });
         Subscription {
@@ -262,7 +290,8 @@ impl Subscription {
             items,
             watchers: HashMap::new(),
             behind: VecDeque::new(),
-            reads_next: false,
+            reading: JoinSet::new(),
+            buffered,
             marks: 0,
         }
     }
@@ -318,15 +347,20 @@ impl Subscription {
     /// Nothing is lost if this is dropped before it is ready.
     pub(super) async fn next(&mut self) -> Result<Delivery, Error> {
         loop {
-            let reads = self.behind.front().copied().filter(|_| self.reads_next || self.items.is_empty());
-            let delivery = match reads {
-                Some((token, from)) => self.read(token, from).await?,
-                None => {
-                    let item = self.items.recv().await.ok_or(Error::Stopped)?;
-                    self.take(item)
+            if self.reading.is_empty()
+                && let Some((token, from)) = self.behind.pop_front()
+            {
+                let (hub, keys, buffered) =
+                    (self.hub.clone(), self.watchers[&token].keys.clone(), self.buffered.clone());
+                self.reading.spawn(async move { (token, hub.read(keys, from, buffered).await) });
+            }
+            let delivery = tokio::select! {
+                Some(item) = self.items.recv() => self.take(item),
+                Some(read) = self.reading.join_next() => {
+                    let (token, read) = read.map_err(|_| Error::Stopped)?;
+                    self.has_read(token, read)?
                 }
             };
-            self.reads_next = reads.is_none();
             if let Some(delivery) = delivery {
                 return Ok(delivery);
             }
@@ -335,8 +369,8 @@ impl Subscription {
 
     fn take(&mut self, item: Item) -> Option<Delivery> {
         match item {
-            Item::Changes(token, changes, _) => {
-                self.watchers.contains_key(&token).then_some(Delivery::Changes(token, changes))
+            Item::Changes(token, changes, charge) => {
+                self.watchers.contains_key(&token).then_some(Delivery::Changes(token, changes, charge))
             }
             Item::Behind(token, from) => {
                 self.watchers.get_mut(&token)?.joined = None;
@@ -347,15 +381,13 @@ impl Subscription {
         }
     }
 
-    /// Reads some history for the first watcher that is behind.
-    async fn read(&mut self, token: Token, from: i64) -> Result<Option<Delivery>, Error> {
-        let keys = self.watchers[&token].keys.clone();
-        match self.hub.history.peek::<Changes>(&Query::Changes { keys, from }).await {
-            Ok(read) => {
-                let Changes { changes, next } = read.value;
-                self.behind.pop_front();
+    fn has_read(&mut self, token: Token, read: Read) -> Result<Option<Delivery>, Error> {
+        match read {
+            _ if !self.watchers.contains_key(&token) => Ok(None),
+            Ok((Changes { changes, next }, charge)) => {
                 self.join(token, next);
-                Ok((!changes.is_empty()).then(|| Delivery::Changes(token, changes.into_iter().map(Arc::new).collect())))
+                Ok((!changes.is_empty())
+                    .then(|| Delivery::Changes(token, changes.into_iter().map(Arc::new).collect(), charge)))
             }
             Err(Error::Refused(Failure::Compacted)) => {
                 self.remove(token);

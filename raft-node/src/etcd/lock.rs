@@ -63,7 +63,7 @@ async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool
             Turn::Behind(before) => before,
         };
         *has_waited = true;
-        let mut subscription = Subscription::new(client.api.hub.clone());
+        let mut subscription = client.subscription();
         for key in [before, place.0.key.clone()] {
             subscription.add(&KeyRange::one(key), seen.revision + 1)?;
         }
@@ -170,7 +170,7 @@ impl Observer {
             let (revision, leader) = match (&mut self.subscription, self.changes.pop_front()) {
                 (None, _) => {
                     let now = first(&self.client, &self.name, 0, Linearizable).await?;
-                    let subscription = self.subscription.insert(Subscription::new(self.client.api.hub.clone()));
+                    let subscription = self.subscription.insert(self.client.subscription());
                     subscription.add(&queue::keys(&self.name), now.revision + 1)?;
                     self.changes.clear();
                     (now.revision, now.value)
@@ -185,7 +185,7 @@ impl Observer {
                 },
                 (Some(subscription), None) => {
                     match subscription.next().await? {
-                        Delivery::Changes(_, changes) => {
+                        Delivery::Changes(_, changes, _) => {
                             self.changes.extend(
                                 changes.iter().map(|change| (change.current.mod_revision, change.current.key.clone())),
                             );

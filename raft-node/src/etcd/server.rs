@@ -40,6 +40,8 @@ const COUNTS: usize = 1024;
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 /// A connection that is silent for so long is probed.
 const KEEP_ALIVE: Duration = Duration::from_mins(1);
+/// A client that takes none of its large replies for so long is cut off, if others need the memory.
+const STUCK_AFTER: Duration = Duration::from_secs(15);
 /// How long the requests in progress get when the node stops.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
 /// Pause after a connection could not be accepted, because there are too many open files, say.
@@ -225,7 +227,7 @@ async fn admit(mut client: Client, stream: TcpStream, tls: Option<TlsAcceptor>) 
 
 async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
     let client = Arc::new(client);
-    let api = client.api.clone();
+    let (api, buffered) = (client.api.clone(), client.buffered.clone());
     let service = service_fn(move |request| {
         let response = routes::respond(client.clone(), request);
         async move { Ok::<_, Infallible>(response.await) }
@@ -238,6 +240,9 @@ async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Sen
     // Errors are the client's: it is gone, or does not speak HTTP.
     tokio::select! {
         _ = &mut connection => return,
+        () = buffered.is_stuck(STUCK_AFTER) => {
+            return tracing::warn!(bytes = buffered.used(), "closing a connection of the etcd API: its client does not read");
+        }
         () = api.stopping() => connection.as_mut().graceful_shutdown(),
     }
     let _ = connection.await;

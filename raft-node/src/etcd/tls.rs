@@ -55,7 +55,7 @@ pub(super) fn keep(
                     tracing::info!(cert = %files.cert.display(), "the certificate of `[etcd]` was replaced");
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the files of `[etcd]` have changed, and cannot be used: those before stay in use")
+                    tracing::error!(%error, "the files of `[etcd]` have changed, and cannot be used: those before stay in use");
                 }
             }
         }

@@ -15,8 +15,9 @@ use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
 
 use super::api::{Client, Messages};
+use super::budget::Charge;
 use super::convert::key_value;
-use super::hub::{Delivery, Mark, Subscription, Token};
+use super::hub::{Delivery, Mark, PAUSE, Subscription, Token};
 use crate::kv::MAX_KEY_BYTES;
 use crate::kv::history::{Change, Failure, KeyRange};
 
@@ -48,6 +49,8 @@ struct Watch {
     tokens: HashMap<i64, Token>,
     next_id: i64,
     ready: VecDeque<WatchResponse>,
+    /// Counts the events in `ready`.
+    charge: Option<Charge>,
     /// The revision that a request for progress waits for, and the next pause.
     asked: Option<(i64, Duration)>,
     notify_at: Instant,
@@ -58,13 +61,14 @@ struct Watch {
 
 pub(super) fn watch(client: Arc<Client>, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
     let watch = Watch {
-        subscription: Subscription::new(client.api.hub.clone()),
+        subscription: client.subscription(),
         client,
         requests: Some(requests),
         watchers: HashMap::new(),
         tokens: HashMap::new(),
         next_id: 0,
         ready: VecDeque::new(),
+        charge: None,
         asked: None,
         notify_at: Instant::now() + NOTIFY_EVERY,
         timer: Box::pin(sleep(NOTIFY_EVERY)),
@@ -78,10 +82,12 @@ impl Watch {
     async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
             if let Some(response) = self.ready.pop_front() {
+                self.charge.take_if(|_| self.ready.is_empty());
                 return Ok(response);
             }
-            while self.client.buffered.is_half_used() {
-                sleep(LONGEST_PAUSE).await;
+            self.charge = None;
+            while self.client.buffered.is_exhausted() {
+                sleep(PAUSE).await;
             }
             let Watch { requests, subscription, timer, .. } = self;
             let has_requests = requests.is_some();
@@ -91,7 +97,10 @@ impl Watch {
                     None => self.requests = None,
                 },
                 delivery = subscription.next() => match delivery? {
-                    Delivery::Changes(token, changes) => self.send_events(token, &changes),
+                    Delivery::Changes(token, changes, charge) => {
+                        self.charge = Some(charge);
+                        self.send_events(token, &changes);
+                    }
                     Delivery::Compacted(token) => {
                         if let Some(id) = self.forget(token) {
                             self.send_compacted(id);
@@ -248,7 +257,7 @@ impl Watch {
                 self.ready.push_back(progress(NO_ID));
             }
             Some((revision, pause)) => {
-                (self.asked, next) = (Some((revision, (2 * pause).min(LONGEST_PAUSE))), now + pause)
+                (self.asked, next) = (Some((revision, (2 * pause).min(LONGEST_PAUSE))), now + pause);
             }
             None => {}
         }

@@ -7,7 +7,7 @@ mod duties;
 pub mod queue;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -78,6 +78,8 @@ pub struct History {
     timeout: Duration,
     /// Index of the last write that was answered through this node. A follower may not have applied it yet.
     answered: AtomicU64,
+    /// Whether this node has been up to date once. After a crash its store begins far behind.
+    has_caught_up: AtomicBool,
     /// Whether this node would switch history on by itself.
     is_switching: watch::Sender<bool>,
 }
@@ -87,6 +89,13 @@ enum Miss {
     /// It had no effect, and is repeated after so much more than the usual pause. The error is for when time is up.
     Again(Error, Duration),
     Final(Error),
+}
+
+impl Miss {
+    /// The same miss, of a request that may be carried out twice.
+    fn harmless(self) -> Self {
+        if let Miss::Final(Error::TimedOut) = self { Miss::Again(Error::TimedOut, Duration::ZERO) } else { self }
+    }
 }
 
 impl History {
@@ -102,7 +111,16 @@ impl History {
         let router = Router::new(raft, timeout, Forwarder::new(&identity)?, identity);
         let (progress, answered) = (store.progress(), AtomicU64::new(0));
         let is_switching = watch::Sender::new(duties.url.is_some());
-        let history = Arc::new(History { router, store, progress, room, timeout, answered, is_switching });
+        let history = Arc::new(History {
+            router,
+            store,
+            progress,
+            room,
+            timeout,
+            answered,
+            has_caught_up: false.into(),
+            is_switching,
+        });
         let own = history.clone();
         // The first of the two ends with the node.
         tokio::spawn(async move {
@@ -131,16 +149,14 @@ impl History {
     pub async fn write<T: DeserializeOwned>(&self, command: &Command) -> Result<Done<T>, Error> {
         command.check()?;
         let end = Instant::now() + self.timeout;
-        if self.wait_until_on(end).await?.has_alarm && command.longest_value().is_some() {
+        let Progress { has_alarm, must_compact, .. } = self.wait_until_on(end).await?;
+        if has_alarm && command.longest_value().is_some() || must_compact && matches!(command, Command::Txn(_)) {
             return Err(Error::NoSpace);
         }
         let request = Request::Write { group: GroupId::FIRST, command: history::encode(command) };
         let is_repeatable = matches!(command, Command::Renew { .. });
         let reply = attempts(end, || async {
-            match self.ask_leader(&request, end).await {
-                Err(Miss::Final(Error::TimedOut)) if is_repeatable => Err(Miss::Again(Error::TimedOut, Duration::ZERO)),
-                outcome => outcome,
-            }
+            self.ask_leader(&request, end).await.map_err(|miss| if is_repeatable { miss.harmless() } else { miss })
         });
         let response: history::Response<T> = history::decode(&reply.await?)?;
         self.answered.fetch_max(response.index, Relaxed);
@@ -158,6 +174,15 @@ impl History {
         self.ask_here(query, consistency, end).await
     }
 
+    /// A linearizable read at the leader, for an answer that depends on its clock.
+    pub async fn read_at_leader<T: DeserializeOwned>(&self, query: &Query) -> Result<Done<T>, Error> {
+        let (end, consistency) = (Instant::now() + self.timeout, Consistency::Linearizable);
+        self.wait_until_on(end).await?;
+        let request = Request::Read { group: GroupId::FIRST, consistency, query: history::encode(query) };
+        let answer = attempts(end, || async { self.ask_leader(&request, end).await.map_err(Miss::harmless) });
+        done(history::decode(&answer.await?)?)
+    }
+
     /// Like a stale [`read`](Self::read), but whatever this node has applied will do, and history may be off.
     pub async fn peek<T: DeserializeOwned>(&self, query: &Query) -> Result<Done<T>, Error> {
         self.ask_here(query, Consistency::Stale, Instant::now() + self.timeout).await
@@ -171,6 +196,10 @@ impl History {
     /// Waits until this node has applied the writes that were answered through it.
     pub async fn catch_up(&self) -> Result<Progress, Error> {
         let end = Instant::now() + self.timeout;
+        if !self.has_caught_up.load(Relaxed) {
+            Box::pin(self.state()).await?;
+            self.has_caught_up.store(true, Relaxed);
+        }
         let (progress, answered) = (self.wait_until_on(end).await?, self.answered.load(Relaxed));
         if progress.index >= answered {
             return Ok(progress);
@@ -264,6 +293,10 @@ impl History {
             protocol::Response::Refused { .. } if matches!(request, Request::Write { .. }) => {
                 Miss::Final(Error::NoSpace)
             }
+            // This node was removed. With this error, clients try another.
+            protocol::Response::BadRequest(_) if !matches!(request, Request::Member { .. }) => {
+                Miss::Final(Error::NoLeader)
+            }
             protocol::Response::Refused { why, .. } | protocol::Response::BadRequest(why) => {
                 Miss::Final(Error::Rejected(why))
             }
@@ -276,10 +309,11 @@ impl History {
                 Ok(()) => self.raft().propose(command.clone()).await.map(|applied| applied.reply),
                 Err(refusal) => return refusal,
             },
+            Request::Read { query, consistency, .. } => self.raft().read(query.clone(), *consistency).await,
             Request::Member { change, .. } => {
                 self.raft().change_membership((**change).clone().into()).await.map(|_| Bytes::new())
             }
-            _ => unreachable!("only commands and changes go to the leader"),
+            _ => unreachable!("only commands, queries and changes go to the leader"),
         };
         outcome.map_or_else(|error| protocol::Response::from_error(&error, |_| None), protocol::Response::Done)
     }

@@ -116,7 +116,7 @@ pub enum Failure {
     DuplicateKey,
     #[error("request is too large")]
     TooLarge,
-    #[error("request compares or deletes more than 256 MiB: take smaller ranges")]
+    #[error("request compares, replaces or deletes too much at once: take smaller ranges")]
     RangeTooLarge,
     #[error("reply is too large: any writes were made; read in pages")]
     ReplyTooLarge,
@@ -172,6 +172,8 @@ pub struct Progress {
     pub compacted: i64,
     pub leases: usize,
     pub has_alarm: bool,
+    /// The disks are full, and deletes have kept so much that further ones must wait for a compaction.
+    pub must_compact: bool,
     /// The store has seen the log from its beginning, and no write in it.
     pub is_untouched: bool,
 }

@@ -446,7 +446,7 @@ impl StateMachine for KvStore {
             return Err(KvError::Gap { first, applied: self.applied.index });
         }
         self.wait_for_turn(entries.byte_len());
-        let before = self.fill();
+        let mut before = self.fill();
         self.torn = true;
         let commands = || entries.iter().filter(|entry| entry.kind == EntryKind::Command);
         let mut ahead = commands();
@@ -457,10 +457,17 @@ impl StateMachine for KvStore {
             }
             if is_marked(entry.payload) {
                 self.apply_to_history(entry.id(), entry.payload, replies)?;
-                continue;
+            } else {
+                let reply = self.apply_command(&entry)?;
+                replies.push_with(|buf| reply.encode_to(buf));
             }
-            let reply = self.apply_command(&entry)?;
-            replies.push_with(|buf| reply.encode_to(buf));
+            // A change keeps the value that it replaces, so a short batch can fill many buffers.
+            if self.history.is_on() && self.active.bytes() / 4 >= self.options.write_buffer_bytes {
+                self.finish_flush()?;
+                (self.applied, self.torn) = (entry.id(), false);
+                self.begin_flush();
+                (self.torn, before) = (true, 0.0);
+            }
         }
         self.applied = LogId::new(term, index);
         self.torn = false;

@@ -28,6 +28,9 @@ use crate::{Replies, kv};
 use leases::Leases;
 pub(crate) use leases::encode_lease;
 
+/// Bytes of old values after which deletes must wait for a compaction, while the disks are full.
+const MOST_KEPT_WHEN_FULL: usize = 16 << 20;
+
 /// What a store has in memory of its history.
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -45,11 +48,18 @@ pub(super) struct History {
     pub(super) is_untouched: bool,
     /// Bytes of the replies in the batch that is being applied.
     pub(super) reply_bytes: usize,
+    /// Bytes of old values that were kept while the disks were full, since the last compaction.
+    kept_when_full: usize,
 }
 
 impl History {
     pub(super) fn is_on(&self) -> bool {
         self.state.phase == Phase::On
+    }
+
+    /// Whether the leader has found that the disks are full.
+    fn is_full(&self) -> bool {
+        self.state.alarms.values().any(|alarm| *alarm == history::Alarm::Automatic)
     }
 
     /// Takes in a key under [`META`]. Returns `false` if it cannot be decoded.
@@ -137,6 +147,7 @@ impl KvStore {
             compacted: state.compacted,
             leases: leases.len(),
             has_alarm: !state.alarms.is_empty(),
+            must_compact: self.history.is_full() && self.history.kept_when_full > MOST_KEPT_WHEN_FULL,
             is_untouched: *is_untouched,
         });
     }
@@ -229,12 +240,12 @@ impl KvStore {
     pub(super) fn is_history_at_hand(&self, command: &[u8]) -> bool {
         let is_at_hand = |keys: &history::KeyRange| keys.is_one() && self.is_key_at_hand(&keys.start);
         match history::decode(command) {
-            Ok(Command::Put(put)) => self.is_key_at_hand(&put.key),
+            Ok(Command::Put(put)) => !put.keeps_value && self.is_key_at_hand(&put.key),
             Ok(Command::Txn(txn)) => {
                 txn.compare.iter().all(|compare| is_at_hand(&compare.keys))
                     && txn.success.iter().chain(&txn.failure).all(|op| match op {
                         Op::Range(range) => range.revision == 0 && is_at_hand(&range.keys),
-                        Op::Put(put) => self.is_key_at_hand(&put.key),
+                        Op::Put(put) => !put.keeps_value && self.is_key_at_hand(&put.key),
                         Op::Delete { .. } | Op::Txn(_) => false,
                     })
             }
@@ -265,7 +276,7 @@ impl KvStore {
     }
 
     fn compact(&mut self, revision: i64) -> Result<(), Stop> {
-        let state = &mut self.history.state;
+        let (is_full, state) = (self.history.is_full(), &mut self.history.state);
         if revision <= state.compacted {
             return Err(Failure::Compacted.into());
         }
@@ -273,6 +284,11 @@ impl KvStore {
             return Err(Failure::FutureRevision.into());
         }
         state.compacted = revision;
+        // The changes at the mark stay, and no put could follow. So an empty revision frees what the last delete has kept.
+        if is_full && revision == state.revision {
+            (state.revision, state.compacted) = (revision + 1, revision + 1);
+        }
+        self.history.kept_when_full = 0;
         Ok(())
     }
 
@@ -320,6 +336,9 @@ impl KvStore {
     /// begins a revision, and no key may change twice in one.
     fn change(&mut self, key: &[u8], replaced: Option<&[u8]>, put: Option<(&[u8], i64)>) -> Result<(), KvError> {
         let old = self.decode(replaced)?;
+        if self.history.is_full() {
+            self.history.kept_when_full += key.len() + replaced.map_or(0, <[u8]>::len);
+        }
         let History { state, changes, .. } = &mut self.history;
         state.revision += i64::from(*changes == 0);
         let id = ChangeId { revision: state.revision, number: *changes };

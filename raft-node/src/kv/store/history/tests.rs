@@ -503,3 +503,38 @@ fn imported_keys_keep_their_revisions_and_their_leases() {
     node.write::<()>(&Command::Revoke { lease: -5 }).unwrap();
     assert_eq!((node.keys(), node.state().revision), (vec!["b".into(), "c".into()], 11));
 }
+
+#[test]
+fn a_short_batch_that_replaces_large_values_does_not_fill_the_memory() {
+    let mut node = Node::with_history();
+    let value = vec![7; 1 << 20];
+    node.write::<TxnReply>(&Command::Put(Put::new("large", value.clone()))).unwrap();
+    node.log.extend(vec![encode(&Command::Put(Put { keeps_value: true, ..Put::new("large", "") })); 30]);
+    node.replay(false);
+    assert!(
+        node.store.flushing.iter().map(|it| it.bytes()).chain([node.store.active.bytes()]).all(|bytes| bytes < 7 << 20)
+    );
+    let mut node = node.crash();
+    assert_eq!(node.read(&Range::of(KeyRange::ALL)).unwrap().items[0].version, 31);
+}
+
+#[test]
+fn on_full_disks_little_is_deleted_at_a_time_and_a_compaction_frees_the_last_delete() {
+    let mut node = Node::with_history();
+    for key in 0..17 {
+        node.write::<TxnReply>(&Command::Put(Put::new(vec![1, key], vec![7; 1 << 20]))).unwrap();
+    }
+    node.write::<bool>(&Command::Alarm { node: 1, alarm: Some(kv::history::Alarm::Automatic) }).unwrap();
+    let puts = (0..17).map(|key| Op::Put(Put::new(vec![1, key], ""))).collect();
+    let delete = |keys| Command::Txn(Txn::of(Op::Delete { keys, with_previous: false }));
+    for command in [delete(KeyRange::ALL), Command::Txn(Txn { success: puts, ..Txn::default() })] {
+        assert_eq!(node.write::<TxnReply>(&command), Err(Failure::RangeTooLarge));
+    }
+    let must_compact = |node: &Node| node.store.monitor().progress().borrow().must_compact;
+    for key in 0..17 {
+        assert_eq!(must_compact(&node), key == 16);
+        node.write::<TxnReply>(&delete(KeyRange::one(vec![1, key]))).unwrap();
+    }
+    node.write::<()>(&Command::Compact { revision: 35 }).unwrap();
+    assert!(!must_compact(&node) && node.snapshot().len() < 1000);
+}

@@ -12,8 +12,12 @@ use crate::kv::db::record::Record;
 use crate::kv::history::{Compare, Failure, Field, KeyRange, KeyValue, Op, OpReply, Put, Range, RangeReply, Reading};
 use crate::kv::history::{Relation, Txn, TxnReply};
 
-/// Most bytes of keys that a transaction compares and deletes. Every node keeps what is deleted in memory for a while.
+/// Most bytes of keys that a transaction compares, replaces and deletes. Every node keeps the old values in memory for a
+/// while, and writes them once more: so it is less while the disks are full.
 const MAX_TOUCHED: usize = 256 << 20;
+const MAX_TOUCHED_WHEN_FULL: usize = 16 << 20;
+/// So many puts cannot replace too much, which spares them a lookup.
+const FEW_PUTS: usize = 16;
 /// Most bytes of a reply. It may have to go to another node, and those take 64 MiB.
 const MAX_REPLY: usize = 60 << 20;
 /// Most bytes of the replies of one batch of entries, beyond which only short ones are made.
@@ -82,7 +86,12 @@ impl KvStore {
                 Op::Put(put) if (put.keeps_value || put.keeps_lease) && self.stored(&put.key)?.is_none() => {
                     return Err(Failure::KeyNotFound.into());
                 }
-                Op::Put(put) => self.check_lease(put.lease)?,
+                Op::Put(put) => {
+                    self.check_lease(put.lease)?;
+                    if plan.ops.len() > FEW_PUTS {
+                        self.each_key(&KeyRange::one(put.key.clone()), &mut plan.touched, |_, _| Continue(()))?;
+                    }
+                }
                 Op::Delete { keys, .. } => drop(self.each_key(keys, &mut plan.touched, |_, _| Continue(()))?),
                 Op::Range(_) | Op::Txn(_) => {}
             }
@@ -136,10 +145,11 @@ impl KvStore {
         touched: &mut usize,
         mut visit: impl FnMut(&[u8], Record<'_>) -> ControlFlow<()>,
     ) -> Result<bool, Stop> {
+        let most = if self.history.is_full() { MAX_TOUCHED_WHEN_FULL } else { MAX_TOUCHED };
         let mut count = |key: &[u8], record: Record<'_>| {
             // What history keeps of a deleted key has it three times.
             *touched += 3 * (key.len() + KeyValue::OVERHEAD) + record.value.len();
-            if *touched > MAX_TOUCHED { Break(()) } else { visit(key, record) }
+            if *touched > most { Break(()) } else { visit(key, record) }
         };
         let broke_off = if keys.is_one() {
             let stored = self.stored(&keys.start)?;
@@ -148,7 +158,7 @@ impl KvStore {
             self.walk_keys((&keys.start, keys.bound()), &[], |key, stored| Ok(count(key, self.record(stored)?)))?
                 .is_some()
         };
-        if *touched > MAX_TOUCHED { Err(Failure::RangeTooLarge.into()) } else { Ok(broke_off) }
+        if *touched > most { Err(Failure::RangeTooLarge.into()) } else { Ok(broke_off) }
     }
 
     fn run(
