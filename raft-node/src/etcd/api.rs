@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use tokio::sync::watch;
@@ -15,7 +16,6 @@ use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
 use crate::config::Access;
 use crate::history::{Done, Error, History};
-use crate::kv::history::KeyRange;
 
 /// Messages up to this size do not count as buffered. The number of requests in progress limits them.
 pub(super) const SMALL_BYTES: usize = 8 << 10;
@@ -42,9 +42,9 @@ pub(super) struct Api {
     pub(super) metrics: Arc<Metrics>,
     /// Counts the requests and streams in progress.
     pub(super) calls: Arc<Budget>,
-    /// The number of keys in the rest of a list at a revision, for its next page. Counting them anew for each page would
-    /// take quadratic time.
-    pub(super) counts: quick_cache::sync::Cache<(i64, KeyRange), u64>,
+    /// For the revision and the end of a list: a key, and the number of keys from there on. Counting them anew for each
+    /// page would take quadratic time.
+    pub(super) counts: quick_cache::sync::Cache<(i64, Bytes), (Bytes, u64)>,
     pub(super) is_stopping: watch::Receiver<bool>,
 }
 

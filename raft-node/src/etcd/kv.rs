@@ -51,7 +51,7 @@ async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> 
         range.limit > 0 && range.is_in_key_order() && !range.has_filter() && range.keys.end.len() <= SMALL_BYTES;
     let mut reading = Reading::new(range.clone());
     reading.add(slice);
-    let known = reading.rest().filter(|_| is_page).and_then(|_| counts.get(&(at, range.keys.clone())));
+    let known = if is_page && reading.rest().is_some() { known_count(client, &range.keys, at).await? } else { None };
     while let Some(rest) = reading.rest().filter(|_| known.is_none() || !reading.is_full()) {
         let _charge = client.charge(reading.bytes())?;
         let next = Query::Slice { range: rest.clone(), continues: true };
@@ -60,10 +60,23 @@ async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> 
     let mut value = reading.finish();
     value.count = known.unwrap_or(value.count);
     if let Some(last) = value.items.last().filter(|_| is_page && value.more) {
-        let rest = KeyRange { end: Bytes::copy_from_slice(&range.keys.end), ..range.keys.after(&last.key) };
-        counts.insert((at, rest), value.count - value.items.len() as u64);
+        let rest = (range.keys.after(&last.key).start, value.count - value.items.len() as u64);
+        counts.insert((at, Bytes::copy_from_slice(&range.keys.end)), rest);
     }
     Ok(Done { revision, term, value })
+}
+
+/// The number of keys in a range, if this node has served an earlier page of the list. Other nodes may have served those
+/// in between.
+async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Result<Option<u64>, Error> {
+    let known = client.api.counts.get(&(revision, keys.end.clone()));
+    let Some((start, count)) = known.filter(|(start, _)| *start <= keys.start) else { return Ok(None) };
+    let between = KeyRange { start, end: keys.start.clone() };
+    let mut reading = Reading::new(Range { revision, count_only: true, ..Range::of(between) });
+    while let Some(range) = reading.rest().filter(|rest| !rest.keys.is_empty()).cloned() {
+        reading.add(client.history().peek(&Query::Slice { range, continues: true }).await?.value);
+    }
+    Ok(Some(count - reading.finish().count))
 }
 
 /// Carries out a command with one operation, and returns the response to that.

@@ -20,7 +20,7 @@ use rocksdb::{DB, ReadOptions};
 
 use super::files::Files;
 use super::flush::Full;
-use super::layout::{DATA, PREFIX, SESSION, applied_entry, data_key, group_key, session_key, tagged_key};
+use super::layout::{DATA, PREFIX, SESSION, applied_entry, data_key, group_key, session_key};
 use super::open::KvOptions;
 use super::tables::{TableError, Tables};
 use super::tuning::{Index, file_options};
@@ -49,8 +49,12 @@ const OBSTACLES: [&str; 3] =
     ["rocksdb.actual-delayed-write-rate", "rocksdb.is-write-stopped", "rocksdb.num-entries-active-mem-table"];
 
 /// Whether a buffer is better ingested than written as a batch.
+///
+/// Never with history. Each put then reads the key's old record, and RocksDB drops a file for ingestion from the page cache.
 pub(super) fn suits(db: &DB, full: &Full) -> bool {
-    !full.buffer.had_large_values() && OBSTACLES.iter().all(|name| db.property_int_value(*name) == Ok(Some(0)))
+    full.buffer.tagged.is_empty()
+        && !full.buffer.had_large_values()
+        && OBSTACLES.iter().all(|name| db.property_int_value(*name) == Ok(Some(0)))
 }
 
 /// Keeps a flush to [`BYTES_PER_SECOND`] until it is urgent. Time that was lost is not made up for.
@@ -97,9 +101,6 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
         data_key(*space, name, &mut key);
         write(&mut tables, &key, change)?;
     }
-    for (key, value) in buffer.tagged.all() {
-        write(&mut tables, &tagged_key(*space, key), value)?;
-    }
     if tail.is_some() && !buffer.sessions().is_empty() {
         tables.next_file()?;
         // This is no key, and comes before all sessions. Without it new sessions would be a tail, too, in a tiny file.
@@ -114,9 +115,9 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
 /// The number of keys that come before the tail of a buffer, if that is worth a file. Only costs depend on this.
 ///
 /// Not where keys are deleted, as in a queue. A key and its tombstone would meet only in the last level, and scans would
-/// have to skip both until then. Nor with history, which lies behind all keys.
+/// have to skip both until then.
 fn tail_of(db: &DB, Full { space, buffer, .. }: &Full) -> Option<usize> {
-    if buffer.had_deletes() || !buffer.tagged.is_empty() || buffer.record_bytes() < LEAST_WITH_TAIL {
+    if buffer.had_deletes() || buffer.record_bytes() < LEAST_WITH_TAIL {
         return None;
     }
     buffer.keys_up_to(&last_key(db, *space)?, buffer.len() / ALL_BUT_ONE_IN)
