@@ -1,5 +1,6 @@
 //! Which requests a node takes at its native port, from clients and from the other members.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use raft_core::{GroupId, NodeId};
@@ -8,19 +9,19 @@ use raft_node::Raft;
 use raft_node::client::protocol::{Request, Response};
 use raft_node::config::Access;
 use raft_node::history::Room;
-use raft_node::kv::history::{self, Progress, Query};
-use raft_node::kv::{Command, Refusal};
+use raft_node::kv::history::{self, Phase, Progress, Query};
+use raft_node::kv::{Command, KvMonitor, Refusal};
 use tokio::sync::watch;
 
 use super::monitor::Findings;
-use super::space::stores_a_value;
+use super::space::{Disk, RETRY_AFTER, stores_a_value};
 
 pub(super) struct Admission {
     pub(super) raft: Raft,
     pub(super) leader: watch::Receiver<Option<NodeId>>,
     pub(super) access: Access,
     pub(super) max_value_bytes: usize,
-    pub(super) findings: Arc<Findings>,
+    pub(super) disks: Disks,
     pub(super) progress: watch::Receiver<Progress>,
 }
 
@@ -33,17 +34,11 @@ impl Admission {
             None => self.admit_client(name, request)?,
         }
         let Request::Write { command, .. } = request else { return Ok(()) };
-        let Progress { has_alarm, must_compact, .. } = *self.progress.borrow();
-        if must_compact && may_delete(command) {
-            let why =
-                "the disks are full, and history keeps what is deleted: run `raft-node history compact`".to_owned();
-            return Err(Response::Refused { later: true, why });
-        }
-        if has_alarm && stores_a_value(command) && !self.findings.is_full() {
+        if self.progress.borrow().has_alarm && stores_a_value(command) && !self.disks.is_full() {
             let why = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it".to_owned();
             return Err(Response::Refused { later: true, why });
         }
-        self.findings.quota.admit(command, || self.leads())
+        self.disks.admit_at(command, || self.leads())
     }
 
     fn leads(&self) -> bool {
@@ -124,13 +119,50 @@ fn check(command: &[u8], max_value: usize) -> Result<(), Response> {
     })
 }
 
-impl Room for Findings {
+/// Decides what the disks have room for, at both ports.
+#[derive(Clone)]
+pub(super) struct Disks {
+    pub(super) findings: Arc<Findings>,
+    pub(super) store: KvMonitor,
+    pub(super) data_dir: PathBuf,
+}
+
+impl Disks {
+    fn admit_at(&self, command: &[u8], leads: impl Fn() -> bool) -> Result<(), Response> {
+        self.findings.quota.admit(command, &leads)?;
+        if self.store.is_short_of_space() && may_delete(command) && leads() { self.admit_delete() } else { Ok(()) }
+    }
+
+    /// With history a delete takes room, until it is compacted and removed. So deletes get half of what is kept free for
+    /// the log. Beyond that they go one by one, or nothing could ever be freed.
+    fn admit_delete(&self) -> Result<(), Response> {
+        /// Buffered bytes that hold no old values worth mentioning.
+        const LITTLE: u64 = 256 << 10;
+        let Progress { phase, revision, compacted, .. } = *self.store.progress().borrow();
+        let has_room = || {
+            Disk::of(&self.data_dir).is_ok_and(|disk| disk.free > self.store.needed_bytes() + disk.reserve(0, 0) / 2)
+        };
+        if phase != Phase::On || has_room() {
+            Ok(())
+        } else if revision > compacted {
+            let why = "the disk is nearly full, and history keeps what is deleted: run `raft-node history compact`"
+                .to_owned();
+            Err(Response::Refused { later: true, why })
+        } else if self.store.buffered_bytes() > LITTLE {
+            Err(Response::Busy { retry_after: RETRY_AFTER })
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl Room for Disks {
     fn admit(&self, command: &[u8]) -> Result<(), Response> {
-        self.quota.admit(command, || true)
+        self.admit_at(command, || true)
     }
 
     fn is_full(&self) -> bool {
-        self.quota.is_full()
+        self.findings.quota.is_full()
     }
 }
 

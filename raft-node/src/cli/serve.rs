@@ -24,7 +24,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use super::admission::Admission;
+use super::admission::{Admission, Disks};
 use super::certificates::Certificates;
 use super::monitor::{Findings, Monitor};
 use super::services::{self, Services};
@@ -197,6 +197,7 @@ async fn start(
     Disk::of(&data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
 
     let (service_cluster, progress) = (cluster.clone(), store.monitor().progress());
+    let disks = Disks { findings, store: store.monitor(), data_dir: data_dir.clone() };
     let raft = Raft::builder(store)
         .identity(id, cluster.clone())
         .data_dir(&data_dir)
@@ -224,7 +225,7 @@ async fn start(
                 reports.require_upgraded_peers();
             }
             let (leader, max_value_bytes) = (raft.leader(), limits.max_value_bytes);
-            service(Admission { raft, leader, access, max_value_bytes, findings, progress }, service_cluster, limits)
+            service(Admission { raft, leader, access, max_value_bytes, disks, progress }, service_cluster, limits)
                 .run(clients)
         })
         .start()
@@ -244,7 +245,7 @@ async fn start(
 }
 
 fn service(admission: Admission, cluster: String, limits: Limits) -> Service {
-    let (raft, findings) = (admission.raft.clone(), admission.findings.clone());
+    let (raft, findings) = (admission.raft.clone(), admission.disks.findings.clone());
     let (metrics, found) = (raft.metrics().clone(), findings.clone());
     Service::new(raft, cluster, limits.service)
         .admission(Arc::new(move |name, request| admission.admit(name, request)))

@@ -15,6 +15,7 @@ use raft_node::kv::KvMonitor;
 use raft_node::kv::history::Phase;
 use tokio::sync::watch;
 
+use super::admission::Disks;
 use super::founding;
 use super::monitor::Findings;
 
@@ -96,7 +97,8 @@ impl Services {
         findings: &Arc<Findings>,
     ) -> Result<()> {
         let mut progress = self.store.get_or_init(|| store.clone()).progress();
-        let (raft, room, duties) = (raft.clone(), findings.clone(), self.duties.clone());
+        let disks = Disks { findings: findings.clone(), store: store.clone(), data_dir: self.config.data_dir.clone() };
+        let (raft, room, duties) = (raft.clone(), Arc::new(disks), self.duties.clone());
         let start =
             move || History::start(raft, store, tls, room, duties).context("cannot start the duties of history");
         #[cfg(feature = "etcd")]

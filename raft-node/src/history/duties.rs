@@ -159,7 +159,8 @@ async fn sweep(history: &History) {
     let mut swept = 0;
     loop {
         let compacted = history.progress().compacted;
-        sleep(SWEEP_AFTER).await;
+        // What is removed before it is flushed never takes room on the disk.
+        sleep(if history.store.is_short_of_space() { INTERVAL / 10 } else { SWEEP_AFTER }).await;
         if compacted > swept && history.sweep(compacted, history.store.is_short_of_space()).await.is_ok() {
             swept = compacted;
         }

@@ -149,8 +149,7 @@ impl History {
     pub async fn write<T: DeserializeOwned>(&self, command: &Command) -> Result<Done<T>, Error> {
         command.check()?;
         let end = Instant::now() + self.timeout;
-        let Progress { has_alarm, must_compact, .. } = self.wait_until_on(end).await?;
-        if has_alarm && command.longest_value().is_some() || must_compact && matches!(command, Command::Txn(_)) {
+        if self.wait_until_on(end).await?.has_alarm && command.longest_value().is_some() {
             return Err(Error::NoSpace);
         }
         let request = Request::Write { group: GroupId::FIRST, command: history::encode(command) };

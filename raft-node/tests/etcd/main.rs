@@ -4,6 +4,7 @@ mod client;
 mod cluster;
 mod differential;
 mod gateway;
+mod history;
 mod import;
 mod limits;
 mod locks;

@@ -85,7 +85,14 @@ impl KvMonitor {
         self.0.live.load(Ordering::Relaxed) + self.0.buffered.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn is_short_of_space(&self) -> bool {
+    /// The part of the [`size`](Self::size) that is in memory only.
+    #[doc(hidden)]
+    pub fn buffered_bytes(&self) -> u64 {
+        self.0.buffered.load(Ordering::Relaxed)
+    }
+
+    #[doc(hidden)]
+    pub fn is_short_of_space(&self) -> bool {
         self.0.is_short_of_space.load(Ordering::Relaxed)
     }
 

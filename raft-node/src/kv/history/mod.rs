@@ -172,8 +172,6 @@ pub struct Progress {
     pub compacted: i64,
     pub leases: usize,
     pub has_alarm: bool,
-    /// The disks are full, and deletes have kept so much that further ones must wait for a compaction.
-    pub must_compact: bool,
     /// The store has seen the log from its beginning, and no write in it.
     pub is_untouched: bool,
 }

@@ -28,9 +28,6 @@ use crate::{Replies, kv};
 use leases::Leases;
 pub(crate) use leases::encode_lease;
 
-/// Bytes of old values after which deletes must wait for a compaction, while the disks are full.
-const MOST_KEPT_WHEN_FULL: usize = 16 << 20;
-
 /// What a store has in memory of its history.
 #[derive(Debug, Default)]
 pub(super) struct History {
@@ -48,8 +45,6 @@ pub(super) struct History {
     pub(super) is_untouched: bool,
     /// Bytes of the replies in the batch that is being applied.
     pub(super) reply_bytes: usize,
-    /// Bytes of old values that were kept while the disks were full, since the last compaction.
-    kept_when_full: usize,
 }
 
 impl History {
@@ -147,7 +142,6 @@ impl KvStore {
             compacted: state.compacted,
             leases: leases.len(),
             has_alarm: !state.alarms.is_empty(),
-            must_compact: self.history.is_full() && self.history.kept_when_full > MOST_KEPT_WHEN_FULL,
             is_untouched: *is_untouched,
         });
     }
@@ -288,7 +282,6 @@ impl KvStore {
         if is_full && revision == state.revision {
             (state.revision, state.compacted) = (revision + 1, revision + 1);
         }
-        self.history.kept_when_full = 0;
         Ok(())
     }
 
@@ -336,9 +329,6 @@ impl KvStore {
     /// begins a revision, and no key may change twice in one.
     fn change(&mut self, key: &[u8], replaced: Option<&[u8]>, put: Option<(&[u8], i64)>) -> Result<(), KvError> {
         let old = self.decode(replaced)?;
-        if self.history.is_full() {
-            self.history.kept_when_full += key.len() + replaced.map_or(0, <[u8]>::len);
-        }
         let History { state, changes, .. } = &mut self.history;
         state.revision += i64::from(*changes == 0);
         let id = ChangeId { revision: state.revision, number: *changes };

@@ -530,11 +530,9 @@ fn on_full_disks_little_is_deleted_at_a_time_and_a_compaction_frees_the_last_del
     for command in [delete(KeyRange::ALL), Command::Txn(Txn { success: puts, ..Txn::default() })] {
         assert_eq!(node.write::<TxnReply>(&command), Err(Failure::RangeTooLarge));
     }
-    let must_compact = |node: &Node| node.store.monitor().progress().borrow().must_compact;
     for key in 0..17 {
-        assert_eq!(must_compact(&node), key == 16);
         node.write::<TxnReply>(&delete(KeyRange::one(vec![1, key]))).unwrap();
     }
     node.write::<()>(&Command::Compact { revision: 35 }).unwrap();
-    assert!(!must_compact(&node) && node.snapshot().len() < 1000);
+    assert!(node.snapshot().len() < 1000);
 }

@@ -1,0 +1,95 @@
+//! Lists in pages, and what keeps history from filling the disk.
+
+use std::process::Command;
+
+use raft_node_etcd_proto::etcdserverpb::{AlarmRequest, CompactionRequest, DeleteRangeRequest, RangeRequest};
+use tonic::Code;
+
+use crate::client::one;
+use crate::cluster::{Nodes, eventually};
+
+#[tokio::test]
+async fn each_page_counts_the_rest_of_its_revision_whichever_node_serves_it() {
+    let nodes = Nodes::start(3).await;
+    let apis = [1, 2, 3].map(|id| nodes.api(id));
+    let mut revision = 0;
+    for number in 0..30 {
+        revision = apis[0].put(&format!("k{number:02}"), "old").await.unwrap();
+    }
+    for _ in 0..2 {
+        for (page, api) in (0..10).zip(apis.iter().cycle()) {
+            apis[0].put(&format!("k29/{page}"), "new").await.unwrap();
+            let start = if page == 0 { "k".to_owned() } else { format!("k{:02}\0", 3 * page - 1) };
+            let found =
+                api.range(RangeRequest { range_end: "l".into(), limit: 3, revision, ..one(&start) }).await.unwrap();
+            assert_eq!((found.count, found.kvs.len(), found.more), (30 - 3 * page, 3, page < 9));
+            assert_eq!(found.kvs[0].key, format!("k{:02}", 3 * page));
+        }
+    }
+}
+
+#[tokio::test]
+async fn old_revisions_are_compacted_after_the_retention_time() {
+    let nodes = Nodes::start_with(1, "[storage]\nhistory_retention_ms = \"1s\"\n").await;
+    let api = nodes.api(1);
+    let revision = api.put("key", "old").await.unwrap();
+    api.put("key", "new").await.unwrap();
+    let refused =
+        eventually("it is compacted", async || api.range(RangeRequest { revision, ..one("key") }).await.err()).await;
+    assert_eq!((refused.code(), &api.get("key").await.unwrap().value[..]), (Code::OutOfRange, &b"new"[..]));
+}
+
+#[tokio::test]
+async fn a_full_disk_raises_the_alarm_until_keys_are_deleted_and_compacted() {
+    let mut nodes = Nodes::new(1);
+    let dir = nodes.cluster.file(1, "data");
+    std::fs::create_dir(&dir).unwrap();
+    let small_disk = || {
+        let mut command = Command::new("unshare");
+        command
+            .args(["--map-root-user", "--mount", "sh", "-c", "mount -t tmpfs -o size=128m none \"$0\" && exec \"$@\""])
+            .arg(&dir);
+        command
+    };
+    if !small_disk().arg("true").status().is_ok_and(|status| status.success()) {
+        return eprintln!("skipped: `unshare` cannot mount a tmpfs here");
+    }
+    nodes.cluster.configure(1, &nodes.cluster.addresses, &nodes.section(1)).unwrap();
+    let mut serve = nodes.cluster.serve(1, Some(&small_disk())).unwrap();
+    nodes.cluster.spawn(1, &mut serve).unwrap();
+    let api = nodes.api(1).ready().await;
+    let mut value = vec![0; 500_000];
+    rand::fill(&mut value[..]);
+    let alarms = async || api.maintenance().alarm(AlarmRequest::default()).await.unwrap().into_inner().alarms.len();
+
+    // The alarm also clears when the log is compacted, so this goes on until it stays.
+    let (mut keys, mut refusals) = (0, 0);
+    while refusals < 15 {
+        match api.put(&keys.to_string(), value.clone()).await {
+            Ok(_) => (keys, refusals) = (keys + 1, 0),
+            Err(refused) => {
+                assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
+                refusals += 1;
+                tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            }
+        }
+    }
+    assert!(keys > 20 && alarms().await == 1, "{keys}");
+    let compact = async || {
+        let revision = api.range(one("none")).await.unwrap().header.unwrap().revision;
+        let outcome = api.kv().compact(CompactionRequest { revision, physical: false }).await;
+        assert!(outcome.as_ref().err().is_none_or(|refused| refused.code() == Code::OutOfRange), "{outcome:?}");
+    };
+    for key in 0..keys {
+        let request = DeleteRangeRequest { key: key.to_string().into(), ..Default::default() };
+        while let Err(refused) = api.kv().delete_range(request.clone()).await {
+            assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+            compact().await;
+        }
+    }
+    compact().await;
+    eventually("the alarm clears", async || (alarms().await == 0).then_some(())).await;
+    for key in 0..keys / 2 {
+        eventually("the room is free", async || api.put(&key.to_string(), value.clone()).await.ok()).await;
+    }
+}
