@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::api::{Api, Client, Node, Right};
+use super::authority::AnyAuthority;
 use super::budget::Budget;
 use super::hub::Hub;
 use super::metrics::Metrics;
@@ -236,7 +237,7 @@ async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Sen
     // Clients cancel many calls at once, when they time out together.
     http.http2().max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
     http.http2().timer(TokioTimer::new()).auto_date_header(false);
-    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+    let mut connection = pin!(http.serve_connection(TokioIo::new(AnyAuthority::new(stream)), service));
     // Errors are the client's: it is gone, or does not speak HTTP.
     tokio::select! {
         _ = &mut connection => return,
