@@ -1,17 +1,17 @@
 //! Monitoring over HTTP: `/metrics` has the node's state and counters for Prometheus, `/health` says whether it is
-//! ready.
+//! ready, and `/` is the status page.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
-use hyper::header::CONTENT_TYPE;
+use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
@@ -23,13 +23,17 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use raft_core::Status;
+use raft_node::client::protocol::NodeStatus;
+use raft_node::client::{Service, ServiceLimits};
 use raft_node::{Consistency, Durations, Raft};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
 use super::monitor::Findings;
+use super::page::{self, Page};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const HTML: &str = "text/html; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=utf-8";
 /// Most connections at a time.
 const CONNECTIONS: usize = 16;
@@ -37,7 +41,7 @@ const CONNECTIONS: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause after a connection could not be accepted (because there are too many open files, say).
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long the node may take to answer for `/health` or `/metrics`.
+/// How long the node may take to answer for a request.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// Counters of the node: the name in its status, the name in Prometheus (which adds `_total`), and what is counted.
@@ -63,13 +67,33 @@ const COUNTERS: [(&str, &str, &str); 18] = [
 ];
 
 /// The same for gauges.
-const GAUGES: [(&str, &str, &str); 6] = [
+const GAUGES: [(&str, &str, &str); 7] = [
+    ("ready", "ready", "0 while the node knows why it cannot serve clients, otherwise 1"),
     ("disk.size_bytes", "disk_size_bytes", "Size of the file system with the data directory"),
     ("disk.free_bytes", "disk_free_bytes", "Free space of that file system"),
     ("disk.reserved_bytes", "disk_reserved_bytes", "Free space below which the node has no room for puts"),
     ("net.peers_connected", "connected_peers", "Other nodes that are connected"),
     ("net.clients_connected", "connected_clients", "Connections of clients"),
     ("certificate.expires", "certificate_expiry_timestamp_seconds", "When the node's certificate expires"),
+];
+
+/// Counters of the checks and repairs. Unlike those above, one that the node does not have is exported as 0.
+const CHECK_COUNTERS: [(&str, &str, &str); 3] = [
+    ("scrub.passes", "scrub_passes", "How often the scrub has read all data"),
+    ("scrub.bytes", "scrub_read_bytes", "Bytes that the scrub has read"),
+    ("repair.count", "repairs", "Repairs of this node"),
+];
+
+/// The same for gauges.
+const CHECK_GAUGES: [(&str, &str, &str); 8] = [
+    ("scrub.finished", "scrub_finished_timestamp_seconds", "When the last pass of the scrub ended; 0 if none has"),
+    ("digest.index", "digest_index", "Highest index at which another node was found equal"),
+    ("digest.differing_peers", "digest_differing_peers", "Other nodes that have applied other entries"),
+    ("digest.uncompared_peers", "digest_uncompared_peers", "Other nodes that are connected, but not compared"),
+    ("repair.running", "repair_running", "Whether the node is being rebuilt: 1 or 0"),
+    ("repair.started", "repair_started_timestamp_seconds", "When the last repair began; 0 if none has"),
+    ("repair.finished", "repair_finished_timestamp_seconds", "When the last repair ended; 0 if none has"),
+    ("repair.set_aside_bytes", "repair_set_aside_bytes", "Size of the files that repairs have set aside"),
 ];
 
 /// Histograms of what clients wait for: name, description, durations.
@@ -100,6 +124,7 @@ pub(super) struct Node {
     pub(super) raft: watch::Receiver<Option<Raft>>,
     pub(super) findings: Arc<Findings>,
     pub(super) counters: Counters,
+    pub(super) page: Page,
 }
 
 impl Node {
@@ -111,7 +136,21 @@ impl Node {
     async fn metrics(&self) -> Result<String, String> {
         let raft = self.running()?;
         let status = in_time(raft.status(), "it does not answer").await?;
-        Ok(render(status, (self.counters)(&raft), waits(&raft)))
+        let NodeStatus { mut metrics, not_ready, .. } = self.describe(&raft, &status);
+        metrics.insert("ready".to_owned(), u64::from(not_ready.is_empty()));
+        Ok(render(status, metrics, waits(&raft)))
+    }
+
+    async fn status(&self) -> Result<NodeStatus, String> {
+        let raft = self.running()?;
+        Ok(self.describe(&raft, &in_time(raft.status(), "it does not answer").await?))
+    }
+
+    /// What `raft-node status` would be told. It takes no connection, so it works with an expired certificate, too.
+    fn describe(&self, raft: &Raft, status: &Status) -> NodeStatus {
+        let (counters, problem) = ((self.counters)(raft), self.findings.last().problem);
+        let service = Service::new(raft.clone(), &self.page.cluster, ServiceLimits::default());
+        service.metrics(Arc::new(move || counters.clone())).not_ready(move || problem.clone()).describe(raft, status)
     }
 
     /// Fails with the reason why a client could not use the node now.
@@ -140,6 +179,7 @@ async fn in_time<T>(answer: impl Future<Output = Result<T, impl fmt::Display>>, 
 /// Answers requests until it is dropped.
 pub(super) async fn serve(listener: TcpListener, node: Node) {
     let (places, node) = (Arc::new(Semaphore::new(CONNECTIONS)), Arc::new(node));
+    tokio::spawn(record(Arc::downgrade(&node)));
     loop {
         // The semaphore is never closed.
         let Ok(place) = places.clone().acquire_owned().await else { return };
@@ -163,19 +203,34 @@ pub(super) async fn serve(listener: TcpListener, node: Node) {
     }
 }
 
+/// Feeds the charts of the page, as long as requests are answered.
+async fn record(node: Weak<Node>) {
+    while let Some(node) = node.upgrade() {
+        if let Ok(raft) = node.running() {
+            node.page.record(raft.metrics());
+        }
+        drop(node);
+        tokio::time::sleep(page::RECORD_EVERY).await;
+    }
+}
+
 async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Full<Bytes>>, Infallible> {
     let answer = |kind, found| match found {
         Ok(text) => (StatusCode::OK, kind, text),
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),
     };
     let (code, kind, text) = match request.uri().path() {
+        "/" => (StatusCode::OK, HTML, node.page.render(node.status().await, request.uri().query()).await),
         "/metrics" => answer(OPEN_METRICS, node.metrics().await),
         "/health" => answer(PLAIN, node.health().await),
-        _ => (StatusCode::NOT_FOUND, PLAIN, "there are /metrics and /health\n".to_owned()),
+        _ => (StatusCode::NOT_FOUND, PLAIN, "there are /, /metrics and /health\n".to_owned()),
     };
     let mut response = Response::new(Full::from(text));
     *response.status_mut() = code;
-    response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(kind));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    for (name, value) in page::HEADERS.into_iter().filter(|_| kind == HTML) {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
     Ok(response)
 }
 
@@ -215,11 +270,13 @@ impl Collector for Figures {
             ("applied_index", "Last entry that the state machine has applied", status.applied_index.0),
         ];
         let counted = |(key, name, help): (&str, _, _)| Some((name, help, *counters.get(key)?));
-        for (name, help, value) in gauges.into_iter().chain(GAUGES.into_iter().filter_map(counted)) {
+        let or_zero = |(key, name, help): (&str, _, _)| (name, help, counters.get(key).copied().unwrap_or(0));
+        let gauges = gauges.into_iter().chain(GAUGES.into_iter().filter_map(counted));
+        for (name, help, value) in gauges.chain(CHECK_GAUGES.map(or_zero)) {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             ConstGauge::new(signed(value)).encode(metric)?;
         }
-        for (name, help, value) in COUNTERS.into_iter().filter_map(counted) {
+        for (name, help, value) in COUNTERS.into_iter().filter_map(counted).chain(CHECK_COUNTERS.map(or_zero)) {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             ConstCounter::new(value).encode(metric)?;
         }
@@ -260,12 +317,15 @@ mod tests {
     fn figures_have_names_that_prometheus_understands() {
         let founders = Membership::of_voters([NodeId(1), NodeId(2)]);
         let core = raft_core::Raft::new(Config::new(NodeId(1), 0), Recovered::fresh(founders), Instant(0)).unwrap();
-        let counters = [("log.syncs".to_owned(), 7), ("net.peers_connected".to_owned(), 1), ("unknown".to_owned(), 1)];
+        let counters = [("log.syncs", 7), ("net.peers_connected", 1), ("scrub.bytes", 9), ("unknown", 1)];
+        let counters = counters.map(|(key, value)| (key.to_owned(), value));
         let waits = [("log_sync_seconds", "", Arc::default()), ("commit_seconds", "", Arc::default())];
         let text = render(core.status(), counters.into(), waits);
         for line in [
             "raft_voters 2",
             "raft_has_leader 0",
+            "raft_scrub_read_bytes_total 9",
+            "raft_repair_running 0",
             "raft_log_syncs_total 7",
             "raft_connected_peers 1",
             "raft_log_sync_seconds_count 0",

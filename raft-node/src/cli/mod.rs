@@ -16,6 +16,7 @@ mod member;
 mod monitor;
 mod offline;
 mod output;
+mod page;
 mod progress;
 mod recover;
 mod remedy;

@@ -33,6 +33,8 @@ const SNAPSHOT_STAYS: Duration = Duration::from_mins(10);
 pub(super) struct Findings {
     pub(super) quota: Quota,
     last: watch::Sender<Look>,
+    /// In seconds since 1970; `None` before the first look.
+    pub(super) certificate_expires: watch::Sender<Option<u64>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -123,6 +125,8 @@ impl Monitor {
     }
 
     fn look(&mut self, raft: &Raft, status: &Status) {
+        let expires = self.tls.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        self.findings.certificate_expires.send_replace(Some(expires.as_secs()));
         let (now, time) = (Instant::now(), SystemTime::now());
         let clock = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         self.stale.update(status, now);

@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use raft_net::TlsIdentity;
@@ -26,6 +26,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::certificates::Certificates;
 use super::monitor::{Findings, Monitor};
+use super::page::Page;
 use super::signals::{self, Signals};
 use super::space::Disk;
 use super::{Done, ServeArgs, dev, exporter, founding, limits, offline, output, remedy};
@@ -99,14 +100,9 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
     let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
     let (findings, (running, seen)) = (Arc::<Findings>::default(), watch::channel(None));
     if let Some(address) = config.metrics_listen {
-        let (tls, found) = (tls.clone(), findings.clone());
-        let counters = move |raft: &Raft| {
-            let expires = tls.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            let mut all = counters(raft.metrics(), &found);
-            all.insert("certificate.expires".to_owned(), expires.as_secs());
-            all
-        };
-        let node = exporter::Node { raft: seen, findings: findings.clone(), counters: Box::new(counters) };
+        let (page, found) = (Page::new(&config, tls.clone()), findings.clone());
+        let counters = move |raft: &Raft| counters(raft.metrics(), &found);
+        let node = exporter::Node { raft: seen, findings: findings.clone(), counters: Box::new(counters), page };
         tokio::spawn(exporter::serve(exporter::bind(address).await?, node));
     }
     let starting = async {
@@ -202,6 +198,7 @@ async fn start(
             let seed = config.seed;
             *config = raft_core::Config { seed, ..settings };
         })
+        .accept_forwarding()
         .serve_clients(move |raft, clients| service(raft, service_cluster, limits, access, findings).run(clients))
         .start()
         .await?;
@@ -261,6 +258,9 @@ fn counters(metrics: &Metrics, findings: &Findings) -> BTreeMap<String, u64> {
         add("log.syncs", log.syncs());
         add("log.entries", log.entries());
         add("log.bytes_written", log.bytes_written());
+    }
+    if let Some(expires) = *findings.certificate_expires.borrow() {
+        add("certificate.expires", expires);
     }
     let snapshots = metrics.snapshots.snapshot();
     add("snapshot.made", snapshots.made);

@@ -40,7 +40,7 @@ pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
 ///
 /// A leader that has been deposed and does not know yet has an older term than its successor, has members in common
 /// with it, and is not followed by a majority.
-fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
+pub(super) fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
     let leaders: Vec<_> = answers.values().flatten().filter(|status| status.role == "leader").collect();
     let has_majority = |leader: &NodeStatus| {
         let voters: Vec<_> = leader.members.iter().filter(|(_, member)| member.role != "learner").collect();
@@ -174,7 +174,7 @@ fn note(status: &NodeStatus) -> String {
     not_ready.into_iter().chain(refusals).chain(followers).chain(transfers).collect::<Vec<_>>().join(", ")
 }
 
-fn lacks(lag: &Lag) -> String {
+pub(super) fn lacks(lag: &Lag) -> String {
     match *lag {
         // A silent follower may have lost what it had: do not say that it has everything.
         Lag { entries: 0, silent_ms, .. } if silent_ms > 0 => silence(silent_ms),

@@ -325,7 +325,7 @@ async fn prometheus_finds_the_figures_of_a_node() {
     assert!(answer.starts_with("HTTP/1.1 200 OK") && answer.contains("application/openmetrics-text"), "{answer}");
     assert!(answer.lines().any(|line| line == "raft_is_leader 1"), "{answer}");
     assert!(answer.lines().any(|line| line.starts_with("raft_applied_index ")), "{answer}");
-    assert!(get("/").starts_with("HTTP/1.1 404 "));
+    assert!(get("/nothing").starts_with("HTTP/1.1 404 "));
 }
 
 #[tokio::test]

@@ -338,7 +338,9 @@ impl Service {
         }
     }
 
-    fn describe(&self, raft: &Raft, status: &Status) -> NodeStatus {
+    /// What a client gets that asks for the status. For the program's status page.
+    #[doc(hidden)]
+    pub fn describe(&self, raft: &Raft, status: &Status) -> NodeStatus {
         let mut metrics = (self.metrics)();
         metrics.insert("log.start".to_owned(), status.log_start.index.0);
         let deferred = status.followers.iter().map(|follower| follower.deferred_appends).sum();
