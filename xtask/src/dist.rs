@@ -32,9 +32,9 @@ const SYSTEMD: [(&str, &str); 3] = [
 
 /// Packages raft-node as a tarball and a .deb, in target/dist.
 ///
-/// Both have the stripped release program, a systemd unit, man pages, completions, the manual and the licences. The .deb
-/// needs debhelper, which is installed if it is missing. Its maintainer is taken from the variables DEBFULLNAME and
-/// DEBEMAIL, or else from git's configuration.
+/// Both have the stripped release program, a systemd unit, man pages, completions, alert rules, a dashboard, the manual
+/// and the licences. The .deb needs debhelper, which is installed if it is missing. Its maintainer is taken from the
+/// variables DEBFULLNAME and DEBEMAIL, or else from git's configuration.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Package this build of raft-node, such as target/pgo/raft-node, instead of compiling one
@@ -90,6 +90,9 @@ fn collect(program: &Path, usr: &Path) -> Result<()> {
     workspace::read(Command::new(&stripped).args(["man", "--out"]).arg(usr.join("share/man/man1")))?;
     for (shell, path) in COMPLETIONS {
         write(&usr.join(path), &workspace::read(Command::new(&stripped).args(["completions", shell]))?)?;
+    }
+    for name in ["alerts.yml", "dashboard.json"] {
+        copy(&template("monitoring").join(name), &usr.join("share/raft-node").join(name))?;
     }
     let pages = [files(&root.join("docs"))?, files(&root.join("docs/plots"))?].concat();
     let others = ["README.md", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"].map(|name| root.join(name));
