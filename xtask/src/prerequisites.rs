@@ -3,6 +3,8 @@
 //! RocksDB is C++20 (a compiler and its library), its bindings are made with libclang, and build scripts ask pkg-config. On Debian
 //! and its relatives `apt-get` installs what is missing when this user may; otherwise one line to type is printed.
 
+pub(crate) mod monitoring;
+
 use std::io::{IsTerminal as _, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 
 use crate::report::{human, table};
-use crate::{chaos, setup, sim, workspace};
+use crate::{chaos, prerequisites, setup, sim, workspace};
 
 /// Code that is tested although a plain build leaves it out: the load generator's client for etcd, and the chaos program.
 const FEATURES: &str = "raft-benches/etcd,raft-node-chaos/program";
@@ -47,6 +47,9 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<()> {
     let started = Instant::now();
     setup::run(false)?;
+    if args.package.as_deref().is_none_or(|package| package == "raft-node") {
+        prerequisites::monitoring::ensure();
+    }
 
     eprintln!("tests: building (minutes the first time, seconds when little changed)");
     let programs = build(args)?;
