@@ -165,6 +165,8 @@ pub use rocks::{
     Acquaintance, FramingError, Health, Identity, KnownPeers, Options, RocksReader, RocksStorage, check_framing,
     cut_unfinished_write, ingested_paths,
 };
+#[doc(hidden)]
+pub use rocks::{Pace, scrub_database};
 pub use storage::{RecoveredLog, Storage, StorageReader};
 pub use store::{Engine, Store, StoreOptions, StoreReader};
 pub use turns::head_start;

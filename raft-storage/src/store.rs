@@ -9,7 +9,7 @@ use raft_core::{Entries, GroupId, LogIndex, NodeId, Write};
 use crate::error::StorageError;
 use crate::journal::{JournalOptions, JournalReader, JournalStorage};
 use crate::metrics::StorageMetrics;
-use crate::rocks::{Identity, KnownPeers, Options, RocksReader, RocksStorage};
+use crate::rocks::{Identity, KnownPeers, Options, Pace, RocksReader, RocksStorage};
 use crate::storage::{RecoveredLog, Storage, StorageReader};
 
 /// Storage engine for the logs of a node.
@@ -181,6 +181,20 @@ impl Storage for Store {
 
     fn delete(&mut self, group: GroupId) -> Result<bool, StorageError> {
         either!(self, store => store.delete(group))
+    }
+}
+
+impl StoreReader {
+    /// Checks what reading all entries does not: that no file is missing, and the files that only a start reads.
+    ///
+    /// # Errors
+    /// A file [is damaged](StorageError::is_damage), or cannot be read.
+    #[doc(hidden)]
+    pub fn scrub_files(&self, pace: Pace<'_>) -> Result<(), StorageError> {
+        match self {
+            StoreReader::RocksDb(reader) => reader.scrub_files(pace),
+            StoreReader::Journal(reader) => reader.scrub_files(pace),
+        }
     }
 }
 

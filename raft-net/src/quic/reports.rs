@@ -1,6 +1,7 @@
 //! Short reports that nodes exchange beside the protocol, as QUIC datagrams (RFC 9221).
 //!
 //! Each end says in the handshake whether it takes datagrams. So a node that knows of no reports is sent none.
+//! The first byte of a datagram is its topic, and the rest is the report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -16,7 +17,12 @@ use raft_core::NodeId;
 use crate::quic::endpoint::{Shared, speaks_newest};
 
 /// Bytes of reports that a connection keeps in each direction. The oldest are dropped.
-pub(crate) const BUFFER: usize = 4 << 10;
+pub(crate) const BUFFER: usize = 8 << 10;
+/// The topic of those who choose none.
+const DEFAULT_TOPIC: u8 = b'r';
+
+/// The last report of each peer on each topic, with the id of the connection on which it came.
+type Last = BTreeMap<(NodeId, u8), (usize, Bytes)>;
 
 /// Exchanges reports with the peers of a [`QuicTransport`](crate::QuicTransport), from any thread. Does not keep the
 /// transport alive.
@@ -26,13 +32,20 @@ pub(crate) const BUFFER: usize = 4 << 10;
 #[derive(Clone, Debug)]
 pub struct Reports {
     shared: Weak<Shared>,
-    /// The last report of each peer, with the id of the connection on which it came.
-    last: Arc<Mutex<BTreeMap<NodeId, (usize, Bytes)>>>,
+    topic: u8,
+    last: Arc<Mutex<Last>>,
 }
 
 impl Reports {
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        Reports { shared: Arc::downgrade(shared), last: Arc::default() }
+        Reports { shared: Arc::downgrade(shared), topic: DEFAULT_TOPIC, last: Arc::default() }
+    }
+
+    /// Reports that neither replace those on other topics nor are taken for them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn on_topic(&self, topic: u8) -> Self {
+        Reports { topic, ..self.clone() }
     }
 
     /// Sends `own`, which must fit into a packet (1000 bytes do), to all peers that are connected. Returns these peers,
@@ -41,15 +54,17 @@ impl Reports {
         let Some(shared) = self.shared.upgrade() else { return BTreeMap::new() };
         let connected = connected(&shared);
         let mut last = self.last.lock();
-        last.retain(|peer, (id, _)| connected.get(peer).is_some_and(|connection| connection.stable_id() == *id));
+        last.retain(|(peer, _), (id, _)| connected.get(peer).is_some_and(|connection| connection.stable_id() == *id));
+        let own = Bytes::from([&[self.topic], &own[..]].concat());
         for (peer, connection) in &connected {
             // Fails if the peer takes no datagrams, or has just gone.
             let _ = connection.send_datagram(own.clone());
-            last.extend(
-                std::iter::from_fn(|| arrived(connection)).last().map(|it| (*peer, (connection.stable_id(), it))),
-            );
+            for datagram in std::iter::from_fn(|| arrived(connection)).filter(|datagram| !datagram.is_empty()) {
+                last.insert((*peer, datagram[0]), (connection.stable_id(), datagram.slice(1..)));
+            }
         }
-        connected.into_keys().map(|peer| (peer, last.get(&peer).map(|(_, report)| report.clone()))).collect()
+        let report = |peer| last.get(&(peer, self.topic)).map(|(_, report)| report.clone());
+        connected.into_keys().map(|peer| (peer, report(peer))).collect()
     }
 
     /// The peers that are connected, and speak `raft/9`. Nodes of version 0.1.0 speak only `raft/8`.

@@ -18,6 +18,7 @@ async fn each_connected_peer_is_listed_with_its_last_report() {
         let exchange = async {
             while first.exchange(&Bytes::new()) != expected {
                 sender.exchange(&report.into());
+                sender.on_topic(0).exchange(&"about something else".into());
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };

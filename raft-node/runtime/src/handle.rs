@@ -15,6 +15,7 @@ use raft_node_api::sessions::{Route, has_expired};
 use smallvec::smallvec;
 use tokio::sync::{oneshot, watch};
 
+use crate::base::checks::Checks;
 use crate::base::error::{Fatal, SnapshotError, TransferFailure};
 use crate::base::metrics::Metrics;
 use crate::base::reply::{Applied, OneShot, RequestError, Responder};
@@ -50,6 +51,7 @@ pub(crate) struct Links {
     pub(crate) stopped: watch::Receiver<Stopped>,
     pub(crate) reports: Option<Reports>,
     pub(crate) lost_entries: Arc<AtomicBool>,
+    pub(crate) checks: watch::Sender<Checks>,
 }
 
 impl Raft {
@@ -209,6 +211,25 @@ impl Raft {
         receiver.await.map_err(|_| RequestError::ShuttingDown)
     }
 
+    /// [`status`](Self::status) for threads outside of a runtime; `None` if the group has ended.
+    pub(crate) fn blocking_status(&self) -> Option<Status> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(Request::Status(sender));
+        receiver.blocking_recv().ok()
+    }
+
+    /// Which members have applied the same entries as this node, and how far the [scrub](crate::Builder::scrub) has come.
+    ///
+    /// Nodes from [`Builder::start`](crate::Builder::start) compare themselves all the time, whatever their state
+    /// machine, and one that differs from a majority ends with [`Fatal::Diverged`]. Other nodes find nothing.
+    pub fn checks(&self) -> Checks {
+        self.links.checks.borrow().clone()
+    }
+
+    pub(crate) fn note_checks(&self, change: impl FnOnce(&mut Checks)) {
+        self.links.checks.send_modify(change);
+    }
+
     /// Makes a snapshot of what is applied now, whatever the policy says, and then compacts the log. Writes go on meanwhile. Returns the index of the
     /// last entry that is in the snapshot, when its file is on the disk.
     ///
@@ -341,6 +362,7 @@ mod tests {
             stopped: watch::channel(Stopped::default()).1,
             reports: None,
             lost_entries: Arc::default(),
+            checks: watch::Sender::default(),
         };
         let life = Life { group: GroupId::FIRST, number: 1 };
         Raft::new(NodeId(1), life, None, Metrics::default(), links)

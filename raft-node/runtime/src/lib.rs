@@ -26,7 +26,9 @@ pub mod server;
 #[doc(hidden)]
 pub mod fuzzing;
 
+pub use base::checks::Checks;
 pub use base::damage::Damage;
+pub use base::divergence::Divergence;
 pub use base::durations::Durations;
 pub use base::error::{Fatal, GroupError, SnapshotError, SnapshotFileError, StartError, TransferFailure};
 pub use base::metrics::{Metrics, SnapshotMetrics, SnapshotStats};

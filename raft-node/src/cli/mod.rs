@@ -4,6 +4,7 @@ mod arguments;
 mod backup;
 mod cert;
 mod certificates;
+mod checks;
 mod commands;
 mod dev;
 mod exporter;
@@ -26,6 +27,7 @@ mod space;
 mod stale;
 mod status;
 mod templates;
+mod verify;
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -106,6 +108,10 @@ enum Command {
     Scan(ScanArgs),
     /// Show what each node knows of itself
     Status(StatusArgs),
+    /// Compare the stores of all members at one index; fails unless all agree
+    ///
+    /// Each node reads its whole store. One whose store differs from those of a majority counts as damaged, and stops.
+    Verify(verify::VerifyArgs),
     /// Show or change who belongs to the cluster
     Member(MemberArgs),
     /// Have nodes make a snapshot of their state, and compact their logs
@@ -450,6 +456,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Cas(args) => commands::cas(&args),
         Command::Scan(args) => commands::scan(&args),
         Command::Status(args) => status::run(&args.client, args.timings),
+        Command::Verify(args) => verify::run(&args),
         Command::Member(args) => member::run(&args),
         Command::Transfer(args) => commands::transfer(&args),
         Command::Snapshot(args) => backup::snapshot(&args),
@@ -520,6 +527,7 @@ impl Command {
             | Command::Member(MemberArgs { client, .. })
             | Command::Transfer(TransferArgs { client, .. })
             | Command::Snapshot(SnapshotArgs { client, .. })
+            | Command::Verify(verify::VerifyArgs { client, .. })
             | Command::Status(StatusArgs { client, .. }) => Some(client),
             _ => None,
         }

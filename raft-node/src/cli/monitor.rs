@@ -13,6 +13,7 @@ use raft_node::{Damage, Raft};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use super::checks::{Found, StoreComparison};
 use super::health::{Progress, Report, Voters};
 use super::space::{Disk, Quota};
 use super::stale::StaleFile;
@@ -32,6 +33,7 @@ const SNAPSHOT_STAYS: Duration = Duration::from_mins(10);
 #[derive(Debug, Default)]
 pub(super) struct Findings {
     pub(super) quota: Quota,
+    pub(super) checks: Found,
     last: watch::Sender<Look>,
     /// In seconds since 1970; `None` before the first look.
     pub(super) certificate_expires: watch::Sender<Option<u64>>,
@@ -61,6 +63,7 @@ pub(super) struct Monitor {
     findings: Arc<Findings>,
     progress: Progress,
     stale: StaleFile,
+    comparison: StoreComparison,
     /// The report that is sent next.
     report: Option<Report>,
     handing_over: Option<JoinHandle<()>>,
@@ -86,6 +89,7 @@ impl Monitor {
             findings,
             progress: Progress::default(),
             stale: StaleFile::new(&config.data_dir, Instant::now()),
+            comparison: StoreComparison::default(),
             report: None,
             handing_over: None,
             compacted: None,
@@ -130,6 +134,7 @@ impl Monitor {
         let (now, time) = (Instant::now(), SystemTime::now());
         let clock = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         self.stale.update(status, now);
+        self.comparison.look(raft, &status.membership, &self.store, &self.findings.checks);
         // If the directory is gone, the node is about to notice.
         let Ok(disk) = Disk::of(&self.data_dir) else { return };
         let reserve = disk.reserve(self.store.needed_bytes(), self.limits.max_value_bytes);

@@ -18,6 +18,14 @@ pub(super) struct NeedsRepair(String);
 
 /// If the error of node `id` is about damaged data, adds what has to be done.
 pub(super) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
+    if error.chain().any(is_divergence) {
+        return anyhow::Error::new(NeedsRepair(format!(
+            "{}. Keep its files, and choose. For the history of the others: `raft-node member remove {id}`, move its data \
+             directory aside, start it with --join, and `raft-node member add {id} ADDRESS`. For its own: see \"Two histories\" \
+             in docs/operations.md",
+            super::told(&error)
+        )));
+    }
     if !error.chain().any(is_damage) {
         return error;
     }
@@ -27,6 +35,11 @@ pub(super) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
          of them, or `raft-node restore` (docs/operations.md)",
         super::told(&error)
     )))
+}
+
+fn is_divergence(error: &(dyn std::error::Error + 'static)) -> bool {
+    matches!(error.downcast_ref(), Some(StartError::Diverged(_)))
+        || error.downcast_ref::<Arc<Fatal>>().is_some_and(|fatal| fatal.is_divergence())
 }
 
 fn is_damage(error: &(dyn std::error::Error + 'static)) -> bool {

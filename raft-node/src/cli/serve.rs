@@ -180,7 +180,10 @@ async fn start(
     Disk::of(&data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
 
     let service_cluster = cluster.clone();
+    let scrub = store.scrub();
     let raft = Raft::builder(store)
+        .scrub(config.scrub_bytes_per_second, config.scrub_pause)
+        .scrub_also(scrub)
         .identity(id, cluster.clone())
         .data_dir(&data_dir)
         .listen(listen)
@@ -244,7 +247,7 @@ fn admit(command: &[u8], max_value: usize) -> Result<(), Response> {
 }
 
 fn counters(metrics: &Metrics, findings: &Findings) -> BTreeMap<String, u64> {
-    let mut counters = BTreeMap::new();
+    let mut counters = findings.checks.counters();
     let mut add = |name: &str, value: u64| {
         counters.insert(name.to_owned(), value);
     };

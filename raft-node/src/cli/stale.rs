@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use raft_core::Status;
-use raft_node::Damage;
+use raft_node::{Damage, Divergence};
 use rustix::process::{FlockType, fcntl_getlk};
 
 const FILE: &str = "STALE";
@@ -68,6 +68,9 @@ impl StaleFile {
 /// Why the state in this data directory may be old, if it may. Gives a node that has just found a leader the time to
 /// say so.
 pub(super) fn lasting(data_dir: &Path) -> Option<String> {
+    if let Err(divergence) = Divergence::check(data_dir) {
+        return Some(format!("it has stopped, since {}", divergence.cause));
+    }
     let damage = [data_dir.to_owned(), data_dir.join("kv")].into_iter().find_map(|dir| Damage::check(&dir).err());
     if let Some(damage) = damage {
         return Some(format!("it has stopped, since {damage}"));

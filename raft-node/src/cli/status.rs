@@ -9,7 +9,7 @@ use raft_node::client::Error;
 use raft_node::client::protocol::{Lag, Member, NodeStatus, SnapshotTransfer};
 use serde_json::{Value, json};
 
-use super::{ClientArgs, Done, commands, output};
+use super::{ClientArgs, Done, commands, output, verify};
 
 type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 
@@ -31,6 +31,10 @@ pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
                  of them; stop the nodes of the others, and add them to it with empty directories and --join"
             );
         }
+        if let Some(note) = verify::not_compared(answers.values().flatten()).filter(|_| !args.json) {
+            output::hint(&note);
+        }
+        verify::check_histories(answers.values().flatten())?;
         let led = answers.values().flatten().any(|status| status.role == "leader");
         Ok(if led { Done::Ok } else { Done::NoLeader })
     })

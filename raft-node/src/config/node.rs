@@ -67,6 +67,10 @@ pub struct NodeConfig {
     pub direct_io: bool,
     /// Memory for the key-value store.
     pub kv: KvOptions,
+    /// Bytes a second that the scrub reads; 0: there is none.
+    pub scrub_bytes_per_second: u64,
+    /// Time before each pass of the scrub.
+    pub scrub_pause: Duration,
     /// Whether it is measured where the time of writes goes.
     pub timings: bool,
     /// Address at which Prometheus reads the node's metrics (HTTP, `/metrics`); absent: none.
@@ -208,6 +212,10 @@ struct StorageSection {
     block_cache_bytes: Option<usize>,
     #[serde(deserialize_with = "size")]
     value_cache_bytes: Option<usize>,
+    #[serde(deserialize_with = "rate")]
+    scrub_bytes_per_second: Option<u64>,
+    #[serde(deserialize_with = "millis")]
+    scrub_pause_ms: Option<u64>,
 }
 
 #[derive(Default, Deserialize)]
@@ -434,6 +442,8 @@ impl NodeConfig {
             kv: storage.validate(source)?,
             engine: overrides.engine.or(storage.engine).map(Engine::from),
             direct_io: storage.direct_io.unwrap_or(JournalOptions::default().direct_io),
+            scrub_bytes_per_second: storage.scrub_bytes_per_second.unwrap_or(2_000_000),
+            scrub_pause: storage.scrub_pause_ms.map_or(Duration::from_mins(1), Duration::from_millis),
             timings: metrics.timings,
             metrics_listen: metrics_listen.transpose()?,
             log,

@@ -30,6 +30,8 @@ mod store;
 #[cfg(test)]
 mod testing;
 
+#[doc(hidden)]
+pub use db::monitor::Checksum;
 pub use db::monitor::KvMonitor;
 pub use db::open::{KvError, KvIdentity, KvOptions};
 pub use raft_node_api::kv::{

@@ -22,25 +22,25 @@ pub(crate) fn noise(length: usize) -> Vec<u8> {
 }
 
 /// The largest file in `dir` with this part in its name.
-fn largest(dir: &Path, part: &str) -> PathBuf {
+pub(crate) fn largest(dir: &Path, part: &str) -> PathBuf {
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let named = paths.filter(|path| path.file_name().unwrap().to_string_lossy().contains(part));
     named.max_by_key(|path| fs::metadata(path).unwrap().len()).expect("there is one")
 }
 
-fn flip_a_bit(file: &Path, at: impl FnOnce(usize) -> usize) {
+pub(crate) fn flip_a_bit(file: &Path, at: impl FnOnce(usize) -> usize) {
     let mut bytes = fs::read(file).unwrap();
     let at = at(bytes.len());
     bytes[at] ^= 4;
     fs::write(file, bytes).unwrap();
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
 }
 
 /// Checks that the node ends by itself and names the cause and the remedy, and does so again when it is restarted.
-fn stops_for_good(cluster: &mut Cluster, id: NodeId, cause: &str) {
+pub(crate) fn stops_for_good(cluster: &mut Cluster, id: NodeId, cause: &str) {
     for is_restart in [false, true] {
         if is_restart {
             cluster.spawn(id);
@@ -228,6 +228,7 @@ async fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() 
     cluster.client().put(b"owner", b"bob").await.unwrap();
     cluster.spawn(first);
     stops_for_good(&mut cluster, first, "histories differ");
+    assert!(!cluster.file(first, "data").join("DAMAGED").exists(), "it must not be repaired");
     assert_eq!(cluster.run(Some(first), &["backup", "--stale", "backup"]).0, 0);
     assert!(fs::read(cluster.dir().join("backup")).unwrap().windows(5).any(|bytes| bytes == b"alice"));
 }

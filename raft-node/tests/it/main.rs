@@ -7,6 +7,7 @@ mod certificates;
 mod clients;
 mod cluster;
 mod command_line;
+mod compare;
 mod conformance;
 #[path = "../../../raft-core/tests/it/corpus.rs"]
 mod corpus;
@@ -35,6 +36,7 @@ mod replica_faults;
 mod review;
 mod room;
 mod scripted;
+mod scrub;
 mod secrets;
 mod sessions;
 mod setup;

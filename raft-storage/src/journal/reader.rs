@@ -9,7 +9,7 @@ use raft_core::{Entries, GroupId, LogIndex, Segment};
 use super::file::SegmentFile;
 use super::index::{self, Index, Location};
 use crate::error::StorageError;
-use crate::rocks::RocksReader;
+use crate::rocks::{Pace, RocksReader};
 use crate::storage::{Found, StorageReader};
 
 /// Size up to which a piece is read together with its neighbours, in bytes: for it, a system call costs more than a copy.
@@ -36,12 +36,26 @@ pub struct JournalReader {
     /// a segment is used twice.
     begun: Arc<Mutex<VecDeque<(Location, Segment)>>>,
     /// Keeps the directory locked.
-    _meta: RocksReader,
+    meta: RocksReader,
 }
 
 impl JournalReader {
     pub(super) fn new(index: Arc<RwLock<Index>>, meta: RocksReader) -> Self {
-        JournalReader { index, begun: Arc::default(), _meta: meta }
+        JournalReader { index, begun: Arc::default(), meta }
+    }
+
+    pub(crate) fn scrub_files(&self, pace: Pace<'_>) -> Result<(), StorageError> {
+        let files: Vec<_> = self.index.read().segments().map(|held| held.file.clone()).collect();
+        // In this order: a segment leaves the index before its file is renamed or removed.
+        let is_lost = |file: &&Arc<SegmentFile>| {
+            file.path().try_exists().is_ok_and(|exists| !exists) && self.index.read().holds(file.number)
+        };
+        if let Some(file) = files.iter().find(is_lost) {
+            let (place, what) = (file.path().display().to_string(), "the file is missing".to_owned());
+            return Err(StorageError::Damaged { place, what });
+        }
+        drop(files);
+        self.meta.scrub_files(pace)
     }
 
     /// Reads neighbours, and lets `found` take its share. Returns whether it wants more.

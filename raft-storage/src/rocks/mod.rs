@@ -19,6 +19,7 @@ mod purge;
 mod reader;
 mod record;
 mod scan;
+mod scrub;
 mod torn;
 mod upgrade;
 mod waste;
@@ -50,6 +51,7 @@ use purge::Purger;
 pub use reader::{Health, RocksReader};
 use record::Key;
 use scan::{GroupState, Scanned};
+pub use scrub::{Pace, scrub_database};
 pub use torn::cut_unfinished_write;
 
 use crate::error::StorageError;

@@ -36,6 +36,10 @@ impl RocksReader {
         RocksReader { db, catalog, begun, stall }
     }
 
+    pub(crate) fn scrub_files(&self, pace: super::Pace<'_>) -> Result<(), StorageError> {
+        super::scrub_database(&self.db, pace)
+    }
+
     /// Asks RocksDB for the state of the database. Takes microseconds; ask every few seconds.
     ///
     /// # Errors

@@ -24,18 +24,7 @@ pub struct Damage {
 impl Damage {
     /// Durably records damage in `dir`. An earlier record stays as it is. A failure is logged: the caller stops anyway.
     pub fn record(dir: &Path, cause: &str) {
-        let write = || {
-            let mut file = File::create_new(dir.join(FILE))?;
-            // On a full disk the file stays empty, which counts as well.
-            let written = writeln!(file, "{cause}").and_then(|()| file.sync_all());
-            File::open(dir)?.sync_all().and(written)
-        };
-        match write() {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-                tracing::warn!(dir = %dir.display(), %error, "cannot record the damage");
-            }
-            _ => {}
-        }
+        write_record(dir, FILE, cause);
     }
 
     /// Checks that no damage is on record in `dir`, which need not exist.
@@ -44,16 +33,33 @@ impl Damage {
     /// The record, even if it cannot be read.
     pub fn check(dir: &Path) -> Result<(), Damage> {
         let file = dir.join(FILE);
-        if file.symlink_metadata().is_err() {
-            return Ok(());
-        }
-        let text = fs::read(&file).unwrap_or_default();
-        let cause = match String::from_utf8_lossy(&text).trim() {
-            "" => "the log of that time says what".to_owned(),
-            cause => cause.to_owned(),
-        };
-        Err(Damage { file, cause })
+        read_record(&file).map_or(Ok(()), |cause| Err(Damage { file, cause }))
     }
+}
+
+pub(super) fn write_record(dir: &Path, name: &str, cause: &str) {
+    let write = || {
+        let mut file = File::create_new(dir.join(name))?;
+        // On a full disk the file stays empty, which counts as well.
+        let written = writeln!(file, "{cause}").and_then(|()| file.sync_all());
+        File::open(dir)?.sync_all().and(written)
+    };
+    match write() {
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
+            tracing::warn!(dir = %dir.display(), %error, "cannot write the file {name}");
+        }
+        _ => {}
+    }
+}
+
+/// What a record says, if it exists.
+pub(super) fn read_record(file: &Path) -> Option<String> {
+    file.symlink_metadata().ok()?;
+    let text = fs::read(file).unwrap_or_default();
+    Some(match String::from_utf8_lossy(&text).trim() {
+        "" => "the log of that time says what".to_owned(),
+        cause => cause.to_owned(),
+    })
 }
 
 #[cfg(test)]

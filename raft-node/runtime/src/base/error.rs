@@ -9,6 +9,7 @@ use raft_net::NetError;
 use raft_storage::StorageError;
 
 use super::damage::Damage;
+use super::divergence::Divergence;
 
 /// Why a node did not start. Nothing of it is left running.
 #[derive(Debug, thiserror::Error)]
@@ -74,6 +75,9 @@ pub enum StartError {
     /// The node has found damage before. Replace it as if its disk was lost.
     #[error(transparent)]
     Damaged(#[from] Damage),
+    /// The node was stopped because its history differs from that of the others. A person has to choose between them.
+    #[error(transparent)]
+    Diverged(#[from] Divergence),
     /// The data directory cannot be made or used.
     #[error("cannot use {} as the data directory: {source}", dir.display())]
     #[non_exhaustive]
@@ -151,16 +155,40 @@ pub enum Fatal {
         /// The entry.
         index: LogIndex,
     },
+    /// A majority of the voters has applied other entries than this node. It ends the node, whose files may hold the
+    /// only copy of acknowledged writes: keep them.
+    #[error(
+        "a majority (node {}) has applied other entries up to index {index} than this node: the nodes' histories differ, as \
+         after a disk was reverted, and this one may have the only copy of acknowledged writes",
+        majority.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    )]
+    #[non_exhaustive]
+    Diverged {
+        /// The voters that agree with each other.
+        majority: Vec<NodeId>,
+        /// The histories part at this entry, or before it.
+        index: LogIndex,
+    },
 }
 
 impl Fatal {
+    /// Whether the cluster has two histories, between which a person has to choose. With the built-in storage that is
+    /// [on record](crate::Divergence) in the data directory.
+    pub fn is_divergence(&self) -> bool {
+        matches!(self, Fatal::CommittedConflict { .. } | Fatal::Diverged { .. })
+    }
+
     /// Whether the node's log cannot be trusted, so that a restart is no remedy: replace the node as if its disk was
     /// lost. With the built-in storage that is [on record](crate::Damage) in the data directory, if that still exists.
     pub fn is_damage(&self) -> bool {
         match self {
             Fatal::Storage(error) => error.is_damage(),
-            Fatal::LogGone(_) | Fatal::CommittedConflict { .. } => true,
-            Fatal::StateMachine(_) | Fatal::Network | Fatal::ThreadLost(_) => false,
+            Fatal::LogGone(_) => true,
+            Fatal::StateMachine(_)
+            | Fatal::Network
+            | Fatal::ThreadLost(_)
+            | Fatal::CommittedConflict { .. }
+            | Fatal::Diverged { .. } => false,
         }
     }
 }

@@ -2,9 +2,12 @@
 
 pub(crate) mod background;
 pub(crate) mod cancel;
+pub(crate) mod checks;
 pub(crate) mod clock;
 pub(crate) mod damage;
 pub(crate) mod defaults;
+pub(crate) mod digest;
+pub(crate) mod divergence;
 pub(crate) mod durations;
 pub(crate) mod error;
 pub(crate) mod liveness;

@@ -471,7 +471,7 @@ impl<T: Transport> Host<T> {
             opened.discard();
             return Err(GroupError::ShuttingDown);
         }
-        let Opened { mut group, shelf, published, reservation } = opened;
+        let Opened { mut group, shelf, published, reservation, .. } = opened;
         let id = reservation.keep().group;
         self.taken.remove(&id);
         group.participation = self.reception.participation(self.tools.now(), group.driver.core());

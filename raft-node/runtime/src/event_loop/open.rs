@@ -11,7 +11,7 @@ use raft_core::driver::Driver;
 use raft_core::{Config, GroupId, Instant, LogId, LogIndex, Membership, NodeId, Raft as Core, Recovered, SnapshotMeta};
 use raft_net::Reports;
 use raft_node_api::{RestoreError, StateMachine};
-use raft_storage::{RecoveredLog, Storage, StorageError, head_start};
+use raft_storage::{RecoveredLog, Storage, StorageError, StoreReader, head_start};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 
@@ -42,6 +42,7 @@ use crate::snapshot::policy::{Ledger, SnapshotPolicy};
 use crate::snapshot::rate_limiter::RateLimiter;
 use crate::snapshot::writers::{self, Shelf};
 use crate::workers::applier::{self, Applier, Progress};
+use crate::workers::digest_file::DigestFile;
 use crate::workers::inbox::{Inbox, News};
 use crate::workers::pool::Pool;
 use crate::workers::shutdown::Farewell;
@@ -73,6 +74,8 @@ pub(crate) struct Tools {
     pub(crate) doorkeeper: Doorkeeper,
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) reports: Option<Reports>,
+    /// The log, if the node has one group in the built-in storage. That group then keeps a digest.
+    pub(crate) sole_log: Option<StoreReader>,
     /// Metrics of the node. Each group has its own metrics of snapshots.
     pub(crate) metrics: Metrics,
     pub(crate) limiter: Arc<RateLimiter>,
@@ -103,6 +106,7 @@ pub(crate) struct Opened {
     /// Publishes the members' addresses to the group's handles.
     pub(crate) published: watch::Sender<Addresses>,
     pub(crate) reservation: Reservation,
+    pub(crate) digest: Option<Arc<DigestFile>>,
 }
 
 impl Opened {
@@ -178,6 +182,7 @@ pub(crate) fn open<M: StateMachine>(
     let directory = open_directory(tools.data_dir.as_deref(), life.group, tools.limiter.clone())?;
     let restored = restore(&mut machine, &log, directory.as_deref(), Wanted::WhatItNeeds, &tools.call_off)?;
     let state = state_of(machine.applied(), &log, restored.as_ref(), &founders);
+    let digest = open_digest(tools, &log, state.last)?;
     let durable = machine.durable();
     if let Some(directory) = &directory {
         directory.log_begins_after(log.log_start.index);
@@ -216,6 +221,7 @@ pub(crate) fn open<M: StateMachine>(
         keeper: tools.keeper.clone(),
         progress: progress.clone(),
         marker: marker.clone(),
+        digest: digest.clone(),
     };
     let own = GroupState {
         life,
@@ -240,6 +246,7 @@ pub(crate) fn open<M: StateMachine>(
         stopped: stopped_seen,
         reports: tools.reports.clone(),
         lost_entries: own.lost_entries.clone(),
+        checks: watch::Sender::default(),
     };
     let group = Group {
         driver: Driver::new(core),
@@ -263,7 +270,12 @@ pub(crate) fn open<M: StateMachine>(
         active: false,
         over: false,
     };
-    Ok(Opened { group, shelf, published, reservation })
+    Ok(Opened { group, shelf, published, reservation, digest })
+}
+
+fn open_digest(tools: &Tools, log: &RecoveredLog, applied: LogId) -> Result<Option<Arc<DigestFile>>, StorageError> {
+    let (Some(data_dir), Some(reader)) = (&tools.data_dir, &tools.sole_log) else { return Ok(None) };
+    Ok(Some(Arc::new(DigestFile::open(data_dir, tools.incarnation, (log, reader), applied)?)))
 }
 
 /// Checks that the largest entry fits into a frame, and the core's window into the queue to a peer.

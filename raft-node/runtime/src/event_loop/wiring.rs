@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_net::{ClientConnection, Inbound, Reports, Transport};
 use raft_node_api::MemberInfo;
-use raft_storage::Storage;
+use raft_storage::{Storage, StoreReader};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -37,6 +37,7 @@ use crate::snapshot::rate_limiter::RateLimiter;
 use crate::snapshot::writers;
 use crate::workers::data_dir::Monitor;
 use crate::workers::inbox::{Inbox, News};
+use crate::workers::periodic::Periodic;
 use crate::workers::pool::Pool;
 use crate::workers::queries::Spent;
 use crate::workers::{applier, reader, writer};
@@ -81,6 +82,8 @@ pub(crate) struct Parts<S, T> {
     pub(crate) monitor: Option<Monitor>,
     /// Only with the built-in transport.
     pub(crate) reports: Option<Reports>,
+    /// Only with the built-in storage.
+    pub(crate) log: Option<StoreReader>,
 }
 
 impl<S: Storage, T> Parts<S, T> {
@@ -100,6 +103,7 @@ impl<S: Storage, T> Parts<S, T> {
             patience: None,
             monitor: None,
             reports: None,
+            log: None,
         }
     }
 }
@@ -112,6 +116,10 @@ pub(crate) struct Ends {
     pub(crate) stopped: watch::Receiver<Stopped>,
     pub(crate) runtime: Handle,
     pub(crate) configured: Arc<BTreeMap<NodeId, String>>,
+    /// Only with the built-in storage.
+    pub(crate) log: Option<StoreReader>,
+    /// Takes the threads that are started with the handle, and end with the node.
+    pub(crate) periodic: std::sync::mpsc::Sender<Periodic>,
 }
 
 /// A node that is ready to run.
@@ -119,6 +127,7 @@ pub(crate) struct Wired<T> {
     host: Host<T>,
     threads: Vec<JoinHandle<()>>,
     monitor: Option<Monitor>,
+    periodic: Vec<Periodic>,
     pub(crate) stopped: watch::Sender<Stopped>,
 }
 
@@ -143,7 +152,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     begin: impl FnOnce(&mut Host<T>, Ends) -> Result<H, StartError>,
 ) -> Result<WiredNode<T, H>, StartError> {
     let Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate } = site;
-    let Parts { storage, mut transport, network, clients, address, mut metrics, .. } = parts;
+    let Parts { storage, mut transport, network, clients, address, mut metrics, log, .. } = parts;
     let Parts { incarnation, doorkeeper, inbox: (inbox, internal), room, patience, monitor, reports, .. } = parts;
     let reception = Reception::new(patience);
     metrics.timings.clone_from(&timings);
@@ -180,12 +189,16 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
         doorkeeper: doorkeeper.clone(),
         standing: reception.watch(),
         reports,
+        sole_log: None,
         metrics: metrics.clone(),
         limiter: limiter.clone(),
         call_off: CallOff::default(),
     };
     let (stopped, stopped_seen) = watch::channel(Stopped::default());
+    let (periodic, started) = std::sync::mpsc::channel();
     let ends = Ends {
+        log,
+        periodic,
         requests,
         address,
         stopped: stopped_seen,
@@ -212,10 +225,13 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     let inlets = Inlets { internal, network, requests: asked };
     let mut host = Host::new(inlets, outlets, tools, reception, metrics.strays);
     match begin(&mut host, ends) {
-        Ok(handle) => Ok((Wired { host, threads, monitor, stopped }, handle, clients)),
+        Ok(handle) => {
+            Ok((Wired { host, threads, monitor, periodic: started.try_iter().collect(), stopped }, handle, clients))
+        }
         Err(error) => {
             // Waits until the threads are gone: what they had opened may be opened again at once.
             drop(host);
+            threads.extend(started.try_iter().map(Periodic::end));
             threads.extend(monitor.map(|monitor| monitor.end(None)));
             join(threads);
             Err(error)
@@ -226,12 +242,13 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
 impl<T: Transport> Wired<T> {
     /// Runs the node to its end, and makes sure that what was handed to its threads is finished.
     pub(crate) async fn run(self) -> End {
-        let Wired { host, mut threads, monitor, stopped } = self;
+        let Wired { host, mut threads, monitor, periodic, stopped } = self;
         let Ended { mut result, transport, sole } = host.run().await;
         if let Err(error) = &result {
             tracing::error!(%error, "the node stops");
         }
         threads.extend(monitor.map(|monitor| monitor.end(result.as_ref().err().map(Arc::as_ref))));
+        threads.extend(periodic.into_iter().map(Periodic::end));
         // With the loop its senders are gone, so the threads finish what is queued, and end. They are joined on a
         // thread of its own. Not on this one: a client service that was about to open a group has senders, too, and
         // only drops them when it learns here that the node ends. Nor on one of the runtime's blocking threads, which

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::time::Duration;
 
 use raft_core::{Config, GroupId, NodeId};
 use raft_net::{ClientConnection, Inbound, Transport};
 use raft_node_api::StateMachine;
-use raft_storage::Storage;
+use raft_storage::{Pace, Storage};
 use tokio::sync::mpsc;
 
 use super::launch::{self, ClientService, Prepared, Start, node_settings};
+use super::{compare, scrub};
 use crate::base::defaults;
 use crate::base::error::StartError;
 use crate::event_loop::host::Host;
@@ -39,6 +41,7 @@ pub struct Builder<M> {
     snapshots: SnapshotPolicy,
     tune: Tune,
     clients: Option<ClientService<Raft>>,
+    scrub: scrub::Settings,
 }
 
 impl Raft {
@@ -51,6 +54,7 @@ impl Raft {
             snapshots: SnapshotPolicy::default(),
             tune: Box::new(|_| {}),
             clients: None,
+            scrub: scrub::Settings::default(),
         }
     }
 }
@@ -81,6 +85,23 @@ impl<M: StateMachine> Builder<M> {
     /// When the log is compacted.
     pub fn snapshot_policy(mut self, policy: SnapshotPolicy) -> Self {
         self.snapshots = policy;
+        self
+    }
+
+    /// Has the log and the snapshots read again and again, at this rate and with a `pause` before each pass, so that damage
+    /// is found before the data are needed. Only with [`start`](Self::start). By default, or with a rate of 0, nothing is read.
+    ///
+    /// A damaged log ends the node. A damaged snapshot shows in [`SnapshotMetrics::damage`](crate::SnapshotMetrics::damage).
+    pub fn scrub(mut self, bytes_per_second: u64, pause: Duration) -> Self {
+        (self.scrub.bytes_per_second, self.scrub.pause) = (bytes_per_second, pause);
+        self
+    }
+
+    /// Adds the files of the state machine to each pass of the [scrub](Self::scrub). `pass` reports damage itself, and
+    /// returns whether it has read everything.
+    #[doc(hidden)]
+    pub fn scrub_also(mut self, pass: impl FnMut(Pace<'_>) -> bool + Send + 'static) -> Self {
+        self.scrub.machine = Some(Box::new(pass));
         self
     }
 
@@ -115,7 +136,7 @@ impl<M: StateMachine> Builder<M> {
     pub async fn start(mut self) -> Result<Raft, StartError> {
         let plan = self.plan()?;
         let opening = self.start.quic()?;
-        launch::launch(opening, open_sole(self.machine, plan), self.clients).await
+        launch::launch(opening, open_sole(self.machine, plan, self.scrub), self.clients).await
     }
 
     /// Starts the node with another storage and another transport, which delivers to `network`.
@@ -141,7 +162,7 @@ impl<M: StateMachine> Builder<M> {
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Raft, StartError> {
         let (opening, machine, plan) = self.with(storage, transport, network)?;
-        launch::launch(opening, open_sole(machine, plan), None).await
+        launch::launch(opening, open_sole(machine, plan, scrub::Settings::default()), None).await
     }
 
     /// As [`start_with`](Self::start_with), but the node runs as a task of the calling runtime, not on its own thread
@@ -163,7 +184,7 @@ impl<M: StateMachine> Builder<M> {
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Raft, StartError> {
         let (opening, machine, plan) = self.with(storage, transport, network)?;
-        launch::launch_here(opening, open_sole(machine, plan)).await
+        launch::launch_here(opening, open_sole(machine, plan, scrub::Settings::default())).await
     }
 
     fn with<S: Storage, T: Transport + Send + 'static>(
@@ -195,13 +216,23 @@ impl<M: StateMachine> Builder<M> {
 fn open_sole<M: StateMachine, T: Transport>(
     machine: M,
     plan: Plan,
+    scrub: scrub::Settings,
 ) -> impl FnOnce(&mut Host<T>, Ends) -> Result<Raft, StartError> + Send {
     move |host, ends| {
-        let (tools, reservation) = host.reserve(GroupId::FIRST).map_err(|_| StartError::Died)?;
+        let (mut tools, reservation) = host.reserve(GroupId::FIRST).map_err(|_| StartError::Died)?;
+        tools.sole_log = ends.log;
         let opened = open::open(&tools, reservation, machine, plan)?;
         let raft = opened.group.raft.clone().ends_with(ends.stopped);
+        let (digest, snapshots) = (opened.digest.clone(), opened.shelf.directory.clone());
         host.install(opened).map_err(|_| StartError::Died)?;
         host.end_with(GroupId::FIRST);
+        // Sending does not fail: the caller has the other end.
+        if let (Some(digest), Some(reports)) = (digest, &tools.reports) {
+            let _ = ends.periodic.send(compare::spawn(raft.clone(), digest, reports, tools.inbox.clone())?);
+        }
+        if let (Some(log), Some(snapshots), 1..) = (tools.sole_log, snapshots, scrub.bytes_per_second) {
+            let _ = ends.periodic.send(scrub::spawn(raft.clone(), scrub, log, snapshots, tools.inbox)?);
+        }
         Ok(raft)
     }
 }

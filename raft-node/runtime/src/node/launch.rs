@@ -199,6 +199,7 @@ impl Start {
                 Metrics { storage: Some(storage.metrics()), net: Some(transport.metrics()), ..Metrics::default() };
             let (clients, reports) = (Some(clients), Some(transport.reports()));
             Ok(Parts {
+                log: Some(storage.reader()),
                 storage,
                 transport,
                 network,

@@ -2,9 +2,11 @@
 
 pub(crate) mod backup;
 pub(crate) mod builder;
+mod compare;
 pub(crate) mod group_options;
 pub(crate) mod launch;
 pub(crate) mod recover;
+mod scrub;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -417,7 +419,7 @@ fn handle<T: Transport>(
 ) -> impl FnOnce(&mut Host<T>, Ends) -> Result<Node, StartError> + Send {
     move |host, ends| {
         host.share(Budgets::new(max_cached_bytes));
-        let Ends { requests, address, metrics, stopped, runtime, configured } = ends;
+        let Ends { requests, address, metrics, stopped, runtime, configured, .. } = ends;
         let opening = Arc::new(Semaphore::new(OPENED_AT_A_TIME));
         Ok(Node { id, requests, address, metrics, stopped, runtime, configured, opening })
     }

@@ -11,10 +11,12 @@ use raft_core::driver::{self, Settled, Waiting, settle};
 use raft_core::{Entries, EntryKind, Input, LogId, LogIndex, Membership, Restore, SnapshotMeta};
 use raft_node_api::{Replies, RestoreError, StateMachine, Work};
 
+use super::digest_file::DigestFile;
 use super::inbox::{GroupInbox, Internal};
 use super::queries::{QUERIES_AT_ONCE, Spent, answer_briefly, answer_for_a_while, trimmed};
 use super::shutdown::Farewell;
 use crate::base::cancel::CallOff;
+use crate::base::digest::{Checkpoint, Digest};
 use crate::base::error::{Fatal, SnapshotError};
 use crate::base::reply::{Delivery, Flusher, Outcome, RequestError, Responder};
 use crate::base::request::ReadRequest;
@@ -77,6 +79,7 @@ pub(crate) struct Start<S> {
     pub(crate) keeper: Sender<Order>,
     pub(crate) progress: Arc<Progress>,
     pub(crate) marker: Marker,
+    pub(crate) digest: Option<Arc<DigestFile>>,
 }
 
 /// The state machine failed, and the loop has been told.
@@ -109,6 +112,7 @@ pub(crate) struct Applier<S> {
     /// What the machine was told last.
     is_catching_up: bool,
     marker: Marker,
+    digest: Option<Arc<DigestFile>>,
     replies: Replies,
     flusher: Flusher,
     answer: BytesMut,
@@ -137,6 +141,7 @@ impl<S: StateMachine> Applier<S> {
             keeper,
             progress,
             marker,
+            digest,
         } = start;
         Applier {
             machine,
@@ -155,6 +160,7 @@ impl<S: StateMachine> Applier<S> {
             progress,
             is_catching_up: false,
             marker,
+            digest,
             replies: Replies::default(),
             flusher: Flusher::default(),
             answer: BytesMut::new(),
@@ -297,9 +303,17 @@ impl<S: StateMachine> Applier<S> {
         // Otherwise the machine could not be cut cheaply just now: `attend` tries again.
         if self.has_snapshots.is_some() {
             self.persisting = None;
+            self.save_digest();
             self.inbox.send(Internal::Durable { up_to: durable, size: self.machine.approximate_size() });
         }
         Ok(())
+    }
+
+    /// Must come before the log may be compacted up to what is applied now.
+    fn save_digest(&self) {
+        if let Some(file) = &self.digest {
+            file.save();
+        }
     }
 
     /// Notes whether the machine has snapshots. If not, the loop is told to keep the whole log, since other nodes can get the state only from there.
@@ -316,6 +330,7 @@ impl<S: StateMachine> Applier<S> {
         let cut = self.machine.cut()?;
         self.learn(cut.is_some());
         let cut = cut.filter(|_| whole);
+        self.save_digest();
         let (to, call_off) = (self.shelf.clone(), self.call_off.clone());
         self.order = cut.map(|cut| Order::new(Make { cut, meta, to, call_off }));
         // The keeper's threads outlive all appliers, so sending does not fail.
@@ -351,6 +366,9 @@ impl<S: StateMachine> Applier<S> {
         restored?;
         (self.applied, self.membership) = (meta.last, meta.membership.clone());
         self.persisting = None;
+        if let Some(file) = &self.digest {
+            *file.digest.lock() = Digest::new(Checkpoint::after(meta.last));
+        }
         // The loop learns of this from the message below, not from `progress`: no entries were applied.
         let millis = begin.elapsed().as_millis() as u64;
         tracing::info!(last = %meta.last, millis, was_staged, "the state machine has taken over a snapshot");
@@ -376,6 +394,9 @@ impl<S: StateMachine> Applier<S> {
         }
         self.answer_waiting(entries, waiting, wakeups);
         self.applied = LogId::new(term, last);
+        if let Some(file) = &self.digest {
+            file.digest.lock().add(entries);
+        }
         // Decoding does not fail: the core has decoded each of them before.
         for change in entries.segments().iter().flat_map(|segment| segment.of_kind(EntryKind::Membership)) {
             self.membership =
@@ -466,6 +487,7 @@ impl<S> Start<S> {
             keeper: std::sync::mpsc::channel().0,
             progress: Arc::default(),
             marker: None,
+            digest: None,
         }
     }
 }

@@ -12,6 +12,7 @@ use raft_storage::{Identity, Store, StoreOptions};
 
 use super::inbox::{Inbox, News};
 use crate::base::damage::Damage;
+use crate::base::divergence::Divergence;
 use crate::base::error::{Fatal, StartError};
 
 const LOG: &str = "log";
@@ -19,7 +20,8 @@ const LOG: &str = "log";
 const MARK: &str = "log.mark";
 const FOLDERS: [&str; 3] = [LOG, "kv", "snapshots"];
 /// What else a directory may hold that is the node's alone.
-const FILES: [&str; 6] = [MARK, "log.mark.tmp", "quic.keys", "STALE", "NEW_CLUSTER", "lost+found"];
+const FILES: [&str; 7] =
+    [MARK, super::digest_file::NAME, "log.mark.tmp", "quic.keys", "STALE", "NEW_CLUSTER", "lost+found"];
 /// Time between two checks that the directory is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -30,8 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// node's folders in it.
 ///
 /// # Errors
-/// [`StartError::Damaged`] if damage is on record there, or [`StartError::DataDir`].
+/// [`StartError::Damaged`] or [`StartError::Diverged`] if that is on record there, or [`StartError::DataDir`].
 pub fn prepare_data_dir(dir: &Path) -> Result<(), StartError> {
+    Divergence::check(dir)?;
     Damage::check(dir)?;
     create(dir).map_err(|source| StartError::DataDir { dir: dir.to_owned(), source })?;
     let is_ours = |name: &str| FOLDERS.contains(&name) || FILES.contains(&name);
@@ -107,10 +110,13 @@ impl Monitor {
         Ok(Monitor { dir: dir.to_owned(), stop, thread })
     }
 
-    /// Records the `failure` with which the node has ended, if it is damage. Returns the thread, which is about to end.
+    /// Records the `failure` with which the node has ended, if a restart must not hide it. Returns the thread, which is about to end.
     pub(crate) fn end(self, failure: Option<&Fatal>) -> JoinHandle<()> {
         if let Some(damage) = failure.filter(|failure| failure.is_damage()) {
             Damage::record(&self.dir, &damage.to_string());
+        }
+        if let Some(divergence) = failure.filter(|failure| failure.is_divergence()) {
+            Divergence::record(&self.dir, &divergence.to_string());
         }
         drop(self.stop);
         self.thread

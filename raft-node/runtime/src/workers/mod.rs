@@ -2,7 +2,9 @@
 
 pub(crate) mod applier;
 pub(crate) mod data_dir;
+pub(crate) mod digest_file;
 pub(crate) mod inbox;
+pub(crate) mod periodic;
 pub(crate) mod pool;
 pub(crate) mod queries;
 pub(crate) mod reader;

@@ -9,5 +9,6 @@ pub(super) mod layout;
 pub(super) mod monitor;
 pub(super) mod open;
 pub(super) mod record;
+pub(super) mod scrub;
 pub(super) mod tables;
 pub(super) mod tuning;

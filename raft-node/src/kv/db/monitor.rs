@@ -30,6 +30,19 @@ struct Shared {
     is_short_of_space: AtomicBool,
     /// No panic can leave it half changed.
     progress: AssertUnwindSafe<watch::Sender<Progress>>,
+    checksum: AssertUnwindSafe<watch::Sender<Option<Checksum>>>,
+}
+
+/// A checksum of a store's replicated content.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct Checksum {
+    /// Of the [request](Self::request).
+    pub id: u32,
+    /// The last entry that it covers.
+    pub index: u64,
+    /// `None` while it is being computed.
+    pub value: Option<u64>,
 }
 
 impl KvMonitor {
@@ -77,6 +90,22 @@ impl KvMonitor {
 
     pub(crate) fn set_progress(&self, progress: Progress) {
         self.0.progress.send_replace(progress);
+    }
+
+    /// The checksum that was requested last since the store was opened, unless it could not be computed.
+    #[doc(hidden)]
+    pub fn checksum(&self) -> Option<Checksum> {
+        *self.0.checksum.borrow()
+    }
+
+    pub(crate) fn set_checksum(&self, checksum: Option<Checksum>) {
+        self.0.checksum.send_replace(checksum);
+    }
+
+    /// Fails the store because of damage that only a comparison with others could show.
+    #[doc(hidden)]
+    pub fn report_damage(&self, what: String) {
+        self.fail(KvError::Damaged { dir: self.0.dir.clone(), what });
     }
 
     /// Bytes of the store's files and buffers.

@@ -216,7 +216,7 @@ fn check_frames(dir: &Path) -> Result<(), KvError> {
 
 /// Refuses a database with a table file that is missing or has another size. With a limit of open files, RocksDB opens
 /// and checks only a few.
-fn check_table_files(db: &DB, dir: &Path) -> Result<(), KvError> {
+pub(super) fn check_table_files(db: &DB, dir: &Path) -> Result<(), KvError> {
     let doing = "listing its files";
     let live = || db.live_files().map_err(|source| KvError::Database { dir: dir.to_owned(), doing, source });
     for file in live()? {
@@ -236,7 +236,7 @@ fn check_table_files(db: &DB, dir: &Path) -> Result<(), KvError> {
 }
 
 /// Refuses a database with a blob file that is missing or too short. RocksDB would only notice when a value is read.
-fn check_blob_files(db: &DB, dir: &Path) -> Result<(), KvError> {
+pub(super) fn check_blob_files(db: &DB, dir: &Path) -> Result<(), KvError> {
     let doing = "counting its files";
     let usage = || Usage::of(db).map_err(|source| KvError::Database { dir: dir.to_owned(), doing, source });
     loop {

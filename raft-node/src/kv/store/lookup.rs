@@ -126,7 +126,8 @@ impl KvStore {
             Some(Command::Delete { key } | Command::Cas { key, .. }) => self.is_key_at_hand(key),
             // When the table is full, all sessions are sorted now and then, to find the least recently used ones.
             Some(Command::Register) => false,
-            Some(Command::Put { .. } | Command::EndSession { .. } | Command::InSession { .. }) | None => true,
+            Some(end @ Command::EndSession { .. }) => super::checksum::requested(end).is_none(),
+            Some(Command::Put { .. } | Command::InSession { .. }) | None => true,
         }
     }
 

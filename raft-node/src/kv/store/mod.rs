@@ -1,6 +1,7 @@
 //! The store itself: the newest changes in memory, everything else in a RocksDB, where the mutations of many batches and the
 //! applied index become visible together.
 
+mod checksum;
 mod history;
 pub(super) mod import;
 mod lookup;
@@ -16,7 +17,7 @@ use std::time::Instant;
 use bytes::BytesMut;
 use raft_core::{Entries, EntryKind, EntryRef, GroupId, LogId, LogIndex, SnapshotMeta, Term};
 use raft_node_api::kv::check_key;
-use raft_storage::head_start;
+use raft_storage::{Pace, head_start};
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 
 use crate::kv::buffer::recent::Recent;
@@ -30,6 +31,7 @@ use crate::kv::db::layout::{APPLIED, PREFIX, SESSION, group_key};
 use crate::kv::db::monitor::KvMonitor;
 use crate::kv::db::open::{self, KvError, KvIdentity, KvOptions};
 use crate::kv::db::record::Record;
+use crate::kv::db::scrub::scrub;
 use crate::kv::history::{Phase, is_marked};
 use crate::kv::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
 use crate::sessions::{SessionLimits, Sessions, Ticket};
@@ -68,6 +70,7 @@ pub struct KvStore {
     recent: Recent,
     /// A snapshot is to be cut as soon as no buffer is being written: see `can_cut`.
     cut_is_wanted: bool,
+    checksum: Option<checksum::Computation>,
     sessions: Sessions<Reply>,
     history: History,
     /// Bytes of log entries that a crash would have to replay, `flushing` not counted.
@@ -116,6 +119,7 @@ impl KvStore {
             collector,
             recent: Recent::new(options.value_cache_bytes),
             cut_is_wanted: false,
+            checksum: None,
             sessions: Sessions::new(SessionLimits {
                 sessions: MAX_SESSIONS,
                 replies: MAX_SESSION_REPLIES,
@@ -150,6 +154,13 @@ impl KvStore {
     /// A handle with which to watch the store after it has been given to a node.
     pub fn monitor(&self) -> KvMonitor {
         self.monitor.clone()
+    }
+
+    /// One pass over the store's files, for [`Builder::scrub_also`](crate::Builder::scrub_also).
+    #[doc(hidden)]
+    pub fn scrub(&self) -> impl FnMut(Pace<'_>) -> bool + Send + use<> {
+        let (db, monitor) = (Arc::downgrade(&self.db), self.monitor());
+        move |pace| scrub(&db, &monitor, pace)
     }
 
     /// Term and index of the last entry that the state contains.
@@ -267,6 +278,17 @@ impl KvStore {
         if self.flushing.is_none() && !is_spoken_for && self.is_due(0) {
             self.begin_flush();
         }
+    }
+
+    fn cut_with(&mut self, with_history: bool) -> Result<Box<dyn Cut>, KvError> {
+        self.cut_is_wanted = false;
+        self.finish_flush()?;
+        self.begin_flush();
+        let (buffer, compacted) = (self.flushing.clone(), with_history.then_some(self.history.state.compacted));
+        Ok(match KvCut::begin(self.db.clone(), self.space, buffer, compacted, self.collector.hold(), self.monitor()) {
+            Ok(cut) => Box::new(cut),
+            Err(error) => Box::new(NoCut(error)),
+        })
     }
 
     /// Replaces the state by a snapshot that was made into files.
@@ -446,7 +468,7 @@ impl StateMachine for KvStore {
             return Err(KvError::Gap { first, applied: self.applied.index });
         }
         self.wait_for_turn(entries.byte_len());
-        let before = self.fill();
+        let mut before = self.fill();
         self.torn = true;
         let commands = || entries.iter().filter(|entry| entry.kind == EntryKind::Command);
         let mut ahead = commands();
@@ -461,6 +483,12 @@ impl StateMachine for KvStore {
             }
             let reply = self.apply_command(&entry)?;
             replies.push_with(|buf| reply.encode_to(buf));
+            if matches!(reply, Reply::Ended)
+                && let Some(id) = Command::decode(entry.payload).ok().and_then(checksum::requested)
+            {
+                self.begin_checksum(id, entry.id())?;
+                before = self.fill();
+            }
         }
         self.applied = LogId::new(term, index);
         self.torn = false;
@@ -548,22 +576,7 @@ impl StateMachine for KvStore {
 
     /// Begins to write out the active buffer, which belongs to the cut whether it is in the database yet or not.
     fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, KvError> {
-        self.cut_is_wanted = false;
-        self.finish_flush()?;
-        self.begin_flush();
-        Ok(Some(
-            match KvCut::begin(
-                self.db.clone(),
-                self.space,
-                self.flushing.clone(),
-                self.history.state.compacted,
-                self.collector.hold(),
-                self.monitor(),
-            ) {
-                Ok(cut) => Box::new(cut),
-                Err(error) => Box::new(NoCut(error)),
-            },
-        ))
+        self.cut_with(true).map(Some)
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn Read) -> Result<(), RestoreError<KvError>> {

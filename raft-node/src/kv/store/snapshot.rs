@@ -87,12 +87,12 @@ impl Drop for KvCut {
 }
 
 impl KvCut {
-    /// Returns when the view of the database has been made.
+    /// Returns when the view of the database has been made. Without a compaction mark, history is left out.
     pub(super) fn begin(
         db: Arc<DB>,
         space: GroupId,
         buffer: Option<Arc<Buffer>>,
-        compacted: i64,
+        compacted: Option<i64>,
         hold: Hold,
         monitor: KvMonitor,
     ) -> io::Result<Self> {
@@ -144,7 +144,8 @@ struct Stream {
     out: SyncSender<io::Result<Vec<u8>>>,
     batch: Vec<u8>,
     items: u64,
-    compacted: i64,
+    /// `None`: all of history is left out.
+    compacted: Option<i64>,
     monitor: KvMonitor,
 }
 
@@ -152,6 +153,9 @@ impl Stream {
     fn write_all(&mut self, view: View<'_>, space: GroupId, buffer: Option<&Buffer>) -> io::Result<()> {
         self.write_tag(DATA, view.data, space, buffer.into_iter().flat_map(Buffer::in_order))?;
         for (tag, stored) in HISTORY.into_iter().zip(view.history) {
+            if self.compacted.is_none() {
+                break;
+            }
             self.write_tag(
                 tag,
                 stored,
@@ -216,7 +220,7 @@ impl Stream {
             BY_KEY => by_key::revision(key),
             _ => None,
         };
-        if revision.is_some_and(|revision| revision < self.compacted) {
+        if revision.is_some_and(|revision| Some(revision) < self.compacted) {
             return Ok(());
         }
         self.items += 1;

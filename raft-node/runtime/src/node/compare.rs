@@ -1,0 +1,235 @@
+//! Compares a replica's [digest](crate::base::digest) with those of its peers, and stops it if a majority has another
+//! history.
+//!
+//! A report is true whenever it arrives, since it is about committed entries. A lost one only delays the comparison.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::{LogIndex, Membership, NodeId, Status};
+use raft_net::Reports;
+
+use crate::base::checks::Checks;
+use crate::base::digest::Summary;
+use crate::base::error::Fatal;
+use crate::handle::Raft;
+use crate::workers::digest_file::{Differing, DigestFile};
+use crate::workers::inbox::{Inbox, News};
+use crate::workers::periodic::{Periodic, Timer};
+
+/// Another kind of digest needs another topic.
+const TOPIC: u8 = b'd';
+const INTERVAL: Duration = Duration::from_millis(200);
+/// Most rounds that a node of the minority goes on, until the majority has noticed it, too. Only they can tell afterwards.
+const ROUNDS_TO_BE_NOTICED: u32 = 10;
+/// Most differing peers in a report.
+const MOST_NAMED: usize = 16;
+
+/// What a node tells the others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Report {
+    identity: u64,
+    summary: Summary,
+    differing: Vec<u64>,
+}
+
+/// The members that are connected, each with its report if it has sent one.
+type Peers = BTreeMap<NodeId, Option<Report>>;
+
+impl Report {
+    fn encode(&self) -> Bytes {
+        let Report { identity, summary: Summary { origin, sums }, differing } = self;
+        // Numbers can always be encoded.
+        postcard::to_stdvec(&(identity, origin.0, sums, differing)).unwrap_or_default().into()
+    }
+
+    /// Later versions may append fields.
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (identity, origin, sums, differing) = postcard::from_bytes(bytes).ok()?;
+        Some(Report { identity, summary: Summary { origin: LogIndex(origin), sums }, differing })
+    }
+}
+
+pub(super) fn spawn(raft: Raft, file: Arc<DigestFile>, reports: &Reports, inbox: Inbox) -> io::Result<Periodic> {
+    let reports = reports.on_topic(TOPIC);
+    Periodic::spawn("raft-compare", move |timer| {
+        if let Some(fatal) = run(&raft, &file, &reports, timer) {
+            inbox.send(News::Fatal(fatal));
+        }
+    })
+}
+
+/// Returns why the node must stop; `None` if it stops anyway.
+fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Option<Fatal> {
+    let (mut verdict, mut rounds) = (None, 0);
+    loop {
+        let status = raft.blocking_status()?;
+        let before = file.differing.lock().clone();
+        let (summary, differing) = (file.digest.lock().summary(), before.keys().take(MOST_NAMED).map(|id| id.0));
+        let own = Report { identity: status.identity, summary, differing: differing.collect() };
+        let peers = members(&status.membership, reports.exchange(&own.encode()));
+
+        let mut differing = before.clone();
+        raft.note_checks(|checks| note(&own.summary, &peers, &status.membership, &mut differing, checks));
+        let is_changed = differing != before;
+        *file.differing.lock() = differing;
+        let has_adopted = to_adopt(&status, &peers).is_some_and(|peer| file.digest.lock().adopt(peer));
+        if is_changed || has_adopted {
+            file.save();
+        }
+
+        verdict = verdict.or_else(|| outvoted(&own.summary, &peers, &status.membership));
+        if let Some((majority, index)) = &verdict {
+            let knows = |id| report_of(&peers, id).is_some_and(|report| report.differing.contains(&status.id.0));
+            rounds += 1;
+            if majority.iter().copied().all(knows) || rounds > ROUNDS_TO_BE_NOTICED {
+                return Some(Fatal::Diverged { majority: majority.clone(), index: *index });
+            }
+        }
+        if !timer.sleep(INTERVAL) {
+            return None;
+        }
+    }
+}
+
+fn report_of(peers: &Peers, id: NodeId) -> Option<&Report> {
+    peers.get(&id)?.as_ref()
+}
+
+/// Leaves out nodes that are no members: after a recovery they do have another history.
+fn members(membership: &Membership, connected: BTreeMap<NodeId, Option<Bytes>>) -> Peers {
+    let decoded = connected.into_iter().map(|(id, bytes)| (id, bytes.and_then(|bytes| Report::decode(&bytes))));
+    // A member may have been added without its identity.
+    let is_it = |id: NodeId, report: &Report| [0, report.identity].contains(&membership.identity(id));
+    decoded.filter(|(id, report)| membership.contains(*id) && report.as_ref().is_none_or(|it| is_it(*id, it))).collect()
+}
+
+/// Brings `differing` and `checks` up to date.
+fn note(own: &Summary, peers: &Peers, membership: &Membership, differing: &mut Differing, checks: &mut Checks) {
+    differing.retain(|id, (identity, _)| membership.contains(*id) && membership.identity(*id) == *identity);
+    let comparable = |id: &NodeId| report_of(peers, *id).map(|it| &it.summary).filter(|it| it.origin == own.origin);
+    for (id, (index, is_equal)) in peers.keys().filter_map(|id| Some((*id, own.compare(comparable(id)?)?))) {
+        if !is_equal {
+            differing.entry(id).or_insert_with(|| {
+                tracing::error!(peer = %id, %index, "the histories differ: this peer has applied other entries");
+                (membership.identity(id), index)
+            });
+        } else if differing.get(&id).is_none_or(|(_, found_at)| index >= *found_at) {
+            differing.remove(&id);
+            let highest = checks.equal.entry(id).or_default();
+            *highest = index.max(*highest);
+        }
+    }
+    checks.equal.retain(|id, _| comparable(id).is_some() && !differing.contains_key(id));
+    checks.differing = differing.iter().map(|(id, (_, index))| (*id, *index)).collect();
+    checks.uncompared = peers.keys().filter(|id| comparable(id).is_none()).copied().collect();
+}
+
+/// The peer whose origin this node should take over if it is older.
+///
+/// Whoever adopts a digest vouches for it from then on. So a follower trusts only its leader, from which it has its
+/// state. A leader trusts its followers only if all voters are there, and none contradicts another.
+fn to_adopt<'a>(status: &Status, peers: &'a Peers) -> Option<&'a Summary> {
+    if status.leader != Some(status.id) {
+        return report_of(peers, status.leader?).map(|report| &report.summary);
+    }
+    let all = || peers.values().flatten().map(|report| &report.summary);
+    let oldest = all().min_by_key(|summary| summary.origin)?;
+    let are_there = status.membership.voters().iter().all(|id| *id == status.id || peers.contains_key(id));
+    let agrees = |other: &Summary| other.origin != oldest.origin || matches!(oldest.compare(other), Some((_, true)));
+    (are_there && all().all(agrees)).then_some(oldest)
+}
+
+/// A majority of the voters that has one digest at some index where this node has another, and that index.
+fn outvoted(own: &Summary, peers: &Peers, membership: &Membership) -> Option<(Vec<NodeId>, LogIndex)> {
+    let is_majority =
+        |nodes: &[NodeId], of: &[NodeId]| of.iter().filter(|id| nodes.contains(id)).count() > of.len() / 2;
+    own.sums.iter().find_map(|&(index, sum)| {
+        let mut others = BTreeMap::<u64, Vec<NodeId>>::new();
+        for (id, report) in peers.iter().filter(|(id, _)| membership.is_voter(**id)) {
+            let comparable = report.as_ref().filter(|report| report.summary.origin == own.origin);
+            if let Some(other) = comparable.and_then(|report| report.summary.at(index)).filter(|other| *other != sum) {
+                others.entry(other).or_default().push(*id);
+            }
+        }
+        let outvotes = |nodes: &Vec<NodeId>| {
+            is_majority(nodes, membership.voters())
+                && (!membership.is_joint() || is_majority(nodes, membership.outgoing()))
+        };
+        others.into_values().find(outvotes).map(|majority| (majority, LogIndex(index)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Config, Recovered};
+
+    use super::*;
+    use crate::base::digest::tests::digest;
+
+    /// A digest up to entry 100, with this origin and another entry at `odd`.
+    fn summary(origin: u64, odd: u64) -> Summary {
+        digest(origin, 100, odd).summary()
+    }
+
+    fn voters(count: u64) -> Membership {
+        Membership::of_voters((1..=count).map(NodeId))
+    }
+
+    /// Nodes from 2 on, each with the arguments of [`summary`], or without a report.
+    fn peers(membership: &Membership, all: &[Option<(u64, u64)>]) -> Peers {
+        let report =
+            |(origin, odd)| Report { identity: 0, summary: summary(origin, odd), differing: Vec::new() }.encode();
+        members(membership, (2..).map(NodeId).zip(all.iter().map(|it| it.map(report))).collect())
+    }
+
+    #[test]
+    fn only_a_majority_of_voters_that_agree_stops_a_node() {
+        let stops = |of: &Membership, all: &[_]| outvoted(&summary(0, 0), &peers(of, all), of).is_some();
+        let (same, other, third) = (Some((0, 0)), Some((0, 9)), Some((0, 8)));
+        assert!(stops(&voters(3), &[other, other]) && stops(&voters(5), &[other, None, other, other]));
+        assert!(!stops(&voters(3), &[same, same]) && !stops(&voters(3), &[other, same]));
+        assert!(!stops(&voters(2), &[other]) && !stops(&voters(4), &[other, other]), "half is no majority");
+        assert!(!stops(&voters(3), &[other, third]), "three histories");
+        assert!(!stops(&voters(3), &[other, None, other]), "an older version, and a node that is no member");
+        assert!(!stops(&voters(3), &[Some((50, 0)); 2]), "another origin");
+        assert!(!stops(&voters(3).with_identity(NodeId(3), 33), &[other, other]), "a former member");
+    }
+
+    #[test]
+    fn a_peer_differs_until_it_is_replaced_and_an_older_version_never_does() {
+        let (mut differing, mut checks, three) = (Differing::new(), Checks::default(), voters(3));
+        let mut look = |own: Summary, membership: &Membership, all: &[_]| {
+            note(&own, &peers(membership, all), membership, &mut differing, &mut checks);
+            let ids = |ids: Vec<&NodeId>| ids.iter().map(|id| id.0).collect::<Vec<_>>();
+            [checks.equal.keys().collect(), checks.differing.keys().collect(), checks.uncompared.iter().collect()]
+                .map(ids)
+        };
+        assert_eq!(look(summary(0, 0), &three, &[None, Some((50, 0))]), [vec![], vec![], vec![2, 3]]);
+        assert_eq!(look(summary(0, 0), &three, &[Some((0, 0)), Some((0, 99))]), [vec![2], vec![3], vec![]]);
+        let later = digest(0, 120, 0).summary();
+        assert_eq!(look(later, &three, &[Some((0, 0)), Some((0, 99))])[1], [3], "equal only at entry 96");
+        assert_eq!(look(summary(0, 0), &three, &[]), [vec![], vec![3], vec![]], "it has stopped");
+        assert!(look(summary(0, 0), &voters(3).with_identity(NodeId(3), 33), &[])[1].is_empty());
+    }
+
+    #[test]
+    fn a_digest_is_adopted_from_the_leader_or_from_followers_that_agree() {
+        let core = raft_core::Raft::new(Config::new(NodeId(1), 0), Recovered::fresh(voters(3)), raft_core::Instant(0));
+        let mut status = core.unwrap().status();
+        let mut origin = |leader: Option<u64>, all: &[_]| {
+            status.leader = leader.map(NodeId);
+            to_adopt(&status, &peers(&voters(3), all)).map(|summary| summary.origin.0)
+        };
+        let (old, young) = (Some((0, 0)), Some((50, 0)));
+        assert_eq!(
+            [None, Some(1), Some(2), Some(3)].map(|it| origin(it, &[old, young])),
+            [None, Some(0), Some(0), Some(50)]
+        );
+        assert_eq!(origin(Some(1), &[old, None]), Some(0));
+        assert_eq!((origin(Some(1), &[old]), origin(Some(1), &[old, Some((0, 9))])), (None, None));
+    }
+}

@@ -1,0 +1,141 @@
+//! The scrub: reads a node's files again and again at a fixed rate, so that damage is found before they are needed.
+
+use std::io::{self, Read as _};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use raft_core::GroupId;
+use raft_storage::background::yield_to_others;
+use raft_storage::{Pace, StorageError, StorageReader as _, StoreReader};
+
+use crate::base::error::{Fatal, SnapshotFileError};
+use crate::handle::Raft;
+use crate::snapshot::directory::Directory;
+use crate::snapshot::file::{CHUNK, FileReader};
+use crate::workers::inbox::{Inbox, News};
+use crate::workers::periodic::Periodic;
+
+/// Bytes of the log that are read at a time.
+const PIECE: usize = 256 << 10;
+/// Least time between two passes, so that a node without data does not spin.
+const LEAST_PAUSE: Duration = Duration::from_millis(10);
+
+/// Reads the files of the state machine. Returns whether it has read all of them.
+type Pass = Box<dyn FnMut(Pace<'_>) -> bool + Send>;
+
+#[derive(Default)]
+pub(super) struct Settings {
+    /// 0: there is no scrub.
+    pub(super) bytes_per_second: u64,
+    pub(super) pause: Duration,
+    pub(super) machine: Option<Pass>,
+}
+
+pub(super) fn spawn(
+    raft: Raft,
+    Settings { bytes_per_second, pause, mut machine }: Settings,
+    log: StoreReader,
+    snapshots: Arc<Directory>,
+    inbox: Inbox,
+) -> io::Result<Periodic> {
+    Periodic::spawn("raft-scrub", move |timer| {
+        yield_to_others();
+        let pace = &mut |bytes: u64| {
+            raft.note_checks(|checks| checks.scrub_bytes += bytes);
+            timer.sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64))
+        };
+        while timer.sleep(pause.max(LEAST_PAUSE)) {
+            let has_read_log = match read_log(&log, &raft, pace) {
+                Ok(()) => true,
+                Err(error) if error.is_damage() => return inbox.send(News::Fatal(Fatal::Storage(error))),
+                // A lack of descriptors, say, is no reason to stop a node.
+                Err(error) => {
+                    tracing::warn!(%error, "the scrub cannot read the log");
+                    false
+                }
+            };
+            let has_read = [has_read_log, read_snapshots(&snapshots, pace), machine.as_mut().is_none_or(|it| it(pace))];
+            if has_read == [true; 3] && pace(0) {
+                raft.note_checks(|checks| {
+                    checks.scrub_passes += 1;
+                    checks.scrub_finished = Some(SystemTime::now());
+                });
+            }
+        }
+    })
+}
+
+/// Reads the entries that were committed when the pass began, newer ones in the next pass. Those that are compacted
+/// meanwhile are passed over.
+fn read_log(log: &StoreReader, raft: &Raft, pace: Pace<'_>) -> Result<(), StorageError> {
+    let Some(status) = raft.blocking_status() else { return Ok(()) };
+    let (mut first, last) = (status.log_start.index.next(), status.commit_index.min(status.durable_index));
+    while first <= last {
+        let entries = log.entries(GroupId::FIRST, first, last, PIECE)?;
+        let log_start = || raft.blocking_status().map_or(last, |status| status.log_start.index.max(first));
+        first = entries.last_index().unwrap_or_else(log_start).next();
+        if !pace(entries.byte_len() as u64) {
+            return Ok(());
+        }
+    }
+    log.scrub_files(pace)
+}
+
+/// Returns whether all snapshots could be read.
+fn read_snapshots(directory: &Directory, pace: Pace<'_>) -> bool {
+    // Only the paths are kept: a snapshot that is in use would not be removed.
+    let paths: Vec<_> = directory.all().into_iter().map(|stored| stored.path).collect();
+    let mut are_whole = true;
+    for path in paths {
+        // A snapshot is cut short piece by piece once it has left the list.
+        let is_listed = || directory.all().iter().any(|stored| stored.path == path);
+        let mut read = || {
+            let (mut file, mut chunk) = (FileReader::open(&path)?, vec![0; CHUNK]);
+            while let Ok(bytes @ 1..) = file.read(&mut chunk) {
+                if !pace(bytes as u64) || !is_listed() {
+                    return Ok(());
+                }
+            }
+            file.check_rest()
+        };
+        // Twice: the same snapshot may have been removed, and have arrived again.
+        let outcome: Result<(), SnapshotFileError> = read().or_else(|_| read());
+        if let Some(error) = outcome.err().filter(|_| is_listed()) {
+            tracing::error!(%error, "the scrub cannot read a snapshot");
+            directory.note_damage(&error);
+            are_whole = false;
+        }
+    }
+    are_whole
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use raft_core::{LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_is_cut_short_is_damaged_unless_it_is_being_removed() {
+        for is_removed in [true, false] {
+            let dir = tempfile::tempdir().unwrap();
+            let directory = Directory::open(dir.path(), GroupId::FIRST, Arc::default()).unwrap();
+            let (last, membership) = (LogId::new(Term(1), LogIndex(7)), Membership::of_voters([NodeId(1)]));
+            let path = directory.make(SnapshotMeta { last, membership }, |file| file.write_all(b"state")).unwrap().path;
+            assert!(read_snapshots(&directory, &mut |_| true));
+            let file = std::fs::File::options().write(true).open(&path).unwrap();
+            file.set_len(file.metadata().unwrap().len() - 1).unwrap();
+            let mut reads = 0;
+            read_snapshots(&directory, &mut |_| {
+                reads += 1;
+                if is_removed && reads == 2 {
+                    directory.leave_out(&path);
+                }
+                true
+            });
+            assert_eq!(directory.damage.get().is_none(), is_removed);
+        }
+    }
+}

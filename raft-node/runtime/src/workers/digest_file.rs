@@ -1,0 +1,155 @@
+//! Keeps a replica's [digest](crate::base::digest) over restarts, in the file `digest` of its data directory.
+//!
+//! ```text
+//! crc32c u32 BE of the rest | postcard: format, incarnation, origin, term, index, sum, [(peer, identity, index)] | zeros
+//! ```
+//!
+//! The file is written before the log is compacted, so a start finds the entries after it in the log. It is one sector,
+//! overwritten in place. A file that does not fit the log is ignored: the digest then has a later origin, so the node is
+//! not compared for a moment, but is never taken to differ.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use parking_lot::Mutex;
+use raft_core::{GroupId, LogId, LogIndex, NodeId, Term};
+use raft_storage::{RecoveredLog, StorageError, StorageReader};
+
+use crate::base::digest::{Checkpoint, Digest};
+
+pub(super) const NAME: &str = "digest";
+const FORMAT: u8 = 1;
+const SECTOR: usize = 512;
+/// Most differing peers that are stored. They fit whatever their numbers.
+const MOST_PEERS: usize = 14;
+/// Bytes of the log that are read at a time.
+const PIECE: usize = 1 << 20;
+
+/// The identity of each peer that was found to differ, and the index at which it was.
+pub(crate) type Differing = BTreeMap<NodeId, (u64, LogIndex)>;
+
+type Stored = (u8, u128, u64, u64, u64, u64, Vec<(u64, u64, u64)>);
+
+/// A digest with its file. The applier adds to it, and another thread compares it.
+#[derive(Debug)]
+pub(crate) struct DigestFile {
+    pub(crate) digest: Mutex<Digest>,
+    pub(crate) differing: Mutex<Differing>,
+    incarnation: u128,
+    /// Locked while the file is written, and before the others.
+    path: Mutex<PathBuf>,
+}
+
+impl DigestFile {
+    /// Reads the file, and then the log up to the last entry that the state machine has `applied`.
+    pub(crate) fn open(
+        data_dir: &Path,
+        incarnation: u128,
+        (log, reader): (&RecoveredLog, &impl StorageReader),
+        applied: LogId,
+    ) -> Result<Self, StorageError> {
+        let path = data_dir.join(NAME);
+        let is_in_log = |id: LogId| log.term_at(id.index) == Some(id.term);
+        let (stored, differing) = fs::read(&path).ok().and_then(|bytes| decode(&bytes, incarnation)).unzip();
+        let from = stored.filter(|stored| is_in_log(stored.last)).unwrap_or(Checkpoint::after(log.log_start));
+        // Otherwise the machine has taken over a snapshot, and the log is about to follow.
+        let mut digest = Digest::new(if is_in_log(applied) { from } else { Checkpoint::after(applied) });
+        while digest.checkpoint().last.index < applied.index {
+            let first = digest.checkpoint().last.index.next();
+            let entries = reader.entries(GroupId::FIRST, first, applied.index, PIECE)?;
+            if entries.is_empty() {
+                digest = Digest::new(Checkpoint::after(applied));
+            }
+            digest.add(&entries);
+        }
+        let differing = Mutex::new(differing.unwrap_or_default());
+        Ok(DigestFile { digest: Mutex::new(digest), differing, incarnation, path: Mutex::new(path) })
+    }
+
+    /// Makes the present digest durable. A failure is only logged.
+    pub(crate) fn save(&self) {
+        let path = self.path.lock();
+        let checkpoint = self.digest.lock().checkpoint();
+        let bytes = encode(self.incarnation, checkpoint, &self.differing.lock());
+        let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&*path);
+        if let Err(error) = file.and_then(|file| file.write_all_at(&bytes, 0).and_then(|()| file.sync_data())) {
+            tracing::warn!(file = %path.display(), %error, "the digest is not saved");
+        }
+    }
+}
+
+fn encode(incarnation: u128, Checkpoint { origin, last, sum }: Checkpoint, differing: &Differing) -> Vec<u8> {
+    let peers = differing.iter().take(MOST_PEERS).map(|(id, (identity, index))| (id.0, *identity, index.0));
+    let stored: Stored = (FORMAT, incarnation, origin.0, last.term.0, last.index.0, sum, peers.collect());
+    // Numbers can always be encoded.
+    let mut body = postcard::to_stdvec(&stored).unwrap_or_default();
+    body.resize(SECTOR - 4, 0);
+    [&crc32c::crc32c(&body).to_be_bytes(), &body[..]].concat()
+}
+
+/// `None` if the file is damaged, of another format, or was left by another log.
+fn decode(bytes: &[u8], incarnation: u128) -> Option<(Checkpoint, Differing)> {
+    let (_, body) = bytes.split_first_chunk().filter(|(crc, body)| **crc == crc32c::crc32c(body).to_be_bytes())?;
+    let (format, owner, origin, term, index, sum, peers): Stored = postcard::from_bytes(body).ok()?;
+    let checkpoint = Checkpoint { origin: LogIndex(origin), last: LogId::new(Term(term), LogIndex(index)), sum };
+    let differing = peers.into_iter().map(|(id, identity, index)| (NodeId(id), (identity, LogIndex(index))));
+    (format == FORMAT && owner == incarnation).then(|| (checkpoint, differing.collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Entries, HardState, Membership, SnapshotMeta, Write, WriteSeq};
+    use raft_storage::{MemoryStorage, Storage as _};
+
+    use super::*;
+    use crate::base::digest::tests::{digest, entries};
+
+    /// Opens the file beside a log with the entries after 20 up to 100.
+    fn open(dir: &Path, incarnation: u128, applied: u64) -> DigestFile {
+        let (mut storage, id) = (MemoryStorage::default(), |index| LogId::new(Term(1), LogIndex(index)));
+        let hard_state = Some(HardState { current_term: Term(1), voted_for: None });
+        let write =
+            |entries, log_start| Write { seq: WriteSeq(1), hard_state, log_start, truncate_from: None, entries };
+        let start = SnapshotMeta { last: id(20), membership: Membership::of_voters([NodeId(1)]) };
+        let writes = [write(entries(1, 100, 0), None), write(Entries::new(), Some(start))];
+        storage.write(&writes.map(|write| (GroupId::FIRST, write))).unwrap();
+        let log = storage.recover(GroupId::FIRST).unwrap();
+        DigestFile::open(dir, incarnation, (&log, &storage.reader()), id(applied)).unwrap()
+    }
+
+    #[test]
+    fn a_digest_goes_on_from_its_file_only_if_that_fits_the_log() {
+        let dir = tempfile::tempdir().unwrap();
+        let found = |incarnation, applied| open(dir.path(), incarnation, applied).digest.lock().checkpoint();
+        let store = |checkpoint| fs::write(dir.path().join(NAME), encode(7, checkpoint, &Differing::new())).unwrap();
+        let [saved, whole, from_the_log] =
+            [(0, 50), (0, 80), (20, 80)].map(|(from, to)| digest(from, to, 0).checkpoint());
+        assert_eq!(found(7, 80), from_the_log, "there is no file");
+        store(saved);
+        assert_eq!((found(7, 80), found(7, 30)), (whole, saved));
+        assert_eq!(found(8, 80), from_the_log, "it was left by another log");
+        assert_eq!(found(7, 200).origin, LogIndex(200), "a snapshot beyond the log");
+        for other in [digest(0, 10, 0).checkpoint(), Checkpoint { last: LogId::new(Term(2), LogIndex(50)), ..saved }] {
+            store(other);
+            assert_eq!(found(7, 80), from_the_log, "{other:?}");
+        }
+    }
+
+    #[test]
+    fn differing_peers_are_kept_and_every_flipped_bit_is_noticed() {
+        let dir = tempfile::tempdir().unwrap();
+        let peers = (0..MOST_PEERS as u64).map(|id| (NodeId(u64::MAX - id), (u64::MAX, LogIndex(u64::MAX))));
+        let (file, peers) = (open(dir.path(), u128::MAX, 80), peers.collect::<Differing>());
+        file.differing.lock().clone_from(&peers);
+        file.save();
+        assert_eq!(*open(dir.path(), u128::MAX, 80).differing.lock(), peers);
+        let good = fs::read(dir.path().join(NAME)).unwrap();
+        for bit in 0..SECTOR * 8 {
+            let mut bad = good.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!(decode(&bad, u128::MAX), None, "{bit}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! What a running node does for `verify`, and the counters of its checks.
+//!
+//! Nodes tell each other their store's last checksum. A store that differs from those of a majority, although it has
+//! applied the same entries, is damaged.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant, SystemTime};
+
+use bytes::Bytes;
+use raft_core::{Membership, NodeId};
+use raft_node::kv::{Checksum, KvMonitor};
+use raft_node::{Checks, Raft};
+use tokio::sync::watch;
+
+/// Another way to compute the checksum needs another topic.
+const TOPIC: u8 = b'c';
+/// How long a node goes on after it has found its store to differ, so that `verify` gets its checksum and can name it.
+const TIME_TO_TELL: Duration = Duration::from_secs(2);
+
+/// Every version that compares itself has this counter.
+pub(super) const DIGEST_INDEX: &str = "digest.index";
+/// Followed by the id of a peer with another history. The value is the index at which that was found.
+pub(super) const DIFFERS_FROM: &str = "digest.differs_from.";
+pub(super) const CHECKSUM_ID: &str = "checksum.id";
+pub(super) const CHECKSUM_INDEX: &str = "checksum.index";
+pub(super) const CHECKSUM_VALUE: &str = "checksum.value";
+
+/// What the checks have found at the last look.
+#[derive(Debug, Default)]
+pub(super) struct Found(watch::Sender<(Checks, Option<Checksum>)>);
+
+impl Found {
+    pub(super) fn counters(&self) -> BTreeMap<String, u64> {
+        let (checks, checksum) = &*self.0.borrow();
+        let finished = checks.scrub_finished.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+        let always = [
+            ("scrub.passes", checks.scrub_passes),
+            ("scrub.bytes", checks.scrub_bytes),
+            ("scrub.finished", finished.unwrap_or_default().as_secs()),
+            (DIGEST_INDEX, checks.equal.values().max().map_or(0, |index| index.0)),
+            ("digest.differing_peers", checks.differing.len() as u64),
+            ("digest.uncompared_peers", checks.uncompared.len() as u64),
+        ];
+        let begun = checksum.iter().flat_map(|it| [(CHECKSUM_ID, it.id.into()), (CHECKSUM_INDEX, it.index)]);
+        let done = checksum.and_then(|it| Some((CHECKSUM_VALUE, it.value?)));
+        let differing = checks.differing.iter().map(|(id, index)| (format!("{DIFFERS_FROM}{id}"), index.0));
+        always
+            .into_iter()
+            .chain(begun)
+            .chain(done)
+            .map(|(name, value)| (name.to_owned(), value))
+            .chain(differing)
+            .collect()
+    }
+}
+
+/// Compares the store with those of the other nodes.
+#[derive(Default)]
+pub(super) struct StoreComparison {
+    /// Since when the store is known to differ, and from whose.
+    verdict: Option<(Instant, String)>,
+}
+
+impl StoreComparison {
+    pub(super) fn look(&mut self, raft: &Raft, membership: &Membership, store: &KvMonitor, found: &Found) {
+        let (checks, own) = (raft.checks(), store.checksum());
+        if let (Some(own @ Checksum { value: Some(_), index, .. }), Some(reports)) = (own, raft.reports()) {
+            // Numbers can always be encoded.
+            let peers = reports.on_topic(TOPIC).exchange(&postcard::to_stdvec(&own).unwrap_or_default().into());
+            if let Some(majority) = outvoted(own, &peers, &checks, membership) {
+                let majority = majority.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+                let what = format!(
+                    "at index {index} its content differs from that of a majority (node {majority}), which has applied the same entries"
+                );
+                self.verdict.get_or_insert((Instant::now(), what));
+            }
+        }
+        found.0.send_replace((checks, own));
+        if let Some((_, what)) = self.verdict.take_if(|(since, _)| since.elapsed() >= TIME_TO_TELL) {
+            store.report_damage(what);
+        }
+    }
+}
+
+/// A majority of the voters that has applied the same entries as this node, and agrees on another checksum.
+fn outvoted(
+    own: Checksum,
+    peers: &BTreeMap<NodeId, Option<Bytes>>,
+    checks: &Checks,
+    membership: &Membership,
+) -> Option<Vec<NodeId>> {
+    let mut others = BTreeMap::<u64, Vec<NodeId>>::new();
+    for id in membership.voters().iter().filter(|id| checks.equal.get(id).is_some_and(|index| index.0 >= own.index)) {
+        let report = peers.get(id).and_then(|report| postcard::from_bytes::<Checksum>(report.as_ref()?).ok());
+        let other = report.filter(|other| (other.id, other.index) == (own.id, own.index) && other.value != own.value);
+        if let Some(value) = other.and_then(|other| other.value) {
+            others.entry(value).or_default().push(*id);
+        }
+    }
+    others.into_values().find(|nodes| nodes.len() > membership.voters().len() / 2 && !membership.is_joint())
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::LogIndex;
+
+    use super::*;
+
+    #[test]
+    fn a_store_is_damaged_only_if_a_majority_with_the_same_entries_agrees_on_another_checksum() {
+        let own = Checksum { id: 7, index: 50, value: Some(1) };
+        let is_damaged = |others: [(Checksum, u64); 2]| {
+            let (mut checks, mut peers) = (Checks::default(), BTreeMap::new());
+            for (id, (checksum, equal_at)) in [2, 3].map(NodeId).into_iter().zip(others) {
+                peers.insert(id, Some(postcard::to_stdvec(&checksum).unwrap().into()));
+                checks.equal.insert(id, LogIndex(equal_at));
+            }
+            outvoted(own, &peers, &checks, &Membership::of_voters([1, 2, 3].map(NodeId))).is_some()
+        };
+        let other = Checksum { value: Some(2), ..own };
+        assert!(is_damaged([(other, 50); 2]));
+        assert!(!is_damaged([(own, 50); 2]) && !is_damaged([(own, 50), (other, 50)]));
+        assert!(!is_damaged([(other, 50), (Checksum { value: Some(3), ..own }, 50)]), "three contents");
+        assert!(!is_damaged([(Checksum { index: 51, ..other }, 60); 2]), "another request");
+        assert!(!is_damaged([(other, 50), (other, 49)]), "it may have another history");
+    }
+}

@@ -1,0 +1,174 @@
+//! `raft-node verify`: all members compute a checksum of their store at one index, and these are compared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use clap::Args;
+use futures_util::future::join_all;
+use raft_core::NodeId;
+use raft_node::client::Client;
+use raft_node::client::protocol::NodeStatus;
+use raft_node::kv::Checksum;
+use serde_json::json;
+
+use super::arguments::parse_duration;
+use super::checks::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_VALUE, DIFFERS_FROM, DIGEST_INDEX};
+use super::{ClientArgs, Done, commands, output, status};
+
+/// Time between two questions to a node.
+const INTERVAL: Duration = Duration::from_millis(100);
+const OLDER_VERSION: &str = "its version does not compare replicas";
+
+#[derive(Debug, Args)]
+pub(super) struct VerifyArgs {
+    /// How long to wait for a node that lags. One that has reached the index gets the time to read its whole store
+    #[arg(long, value_name = "TIME", default_value = "30s", value_parser = parse_duration)]
+    wait: Duration,
+    #[command(flatten)]
+    pub(super) client: ClientArgs,
+}
+
+/// The index and the checksum of each member, or why it has none.
+type Checksums = BTreeMap<NodeId, Result<(u64, u64), String>>;
+
+pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
+    commands::with_client(&args.client, false, async |client| {
+        let id = rand::random();
+        // First, so that the nodes know of every change of the members that was made before.
+        client.write(Checksum::request(id)).await.context("the nodes cannot be asked for their checksums")?;
+        let answers = client.status_of_all().await;
+        let newest = answers.values().flatten().max_by_key(|status| (status.term, status.membership_index));
+        let members = &newest.context("no node tells who the members are")?.members;
+        let asked = members.iter().map(async |(&node, member)| match answers.get(&node) {
+            Some(Err(error)) => (node, Err(status::reason(node, error))),
+            _ => (node, finished(&client, (node, member.identity), id, args.wait).await),
+        });
+        let statuses: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
+        let of =
+            |status: &NodeStatus| Some((*status.metrics.get(CHECKSUM_INDEX)?, *status.metrics.get(CHECKSUM_VALUE)?));
+        let checksum = |status: &Result<_, String>| of(status.as_ref()?).ok_or_else(|| "it has no checksum".to_owned());
+        let checksums: Checksums = statuses.iter().map(|(node, status)| (*node, checksum(status))).collect();
+        show(&args.client, &checksums)?;
+        check_histories(answers.values().flatten().chain(statuses.values().flatten()))?;
+        judge(&checksums).map(|()| Done::Ok)
+    })
+}
+
+/// The status of a member once it has the checksum with this `id`, or why it will have none.
+async fn finished(
+    client: &Client,
+    (node, identity): (NodeId, u64),
+    id: u32,
+    wait: Duration,
+) -> Result<NodeStatus, String> {
+    let (begin, mut has_begun) = (Instant::now(), false);
+    loop {
+        let status = client.status(node).await.map_err(|error| status::reason(node, &error))?;
+        let is_at_it = status.metrics.get(CHECKSUM_ID) == Some(&id.into());
+        if is_at_it && status.metrics.contains_key(CHECKSUM_VALUE) {
+            return Ok(status);
+        }
+        let obstacles = [
+            (!status.metrics.contains_key(DIGEST_INDEX), OLDER_VERSION),
+            (identity != 0 && identity != status.identity, "another node answers in its place"),
+            (!is_at_it && has_begun, "it was restarted, cannot read its store, or another `verify` runs"),
+            (!is_at_it && begin.elapsed() >= wait, "it lags, has got a snapshot instead, or another `verify` runs"),
+        ];
+        if let Some((_, why)) = obstacles.into_iter().find(|(is_so, _)| *is_so) {
+            return Err(why.to_owned());
+        }
+        has_begun = is_at_it;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn show(args: &ClientArgs, checksums: &Checksums) -> Result<()> {
+    if args.json {
+        let nodes = checksums.iter().map(|(node, found)| match found {
+            Ok((index, value)) => json!({ "node": node, "index": index, "checksum": format!("{value:016x}") }),
+            Err(why) => json!({ "node": node, "error": why }),
+        });
+        return output::json(&json!({ "nodes": nodes.collect::<Vec<_>>() }));
+    }
+    let rows = checksums.iter().map(|(node, found)| match found {
+        Ok((index, value)) => [node.to_string(), index.to_string(), format!("{value:016x}")],
+        Err(why) => [node.to_string(), "-".to_owned(), format!("not compared: {why}")],
+    });
+    output::columns(&[["NODE", "INDEX", "CHECKSUM"].map(str::to_owned)].into_iter().chain(rows).collect::<Vec<_>>())
+}
+
+fn judge(checksums: &Checksums) -> Result<()> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for (node, found) in checksums {
+        groups.entry(found.as_ref().ok()).or_default().push(*node);
+    }
+    let uncompared = groups.remove(&None);
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.sort_by_key(|nodes| (nodes.len(), nodes.first().copied()));
+    if let [smaller @ .., largest] = &groups[..]
+        && !smaller.is_empty()
+    {
+        let smaller: Vec<_> = smaller.iter().map(list).collect();
+        bail!("the stores differ: node {} against node {}", smaller.join(" against node "), list(largest));
+    }
+    if let Some(nodes) = uncompared {
+        bail!("node {} could not be compared", list(&nodes));
+    }
+    Ok(())
+}
+
+/// Fails if one of these nodes knows of a member that has applied other entries.
+pub(super) fn check_histories<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Result<()> {
+    let mut found_by = BTreeMap::<NodeId, BTreeSet<NodeId>>::new();
+    for status in statuses {
+        for peer in status.metrics.keys().filter_map(|name| name.strip_prefix(DIFFERS_FROM)?.parse().ok()) {
+            found_by.entry(NodeId(peer)).or_default().insert(status.node);
+        }
+    }
+    if found_by.is_empty() {
+        return Ok(());
+    }
+    let each = found_by.iter().map(|(node, others)| format!("node {node} differs from node {}", list(others)));
+    bail!(
+        "the cluster has two histories: {}. Each may have the only copy of acknowledged writes, so keep all files, and \
+         choose one (docs/operations.md, \"Two histories\")",
+        each.collect::<Vec<_>>().join("; ")
+    )
+}
+
+/// Names the nodes that do not compare themselves with the others, unless none does.
+pub(super) fn not_compared<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Option<String> {
+    let (newer, older): (Vec<_>, Vec<_>) = statuses.partition(|status| status.metrics.contains_key(DIGEST_INDEX));
+    let nodes = list(older.iter().map(|status| &status.node));
+    (!newer.is_empty() && !older.is_empty()).then(|| format!("node {nodes} is not compared: {OLDER_VERSION}"))
+}
+
+fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    nodes.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_passes_only_if_all_members_agree() {
+        let said = |values: [Option<u64>; 3]| {
+            let found = values.map(|value| value.map(|value| (9, value)).ok_or_else(String::new));
+            judge(&(1..).map(NodeId).zip(found).collect()).err().map(|error| error.to_string()).unwrap_or_default()
+        };
+        assert_eq!(said([Some(5); 3]), "");
+        assert_eq!(said([Some(5), Some(6), Some(5)]), "the stores differ: node 2 against node 1, 3");
+        assert_eq!(said([Some(5), None, Some(6)]), "the stores differ: node 1 against node 3");
+        assert_eq!(said([Some(5), None, Some(5)]), "node 2 could not be compared");
+    }
+
+    #[test]
+    fn an_older_version_is_not_compared_and_does_not_differ() {
+        let old = NodeStatus { node: NodeId(1), ..NodeStatus::default() };
+        let new = NodeStatus { node: NodeId(2), metrics: [(DIGEST_INDEX.to_owned(), 0)].into(), ..old.clone() };
+        assert!(not_compared([&old, &new].into_iter()).unwrap().starts_with("node 1 is not compared"));
+        assert!(not_compared([&new].into_iter()).is_none() && check_histories([&old, &new].into_iter()).is_ok());
+    }
+}
