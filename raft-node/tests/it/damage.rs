@@ -229,6 +229,8 @@ async fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() 
     cluster.spawn(first);
     stops_for_good(&mut cluster, first, "histories differ");
     assert!(!cluster.file(first, "data").join("DAMAGED").exists(), "it must not be repaired");
+    let (code, said) = cluster.run(None, &["status", "--timeout", "3s"]);
+    assert!(code == 1 && said.contains("node 1 differs from node "), "{said}");
     assert_eq!(cluster.run(Some(first), &["backup", "--stale", "backup"]).0, 0);
     assert!(fs::read(cluster.dir().join("backup")).unwrap().windows(5).any(|bytes| bytes == b"alice"));
 }

@@ -51,8 +51,12 @@ async fn damage_in_log_store_and_snapshot_is_found_without_a_request() {
     for (id, length, cause, harm) in cases {
         let (id, value) = (NodeId(id), noise(length));
         let mut cluster = node(id, "").await;
-        cluster.client().put(b"key", &value).await.unwrap();
-        cluster.client().snapshot(id, std::time::Duration::from_secs(30)).await.unwrap();
+        // In the middle: RocksDB has the first and the last block of a new file in its cache.
+        let client = cluster.client();
+        for key in 0..9 {
+            client.put(&[key], &if key == 4 { value.clone() } else { noise(3000) }).await.unwrap();
+        }
+        client.snapshot(id, std::time::Duration::from_secs(30)).await.unwrap();
         passes(&cluster, id).await;
         harm(&cluster.file(id, "data"), &value[100..]);
         stops_for_good(&mut cluster, id, cause);

@@ -1,11 +1,22 @@
-//! Remembers that a node's history differs from that of the others, until a person has chosen between them.
+//! A node whose history differs from that of the others tells them so, and remembers it until a person has chosen.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::{LogIndex, NodeId};
+use raft_net::Reports;
 
 use super::damage::{read_record, write_record};
 
 /// Name of the file that says what was found.
 const FILE: &str = "DIVERGED";
+/// Topic of the reports with which a node says that it has stopped: an index, and the nodes that differ from it there.
+const TOPIC: u8 = b's';
+/// How often it says so, and the time between.
+const ROUNDS: u32 = 20;
+const INTERVAL: Duration = Duration::from_millis(100);
 
 /// The node was found to have other committed entries than its cluster. Its directory is refused as long as
 /// [`file`](Self::file) exists.
@@ -35,4 +46,25 @@ impl Divergence {
         let file = dir.join(FILE);
         read_record(&file).map_or(Ok(()), |cause| Err(Divergence { file, cause }))
     }
+}
+
+/// Tells the `others` for a while that this node differs from them. Only they can say so afterwards, and the digests
+/// need not have shown it to them: this node may have stopped before the two had an index in common.
+pub(crate) async fn announce(reports: &Reports, others: &[NodeId], index: LogIndex) {
+    let others: Vec<u64> = others.iter().map(|id| id.0).collect();
+    // Numbers can always be encoded.
+    let report = postcard::to_stdvec(&(index.0, others)).unwrap_or_default().into();
+    for _ in 0..ROUNDS {
+        reports.on_topic(TOPIC).exchange(&report);
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// The peers that [`announce`] that they differ from the node `own`, each with the index.
+pub(crate) fn announced(reports: &Reports, own: NodeId) -> BTreeMap<NodeId, LogIndex> {
+    let decode = |(peer, report): (NodeId, Option<Bytes>)| {
+        let (index, others): (u64, Vec<u64>) = postcard::from_bytes(&report?).ok()?;
+        others.contains(&own.0).then_some((peer, LogIndex(index)))
+    };
+    reports.on_topic(TOPIC).exchange(&Bytes::new()).into_iter().filter_map(decode).collect()
 }

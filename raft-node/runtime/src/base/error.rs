@@ -175,7 +175,16 @@ impl Fatal {
     /// Whether the cluster has two histories, between which a person has to choose. With the built-in storage that is
     /// [on record](crate::Divergence) in the data directory.
     pub fn is_divergence(&self) -> bool {
-        matches!(self, Fatal::CommittedConflict { .. } | Fatal::Diverged { .. })
+        self.other_history().is_some()
+    }
+
+    /// The nodes that have another history, and the index at which that was found.
+    pub(crate) fn other_history(&self) -> Option<(&[NodeId], LogIndex)> {
+        match self {
+            Fatal::CommittedConflict { from, index, .. } => Some((std::slice::from_ref(from), *index)),
+            Fatal::Diverged { majority, index } => Some((majority, *index)),
+            _ => None,
+        }
     }
 
     /// Whether the node's log cannot be trusted, so that a restart is no remedy: replace the node as if its disk was

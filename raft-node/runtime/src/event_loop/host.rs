@@ -62,6 +62,8 @@ pub(crate) struct Ended<T> {
     pub(crate) result: Result<(), Arc<Fatal>>,
     /// Still needed: the last replies have yet to be sent.
     pub(crate) transport: T,
+    /// Once this is dropped, the transport loses each peer that sends a message.
+    pub(crate) network: queue::Receiver<Inbound>,
     /// How the only group has ended, on a node that was started for one group.
     pub(crate) sole: Option<watch::Receiver<Stopped>>,
 }
@@ -146,7 +148,7 @@ impl<T: Transport> Host<T> {
             asked.refuse();
         }
         let sole = self.sole.map(|(_, stopped)| stopped);
-        Ended { result, transport: self.outlets.transport, sole }
+        Ended { result, transport: self.outlets.transport, network: self.inlets.network, sole }
     }
 
     /// The loop itself. Returns the result of the node when it is to end: `Ok(Err(..))` if its only group has failed,

@@ -24,6 +24,7 @@ use super::ports::Outlets;
 use super::yielding::Courtesy;
 use crate::base::cancel::CallOff;
 use crate::base::clock::Clock;
+use crate::base::divergence;
 use crate::base::error::{Fatal, StartError};
 use crate::base::metrics::Metrics;
 use crate::base::reply::Flusher;
@@ -128,6 +129,7 @@ pub(crate) struct Wired<T> {
     threads: Vec<JoinHandle<()>>,
     monitor: Option<Monitor>,
     periodic: Vec<Periodic>,
+    reports: Option<Reports>,
     pub(crate) stopped: watch::Sender<Stopped>,
 }
 
@@ -188,7 +190,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
         address,
         doorkeeper: doorkeeper.clone(),
         standing: reception.watch(),
-        reports,
+        reports: reports.clone(),
         sole_log: None,
         metrics: metrics.clone(),
         limiter: limiter.clone(),
@@ -225,9 +227,11 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     let inlets = Inlets { internal, network, requests: asked };
     let mut host = Host::new(inlets, outlets, tools, reception, metrics.strays);
     match begin(&mut host, ends) {
-        Ok(handle) => {
-            Ok((Wired { host, threads, monitor, periodic: started.try_iter().collect(), stopped }, handle, clients))
-        }
+        Ok(handle) => Ok((
+            Wired { host, threads, monitor, periodic: started.try_iter().collect(), reports, stopped },
+            handle,
+            clients,
+        )),
         Err(error) => {
             // Waits until the threads are gone: what they had opened may be opened again at once.
             drop(host);
@@ -242,13 +246,18 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
 impl<T: Transport> Wired<T> {
     /// Runs the node to its end, and makes sure that what was handed to its threads is finished.
     pub(crate) async fn run(self) -> End {
-        let Wired { host, mut threads, monitor, periodic, stopped } = self;
-        let Ended { mut result, transport, sole } = host.run().await;
+        let Wired { host, mut threads, monitor, periodic, reports, stopped } = self;
+        let Ended { mut result, transport, network, sole } = host.run().await;
         if let Err(error) = &result {
             tracing::error!(%error, "the node stops");
         }
         threads.extend(monitor.map(|monitor| monitor.end(result.as_ref().err().map(Arc::as_ref))));
         threads.extend(periodic.into_iter().map(Periodic::end));
+        let other_history = result.as_ref().err().and_then(|fatal| fatal.other_history());
+        if let (Some((others, index)), Some(reports)) = (other_history, &reports) {
+            divergence::announce(reports, others, index).await;
+        }
+        drop(network);
         // With the loop its senders are gone, so the threads finish what is queued, and end. They are joined on a
         // thread of its own. Not on this one: a client service that was about to open a group has senders, too, and
         // only drops them when it learns here that the node ends. Nor on one of the runtime's blocking threads, which

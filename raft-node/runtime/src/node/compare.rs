@@ -14,6 +14,7 @@ use raft_net::Reports;
 
 use crate::base::checks::Checks;
 use crate::base::digest::Summary;
+use crate::base::divergence::announced;
 use crate::base::error::Fatal;
 use crate::handle::Raft;
 use crate::workers::digest_file::{Differing, DigestFile};
@@ -23,17 +24,12 @@ use crate::workers::periodic::{Periodic, Timer};
 /// Another kind of digest needs another topic.
 const TOPIC: u8 = b'd';
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Most rounds that a node of the minority goes on, until the majority has noticed it, too. Only they can tell afterwards.
-const ROUNDS_TO_BE_NOTICED: u32 = 10;
-/// Most differing peers in a report.
-const MOST_NAMED: usize = 16;
 
 /// What a node tells the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Report {
     identity: u64,
     summary: Summary,
-    differing: Vec<u64>,
 }
 
 /// The members that are connected, each with its report if it has sent one.
@@ -41,15 +37,15 @@ type Peers = BTreeMap<NodeId, Option<Report>>;
 
 impl Report {
     fn encode(&self) -> Bytes {
-        let Report { identity, summary: Summary { origin, sums }, differing } = self;
+        let Report { identity, summary: Summary { origin, sums } } = self;
         // Numbers can always be encoded.
-        postcard::to_stdvec(&(identity, origin.0, sums, differing)).unwrap_or_default().into()
+        postcard::to_stdvec(&(identity, origin.0, sums)).unwrap_or_default().into()
     }
 
     /// Later versions may append fields.
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (identity, origin, sums, differing) = postcard::from_bytes(bytes).ok()?;
-        Some(Report { identity, summary: Summary { origin: LogIndex(origin), sums }, differing })
+        let (identity, origin, sums) = postcard::from_bytes(bytes).ok()?;
+        Some(Report { identity, summary: Summary { origin: LogIndex(origin), sums } })
     }
 }
 
@@ -64,15 +60,16 @@ pub(super) fn spawn(raft: Raft, file: Arc<DigestFile>, reports: &Reports, inbox:
 
 /// Returns why the node must stop; `None` if it stops anyway.
 fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Option<Fatal> {
-    let (mut verdict, mut rounds) = (None, 0);
     loop {
         let status = raft.blocking_status()?;
-        let before = file.differing.lock().clone();
-        let (summary, differing) = (file.digest.lock().summary(), before.keys().take(MOST_NAMED).map(|id| id.0));
-        let own = Report { identity: status.identity, summary, differing: differing.collect() };
+        let own = Report { identity: status.identity, summary: file.digest.lock().summary() };
         let peers = members(&status.membership, reports.exchange(&own.encode()));
 
+        let before = file.differing.lock().clone();
         let mut differing = before.clone();
+        for (id, index) in announced(reports, status.id).into_iter().filter(|(id, _)| peers.contains_key(id)) {
+            differing.entry(id).or_insert((status.membership.identity(id), index));
+        }
         raft.note_checks(|checks| note(&own.summary, &peers, &status.membership, &mut differing, checks));
         let is_changed = differing != before;
         *file.differing.lock() = differing;
@@ -81,13 +78,8 @@ fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Opti
             file.save();
         }
 
-        verdict = verdict.or_else(|| outvoted(&own.summary, &peers, &status.membership));
-        if let Some((majority, index)) = &verdict {
-            let knows = |id| report_of(&peers, id).is_some_and(|report| report.differing.contains(&status.id.0));
-            rounds += 1;
-            if majority.iter().copied().all(knows) || rounds > ROUNDS_TO_BE_NOTICED {
-                return Some(Fatal::Diverged { majority: majority.clone(), index: *index });
-            }
+        if let Some((majority, index)) = outvoted(&own.summary, &peers, &status.membership) {
+            return Some(Fatal::Diverged { majority, index });
         }
         if !timer.sleep(INTERVAL) {
             return None;
@@ -181,8 +173,7 @@ mod tests {
 
     /// Nodes from 2 on, each with the arguments of [`summary`], or without a report.
     fn peers(membership: &Membership, all: &[Option<(u64, u64)>]) -> Peers {
-        let report =
-            |(origin, odd)| Report { identity: 0, summary: summary(origin, odd), differing: Vec::new() }.encode();
+        let report = |(origin, odd)| Report { identity: 0, summary: summary(origin, odd) }.encode();
         members(membership, (2..).map(NodeId).zip(all.iter().map(|it| it.map(report))).collect())
     }
 
