@@ -122,17 +122,17 @@ mod tests {
         for is_removed in [true, false] {
             let dir = tempfile::tempdir().unwrap();
             let directory = Directory::open(dir.path(), GroupId::FIRST, Arc::default()).unwrap();
-            let (last, membership) = (LogId::new(Term(1), LogIndex(7)), Membership::of_voters([NodeId(1)]));
-            let path = directory.make(SnapshotMeta { last, membership }, |file| file.write_all(b"state")).unwrap().path;
+            let [_, path] = [7, 8].map(|index| {
+                let (last, membership) = (LogId::new(Term(1), LogIndex(index)), Membership::of_voters([NodeId(1)]));
+                directory.make(SnapshotMeta { last, membership }, |file| file.write_all(b"state")).unwrap().path
+            });
             assert!(read_snapshots(&directory, &mut |_| true));
-            let file = std::fs::File::options().write(true).open(&path).unwrap();
-            file.set_len(file.metadata().unwrap().len() - 1).unwrap();
-            let mut reads = 0;
+            // While the older one is being read.
             read_snapshots(&directory, &mut |_| {
-                reads += 1;
-                if is_removed && reads == 2 {
+                if is_removed {
                     directory.leave_out(&path);
                 }
+                std::fs::File::options().write(true).open(&path).unwrap().set_len(10).unwrap();
                 true
             });
             assert_eq!(directory.damage.get().is_none(), is_removed);
