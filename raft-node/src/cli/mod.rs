@@ -5,6 +5,7 @@ mod arguments;
 mod backup;
 mod cert;
 mod certificates;
+mod checks;
 mod commands;
 mod dev;
 mod exporter;
@@ -21,6 +22,7 @@ mod member;
 mod monitor;
 mod offline;
 mod output;
+mod page;
 mod progress;
 mod recover;
 mod remedy;
@@ -31,6 +33,7 @@ mod space;
 mod stale;
 mod status;
 mod templates;
+mod verify;
 mod watch;
 
 use std::ffi::OsString;
@@ -125,6 +128,10 @@ enum Command {
     History(history::HistoryCommand),
     /// Show what each node knows of itself
     Status(StatusArgs),
+    /// Compare the stores of all members at one index; fails unless all agree
+    ///
+    /// Each node reads its whole store. One whose store differs from those of a majority counts as damaged, and stops.
+    Verify(verify::VerifyArgs),
     /// Show or change who belongs to the cluster
     Member(MemberArgs),
     /// Have nodes make a snapshot of their state, and compact their logs
@@ -494,6 +501,7 @@ fn run(cli: Cli) -> ExitCode {
         #[cfg(feature = "etcd")]
         Command::Import(args) => import::run(&args),
         Command::Status(args) => status::run(&args.client, args.timings),
+        Command::Verify(args) => verify::run(&args),
         Command::Member(args) => member::run(&args),
         Command::Transfer(args) => commands::transfer(&args),
         Command::Snapshot(args) => backup::snapshot(&args),
@@ -571,6 +579,7 @@ impl Command {
             | Command::Snapshot(SnapshotArgs { client, .. })
             | Command::Watch(watch::WatchArgs { client, .. })
             | Command::Lock(lock::LockArgs { client, .. })
+            | Command::Verify(verify::VerifyArgs { client, .. })
             | Command::Status(StatusArgs { client, .. }) => Some(client),
             Command::History(command) => Some(command.client()),
             _ => None,

@@ -5,7 +5,7 @@ use std::io::IsTerminal as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use raft_net::TlsIdentity;
@@ -27,6 +27,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use super::admission::{Admission, Disks};
 use super::certificates::Certificates;
 use super::monitor::{Findings, Monitor};
+use super::page::Page;
 use super::services::{self, Services};
 use super::signals::{self, Signals};
 use super::space::Disk;
@@ -103,17 +104,13 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
     let (findings, (running, seen)) = (Arc::<Findings>::default(), watch::channel(None));
     let mut services = Services::prepare(&config)?;
     if let Some(address) = config.metrics_listen {
-        let (tls, found) = (tls.clone(), findings.clone());
-        let counters = move |raft: &Raft| {
-            let expires = tls.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-            let mut all = counters(raft.metrics(), &found);
-            all.insert("certificate.expires".to_owned(), expires.as_secs());
-            all
-        };
+        let (page, found) = (Page::new(&config, tls.clone()), findings.clone());
+        let counters = move |raft: &Raft| counters(raft.metrics(), &found);
         let node = exporter::Node {
             raft: seen,
             findings: findings.clone(),
             counters: Box::new(counters),
+            page,
             more: services.metrics(),
         };
         tokio::spawn(exporter::serve(exporter::bind(address).await?, node));
@@ -198,7 +195,10 @@ async fn start(
 
     let (service_cluster, progress) = (cluster.clone(), store.monitor().progress());
     let disks = Disks { findings, store: store.monitor(), data_dir: data_dir.clone() };
+    let scrub = store.scrub();
     let raft = Raft::builder(store)
+        .scrub(config.scrub_bytes_per_second, config.scrub_pause)
+        .scrub_also(scrub)
         .identity(id, cluster.clone())
         .data_dir(&data_dir)
         .listen(listen)
@@ -254,7 +254,7 @@ fn service(admission: Admission, cluster: String, limits: Limits) -> Service {
 }
 
 fn counters(metrics: &Metrics, findings: &Findings) -> BTreeMap<String, u64> {
-    let mut counters = BTreeMap::new();
+    let mut counters = findings.checks.counters();
     let mut add = |name: &str, value: u64| {
         counters.insert(name.to_owned(), value);
     };
@@ -268,6 +268,9 @@ fn counters(metrics: &Metrics, findings: &Findings) -> BTreeMap<String, u64> {
         add("log.syncs", log.syncs());
         add("log.entries", log.entries());
         add("log.bytes_written", log.bytes_written());
+    }
+    if let Some(expires) = *findings.certificate_expires.borrow() {
+        add("certificate.expires", expires);
     }
     let snapshots = metrics.snapshots.snapshot();
     add("snapshot.made", snapshots.made);
