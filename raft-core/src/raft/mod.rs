@@ -336,10 +336,16 @@ impl Raft {
     #[inline(never)]
     fn free_memory(&mut self) {
         let (durable, most) = (self.durability.durable(), self.config.max_cached_bytes);
+        let first = self.log.cached_from();
         // Entries leave little by little; all at once before a sleep, because no output follows for a while.
         self.log.drop_old(self.quiesced);
         self.log.drop_spare(self.needed_after, self.config.spare_bytes(), most, self.quiesced);
         self.log.evict(durable, most, self.config.max_unapplied_bytes);
+        if let RoleState::Leader(leader) = &self.role {
+            // What a follower lacks is estimated from the entries in memory, so its throttle may end now.
+            let is_throttling = || leader.progress.values().any(|progress| progress.catch_up.throttle.is_active());
+            self.stirred |= self.log.cached_from() != first && is_throttling();
+        }
     }
 
     /// Sends the messages that have waited for the disk. Out of line, because it is rarely needed and would slow the

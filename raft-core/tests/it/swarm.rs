@@ -16,7 +16,7 @@ use crate::hand::{Server, append, id};
 ///
 /// The simulator draws its random numbers in another order now. So these seeds lead to other runs, and prove as much as
 /// any others. Bugs of Raft itself that a seed has found have a test by hand or a mutant.
-const REGRESSIONS: [u64; 16] = [
+const REGRESSIONS: [u64; 17] = [
     // The simulator ran two jobs of a state machine in the wrong order. No other test covers it, but every seed
     // compares all replicas.
     670, 968, //
@@ -54,6 +54,9 @@ const REGRESSIONS: [u64; 16] = [
     240, 599, 1_135,
     // The checker took the refusal of an old leader's heartbeat for a promise that must outlast a crash.
     874,
+    // A leader dropped its cached entries. That lowered its estimate of what a throttled follower lacks, and so ended the
+    // throttle, but it did not ask for another output. No other test covers it.
+    1_885,
 ];
 
 /// Number of seeds: half of `RAFT_TEST_SEEDS`, or else 100. With far fewer, some situations do not occur.
