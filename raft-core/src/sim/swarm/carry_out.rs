@@ -95,6 +95,7 @@ impl<W: Workload> World<'_, W> {
             crate::types::Event::FollowerLostEntries { .. } => {
                 return self.counts.saw_disk(DiskSituation::NoticedByLeader);
             }
+            crate::types::Event::EntriesLost { .. } => return self.hears_of_loss(i),
             crate::types::Event::EntriesRegained { .. } => return self.counts.saw_disk(DiskSituation::Regained),
             crate::types::Event::TransferFailed { .. } => Situation::TransferFailed,
             crate::types::Event::Truncated { .. } => Situation::Truncated,

@@ -67,6 +67,12 @@ impl<W: Workload> World<'_, W> {
     /// First every client must succeed with an operation that it began after the end of the faults, and with a command,
     /// unless it only ever reads. Then the clients stop, and all servers must come to the same state.
     pub(super) fn look(&mut self) {
+        if let Some(healed) = self.healed.filter(|_| self.repairs.is_under_way()) {
+            if self.is_repair_late(healed, self.bound()) {
+                return self.not_recovered("complete a repair");
+            }
+            return self.schedule.after(Self::LOOK_EVERY, Event::Look);
+        }
         self.dismiss();
         self.bring_back();
         let (now, bound) = (self.now(), self.bound());

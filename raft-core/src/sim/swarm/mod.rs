@@ -36,6 +36,7 @@ mod old_disks;
 mod once;
 mod operator;
 pub mod registers;
+mod repair;
 mod replica;
 mod server;
 mod sessions;

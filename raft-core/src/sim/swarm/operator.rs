@@ -47,8 +47,8 @@ impl<W: Workload> World<'_, W> {
     /// Asks for a change of the membership, and schedules the next one.
     pub(super) fn next_change(&mut self) {
         let Some(changes) = self.mix.changes.filter(|_| self.healed.is_none()) else { return };
-        if self.nap_left().is_some() {
-            // An idle period: no requests.
+        if self.nap_left().is_some() || self.repairs.is_under_way() {
+            // No requests in an idle period, or during a repair.
         } else if self.nothing_asked() {
             if self.operator.dice.chance(1, 3) {
                 let i = self.operator.dice.pick(self.servers.len());
@@ -114,7 +114,8 @@ impl<W: Workload> World<'_, W> {
     /// be replaced by a server with an empty disk before.
     pub(super) fn come_back(&mut self) {
         let back = std::mem::take(&mut self.operator.removing);
-        let (Some(leader), true) = (self.leader(), self.healed.is_none() && self.nothing_asked()) else { return };
+        let is_free = self.healed.is_none() && self.nothing_asked() && !self.repairs.is_under_way();
+        let (Some(leader), true) = (self.leader(), is_free) else { return };
         if let (Some(id), true) = (back.first(), self.operator.dice.chance(1, 2)) {
             self.replace(place(*id));
         }
@@ -136,6 +137,10 @@ impl<W: Workload> World<'_, W> {
         if self.mix.has(Fault::DiskLoss) && next.is_some_and(|next| !self.has_majority(&next, None)) {
             return;
         }
+        self.send_change(server, change);
+    }
+
+    pub(super) fn send_change(&mut self, server: usize, change: MembershipChange) {
         self.note(format_args!("the operator asks n{}: {change:?}", server + 1));
         self.operator.requests += 1;
         self.operator.pending.insert(self.operator.requests, (server, self.servers[server].life));
@@ -183,7 +188,7 @@ impl<W: Workload> World<'_, W> {
     }
 
     /// Adds the identities of the joining servers to `change`: others may have had their ids before.
-    fn introduce(&self, change: &mut MembershipChange) {
+    pub(super) fn introduce(&self, change: &mut MembershipChange) {
         let joining: Vec<NodeId> = change.voters.iter().chain(&change.learners).copied().collect();
         change.identities.extend(joining.into_iter().map(|id| (id, self.servers[place(id)].identity)));
     }
@@ -210,7 +215,7 @@ impl<W: Workload> World<'_, W> {
     }
 
     /// From now on another server has this id, with an empty disk.
-    fn renew(&mut self, i: usize) {
+    pub(super) fn renew(&mut self, i: usize) {
         let server = &mut self.servers[i];
         (server.disk, server.flushed, server.replica) = (Disk::empty(), Replica::default(), Replica::default());
         server.restored = None;

@@ -131,7 +131,7 @@ situations! {
     Backlog: 100, "the log of a server that came back had to be caught up";
 }
 
-/// A situation worth counting, in the runs in which disks go back to an older state.
+/// A situation worth counting, in the runs in which disks go back to an older state, or servers repair themselves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum DiskSituation {
@@ -145,12 +145,29 @@ pub enum DiskSituation {
     NoticedByLeader,
     /// A follower that knew of its loss got the entries again.
     Regained,
+    /// A server was rebuilt under a new identity, and has its role again.
+    Repaired,
+    /// A server set its disk aside because that was reverted.
+    RevertSetAside,
+    /// A server that was being repaired, or its leader, crashed.
+    CrashInRepair,
+    /// The new disk of a server was damaged before its repair was complete.
+    DamagedInRepair,
 }
 
 impl DiskSituation {
     /// All of them.
-    pub const ALL: &[DiskSituation] =
-        &[Self::LogEndLost, Self::OnlyVoteLost, Self::Reverted, Self::NoticedByLeader, Self::Regained];
+    pub const ALL: &[DiskSituation] = &[
+        Self::LogEndLost,
+        Self::OnlyVoteLost,
+        Self::Reverted,
+        Self::NoticedByLeader,
+        Self::Regained,
+        Self::Repaired,
+        Self::RevertSetAside,
+        Self::CrashInRepair,
+        Self::DamagedInRepair,
+    ];
 
     /// Number of seeds among which each must occur at least once.
     const CERTAIN_AMONG: u64 = 1000;
@@ -163,6 +180,10 @@ impl DiskSituation {
             Self::Reverted => "a disk was reverted",
             Self::NoticedByLeader => "a leader found that a follower had lost entries",
             Self::Regained => "a follower knew of lost entries, and got them again",
+            Self::Repaired => "a server has repaired itself",
+            Self::RevertSetAside => "a server set a reverted disk aside",
+            Self::CrashInRepair => "a server crashed during a repair",
+            Self::DamagedInRepair => "a new disk was damaged during its repair",
         }
     }
 }

@@ -14,6 +14,7 @@ use super::network::Network;
 use super::old_disks::OldDisks;
 use super::once::Once;
 use super::operator::Operator;
+use super::repair::Repairs;
 use super::replica::mixed;
 use super::server::{Item, Job, Server};
 use super::sometimes::{Counts, Situation};
@@ -60,6 +61,8 @@ pub(super) enum Event {
     Mark,
     /// A log loses the vote that it has just taken.
     LoseVote,
+    /// The next step of a repair.
+    Repair,
     /// The next change of the membership.
     Change,
     /// The servers that were just removed are added again.
@@ -98,6 +101,7 @@ pub(super) struct World<'w, W> {
     pub(super) clients: Vec<Client>,
     pub(super) operator: Operator,
     pub(super) old_disks: OldDisks<W>,
+    pub(super) repairs: Repairs,
     /// Some server has an id that another had before.
     pub(super) replaced: bool,
     pub(super) checker: Checker,
@@ -152,6 +156,7 @@ impl<'w, W: Workload> World<'w, W> {
             clients,
             operator: Operator::new(Dice::new(seed, 3), (mix.servers..mix.slots()).map(id_of)),
             old_disks: OldDisks::new(seed, &mix),
+            repairs: Repairs::new(seed, &mix),
             replaced: false,
             checker: Checker::default(),
             once: Once::default(),
@@ -195,6 +200,7 @@ impl<'w, W: Workload> World<'w, W> {
         self.schedule.after(Duration::from_millis(500), Event::Change);
         self.schedule.after(self.mix.troubled, Event::Heal);
         self.mark_later();
+        self.repair_later();
         while self.failure.is_none() && !self.over {
             let Some(event) = self.schedule.pop() else {
                 self.failed("the simulation ran dry".into());
@@ -308,6 +314,7 @@ impl<'w, W: Workload> World<'w, W> {
             Event::Fault => self.next_fault(),
             Event::Mark => self.mark(),
             Event::LoseVote => self.lose_vote(),
+            Event::Repair => self.repair(),
             Event::Change => self.next_change(),
             Event::ComeBack => self.come_back(),
             Event::Reset { server, peer } => self.tell_reset(server, peer),
@@ -500,13 +507,13 @@ impl<'w, W: Workload> World<'w, W> {
         Membership::of_voters((0..self.mix.servers).map(id_of))
     }
 
-    /// A server has found its disk corrupted, and stays down. If the membership changes in this run, the disk may be
-    /// emptied and the server started again: see `wipe_perhaps`.
+    /// A server has found its disk corrupted, and stays down. If the membership changes in this run, it repairs
+    /// itself, or the disk may be emptied and the server started again: see `wipe_perhaps`.
     pub(super) fn lose(&mut self, i: usize) {
         self.note(format_args!("n{} does not trust its disk, and stays out", i + 1));
         self.counts.saw(Situation::DiskLost);
         self.servers[i].lost = true;
-        if self.healed.is_none() && self.mix.changes.is_some() {
+        if self.healed.is_none() && self.mix.changes.is_some() && !self.repairs.occur {
             self.wipe_perhaps(i);
         }
     }
