@@ -108,6 +108,8 @@ pub mod config;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod kv;
+#[doc(hidden)]
+pub mod repair;
 mod replica;
 pub mod sessions;
 pub mod testing;

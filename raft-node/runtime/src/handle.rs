@@ -52,6 +52,7 @@ pub(crate) struct Links {
     pub(crate) reports: Option<Reports>,
     pub(crate) lost_entries: Arc<AtomicBool>,
     pub(crate) checks: watch::Sender<Checks>,
+    pub(crate) was_reverted: Arc<AtomicBool>,
 }
 
 impl Raft {
@@ -113,6 +114,12 @@ impl Raft {
     /// Whether [`stopped`](Self::stopped) would return at once.
     pub(crate) fn has_stopped(&self) -> bool {
         self.links.stopped.borrow().0.is_some()
+    }
+
+    /// Whether a leader has told this node, since its start, that it lacks entries which it had acknowledged.
+    #[doc(hidden)]
+    pub fn was_reverted(&self) -> bool {
+        self.links.was_reverted.load(Ordering::Relaxed)
     }
 
     /// See [`raft_core::Raft::lost_entries`].
@@ -363,6 +370,7 @@ mod tests {
             reports: None,
             lost_entries: Arc::default(),
             checks: watch::Sender::default(),
+            was_reverted: Arc::default(),
         };
         let life = Life { group: GroupId::FIRST, number: 1 };
         Raft::new(NodeId(1), life, None, Metrics::default(), links)

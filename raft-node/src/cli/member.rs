@@ -1,5 +1,7 @@
 //! `raft-node member`: who belongs to the cluster.
 
+mod replace;
+
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
@@ -54,6 +56,11 @@ enum MemberCommand {
     /// Nodes that were removed can be stopped. To bring one back, also after its disk was lost, start it with an empty
     /// data directory and `--join`, and add it again.
     Remove(RemoveArgs),
+    /// Let a node whose disk is lost take its place again
+    ///
+    /// Start the node first, with an empty data directory. The former member is removed, and the node is added in its
+    /// role. If this is interrupted, repeat it: it then adds the node, and gives it a vote.
+    Replace(replace::ReplaceArgs),
 }
 
 #[derive(Debug, Args)]
@@ -140,6 +147,7 @@ pub(super) fn run(args: &MemberArgs) -> Result<Done> {
             MemberCommand::Demote(demote) => operator.demote(demote).await,
             MemberCommand::Update(update) => operator.update(update).await,
             MemberCommand::Remove(remove) => operator.remove(remove).await,
+            MemberCommand::Replace(replace) => operator.replace(replace).await,
         }
     })
 }

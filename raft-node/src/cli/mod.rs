@@ -21,6 +21,7 @@ mod page;
 mod progress;
 mod recover;
 mod remedy;
+mod repair;
 mod serve;
 mod signals;
 mod space;
@@ -169,7 +170,7 @@ struct ServeArgs {
     /// Instead of `log.format`
     #[arg(long, value_name = "FORMAT")]
     log_format: Option<LogFormat>,
-    /// Exit with this code instead of 1 if the data is damaged, so that a service manager can tell when not to restart
+    /// Exit with this code instead of 1 if damaged data is not repaired, so that a service manager can tell when not to restart
     #[arg(long, value_name = "CODE", value_parser = clap::value_parser!(u8).range(1..))]
     damage_exit_code: Option<u8>,
 }

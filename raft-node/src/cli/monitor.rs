@@ -34,6 +34,7 @@ const SNAPSHOT_STAYS: Duration = Duration::from_mins(10);
 pub(super) struct Findings {
     pub(super) quota: Quota,
     pub(super) checks: Found,
+    pub(super) repair: std::sync::OnceLock<raft_node::repair::Repair>,
     last: watch::Sender<Look>,
     /// In seconds since 1970; `None` before the first look.
     pub(super) certificate_expires: watch::Sender<Option<u64>>,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 use raft_node::kv::KvError;
-use raft_node::{Fatal, SnapshotFileError, StartError};
+use raft_node::{Fatal, StartError};
 
 /// Damage of which there is only a description.
 #[derive(Debug, thiserror::Error)]
@@ -13,28 +13,46 @@ pub(super) struct Damaged(pub(super) String);
 
 /// The message of an error about damaged data, with what has to be done.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct NeedsRepair(String);
+#[error("{cause}. {remedy}")]
+pub(super) struct NeedsRepair {
+    cause: String,
+    remedy: String,
+}
 
 /// If the error of node `id` is about damaged data, adds what has to be done.
 pub(super) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
     if error.chain().any(is_divergence) {
-        return anyhow::Error::new(NeedsRepair(format!(
-            "{}. Keep its files, and choose. For the history of the others: `raft-node member remove {id}`, move its data \
+        let remedy = format!(
+            "Keep its files, and choose. For the history of the others: `raft-node member remove {id}`, move its data \
              directory aside, start it with --join, and `raft-node member add {id} ADDRESS`. For its own: see \"Two histories\" \
-             in docs/operations.md",
-            super::told(&error)
-        )));
+             in docs/operations.md"
+        );
+        return anyhow::Error::new(NeedsRepair { cause: super::told(&error), remedy });
     }
     if !error.chain().any(is_damage) {
         return error;
     }
-    anyhow::Error::new(NeedsRepair(format!(
-        "{}. Replace the node as if its disk was lost: `raft-node member remove {id}`, move its data directory aside, start it \
-         with --join, and `raft-node member add {id} ADDRESS`. Without a majority of sound nodes: `raft-node recover` at one \
-         of them, or `raft-node restore` (docs/operations.md)",
-        super::told(&error)
-    )))
+    let remedy = format!(
+        "Replace the node as if its disk was lost: move its data directory aside, start it with --join, and `raft-node member \
+         replace {id}` (or `raft-node member remove {id}`, to go on without it). Without a majority of sound nodes: \
+         `raft-node recover` at one of them, or `raft-node restore` (docs/operations.md)"
+    );
+    anyhow::Error::new(NeedsRepair { cause: super::told(&error), remedy })
+}
+
+/// What was found, if the error is a [`NeedsRepair`].
+pub(super) fn cause(error: &anyhow::Error) -> &str {
+    error.downcast_ref().map_or("", |found: &NeedsRepair| &found.cause)
+}
+
+/// Adds to a [`NeedsRepair`] why the node does not repair itself.
+pub(super) fn not_repaired(error: anyhow::Error, why: &str) -> anyhow::Error {
+    error.downcast().map_or_else(
+        |other| other,
+        |NeedsRepair { cause, remedy }| {
+            NeedsRepair { cause, remedy: format!("The node does not repair itself: {why}. {remedy}") }.into()
+        },
+    )
 }
 
 fn is_divergence(error: &(dyn std::error::Error + 'static)) -> bool {
@@ -43,15 +61,8 @@ fn is_divergence(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 fn is_damage(error: &(dyn std::error::Error + 'static)) -> bool {
-    let at_start = |error: &StartError| match error {
-        StartError::Storage(error) => error.is_damage(),
-        StartError::Damaged(_)
-        | StartError::Config(raft_core::ConfigError::Recovered(_))
-        | StartError::Snapshot(SnapshotFileError::Damaged { .. }) => true,
-        _ => false,
-    };
     error.is::<Damaged>()
-        || error.downcast_ref().is_some_and(at_start)
+        || error.downcast_ref().is_some_and(StartError::is_damage)
         || error.downcast_ref().is_some_and(KvError::is_damage)
         || error.downcast_ref::<Arc<Fatal>>().is_some_and(|fatal| fatal.is_damage())
 }

@@ -14,6 +14,7 @@ use raft_node::client::protocol::{Request, Response};
 use raft_node::config::flags::Variables;
 use raft_node::config::{Access, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
 use raft_node::kv::{Command, KvIdentity, KvStore, Refusal};
+use raft_node::repair::Repair;
 use raft_node::{Damage, Fatal, Metrics, Raft};
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
@@ -29,7 +30,7 @@ use super::monitor::{Findings, Monitor};
 use super::page::Page;
 use super::signals::{self, Signals};
 use super::space::Disk;
-use super::{Done, ServeArgs, dev, exporter, founding, limits, offline, output, remedy};
+use super::{Done, ServeArgs, dev, exporter, founding, limits, offline, output, repair};
 
 /// Most lines of the log that wait to be written. Memory for the whole queue is allocated at the start.
 const LOG_QUEUE: usize = 8192;
@@ -53,14 +54,20 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
     }
     limits::check_threads()?;
     // Writes the last lines of the log when it is dropped.
-    let _log = init_logging(&config.log)?;
+    let logging = init_logging(&config.log)?;
     limits::raise_for_files();
     offline::keep_files_private();
     // Before the node is started: otherwise a signal during a long recovery would kill the process.
-    let (id, log) = (config.id, config.log.clone());
+    let log = config.log.clone();
     let signals = signals::catch(move |signal| last_words(log, signal))?;
     let runtime = runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
-    runtime.block_on(serve(config, join, signals)).map_err(|error| remedy::add(id, error))
+    let serving =
+        repair::around(config, signals, async |config, signals, repair| serve(config, join, signals, repair).await);
+    let done = runtime.block_on(serving)?;
+    done.ok_or_else(|| {
+        drop(logging);
+        repair::restart()
+    })
 }
 
 /// `serve --check`: reads what a start would read before it opens the data, and says what the start would do.
@@ -95,10 +102,11 @@ fn last_words(log: LogSettings, signal: &'static str) {
 }
 
 /// `joins` is whether the command line says so.
-async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Signals) -> Result<Done> {
+async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Signals, repair: Repair) -> Result<Done> {
     let certificates = Certificates::load(config.tls.clone(), &config.cluster, config.id)?;
     let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
     let (findings, (running, seen)) = (Arc::<Findings>::default(), watch::channel(None));
+    let repair = findings.repair.get_or_init(|| repair).clone();
     if let Some(address) = config.metrics_listen {
         let (page, found) = (Page::new(&config, tls.clone()), findings.clone());
         let counters = move |raft: &Raft| counters(raft.metrics(), &found);
@@ -119,6 +127,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
             return Ok(Done::Ok);
         }
     };
+    tokio::spawn(repair.run(raft.clone(), certificates.current(), true));
     tokio::spawn(certificates.keep(reload));
     running.send_replace(Some(raft.clone()));
     let failure = tokio::select! {
@@ -227,9 +236,13 @@ fn service(raft: Raft, cluster: String, limits: Limits, access: Access, findings
         admit(command, limits.max_value_bytes)?;
         found.quota.admit(command, || *leader.borrow() == Some(id))
     };
+    let mut admission: raft_node_runtime::server::Admission = Arc::new(admission);
+    if let Some(repair) = findings.repair.get() {
+        admission = repair.admission(&raft, admission);
+    }
     let (metrics, found) = (raft.metrics().clone(), findings.clone());
     Service::new(raft, cluster, limits.service)
-        .admission(Arc::new(admission))
+        .admission(admission)
         .metrics(Arc::new(move || counters(&metrics, &found)))
         .not_ready(move || findings.last().problem)
 }
@@ -256,6 +269,7 @@ fn counters(metrics: &Metrics, findings: &Findings) -> BTreeMap<String, u64> {
         add("disk.free_bytes", disk.free);
         add("disk.reserved_bytes", reserve);
     }
+    findings.repair.get().into_iter().flat_map(Repair::counters).for_each(|(name, value)| add(name, value));
     if let Some(log) = &metrics.storage {
         add("log.writes", log.writes());
         add("log.syncs", log.syncs());

@@ -7,7 +7,8 @@
 //! A node's file must have these sections:
 //!
 //! - `[node]`: `id`, `cluster`, `data_dir`, `listen`, and `join = true` for a node that is added to a running cluster.
-//!   Optional: `name`, and `advertise`, the address at which the others reach the node, if `[peers]` does not say so;
+//!   Optional: `name`; `advertise`, the address at which the others reach the node, if `[peers]` does not say so; and
+//!   `repair = false`, so that a damaged node is not rebuilt without a person;
 //! - `[peers]`: `id = "host:port"` for every initial voter. A node that is added later lists the nodes that it is to
 //!   find, and need not list itself;
 //! - `[tls]`: `ca`, `cert`, `key`.

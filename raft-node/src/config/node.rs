@@ -46,6 +46,8 @@ pub struct NodeConfig {
     pub listen: SocketAddr,
     /// Whether this node joins a running cluster.
     pub join: bool,
+    /// Whether a damaged node is rebuilt from the others without a person.
+    pub repair: bool,
     /// Addresses (`host:port`) of all nodes with which the cluster begins, this one included, as others reach them. A
     /// node that joins needs none: the members that are to add it know its address, and introduce themselves.
     pub peers: BTreeMap<NodeId, String>,
@@ -189,6 +191,8 @@ struct NodeSection {
     advertise: Option<String>,
     #[serde(default, deserialize_with = "switch")]
     join: bool,
+    #[serde(default, deserialize_with = "switch")]
+    repair: Option<bool>,
 }
 
 #[derive(Default, Deserialize)]
@@ -432,6 +436,7 @@ impl NodeConfig {
             data_dir,
             listen,
             join,
+            repair: node.repair.unwrap_or(true),
             peers,
             tls: tls.validate(source)?,
             raft,

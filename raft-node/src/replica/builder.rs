@@ -23,6 +23,7 @@ use super::machine::{Machine, State};
 use super::route::Router;
 use super::view::{self, View};
 use super::{members, sessions};
+use crate::repair::Repair;
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,6 +41,7 @@ pub struct ReplicaBuilder<A> {
     renewed_tls: Option<watch::Receiver<TlsIdentity>>,
     peers: BTreeMap<NodeId, String>,
     listen: Option<SocketAddr>,
+    dir: Option<PathBuf>,
     join: bool,
     timeout: Duration,
 }
@@ -56,8 +58,36 @@ impl<A: App> Replica<A> {
             renewed_tls: None,
             peers: BTreeMap::new(),
             listen: None,
+            dir: None,
             join: false,
             timeout: TIMEOUT,
+        }
+    }
+
+    /// Starts the node that `builder` describes. If its files are damaged and a majority works without it, sets them aside,
+    /// and starts a new node in its place, which gets its vote once it has caught up. `builder` is called for each start.
+    ///
+    /// All nodes must be started this way. When [`stopped`](Self::stopped) reports [damage](crate::Fatal::is_damage), call
+    /// this again.
+    ///
+    /// # Errors
+    /// As for [`ReplicaBuilder::start`]. If the error is about damage, the log says why there was no repair.
+    pub async fn start_with_repair(mut builder: impl FnMut() -> ReplicaBuilder<A>) -> Result<Self, StartError> {
+        loop {
+            let mut builder = builder();
+            let (id, tls) = builder.identity()?;
+            let dir = builder.dir.as_deref().ok_or(StartError::Missing("data_dir"))?;
+            let repair = Repair::open(dir, &tls.name().cluster, id, true)?;
+            builder.join |= repair.joins();
+            match builder.start_with(Some(repair.clone())).await {
+                Err(error) if error.is_damage() => {
+                    if let Err(why) = repair.prepare(&tls, &error.to_string()).await {
+                        tracing::error!("the node does not repair itself: {why}");
+                        return Err(error);
+                    }
+                }
+                started => return started,
+            }
         }
     }
 }
@@ -70,7 +100,8 @@ impl<A: App> ReplicaBuilder<A> {
 
     /// Directory for the log and the snapshots. It is created if it does not exist.
     pub fn data_dir(self, dir: impl Into<PathBuf>) -> Self {
-        ReplicaBuilder { node: self.node.data_dir(dir), ..self }
+        let dir = dir.into();
+        ReplicaBuilder { node: self.node.data_dir(&dir), dir: Some(dir), ..self }
     }
 
     /// The initial voters with their addresses (`host:port`), this node included. Give all of them the same list.
@@ -125,6 +156,10 @@ impl<A: App> ReplicaBuilder<A> {
     /// # Errors
     /// Nothing is left running. The message says what to mend.
     pub async fn start(self) -> Result<Replica<A>, StartError> {
+        self.start_with(None).await
+    }
+
+    async fn start_with(self, repair: Option<Repair>) -> Result<Replica<A>, StartError> {
         let (id, tls) = self.identity()?;
         let own = self.peers.get(&id);
         if own.is_none() && !self.join {
@@ -136,12 +171,18 @@ impl<A: App> ReplicaBuilder<A> {
         let forwarder = Forwarder::new(&tls).map_err(|error| StartError::Setting(error.to_string()))?;
         let (state, view, timeout) = (self.state.clone(), self.view.clone(), self.timeout);
         let renewed = self.renewed_tls.clone().unwrap_or_else(|| watch::channel(tls.clone()).1);
-        let cluster = tls.name().cluster.clone();
+        let (cluster, rules) = (tls.name().cluster.clone(), repair.clone());
         let node = self.into_node()?.listen(listen).accept_forwarding().serve_clients(|raft, clients| {
-            let admission = admission::<A>(&raft);
+            let mut admission = admission::<A>(&raft);
+            if let Some(repair) = rules {
+                admission = repair.admission(&raft, admission);
+            }
             Service::new(raft, cluster, ServiceLimits::default()).admission(admission).run(clients)
         });
         let raft = node.start().await?;
+        if let Some(repair) = repair {
+            tokio::spawn(repair.run(raft.clone(), renewed.clone(), false));
+        }
         let (router, events) = (Arc::new(Router::new(raft.clone(), timeout, forwarder, tls)), view.subscribe());
         let maintained = router.clone();
         tokio::spawn(async move { maintained.maintain(renewed).await });

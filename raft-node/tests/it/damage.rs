@@ -57,6 +57,7 @@ pub(crate) fn stops_for_good(cluster: &mut Cluster, id: NodeId, cause: &str) {
 /// Three nodes with `keys` values in their files and in a snapshot, and a fourth that is yet to be added.
 async fn filled(keys: u32) -> Cluster {
     let mut cluster = Cluster::prepare_to_grow(3, 4, KEEPS_NO_LOG);
+    cluster.set(NodeId(1), "repair = false");
     (1..=3).for_each(|id| cluster.spawn(NodeId(id)));
     cluster.leader().await;
     let client = cluster.client();
@@ -188,6 +189,7 @@ async fn a_follower_that_is_reverted_to_an_older_copy_catches_up() {
     let id = cluster.ids().into_iter().find(|id| *id != leader).unwrap();
     let (data, old) = (cluster.file(id, "data"), cluster.file(id, "copy"));
     client.put(b"k", b"old").await.unwrap();
+    cluster.set(id, "repair = false");
     cluster.kill(id);
     copy(&data, &old);
     cluster.restart(id).await;
@@ -231,6 +233,7 @@ async fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() 
     assert!(!cluster.file(first, "data").join("DAMAGED").exists(), "it must not be repaired");
     let (code, said) = cluster.run(None, &["status", "--timeout", "3s"]);
     assert!(code == 1 && said.contains("node 1 differs from node "), "{said}");
+    assert!(cluster.log(first).contains("does not repair itself: there are two histories"));
     assert_eq!(cluster.run(Some(first), &["backup", "--stale", "backup"]).0, 0);
     assert!(fs::read(cluster.dir().join("backup")).unwrap().windows(5).any(|bytes| bytes == b"alice"));
 }

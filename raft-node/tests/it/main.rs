@@ -31,6 +31,7 @@ mod read_from;
 mod reads;
 mod recovery;
 mod refusals;
+mod repair;
 mod replica;
 mod replica_faults;
 mod review;

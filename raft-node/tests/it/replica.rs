@@ -236,6 +236,37 @@ async fn a_node_that_has_lost_its_disk_is_replaced_and_one_with_a_log_of_its_own
     }
 }
 
+#[tokio::test]
+async fn a_damaged_replica_is_rebuilt_if_its_program_wants_that() {
+    let site = Site::new(3);
+    let builder = |id| site.builder(Sum::default(), id, &[1, 2, 3]);
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(Replica::start_with_repair(|| builder(id)).await.unwrap());
+    }
+    let (damaged, dir) = (nodes.pop().unwrap(), site.dir.path().join("3"));
+    assert_eq!(damaged.submit(Command::Add(5)).await, Ok(5));
+    crate::groups::sleep::eventually("it has a record", async || dir.join("member").exists().then_some(())).await;
+    damaged.shutdown().await.unwrap();
+    std::fs::remove_file(crate::damage::largest(&dir.join("log"), "MANIFEST")).unwrap();
+    assert!(builder(3).start().await.unwrap_err().is_damage());
+
+    let rebuilt = Replica::start_with_repair(|| builder(3)).await.unwrap();
+    let votes = async || {
+        let status = rebuilt.raft().status().await.ok()?;
+        (status.identity != 0
+            && status.membership.is_voter(NodeId(3))
+            && status.membership.identity(NodeId(3)) == status.identity)
+            .then_some(())
+    };
+    crate::groups::sleep::eventually("it votes again", votes).await;
+    assert_eq!(rebuilt.submit(Command::Add(1)).await, Ok(6));
+    assert!(dir.join("set-aside-1/log").exists());
+    for node in nodes.iter().chain([&rebuilt]) {
+        node.shutdown().await.unwrap();
+    }
+}
+
 /// Like 0.1.0, a node from `Raft::builder` does not offer the protocol of forwarding.
 #[tokio::test]
 async fn a_leader_that_takes_no_forwarded_requests_is_named() {

@@ -92,6 +92,19 @@ pub enum StartError {
     Died,
 }
 
+impl StartError {
+    /// Whether the node's files cannot be trusted, so that another start is no remedy.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            StartError::Storage(error) => error.is_damage(),
+            StartError::Damaged(_)
+            | StartError::Config(ConfigError::Recovered(_))
+            | StartError::Snapshot(SnapshotFileError::Damaged { .. }) => true,
+            _ => false,
+        }
+    }
+}
+
 /// Why a group was not opened, not stopped, or not deleted.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

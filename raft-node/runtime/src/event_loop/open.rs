@@ -233,6 +233,7 @@ pub(crate) fn open<M: StateMachine>(
         unsettled: Some(core.membership().0),
         look_at_members: Instant(0),
         lost_entries: Arc::default(),
+        was_reverted: Arc::default(),
         pulse: Pulse::default(),
     };
     let (leader, leader_seen) = watch::channel(None);
@@ -247,6 +248,7 @@ pub(crate) fn open<M: StateMachine>(
         reports: tools.reports.clone(),
         lost_entries: own.lost_entries.clone(),
         checks: watch::Sender::default(),
+        was_reverted: own.was_reverted.clone(),
     };
     let group = Group {
         driver: Driver::new(core),

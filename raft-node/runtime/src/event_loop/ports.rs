@@ -71,6 +71,8 @@ pub(crate) struct GroupState {
     pub(crate) look_at_members: Instant,
     /// Tells the handles whether the core has [lost entries](raft_core::Raft::lost_entries).
     pub(crate) lost_entries: Arc<AtomicBool>,
+    /// Whether it has, at any time since the start.
+    pub(crate) was_reverted: Arc<AtomicBool>,
     /// Measures heartbeats, if timings are on.
     pub(crate) pulse: Pulse,
 }
@@ -183,6 +185,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
                 tracing::error!(%group, %leader, %index, "this node has lost entries that it had acknowledged: was its \
                     disk reverted to an older copy? The leader sends them again");
                 self.own.lost_entries.store(true, Ordering::Relaxed);
+                self.own.was_reverted.store(true, Ordering::Relaxed);
             }
             Event::EntriesRegained { index } => {
                 tracing::info!(%group, %index, "this node has the lost entries again");

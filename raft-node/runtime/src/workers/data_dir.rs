@@ -20,8 +20,17 @@ const LOG: &str = "log";
 const MARK: &str = "log.mark";
 const FOLDERS: [&str; 3] = [LOG, "kv", "snapshots"];
 /// What else a directory may hold that is the node's alone.
-const FILES: [&str; 7] =
-    [MARK, super::digest_file::NAME, "log.mark.tmp", "quic.keys", "STALE", "NEW_CLUSTER", "lost+found"];
+const FILES: [&str; 9] = [
+    MARK,
+    super::digest_file::NAME,
+    "log.mark.tmp",
+    "member",
+    "member.tmp",
+    "quic.keys",
+    "STALE",
+    "NEW_CLUSTER",
+    "lost+found",
+];
 /// Time between two checks that the directory is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 

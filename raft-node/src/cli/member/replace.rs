@@ -1,0 +1,90 @@
+//! `raft-node member replace`: a node with an empty disk takes the place of the member with its id.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use clap::Args;
+use raft_core::NodeId;
+use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
+use raft_node::client::{Client, ClientConfig};
+use raft_node::config::flags::parse_peer_address;
+
+use super::{AddArgs, Done, Operator, PAUSE, newest, parse_duration};
+
+/// How long a node that was started as an initial voter may take to begin anew, once its predecessor is removed.
+const RESTART: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Args)]
+pub(super) struct ReplaceArgs {
+    /// Id of the node
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+    id: u64,
+    /// Where the other nodes reach it, `host:port` [default: where the member was]
+    #[arg(long, value_parser = parse_peer_address)]
+    address: Option<String>,
+    /// Leave it a learner, also if the member had a vote
+    #[arg(long)]
+    learner: bool,
+    /// How long to wait while the node makes no progress with catching up: 90s, 10m
+    #[arg(long, value_name = "TIME", default_value = "300s", value_parser = parse_duration)]
+    wait: Duration,
+}
+
+impl Operator<'_> {
+    pub(super) async fn replace(&self, args: &ReplaceArgs) -> Result<Done> {
+        let id = NodeId(args.id);
+        let cluster = newest(&self.client).await?;
+        let known = cluster.members.get(&id);
+        let address = args.address.clone().or_else(|| known.map(|member| member.address.clone()));
+        // The member is gone if an earlier attempt was interrupted.
+        let address = address.filter(|address| !address.is_empty()).or_else(|| self.config.nodes.get(&id).cloned());
+        let address = address.with_context(|| format!("node {id} is no member: say where it is with --address"))?;
+        let nodes = [(id, address.clone())].into();
+        let there = Client::new(ClientConfig { nodes, read_from: [].into(), ..self.config.clone() })?;
+        let removed = self.make_way(id, &address, known, &there).await;
+        there.close().await;
+        let old = removed?;
+        let name = old.map(|old| old.name.clone()).filter(|name| !name.is_empty());
+        let learner = args.learner || old.is_some_and(|old| old.role == "learner");
+        self.add(&AddArgs { id: args.id, address, name, learner, wait: args.wait }).await
+    }
+
+    /// Removes and returns the member that is `known`, unless it is the node `there`.
+    async fn make_way<'m>(
+        &self,
+        id: NodeId,
+        address: &str,
+        known: Option<&'m Member>,
+        there: &Client,
+    ) -> Result<Option<&'m Member>> {
+        let found = there.status(id).await.with_context(|| {
+            format!("node {id} does not answer at {address}: start it first, with an empty data directory")
+        })?;
+        let Some(old) = known else { return Ok(None) };
+        // All initial voters have the identity 0, so one that has lost its disk shows only by its empty log.
+        if found.identity == old.identity && (found.identity != 0 || found.leader.is_some()) {
+            ensure!(
+                old.role == "learner",
+                "node {id} is a member with the data directory that it has now, so there is nothing to replace"
+            );
+            return Ok(None);
+        }
+        ensure!(
+            found.last_index == 0,
+            "node {id} has a log: if that is to go, stop the node, move its data directory aside, and start it again"
+        );
+        let removal = MemberChange { removed: vec![id], ..MemberChange::default() };
+        self.change(removal, self.client.timeout(), |now: &NodeStatus| !now.members.contains_key(&id)).await?;
+        let end = Instant::now() + RESTART;
+        while !there.status(id).await.is_ok_and(|found| found.identity != 0) {
+            if Instant::now() >= end {
+                bail!(
+                    "the former node {id} is removed, but the new one does not wait to be added: start it with an empty \
+                     directory and --join, then `raft-node member add {id} {address}`"
+                );
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Ok(Some(old))
+    }
+}

@@ -1,0 +1,150 @@
+//! Whether the files of a node may be set aside, and how. Nothing here deletes a file.
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+/// Begins the name of a folder with files that are set aside.
+const PREFIX: &str = "set-aside-";
+/// With so many of these folders, the disk is taken to be bad. A person lifts that by deleting them.
+const MOST_FOLDERS: usize = 2;
+const FOLDERS: [&str; 3] = ["log", "kv", "snapshots"];
+const FILES: [&str; 5] = ["log.mark", "log.mark.tmp", "STALE", "NEW_CLUSTER", "DAMAGED"];
+/// In the text of `Fatal::CommittedConflict`, and so in the record of that damage.
+const CONFLICT: &str = "histories differ";
+
+/// Checks that a node which has stopped for this `cause` may be rebuilt in its directory.
+pub(super) fn check(dir: &Path, cause: &str) -> Result<(), String> {
+    if cause.contains(CONFLICT) || dir.join("DIVERGED").symlink_metadata().is_ok() {
+        return Err("there are two histories, and a person has to choose".to_owned());
+    }
+    // The disk was full. The cause may have been a conflict.
+    if dir.join("DAMAGED").metadata().is_ok_and(|record| record.len() == 0) {
+        return Err("the file DAMAGED does not say what was found".to_owned());
+    }
+    if !fs::read_dir(dir.join("log")).is_ok_and(|mut files| files.next().is_some()) {
+        return Err("its whole log is gone, perhaps with a disk that is not mounted".to_owned());
+    }
+    let device = dir.metadata().map_err(|error| error.to_string())?.dev();
+    let is_elsewhere = |found: fs::Metadata| found.is_symlink() || found.dev() != device;
+    if let Some(name) = FOLDERS.iter().find(|name| dir.join(name).symlink_metadata().is_ok_and(is_elsewhere)) {
+        return Err(format!("`{name}` in its data directory is a link or a mount point, which cannot be set aside"));
+    }
+    if folders(dir).count() >= MOST_FOLDERS {
+        return Err(format!(
+            "its disk may be bad, as it has the files of {MOST_FOLDERS} earlier repairs; if you trust the disk, delete the \
+             folders {PREFIX}* in {}",
+            dir.display()
+        ));
+    }
+    Ok(())
+}
+
+/// Keeps other processes from repairing the directory, until the file is dropped.
+pub(super) fn lock(dir: &Path) -> io::Result<File> {
+    let dir = File::open(dir)?;
+    dir.try_lock()?;
+    Ok(dir)
+}
+
+/// A name for a folder that does not exist yet, with a number from `first` on.
+pub(super) fn new_folder(dir: &Path, first: u64) -> String {
+    let mut names = (first..=u64::MAX).map(|number| format!("{PREFIX}{number}"));
+    names.find(|name| dir.join(name).symlink_metadata().is_err()).unwrap_or_default()
+}
+
+/// Durably moves the node's files into `folder`. After a crash it moves the rest.
+pub(super) fn set_aside(dir: &Path, folder: &str) -> io::Result<()> {
+    let folder = dir.join(folder);
+    DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
+    File::open(dir)?.sync_all()?;
+    for name in FOLDERS.iter().chain(&FILES) {
+        // One that is in both places was made by a start of another version since, and may be all that is left.
+        if dir.join(name).symlink_metadata().is_ok() && folder.join(name).symlink_metadata().is_ok() {
+            return Err(io::Error::other(format!("`{name}` is in {} already", folder.display())));
+        }
+        match fs::rename(dir.join(name), folder.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            moved => moved?,
+        }
+    }
+    File::open(folder)?.sync_all()?;
+    File::open(dir)?.sync_all()
+}
+
+/// The size of all files that are set aside.
+pub(super) fn bytes(dir: &Path) -> u64 {
+    let (mut left, mut bytes): (Vec<_>, u64) = (folders(dir).collect(), 0);
+    while let Some(folder) = left.pop() {
+        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+            match entry.metadata() {
+                Ok(found) if found.is_dir() => left.push(entry.path()),
+                found => bytes = bytes.saturating_add(found.map_or(0, |found| found.len())),
+            }
+        }
+    }
+    bytes
+}
+
+fn folders(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)).map(|entry| entry.path())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fill(dir: &Path) {
+        for name in FOLDERS {
+            fs::create_dir(dir.join(name)).and_then(|()| fs::write(dir.join(name).join("file"), "12345")).unwrap();
+        }
+    }
+
+    #[test]
+    fn files_are_set_aside_twice_and_none_is_lost() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        fs::write(dir.join("node.toml"), "").unwrap();
+        for repairs in 1..=2 {
+            fill(dir);
+            assert_eq!(check(dir, "a bit"), Ok(()));
+            let folder = new_folder(dir, 1);
+            // As after a crash in the middle.
+            fs::create_dir(dir.join(&folder)).unwrap();
+            fs::rename(dir.join("log"), dir.join(&folder).join("log")).unwrap();
+            set_aside(dir, &folder).unwrap();
+            assert_eq!(bytes(dir), repairs * 15);
+        }
+        assert!(dir.join("node.toml").exists());
+        fill(dir);
+        assert!(check(dir, "a bit").unwrap_err().contains("may be bad"));
+        assert!(set_aside(dir, "set-aside-1").unwrap_err().to_string().contains("already"));
+        fs::remove_dir_all(dir.join("set-aside-1")).unwrap();
+        assert_eq!(check(dir, "a bit"), Ok(()));
+    }
+
+    #[test]
+    fn some_directories_are_left_to_a_person() {
+        type Change = fn(&Path) -> io::Result<()>;
+        let changes: [(Change, &str); 4] = [
+            (|dir| fs::write(dir.join("DIVERGED"), ""), "two histories"),
+            (|dir| fs::write(dir.join("DAMAGED"), ""), "does not say"),
+            (|dir| fs::remove_file(dir.join("log/file")), "not mounted"),
+            (
+                |dir| {
+                    fs::rename(dir.join("kv"), dir.join("other"))?;
+                    std::os::unix::fs::symlink("other", dir.join("kv"))
+                },
+                "a link",
+            ),
+        ];
+        for (change, why) in changes {
+            let dir = tempfile::tempdir().unwrap();
+            fill(dir.path());
+            change(dir.path()).unwrap();
+            assert!(check(dir.path(), "a bit").unwrap_err().contains(why), "{why}");
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! The first half of a repair: the node has itself removed.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_net::TlsIdentity;
+use raft_node_api::protocol::{MemberChange, NodeStatus, Response};
+use tokio::time::{Instant, sleep};
+
+use super::peers::Peers;
+use super::plan::{self, Leave, Obstacle};
+use super::record::Phase;
+use super::shared::{PAUSE, Repair, now};
+use super::{files, place};
+
+/// How long a node waits for a healthy majority. Then it ends, so that a person hears of it.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+impl Repair {
+    /// For a node that has stopped, or has not started, because of the damage in `cause`. After `Ok`, its next start
+    /// rebuilds it.
+    ///
+    /// # Errors
+    /// Why a person is needed. The node's files are as they were.
+    pub async fn prepare(&self, tls: &TlsIdentity, cause: &str) -> Result<(), String> {
+        if !self.0.is_on {
+            return Err("repair is turned off".to_owned());
+        }
+        files::check(&self.0.dir, cause)?;
+        let _lock = files::lock(&self.0.dir).map_err(|error| format!("cannot lock its data directory: {error}"))?;
+        self.read_again();
+        self.leave(tls, cause, false).await
+    }
+
+    pub(super) async fn leave(&self, tls: &TlsIdentity, cause: &str, runs: bool) -> Result<(), String> {
+        let record = self.record();
+        if record.identity.is_none() && record.former().is_none() {
+            return Err("its data directory does not say which member it is".to_owned());
+        } else if record.is_needed {
+            return Err("the other voters are no majority".to_owned());
+        }
+        tracing::error!(cause, "the node is to be repaired, if a majority works without it");
+        let (mut peers, mut end) = (Peers::new(tls, record.addresses)?, Instant::now() + PATIENCE);
+        let mut was_queued = false;
+        loop {
+            files::check(&self.0.dir, cause)?;
+            match self.try_to_leave(&mut peers, runs).await {
+                Ok(()) => return Ok(()),
+                Err(Obstacle::Passing(_)) if Instant::now() < end => {}
+                Err(Obstacle::Passing(why) | Obstacle::Final(why)) => return Err(why),
+                Err(Obstacle::Queued(why)) => {
+                    if !std::mem::replace(&mut was_queued, true) {
+                        tracing::warn!("the repair waits: {why}");
+                    }
+                    end = Instant::now() + PATIENCE;
+                }
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    async fn try_to_leave(&self, peers: &mut Peers, runs: bool) -> Result<(), Obstacle> {
+        loop {
+            let record = self.record();
+            let leader = peers.leader(record.seen).await?;
+            let (phase, is_done) = match plan::leave(&record, &leader, runs)? {
+                Leave::Ask(former) => {
+                    let request = place::request(record.id, record.identity.unwrap_or_default(), former.votes);
+                    self.reserve(peers, &leader, request).await?;
+                    (Phase::Leaving(former), false)
+                }
+                Leave::Done(former) => {
+                    (Phase::Moving(files::new_folder(&self.0.dir, record.count + 1), Some(former)), true)
+                }
+            };
+            let noted = self.update(|record| {
+                (record.phase, record.seen) = (phase, leader.membership_index);
+                let addresses = leader.members.iter().filter(|(_, member)| !member.address.is_empty());
+                record.addresses.extend(addresses.map(|(id, member)| (*id, member.address.clone())));
+                if is_done {
+                    (record.count, record.started) = (record.count + 1, now());
+                }
+            });
+            noted.await.map_err(Obstacle::Final)?;
+            if is_done {
+                return Ok(());
+            }
+            peers.change(leader.node, MemberChange { removed: vec![record.id], ..MemberChange::default() }).await?;
+        }
+    }
+
+    /// Has the leader keep this node's place, and then all others that answer, since they may lead next.
+    async fn reserve(&self, peers: &Peers, leader: &NodeStatus, request: MemberChange) -> Result<(), Obstacle> {
+        let unwritten = || Obstacle::Passing("the other nodes do not note that it will come back".to_owned());
+        match peers.ask(leader.node, request.clone()).await {
+            Some(Response::Done(_)) => {}
+            Some(Response::Refused { later: true, why }) => return Err(Obstacle::Queued(why)),
+            Some(Response::Refused { .. } | Response::BadRequest(_)) => {
+                return Err(Obstacle::Final(format!("repair is turned off at the leader, node {}", leader.node)));
+            }
+            _ => return Err(unwritten()),
+        }
+        let others = leader.lags.iter().filter(|(id, lag)| **id != self.0.id && lag.silent_ms == 0);
+        let answers = join_all(others.map(|(id, _)| peers.ask(*id, request.clone()))).await;
+        if answers.iter().any(|answer| matches!(answer, Some(Response::Busy { .. }))) {
+            Err(unwritten())
+        } else {
+            Ok(())
+        }
+    }
+}

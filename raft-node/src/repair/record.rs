@@ -1,0 +1,124 @@
+//! What a node needs for a repair and cannot read from a damaged log: who it is, where the others are, and how far the
+//! repair has come.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use raft_core::NodeId;
+use raft_node_api::MemberInfo;
+use serde::{Deserialize, Serialize};
+
+/// The file: the format in one byte, the record in postcard, and a CRC-32C of both.
+const FILE: &str = "member";
+const UNFINISHED: &str = "member.tmp";
+const FORMAT: u8 = 1;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) cluster: String,
+    pub(super) id: NodeId,
+    /// The identity by which the membership knows this node; `None` until it has been a member.
+    pub(super) identity: Option<u64>,
+    /// Index of the newest committed membership that it has seen. A leader with an older one is deposed.
+    pub(super) seen: u64,
+    pub(super) addresses: BTreeMap<NodeId, String>,
+    /// Whether the other voters are no majority.
+    pub(super) is_needed: bool,
+    pub(super) phase: Phase,
+    /// The place that is kept for another node.
+    pub(super) place: Option<Place>,
+    /// Repairs that have set files aside.
+    pub(super) count: u64,
+    /// When the last one did so, and when one was last completed, in seconds since 1970.
+    pub(super) started: u64,
+    pub(super) finished: u64,
+}
+
+/// Each phase is durable before its work begins, so the next start goes on with it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Phase {
+    #[default]
+    Sound,
+    /// The node asks for its removal.
+    Leaving(Former),
+    /// It is removed, and its files go into this folder.
+    Moving(String, Option<Former>),
+    /// It has begun anew, and asks to be added. Without a [`Former`], a person adds it.
+    Joining(Option<Former>),
+}
+
+/// What a node was in the membership, and is to be again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Former {
+    pub(super) info: MemberInfo,
+    pub(super) votes: bool,
+}
+
+/// A member that leaves for a repair, and may add itself again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Place {
+    pub(super) node: NodeId,
+    /// The identity with which it leaves.
+    pub(super) identity: u64,
+    pub(super) votes: bool,
+    /// In seconds since 1970.
+    pub(super) until: u64,
+}
+
+impl Record {
+    /// The record of this node. It is empty if the file is missing, damaged or another node's.
+    pub(super) fn read(dir: &Path, cluster: &str, id: NodeId) -> Self {
+        let found = fs::read(dir.join(FILE)).ok().and_then(|bytes| Self::decode(&bytes));
+        let own = found.filter(|record| record.cluster == cluster && record.id == id);
+        own.unwrap_or_else(|| Record { cluster: cluster.to_owned(), id, ..Record::default() })
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (body, sum) = bytes.split_last_chunk()?;
+        let fields = body.strip_prefix(&[FORMAT]).filter(|_| crc32c::crc32c(body) == u32::from_le_bytes(*sum))?;
+        postcard::from_bytes(fields).ok()
+    }
+
+    /// Replaces the file, atomically and durably.
+    pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
+        let mut bytes = postcard::to_extend(self, vec![FORMAT]).map_err(io::Error::other)?;
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        let mut file = File::create(dir.join(UNFINISHED))?;
+        file.write_all(&bytes)?;
+        file.sync_all()?;
+        fs::rename(dir.join(UNFINISHED), dir.join(FILE))?;
+        File::open(dir)?.sync_all()
+    }
+
+    /// What the node is to be again, during a repair.
+    pub(super) fn former(&self) -> Option<&Former> {
+        match &self.phase {
+            Phase::Sound => None,
+            Phase::Leaving(former) => Some(former),
+            Phase::Moving(_, former) | Phase::Joining(former) => former.as_ref(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_record_or_that_of_another_node_gives_no_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = |cluster, id| Record::read(dir.path(), cluster, NodeId(id));
+        let record = Record { identity: Some(u64::MAX), ..read("c", 1) };
+        record.write(dir.path()).unwrap();
+        assert_eq!(read("c", 1), record);
+        assert_eq!((read("c", 2).identity, read("d", 1).identity), (None, None));
+        let whole = fs::read(dir.path().join(FILE)).unwrap();
+        for at in 0..whole.len() {
+            let mut flipped = whole.clone();
+            flipped[at] ^= 4;
+            assert_eq!((Record::decode(&flipped), Record::decode(&whole[..at])), (None, None), "{at}");
+        }
+    }
+}

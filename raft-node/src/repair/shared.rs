@@ -1,0 +1,124 @@
+//! The state that the parts of a repair share, and how a start takes it up.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
+
+use parking_lot::Mutex;
+use raft_core::NodeId;
+use raft_node_runtime::StartError;
+use tokio::sync::Notify;
+
+use super::files;
+use super::record::{Phase, Record};
+
+/// Time between two attempts, and between two looks at the running node.
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
+
+/// The repairs of one node, for one start. Clones share them.
+#[derive(Clone, Debug)]
+pub struct Repair(pub(super) Arc<Shared>);
+
+#[derive(Debug)]
+pub(super) struct Shared {
+    pub(super) dir: PathBuf,
+    pub(super) id: NodeId,
+    pub(super) is_on: bool,
+    pub(super) record: Mutex<Record>,
+    /// What the file says. Locked while that is written.
+    stored: Mutex<Record>,
+    /// The record as it was when it was last written, or that failed.
+    pub(super) tried: Mutex<Record>,
+    pub(super) set_aside_bytes: AtomicU64,
+    pub(super) restart: Notify,
+}
+
+impl Repair {
+    /// To be called before anything in `dir` is opened. Sets the files aside if that is due, even if repair is not `on`
+    /// any more.
+    ///
+    /// # Errors
+    /// The files cannot be moved.
+    pub fn open(dir: &Path, cluster: &str, id: NodeId, on: bool) -> Result<Self, StartError> {
+        let mut record = Record::read(dir, cluster, id);
+        if matches!(record.phase, Phase::Moving(..)) {
+            record = begin_anew(dir, cluster, id).map_err(|error| {
+                StartError::Setting(format!("cannot set the files in {} aside for a repair: {error}", dir.display()))
+            })?;
+        }
+        Ok(Repair(Arc::new(Shared {
+            dir: dir.to_owned(),
+            id,
+            is_on: on,
+            stored: Mutex::new(record.clone()),
+            tried: Mutex::new(record.clone()),
+            record: Mutex::new(record),
+            set_aside_bytes: files::bytes(dir).into(),
+            restart: Notify::new(),
+        })))
+    }
+
+    /// Whether the node must be started to join, whatever its settings say.
+    pub fn joins(&self) -> bool {
+        matches!(self.0.record.lock().phase, Phase::Joining(_))
+    }
+
+    /// For the node's status. Times are in seconds since 1970, and 0 for never.
+    pub fn counters(&self) -> [(&'static str, u64); 5] {
+        let record = self.0.record.lock();
+        [
+            ("repair.count", record.count),
+            ("repair.started", record.started),
+            ("repair.finished", record.finished),
+            ("repair.running", record.former().is_some().into()),
+            ("repair.set_aside_bytes", self.0.set_aside_bytes.load(Ordering::Relaxed)),
+        ]
+    }
+
+    pub(super) fn record(&self) -> Record {
+        self.0.record.lock().clone()
+    }
+
+    /// Takes up what another process may have written.
+    pub(super) fn read_again(&self) {
+        let mut stored = self.0.stored.lock();
+        *stored = Record::read(&self.0.dir, &stored.cluster, self.0.id);
+        self.0.record.lock().clone_from(&stored);
+    }
+
+    /// Changes the record, and waits until that is durable.
+    pub(super) async fn update(&self, change: impl FnOnce(&mut Record)) -> Result<(), String> {
+        change(&mut self.0.record.lock());
+        if self.0.stored.try_lock().is_some_and(|stored| *stored == self.record()) {
+            return Ok(());
+        }
+        let this = self.clone();
+        let written = tokio::task::spawn_blocking(move || {
+            let (mut stored, record) = (this.0.stored.lock(), this.record());
+            let written = record.write(&this.0.dir);
+            this.0.tried.lock().clone_from(&record);
+            written.map(|()| *stored = record)
+        });
+        let written = written.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        written.map_err(|error| format!("cannot write the file `member` in {}: {error}", self.0.dir.display()))
+    }
+}
+
+fn begin_anew(dir: &Path, cluster: &str, id: NodeId) -> io::Result<Record> {
+    let _lock = files::lock(dir)?;
+    let mut record = Record::read(dir, cluster, id);
+    if let Phase::Moving(folder, former) = record.phase.clone() {
+        files::set_aside(dir, &folder)?;
+        (record.phase, record.identity, record.is_needed, record.place) = (Phase::Joining(former), None, false, None);
+        record.write(dir)?;
+        tracing::warn!(folder = %dir.join(folder).display(), "the node begins anew; its former files are set aside");
+    }
+    Ok(record)
+}
+
+/// Seconds since 1970.
+pub(super) fn now() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+}
