@@ -10,7 +10,7 @@ const PREFIX: &str = "set-aside-";
 /// With so many of these folders, the disk is taken to be bad. A person lifts that by deleting them.
 const MOST_FOLDERS: usize = 2;
 const FOLDERS: [&str; 3] = ["log", "kv", "snapshots"];
-const FILES: [&str; 5] = ["log.mark", "log.mark.tmp", "STALE", "NEW_CLUSTER", "DAMAGED"];
+const FILES: [&str; 6] = ["log.mark", "log.mark.tmp", "digest", "STALE", "NEW_CLUSTER", "DAMAGED"];
 /// In the text of `Fatal::CommittedConflict`, and so in the record of that damage.
 const CONFLICT: &str = "histories differ";
 

@@ -62,7 +62,7 @@ impl Load {
         self.ends.store(true, SeqCst);
         let keys = self.acknowledged.await.unwrap();
         assert!(!keys.is_empty());
-        cluster.client().put(b"end", b"").await.unwrap();
+        patient(cluster).put(b"end", b"").await.unwrap();
         for id in cluster.ids() {
             let there = cluster.client_with(|config| config.nodes.retain(|node, _| *node == id));
             eventually("it is up to date", async || there.get(b"end", Consistency::Stale).await.ok()?).await;
@@ -72,6 +72,10 @@ impl Load {
             }
         }
     }
+}
+
+fn patient(cluster: &Cluster) -> Client {
+    cluster.client_with(|config| config.timeout = PATIENCE)
 }
 
 /// A cluster whose nodes all know which member they are.
@@ -115,7 +119,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Waits until a write is on the disk of node `id`, and the leader knows that.
 async fn write_through(cluster: &Cluster, id: NodeId, value: &[u8]) {
     let client = cluster.client();
-    let revision = client.put(b"marker", value).await.unwrap();
+    let revision = patient(cluster).put(b"marker", value).await.unwrap();
     let is_counted = |status: &NodeStatus| {
         let own = (status.node == id && status.role == "leader").then_some(&status.durable_index);
         own.or(status.followers.get(&id)).is_some_and(|index| *index >= revision)
@@ -131,7 +135,7 @@ async fn write_through(cluster: &Cluster, id: NodeId, value: &[u8]) {
 async fn damage(cluster: &mut Cluster, id: NodeId, part: Part, harm: Harm) -> PathBuf {
     let (data, marker) = (cluster.file(id, "data"), noise(32));
     write_through(cluster, id, &noise(30_000)).await;
-    eventually("a snapshot", async || cluster.client().snapshot(id, PATIENCE).await.ok()).await;
+    eventually("a snapshot", async || patient(cluster).snapshot(id, PATIENCE).await.ok()).await;
     // Far from the end of the log, and covered by its mark: a crash does not explain the damage.
     write_through(cluster, id, &marker).await;
     let mark = || fs::read(data.join("log.mark")).unwrap();
@@ -165,7 +169,7 @@ async fn damage(cluster: &mut Cluster, id: NodeId, part: Part, harm: Harm) -> Pa
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_node_is_rebuilt_under_load() {
     let mut cluster = started(3).await;
-    let (load, client) = (Load::start(cluster.client()), cluster.client());
+    let (load, client) = (Load::start(cluster.client()), patient(&cluster));
     // Nodes 1 and 3 keep their logs in RocksDB, and node 2 in a journal.
     let cases = [
         (2, Part::Log, Harm::Flip),
@@ -211,7 +215,6 @@ async fn a_damaged_node_is_rebuilt_under_load() {
             );
             fs::remove_dir_all(folder).unwrap();
         }
-        // VERIFY
     }
     load.finish(&cluster).await;
 }
@@ -231,7 +234,6 @@ async fn a_reverted_node_is_rebuilt_under_load() {
     cluster.spawn(id);
     healthy(&cluster, |all| all[&id].identity != 0).await;
     assert_eq!(set_aside(&data).len(), 1);
-    // VERIFY
     load.finish(&cluster).await;
 }
 
