@@ -140,6 +140,7 @@ mod tests {
                 "a link",
             ),
         ];
+        assert!(check(Path::new("none"), "the nodes' histories differ").unwrap_err().contains("two histories"));
         for (change, why) in changes {
             let dir = tempfile::tempdir().unwrap();
             fill(dir.path());

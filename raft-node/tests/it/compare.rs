@@ -83,6 +83,8 @@ async fn a_node_with_another_history_stops_and_status_fails_until_it_is_removed(
 #[tokio::test]
 async fn verify_names_a_store_that_differs_and_that_node_stops_as_damaged() {
     let mut cluster = Cluster::start(3).await;
+    // From their next start on.
+    cluster.ids().into_iter().for_each(|id| cluster.set(id, "repair = false"));
     let id = NodeId(2);
     cluster.client().put(b"key", b"right").await.unwrap();
     succeeds(&cluster, None, &["verify"]);

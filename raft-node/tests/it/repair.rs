@@ -17,8 +17,9 @@ use crate::cluster::{Cluster, rounds};
 use crate::damage::{copy, flip_a_bit, largest, noise};
 use crate::groups::sleep::eventually;
 
-/// The log is soon too short for a new node, and a leader outlasts a busy machine.
-const SETTINGS: &str = "[snapshot]\nkeep_entries = 50\nlag_bytes = 0\n[raft]\nelection_timeout_ms = 1500\n";
+/// The scrub begins soon, the log is soon too short for a new node, and a leader outlasts a busy machine.
+const SETTINGS: &str =
+    "scrub_pause_ms = 1000\n[snapshot]\nkeep_entries = 50\nlag_bytes = 0\n[raft]\nelection_timeout_ms = 1500\n";
 const PATIENCE: Duration = Duration::from_mins(3);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -104,6 +105,15 @@ async fn healthy(cluster: &Cluster, wanted: impl Fn(&BTreeMap<NodeId, NodeStatus
     }
 }
 
+/// Runs `raft-node verify`. It fails as well if the machine is too busy, or a new node has not been compared yet.
+async fn verify(cluster: &Cluster) {
+    let start = Instant::now();
+    while let (1.., said) = cluster.run(None, &["verify", "--timeout", "30s"]) {
+        assert!(!said.contains("differ") && start.elapsed() < PATIENCE, "{said}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
 fn set_aside(data: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path());
     paths.filter(|path| path.file_name().unwrap().to_string_lossy().starts_with("set-aside-")).collect()
@@ -174,6 +184,9 @@ async fn a_damaged_node_is_rebuilt_under_load() {
     let cases = [
         (2, Part::Log, Harm::Flip),
         (1, Part::Table, Harm::Removal),
+        (3, Part::Snapshot, Harm::Flip),
+        (1, Part::Snapshot, Harm::Cut),
+        (2, Part::Table, Harm::Flip),
         (3, Part::Log, Harm::Flip),
         (2, Part::Log, Harm::Cut),
         (1, Part::Log, Harm::Cut),
@@ -184,9 +197,6 @@ async fn a_damaged_node_is_rebuilt_under_load() {
         (1, Part::Manifest, Harm::Cut),
         (2, Part::Manifest, Harm::Removal),
         (3, Part::Snapshot, Harm::Removal),
-        (1, Part::Snapshot, Harm::Cut),
-        (2, Part::Table, Harm::Flip),
-        (3, Part::Snapshot, Harm::Flip),
     ];
     for (id, part, harm) in cases.into_iter().take(rounds(2, 15) as usize) {
         let (id, data) = (NodeId(id), cluster.file(NodeId(id), "data"));
@@ -215,6 +225,7 @@ async fn a_damaged_node_is_rebuilt_under_load() {
             );
             fs::remove_dir_all(folder).unwrap();
         }
+        verify(&cluster).await;
     }
     load.finish(&cluster).await;
 }
@@ -234,6 +245,7 @@ async fn a_reverted_node_is_rebuilt_under_load() {
     cluster.spawn(id);
     healthy(&cluster, |all| all[&id].identity != 0).await;
     assert_eq!(set_aside(&data).len(), 1);
+    verify(&cluster).await;
     load.finish(&cluster).await;
 }
 
