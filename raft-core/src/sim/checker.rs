@@ -34,6 +34,8 @@ pub struct Checker {
     votes: BTreeMap<NodeId, (Term, NodeId)>,
     /// Servers whose disks have been reverted.
     reverted: BTreeSet<NodeId>,
+    /// Ids of such servers that were replaced since. Their last answers may still reach a leader.
+    reverted_before: BTreeSet<NodeId>,
     searches: BTreeMap<NodeId, Search>,
     members: Members,
     most_round_trips: u64,
@@ -240,7 +242,11 @@ impl Checker {
             {
                 Ok(())
             }
-            Event::FollowerLostEntries { follower, .. } if self.reverted.contains(follower) => Ok(()),
+            Event::FollowerLostEntries { follower, .. }
+                if self.reverted.contains(follower) || self.reverted_before.contains(follower) =>
+            {
+                Ok(())
+            }
             Event::EntriesLost { .. } | Event::FollowerLostEntries { .. } | Event::CommittedConflict { .. } => {
                 Err(format!("{id:?} reports {event:?}"))
             }
@@ -294,7 +300,7 @@ impl Checker {
         self.views.remove(&id);
         self.acknowledged.remove(&id);
         self.votes.remove(&id);
-        self.reverted.remove(&id);
+        self.reverted_before.extend(self.reverted.take(&id));
         self.searches.remove(&id);
         self.members.restarted(id);
     }

@@ -16,7 +16,7 @@ use crate::hand::{Server, append, id};
 ///
 /// The simulator draws its random numbers in another order now. So these seeds lead to other runs, and prove as much as
 /// any others. Bugs of Raft itself that a seed has found have a test by hand or a mutant.
-const REGRESSIONS: [u64; 17] = [
+const REGRESSIONS: [u64; 19] = [
     // The simulator ran two jobs of a state machine in the wrong order. No other test covers it, but every seed
     // compares all replicas.
     670, 968, //
@@ -57,6 +57,11 @@ const REGRESSIONS: [u64; 17] = [
     // A leader dropped its cached entries. That lowered its estimate of what a throttled follower lacks, and so ended the
     // throttle, but it did not ask for another output. No other test covers it.
     1_885,
+    // A repair took a leader for deposed, since an earlier one had named a higher index for the same membership: that of
+    // its snapshot. A unit test in `raft-node` covers the rule.
+    8_109,
+    // The checker forgot that a server had been reverted when it was replaced, while its last answer was on its way.
+    8_379,
 ];
 
 /// Number of seeds: half of `RAFT_TEST_SEEDS`, or else 100. With far fewer, some situations do not occur.

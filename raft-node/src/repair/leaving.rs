@@ -74,7 +74,7 @@ impl Repair {
                 }
             };
             let noted = self.update(|record| {
-                (record.phase, record.seen) = (phase, leader.membership_index);
+                (record.phase, record.seen) = (phase, record.seen.max(leader.membership_index));
                 let addresses = leader.members.iter().filter(|(_, member)| !member.address.is_empty());
                 record.addresses.extend(addresses.map(|(id, member)| (*id, member.address.clone())));
                 if is_done {

@@ -42,7 +42,7 @@ impl Peers {
                     self.learn(&status, seen);
                     if is_settled(&status, seen) {
                         return Ok(status);
-                    } else if status.role == "leader" && status.membership_index >= seen {
+                    } else if status.role == "leader" && status.commit_index >= seen {
                         why = "a change of the membership is under way";
                     }
                 }

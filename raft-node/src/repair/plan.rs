@@ -26,9 +26,11 @@ pub(super) enum Leave {
 }
 
 /// Whether this is the status of a leader whose membership is committed, and no older than the one at index `seen`.
+///
+/// Nodes name different indexes for one membership, if some have it from a snapshot. So the commit index is compared.
 pub(super) fn is_settled(status: &NodeStatus, seen: u64) -> bool {
     let is_joint = status.members.values().any(|member| member.role != "voter" && member.role != "learner");
-    status.role == "leader" && !is_joint && (seen..=status.commit_index).contains(&status.membership_index)
+    status.role == "leader" && !is_joint && seen.max(status.membership_index) <= status.commit_index
 }
 
 /// How a node gets out of the membership of a [settled](is_settled) `leader`. It has stopped, unless it `runs`.
@@ -123,6 +125,7 @@ mod tests {
     fn only_a_committed_membership_of_a_recent_leader_counts() {
         let status = leader(&["voter"; 2], &[]);
         assert!(is_settled(&status, 5) && !is_settled(&status, 6));
+        assert!(is_settled(&NodeStatus { commit_index: 6, ..status.clone() }, 6));
         assert!(!is_settled(&NodeStatus { commit_index: 4, ..status.clone() }, 0));
         assert!(!is_settled(&NodeStatus { role: "follower".into(), ..status }, 0));
         assert!(!is_settled(&leader(&["voter", "voter", "outgoing"], &[]), 0));

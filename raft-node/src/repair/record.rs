@@ -21,7 +21,7 @@ pub(super) struct Record {
     pub(super) id: NodeId,
     /// The identity by which the membership knows this node; `None` until it has been a member.
     pub(super) identity: Option<u64>,
-    /// Index of the newest committed membership that it has seen. A leader with an older one is deposed.
+    /// Index of the newest committed membership that it has seen. A leader that has committed less may be deposed.
     pub(super) seen: u64,
     pub(super) addresses: BTreeMap<NodeId, String>,
     /// Whether the other voters are no majority.

@@ -156,7 +156,9 @@ impl Repair {
                     None => peers.insert(Peers::new(&tls.borrow(), record.addresses).map_err(Obstacle::Passing)?),
                 };
                 let leader = peers.leader(record.seen).await?;
-                self.update(|record| record.seen = leader.membership_index).await.map_err(Obstacle::Passing)?;
+                self.update(|record| record.seen = record.seen.max(leader.membership_index))
+                    .await
+                    .map_err(Obstacle::Passing)?;
                 let change = plan::join((record.id, identity), former, &leader, was_added)?;
                 was_added = leader.members.contains_key(&record.id);
                 let Some(change) = change else { return Ok(true) };
@@ -207,8 +209,8 @@ fn follow(record: &mut Record, status: &Status, raft: &Raft) {
     } else if record.phase == Phase::Joining(None) {
         record.phase = Phase::Sound;
     }
-    if status.membership_index.0 >= record.seen {
-        record.seen = status.membership_index.0;
+    if status.commit_index.0 >= record.seen {
+        record.seen = record.seen.max(status.membership_index.0);
         record.addresses.clone_from(&raft.addresses().borrow());
         record.is_needed = members.is_voter(status.id) && members.voters().len() < 3;
     }

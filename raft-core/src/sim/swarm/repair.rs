@@ -34,7 +34,7 @@ struct Repair {
     votes: bool,
     /// Whether it has set its disk aside.
     is_joining: bool,
-    /// Index of the newest committed membership that it has seen. A leader with an older one is deposed.
+    /// Index of the newest committed membership that it has seen. A leader that has committed less may be deposed.
     seen: LogIndex,
 }
 
@@ -73,9 +73,10 @@ impl<W: Workload> World<'_, W> {
         if self.nothing_asked()
             && let Some((leader, index, members)) = self.settled_leader()
             && let Some(repair) = self.repairs.current.or_else(|| self.begin_repair(index, &members))
-            && index >= repair.seen
+            && self.servers[leader].raft().is_some_and(|raft| raft.commit_index() >= repair.seen)
         {
-            self.repairs.current = self.step_of_repair(Repair { seen: index, ..repair }, leader, &members);
+            self.repairs.current =
+                self.step_of_repair(Repair { seen: index.max(repair.seen), ..repair }, leader, &members);
             if self.repairs.current.is_none() && self.healed.is_some() {
                 // The bound for the recovery begins anew.
                 self.healed = Some(self.now());
