@@ -113,6 +113,8 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod history;
 pub mod kv;
+#[doc(hidden)]
+pub mod repair;
 mod replica;
 pub mod sessions;
 pub mod testing;
