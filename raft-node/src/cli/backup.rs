@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{self, Client};
+use raft_node::repair::Repair;
 use raft_node::{Backup, Consistency};
 use serde_json::json;
 
@@ -118,11 +119,12 @@ pub(super) fn restore(RestoreArgs { backup: args, engine }: &RestoreArgs) -> Res
     offline::prepare(&args.node)?;
     let mut config = offline::config(&args.node)?;
     config.engine = engine.map(Into::into).or(config.engine);
-    let id = config.id;
+    let (id, data_dir, cluster) = (config.id, config.data_dir.clone(), config.cluster.clone());
     let node = offline::node(config)?;
     let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
     let restored = Progress::new(args.node.json).of_reading(&steps, || node.restore(&args.file));
     let backup = restored.map_err(|error| offline::explain(id, error))?;
+    Repair::forget(&data_dir, &cluster, id).context("cannot give up the repair that was under way")?;
     told(
         args,
         &backup,

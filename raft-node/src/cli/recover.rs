@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::{LogIndex, NodeId, Status};
+use raft_node::repair::Repair;
 use raft_storage::Engine;
 use serde_json::json;
 
@@ -14,12 +15,16 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     if Engine::found_in(config.data_dir.join("log")).is_none() {
         bail!("there is no log of a node in {dir}");
     }
+    let (data_dir, cluster) = (config.data_dir.clone(), config.cluster.clone());
     let survivor = offline::node(config)?.survivor().map_err(|error| offline::explain(id, error))?;
     let status = survivor.status().clone();
     if status.last_log.index == LogIndex::ZERO {
         bail!("node {id} remembers nothing in {dir}: there is nothing to begin with");
     }
     let (is_alone, forced) = (survivor.is_alone(), args.force);
+    if forced {
+        Repair::forget(&data_dir, &cluster, id).context("cannot give up the repair that was under way")?;
+    }
     if forced && !is_alone {
         survivor.recover().context("it is not known whether that was written: look again")?;
     }

@@ -31,7 +31,8 @@ pub(super) fn check(dir: &Path, cause: &str) -> Result<(), String> {
     if let Some(name) = FOLDERS.iter().find(|name| dir.join(name).symlink_metadata().is_ok_and(is_elsewhere)) {
         return Err(format!("`{name}` in its data directory is a link or a mount point, which cannot be set aside"));
     }
-    if folders(dir).count() >= MOST_FOLDERS {
+    // Number 0 has the blank files of an initial voter whose disk was replaced.
+    if folders(dir).filter(|folder| !folder.ends_with(format!("{PREFIX}0"))).count() >= MOST_FOLDERS {
         return Err(format!(
             "its disk may be bad, as it has the files of {MOST_FOLDERS} earlier repairs; if you trust the disk, delete the \
              folders {PREFIX}* in {}",

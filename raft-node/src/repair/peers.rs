@@ -71,7 +71,13 @@ impl Peers {
 
     /// Asks the `leader` once. Only its next status tells whether a change that seems to have failed was made.
     pub(super) async fn change(&self, leader: NodeId, change: MemberChange) -> Result<(), Obstacle> {
+        let adds = !change.learners.is_empty();
         Err(Obstacle::Passing(match self.ask(leader, change).await {
+            Some(Response::BadRequest(_)) if adds => {
+                return Err(Obstacle::Final(
+                    "the leader keeps no place for it: run `raft-node member replace`".to_owned(),
+                ));
+            }
             Some(Response::Done(_)) => return Ok(()),
             Some(Response::Refused { why, .. } | Response::BadRequest(why)) => why,
             _ => format!("the leader, node {leader}, has not made the change"),

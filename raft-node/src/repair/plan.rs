@@ -43,6 +43,9 @@ pub(super) fn leave(record: &Record, leader: &NodeStatus, runs: bool) -> Result<
     if Some(member.identity) != record.identity {
         return Err(Obstacle::Final(format!("the cluster knows node {id} with another data directory")));
     }
+    if leader.metrics.contains_key(&format!("digest.differs_from.{id}")) {
+        return Err(Obstacle::Final("there are two histories, and a person has to choose".to_owned()));
+    }
     let is_heard = |id: NodeId| id == leader.node || leader.lags.get(&id).is_some_and(|lag| lag.silent_ms == 0);
     if !runs && is_heard(id) {
         return Err(Obstacle::Passing(format!("the leader still hears from a node {id}")));
@@ -141,6 +144,8 @@ mod tests {
         {
             assert!(matches!(leave(&sound, &status, runs), Err(Obstacle::Passing(_))), "{status:?}");
         }
+        let differs = NodeStatus { metrics: [("digest.differs_from.3".into(), 9)].into(), ..leader(&three, &[3]) };
+        assert!(matches!(leave(&sound, &differs, false), Err(Obstacle::Final(why)) if why.contains("two histories")));
         let copy = Record { identity: Some(0), ..sound };
         assert!(matches!(leave(&copy, &leader(&three, &[3]), false), Err(Obstacle::Final(_))));
     }

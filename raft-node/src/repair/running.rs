@@ -118,6 +118,12 @@ impl Repair {
                     Ok(()) => self.leave(&tls, cause, true).await,
                     refused => refused,
                 };
+                // Its removal may have been asked for, and may yet be committed.
+                if let (Err(why), Phase::Leaving(_)) = (&left, self.record().phase) {
+                    tracing::warn!("the repair waits: {why}");
+                    sleep(LOOK_AGAIN_AFTER).await;
+                    continue;
+                }
                 return left.inspect_err(|why| tracing::warn!("the node goes on without a repair: {why}")).ok();
             }
             let is_blank = status.current_term == Term(0) && status.last_log.index == LogIndex::ZERO;

@@ -60,6 +60,15 @@ impl Repair {
         })))
     }
 
+    /// Gives up a repair that is under way in `dir`, whose node is to begin a cluster from its own files.
+    ///
+    /// # Errors
+    /// The record cannot be written.
+    pub fn forget(dir: &Path, cluster: &str, id: NodeId) -> io::Result<()> {
+        let record = Record::read(dir, cluster, id);
+        if record.phase == Phase::Sound { Ok(()) } else { Record { phase: Phase::Sound, ..record }.write(dir) }
+    }
+
     /// Whether the node must be started to join, whatever its settings say.
     pub fn joins(&self) -> bool {
         matches!(self.0.record.lock().phase, Phase::Joining(_))

@@ -73,7 +73,10 @@ fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Opti
         raft.note_checks(|checks| note(&own.summary, &peers, &status.membership, &mut differing, checks));
         let is_changed = differing != before;
         *file.differing.lock() = differing;
-        let has_adopted = to_adopt(&status, &peers).is_some_and(|peer| file.digest.lock().adopt(peer));
+        // A peer that has only just connected may contradict the others. One of version 0.1.0 never reports.
+        let is_awaited = |id: &NodeId| status.leader == Some(status.id) && matches!(peers.get(id), Some(None));
+        let adopted = to_adopt(&status, &peers).filter(|_| !reports.upgraded_peers().iter().any(is_awaited));
+        let has_adopted = adopted.is_some_and(|peer| file.digest.lock().adopt(peer));
         if is_changed || has_adopted {
             file.save();
         }

@@ -49,7 +49,7 @@ impl Operator<'_> {
         self.add(&AddArgs { id: args.id, address, name, learner, wait: args.wait }).await
     }
 
-    /// Removes and returns the member that is `known`, unless it is the node `there`.
+    /// Removes and returns the member that is `known`. Refuses if that is the node `there`.
     async fn make_way<'m>(
         &self,
         id: NodeId,
@@ -63,11 +63,10 @@ impl Operator<'_> {
         let Some(old) = known else { return Ok(None) };
         // All initial voters have the identity 0, so one that has lost its disk shows only by its empty log.
         if found.identity == old.identity && (found.identity != 0 || found.leader.is_some()) {
-            ensure!(
-                old.role == "learner",
-                "node {id} is a member with the data directory that it has now, so there is nothing to replace"
+            let vote = if old.role == "learner" { "; `raft-node member promote` gives it a vote" } else { "" };
+            bail!(
+                "node {id} is a member with the data directory that it has now, so there is nothing to replace{vote}"
             );
-            return Ok(None);
         }
         ensure!(
             found.last_index == 0,
