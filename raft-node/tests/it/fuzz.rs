@@ -13,11 +13,15 @@ fn every_target_holds_near_its_corpus() {
             // The TOML parser may take what it wants: its input is the node's own file.
             "config" => (target.run)(data),
             // Their buffers have limits of their own, of a MiB or a few.
-            "snapshots" | "states" => (target.run)(data),
+            "snapshots" | "states" | "history" => (target.run)(data),
             _ => frugal(data, target.run),
         };
-        // Each state takes a database.
-        let cases = if target.name == "states" { 100 } else { 2000 };
+        let cases = match target.name {
+            // Each of their cases takes a database.
+            "states" => 100,
+            "history" => 500,
+            _ => 2000,
+        };
         corpus::check(env!("CARGO_MANIFEST_DIR"), target.name, cases, 10, run);
     }
 }
