@@ -131,3 +131,19 @@ fn begin_anew(dir: &Path, cluster: &str, id: NodeId) -> io::Result<Record> {
 pub(super) fn now() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repair_that_is_given_up_moves_no_files() {
+        let (dir, id) = (tempfile::tempdir().unwrap(), NodeId(1));
+        let dir = dir.path();
+        std::fs::create_dir(dir.join("log")).unwrap();
+        let phase = Phase::Moving("set-aside-1".into(), None);
+        Record { phase, ..Record::read(dir, "c", id) }.write(dir).unwrap();
+        Repair::forget(dir, "c", id).unwrap();
+        assert!(!Repair::open(dir, "c", id, true).unwrap().joins() && dir.join("log").exists());
+    }
+}

@@ -111,6 +111,17 @@ async fn snapshots_restarts_lost_digests_and_a_recovery_raise_no_alarm() {
     NODES.into_iter().for_each(|id| cluster.spawn(id));
     cluster.leader().await;
     are_found_equal(&cluster, &NODES).await;
+    let behind = NodeId(3);
+    cluster.kill(behind);
+    cluster.leader().await;
+    for _ in 0..5 {
+        cluster.client().put(b"missed", b"by one node").await.unwrap();
+    }
+    ["1", "2"].into_iter().for_each(|id| succeeds(&cluster, None, &["snapshot", "--node", id]));
+    cluster.restart(behind).await;
+    are_found_equal(&cluster, &NODES).await;
+    assert!(cluster.client().status(behind).await.unwrap().metrics["snapshot.restored"] > 0);
+
     // As in a rolling upgrade: each node begins without a digest, and its log at another index.
     for id in NODES {
         cluster.client().put(b"before", b"its snapshot").await.unwrap();

@@ -346,3 +346,15 @@ async fn what_is_not_repaired_takes_one_command() {
     record_damage(&mut cluster, id);
     is_not_repaired(&mut cluster, id, "turned off");
 }
+
+#[tokio::test]
+async fn a_healthy_learner_is_not_replaced() {
+    let (mut cluster, learner) = (Cluster::prepare_to_grow(1, 2, ""), NodeId(2));
+    cluster.restart(NodeId(1)).await;
+    cluster.restart(learner).await;
+    let (code, said) = cluster.run(None, &["member", "add", "2", &cluster.address(learner), "--learner"]);
+    assert_eq!(code, 0, "{said}");
+    let (code, said) = cluster.run(None, &["member", "replace", "2"]);
+    assert!(code == 1 && said.contains("nothing to replace") && said.contains("member promote"), "{said}");
+    assert_eq!(cluster.client().status(NodeId(1)).await.unwrap().members[&learner].role, "learner");
+}

@@ -3,7 +3,7 @@
 //!
 //! A report is true whenever it arrives, since it is about committed entries. A lost one only delays the comparison.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,15 +67,11 @@ fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Opti
 
         let before = file.differing.lock().clone();
         let mut differing = before.clone();
-        for (id, index) in announced(reports, status.id).into_iter().filter(|(id, _)| peers.contains_key(id)) {
-            differing.entry(id).or_insert((status.membership.identity(id), index));
-        }
+        note_stopped(announced(reports, status.id), &peers, &status.membership, &mut differing);
         raft.note_checks(|checks| note(&own.summary, &peers, &status.membership, &mut differing, checks));
         let is_changed = differing != before;
         *file.differing.lock() = differing;
-        // A peer that has only just connected may contradict the others. One of version 0.1.0 never reports.
-        let is_awaited = |id: &NodeId| status.leader == Some(status.id) && matches!(peers.get(id), Some(None));
-        let adopted = to_adopt(&status, &peers).filter(|_| !reports.upgraded_peers().iter().any(is_awaited));
+        let adopted = to_adopt(&status, &peers, &reports.upgraded_peers());
         let has_adopted = adopted.is_some_and(|peer| file.digest.lock().adopt(peer));
         if is_changed || has_adopted {
             file.save();
@@ -100,6 +96,13 @@ fn members(membership: &Membership, connected: BTreeMap<NodeId, Option<Bytes>>) 
     // A member may have been added without its identity.
     let is_it = |id: NodeId, report: &Report| [0, report.identity].contains(&membership.identity(id));
     decoded.filter(|(id, report)| membership.contains(*id) && report.as_ref().is_none_or(|it| is_it(*id, it))).collect()
+}
+
+/// Takes the word of members that have `stopped` because they differ from this node.
+fn note_stopped(stopped: BTreeMap<NodeId, LogIndex>, peers: &Peers, membership: &Membership, into: &mut Differing) {
+    for (id, index) in stopped.into_iter().filter(|(id, _)| peers.contains_key(id)) {
+        into.entry(id).or_insert((membership.identity(id), index));
+    }
 }
 
 /// Brings `differing` and `checks` up to date.
@@ -127,7 +130,7 @@ fn note(own: &Summary, peers: &Peers, membership: &Membership, differing: &mut D
 ///
 /// Whoever adopts a digest vouches for it from then on. So a follower trusts only its leader, from which it has its
 /// state. A leader trusts its followers only if all voters are there, and none contradicts another.
-fn to_adopt<'a>(status: &Status, peers: &'a Peers) -> Option<&'a Summary> {
+fn to_adopt<'a>(status: &Status, peers: &'a Peers, upgraded: &BTreeSet<NodeId>) -> Option<&'a Summary> {
     if status.leader != Some(status.id) {
         return report_of(peers, status.leader?).map(|report| &report.summary);
     }
@@ -135,7 +138,9 @@ fn to_adopt<'a>(status: &Status, peers: &'a Peers) -> Option<&'a Summary> {
     let oldest = all().min_by_key(|summary| summary.origin)?;
     let are_there = status.membership.voters().iter().all(|id| *id == status.id || peers.contains_key(id));
     let agrees = |other: &Summary| other.origin != oldest.origin || matches!(oldest.compare(other), Some((_, true)));
-    (are_there && all().all(agrees)).then_some(oldest)
+    // A peer that has only just connected may yet contradict the others. One of version 0.1.0 never reports.
+    let have_reported = !upgraded.iter().any(|id| matches!(peers.get(id), Some(None)));
+    (are_there && have_reported && all().all(agrees)).then_some(oldest)
 }
 
 /// A majority of the voters that has one digest at some index where this node has another, and that index.
@@ -211,19 +216,28 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_has_stopped_for_its_history_is_believed() {
+        let (mut differing, three) = (Differing::new(), voters(3));
+        let stopped = [3, 4].map(|id| (NodeId(id), LogIndex(9))).into();
+        note_stopped(stopped, &peers(&three, &[None; 3]), &three, &mut differing);
+        assert_eq!(differing, [(NodeId(3), (0, LogIndex(9)))].into());
+    }
+
+    #[test]
     fn a_digest_is_adopted_from_the_leader_or_from_followers_that_agree() {
         let core = raft_core::Raft::new(Config::new(NodeId(1), 0), Recovered::fresh(voters(3)), raft_core::Instant(0));
         let mut status = core.unwrap().status();
         let mut origin = |leader: Option<u64>, all: &[_]| {
             status.leader = leader.map(NodeId);
-            to_adopt(&status, &peers(&voters(3), all)).map(|summary| summary.origin.0)
+            to_adopt(&status, &peers(&voters(3), all), &[NodeId(2)].into()).map(|summary| summary.origin.0)
         };
         let (old, young) = (Some((0, 0)), Some((50, 0)));
         assert_eq!(
             [None, Some(1), Some(2), Some(3)].map(|it| origin(it, &[old, young])),
             [None, Some(0), Some(0), Some(50)]
         );
-        assert_eq!(origin(Some(1), &[old, None]), Some(0));
+        assert_eq!(origin(Some(1), &[old, None]), Some(0), "node 3 runs an older version");
+        assert_eq!(origin(Some(1), &[None, old]), None, "node 2 is still to report");
         assert_eq!((origin(Some(1), &[old]), origin(Some(1), &[old, Some((0, 9))])), (None, None));
     }
 }
