@@ -63,8 +63,9 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
     let log = config.log.clone();
     let signals = signals::catch(move |signal| last_words(log, signal))?;
     let runtime = runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
-    let serving =
-        repair::around(config, signals, async |config, signals, repair| serve(config, join, signals, repair).await);
+    let serving = repair::around(config, signals, async |config, signals, repair| {
+        Box::pin(serve(config, join, signals, repair)).await
+    });
     let done = runtime.block_on(serving)?;
     done.ok_or_else(|| {
         drop(logging);

@@ -174,9 +174,7 @@ pub(crate) fn open<M: StateMachine>(
     let Found { log, founders } = find(tools, life.group, begin)?;
     config.identity = identity(&founders, tools.incarnation);
     if tools.address.is_some() && log.last_index == LogIndex::ZERO {
-        for id in founders.iter().filter(|id| **id != tools.id && !tools.configured.contains_key(id)) {
-            tracing::warn!(group = %life.group, founder = %id, "it is not among the peers with which this node was started, and cannot be reached");
-        }
+        warn_of_unreachable(tools, life.group, &founders);
     }
     let founders = member::founders(&founders, &tools.configured);
     let directory = open_directory(tools.data_dir.as_deref(), life.group, tools.limiter.clone())?;
@@ -273,6 +271,12 @@ pub(crate) fn open<M: StateMachine>(
         over: false,
     };
     Ok(Opened { group, shelf, published, reservation, digest })
+}
+
+fn warn_of_unreachable(tools: &Tools, group: GroupId, founders: &[NodeId]) {
+    for id in founders.iter().filter(|id| **id != tools.id && !tools.configured.contains_key(id)) {
+        tracing::warn!(%group, founder = %id, "it is not among the peers with which this node was started, and cannot be reached");
+    }
 }
 
 fn open_digest(tools: &Tools, log: &RecoveredLog, applied: LogId) -> Result<Option<Arc<DigestFile>>, StorageError> {

@@ -365,7 +365,9 @@ mod tests {
             backup
         };
         let backup = begin();
-        assert!(backup.read().unwrap().1.bytes().map(Result::unwrap).eq(state.iter().copied()));
+        let mut read = Vec::new();
+        backup.read().unwrap().1.read_to_end(&mut read).unwrap();
+        assert!(read == state);
         assert!(FileReader::open_backup(&part).is_err() && !file.exists());
         drop(backup);
         assert!(!part.exists());
