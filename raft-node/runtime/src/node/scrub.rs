@@ -122,20 +122,21 @@ mod tests {
         for is_removed in [true, false] {
             let dir = tempfile::tempdir().unwrap();
             let directory = Directory::open(dir.path(), GroupId::FIRST, Arc::default()).unwrap();
-            let [_, path] = [7, 8].map(|index| {
+            for index in [7, 8] {
                 let (last, membership) = (LogId::new(Term(1), LogIndex(index)), Membership::of_voters([NodeId(1)]));
-                directory.make(SnapshotMeta { last, membership }, |file| file.write_all(b"state")).unwrap().path
-            });
+                directory.make(SnapshotMeta { last, membership }, |file| file.write_all(b"state")).unwrap();
+            }
             assert!(read_snapshots(&directory, &mut |_| true));
-            // While the older one is being read.
-            read_snapshots(&directory, &mut |_| {
+            // The last one is cut while the first is being read.
+            let path = directory.all().pop().unwrap().path;
+            let are_whole = read_snapshots(&directory, &mut |_| {
                 if is_removed {
                     directory.leave_out(&path);
                 }
                 std::fs::File::options().write(true).open(&path).unwrap().set_len(10).unwrap();
                 true
             });
-            assert_eq!(directory.damage.get().is_none(), is_removed);
+            assert_eq!((are_whole, directory.damage.get().is_none()), (is_removed, is_removed));
         }
     }
 }
