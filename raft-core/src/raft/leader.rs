@@ -370,6 +370,7 @@ impl Raft {
         }
         let promised_until = self.promised_until(reply.round, reply.promise_ms);
         let start = self.log.start().index;
+        let slow_at_most = self.config.write_stall_limit().saturating_mul(8);
         let Some(progress) = self.progress_mut(from) else { return };
         if reply.round >= progress.reply.round {
             (progress.reply.priority, progress.reply.is_behind) = (reply.priority, reply.is_behind);
@@ -377,6 +378,9 @@ impl Raft {
         progress.reply.promised_until = progress.reply.promised_until.max(promised_until);
         if reply.round > progress.reply.round {
             let is_doubtful = progress.is_doubtful(reply.received) && progress.next_index > start;
+            if reply.is_behind {
+                progress.reply.lags(now, slow_at_most);
+            }
             (progress.reply.round, progress.reply.at) = (reply.round, now);
             progress.reply.vigil = Some(reply.vigil);
             progress.heard(reply.received.min(last), reply.round, now, limit);

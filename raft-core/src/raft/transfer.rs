@@ -210,6 +210,7 @@ impl Raft {
             next.contact.is_in_touch()
                 && next.gets_all(self.log.commit)
                 && !next.reply.is_behind
+                && self.now >= next.reply.slow_until
                 && self.yielded.may_try(self.now, id)
         };
         let next = self.preferred().or_else(|| if stands_still { self.best_successor_of(goes_on) } else { None });

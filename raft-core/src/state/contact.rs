@@ -62,6 +62,8 @@ pub(crate) struct LastReply {
     /// Whether the follower's state machine lags, as of its last heartbeat reply. Also set before the first reply, and
     /// after a link reset until the next one.
     pub(crate) is_behind: bool,
+    /// Until when the follower counts as no faster than the leader, because its state machine has lagged.
+    pub(crate) slow_until: Instant,
     /// The follower's [`HeartbeatReply::vigil`](crate::HeartbeatReply::vigil), as last reported; `None` before the
     /// first report.
     pub(crate) vigil: Option<u64>,
@@ -75,6 +77,16 @@ impl LastReply {
         promised_until: Instant(0),
         priority: 0,
         is_behind: true,
+        slow_until: Instant(0),
         vigil: None,
     };
+
+    /// The follower says that its state machine lags. It then counts as slow for four times as long as it has lagged,
+    /// but for no more than `longest` from now.
+    ///
+    /// A long command ends at another time on each server. The first to finish it would not serve any better.
+    pub(crate) fn lags(&mut self, now: Instant, longest: Duration) {
+        self.slow_until =
+            (self.slow_until.max(self.at.min(now)) + now.since(self.at).saturating_mul(4)).min(now + longest);
+    }
 }

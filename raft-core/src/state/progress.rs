@@ -372,7 +372,8 @@ impl Progress {
             inflight,
             arrivals: Arrivals { received: _, advanced_at, timeout, acked_after },
             contact: Contact { last: last_contact, is_cut_off: _, has_answered: _ },
-            reply: LastReply { round: _, at: replied_at, promised_until, priority: _, is_behind: _, vigil: _ },
+            reply:
+                LastReply { round: _, at: replied_at, promised_until, priority: _, is_behind: _, slow_until, vigil: _ },
             catch_up: CatchUp { throttle, permit: _, fetch: _ },
             // Explorations defer nothing.
             thrift: _,
@@ -384,6 +385,7 @@ impl Progress {
         (*timeout, *acked_after) = (Duration::from_nanos(1), Duration::ZERO);
         // Irrelevant in exploration, where leases are off.
         *promised_until = Instant(0);
+        *slow_until = Instant(0);
         *throttle = Throttle::default();
         if let Some(at) = leaves_at.as_mut().filter(|at| at.0 < u64::MAX) {
             *at = now;

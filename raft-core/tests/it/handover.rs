@@ -375,6 +375,22 @@ fn a_leader_whose_state_machine_stands_still_hands_over_to_one_that_goes_on() {
     }
 }
 
+/// A command that takes seconds on every server is no reason to hand over to the one that finishes first.
+#[test]
+fn a_leader_stays_through_a_long_command_unless_others_are_several_times_as_fast() {
+    let mut leader = leading(config());
+    leader.applies = false;
+    leader.propose(&["long"]);
+    leader.receive(2, 1, Message::AppendAck(AppendAck { epoch: 1, match_index: LogIndex(2) }));
+    let hands_over = |round: &u64| {
+        leader.pass(100);
+        (2..4).for_each(|from| answers(&mut leader, from, *round, *round <= 15));
+        leader.events.iter().any(|event| matches!(event, Event::TransferBegun { .. }))
+    };
+    let round = (1..100).find(hands_over).expect("a state machine that never finishes hangs");
+    assert!((45..=65).contains(&round), "{round}");
+}
+
 /// A preferred server that is being removed does not take over: it would have to hand over again at once.
 #[test]
 fn the_preferred_server_does_not_take_over_while_it_is_being_removed() {
