@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{GroupId, LogId, LogIndex, MembershipChange, NodeId, Proposed, Status};
+use raft_core::{GroupId, LogId, LogIndex, MembershipChange, NodeId, Proposed, Status, Term};
 use raft_net::Reports;
 use raft_node_api::Consistency;
 use raft_node_api::backoff::Patience;
@@ -152,8 +152,20 @@ impl Raft {
     /// On any error the command is not in the log.
     pub async fn start(&self, command: impl Into<Bytes>) -> Result<Proposed, RequestError> {
         let (placed, place) = oneshot::channel();
-        self.send(Request::Start { command: command.into(), responder: Responder::ignore(), placed });
+        self.send(Request::Start { command: command.into(), term: None, responder: Responder::ignore(), placed });
         place.await.unwrap_or(Err(RequestError::ShuttingDown))
+    }
+
+    /// Like [`propose`](Self::propose), for a command that the leader of `term` has decided on. It is not proposed in
+    /// another term, even if this node leads again.
+    ///
+    /// # Errors
+    /// As for `propose`.
+    #[doc(hidden)]
+    pub async fn propose_in(&self, term: Term, command: Bytes) -> Result<Applied, RequestError> {
+        let (responder, outcome) = OneShot::responder();
+        self.send(Request::Start { command, term: Some(term), responder, placed: oneshot::channel().0 });
+        outcome.await
     }
 
     /// Answers a query.
@@ -335,7 +347,6 @@ impl Route for Raft {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::Term;
     use tokio::sync::mpsc;
 
     use super::*;

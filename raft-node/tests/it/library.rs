@@ -308,6 +308,31 @@ async fn a_machine_in_memory_starts_from_its_last_file_and_another_is_brought_up
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_for_one_term_is_not_proposed_when_its_node_leads_again() {
+    let cluster = Cluster::start(never()).await;
+    let first = cluster.leader().await;
+    let term = async || cluster.raft(first).status().await.expect("it runs").current_term;
+    let before = term().await;
+    let leads_again = || async {
+        let leader = cluster.leader().await;
+        let is_again = leader == first && term().await > before;
+        if !is_again {
+            // It may have to be repeated.
+            let _ = cluster.raft(leader).transfer_leadership((leader != first).then_some(first)).await;
+        }
+        is_again
+    };
+    wait(leads_again, "the first leader leads again").await;
+    let refused = cluster.raft(first).propose_in(before, "decided long ago".into()).await;
+    assert_eq!(refused, Err(RequestError::NotLeader { hint: None }));
+    let is_taken = || async {
+        let leader = cluster.raft(cluster.leader().await);
+        leader.propose_in(leader.status().await.expect("it runs").current_term, "now".into()).await.is_ok()
+    };
+    wait(is_taken, "a command for the present term is taken").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_that_is_asked_for_holds_what_was_applied_and_compacts_the_log() {
     let mut cluster = Cluster::start(never()).await;
     cluster.write(0, 60).await;

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raft_core::{GroupId, LogIndex, MembershipChange, NodeId, Proposed, Status};
+use raft_core::{GroupId, LogIndex, MembershipChange, NodeId, Proposed, Status, Term};
 use raft_node_api::Consistency;
 use smallvec::SmallVec;
 use tokio::sync::{oneshot, watch};
@@ -55,6 +55,8 @@ pub(crate) enum Request {
     },
     Start {
         command: Bytes,
+        /// The only term in which it may be proposed, if that matters.
+        term: Option<Term>,
         responder: Responder,
         placed: oneshot::Sender<Result<Proposed, RequestError>>,
     },

@@ -152,7 +152,10 @@ impl Group {
                 // The caller may be gone.
                 let _ = placed.send(Err(RequestError::ShuttingDown));
             }
-            Request::Start { command, responder, placed } => {
+            Request::Start { term: Some(term), responder, .. } if term != self.driver.core().status().current_term => {
+                responder.fail(RequestError::NotLeader { hint: None });
+            }
+            Request::Start { command, responder, placed, .. } => {
                 // The caller may be gone.
                 let _ = placed.send(self.driver.start(now, command, responder).map_err(RequestError::from));
             }

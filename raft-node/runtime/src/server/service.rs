@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -71,6 +72,9 @@ impl Default for ServiceLimits {
 pub type Admission = Arc<dyn Fn(&str, &Request) -> Result<(), Response> + Send + Sync>;
 /// Counters to show in the node's status.
 pub type Metrics = Arc<dyn Fn() -> BTreeMap<String, u64> + Send + Sync>;
+/// The response to a request that a program carries out by itself.
+type Handled = Pin<Box<dyn Future<Output = Response> + Send>>;
+type Handler = Box<dyn Fn(&Request) -> Option<Handled> + Send + Sync>;
 
 /// Serves clients; see [`run`](Self::run).
 pub struct Service {
@@ -78,6 +82,7 @@ pub struct Service {
     cluster: String,
     limits: ServiceLimits,
     admission: Admission,
+    handler: Handler,
     metrics: Metrics,
     not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
     connections: AtomicUsize,
@@ -102,6 +107,7 @@ impl Service {
             cluster,
             limits,
             admission: Arc::new(|_, _| Ok(())),
+            handler: Box::new(|_| None),
             metrics: Arc::new(BTreeMap::new),
             not_ready: Box::new(|| None),
             connections: AtomicUsize::new(0),
@@ -113,6 +119,14 @@ impl Service {
     #[must_use]
     pub fn admission(mut self, admission: Admission) -> Self {
         self.admission = admission;
+        self
+    }
+
+    /// Sets what may carry out a request that was admitted, in the node's place. Each such request gets a task.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn handler(mut self, handler: impl Fn(&Request) -> Option<Handled> + Send + Sync + 'static) -> Self {
+        self.handler = Box::new(handler);
         self
     }
 
@@ -261,6 +275,10 @@ impl Service {
                 answered = true;
                 continue;
             }
+            if let Some(response) = (self.handler)(&request) {
+                tokio::spawn(respond_later(response, id, sink.clone()));
+                continue;
+            }
             // As a rule all requests are for one group, and of one kind.
             let likely = if orders.is_empty() { room + 1 } else { 0 };
             let orders = match orders.entry(request.group()) {
@@ -404,6 +422,11 @@ impl Orders {
             self.raft.read_batch(self.reads);
         }
     }
+}
+
+async fn respond_later(response: Handled, id: u64, sink: Arc<ConnectionSink>) {
+    sink.respond(id, &response.await);
+    sink.flush();
 }
 
 /// Transfers leadership, in a task of its own: it takes as long as an election, and other requests go on meanwhile.
