@@ -3,18 +3,19 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use raft_core::{GroupId, NodeId};
 use raft_net::ClientConnection;
 use raft_node::Raft;
 use raft_node::client::protocol::{Request, Response};
 use raft_node::config::Access;
-use raft_node::history::Room;
+use raft_node::history::{FreeSpace, Room};
 use raft_node::kv::history::{self, Phase, Progress, Query};
 use raft_node::kv::{Command, KvMonitor, Refusal};
 use tokio::sync::watch;
 
 use super::monitor::Findings;
-use super::space::{Disk, RETRY_AFTER, stores_a_value};
+use super::space::{Disk, stores_a_value};
 
 pub(super) struct Admission {
     pub(super) raft: Raft,
@@ -33,12 +34,28 @@ impl Admission {
             Some(node) => self.admit_member(node, request)?,
             None => self.admit_client(name, request)?,
         }
-        let Request::Write { command, .. } = request else { return Ok(()) };
+        let command = match request {
+            Request::Write { command, .. } => command,
+            Request::Read { query, .. } if history::is_marked(query) => return self.admit_query(query),
+            _ => return Ok(()),
+        };
         if self.progress.borrow().has_alarm && stores_a_value(command) && !self.disks.is_full() {
             let why = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it".to_owned();
             return Err(Response::Refused { later: true, why });
         }
-        self.disks.admit_at(command, || self.leads())
+        self.disks.findings.quota.admit(command, || self.leads())
+    }
+
+    fn admit_query(&self, query: &[u8]) -> Result<(), Response> {
+        match history::decode(query) {
+            // Only the node itself asks these.
+            Ok(Query::Sweep { .. } | Query::Cost { .. } | Query::LongTxn(_)) => {
+                Err(Response::BadRequest(Refusal::Malformed.to_string()))
+            }
+            // Only the leader hears of all renewals.
+            Ok(Query::Lease { .. }) if !self.leads() => Err(Response::NotLeader { hint: None }),
+            _ => Ok(()),
+        }
     }
 
     fn leads(&self) -> bool {
@@ -57,16 +74,12 @@ impl Admission {
 
     fn admit_client(&self, name: &str, request: &Request) -> Result<(), Response> {
         self.access.admit(name, request)?;
-        let malformed = || Response::BadRequest(Refusal::Malformed.to_string());
         match request {
             Request::Write { command, .. } if history::is_marked(command) => {
-                self.admit_to_history(name, &history::decode(command).map_err(|_| malformed())?)
+                let refusal = |failure: history::Failure| Response::BadRequest(failure.to_string());
+                self.admit_to_history(name, &history::decode(command).map_err(refusal)?)
             }
             Request::Write { command, .. } => check(command, self.max_value_bytes),
-            Request::Read { query, .. } if history::is_marked(query) => match history::decode(query) {
-                Ok(Query::Sweep { .. }) => Err(malformed()),
-                _ => Ok(()),
-            },
             _ => Ok(()),
         }
     }
@@ -99,12 +112,12 @@ impl Admission {
     }
 }
 
-fn may_delete(command: &[u8]) -> bool {
-    match Command::decode(command) {
-        Ok(Command::InSession { command, .. }) => matches!(Command::decode(command), Ok(Command::Delete { .. })),
-        Ok(command) => matches!(command, Command::Delete { .. }),
-        Err(_) => matches!(history::decode(command), Ok(history::Command::Txn(_))),
-    }
+/// While history is on, it carries out the writes of the native port, too.
+pub(super) fn through_history(findings: &Findings, request: &Request) -> Option<BoxFuture<'static, Response>> {
+    let Request::Write { command, .. } = request else { return None };
+    let history = findings.history.get()?.upgrade().filter(|history| history.progress().phase == Phase::On)?;
+    let command = command.clone();
+    Some(Box::pin(async move { history.carry_out(command).await }))
 }
 
 /// Refuses a command that the store would refuse, before it is replicated.
@@ -127,42 +140,26 @@ pub(super) struct Disks {
     pub(super) data_dir: PathBuf,
 }
 
-impl Disks {
-    fn admit_at(&self, command: &[u8], leads: impl Fn() -> bool) -> Result<(), Response> {
-        self.findings.quota.admit(command, &leads)?;
-        if self.store.is_short_of_space() && may_delete(command) && leads() { self.admit_delete() } else { Ok(()) }
-    }
-
-    /// With history a delete takes room, until it is compacted and removed. So deletes get half of what is kept free for
-    /// the log. Beyond that they go one by one, or nothing could ever be freed.
-    fn admit_delete(&self) -> Result<(), Response> {
-        /// Buffered bytes that hold no old values worth mentioning.
-        const LITTLE: u64 = 256 << 10;
-        let Progress { phase, revision, compacted, .. } = *self.store.progress().borrow();
-        let has_room = || {
-            Disk::of(&self.data_dir).is_ok_and(|disk| disk.free > self.store.needed_bytes() + disk.reserve(0, 0) / 2)
-        };
-        if phase != Phase::On || has_room() {
-            Ok(())
-        } else if revision > compacted {
-            let why = "the disk is nearly full, and history keeps what is deleted: run `raft-node history compact`"
-                .to_owned();
-            Err(Response::Refused { later: true, why })
-        } else if self.store.buffered_bytes() > LITTLE {
-            Err(Response::Busy { retry_after: RETRY_AFTER })
-        } else {
-            Ok(())
-        }
-    }
-}
-
 impl Room for Disks {
     fn admit(&self, command: &[u8]) -> Result<(), Response> {
-        self.admit_at(command, || true)
+        self.findings.quota.admit(command, || true)
     }
 
     fn is_full(&self) -> bool {
         self.findings.quota.is_full()
+    }
+
+    /// With history a delete takes space, until the old value's place is freed. So deletes get half of what is kept free
+    /// for the log.
+    fn measure(&self) -> std::io::Result<FreeSpace> {
+        /// Buffered bytes that hold no old values worth mentioning.
+        const LITTLE: u64 = 256 << 10;
+        // Before the disk: a buffer that is written out meanwhile counts twice, and not never.
+        let needed = self.store.needed_without_leases();
+        let is_flushed = self.store.buffered_bytes() <= LITTLE;
+        let disk = Disk::of(&self.data_dir)?;
+        let spare = disk.free.saturating_sub(needed + disk.reserve(0, 0) / 2);
+        Ok(FreeSpace { free: disk.free, spare, is_flushed })
     }
 }
 

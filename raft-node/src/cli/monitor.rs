@@ -35,6 +35,7 @@ pub(super) struct Findings {
     pub(super) quota: Quota,
     pub(super) checks: Found,
     pub(super) repair: std::sync::OnceLock<raft_node::repair::Repair>,
+    pub(super) history: std::sync::OnceLock<std::sync::Weak<raft_node::history::History>>,
     last: watch::Sender<Look>,
     /// In seconds since 1970; `None` before the first look.
     pub(super) certificate_expires: watch::Sender<Option<u64>>,

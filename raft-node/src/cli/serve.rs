@@ -25,7 +25,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
-use super::admission::{Admission, Disks};
+use super::admission::{Admission, Disks, through_history};
 use super::certificates::Certificates;
 use super::monitor::{Findings, Monitor};
 use super::page::Page;
@@ -264,6 +264,10 @@ fn service(admission: Admission, cluster: String, limits: Limits) -> Service {
     let (metrics, found) = (raft.metrics().clone(), findings.clone());
     Service::new(raft, cluster, limits.service)
         .admission(admission)
+        .handler({
+            let findings = findings.clone();
+            move |request| through_history(&findings, request)
+        })
         .metrics(Arc::new(move || counters(&metrics, &found)))
         .not_ready(move || findings.last().problem)
 }

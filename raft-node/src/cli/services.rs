@@ -99,8 +99,13 @@ impl Services {
         let mut progress = self.store.get_or_init(|| store.clone()).progress();
         let disks = Disks { findings: findings.clone(), store: store.clone(), data_dir: self.config.data_dir.clone() };
         let (raft, room, duties) = (raft.clone(), Arc::new(disks), self.duties.clone());
-        let start =
-            move || History::start(raft, store, tls, room, duties).context("cannot start the duties of history");
+        let found = findings.clone();
+        let start = move || {
+            let history =
+                History::start(raft, store, tls, room, duties).context("cannot start the duties of history")?;
+            found.history.get_or_init(|| Arc::downgrade(&history));
+            anyhow::Ok(history)
+        };
         #[cfg(feature = "etcd")]
         if let Some(port) = self.port.take() {
             let NodeConfig { cluster, data_dir, access, raft, .. } = self.config.clone();

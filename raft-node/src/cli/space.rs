@@ -18,7 +18,7 @@ const FOR_THE_LOG: u64 = 256 << 20;
 /// Room that a byte of a put takes at most: twice in the log, in the store, and in a compaction of that.
 const COPIES: u64 = 4;
 /// When a put that has come too fast is to be repeated.
-pub(super) const RETRY_AFTER: Duration = Duration::from_millis(50);
+const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// A file system at one moment, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -25,7 +25,10 @@ impl From<Failure> for Status {
             | Failure::TooManyOperations
             | Failure::DuplicateKey
             | Failure::TooLarge
-            | Failure::RangeTooLarge => Code::InvalidArgument,
+            | Failure::RangeTooLarge
+            | Failure::TooMuchWork
+            | Failure::LeaseTooLarge
+            | Failure::TooManyRenewals => Code::InvalidArgument,
             Failure::Compacted | Failure::FutureRevision | Failure::TtlTooLarge => Code::OutOfRange,
             Failure::LeaseNotFound => Code::NotFound,
             Failure::Off | Failure::LeaseExists => Code::FailedPrecondition,

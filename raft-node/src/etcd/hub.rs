@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::budget::{Budget, Charge};
 use super::metrics::Metrics;
-use crate::history::{Error, History};
+use crate::history::{Error, History, until_answered};
 use crate::kv::history::{Change, Changes, Failure, KeyRange, Query};
 
 /// Most watchers of a node.
@@ -32,7 +32,7 @@ const REWIND: i64 = 1000;
 /// Reads of history at a time. Each may return a large revision, which counts only once it is there.
 const READS: usize = 2;
 /// Pause while too much is buffered.
-pub(super) const PAUSE: Duration = Duration::from_millis(50);
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// Tells a watcher from all others of the node.
 pub(super) type Token = u64;
@@ -202,7 +202,8 @@ impl Hub {
             drop(turn);
             tokio::time::sleep(PAUSE).await;
         };
-        let read = self.history.peek::<Changes>(&Query::Changes { keys, from }).await?.value;
+        let query = Query::Changes { keys, from };
+        let read = until_answered(|| self.history.peek::<Changes>(&query)).await?.value;
         let charge = buffered.force(read.changes.iter().map(Change::bytes).sum());
         Ok((read, charge))
     }
@@ -345,6 +346,9 @@ impl Subscription {
     }
 
     /// Nothing is lost if this is dropped before it is ready.
+    ///
+    /// While too much is buffered it delivers only what it has read from history. That counts as buffered already, and
+    /// may be the very cause.
     pub(super) async fn next(&mut self) -> Result<Delivery, Error> {
         loop {
             if self.reading.is_empty()
@@ -354,8 +358,10 @@ impl Subscription {
                     (self.hub.clone(), self.watchers[&token].keys.clone(), self.buffered.clone());
                 self.reading.spawn(async move { (token, hub.read(keys, from, buffered).await) });
             }
+            let must_wait = self.buffered.is_exhausted();
             let delivery = tokio::select! {
-                Some(item) = self.items.recv() => self.take(item),
+                () = async { tokio::time::sleep(PAUSE).await }, if must_wait => None,
+                Some(item) = self.items.recv(), if !must_wait => self.take(item),
                 Some(read) = self.reading.join_next() => {
                     let (token, read) = read.map_err(|_| Error::Stopped)?;
                     self.has_read(token, read)?

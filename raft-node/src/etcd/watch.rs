@@ -17,7 +17,8 @@ use tonic::Status;
 use super::api::{Client, Messages};
 use super::budget::Charge;
 use super::convert::key_value;
-use super::hub::{Delivery, Mark, PAUSE, Subscription, Token};
+use super::hub::{Delivery, Mark, Subscription, Token};
+use crate::history::until_answered;
 use crate::kv::MAX_KEY_BYTES;
 use crate::kv::history::{Change, Failure, KeyRange};
 
@@ -86,9 +87,6 @@ impl Watch {
                 return Ok(response);
             }
             self.charge = None;
-            while self.client.buffered.is_exhausted() {
-                sleep(PAUSE).await;
-            }
             let Watch { requests, subscription, timer, .. } = self;
             let has_requests = requests.is_some();
             tokio::select! {
@@ -123,7 +121,8 @@ impl Watch {
                 }
             }
             Some(RequestUnion::ProgressRequest(_)) => {
-                self.asked = Some((self.client.history().catch_up().await?.revision, FIRST_PAUSE));
+                let progress = until_answered(|| self.client.history().catch_up()).await?;
+                self.asked = Some((progress.revision, FIRST_PAUSE));
                 self.mark();
             }
             None => {}
@@ -132,7 +131,8 @@ impl Watch {
     }
 
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
-        let progress = self.client.history().catch_up().await?;
+        // etcd's Go client takes `no leader` as the end of all its watches.
+        let progress = until_answered(|| self.client.history().catch_up()).await?;
         let created = WatchResponse {
             header: self.client.header_at(progress.revision),
             created: true,
@@ -150,7 +150,11 @@ impl Watch {
                 Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned())
             }
             _ if from < progress.compacted => Ok(None),
-            _ => self.subscription.add(&keys, from).map(Some).map_err(|error| format!("etcdserver: {error}")),
+            _ => {
+                // -1 is not below the mark of a cluster that was never compacted.
+                let from = if from < 0 { progress.revision + 1 } else { from };
+                self.subscription.add(&keys, from).map(Some).map_err(|error| format!("etcdserver: {error}"))
+            }
         };
         let token = match added {
             Ok(token) => token,

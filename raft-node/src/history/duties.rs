@@ -13,7 +13,8 @@ use raft_core::{GroupId, NodeId, Role, Status};
 use raft_node_api::protocol::{self, Request};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::History;
+use super::leases::{self, Expiry};
+use super::{History, until_answered};
 use crate::kv::history::{self, Alarm, Command, Phase, Query, Response, State};
 use crate::{Consistency, kv};
 
@@ -21,6 +22,7 @@ use crate::{Consistency, kv};
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Compacted history stays for so long, for watches and reads that are under way.
 const SWEEP_AFTER: Duration = Duration::from_secs(1);
+const WARN_EVERY: Duration = Duration::from_mins(1);
 
 /// The settings that the duties depend on.
 #[derive(Clone, Debug)]
@@ -42,7 +44,9 @@ impl Duties {
             sleep(INTERVAL / 2).await;
         }
         require_upgraded_peers(history);
-        tokio::join!(expire(history), sweep(history), self.keep_state(history), self.retain(history));
+        // From then on the node answers stale reads, also without a majority.
+        let catch_up = async { drop(until_answered(|| history.state()).await) };
+        tokio::join!(catch_up, expire(history), sweep(history), self.keep_state(history), self.retain(history));
     }
 
     async fn switch(&self, history: &History) -> Option<()> {
@@ -140,17 +144,19 @@ async fn propose(history: &History, command: &Command) -> Option<()> {
 }
 
 async fn expire(history: &History) {
-    let mut led = None;
+    let mut warned = None::<Instant>;
     loop {
         sleep(INTERVAL).await;
         while let Some(Status { current_term, .. }) = leading(history).await {
-            let (_, since) =
-                *led.insert(led.filter(|(term, _)| *term == current_term).unwrap_or((current_term, Instant::now())));
-            let expired = history.peek::<Vec<(i64, u64)>>(&Query::Expired { leading_for: since.elapsed() }).await;
-            let leases = expired.map(|expired| expired.value).unwrap_or_default();
-            if leases.is_empty() || propose(history, &Command::Expire { leases }).await.is_none() {
-                break;
+            match leases::expire(&history.leader, current_term).await {
+                Expiry::Ended => continue,
+                Expiry::NoSpace if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) => {
+                    warned = Some(Instant::now());
+                    tracing::warn!("leases that have expired wait for free space; if that lasts, compact history");
+                }
+                Expiry::NoSpace | Expiry::Nothing => {}
             }
+            break;
         }
     }
 }
@@ -160,8 +166,8 @@ async fn sweep(history: &History) {
     loop {
         let compacted = history.progress().compacted;
         // What is removed before it is flushed never takes room on the disk.
-        sleep(if history.store.is_short_of_space() { INTERVAL / 10 } else { SWEEP_AFTER }).await;
-        if compacted > swept && history.sweep(compacted, history.store.is_short_of_space()).await.is_ok() {
+        sleep(if history.store().is_short_of_space() { INTERVAL / 10 } else { SWEEP_AFTER }).await;
+        if compacted > swept && history.sweep(compacted, history.store().is_short_of_space()).await.is_ok() {
             swept = compacted;
         }
     }

@@ -4,7 +4,11 @@
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
 
 mod duties;
+mod leader;
+mod leases;
+mod peers;
 pub mod queue;
+mod space;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -24,23 +28,23 @@ use crate::kv::history::{self, Command, Failure, Phase, Progress, Query, State};
 use crate::replica::route::Router;
 use crate::{Consistency, Raft, RequestError};
 pub use duties::Duties;
+use leader::Leader;
+use peers::Peers;
+pub use peers::Room;
+pub use space::FreeSpace;
 
 /// How long a request may take, besides two election timeouts. It waits out an election, because some clients repeat a
 /// write that has failed.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// etcd's election timeout. Its clients are made for the timeouts that follow from it, so a shorter one does not count.
+const LEAST_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stale read at a node without a leader waits for the writes that were answered through that node.
+const OWN_WRITES_WITHIN: Duration = Duration::from_secs(3);
 /// The first pause between two attempts. It doubles up to the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// How long a node that has ceased to lead may take to say what became of a request.
 const LAST_ANSWER: Duration = Duration::from_secs(1);
-
-/// The room on the disks of the cluster, as this node knows it.
-pub trait Room: Send + Sync {
-    /// Counts a command that is about to be proposed here, or returns the response that it gets instead.
-    fn admit(&self, command: &[u8]) -> Result<(), protocol::Response>;
-    /// Whether no majority has room for puts.
-    fn is_full(&self) -> bool;
-}
 
 /// Why a request has failed. Only after [`TimedOut`](Self::TimedOut) may it still take effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,6 +66,23 @@ pub enum Error {
     Rejected(String),
 }
 
+impl Error {
+    /// Whether the same request may succeed later at this node.
+    pub fn is_passing(&self) -> bool {
+        matches!(self, Error::NoLeader | Error::TimedOut | Error::Busy)
+    }
+}
+
+/// Repeats a read for as long as its failures are [passing](Error::is_passing). For watches, which outlast any outage.
+pub async fn until_answered<T, F: Future<Output = Result<T, Error>>>(mut read: impl FnMut() -> F) -> Result<T, Error> {
+    loop {
+        match read().await {
+            Err(error) if error.is_passing() => sleep(LONGEST_PAUSE).await,
+            outcome => return outcome,
+        }
+    }
+}
+
 /// The result of a request, and the revision and term that the store had then.
 #[derive(Debug)]
 pub struct Done<T> {
@@ -72,7 +93,8 @@ pub struct Done<T> {
 
 pub struct History {
     router: Router,
-    store: KvMonitor,
+    leader: Leader,
+    peers: Peers,
     progress: watch::Receiver<Progress>,
     room: Arc<dyn Room>,
     timeout: Duration,
@@ -107,13 +129,15 @@ impl History {
         room: Arc<dyn Room>,
         duties: Duties,
     ) -> Result<Arc<History>, raft_node_client::Error> {
-        let (identity, timeout) = (tls.borrow().clone(), TIMEOUT + 2 * duties.election_timeout);
-        let router = Router::new(raft, timeout, Forwarder::new(&identity)?, identity);
+        let (identity, timeout) =
+            (tls.borrow().clone(), TIMEOUT + 2 * duties.election_timeout.max(LEAST_ELECTION_TIMEOUT));
+        let router = Router::new(raft.clone(), timeout, Forwarder::new(&identity)?, identity);
         let (progress, answered) = (store.progress(), AtomicU64::new(0));
         let is_switching = watch::Sender::new(duties.url.is_some());
         let history = Arc::new(History {
             router,
-            store,
+            leader: Leader::new(raft, store),
+            peers: Peers::default(),
             progress,
             room,
             timeout,
@@ -122,10 +146,11 @@ impl History {
             is_switching,
         });
         let own = history.clone();
-        // The first of the two ends with the node.
+        // The first two end with the node.
         tokio::spawn(async move {
             tokio::select! {
                 () = own.router.maintain(tls) => {}
+                () = own.peers.run(&own.leader, &own.room) => {}
                 () = duties.run(&own) => {}
             }
         });
@@ -137,7 +162,7 @@ impl History {
     }
 
     pub fn store(&self) -> &KvMonitor {
-        &self.store
+        &self.leader.store
     }
 
     /// What this node has applied.
@@ -170,7 +195,14 @@ impl History {
         } else {
             self.wait_until_on(end).await?;
         }
-        self.ask_here(query, consistency, end).await
+        match (self.ask_here(query, consistency, end).await, query) {
+            (Err(Error::Refused(Failure::TooMuchWork)), Query::Txn(txn)) => {
+                let _turn = self.leader.turn().await.ok_or(Error::Busy)?;
+                // The first attempt has brought this node up to date.
+                self.ask_here(&Query::LongTxn(txn.clone()), Consistency::Stale, end).await
+            }
+            (outcome, _) => outcome,
+        }
     }
 
     /// A linearizable read at the leader, for an answer that depends on its clock.
@@ -192,20 +224,45 @@ impl History {
         self.ask_here(&Query::State, Consistency::Linearizable, Instant::now() + self.timeout).await
     }
 
-    /// Waits until this node has applied the writes that were answered through it.
+    /// Waits until this node has applied the writes that were answered through it, unless it has no leader to tell it of
+    /// them.
     pub async fn catch_up(&self) -> Result<Progress, Error> {
         let end = Instant::now() + self.timeout;
         if !self.has_caught_up.load(Relaxed) {
             Box::pin(self.state()).await?;
-            self.has_caught_up.store(true, Relaxed);
         }
         let (progress, answered) = (self.wait_until_on(end).await?, self.answered.load(Relaxed));
         if progress.index >= answered {
             return Ok(progress);
         }
         let mut progress = self.progress.clone();
-        let reached = timeout_at(end, progress.wait_for(|progress| progress.index >= answered)).await;
-        reached.map_err(|_| Error::TimedOut)?.map(|progress| *progress).map_err(|_| Error::Stopped)
+        let leaderless = async {
+            sleep(OWN_WRITES_WITHIN).await;
+            self.raft().leader().wait_for(Option::is_none).await.map(drop)
+        };
+        tokio::select! {
+            reached = timeout_at(end, progress.wait_for(|progress| progress.index >= answered)) => {
+                reached.map_err(|_| Error::TimedOut)?.map(|progress| *progress).map_err(|_| Error::Stopped)
+            }
+            Ok(()) = leaderless => {
+                let _ = self.answered.compare_exchange(answered, 0, Relaxed, Relaxed);
+                Ok(self.progress())
+            }
+        }
+    }
+
+    /// Carries out a write as the leader. It has been [admitted](Room::admit).
+    pub async fn carry_out(&self, encoded: Bytes) -> protocol::Response {
+        let outcome = match leader::decode(&encoded) {
+            // Boxed, since puts are more frequent and need less.
+            Some(Command::Renew { leases }) => {
+                Box::pin(leases::renew(&self.leader, &leases, encoded, !self.peers.all_report())).await
+            }
+            Some(Command::Revoke { lease }) => Box::pin(leases::revoke(&self.leader, lease, encoded)).await,
+            Some(command) => self.leader.write(command, encoded).await,
+            None => Ok(self.leader.propose(encoded, None).await),
+        };
+        outcome.unwrap_or_else(|refusal| refusal)
     }
 
     /// Has the leader change the membership.
@@ -262,7 +319,11 @@ impl History {
                 Err(_) => Err(Miss::Final(Error::TimedOut)),
             }
         });
-        done(history::decode(&answer.await?)?)
+        let answer = answer.await?;
+        if consistency == Consistency::Linearizable && !self.has_caught_up.load(Relaxed) {
+            self.has_caught_up.store(true, Relaxed);
+        }
+        done(history::decode(&answer)?)
     }
 
     async fn ask_leader(&self, request: &Request, end: Instant) -> Result<Bytes, Miss> {
@@ -305,7 +366,7 @@ impl History {
     async fn lead(&self, request: &Request) -> protocol::Response {
         let outcome = match request {
             Request::Write { command, .. } => match self.room.admit(command) {
-                Ok(()) => self.raft().propose(command.clone()).await.map(|applied| applied.reply),
+                Ok(()) => return self.carry_out(command.clone()).await,
                 Err(refusal) => return refusal,
             },
             Request::Read { query, consistency, .. } => self.raft().read(query.clone(), *consistency).await,

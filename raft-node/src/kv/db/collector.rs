@@ -96,7 +96,7 @@ impl Usage {
     /// Tells the monitor what the files take, and what it takes to compact them.
     pub(crate) fn tell(db: &DB, monitor: &KvMonitor, room_for_tables: u64) {
         if let Ok(usage) = Usage::of(db) {
-            monitor.set_files(usage.tables + usage.blobs, usage.room_to_compact(room_for_tables));
+            monitor.set_files(usage.tables + usage.blobs, usage.garbage, usage.room_to_compact(room_for_tables));
         }
     }
 

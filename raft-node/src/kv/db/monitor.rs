@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::{Mutex, MutexGuard};
 use raft_storage::background::numbered_files;
 use tokio::sync::watch;
 
 use super::open::KvError;
 use crate::Damage;
-use crate::kv::history::Progress;
+use crate::kv::history::{Leases, Progress};
 
 /// Watches a [`KvStore`](crate::kv::KvStore) from another thread. Made by [`KvStore::monitor`](crate::kv::KvStore::monitor).
 #[derive(Clone, Debug)]
@@ -27,10 +28,13 @@ struct Shared {
     for_compaction: AtomicU64,
     /// Bytes of the files that belong to the database.
     live: AtomicU64,
+    /// The part of these that is known to be obsolete.
+    garbage: AtomicU64,
     is_short_of_space: AtomicBool,
     /// No panic can leave it half changed.
     progress: AssertUnwindSafe<watch::Sender<Progress>>,
     checksum: AssertUnwindSafe<watch::Sender<Option<Checksum>>>,
+    leases: AssertUnwindSafe<Mutex<Leases>>,
 }
 
 /// A checksum of a store's replicated content.
@@ -60,9 +64,15 @@ impl KvMonitor {
         Err(if *is_damage { KvError::Damaged { dir, what: why } } else { KvError::Failed { dir, why } })
     }
 
-    /// Free bytes that the store needs on its disk to write what it has in memory, and then to compact its files.
-    /// Looks at the disk if that is [short of space](Self::set_short_of_space).
+    /// Free bytes that the store needs on its disk to write what it has in memory, to end its leases, and then to compact
+    /// its files. Looks at the disk if that is [short of space](Self::set_short_of_space).
     pub fn needed_bytes(&self) -> u64 {
+        self.last_progress().lease_reserve + self.needed_without_leases()
+    }
+
+    /// The part of [`needed_bytes`](Self::needed_bytes) that not even the end of a lease may take.
+    #[doc(hidden)]
+    pub fn needed_without_leases(&self) -> u64 {
         let load = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed);
         // A compaction that is under way has taken a part of its room already.
         let on_disk = if self.is_short_of_space() { self.file_bytes() } else { 0 };
@@ -88,8 +98,17 @@ impl KvMonitor {
         self.0.progress.subscribe()
     }
 
+    pub(crate) fn last_progress(&self) -> Progress {
+        *self.0.progress.borrow()
+    }
+
     pub(crate) fn set_progress(&self, progress: Progress) {
         self.0.progress.send_replace(progress);
+    }
+
+    /// Nobody holds the lock while waiting for the disk.
+    pub(crate) fn leases(&self) -> MutexGuard<'_, Leases> {
+        self.0.leases.lock()
     }
 
     /// The checksum that was requested last since the store was opened, unless it could not be computed.
@@ -114,6 +133,12 @@ impl KvMonitor {
         self.0.live.load(Ordering::Relaxed) + self.0.buffered.load(Ordering::Relaxed)
     }
 
+    /// The [`size`](Self::size) without the values that are known to be obsolete.
+    #[doc(hidden)]
+    pub fn size_in_use(&self) -> u64 {
+        self.size().saturating_sub(self.0.garbage.load(Ordering::Relaxed))
+    }
+
     /// The part of the [`size`](Self::size) that is in memory only.
     #[doc(hidden)]
     pub fn buffered_bytes(&self) -> u64 {
@@ -129,7 +154,8 @@ impl KvMonitor {
         self.0.buffered.store(bytes as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn set_files(&self, live: u64, for_compaction: u64) {
+    pub(super) fn set_files(&self, live: u64, garbage: u64, for_compaction: u64) {
+        self.0.garbage.store(garbage, Ordering::Relaxed);
         self.0.live.store(live, Ordering::Relaxed);
         self.0.for_compaction.store(for_compaction, Ordering::Relaxed);
     }

@@ -7,16 +7,19 @@
 //! The encoding is [`MARK`] and then postcard. Variants are only ever appended: these bytes lie in logs on disk.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
 
+mod cost;
+mod leases;
 mod range;
 mod txn;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use cost::{BRIEF_WORK, Cost, KEY_WORK, MAX_LEASE_BYTES, MAX_WORK, SEARCH_WORK, change_bytes};
+pub(crate) use leases::{Expired, Leases};
 pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
 pub use txn::{Compare, MAX_DEPTH, Op, OpReply, Put, Relation, Txn, TxnReply};
 
@@ -28,6 +31,8 @@ pub const MIN_TTL: i64 = 2;
 pub const MAX_TTL: i64 = 9_000_000_000;
 /// Most leases at a time. Each node has all of them in memory.
 pub const MAX_LEASES: usize = 1_000_000;
+/// Most leases that a leader renews for one request.
+pub const MAX_RENEWALS: usize = 4096;
 
 /// A change of the store. Each variant names the type of its reply, unless that is `()`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,7 +72,7 @@ pub enum Query {
     /// The first [`Slice`] of a range. One that `continues` a [`Reading`] may be below the compaction mark, as long as
     /// this node has not removed that revision.
     Slice { range: Range, continues: bool },
-    /// [`TxnReply`], for a transaction that cannot write.
+    /// [`TxnReply`], for a transaction that cannot write. It fails beyond [`BRIEF_WORK`].
     Txn(Txn),
     /// [`Changes`] of these keys, from a revision on. That may be below the compaction mark, too.
     Changes { keys: KeyRange, from: i64 },
@@ -75,11 +80,14 @@ pub enum Query {
     Lease { lease: i64, with_keys: bool },
     /// The ids of all leases, as `Vec<i64>`.
     Leases,
-    /// Some leases for [`Command::Expire`], by the clock of this node, which has been the leader for so long.
-    Expired { leading_for: Duration },
+    /// The [`Cost`] of a transaction, if it were applied now. It fails beyond [`MAX_WORK`], or if it `is_brief` beyond
+    /// [`BRIEF_WORK`].
+    Cost { txn: Txn, is_brief: bool },
     /// Has this node remove some of the history `below` a revision, as far as it is compacted. Whether there is more, as
     /// `bool`. With `frees_space`, it then rewrites its files.
     Sweep { below: i64, frees_space: bool },
+    /// Like [`Txn`](Self::Txn), but it fails only beyond [`MAX_WORK`].
+    LongTxn(Txn),
 }
 
 /// What a command or a query gets.
@@ -116,7 +124,9 @@ pub enum Failure {
     DuplicateKey,
     #[error("request is too large")]
     TooLarge,
-    #[error("request compares, replaces or deletes too much at once: take smaller ranges")]
+    #[error(
+        "request compares, replaces or deletes more than 256 MiB at once, or 16 MiB on full disks: take smaller ranges"
+    )]
     RangeTooLarge,
     #[error("reply is too large: any writes were made; read in pages")]
     ReplyTooLarge,
@@ -132,6 +142,12 @@ pub enum Failure {
     TtlTooLarge,
     #[error("too many leases")]
     TooManyLeases,
+    #[error("request passes over more than 1 GiB, with 512 bytes for each key: take fewer or smaller ranges")]
+    TooMuchWork,
+    #[error("the keys of one lease may have at most 256 MiB: spread them over several leases")]
+    LeaseTooLarge,
+    #[error("at most 4096 leases can be renewed at once")]
+    TooManyRenewals,
 }
 
 /// How far a store has come with switching history on.
@@ -171,6 +187,11 @@ pub struct Progress {
     pub revision: i64,
     pub compacted: i64,
     pub leases: usize,
+    /// The bytes of the largest lease, and the free bytes that are kept for the ends of all.
+    pub largest_lease: u64,
+    pub lease_reserve: u64,
+    /// Bytes of all changes since the store was opened, counted as in [`Cost::written`].
+    pub written: u64,
     pub has_alarm: bool,
     /// The store has seen the log from its beginning, and no write in it.
     pub is_untouched: bool,
@@ -258,7 +279,7 @@ pub(crate) fn encode_to(message: &impl Serialize, bytes: &mut BytesMut) {
 
 /// Nothing may be left over.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
-    match bytes.strip_prefix(&[MARK]).map(postcard::take_from_bytes) {
+    match txn::counting(|| bytes.strip_prefix(&[MARK]).map(postcard::take_from_bytes))? {
         Some(Ok((message, []))) => Ok(message),
         _ => Err(Failure::Malformed),
     }

@@ -214,6 +214,11 @@ impl Reading {
         self.rest.count_only
     }
 
+    /// The keys that are kept so far.
+    pub fn count_kept(&self) -> usize {
+        self.reply.items.len()
+    }
+
     /// Memory that the keys take so far.
     pub fn bytes(&self) -> usize {
         self.bytes

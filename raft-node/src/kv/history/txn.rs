@@ -21,8 +21,11 @@ pub const MAX_DEPTH: usize = 32;
 /// All comparisons, nested ones too, see the state before the transaction. A read sees the writes before it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
+    #[serde(deserialize_with = "counted")]
     pub compare: Vec<Compare>,
+    #[serde(deserialize_with = "counted")]
     pub success: Vec<Op>,
+    #[serde(deserialize_with = "counted")]
     pub failure: Vec<Op>,
 }
 
@@ -109,6 +112,35 @@ fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Re
     decoded
 }
 
+thread_local! {
+    /// Comparisons and operations in the message that is being decoded.
+    static DECODED: Cell<usize> = const { Cell::new(0) };
+}
+
+/// Decodes a message, and breaks off at more comparisons and operations than a transaction may have. Each takes forty
+/// times as much memory as its shortest encoding.
+pub(super) fn counting<T>(decode: impl FnOnce() -> T) -> Result<T, Failure> {
+    DECODED.set(0);
+    let decoded = decode();
+    if DECODED.get() > MAX_TOTAL { Err(Failure::TooManyOperations) } else { Ok(decoded) }
+}
+
+fn counted<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Vec<T>, D::Error> {
+    struct Counted<T>(T);
+
+    impl<'de, T: Deserialize<'de>> Deserialize<'de> for Counted<T> {
+        fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+            DECODED.set(DECODED.get() + 1);
+            if DECODED.get() > MAX_TOTAL {
+                return Err(de::Error::custom("too many operations"));
+            }
+            T::deserialize(deserializer).map(Counted)
+        }
+    }
+
+    Ok(Vec::<Counted<T>>::deserialize(deserializer)?.into_iter().map(|Counted(item)| item).collect())
+}
+
 impl Put {
     pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Put { key: key.into(), value: value.into(), ..Put::default() }
@@ -136,7 +168,7 @@ impl Txn {
         if succeeded { &self.success } else { &self.failure }
     }
 
-    fn ops(&self) -> impl Iterator<Item = &Op> {
+    pub(crate) fn ops(&self) -> impl Iterator<Item = &Op> {
         self.success.iter().chain(&self.failure)
     }
 
@@ -267,5 +299,13 @@ mod tests {
         }
         let bottomless = [&b"\x40\x03"[..], &b"\x00\x01\x03".repeat(1_000_000)].concat();
         assert_eq!(decode::<Command>(&bottomless), Err(Failure::Malformed));
+    }
+
+    #[test]
+    fn decoding_breaks_off_where_the_check_would_refuse() {
+        let empty = |count| all(vec![Op::Txn(Txn::default()); count]);
+        assert_eq!(decode(&encode(&empty(MAX_TOTAL))), Ok(empty(MAX_TOTAL)));
+        let too_many = encode(&empty(10 * MAX_TOTAL));
+        assert_eq!(decode::<Txn>(&too_many[..too_many.len() / 2]), Err(Failure::TooManyOperations));
     }
 }

@@ -20,6 +20,9 @@ pub(super) enum Reach {
     Disk,
 }
 
+/// In bytes.
+const SHORT_RECORD: usize = 16 << 10;
+
 pub(super) fn at_hand() -> ReadOptions {
     let mut options = ReadOptions::default();
     options.set_read_tier(ReadTier::BlockCache);
@@ -122,7 +125,11 @@ impl KvStore {
         }
         match without_session(command) {
             None if is_marked(command) => self.is_history_at_hand(command),
-            Some(Command::Put { key, .. }) if self.history.is_on() => self.is_key_at_hand(key),
+            Some(Command::Put { key, .. } | Command::Delete { key } | Command::Cas { key, .. })
+                if self.history.is_on() =>
+            {
+                self.is_short_and_cached(key)
+            }
             Some(Command::Delete { key } | Command::Cas { key, .. }) => self.is_key_at_hand(key),
             // When the table is full, all sessions are sorted now and then, to find the least recently used ones.
             Some(Command::Register) => false,
@@ -131,25 +138,42 @@ impl KvStore {
         }
     }
 
-    pub(super) fn is_key_at_hand(&self, key: &[u8]) -> bool {
-        self.changed(key).is_some() || self.recent.get(key).is_some() || self.is_cached(key)
+    fn is_key_at_hand(&self, key: &[u8]) -> bool {
+        self.cached_length(key).is_some()
+    }
+
+    /// Whether history can copy a key's record in microseconds.
+    pub(super) fn is_short_and_cached(&self, key: &[u8]) -> bool {
+        self.cached_length(key).is_some_and(|length| length <= SHORT_RECORD)
     }
 
     /// The value of a key under one of history's tags.
     pub(super) fn tagged(&self, tag: u8, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
         match self.active.tagged.get(tag, key).or_else(|| self.flushing.as_ref()?.tagged.get(tag, key)) {
             Some(change) => Ok(change.map(<[u8]>::to_vec)),
-            None => {
-                self.db.get([&group_key(self.space, tag), key].concat()).map_err(|e| self.database("reading a key", e))
-            }
+            None => self.tagged_in_database(tag, key),
         }
     }
 
-    /// Whether RocksDB can tell about a key, also that there is none, from what it has in memory.
-    fn is_cached(&self, key: &[u8]) -> bool {
+    /// The value of a key under any tag, whatever the buffers have.
+    pub(super) fn tagged_in_database(&self, tag: u8, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        self.db.get([&group_key(self.space, tag), key].concat()).map_err(|e| self.database("reading a key", e))
+    }
+
+    /// The length of a key's record, or 0 if there is none. `None`: only the disk can tell.
+    fn cached_length(&self, key: &[u8]) -> Option<usize> {
+        if let Some(change) = self.changed(key) {
+            return Some(change.map_or(0, <[u8]>::len));
+        }
+        if let Some(known) = self.recent.get(key) {
+            return Some(known.value().map_or(0, |(_, rest)| rest.len()));
+        }
         let mut name = Vec::new();
         data_key(self.space, key, &mut name);
-        !self.db.get_pinned_opt(&name, &self.at_hand).is_err_and(|error| is_out_of_reach(&error))
+        match self.db.get_pinned_opt(&name, &self.at_hand) {
+            Err(error) if is_out_of_reach(&error) => None,
+            found => Some(found.ok().flatten().map_or(0, |stored| stored.len())),
+        }
     }
 }
 

@@ -1,9 +1,11 @@
 //! Going through buffers and database together, in the order of keys.
 
+use std::cell::Cell;
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
 use bytes::BytesMut;
+use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::KvStore;
@@ -13,6 +15,43 @@ use crate::kv::db::layout::{DATA, PREFIX, group_key};
 use crate::kv::db::open::KvError;
 use crate::kv::db::record::Record;
 use crate::kv::{Answer, Item, MAX_SCAN_BYTES, MAX_SCAN_ITEMS};
+
+thread_local! {
+    /// The deleted keys that this thread has passed in buffers, and RocksDB's counters for this thread.
+    static DELETED_IN_BUFFERS: Cell<u64> = const { Cell::new(0) };
+    static COUNTERS: PerfContext = PerfContext::default();
+}
+
+/// The deleted keys that all walks on this thread have passed. A visitor does not see them, but they take time.
+pub(super) fn deleted_keys_passed() -> u64 {
+    passed_in_buffers() + COUNTERS.with(|counters| counters.metric(PerfMetric::InternalDeleteSkippedCount))
+}
+
+/// The part of these that was in buffers.
+pub(super) fn passed_in_buffers() -> u64 {
+    DELETED_IN_BUFFERS.get()
+}
+
+/// A position among the keys of the database, like a [`DBRawIterator`].
+pub(super) trait Cursor {
+    fn item(&self) -> Option<(&[u8], &[u8])>;
+    fn status(&self) -> Result<(), rocksdb::Error>;
+    fn advance(&mut self);
+}
+
+impl Cursor for DBRawIterator<'_> {
+    fn item(&self) -> Option<(&[u8], &[u8])> {
+        DBRawIterator::item(self)
+    }
+
+    fn status(&self) -> Result<(), rocksdb::Error> {
+        DBRawIterator::status(self)
+    }
+
+    fn advance(&mut self) {
+        self.next();
+    }
+}
 
 /// Merges the changes of two buffers, both in the order of their keys. Of a key that is in both, the `newer` one counts.
 fn newest<'a>(
@@ -36,7 +75,7 @@ fn newest<'a>(
 /// is stored, and deleted keys are left out.
 pub(super) fn walk<'a, B>(
     changes: impl Iterator<Item = Changed<'a>>,
-    stored: &mut DBRawIterator<'_>,
+    stored: &mut impl Cursor,
     mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<B>,
 ) -> Result<Option<B>, rocksdb::Error> {
     let mut changes = changes.peekable();
@@ -53,14 +92,17 @@ pub(super) fn walk<'a, B>(
         });
         let flow = match (change, old) {
             (Some((key, Some(value))), _) | (None, Some((key, value))) => visit(key, value),
-            (Some((_, None)), _) => ControlFlow::Continue(()),
+            (Some((_, None)), _) => {
+                DELETED_IN_BUFFERS.set(DELETED_IN_BUFFERS.get() + 1);
+                ControlFlow::Continue(())
+            }
             (None, None) => return Ok(None),
         };
         if let ControlFlow::Break(why) = flow {
             return Ok(Some(why));
         }
         if order.is_ge() {
-            stored.next();
+            stored.advance();
         }
     }
 }
@@ -101,7 +143,7 @@ impl Page {
 pub(super) type Bounds<'a> = (&'a [u8], Option<&'a [u8]>);
 
 /// What a visitor of a walk returns.
-type Visited<B> = Result<ControlFlow<B>, KvError>;
+pub(super) type Visited<B> = Result<ControlFlow<B>, KvError>;
 
 impl KvStore {
     /// [Walks](walk) the user's keys. The records in `past`, which is in order, count in place of the present ones.
@@ -114,6 +156,17 @@ impl KvStore {
         let older = self.flushing.iter().flat_map(|buffer| buffer.range(start, end));
         let past = past.iter().map(|(key, record)| (&key[..], record.as_deref()));
         self.walk_stored(DATA, (start, end), newest(past, newest(self.active.range(start, end), older)), visit)
+    }
+
+    /// [Walks](walk) the user's present keys. `stored` has the same bounds.
+    pub(super) fn walk_keys_with<B>(
+        &self,
+        (start, end): Bounds<'_>,
+        stored: &mut impl Cursor,
+        visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
+    ) -> Result<Option<B>, KvError> {
+        let older = self.flushing.iter().flat_map(|buffer| buffer.range(start, end));
+        self.walk_merged(newest(self.active.range(start, end), older), stored, visit)
     }
 
     /// [Walks](walk) one of history's tags. With [`Reach::Memory`] it leaves out the database.
@@ -142,7 +195,7 @@ impl KvStore {
         tag: u8,
         (start, end): Bounds<'_>,
         changes: impl Iterator<Item = Changed<'a>>,
-        mut visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
+        visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
     ) -> Result<Option<B>, KvError> {
         let stored_key = |key: &[u8]| [&group_key(self.space, tag), key].concat();
         // Each source ends where the walk does. Otherwise the search for one more key would go through all deleted keys
@@ -151,7 +204,16 @@ impl KvStore {
         options.set_iterate_upper_bound(end.map_or_else(|| group_key(self.space, tag + 1).to_vec(), stored_key));
         let mut stored = self.db.raw_iterator_opt(options);
         stored.seek(stored_key(start));
-        let ended = walk(changes, &mut stored, |key, value| match visit(key, value) {
+        self.walk_merged(changes, &mut stored, visit)
+    }
+
+    fn walk_merged<'a, B>(
+        &self,
+        changes: impl Iterator<Item = Changed<'a>>,
+        stored: &mut impl Cursor,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
+    ) -> Result<Option<B>, KvError> {
+        let ended = walk(changes, stored, |key, value| match visit(key, value) {
             Ok(flow) => flow.map_break(Ok),
             Err(error) => ControlFlow::Break(Err(error)),
         });

@@ -8,6 +8,7 @@ use raft_core::GroupId;
 use super::Stop;
 use super::range::{SLICE_BYTES, SLICE_KEYS};
 use crate::kv::KvStore;
+use crate::kv::buffer::Buffer;
 use crate::kv::db::layout::{BY_KEY, CHANGE};
 use crate::kv::db::open::KvError;
 use crate::kv::db::record::{ChangeId, Undo, by_key};
@@ -18,14 +19,20 @@ use crate::kv::store::lookup::Reach;
 const ANSWER_BYTES: usize = 256 << 10;
 /// Most changes that are read on the thread of the node's loop.
 const PROMPT_CHANGES: usize = 64;
+/// The files are rewritten when a third of the store's size has been removed since the last time, and so many bytes.
+const WORTH_FREEING: u64 = 1 << 20;
 
 impl KvStore {
-    /// Whether the changes from this revision on are few, and in memory.
+    /// Whether the changes from this revision on are few and short, and in memory.
     pub(super) fn is_recent(&self, from: i64) -> bool {
         let start = ChangeId::first_of(from).encode();
+        let mut bytes = 0;
         self.flushing.is_none()
             && self.reach_of(from) == Reach::Memory
-            && self.active.tagged.range(CHANGE, &start, None).nth(PROMPT_CHANGES).is_none()
+            && self.active.tagged.range(CHANGE, &start, None).enumerate().all(|(number, (_, stored))| {
+                bytes += stored.map_or(0, <[u8]>::len);
+                number < PROMPT_CHANGES && bytes <= ANSWER_BYTES
+            })
     }
 
     pub(super) fn changes(&mut self, keys: &KeyRange, from: i64) -> Result<Changes, Stop> {
@@ -96,21 +103,23 @@ impl KvStore {
             self.active.tagged.erase(BY_KEY, by_key);
         }
         self.history.swept_to = next.or((end.revision > start.revision).then_some(end)).or(self.history.swept_to);
+        self.history.removed += bytes as u64;
         self.note_buffered();
         self.flush_if_due();
+        let frees_space = frees_space || self.history.removed >= WORTH_FREEING.max(self.monitor.size() / 3);
         if next.is_some() || !frees_space {
             return Ok(next.is_some());
         }
-        // Asked again until the deletions are in the database.
-        if self.flushing.is_none() && self.active.tagged.begins_with_delete(CHANGE) {
-            self.begin_flush();
-        }
-        let is_pending = [Some(&self.active), self.flushing.as_deref()]
-            .iter()
-            .flatten()
-            .any(|it| it.tagged.begins_with_delete(CHANGE));
+        // Asked again until the deletions are in the database, and so are the writes that have made the values obsolete.
+        let has_deletions = |buffer: &Buffer| buffer.tagged.begins_with_delete(CHANGE);
+        let is_pending = self.history.stored_revision < below
+            || has_deletions(&self.active)
+            || self.flushing.as_deref().is_some_and(has_deletions);
         if !is_pending {
+            self.history.removed = 0;
             self.collector.sweep_before(GroupId(self.space.0.saturating_add(1)));
+        } else if self.flushing.is_none() {
+            self.begin_flush();
         }
         Ok(is_pending)
     }

@@ -1,106 +1,64 @@
-//! Leases. Their time to live and their last renewal are replicated. Each node sets the deadlines by its own clock, when
-//! it applies a renewal: that is after the client has asked for it, so no deadline is early.
+//! What the commands and queries of leases do to the store, and to the [leases in memory](Leases).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow::Continue;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use raft_core::LogId;
 
 use super::Stop;
+use super::txn::MAX_REPLY;
 use crate::kv::KvStore;
-use crate::kv::db::layout::{LEASE_KEY, LEASED, META};
+use crate::kv::db::layout::{DATA, LEASE_KEY, LEASED, META};
 use crate::kv::db::open::KvError;
-use crate::kv::history::{self, Failure, MAX_TTL, MIN_TTL};
+use crate::kv::history::{self, Failure, Leases, MAX_TTL, MIN_TTL, change_bytes};
 use crate::kv::store::lookup::Reach;
-
-/// A new leader leaves each lease its time to live, or so long if that is less: without a leader nobody could renew.
-const LONGEST_GRACE: Duration = Duration::from_mins(1);
-/// Most leases that expire by one entry.
-const EXPIRED_AT_ONCE: usize = 256;
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Lease {
-    ttl: i64,
-    /// Index of the entry that has granted or last renewed it.
-    renewed: u64,
-    deadline: Instant,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Leases {
-    all: BTreeMap<i64, Lease>,
-    by_deadline: BTreeSet<(Instant, i64)>,
-}
 
 /// A lease's key and value under [`META`].
 pub(crate) fn encode_lease(id: i64, ttl: i64, renewed: u64) -> (Vec<u8>, Vec<u8>) {
     ([&[LEASE_KEY][..], &id.to_be_bytes()].concat(), [ttl.to_be_bytes(), renewed.to_be_bytes()].concat())
 }
 
-fn seconds(ttl: i64) -> Duration {
-    Duration::from_secs(ttl.unsigned_abs())
-}
-
-impl Leases {
-    /// Returns `false` if the bytes are no lease.
-    pub(super) fn load(&mut self, id: &[u8], value: &[u8]) -> bool {
-        let (Ok(id), ([ttl, renewed], [])) = (id.try_into(), value.as_chunks()) else { return false };
-        let ttl = i64::from_be_bytes(*ttl);
-        let is_valid = (MIN_TTL..=MAX_TTL).contains(&ttl);
-        if is_valid {
-            self.set(i64::from_be_bytes(id), ttl, u64::from_be_bytes(*renewed), Instant::now());
-        }
-        is_valid
+/// Returns `false` if the bytes are no lease.
+pub(super) fn load_lease(leases: &mut Leases, id: &[u8], value: &[u8]) -> bool {
+    let (Ok(id), ([ttl, renewed], [])) = (id.try_into(), value.as_chunks()) else { return false };
+    let ttl = i64::from_be_bytes(*ttl);
+    let is_valid = (MIN_TTL..=MAX_TTL).contains(&ttl);
+    if is_valid {
+        leases.set(i64::from_be_bytes(id), ttl, u64::from_be_bytes(*renewed), Instant::now());
     }
-
-    fn set(&mut self, id: i64, ttl: i64, renewed: u64, now: Instant) {
-        self.remove(id);
-        let deadline = now + seconds(ttl);
-        self.all.insert(id, Lease { ttl, renewed, deadline });
-        self.by_deadline.insert((deadline, id));
-    }
-
-    fn remove(&mut self, id: i64) -> bool {
-        self.all.remove(&id).is_some_and(|lease| self.by_deadline.remove(&(lease.deadline, id)))
-    }
-
-    pub(super) fn get(&self, id: i64) -> Option<Lease> {
-        self.all.get(&id).copied()
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.all.len()
-    }
-
-    pub(super) fn ids(&self) -> Vec<i64> {
-        self.all.keys().copied().collect()
-    }
-
-    /// Some leases that a leader may end, each with its last renewal.
-    pub(super) fn expired(&self, leading_for: Duration, now: Instant) -> Vec<(i64, u64)> {
-        let due = self.by_deadline.range(..=(now, i64::MAX)).filter_map(|(_, id)| Some((*id, self.get(*id)?)));
-        let expired = due.filter(|(_, lease)| leading_for >= seconds(lease.ttl).min(LONGEST_GRACE));
-        expired.map(|(id, lease)| (id, lease.renewed)).take(EXPIRED_AT_ONCE).collect()
-    }
+    is_valid
 }
 
 impl KvStore {
+    /// Finds out how large the leases are. That is not stored, so it reads each of their keys.
+    pub(super) fn load_lease_sizes(&self, leases: &mut Leases) -> Result<(), KvError> {
+        self.walk_tag::<()>(LEASED, (&[], None), Reach::Disk, |name, _| {
+            if let Some((id, key)) = name.split_first_chunk()
+                && let Some(record) = self.decode(self.tagged_in_database(DATA, key)?.as_deref())?
+            {
+                leases.attach(i64::from_be_bytes(*id), change_bytes(key.len(), record.value.len()));
+            }
+            Ok(Continue(()))
+        })?;
+        Ok(())
+    }
+
     /// Begins the time to live anew, and returns it.
     pub(super) fn set_lease(&mut self, id: i64, ttl: i64, at: LogId) -> i64 {
-        self.history.leases.set(id, ttl, at.index.0, Instant::now());
+        self.monitor.leases().set(id, ttl, at.index.0, Instant::now());
         let (key, value) = encode_lease(id, ttl, at.index.0);
         self.active.tagged.set(META, &key, Some(value));
         ttl
     }
 
     pub(super) fn renew(&mut self, id: i64, at: LogId) -> i64 {
-        self.history.leases.get(id).map_or(0, |lease| self.set_lease(id, lease.ttl, at))
+        let ttl = self.monitor.leases().ttl(id);
+        ttl.map_or(0, |ttl| self.set_lease(id, ttl, at))
     }
 
     pub(super) fn revoke(&mut self, id: i64) -> Result<(), Stop> {
-        if !self.history.leases.remove(id) {
+        if !self.monitor.leases().remove(id) {
             return Err(Failure::LeaseNotFound.into());
         }
         self.active.tagged.set(META, &encode_lease(id, 0, 0).0, None);
@@ -115,7 +73,7 @@ impl KvStore {
     /// A renewal that the proposer has not seen comes first. So a deposed leader revokes nothing that lives.
     pub(super) fn expire(&mut self, leases: &[(i64, u64)]) -> Result<(), Stop> {
         for &(id, renewed) in leases {
-            if self.history.leases.get(id).is_some_and(|lease| lease.renewed == renewed) {
+            if self.monitor.leases().renewed(id) == Some(renewed) {
                 self.revoke(id)?;
             }
         }
@@ -123,9 +81,14 @@ impl KvStore {
     }
 
     pub(super) fn lease(&self, id: i64, with_keys: bool) -> Result<Option<history::Lease>, Stop> {
-        let Some(Lease { ttl, deadline, .. }) = self.history.leases.get(id) else { return Ok(None) };
-        let remaining = deadline.saturating_duration_since(Instant::now()).as_secs().cast_signed();
-        Ok(Some(history::Lease { ttl, remaining, keys: if with_keys { self.keys_of(id)? } else { Vec::new() } }))
+        let leases = self.monitor.leases();
+        let Some((ttl, remaining)) = leases.ttl(id).zip(leases.remaining(id, Instant::now())) else { return Ok(None) };
+        drop(leases);
+        let keys = if with_keys { self.keys_of(id)? } else { Vec::new() };
+        if keys.iter().map(|key| key.len() + size_of::<u16>()).sum::<usize>() > MAX_REPLY {
+            return Err(Failure::ReplyTooLarge.into());
+        }
+        Ok(Some(history::Lease { ttl, remaining, keys }))
     }
 
     fn keys_of(&self, lease: i64) -> Result<Vec<Bytes>, KvError> {
@@ -136,26 +99,5 @@ impl KvStore {
             Ok(Continue(()))
         })?;
         Ok(keys)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_lease_expires_at_its_deadline_unless_the_leader_is_new() {
-        let (mut leases, begin) = (Leases::default(), Instant::now());
-        leases.set(1, 5, 10, begin);
-        leases.set(2, 100, 11, begin);
-        leases.set(3, MAX_TTL, 12, begin);
-        let expired = |leases: &Leases, leading_for, now| leases.expired(seconds(leading_for), begin + seconds(now));
-        assert_eq!(expired(&leases, 1000, 4), []);
-        assert_eq!(expired(&leases, 1000, 5), [(1, 10)]);
-        assert_eq!(expired(&leases, 4, 500), []);
-        assert_eq!(expired(&leases, 59, 500), [(1, 10)]);
-        assert_eq!(expired(&leases, 60, 500), [(1, 10), (2, 11)]);
-        leases.set(1, 5, 13, begin + seconds(3));
-        assert_eq!((expired(&leases, 1000, 7), expired(&leases, 1000, 8)), (vec![], vec![(1, 13)]));
     }
 }

@@ -6,9 +6,12 @@
 //! What a command does depends only on the compaction mark, never on what this node has removed.
 
 mod changes;
+mod cost;
+mod gaps;
 mod leases;
 mod range;
 mod txn;
+mod work;
 
 use std::ops::ControlFlow;
 use std::time::Instant;
@@ -23,22 +26,27 @@ use crate::kv::db::layout::{BY_KEY, CHANGE, LEASE_KEY, LEASED, META, STATE_KEY};
 use crate::kv::db::open::{self, KvError};
 use crate::kv::db::record::{ChangeId, Record, Undo, by_key};
 use crate::kv::history::{self, Command, Failure, MAX_LEASES, MIN_TTL, Op, Phase, Progress, Query, Response, State};
+use crate::kv::history::{BRIEF_WORK, Leases, MAX_WORK, change_bytes};
 use crate::kv::{MAX_KEY_BYTES, Reply};
 use crate::{Replies, kv};
-use leases::Leases;
 pub(crate) use leases::encode_lease;
+use leases::load_lease;
+use work::Work;
 
 /// What a store has in memory of its history.
 #[derive(Debug, Default)]
 pub(super) struct History {
     pub(super) state: State,
-    leases: Leases,
     /// Changes in the revision that is being made.
     changes: u32,
     /// From this revision on, this node has removed nothing. At most the compaction mark.
     whole_from: i64,
     /// Before this change, it has removed everything.
     swept_to: Option<ChangeId>,
+    /// Bytes of changes that were removed since the files were last rewritten.
+    removed: u64,
+    /// See [`Progress::written`].
+    written: u64,
     /// Later revisions are only in the buffers; and the same once `flushing` is written.
     stored_revision: i64,
     flushing_revision: i64,
@@ -58,9 +66,9 @@ impl History {
     }
 
     /// Takes in a key under [`META`]. Returns `false` if it cannot be decoded.
-    fn load(&mut self, key: &[u8], value: &[u8]) -> bool {
+    fn load(&mut self, leases: &mut Leases, key: &[u8], value: &[u8]) -> bool {
         if let Some(id) = key.strip_prefix(&[LEASE_KEY]) {
-            return self.leases.load(id, value);
+            return load_lease(leases, id, value);
         }
         let state = history::decode::<State>(value).ok().filter(|_| key == STATE_KEY);
         // Far from an overflow.
@@ -81,7 +89,7 @@ pub(super) fn is_valid(tag: u8, key: &[u8], value: &[u8]) -> bool {
         CHANGE => ChangeId::decode(key).is_some() && Undo::decode(value).is_some_and(is_undo),
         BY_KEY => by_key::key(key).is_some() && value.len() == size_of::<u32>(),
         LEASED => (9..=8 + MAX_KEY_BYTES).contains(&key.len()),
-        _ => History::default().load(key, value),
+        _ => History::default().load(&mut Leases::default(), key, value),
     }
 }
 
@@ -107,11 +115,15 @@ impl KvStore {
     /// Reads the state and the leases of a store that was opened or restored. Each lease gets its whole time to live.
     pub(super) fn load_history(&mut self) -> Result<(), KvError> {
         let mut history = History { is_untouched: self.applied == LogId::ZERO, ..History::default() };
+        history.written = self.history.written;
+        let mut leases = Leases::default();
         let load = |key: &[u8], value: &[u8]| {
-            let loaded = history.load(key, value).then_some(ControlFlow::<()>::Continue(()));
+            let loaded = history.load(&mut leases, key, value).then_some(ControlFlow::<()>::Continue(()));
             loaded.ok_or_else(|| self.damaged("the state of its history cannot be decoded"))
         };
         self.walk_tag(META, (&[], None), Reach::Disk, load)?;
+        self.load_lease_sizes(&mut leases)?;
+        std::mem::swap(&mut *self.monitor.leases(), &mut leases);
         if history.state.phase == Phase::Off
             && open::allows_history(&self.db).map_err(|e| self.database("reading its format", e))?
         {
@@ -133,14 +145,21 @@ impl KvStore {
     }
 
     pub(super) fn publish_progress(&self) {
-        let History { state, leases, is_untouched, .. } = &self.history;
+        let History { state, is_untouched, written, .. } = &self.history;
+        let mut leases = self.monitor.leases();
+        leases.enter_term(self.applied.term.0, Instant::now);
+        let (count, largest_lease, lease_reserve) = (leases.count(), leases.largest(), leases.reserve());
+        drop(leases);
         self.monitor.set_progress(Progress {
             phase: state.phase,
             index: self.applied.index.0,
             term: self.applied.term.0,
             revision: state.revision,
             compacted: state.compacted,
-            leases: leases.len(),
+            leases: count,
+            largest_lease,
+            lease_reserve,
+            written: *written,
             has_alarm: !state.alarms.is_empty(),
             is_untouched: *is_untouched,
         });
@@ -163,7 +182,7 @@ impl KvStore {
             Ok(Command::Enable { is_new }) => reply!(self.enable(at, is_new)),
             Ok(_) if !self.history.is_on() => reply!(Err::<(), _>(Failure::Off.into())),
             Ok(Command::Put(put)) => reply!(self.lone_put(put, is_wanted)),
-            Ok(Command::Txn(txn)) => reply!(self.txn(&txn, is_wanted)),
+            Ok(Command::Txn(txn)) => reply!(self.txn(&txn, is_wanted, Work::unlimited())),
             Ok(Command::Compact { revision }) => reply!(self.compact(revision)),
             Ok(Command::Bump { by }) => reply!(self.bump(by)),
             Ok(Command::Grant { lease, ttl }) => reply!(self.grant(lease, ttl, at)),
@@ -207,15 +226,12 @@ impl KvStore {
             }
             Ok(_) if reach == Reach::Memory => return Ok(false),
             Ok(Query::Slice { range, continues }) => answer!(self.checked_slice(&range, continues)),
-            Ok(Query::Txn(txn)) if !txn.may_write() => {
-                answer!(txn.check().map_err(Stop::from).and_then(|()| self.txn(&txn, true)));
-            }
-            Ok(Query::Txn(_) | Query::Changes { .. }) => answer!(Err::<(), _>(Failure::Malformed.into())),
+            Ok(Query::Txn(txn)) => answer!(self.read_txn(&txn, BRIEF_WORK)),
+            Ok(Query::LongTxn(txn)) => answer!(self.read_txn(&txn, MAX_WORK)),
+            Ok(Query::Cost { txn, is_brief }) => answer!(self.cost(&txn, if is_brief { BRIEF_WORK } else { MAX_WORK })),
+            Ok(Query::Changes { .. }) => answer!(Err::<(), _>(Failure::Malformed.into())),
             Ok(Query::Lease { lease, with_keys }) => answer!(self.lease(lease, with_keys)),
-            Ok(Query::Leases) => answer!(Ok(self.history.leases.ids())),
-            Ok(Query::Expired { leading_for }) => {
-                answer!(Ok(self.history.leases.expired(leading_for, Instant::now())));
-            }
+            Ok(Query::Leases) => answer!(Ok(self.monitor.leases().ids())),
             Ok(Query::Sweep { below, frees_space }) => answer!(self.sweep(below, frees_space)),
         }
         Ok(true)
@@ -232,14 +248,14 @@ impl KvStore {
 
     /// Whether a command of history can be carried out in microseconds.
     pub(super) fn is_history_at_hand(&self, command: &[u8]) -> bool {
-        let is_at_hand = |keys: &history::KeyRange| keys.is_one() && self.is_key_at_hand(&keys.start);
         match history::decode(command) {
-            Ok(Command::Put(put)) => !put.keeps_value && self.is_key_at_hand(&put.key),
+            Ok(Command::Put(put)) => self.is_short_and_cached(&put.key),
             Ok(Command::Txn(txn)) => {
-                txn.compare.iter().all(|compare| is_at_hand(&compare.keys))
-                    && txn.success.iter().chain(&txn.failure).all(|op| match op {
-                        Op::Range(range) => range.revision == 0 && is_at_hand(&range.keys),
-                        Op::Put(put) => !put.keeps_value && self.is_key_at_hand(&put.key),
+                txn.is_short()
+                    && txn.compare.iter().all(|compare| self.is_short_and_cached(&compare.keys.start))
+                    && txn.ops().all(|op| match op {
+                        Op::Range(range) => range.revision == 0 && self.is_short_and_cached(&range.keys.start),
+                        Op::Put(put) => self.is_short_and_cached(&put.key),
                         Op::Delete { .. } | Op::Txn(_) => false,
                     })
             }
@@ -296,10 +312,10 @@ impl KvStore {
     }
 
     fn grant(&mut self, lease: i64, ttl: i64, at: LogId) -> Result<i64, Stop> {
-        if self.history.leases.get(lease).is_some() {
+        if self.monitor.leases().ttl(lease).is_some() {
             return Err(Failure::LeaseExists.into());
         }
-        if self.history.leases.len() >= MAX_LEASES {
+        if self.monitor.leases().count() >= MAX_LEASES {
             return Err(Failure::TooManyLeases.into());
         }
         Ok(self.set_lease(lease, ttl.max(MIN_TTL), at))
@@ -329,7 +345,10 @@ impl KvStore {
     /// begins a revision, and no key may change twice in one.
     fn change(&mut self, key: &[u8], replaced: Option<&[u8]>, put: Option<(&[u8], i64)>) -> Result<(), KvError> {
         let old = self.decode(replaced)?;
-        let History { state, changes, .. } = &mut self.history;
+        let old_length = old.map_or(0, |old| old.value.len());
+        let length = put.map_or(0, |(value, _)| value.len());
+        let History { state, changes, written, .. } = &mut self.history;
+        *written += change_bytes(key.len(), old_length + length);
         state.revision += i64::from(*changes == 0);
         let id = ChangeId { revision: state.revision, number: *changes };
         *changes += 1;
@@ -341,6 +360,12 @@ impl KvStore {
             if lease != 0 && before != after {
                 tagged.set(LEASED, &[&lease.to_be_bytes(), key].concat(), entry);
             }
+        }
+        if before != 0 {
+            self.monitor.leases().detach(before, change_bytes(key.len(), old_length));
+        }
+        if after != 0 {
+            self.monitor.leases().attach(after, change_bytes(key.len(), length));
         }
         match put {
             Some((value, lease)) => {

@@ -3,11 +3,12 @@
 use std::ops::ControlFlow::{Break, Continue};
 
 use super::Stop;
+use super::work::Work;
 use crate::kv::KvStore;
 use crate::kv::db::layout::{BY_KEY, CHANGE};
 use crate::kv::db::open::KvError;
 use crate::kv::db::record::{ChangeId, Record, Undo, by_key};
-use crate::kv::history::{Failure, Field, Range, Slice};
+use crate::kv::history::{Failure, Field, KEY_WORK, Range, SEARCH_WORK, Slice};
 use crate::kv::store::lookup::Reach;
 use crate::kv::store::scan::Bounds;
 
@@ -18,7 +19,6 @@ pub(super) const SLICE_BYTES: usize = 2 << 20;
 const STEPS_PER_SEEK: usize = if cfg!(test) { 2 } else { 32 };
 
 /// The keys that have changed since a revision, with their records then.
-#[derive(Default)]
 struct Past {
     records: Vec<(Vec<u8>, Option<Vec<u8>>)>,
     /// The key before which the list ends, if that is before the end of the range.
@@ -48,7 +48,7 @@ impl KvStore {
         if range.revision > 0 {
             self.check_revision(range.revision, oldest)?;
         }
-        Ok(self.slice(range)?.0)
+        Ok(self.slice(range, &mut Work::unlimited())?)
     }
 
     pub(super) fn check_revision(&self, revision: i64, oldest: i64) -> Result<(), Failure> {
@@ -59,24 +59,25 @@ impl KvStore {
         }
     }
 
-    /// Reads the beginning of a range whose revision has been checked. Also returns the bytes that it has looked at.
-    pub(super) fn slice(&mut self, range: &Range) -> Result<(Slice, usize), KvError> {
+    /// Reads the beginning of a range whose revision has been checked.
+    pub(super) fn slice(&mut self, range: &Range, work: &mut Work) -> Result<Slice, KvError> {
         let (keys, current) = (&range.keys, self.history.state.revision);
         let revision = if range.revision > 0 { range.revision } else { current };
         let mut slice = Slice { revision, ..Slice::default() };
         if keys.is_one() {
             let stored = self.stored_at(&keys.start, revision)?;
             self.decode(stored.as_deref())?.inspect(|record| add(&mut slice, range, &keys.start, *record));
-            return Ok((slice, stored.map_or(0, |stored| stored.len())));
+            // An old record is found through the present one, which may be far longer.
+            let present = if revision < current { self.stored(&keys.start)? } else { None };
+            work.add(SEARCH_WORK + stored.iter().chain(&present).map(Vec::len).sum::<usize>() as u64);
+            return Ok(slice);
         }
         if keys.is_empty() {
-            return Ok((slice, 0));
+            return Ok(slice);
         }
-        let Past { records, end } =
-            if revision < current { self.past((&keys.start, keys.bound()), revision)? } else { Past::default() };
         let mut bytes = 0;
         let is_limited = range.limit > 0 && range.is_in_key_order();
-        let next = self.walk_keys((&keys.start, end.as_deref().or(keys.bound())), &records, |key, stored| {
+        let visit = |key: &[u8], stored: &[u8]| {
             // One key beyond the limit shows that there are more.
             let is_enough = is_limited && slice.items.len() as u64 > range.limit;
             if is_enough || slice.count >= SLICE_KEYS as u64 || bytes >= SLICE_BYTES {
@@ -85,10 +86,16 @@ impl KvStore {
             bytes += key.len() + stored.len();
             add(&mut slice, range, key, self.record(stored)?);
             Ok(Continue(()))
-        })?;
-        bytes += if end.is_some() { SLICE_BYTES } else { 0 };
-        slice.next = next.or(end).map(Into::into);
-        Ok((slice, bytes))
+        };
+        let next = if revision < current {
+            let Past { records, end } = self.past((&keys.start, keys.bound()), revision, work)?;
+            self.walk_keys((&keys.start, end.as_deref().or(keys.bound())), &records, visit)?.or(end)
+        } else {
+            work.walk(self, (&keys.start, keys.bound()), visit)?
+        };
+        work.add(bytes as u64 + KEY_WORK * slice.count);
+        slice.next = next.map(Into::into);
+        Ok(slice)
     }
 
     /// A key's record at a revision that this node has not removed.
@@ -108,7 +115,7 @@ impl KvStore {
     }
 
     /// Finds the keys at the beginning of a range that have changed since `revision`.
-    fn past(&self, (start, end): Bounds<'_>, revision: i64) -> Result<Past, KvError> {
+    fn past(&self, (start, end): Bounds<'_>, revision: i64, work: &mut Work) -> Result<Past, KvError> {
         let (mut past, end) = (Past { records: Vec::new(), end: None }, end.map(by_key::before));
         let (mut from, mut last) = (Some(by_key::before(start)), Vec::new());
         let (mut steps, mut bytes) = (0, 0);
@@ -139,7 +146,9 @@ impl KvStore {
                 Ok(Break(Some(if is_known { by_key::after(&last) } else { by_key::at(&last, revision + 1) })))
             };
             from = self.walk_tag(BY_KEY, (&start, end.as_deref()), self.reach_of(revision + 1), visit)?.flatten();
+            work.add(SEARCH_WORK);
         }
+        work.add(bytes as u64 + KEY_WORK * steps as u64 + SEARCH_WORK * past.records.len() as u64);
         Ok(past)
     }
 

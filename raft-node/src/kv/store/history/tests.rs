@@ -1,7 +1,7 @@
 //! The store beside a model that keeps a copy of all keys for each revision.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use raft_core::{EntryKind, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
@@ -14,12 +14,13 @@ use tempfile::TempDir;
 use crate::kv::db::layout::{BY_KEY, CHANGE};
 use crate::kv::db::open::allows_history;
 use crate::kv::history::{Change, Changes, Command, Compare, Failure, Field, KeyRange, KeyValue, Lease, Op, OpReply};
+use crate::kv::history::{Cost, change_bytes, decode, encode};
 use crate::kv::history::{Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn, TxnReply};
-use crate::kv::history::{decode, encode};
 use crate::kv::store::lookup::Reach;
-use crate::kv::testing::open;
+use crate::kv::store::scan::deleted_keys_passed;
+use crate::kv::testing::{open, wait_until};
 use crate::kv::{self, Import, KvStore};
-use crate::{Replies, StateMachine as _};
+use crate::{Replies, StateMachine as _, Work};
 
 /// A store with its log.
 struct Node {
@@ -68,6 +69,18 @@ impl Node {
             self.store.query(&query, &mut answer).unwrap();
         }
         decode::<Response<T>>(&answer).unwrap().result
+    }
+
+    fn cost(&mut self, txn: &Txn) -> Result<Cost, Failure> {
+        self.ask(&Query::Cost { txn: txn.clone(), is_brief: false })
+    }
+
+    /// Puts the keys `prefix` and a number, a hundred at a time.
+    fn fill(&mut self, prefix: u8, count: u16, value: &[u8]) {
+        for numbers in Vec::from_iter(0..count).chunks(100) {
+            let put = |number: &u16| Op::Put(Put::new(numbered(prefix, *number), value.to_vec()));
+            self.write::<TxnReply>(&Command::Txn(all(numbers.iter().map(put).collect()))).unwrap();
+        }
     }
 
     fn state(&mut self) -> State {
@@ -125,6 +138,18 @@ impl Node {
         node.store.restore(&meta, &mut &snapshot[..]).unwrap();
         node
     }
+}
+
+fn numbered(prefix: u8, number: u16) -> Bytes {
+    [&[prefix][..], &number.to_be_bytes()].concat().into()
+}
+
+fn all(success: Vec<Op>) -> Txn {
+    Txn { success, ..Txn::default() }
+}
+
+fn delete(keys: KeyRange) -> Op {
+    Op::Delete { keys, with_previous: false }
 }
 
 type Keys = BTreeMap<Bytes, KeyValue>;
@@ -355,7 +380,10 @@ fn write_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
             let txn = Txn::of(dice.op(0));
             // Which of several faults is named, the comparison with etcd shows.
             let expected = txn.check().and_then(|()| model.txn(&txn)).ok();
+            let (cost, before) = (node.cost(&txn), node.store.history.written);
             assert_eq!(node.write(&Command::Txn(txn.clone())).ok(), expected, "{txn:?}");
+            let written = node.store.history.written - before;
+            assert!(written <= cost.map_or(0, |cost| cost.written), "{written}, {cost:?}: {txn:?}");
         }
     }
 }
@@ -383,6 +411,11 @@ fn the_store_does_what_the_model_does_through_flushes_crashes_sweeps_and_snapsho
             let expected =
                 model.changes.iter().filter(|it| it.current.mod_revision >= from && keys.contains(&it.current.key));
             assert_eq!(node.changes(&keys, from), Ok(expected.cloned().collect()), "{keys:?} from {from}");
+            for &lease in &model.leases {
+                let items = model.at(0).unwrap().values().filter(|item| item.lease == lease);
+                let bytes = items.map(|item| change_bytes(item.key.len(), item.value.len())).sum();
+                assert_eq!(node.store.monitor.leases().bytes(lease), Some(bytes));
+            }
         }
         // A follower, which makes no replies, has flushed at other times and has removed nothing.
         let mut follower = Node { log: node.log.clone(), ..Node::new() };
@@ -430,7 +463,7 @@ fn a_lease_that_was_renewed_meanwhile_does_not_expire() {
     let mut node = node.crash();
     let lease = node.ask::<Option<Lease>>(&Query::Lease { lease: 7, with_keys: true }).unwrap().unwrap();
     assert_eq!((lease.ttl, lease.keys), (100, node.keys()));
-    assert_eq!(node.ask::<Vec<(i64, u64)>>(&Query::Expired { leading_for: Duration::MAX }), Ok(Vec::new()));
+    assert_eq!(node.store.monitor.leases().expired(1, Instant::now()).count(), 0);
     node.write::<()>(&Command::Expire { leases: vec![(7, 4)] }).unwrap();
     assert!(node.keys().is_empty() && node.ask(&Query::Leases) == Ok(Vec::<i64>::new()));
 }
@@ -526,7 +559,7 @@ fn on_full_disks_little_is_deleted_at_a_time_and_a_compaction_frees_the_last_del
     }
     node.write::<bool>(&Command::Alarm { node: 1, alarm: Some(kv::history::Alarm::Automatic) }).unwrap();
     let puts = (0..17).map(|key| Op::Put(Put::new(vec![1, key], ""))).collect();
-    let delete = |keys| Command::Txn(Txn::of(Op::Delete { keys, with_previous: false }));
+    let delete = |keys| Command::Txn(Txn::of(delete(keys)));
     for command in [delete(KeyRange::ALL), Command::Txn(Txn { success: puts, ..Txn::default() })] {
         assert_eq!(node.write::<TxnReply>(&command), Err(Failure::RangeTooLarge));
     }
@@ -535,4 +568,112 @@ fn on_full_disks_little_is_deleted_at_a_time_and_a_compaction_frees_the_last_del
     }
     node.write::<()>(&Command::Compact { revision: 35 }).unwrap();
     assert!(node.snapshot().len() < 1000);
+}
+
+#[test]
+fn a_transaction_passes_deleted_keys_once_however_many_of_its_ranges_cover_them() {
+    const KEYS: u16 = 2000;
+    let queue = || KeyRange::prefix(b"q");
+    let is_empty = |keys| Compare::new(keys, Field::Version, Relation::Equal, 0);
+    let part = |from, to| KeyRange { start: numbered(b'q', from), end: numbered(b'q', to) };
+    let compares = Txn { compare: vec![is_empty(queue()); 60], ..Txn::default() };
+    let narrow = (0..50).map(|at| is_empty(part(40 * at, 40 * at + 39)));
+    let narrow_first = Txn { compare: narrow.chain(vec![is_empty(queue()); 50]).collect(), ..Txn::default() };
+    let put_and_read = |at: u16| [Op::Put(Put::new(numbered(b'q', 30 * at), "")), Op::Range(Range::of(queue()))];
+    let transactions = [
+        all([vec![Op::Txn(compares); 60], vec![Op::Put(Put::new("flag", ""))]].concat()),
+        narrow_first,
+        all(vec![delete(queue()); 100]),
+        all((0..60).flat_map(put_and_read).collect()),
+        // Each of these ends at the first key, which is in a buffer.
+        all(vec![Op::Txn(Txn { compare: vec![is_empty(queue())], ..Txn::default() }); 100]),
+    ];
+    for is_flushed in [false, true] {
+        let mut node = Node::with_history();
+        node.fill(b'q', KEYS, b"");
+        node.store.flush().unwrap();
+        node.write::<TxnReply>(&Command::Txn(Txn::of(delete(queue())))).unwrap();
+        if is_flushed {
+            node.store.flush().unwrap();
+        }
+        let at_first = deleted_keys_passed();
+        for txn in &transactions {
+            let before = deleted_keys_passed();
+            assert!(node.write::<TxnReply>(&Command::Txn(txn.clone())).unwrap().succeeded);
+            let passed = deleted_keys_passed() - before;
+            // Each search passes a few, too. One pass for each range would be at least 50.
+            assert!(passed <= 6 * u64::from(KEYS), "{passed}");
+        }
+        assert!(deleted_keys_passed() - at_first >= u64::from(KEYS), "they are counted");
+        assert_eq!(node.read(&Range::of(queue())).unwrap().count, 60);
+    }
+}
+
+#[test]
+fn too_much_work_is_refused_in_a_query_and_never_in_an_entry() {
+    let mut node = Node::with_history();
+    node.fill(b'k', 3, &vec![7; 3 << 20]);
+    let count = Op::Range(Range { count_only: true, ..Range::of(KeyRange::ALL) });
+    let (some, many) = (all(vec![count.clone()]), all(vec![count.clone(); 120]));
+    assert_eq!(node.ask::<TxnReply>(&Query::Txn(some.clone())), Err(Failure::TooMuchWork));
+    assert_eq!(node.ask::<Cost>(&Query::Cost { txn: some.clone(), is_brief: true }), Err(Failure::TooMuchWork));
+    assert!(node.ask::<TxnReply>(&Query::LongTxn(some.clone())).is_ok() && node.cost(&some).is_ok());
+    assert_eq!(node.ask::<TxnReply>(&Query::LongTxn(many.clone())), Err(Failure::TooMuchWork));
+    assert_eq!(node.cost(&many), Err(Failure::TooMuchWork));
+    let then_delete = all([many.success, vec![delete(KeyRange::ALL)]].concat());
+    assert_eq!(node.write::<TxnReply>(&Command::Txn(then_delete)), Err(Failure::ReplyTooLarge));
+    assert!(node.keys().is_empty());
+}
+
+#[test]
+fn the_cost_counts_old_values_and_the_branch_that_is_not_taken() {
+    let mut node = Node::with_history();
+    node.write::<i64>(&Command::Grant { lease: 7, ttl: 100 }).unwrap();
+    node.fill(b'k', 2, &vec![7; 100_000]);
+    let one = change_bytes(3, 100_000);
+    let attach = |number| Txn::of(Op::Put(Put { lease: 7, keeps_value: true, ..Put::new(numbered(b'k', number), "") }));
+    node.write::<TxnReply>(&Command::Txn(attach(0))).unwrap();
+    assert_eq!(node.cost(&attach(0)), Ok(Cost { written: one + 100_000, leased: 0, largest_lease: 0 }));
+    assert_eq!(node.cost(&attach(1)), Ok(Cost { written: one + 100_000, leased: one, largest_lease: 2 * one }));
+    let never = Txn { failure: vec![delete(KeyRange::ALL)], ..Txn::default() };
+    assert_eq!(node.cost(&never).unwrap().written, 2 * one);
+    assert!(node.store.monitor.needed_bytes() - node.store.monitor.needed_without_leases() >= one);
+}
+
+#[test]
+fn a_short_command_on_a_long_value_is_not_applied_on_the_loop() {
+    let mut node = Node::with_history();
+    node.fill(b'l', 1, &vec![7; 100_000]);
+    node.fill(b's', 1, b"short");
+    for (prefix, is_prompt) in [(b'l', false), (b's', true)] {
+        let key = numbered(prefix, 0);
+        let read = Txn::of(Op::Range(Range::of(KeyRange::one(key.clone()))));
+        let native = kv::Command::Delete { key: &key }.encode();
+        for command in [encode(&Command::Put(Put::new(key.clone(), ""))), encode(&Command::Txn(read)), native] {
+            let entries = Segment::pack(node.store.applied().next(), Term(1), EntryKind::Command, &[command]).unwrap();
+            assert_eq!(node.store.is_prompt(Work::Apply(&entries.into())), is_prompt);
+        }
+    }
+}
+
+#[test]
+fn the_space_of_compacted_history_comes_back_by_itself() {
+    let mut value = vec![0; 100_000];
+    rand::fill(&mut value[..]);
+    for is_deleted in [false, true] {
+        let mut node = Node::with_history();
+        if is_deleted {
+            node.fill(b'k', 30, &value);
+            node.store.flush().unwrap();
+            for number in 0..30 {
+                node.write::<TxnReply>(&Command::Txn(Txn::of(delete(KeyRange::one(numbered(b'k', number)))))).unwrap();
+            }
+        } else {
+            (0..30).for_each(|_| node.fill(b'k', 1, &value));
+        }
+        let revision = node.state().revision;
+        node.write::<()>(&Command::Compact { revision }).unwrap();
+        node.sweep(false);
+        wait_until("the store shrinks", || node.store.monitor.size_in_use() < 500_000);
+    }
 }

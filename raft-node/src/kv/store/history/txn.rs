@@ -6,25 +6,24 @@ use std::cmp::Ordering;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use super::Stop;
+use super::work::Work;
 use crate::kv::KvStore;
 use crate::kv::db::open::KvError;
 use crate::kv::db::record::Record;
 use crate::kv::history::{Compare, Failure, Field, KeyRange, KeyValue, Op, OpReply, Put, Range, RangeReply, Reading};
-use crate::kv::history::{Relation, Txn, TxnReply};
+use crate::kv::history::{KEY_WORK, MAX_WORK, Relation, SEARCH_WORK, Txn, TxnReply, change_bytes};
 
 /// Most bytes of keys that a transaction compares, replaces and deletes. Every node keeps the old values in memory for a
 /// while, and writes them once more: so it is less while the disks are full.
-const MAX_TOUCHED: usize = 256 << 20;
-const MAX_TOUCHED_WHEN_FULL: usize = 16 << 20;
+pub(super) const MAX_TOUCHED: u64 = 256 << 20;
+const MAX_TOUCHED_WHEN_FULL: u64 = 16 << 20;
 /// So many puts cannot replace too much, which spares them a lookup.
 const FEW_PUTS: usize = 16;
 /// Most bytes of a reply. It may have to go to another node, and those take 64 MiB.
-const MAX_REPLY: usize = 60 << 20;
+pub(super) const MAX_REPLY: usize = 60 << 20;
 /// Most bytes of the replies of one batch of entries, beyond which only short ones are made.
 const MAX_REPLIES: usize = 256 << 20;
 const SHORT_REPLY: usize = 64 << 10;
-/// Most bytes that the reads of a transaction look at. Writes wait meanwhile.
-const MAX_READ: usize = 1 << 30;
 
 /// The branches that a transaction takes.
 #[derive(Default)]
@@ -32,24 +31,23 @@ struct Plan<'a> {
     /// The outcome of each transaction, in the order in which they begin.
     outcomes: Vec<bool>,
     ops: Vec<&'a Op>,
-    touched: usize,
+    touched: u64,
 }
 
-/// What the reply has cost so far.
-struct Cost {
+/// The reply that is being made.
+struct Reply {
     /// `false`: there will be none, since nobody waits or it is too large.
-    has_reply: bool,
+    is_made: bool,
     bytes: usize,
     most_bytes: usize,
-    read: usize,
 }
 
-impl Cost {
+impl Reply {
     /// Returns whether there is still a reply.
     fn add(&mut self, bytes: usize) -> bool {
         self.bytes += bytes;
-        self.has_reply &= self.bytes <= self.most_bytes && self.read <= MAX_READ;
-        self.has_reply
+        self.is_made &= self.bytes <= self.most_bytes;
+        self.is_made
     }
 }
 
@@ -74,13 +72,23 @@ impl KvStore {
     /// Outside a transaction, etcd looks for the lease before the key.
     pub(super) fn lone_put(&mut self, put: Put, is_wanted: bool) -> Result<TxnReply, Stop> {
         self.check_lease(put.lease)?;
-        self.txn(&Txn::of(Op::Put(put)), is_wanted)
+        self.txn(&Txn::of(Op::Put(put)), is_wanted, Work::unlimited())
     }
 
-    /// Carries out a transaction that has been [checked](Txn::check).
-    pub(super) fn txn(&mut self, txn: &Txn, is_wanted: bool) -> Result<TxnReply, Stop> {
+    /// Answers a transaction that is a query, with no more than so much work.
+    pub(super) fn read_txn(&mut self, txn: &Txn, most_work: u64) -> Result<TxnReply, Stop> {
+        if txn.may_write() {
+            return Err(Failure::Malformed.into());
+        }
+        txn.check()?;
+        self.txn(txn, true, Work::up_to(most_work))
+    }
+
+    /// Carries out a transaction that has been [checked](Txn::check). If it is in the log, its `work` must be unlimited:
+    /// that differs between nodes.
+    pub(super) fn txn(&mut self, txn: &Txn, is_wanted: bool, mut work: Work) -> Result<TxnReply, Stop> {
         let mut plan = Plan::default();
-        self.plan(txn, &mut plan)?;
+        self.plan(txn, &mut plan, &mut work)?;
         for op in &plan.ops {
             match op {
                 Op::Put(put) if (put.keeps_value || put.keeps_lease) && self.stored(&put.key)?.is_none() => {
@@ -89,10 +97,14 @@ impl KvStore {
                 Op::Put(put) => {
                     self.check_lease(put.lease)?;
                     if plan.ops.len() > FEW_PUTS {
-                        self.each_key(&KeyRange::one(put.key.clone()), &mut plan.touched, |_, _| Continue(()))?;
+                        self.each_key(&KeyRange::one(put.key.clone()), &mut plan.touched, &mut work, |_, _| {
+                            Continue(())
+                        })?;
                     }
                 }
-                Op::Delete { keys, .. } => drop(self.each_key(keys, &mut plan.touched, |_, _| Continue(()))?),
+                Op::Delete { keys, .. } => {
+                    self.each_key(keys, &mut plan.touched, &mut work, |_, _| Continue(()))?;
+                }
                 Op::Range(_) | Op::Txn(_) => {}
             }
         }
@@ -104,34 +116,40 @@ impl KvStore {
             }
         }
         let most_bytes = MAX_REPLIES.saturating_sub(self.history.reply_bytes).clamp(SHORT_REPLY, MAX_REPLY);
-        let mut cost = Cost { has_reply: is_wanted, bytes: 0, most_bytes, read: 0 };
-        let reply = self.run(txn, &mut plan.outcomes.into_iter(), &mut cost)?;
-        self.history.reply_bytes += if txn.may_write() { cost.bytes } else { 0 };
-        if cost.has_reply == is_wanted { Ok(reply) } else { Err(Failure::ReplyTooLarge.into()) }
+        let mut reply = Reply { is_made: is_wanted, bytes: 0, most_bytes };
+        // From here on the limit only ends the reads.
+        work.allow(MAX_WORK);
+        let done = self.run(txn, &mut plan.outcomes.into_iter(), &mut reply, &mut work)?;
+        if txn.may_write() {
+            self.history.reply_bytes += reply.bytes;
+        } else {
+            work.left()?;
+        }
+        if reply.is_made == is_wanted { Ok(done) } else { Err(Failure::ReplyTooLarge.into()) }
     }
 
     fn check_lease(&self, lease: i64) -> Result<(), Failure> {
-        if lease == 0 || self.history.leases.get(lease).is_some() { Ok(()) } else { Err(Failure::LeaseNotFound) }
+        if lease == 0 || self.monitor.leases().ttl(lease).is_some() { Ok(()) } else { Err(Failure::LeaseNotFound) }
     }
 
-    fn plan<'a>(&mut self, txn: &'a Txn, plan: &mut Plan<'a>) -> Result<(), Stop> {
+    fn plan<'a>(&mut self, txn: &'a Txn, plan: &mut Plan<'a>, work: &mut Work) -> Result<(), Stop> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded = succeeded && self.compare(compare, &mut plan.touched)?;
+            succeeded = succeeded && self.compare(compare, &mut plan.touched, work)?;
         }
         plan.outcomes.push(succeeded);
         for op in txn.branch(succeeded) {
             match op {
-                Op::Txn(nested) => self.plan(nested, plan)?,
+                Op::Txn(nested) => self.plan(nested, plan, work)?,
                 _ => plan.ops.push(op),
             }
         }
         Ok(())
     }
 
-    fn compare(&mut self, compare: &Compare, touched: &mut usize) -> Result<bool, Stop> {
+    pub(super) fn compare(&mut self, compare: &Compare, touched: &mut u64, work: &mut Work) -> Result<bool, Stop> {
         let mut is_empty = true;
-        let fails = self.each_key(&compare.keys, touched, |key, record| {
+        let fails = self.each_key(&compare.keys, touched, work, |key, record| {
             is_empty = false;
             if holds(compare, key, record) { Continue(()) } else { Break(()) }
         })?;
@@ -139,25 +157,30 @@ impl KvStore {
     }
 
     /// Shows `visit` the present keys of a range, and adds their bytes to `touched`. Returns whether it broke off.
-    fn each_key(
+    pub(super) fn each_key(
         &mut self,
         keys: &KeyRange,
-        touched: &mut usize,
+        touched: &mut u64,
+        work: &mut Work,
         mut visit: impl FnMut(&[u8], Record<'_>) -> ControlFlow<()>,
     ) -> Result<bool, Stop> {
         let most = if self.history.is_full() { MAX_TOUCHED_WHEN_FULL } else { MAX_TOUCHED };
+        let most_seen = work.left()?;
+        let mut seen = 0;
         let mut count = |key: &[u8], record: Record<'_>| {
-            // What history keeps of a deleted key has it three times.
-            *touched += 3 * (key.len() + KeyValue::OVERHEAD) + record.value.len();
-            if *touched > most { Break(()) } else { visit(key, record) }
+            *touched += change_bytes(key.len(), record.value.len());
+            seen += KEY_WORK + (key.len() + record.value.len()) as u64;
+            if *touched > most || seen > most_seen { Break(()) } else { visit(key, record) }
         };
         let broke_off = if keys.is_one() {
+            work.add(SEARCH_WORK);
             let stored = self.stored(&keys.start)?;
             self.decode(stored.as_deref())?.is_some_and(|record| count(&keys.start, record).is_break())
         } else {
-            self.walk_keys((&keys.start, keys.bound()), &[], |key, stored| Ok(count(key, self.record(stored)?)))?
-                .is_some()
+            work.walk(self, (&keys.start, keys.bound()), |key, stored| Ok(count(key, self.record(stored)?)))?.is_some()
         };
+        work.add(seen);
+        work.left()?;
         if *touched > most { Err(Failure::RangeTooLarge.into()) } else { Ok(broke_off) }
     }
 
@@ -165,50 +188,61 @@ impl KvStore {
         &mut self,
         txn: &Txn,
         outcomes: &mut impl Iterator<Item = bool>,
-        cost: &mut Cost,
+        reply: &mut Reply,
+        work: &mut Work,
     ) -> Result<TxnReply, KvError> {
-        let mut reply = TxnReply { succeeded: outcomes.next() == Some(true), replies: Vec::new() };
-        for op in txn.branch(reply.succeeded) {
+        let mut all = TxnReply { succeeded: outcomes.next() == Some(true), replies: Vec::new() };
+        for op in txn.branch(all.succeeded) {
             let done = match op {
-                Op::Range(range) => OpReply::Range(self.read(range, cost)?),
-                Op::Put(put) => self.put(put, cost)?,
-                Op::Delete { keys, with_previous } => self.delete(keys, *with_previous, cost)?,
-                Op::Txn(nested) => OpReply::Txn(self.run(nested, outcomes, cost)?),
+                Op::Range(range) => OpReply::Range(self.read(range, reply, work)?),
+                Op::Put(put) => self.put(put, reply, work)?,
+                Op::Delete { keys, with_previous } => self.delete(keys, *with_previous, reply, work)?,
+                Op::Txn(nested) => OpReply::Txn(self.run(nested, outcomes, reply, work)?),
             };
-            if cost.has_reply {
-                reply.replies.push((self.history.state.revision, done));
+            if reply.is_made {
+                all.replies.push((self.history.state.revision, done));
             }
         }
-        Ok(reply)
+        Ok(all)
     }
 
-    fn read(&mut self, range: &Range, cost: &mut Cost) -> Result<RangeReply, KvError> {
+    fn read(&mut self, range: &Range, reply: &mut Reply, work: &mut Work) -> Result<RangeReply, KvError> {
         let (mut reading, mut counted) = (Reading::new(range.clone()), 0);
-        while let Some(rest) = reading.rest().filter(|_| cost.has_reply) {
-            let (slice, bytes) = self.slice(rest)?;
-            cost.read += bytes + slice.count as usize * KeyValue::OVERHEAD;
-            reading.add(slice);
-            cost.bytes -= std::mem::replace(&mut counted, reading.bytes());
-            cost.add(counted);
+        while let Some(rest) = reading.rest().filter(|_| reply.is_made) {
+            reading.add(self.slice(rest, work)?);
+            if range.limit > 0 && !range.is_in_key_order() {
+                // What is kept is sorted again with each slice.
+                work.add((reading.count_kept() * KeyValue::OVERHEAD) as u64);
+            }
+            reply.bytes -= std::mem::replace(&mut counted, reading.bytes());
+            reply.add(counted);
+            reply.is_made &= work.left().is_ok();
         }
         Ok(reading.finish())
     }
 
-    fn put(&mut self, put: &Put, cost: &mut Cost) -> Result<OpReply, KvError> {
+    fn put(&mut self, put: &Put, reply: &mut Reply, work: &mut Work) -> Result<OpReply, KvError> {
         let stored = self.stored(&put.key)?;
         let old = self.decode(stored.as_deref())?;
         let value = old.filter(|_| put.keeps_value).map_or(&put.value[..], |old| old.value);
         let lease = old.filter(|_| put.keeps_lease).map_or(put.lease, |old| old.lease);
         self.change(&put.key, stored.as_deref(), Some((value, lease)))?;
-        Ok(OpReply::Put { previous: previous(&put.key, old.filter(|_| put.with_previous), cost) })
+        work.has_put(&put.key);
+        Ok(OpReply::Put { previous: previous(&put.key, old.filter(|_| put.with_previous), reply) })
     }
 
-    fn delete(&mut self, keys: &KeyRange, with_previous: bool, cost: &mut Cost) -> Result<OpReply, KvError> {
+    fn delete(
+        &mut self,
+        keys: &KeyRange,
+        with_previous: bool,
+        reply: &mut Reply,
+        work: &mut Work,
+    ) -> Result<OpReply, KvError> {
         let mut found = Vec::new();
         if keys.is_one() {
             found.extend(self.stored(&keys.start)?.map(|stored| (keys.start.to_vec(), stored)));
         } else {
-            self.walk_keys::<()>((&keys.start, keys.bound()), &[], |key, stored| {
+            work.walk::<()>(self, (&keys.start, keys.bound()), |key, stored| {
                 found.push((key.to_vec(), stored.to_vec()));
                 Ok(Continue(()))
             })?;
@@ -216,14 +250,14 @@ impl KvStore {
         let (deleted, mut all) = (found.len() as u64, Vec::new());
         for (key, stored) in found {
             self.change(&key, Some(&stored), None)?;
-            all.extend(previous(&key, Some(self.record(&stored)?).filter(|_| with_previous), cost));
+            all.extend(previous(&key, Some(self.record(&stored)?).filter(|_| with_previous), reply));
         }
         Ok(OpReply::Delete { deleted, previous: all })
     }
 }
 
-fn previous(key: &[u8], record: Option<Record<'_>>, cost: &mut Cost) -> Option<KeyValue> {
+fn previous(key: &[u8], record: Option<Record<'_>>, reply: &mut Reply) -> Option<KeyValue> {
     record
-        .filter(|record| cost.add(key.len() + record.value.len() + KeyValue::OVERHEAD))
+        .filter(|record| reply.add(key.len() + record.value.len() + KeyValue::OVERHEAD))
         .map(|record| record.with_key(key))
 }

@@ -1,0 +1,115 @@
+//! How the leader renews and ends [leases](crate::kv::history::Leases).
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use raft_core::Term;
+use raft_node_api::protocol::Response;
+use tokio::time::sleep;
+
+use super::leader::{Admitted, Leader, RETRY_AFTER};
+use super::space::{Purpose, Reservation, Shortage};
+use crate::Consistency;
+use crate::kv::history::{self, BRIEF_WORK, Command, Cost, Expired, Failure, MAX_RENEWALS, Query, State};
+
+/// Most leases that expire by one entry, and their most bytes unless there is only one.
+const EXPIRED_AT_ONCE: usize = 256;
+const EXPIRED_BYTES: u64 = 16 << 20;
+/// How long a revocation waits for space on the disks.
+const SPACE_WITHIN: Duration = Duration::from_secs(3);
+
+/// Carries out a [`Command::Renew`]. It gets an entry only if it `must_log`, or if one of the leases needs that. So
+/// renewals go on while the disks pause.
+pub(super) async fn renew(leader: &Leader, ids: &[i64], encoded: Bytes, must_log: bool) -> Result<Response, Response> {
+    if ids.len() > MAX_RENEWALS {
+        return Err(leader.reply::<()>(Err(Failure::TooManyRenewals)));
+    }
+    // At once, so that no lease expires while its renewal waits.
+    let needs_no_entry = leader.store.leases().renew(ids, Instant::now()).is_some();
+    if needs_no_entry && !must_log {
+        // A majority confirms that there is no later leader, whose grace might have begun before the client asked. And
+        // the end of a lease that an earlier leader has proposed is applied by then, or never will be.
+        let confirmed = leader.raft.read(history::encode(&Query::State), Consistency::Linearizable).await;
+        let confirmed = history::decode::<history::Response<State>>(&confirmed.map_err(|error| leader.failed(&error))?);
+        let ttls = leader.store.leases().renew(ids, Instant::now());
+        // A follower could have made that read, too.
+        let term = leader.own_term().await?;
+        if let Some(ttls) = ttls.filter(|_| confirmed.is_ok_and(|read| read.term == term.0)) {
+            return Ok(leader.reply(Ok(ttls)));
+        }
+    }
+    Ok(leader.propose(encoded, None).await)
+}
+
+fn reserve(leader: &Leader, bytes: u64) -> Result<Reservation, Shortage> {
+    leader.space.reserve(Cost { written: bytes, ..Cost::default() }, Purpose::Delete)
+}
+
+/// Carries out a [`Command::Revoke`]. That is never refused: if it cannot be proposed in time, the lease expires as soon
+/// as it can.
+pub(super) async fn revoke(leader: &Leader, id: i64, encoded: Bytes) -> Result<Response, Response> {
+    let begin = Instant::now();
+    while begin.elapsed() < SPACE_WITHIN {
+        leader.own_term().await?;
+        let bytes = || leader.store.leases().bytes(id).unwrap_or(0);
+        let is_brief = bytes() <= BRIEF_WORK;
+        let turn = if is_brief { None } else { leader.turn().await };
+        if (is_brief || turn.is_some())
+            && let Ok(space) = reserve(leader, bytes())
+        {
+            leader.store.leases().begin_to_end(id);
+            return Ok(leader.propose(encoded, Some(Admitted { _space: space, _turn: turn })).await);
+        }
+        drop(turn);
+        sleep(RETRY_AFTER).await;
+    }
+    leader.store.leases().cut_short(id, Instant::now());
+    Ok(Response::Unknown)
+}
+
+/// What [`expire`] has done.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Expiry {
+    /// It has ended leases, and there may be more.
+    Ended,
+    /// Leases are overdue, and the disks have no space for their ends.
+    NoSpace,
+    Nothing,
+}
+
+/// Ends some of the leases whose time is up, as the leader of this term.
+pub(super) async fn expire(leader: &Leader, term: Term) -> Expiry {
+    let (mut ending, mut reservations) = (Vec::new(), Vec::new());
+    let mut otherwise = Expiry::Nothing;
+    {
+        // One lock for the choice and the mark, so that no renewal comes between them.
+        let mut leases = leader.store.leases();
+        let mut all_bytes = 0;
+        for Expired { id, renewed, bytes } in leases.expired(term.0, Instant::now()).take(EXPIRED_AT_ONCE) {
+            if all_bytes > 0 && all_bytes + bytes > EXPIRED_BYTES {
+                break;
+            }
+            match reserve(leader, bytes) {
+                Ok(reservation) => {
+                    all_bytes += bytes;
+                    ending.push((id, renewed));
+                    reservations.push(reservation);
+                }
+                Err(Shortage::Lasting) => otherwise = Expiry::NoSpace,
+                Err(Shortage::Passing) => {}
+            }
+        }
+        ending.iter().for_each(|(id, _)| leases.begin_to_end(*id));
+    }
+    if ending.is_empty() {
+        return otherwise;
+    }
+    // In a later term, another leader may have renewed them in between.
+    match leader.raft.propose_in(term, history::encode(&Command::Expire { leases: ending })).await {
+        Ok(_) => Expiry::Ended,
+        Err(error) => {
+            tracing::debug!(%error, "the expiry of leases has failed");
+            Expiry::Nothing
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Exchanges [reports](Report) with the other members. They tell how much space each has, and that it is no build of
+//! version 0.1.0: those send none.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_core::NodeId;
+use raft_node_api::protocol;
+
+use super::leader::Leader;
+use super::space::{FreeSpace, Report};
+
+const TOPIC: u8 = b'h';
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The room on the disks of the cluster, as this node knows it.
+pub trait Room: Send + Sync {
+    /// Counts a command that is about to be proposed here, or returns the response that it gets instead.
+    fn admit(&self, command: &[u8]) -> Result<(), protocol::Response>;
+    /// Whether no majority has room for puts.
+    fn is_full(&self) -> bool;
+    /// Measures this node's disk, which may block.
+    fn measure(&self) -> std::io::Result<FreeSpace>;
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Peers {
+    all_report: AtomicBool,
+}
+
+fn decode(report: Option<&Bytes>) -> Option<Report> {
+    postcard::take_from_bytes(report?).ok().map(|(report, _)| report)
+}
+
+impl Peers {
+    /// Whether each member has sent reports when it was last connected.
+    pub(super) fn all_report(&self) -> bool {
+        self.all_report.load(Relaxed)
+    }
+
+    /// Returns when the node has stopped.
+    pub(super) async fn run(&self, leader: &Leader, room: &Arc<dyn Room>) {
+        let reports = leader.raft.reports().map(|reports| reports.on_topic(TOPIC));
+        let mut reporting = BTreeSet::<NodeId>::new();
+        while let Ok(status) = leader.raft.status().await {
+            let (before, measuring) = (leader.store.last_progress(), room.clone());
+            // If the directory is gone, the node is about to notice.
+            if let Ok(Ok(disk)) = tokio::task::spawn_blocking(move || measuring.measure()).await {
+                // Numbers can always be encoded.
+                let own = postcard::to_stdvec(&Report { applied: before.index, disk }).unwrap_or_default().into();
+                let connected = reports.as_ref().map(|reports| reports.exchange(&own)).unwrap_or_default();
+                let report_of = |id: &NodeId| decode(connected.get(id)?.as_ref());
+                reporting.retain(|id| !connected.contains_key(id));
+                reporting.extend(connected.keys().filter(|id| report_of(id).is_some()));
+                let members = status.membership.members();
+                self.all_report.store(members.iter().all(|id| *id == status.id || reporting.contains(id)), Relaxed);
+
+                let voters = status.membership.voters();
+                let others: Vec<_> = voters.iter().filter_map(report_of).collect();
+                // A minority without space holds nobody up. But when all disks are full, none is to overflow.
+                let present = voters.iter().filter(|id| **id == status.id || connected.contains_key(id)).count();
+                let expendable = if room.is_full() { 0 } else { present.saturating_sub(voters.len() / 2 + 1) };
+                leader.space.update(before, disk, &others, expendable);
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Short requests that write much, on a small disk.
+
+use std::process::Command;
+
+use futures_util::future::join_all;
+use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
+use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest};
+use raft_node_etcd_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use tonic::{Code, Status};
+
+use crate::client::{Api, one, put};
+use crate::cluster::{Nodes, eventually};
+
+/// One node on a disk of 128 MiB, which only it sees.
+pub(crate) async fn on_a_small_disk() -> (Nodes, Api) {
+    let mut nodes = Nodes::new(1);
+    let dir = nodes.cluster.file(1, "data");
+    std::fs::create_dir(&dir).unwrap();
+    let small_disk = || {
+        let mut command = Command::new("unshare");
+        let script = "mount -t tmpfs -o size=128m none \"$0\" && exec \"$@\"";
+        command.args(["--map-root-user", "--mount", "sh", "-c", script]).arg(&dir);
+        command
+    };
+    let can_mount = small_disk().arg("true").status().is_ok_and(|status| status.success());
+    assert!(can_mount, "this test needs `unshare`, and the right to mount a tmpfs in a user namespace");
+    nodes.cluster.configure(1, &nodes.cluster.addresses, &nodes.section(1)).unwrap();
+    let mut serve = nodes.cluster.serve(1, Some(&small_disk())).unwrap();
+    nodes.cluster.spawn(1, &mut serve).unwrap();
+    let api = nodes.api(1).ready().await;
+    (nodes, api)
+}
+
+fn noise() -> Vec<u8> {
+    let mut value = vec![0; 500_000];
+    rand::fill(&mut value[..]);
+    value
+}
+
+#[track_caller]
+fn assert_done_or_refused<T>(outcome: Result<T, Status>) {
+    assert!(
+        outcome.as_ref().err().is_none_or(|status| status.code() == Code::ResourceExhausted),
+        "{:?}",
+        outcome.err()
+    );
+}
+
+/// Puts values until that has been refused for three seconds.
+async fn fill(api: &Api, lease_of: impl Fn(i64) -> i64) {
+    let (mut keys, mut refusals) = (0, 0);
+    while refusals < 15 {
+        let outcome = api.kv().put(PutRequest { lease: lease_of(keys), ..put(&keys.to_string(), noise()) }).await;
+        if outcome.is_ok() {
+            (keys, refusals) = (keys + 1, 0);
+        } else {
+            assert_done_or_refused(outcome);
+            refusals += 1;
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+        }
+    }
+    assert!(keys > 20, "{keys}");
+}
+
+async fn until_empty(api: &Api) {
+    let count = RangeRequest { range_end: "\0".into(), count_only: true, ..one("\0") };
+    eventually("the keys are gone", async || (api.range(count.clone()).await.unwrap().count == 0).then_some(())).await;
+}
+
+async fn puts_return_after_a_compaction(api: &Api) {
+    let compact_and_put = async || {
+        let revision = api.range(one("none")).await.unwrap().header.unwrap().revision;
+        // It may be compacted already.
+        let _ = api.kv().compact(CompactionRequest { revision, physical: false }).await;
+        api.put("again", noise()).await.ok()
+    };
+    eventually("puts return", compact_and_put).await;
+}
+
+#[tokio::test]
+async fn leases_that_fill_the_disk_end_without_a_compaction() {
+    for leases in [1, 16] {
+        let (_nodes, api) = on_a_small_disk().await;
+        join_all((1..=leases).map(|id| api.grant(id, 600))).await;
+        fill(&api, |key| key % leases + 1).await;
+        let revoke = async |id| api.lease().lease_revoke(LeaseRevokeRequest { id }).await;
+        for outcome in join_all((1..=leases).map(revoke)).await {
+            assert!(outcome.as_ref().err().is_none_or(|status| status.message().ends_with("timed out")), "{outcome:?}");
+        }
+        until_empty(&api).await;
+        puts_return_after_a_compaction(&api).await;
+    }
+}
+
+#[tokio::test]
+async fn requests_are_admitted_by_what_they_write_and_not_by_their_length() {
+    let (_nodes, api) = on_a_small_disk().await;
+    let keys = || (0..30).map(|key| key.to_string());
+    for key in keys() {
+        eventually("there is space", async || api.put(&key, noise()).await.ok()).await;
+    }
+    let copy = |key: String| PutRequest { ignore_value: true, ..put(&key, "") };
+    let success = keys().map(|key| RequestOp { request: Some(Op::RequestPut(copy(key))) }).collect();
+    let copy_all = TxnRequest { success, ..Default::default() };
+    let copies = join_all((0..16).map(async |_| api.kv().txn(copy_all.clone()).await)).await;
+    assert!(copies.iter().any(Result::is_err));
+    copies.into_iter().for_each(assert_done_or_refused);
+    let singles = keys().cycle().take(600).map(async |key| api.kv().put(copy(key)).await);
+    join_all(singles).await.into_iter().for_each(assert_done_or_refused);
+    puts_return_after_a_compaction(&api).await;
+
+    fill(&api, |_| 0).await;
+    let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+    assert!(api.kv().delete_range(all).await.is_err());
+    assert!(api.get("0").await.is_some());
+}

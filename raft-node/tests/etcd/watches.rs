@@ -1,0 +1,87 @@
+//! Watches and serializable reads through outages, and when memory is short.
+
+use std::time::Duration;
+
+use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
+use raft_node_etcd_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, StatusRequest, WatchCreateRequest};
+use tokio::time::sleep;
+use tonic::transport::Endpoint;
+
+use crate::client::{Api, one, watch_all};
+use crate::cluster::{Nodes, eventually};
+
+#[tokio::test]
+async fn a_node_without_a_majority_serves_serializable_reads_and_watches() {
+    let mut nodes = Nodes::start(3).await;
+    let revision = nodes.api(1).put("key", "value").await.unwrap();
+    // No client asks this process anything while it has a majority.
+    nodes.serve(1, "");
+    let api = nodes.api(1);
+    let has_applied = async || {
+        let status = api.maintenance().status(StatusRequest {}).await.ok()?;
+        Some(status.into_inner()).filter(|status| status.leader != 0 && status.header.unwrap().revision == revision)
+    };
+    eventually("it is up to date", has_applied).await;
+    sleep(Duration::from_secs(2)).await;
+    [2, 3].iter().for_each(|id| nodes.cluster.kill(*id).unwrap());
+    let found = api.range(RangeRequest { serializable: true, ..one("key") }).await.unwrap();
+    assert_eq!(found.kvs[0].value, "value");
+    assert_eq!(api.watch(watch_all(revision)).await.next().await.events.len(), 1);
+}
+
+#[tokio::test]
+async fn a_watch_waits_for_a_cluster_that_starts_slowly() {
+    let mut nodes = Nodes::start(3).await;
+    let revision = nodes.api(1).put("key", "before").await.unwrap();
+    (1..=3).for_each(|id| nodes.cluster.kill(id).unwrap());
+    nodes.serve(1, "");
+    eventually("the port is open", async || tokio::net::TcpStream::connect(nodes.address(1)).await.ok()).await;
+    let api = nodes.api(1);
+    let others_start = async {
+        sleep(Duration::from_secs(1)).await;
+        // The watch has waited for longer than any request does.
+        assert!(api.range(one("key")).await.is_err());
+        [2, 3].iter().for_each(|id| nodes.serve(*id, ""));
+    };
+    let (mut watch, ()) = tokio::join!(api.watch(watch_all(revision + 1)), others_start);
+    api.put("key", "after").await.unwrap();
+    assert_eq!(watch.next().await.events[0].kv.as_ref().unwrap().value, "after");
+}
+
+#[tokio::test]
+async fn a_revision_that_exhausts_the_memory_of_a_connection_is_sent_all_the_same() {
+    let nodes = Nodes::start_with(1, "max_buffered_bytes = \"64MiB\"\n").await;
+    let api = nodes.api(1);
+    for key in 0..20 {
+        api.put(&format!("b/{key}"), vec![7; 1 << 20]).await.unwrap();
+    }
+    let endpoint = Endpoint::from_shared(format!("http://{}", nodes.address(1))).unwrap();
+    let slow = Api::at(&endpoint.initial_stream_window_size(1 << 16));
+    let mut watch = slow.watch(WatchCreateRequest { key: "t".into(), ..Default::default() }).await;
+    let large = WatchCreateRequest { key: "b/".into(), range_end: "b0".into(), ..Default::default() };
+    watch.send(RequestUnion::CreateRequest(large));
+    assert!(watch.next().await.created);
+    for number in 0..90 {
+        api.put("t", vec![7; 20_000]).await.unwrap();
+        if number == 30 {
+            let all = DeleteRangeRequest { key: "b/".into(), range_end: "b0".into(), ..Default::default() };
+            api.kv().delete_range(all).await.unwrap();
+        }
+    }
+    let mut events = 0;
+    while events < 90 + 20 {
+        events += watch.next().await.events.len();
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_watch_from_a_negative_revision_replays_nothing() {
+    let nodes = Nodes::start(1).await;
+    let api = nodes.api(1);
+    api.put("key", "before").await.unwrap();
+    let (mut from_now, mut cancelled) = (api.watch(watch_all(-1)).await, api.watch(watch_all(-2)).await);
+    api.put("key", "after").await.unwrap();
+    assert_eq!(from_now.next().await.events[0].kv.as_ref().unwrap().value, "after");
+    assert!(cancelled.next().await.canceled);
+}
