@@ -17,8 +17,9 @@ use crate::{bench, pgo, setup, signals, test, workspace};
 /// two minutes or more, each of the most important faults and changes must also have occurred a minimum number of
 /// times. The report lies below target/chaos; after a failure so do logs and data.
 ///
-/// There are two runs. The first has history off, and native clients. The second adds clients of the etcd API, and
-/// checks their watches, leases and lock as well.
+/// There are three runs. The first has history off, and native clients. The second adds clients of the etcd API, and
+/// checks their watches, leases and lock as well. The third has no schedule: it fills all disks with large values and
+/// leases, and no node may stop.
 ///
 /// The schedule of faults is a function of the seed. The run is not: processes, disks and packets have a timing of their own.
 #[derive(clap::Args, Default)]
@@ -38,7 +39,7 @@ pub(crate) struct Args {
     /// Instead: one measurement, of pause, fsync-error, fsync-stall or full-disk
     #[arg(long)]
     scenario: Option<String>,
-    /// Only one of the two runs
+    /// Only one of the three runs
     #[arg(long, value_name = "RUN", conflicts_with_all = ["cycles", "scenario"])]
     only: Option<Run>,
     /// Print the schedule of a seed and do nothing
@@ -67,6 +68,8 @@ enum Run {
     Native,
     /// History is on, and clients use the etcd API too
     Etcd,
+    /// All disks fill up
+    FullDisks,
 }
 
 impl Args {
@@ -74,7 +77,7 @@ impl Args {
         match self.only {
             Some(run) => vec![run],
             None if self.plan || self.cycles.is_some() || self.scenario.is_some() => vec![Run::Native],
-            None => vec![Run::Native, Run::Etcd],
+            None => vec![Run::Native, Run::Etcd, Run::FullDisks],
         }
     }
 }
@@ -98,7 +101,7 @@ pub(crate) fn for_tests(long: bool) -> Result<()> {
         let minutes = Some(if long { 2.0 } else { short });
         drive(&mut command(&Args { seed: Some(1), minutes, election_timeout, ..Args::default() }, run))?;
     }
-    Ok(())
+    drive(&mut command(&Args { seed: Some(1), election_timeout, ..Args::default() }, Run::FullDisks))
 }
 
 fn build(release: bool) -> Result<()> {
@@ -120,7 +123,8 @@ fn command(args: &Args, run: Run) -> Command {
         ("--election-timeout", args.election_timeout),
     ];
     let minutes = [("--minutes", args.minutes.map(|minutes| minutes.to_string()))];
-    let words = [("--scenario", args.scenario.clone()), ("--log-level", args.log_level.clone())];
+    let scenario = if run == Run::FullDisks { Some("all-disks-full".to_owned()) } else { args.scenario.clone() };
+    let words = [("--scenario", scenario), ("--log-level", args.log_level.clone())];
     let numbers = numbers.map(|(flag, value)| (flag, value.map(|value| value.to_string())));
     for (flag, value) in numbers.into_iter().chain(minutes).chain(words) {
         if let Some(value) = value {
@@ -167,7 +171,8 @@ mod tests {
 
     #[test]
     fn a_schedule_runs_without_and_with_the_etcd_api() {
-        assert_eq!(parse(&[]).runs(), [Run::Native, Run::Etcd]);
+        assert_eq!(parse(&[]).runs(), [Run::Native, Run::Etcd, Run::FullDisks]);
+        assert!(workspace::show(&command(&parse(&[]), Run::FullDisks)).ends_with(" --scenario all-disks-full"));
         assert_eq!(parse(&["--only", "etcd"]).runs(), [Run::Etcd]);
         assert_eq!(parse(&["--cycles", "3"]).runs(), [Run::Native]);
         assert!(workspace::show(&command(&parse(&[]), Run::Native)).ends_with(" --native"));

@@ -37,7 +37,7 @@ pub(crate) enum Failure {
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
-            Error::Timeout { .. } => Failure::NotDone,
+            Error::Timeout { .. } | Error::ChangeRefused { later: true, .. } => Failure::NotDone,
             Error::OutcomeUnknown { .. } => Failure::InDoubt,
             _ => Failure::Other(error.to_string()),
         }

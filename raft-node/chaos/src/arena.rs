@@ -42,6 +42,8 @@ pub(crate) struct Options {
     pub(crate) spare: bool,
     /// Whether the nodes keep history and serve the etcd API, and clients use it.
     pub(crate) etcd: bool,
+    /// The size of each node's disk in bytes, if all are to be small. The values that fill them are not watched.
+    pub(crate) disk_bytes: Option<u64>,
     /// What the run is for. This decides how much must have happened in it.
     pub(crate) aim: Aim,
     /// Folder for everything; must not exist.
@@ -64,6 +66,8 @@ pub(crate) struct Arena {
     pub(crate) network: Network,
     /// The node whose disk can be filled.
     pub(crate) small: Option<(NodeId, SmallDisk)>,
+    /// The disks of the other nodes, if [all are small](Options::disk_bytes).
+    pub(crate) further_disks: Vec<SmallDisk>,
     pub(crate) journal: Journal,
     pub(crate) notes: Notes,
     /// Operations other than those of the load, which are checked, too.
@@ -106,6 +110,13 @@ impl Arena {
                 None
             }
         };
+        let mut further_disks = Vec::new();
+        if let Some(((_, disk), bytes)) = small.as_ref().zip(options.disk_bytes) {
+            for id in (1..options.nodes).map(NodeId) {
+                further_disks.push(SmallDisk::mount(&cluster.data_dir(id))?);
+            }
+            further_disks.iter().chain([disk]).try_for_each(|disk| disk.resize(bytes))?;
+        }
         if let Err(why) = Tracer::check(dir).map_err(|error| format!("{error:#}")) {
             notes.skip(&journal, "fsync error", &why);
             notes.skip(&journal, "fsync delay", &why);
@@ -126,9 +137,13 @@ impl Arena {
         let (addresses, origin) = (cluster.etcd_addresses(), journal.origin());
         let load = Load::start(&cluster.client_config(), &addresses, origin, options.seed, options.shape)?;
         load.next_write(RECOVERY_WITHIN).await?;
-        let etcd = if options.etcd { Some(etcd::Clients::start(addresses, origin, options.seed).await?) } else { None };
+        let etcd = if options.etcd && options.disk_bytes.is_none() {
+            Some(etcd::Clients::start(addresses, origin, options.seed).await?)
+        } else {
+            None
+        };
         let (extra, books) = (History::default(), Books::default());
-        Ok(Arena { load, etcd, monitor, cluster, network, small, journal, notes, extra, books, options })
+        Ok(Arena { load, etcd, monitor, cluster, network, small, further_disks, journal, notes, extra, books, options })
     }
 
     /// Number of nodes with which the cluster began. It is to have as many voters.

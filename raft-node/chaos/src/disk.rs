@@ -31,8 +31,7 @@ impl SmallDisk {
     pub(crate) fn fill(&self) -> Result<u64> {
         // Another page may have come into use between the two calls.
         for _ in 0..100 {
-            let usage = rustix::fs::statvfs(&self.dir)?;
-            let used = (usage.f_blocks - usage.f_bfree) * usage.f_frsize;
+            let used = self.used()?;
             if self.resize(used).is_ok() {
                 return Ok(used);
             }
@@ -40,12 +39,18 @@ impl SmallDisk {
         bail!("{} grows faster than it can be filled", self.dir.display())
     }
 
+    /// In bytes.
+    pub(crate) fn used(&self) -> Result<u64> {
+        let usage = rustix::fs::statvfs(&self.dir)?;
+        Ok((usage.f_blocks - usage.f_bfree) * usage.f_frsize)
+    }
+
     /// There is space again.
     pub(crate) fn free(&self) -> Result<()> {
         self.resize(ROOMY)
     }
 
-    fn resize(&self, bytes: u64) -> Result<()> {
+    pub(crate) fn resize(&self, bytes: u64) -> Result<()> {
         run(Command::new("mount").args(["-o", &format!("remount,size={bytes}")]).arg(&self.dir))
     }
 

@@ -28,6 +28,8 @@ mod disk;
 #[cfg(unix)]
 mod etcd;
 #[cfg(unix)]
+mod full_disks;
+#[cfg(unix)]
 mod history;
 #[cfg(unix)]
 mod journal;

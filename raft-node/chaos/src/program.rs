@@ -16,7 +16,7 @@ use crate::journal::{self, Journal};
 use crate::report::{Aim, Report};
 use crate::scenarios::{self, Scenario};
 use crate::schedule::Schedule;
-use crate::{disk, nemesis};
+use crate::{disk, full_disks, nemesis};
 
 /// Injects faults into a cluster of real processes, and checks that it keeps its guarantees.
 #[derive(Debug, Parser)]
@@ -36,7 +36,7 @@ struct Args {
     /// Instead of the schedule: a measurement
     #[arg(long)]
     scenario: Option<Scenario>,
-    /// Leave history off, and use only native clients. Cycles and measurements always do
+    /// Leave history off, and use only native clients. Cycles and measurements do, but for `all-disks-full`
     #[arg(long)]
     native: bool,
     /// Print the schedule and do nothing
@@ -84,7 +84,11 @@ impl Args {
 
     /// Whether the nodes serve the etcd API.
     fn etcd(&self) -> bool {
-        !self.native && self.cycles.is_none() && self.scenario.is_none()
+        self.fills_all_disks() || !self.native && self.cycles.is_none() && self.scenario.is_none()
+    }
+
+    fn fills_all_disks(&self) -> bool {
+        self.scenario == Some(Scenario::AllDisksFull)
     }
 
     /// Name of this run, for its files.
@@ -198,6 +202,7 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
         // Only the schedule changes the membership.
         spare: matches!(aim, Aim::Schedule(_)),
         etcd: args.etcd(),
+        disk_bytes: args.fills_all_disks().then_some(full_disks::DISK_BYTES),
         aim,
         dir: dir.to_owned(),
         program,

@@ -41,6 +41,8 @@ pub(crate) enum Scenario {
     FsyncStall,
     /// No space on the disk of a follower, then of the leader
     FullDisk,
+    /// All disks fill up with large values, with and without leases; no node may stop
+    AllDisksFull,
 }
 
 impl Scenario {
@@ -50,7 +52,7 @@ impl Scenario {
             Scenario::Pause => None,
             Scenario::FsyncError => Some("fsync error"),
             Scenario::FsyncStall => Some("fsync delay"),
-            Scenario::FullDisk => Some("full disk"),
+            Scenario::FullDisk | Scenario::AllDisksFull => Some("full disk"),
         };
         if let Some(why) = needs.and_then(|kind| arena.notes.skipped.get(kind)) {
             arena.journal.say(&format!("skipped: {self:?} ({why})"));
@@ -61,6 +63,7 @@ impl Scenario {
             Scenario::FsyncError => sync_errors(arena).await,
             Scenario::FsyncStall => sync_stalls(arena).await,
             Scenario::FullDisk => full_disk(arena).await,
+            Scenario::AllDisksFull => crate::full_disks::run(arena).await,
         }
     }
 }
