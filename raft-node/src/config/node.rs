@@ -359,6 +359,18 @@ impl NodeConfig {
         Self::validate(&source, source.read()?, overrides, |data_dir| data_dir.join(NEW_CLUSTER).exists())
     }
 
+    /// Like [`of_program`](Self::of_program), with the `text` of a file that has been read.
+    #[doc(hidden)]
+    pub fn of_program_text(
+        file: Option<&Path>,
+        text: &str,
+        variables: Variables,
+        overrides: Overrides,
+    ) -> Result<Self, ConfigError> {
+        let source = Source { file, variables: variables.checked(file)? };
+        Self::validate(&source, source.parse(text)?, overrides, |data_dir| data_dir.join(NEW_CLUSTER).exists())
+    }
+
     /// The limits of the network that follow from these settings.
     pub fn net_limits(&self) -> raft_net::Limits {
         let limits = raft_net::Limits {
