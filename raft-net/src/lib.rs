@@ -107,6 +107,8 @@ pub use tls::names::{CertifiedName, NameError, PeerIdentity};
 pub use tls::pki;
 #[doc(hidden)]
 pub use tls::tcp;
+#[doc(hidden)]
+pub use tls::tcp_client;
 pub use transport::{Inbound, Transport};
 pub use wire::close::CloseCode;
 pub use wire::codec::{Channel, Decoded, Preface, append_frame_len, decode, encode, encode_preface};

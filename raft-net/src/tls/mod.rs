@@ -7,3 +7,5 @@ mod pem;
 pub mod pki;
 #[doc(hidden)]
 pub mod tcp;
+#[doc(hidden)]
+pub mod tcp_client;

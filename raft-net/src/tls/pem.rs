@@ -49,6 +49,10 @@ impl Source {
             Ok(size) if size as u64 == MAX_FILE => {
                 Err((path.to_owned(), io::Error::other("it is too large to hold a certificate or key")))
             }
+            Ok(0) if path.metadata().is_ok_and(|file| !file.is_file()) => {
+                let cause = "it is empty: a pipe can be read only once, so what is needed twice must be a regular file";
+                Err((path.to_owned(), io::Error::other(cause)))
+            }
             Ok(_) => Ok(Source { origin: path.display().to_string(), bytes }),
             Err(error) if is_contents(&path.to_string_lossy()) => {
                 let cause = "this is the text of a key or certificate: put it into a file, and give the file's name";
