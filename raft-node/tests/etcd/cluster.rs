@@ -32,7 +32,7 @@ pub(crate) async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Opt
 }
 
 /// `RAFT_TEST_PROGRAM`, or the program that was built with the tests.
-fn program() -> PathBuf {
+pub(crate) fn program() -> PathBuf {
     let program = std::env::var_os("RAFT_TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_raft-node").into());
     Path::new(&program).canonicalize().unwrap()
 }
@@ -50,7 +50,7 @@ impl Folder {
     }
 
     /// A line for `raft-node`, which finds `client.toml` here, unless it begins with `etcdctl`.
-    fn command(&self, line: &str) -> Command {
+    pub(crate) fn command(&self, line: &str) -> Command {
         let (mut command, words) = match line.strip_prefix("etcdctl ") {
             Some(words) => (xtask_cluster::etcd::command("etcdctl").unwrap(), words),
             None => (leashed(program()), line),
@@ -75,8 +75,12 @@ impl Folder {
     }
 
     pub(crate) fn start(&self, line: &str) -> Running {
+        self.spawn(self.command(line))
+    }
+
+    pub(crate) fn spawn(&self, mut command: Command) -> Running {
         let (file, output) = tempfile::NamedTempFile::new_in(self.0.path()).unwrap().keep().unwrap();
-        Running { process: self.command(line).stderr(file.try_clone().unwrap()).stdout(file).spawn().unwrap(), output }
+        Running { process: command.stderr(file.try_clone().unwrap()).stdout(file).spawn().unwrap(), output }
     }
 }
 
