@@ -18,7 +18,7 @@ pub enum Error {
         waited: Duration,
         /// What was missing.
         reason: Missing,
-        /// What each node said last.
+        /// What each node said last, and why it cannot serve, if it knows: that it is no member, say.
         nodes: Complaints,
     },
     /// The request was sent, but its outcome is not known: it may have taken effect, may still take effect, or never will.

@@ -27,10 +27,12 @@
 //!
 //! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `pending` a request on it, `nodes` all
 //! connections, `failure` says when to dial again, `lookups` resolves host names, `search` looks for the leader and
-//! decides what is repeated, `readers` sends reads to other nodes, `session` numbers the writes, `kv` has the methods of
-//! the key-value store. `raft_node_runtime::server` is the other end, in the node.
+//! decides what is repeated, `conditions` finds out why no node serves, `readers` sends reads to other nodes, `session`
+//! numbers the writes, `kv` has the methods of the key-value store.
+//! `raft_node_runtime::server` is the other end, in the node.
 #![forbid(unsafe_code)]
 
+mod conditions;
 mod config;
 mod error;
 mod failure;
@@ -48,6 +50,7 @@ mod shared_task;
 mod span;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -66,7 +69,8 @@ pub use forward::{Forwarder, NoResponse};
 pub use kv::{CasOutcome, KeyValue, Page, Versioned};
 pub use raft_node_api::{Consistency, MemberInfo, protocol};
 
-use link::Link;
+use conditions::Conditions;
+use link::{Link, MAX_RESPONSE_BYTES};
 use nodes::Nodes;
 use protocol::{MemberChange, NodeStatus, Request, Response};
 use readers::Reader;
@@ -111,6 +115,7 @@ struct Inner {
     session: Option<Session>,
     /// See [`Client::repeated`].
     repeated: AtomicU64,
+    conditions: Conditions,
 }
 
 impl Inner {
@@ -124,7 +129,20 @@ impl Inner {
     ) -> Self {
         let (leader, contact, repeated) = (Choice::default(), Choice::default(), AtomicU64::new(0));
         let (readers, is_searching) = (Reader::all(read_from), AtomicBool::new(false));
-        Inner { group, nodes, leader, contact, readers, is_searching, timeout, attempt_timeout, session, repeated }
+        let conditions = Conditions::default();
+        Inner {
+            group,
+            nodes,
+            leader,
+            contact,
+            readers,
+            is_searching,
+            timeout,
+            attempt_timeout,
+            session,
+            repeated,
+            conditions,
+        }
     }
 }
 
@@ -161,9 +179,20 @@ impl Client {
     /// # Errors
     /// [`Error::Config`]: no nodes, an unknown one to read from, not a client's certificate, or no socket to be had.
     pub fn new(config: ClientConfig) -> Result<Self, Error> {
+        Self::with_answers_up_to(config, MAX_RESPONSE_BYTES)
+    }
+
+    /// Like [`new`](Self::new), with another limit for the length of an answer.
+    ///
+    /// # Errors
+    /// As for [`new`](Self::new).
+    #[doc(hidden)]
+    pub fn with_answers_up_to(config: ClientConfig, bytes: usize) -> Result<Self, Error> {
         config.validate()?;
         let ClientConfig { nodes, tls, timeout, attempt_timeout, silence_timeout, sessions, read_from } = config;
-        let nodes = Arc::new(Nodes::new(nodes, &tls, attempt_timeout, silence_timeout)?);
+        let mut nodes = Nodes::new(nodes, &tls, attempt_timeout, silence_timeout)?;
+        nodes.accept_responses_up_to(bytes);
+        let nodes = Arc::new(nodes);
         let session = sessions.then(Session::default);
         Ok(Client { inner: Arc::new(Inner::new(GroupId::FIRST, nodes, timeout, attempt_timeout, session, read_from)) })
     }
@@ -181,6 +210,19 @@ impl Client {
         let read_from = readers.iter().map(|reader| reader.node);
         let session = session.as_ref().map(|_| Session::default());
         Client { inner: Arc::new(Inner::new(group, nodes.clone(), *timeout, *attempt_timeout, session, read_from)) }
+    }
+
+    /// A client over the same connections, without a session, that gives a node so long to answer.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Client {
+        let Inner { group, nodes, readers, .. } = &*self.inner;
+        let read_from = readers.iter().map(|reader| reader.node);
+        let inner = Inner::new(*group, nodes.clone(), timeout, timeout, None, read_from);
+        if let Some(node) = self.preferred() {
+            inner.contact.set(node);
+        }
+        Client { inner: Arc::new(inner) }
     }
 
     /// The group that its requests are for.
@@ -450,6 +492,21 @@ impl Client {
     /// The rest of [`run`](Self::run). `made` is an attempt that was made already: at which node, when, and what became
     /// of it.
     async fn search(
+        &self,
+        request: &Request,
+        search: Search,
+        made: Option<(NodeId, Instant, Attempt)>,
+    ) -> Result<(Bytes, Option<String>), Error> {
+        let due = conditions::due(search.span);
+        let mut asking = pin!(self.ask_in_turn(request, search, made));
+        if let Ok(outcome) = tokio::time::timeout_at(due, &mut asking).await {
+            return outcome;
+        }
+        self.ask_for_conditions();
+        asking.await.map_err(|error| self.inner.conditions.explain(error))
+    }
+
+    async fn ask_in_turn(
         &self,
         request: &Request,
         mut search: Search,

@@ -18,8 +18,8 @@ use tokio::time::{Instant, MissedTickBehavior};
 use crate::pending::{Outcome, Pending, Waiter};
 use crate::span::Span;
 
-/// Longest response that is accepted, in bytes. Answers of our state machines stay far below.
-const MAX_RESPONSE_BYTES: usize = 64 << 20;
+/// Longest response that is accepted by default, in bytes. Answers of our state machines stay far below.
+pub(crate) const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// How many turns of the watchdog in a row must pass without a sign of life from the node before the link is given up.
 /// They are turns of this program's own loop, so that a pause of this program is not taken for one of the node.
@@ -94,8 +94,13 @@ impl State {
 }
 
 impl Link {
-    /// Opens the stream on a fresh connection. The link is given up when an answer is owed and nothing at all arrives for `silence`.
-    pub(crate) async fn open(connection: Connection, silence: Duration) -> Result<Arc<Link>, String> {
+    /// Opens the stream on a fresh connection. The link is given up when an answer is owed and nothing at all arrives for `silence`,
+    /// or when a response has more than `max_response_bytes`.
+    pub(crate) async fn open(
+        connection: Connection,
+        silence: Duration,
+        max_response_bytes: usize,
+    ) -> Result<Arc<Link>, String> {
         let (send, recv) = connection.open_bi().await.map_err(|e| explain(&e))?;
         let (work, room, alarm) = Default::default();
         let (turn, runtime) = ((silence / SILENT_TURNS).max(Duration::from_millis(1)), Handle::current().id());
@@ -103,7 +108,7 @@ impl Link {
         let writer = tokio::spawn(link.clone().write(send));
         let reading = CloseOnDrop(link.clone());
         tokio::spawn(async move {
-            let why = reading.0.read(recv, silence).await;
+            let why = reading.0.read(recv, silence, max_response_bytes).await;
             reading.0.close(&why);
             writer.abort();
         });
@@ -223,8 +228,8 @@ impl Link {
     }
 
     /// Hands out responses until the connection ends; returns why it did.
-    async fn read(&self, mut recv: RecvStream, silence: Duration) -> String {
-        let mut reader = FrameReader::new(MAX_RESPONSE_BYTES);
+    async fn read(&self, mut recv: RecvStream, silence: Duration, max_response_bytes: usize) -> String {
+        let mut reader = FrameReader::new(max_response_bytes);
         let mut chunks = [const { Bytes::new() }; 32];
         let mut turn = tokio::time::interval(self.turn);
         turn.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::failure::{Failure, Failures, Miss};
-use crate::link::Link;
+use crate::link::{Link, MAX_RESPONSE_BYTES};
 use crate::lookups::Lookups;
 use crate::reach::race;
 use crate::shared_task::Errand;
@@ -47,6 +47,7 @@ struct Dialler {
     endpoint: ClientEndpoint,
     timeout: Duration,
     silence: Duration,
+    max_response_bytes: usize,
     lookups: Lookups,
 }
 
@@ -105,9 +106,19 @@ impl Nodes {
         let endpoint = endpoint.map_err(|e| Error::Config(e.to_string()))?;
         let slots = addresses.into_iter().map(|(id, address)| (id, Slot::new(id, Some(address)))).collect();
         Ok(Nodes {
-            dialler: Dialler { endpoint, timeout: dial_timeout, silence, lookups: Lookups::default() },
+            dialler: Dialler {
+                endpoint,
+                timeout: dial_timeout,
+                silence,
+                max_response_bytes: MAX_RESPONSE_BYTES,
+                lookups: Lookups::default(),
+            },
             slots: Mutex::new(slots),
         })
+    }
+
+    pub(crate) fn accept_responses_up_to(&mut self, bytes: usize) {
+        self.dialler.max_response_bytes = bytes;
     }
 
     pub(crate) fn endpoint(&self) -> &ClientEndpoint {
@@ -335,7 +346,7 @@ impl Dialler {
         });
         let dial = async {
             let (address, connection) = race(dials).await.map_err(Miss::everywhere)?;
-            Ok((address, Link::open(connection, self.silence).await.map_err(Miss::refusal)?))
+            Ok((address, Link::open(connection, self.silence, self.max_response_bytes).await.map_err(Miss::refusal)?))
         };
         match tokio::time::timeout(timeout, dial).await {
             Ok(outcome) => outcome,

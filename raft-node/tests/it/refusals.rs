@@ -4,9 +4,12 @@ use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use raft_node::Consistency;
-use raft_node::client::protocol::NodeStatus;
+use raft_node::client::Error;
+use raft_node::client::protocol::{NodeStatus, Request};
 
+use super::actor::{Actor, Deed, status};
 use super::cluster::Cluster;
+use super::groups::sleep::eventually;
 use super::members::{add_learner_when_up, add_when_up, catches_up, member};
 
 /// Waits until a node's status contains `part` in its reason for not being ready.
@@ -169,4 +172,49 @@ impl Cluster {
         self.wipe(id);
         self.restart(id).await;
     }
+}
+
+#[tokio::test]
+async fn a_client_that_knows_only_a_node_that_is_no_member_is_told_so() {
+    let mut cluster = Cluster::prepare_to_grow(2, 3, "");
+    for id in cluster.ids() {
+        cluster.restart(id).await;
+    }
+    let is_removed = || cluster.run(None, &["member", "remove", "2", "--timeout", "30s"]).0 == 0;
+    eventually("node 2 is removed", async || is_removed().then_some(())).await;
+    for (id, expected) in [(NodeId(2), "no member"), (NodeId(3), "belongs to no cluster yet")] {
+        for is_write in [false, true] {
+            let is_told = async || {
+                let client = cluster.client_with(|config| {
+                    config.nodes.retain(|node, _| *node == id);
+                    config.timeout = Duration::from_secs(1);
+                });
+                let error = if is_write {
+                    client.put(b"k", b"v").await.err()
+                } else {
+                    client.get(b"k", Consistency::Linearizable).await.err()
+                };
+                error.filter(|error| matches!(error, Error::Timeout { .. }) && error.to_string().contains(expected))
+            };
+            eventually(expected, is_told).await;
+        }
+    }
+}
+
+/// As one whose disk hangs does.
+#[tokio::test]
+async fn a_client_is_told_why_a_node_answers_nothing_but_its_status() {
+    let cluster = Cluster::prepare(1, "");
+    let known = NodeStatus { not_ready: "its disk hangs".into(), ..NodeStatus::default() };
+    let script = move |request: &Request| match request {
+        Request::Status { .. } => status(&known),
+        _ => Deed::Ignore,
+    };
+    let _node = Actor::start(&cluster, 1, script);
+    let client = cluster.client_with(|config| config.timeout = Duration::from_secs(1));
+    let is_told = async || {
+        let error = client.get(b"k", Consistency::Linearizable).await.unwrap_err();
+        error.to_string().contains("(its disk hangs)").then_some(())
+    };
+    eventually("the client is told", is_told).await;
 }
