@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
 use raft_net::PeerIdentity;
 use raft_node::Consistency;
-use raft_node::client::{CasOutcome, Client, ClientConfig, Page};
+use raft_node::client::{self, CasOutcome, Client, ClientConfig, Page};
 use raft_node::config::ClientFile;
 use raft_node::config::flags::{Variables, is_descriptor};
 use raft_node::kv::MAX_VALUE_BYTES;
@@ -190,9 +190,17 @@ pub(super) fn with_config<F: Future<Output = Result<Done>>>(
     config: ClientConfig,
     work: impl FnOnce(Client) -> F,
 ) -> Result<Done> {
+    with_own_client(|| Client::new(config), work)
+}
+
+/// Runs `work` with the client that `make` returns.
+pub(super) fn with_own_client<F: Future<Output = Result<Done>>>(
+    make: impl FnOnce() -> Result<Client, client::Error>,
+    work: impl FnOnce(Client) -> F,
+) -> Result<Done> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
     let done = runtime.block_on(async {
-        let client = Client::new(config)?;
+        let client = make()?;
         let done = work(client.clone()).await;
         client.close().await;
         done

@@ -2,13 +2,18 @@
 
 use std::ffi::OsString;
 use std::io::{self, Write as _};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
+use raft_node::client::{Client, ClientConfig};
 use raft_node::kv::history::{Change, Changes, Failure, KeyRange, Phase, Query};
 
 use super::history::{self, PAUSE};
 use super::{ClientArgs, Done, commands, output};
+
+/// How long a node may take for a large revision.
+const LARGE_WITHIN: Duration = Duration::from_mins(5);
 
 #[derive(Debug, Args)]
 pub(super) struct WatchArgs {
@@ -34,15 +39,19 @@ pub(super) fn run(args: &WatchArgs) -> Result<Done> {
         None => KeyRange::prefix(args.prefix.as_deref().unwrap_or_default().as_encoded_bytes()),
     };
     ensure!(!keys.start.is_empty(), "the key is empty");
-    commands::with_client(&args.client, false, async |client| {
+    let config = ClientConfig { sessions: false, ..commands::client_config(&args.client)? };
+    // An answer has whole revisions, and one of them may delete all that the store holds.
+    let make = || Client::with_answers_up_to(config, usize::MAX);
+    commands::with_own_client(make, async |client| {
         let state = history::state(&client).await?;
         ensure!(state.phase == Phase::On, Failure::Off);
         let (mut from, mut left) = (args.from.unwrap_or(state.revision + 1), args.count.unwrap_or(u64::MAX));
         ensure!(from >= state.compacted, "revision {from} is compacted: the oldest is {}", state.compacted);
         let mut is_connected = true;
+        let mut newest = state.revision;
         loop {
             let (revision, Changes { changes, next }) =
-                match history::read(&client, &Query::Changes { keys: keys.clone(), from }).await {
+                match read(&client, &Query::Changes { keys: keys.clone(), from }).await {
                     Ok(answer) => answer,
                     Err(error) if history::may_pass(&error) => {
                         if std::mem::take(&mut is_connected) {
@@ -54,6 +63,11 @@ pub(super) fn run(args: &WatchArgs) -> Result<Done> {
                         return Err(error.context(format!("the changes from revision {from} on cannot be read")));
                     }
                 };
+            ensure!(
+                revision >= newest,
+                "the cluster has gone back from revision {newest} to {revision}: changes are lost"
+            );
+            newest = revision;
             for change in &changes {
                 left -= 1;
                 match writeln!(io::stdout(), "{}", line(change, args.client.json)) {
@@ -70,6 +84,17 @@ pub(super) fn run(args: &WatchArgs) -> Result<Done> {
             }
         }
     })
+}
+
+/// Reads changes. If they do not come in time although the cluster serves, they are taken to be large.
+async fn read(client: &Client, query: &Query) -> Result<(i64, Changes)> {
+    match history::read(client, query).await {
+        Err(error) if history::may_pass(&error) => {
+            history::state(client).await?;
+            history::read(&client.with_timeout(LARGE_WITHIN.max(client.timeout())), query).await
+        }
+        answer => answer,
+    }
 }
 
 /// Like a line of `scan`, with the kind of change before it.

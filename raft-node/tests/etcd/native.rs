@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, LeaseTimeToLiveRequest, RangeRequest};
+use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseTimeToLiveRequest, RangeRequest};
 use raft_node_etcd_proto::mvccpb::event::EventType;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -179,4 +179,18 @@ async fn metrics_count_requests_watchers_and_history() {
     drop((watches, api));
     becomes("raft_etcd_watchers", 0).await;
     becomes("raft_etcd_connections", 0).await;
+}
+
+#[tokio::test]
+async fn a_watch_passes_a_revision_that_is_longer_than_any_other_answer() {
+    let nodes = Nodes::start(1).await;
+    let api = nodes.api(1);
+    for number in 0..66 {
+        api.put(&format!("large/{number}"), vec![b'x'; 1 << 20]).await.unwrap();
+    }
+    let all = DeleteRangeRequest { key: "large/".into(), range_end: "large0".into(), prev_kv: false };
+    let deleted = api.kv().delete_range(all).await.unwrap().into_inner().header.unwrap().revision;
+    api.put("small", "after").await.unwrap();
+    let printed = nodes.folder.says(&format!("watch --from {deleted} --count 67 --timeout 20s"), 0, "\tafter\n");
+    assert_eq!(printed.matches("delete\tlarge/").count(), 66);
 }
