@@ -53,6 +53,7 @@ use raft_node::config::{EngineName, LogFormat};
 use self::arguments::{parse_days, parse_duration};
 use self::dev::DevArgs;
 use self::init::InitArgs;
+use self::lock::supervisor;
 use self::member::MemberArgs;
 
 /// How long to wait until an error message is written: its reader may have stalled.
@@ -122,7 +123,8 @@ enum Command {
     ///
     /// The exit code is that of the command. It gets `RAFT_LOCK_KEY`, and `RAFT_LOCK_REVISION`, which is higher for each
     /// holder: pass that on to whatever must refuse a holder that was paused for too long. If the lock is about to be
-    /// lost, the command gets SIGTERM, then SIGKILL, and the exit code is 1.
+    /// lost, the command and the processes that it has started get SIGTERM, then SIGKILL, and the exit code is 1. They
+    /// also end if `lock` is killed. What a command leaves running is ended too, unless that has a session of its own.
     Lock(lock::LockArgs),
     /// Show, switch on or compact the history of the keys, which watches, locks and etcd's API need
     #[command(subcommand)]
@@ -479,6 +481,12 @@ enum Done {
 /// Does what the command line says.
 pub(crate) fn main() -> ExitCode {
     let line: Vec<OsString> = std::env::args_os().collect();
+    if line.first().is_some_and(|name| name == supervisor::NAME) {
+        return match supervisor::Args::try_parse_from(line) {
+            Ok(args) => report(supervisor::run(&args), args.json, None),
+            Err(error) => arguments::report(&error),
+        };
+    }
     arguments::parse(&line).map_or_else(|error| arguments::report(&error), run)
 }
 
@@ -512,6 +520,11 @@ fn run(cli: Cli) -> ExitCode {
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { out } => manual::man(&out),
     };
+    report(outcome, json, if_damaged)
+}
+
+/// Prints the error, if any, and returns the exit code.
+fn report(outcome: Result<Done, anyhow::Error>, json: bool, if_damaged: Option<u8>) -> ExitCode {
     match outcome {
         Ok(Done::Ok) => ExitCode::SUCCESS,
         Ok(Done::NotFound) => ExitCode::from(3),

@@ -7,6 +7,7 @@ mod gateway;
 mod history;
 mod import;
 mod limits;
+mod lock_command;
 mod locks;
 mod maintenance;
 mod native;

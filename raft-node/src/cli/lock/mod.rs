@@ -1,11 +1,17 @@
 //! `raft-node lock`: runs a command while it holds a lock.
+//!
+//! A lease lives for its time to live from the moment at which its last renewal was asked for. The command may run for
+//! three quarters of that time. Then it gets SIGTERM, and an eighth later SIGKILL. A second process, the [`supervisor`],
+//! sees to that, and each of the two ends the command if the other is killed.
 
-use std::ffi::{OsStr, OsString};
+mod descendants;
+mod orders;
+mod running;
+pub(super) mod supervisor;
+
+use std::cell::{Cell, OnceCell};
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::process::ExitStatusExt as _;
-use std::process::{self, Child};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -14,12 +20,15 @@ use clap::Args;
 use raft_node::client::Client;
 use raft_node::history::queue::{self, Place, Turn};
 use raft_node::kv::history::{Command, Query, new_lease_id};
-use rustix::process::{Pid, Signal, kill_process};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::orders::{Order, Signals};
+use self::running::Running;
 use super::history::{self, PAUSE, parse_ttl};
-use super::{ClientArgs, Done, commands, output, signals};
+use super::{ClientArgs, Done, commands, output};
+
+/// Time between two checks of the command that runs.
+const POLL: Duration = Duration::from_millis(10);
 
 #[derive(Debug, Args)]
 pub(super) struct LockArgs {
@@ -35,44 +44,34 @@ pub(super) struct LockArgs {
     command: Vec<OsString>,
 }
 
-/// The program, while it runs. It is killed when this is dropped.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // It may have ended.
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
+/// A lease, and its place in the queue of a lock.
+struct Claim<'a> {
+    client: &'a Client,
+    args: &'a LockArgs,
+    lease: i64,
+    ttl: Duration,
+    /// When the last renewal that has succeeded was asked for.
+    renewed: Cell<Instant>,
+    place: OnceCell<Place>,
 }
 
 pub(super) fn run(args: &LockArgs) -> Result<Done> {
     ensure!(!args.name.is_empty(), "the name of the lock is empty");
-    let caught = Arc::new(AtomicUsize::new(0));
-    for signal in [SIGINT, SIGTERM, SIGHUP].into_iter().filter(|signal| !signals::is_ignored(*signal)) {
-        signal_hook::flag::register_usize(signal, caught.clone(), signal as usize).context("cannot catch signals")?;
-    }
+    let mut signals = Signals::catch().context("cannot catch signals")?;
+    descendants::adopt_orphans().context("the command's processes could not be found again")?;
     commands::with_client(&args.client, false, async |client| {
-        let (lease, asked, mut running) = (new_lease_id(), Instant::now(), None);
-        history::write::<i64>(&client, &Command::Grant { lease, ttl: args.ttl }).await?;
-        let (place, ttl) = (std::cell::OnceCell::new(), Duration::from_secs(args.ttl.unsigned_abs()));
+        let claim = Claim::new(&client, args).await?;
+        let mut running = None;
         let outcome = tokio::select! {
-            outcome = async {
-                let joined = history::write(&client, &Command::Txn(queue::join(args.name.as_bytes(), lease, Bytes::new()))).await?;
-                let joined = Place::of(&joined.1).context("the lock's key is missing in the reply")?;
-                hold(&client, args, place.get_or_init(|| joined), &caught, &mut running).await
-            } => outcome,
-            error = keep_alive(&client, args.name.as_bytes(), (lease, &place), asked, ttl) => Err(error),
+            // After a pause of this process, the loss is the reason why the command has ended.
+            biased;
+            error = claim.keep_alive() => Err(error),
+            outcome = claim.hold(&mut signals, &mut running) => outcome,
         };
-        if let (Some(Running(child)), Err(_)) = (&mut running, &outcome) {
-            // It has until shortly before the lease can end.
-            let end = Instant::now() + ttl / 8;
-            let _ = kill_process(Pid::from_child(child), Signal::TERM);
-            while child.try_wait().is_ok_and(|status| status.is_none()) && Instant::now() < end {
-                sleep(PAUSE).await;
-            }
+        if let Some(running) = running {
+            running.end().await;
         }
-        drop(running);
-        if let Err(error) = history::write::<()>(&client, &Command::Revoke { lease }).await
+        if let Err(error) = history::write::<()>(&client, &Command::Revoke { lease: claim.lease }).await
             && outcome.is_ok()
         {
             output::notice(
@@ -85,76 +84,86 @@ pub(super) fn run(args: &LockArgs) -> Result<Done> {
     })
 }
 
-/// Waits for the lock, and then runs the program. Its exit code becomes ours.
-async fn hold(
-    client: &Client,
-    args: &LockArgs,
-    place: &Place,
-    caught: &AtomicUsize,
-    running: &mut Option<Running>,
-) -> Result<Done> {
-    let by_signal = |signal: i32| Done::Exit(128u8.wrapping_add(signal as u8));
-    let signal = || i32::try_from(caught.swap(0, Relaxed)).ok().and_then(Signal::from_named_raw);
-    loop {
-        match turn(client, args.name.as_bytes(), place).await {
-            Ok(Turn::First) => break,
-            Ok(Turn::Lost) => bail!("the place in the lock's queue was lost"),
-            Err(error) if !history::may_pass(&error) => return Err(error),
-            Ok(Turn::Behind(_)) | Err(_) => sleep(PAUSE).await,
-        }
-        if let Some(signal) = signal() {
-            return Ok(by_signal(signal.as_raw()));
-        }
-    }
-    let mut command = process::Command::new(&args.command[0]);
-    command.args(&args.command[1..]).env("RAFT_LOCK_KEY", OsStr::from_bytes(&place.0.key));
-    let child = command.env("RAFT_LOCK_REVISION", place.0.create_revision.to_string()).spawn();
-    let Running(child) =
-        running.insert(Running(child.with_context(|| format!("cannot start {}", args.command[0].display()))?));
-    loop {
-        if let Some(status) = child.try_wait().context("cannot wait for the command")? {
-            return Ok(status
-                .code()
-                .map_or_else(|| by_signal(status.signal().unwrap_or(0)), |code| Done::Exit(code as u8)));
-        }
-        if let Some(signal) = signal() {
-            // Nobody has waited for the child, so its id is still its own.
-            let _ = kill_process(Pid::from_child(child), signal);
-        }
-        sleep(PAUSE / 5).await;
-    }
+/// The exit code with which a shell reports a signal.
+fn by_signal(signal: i32) -> Done {
+    Done::Exit(128u8.wrapping_add(signal as u8))
 }
 
-async fn turn(client: &Client, name: &[u8], place: &Place) -> Result<Turn> {
-    Ok(Place::turn(&history::read(client, &Query::Txn(place.look(name))).await?.1))
-}
+impl<'a> Claim<'a> {
+    async fn new(client: &'a Client, args: &'a LockArgs) -> Result<Self> {
+        let lease = new_lease_id();
+        let renewed = Cell::new(Instant::now());
+        history::write::<i64>(client, &Command::Grant { lease, ttl: args.ttl }).await?;
+        let ttl = Duration::from_secs(args.ttl.unsigned_abs());
+        Ok(Claim { client, args, lease, ttl, renewed, place: OnceCell::new() })
+    }
 
-/// Renews the lease. Returns when the lock is lost, or may be so soon: a lease lives for its `ttl` from the moment at
-/// which its last renewal was `asked` for.
-async fn keep_alive(
-    client: &Client,
-    name: &[u8],
-    (lease, place): (i64, &std::cell::OnceCell<Place>),
-    mut asked: Instant,
-    ttl: Duration,
-) -> anyhow::Error {
-    let renew = async || {
-        let (_, ttls) = history::write::<Vec<i64>>(client, &Command::Renew { leases: vec![lease] }).await?;
-        let has_key = if let Some(place) = place.get() { turn(client, name, place).await? != Turn::Lost } else { true };
-        anyhow::Ok(ttls != [0] && has_key)
-    };
-    let mut pause = ttl / 5;
-    loop {
-        let end = asked + ttl * 3 / 4;
-        let renewed = timeout_at(end, async {
-            sleep(pause).await;
-            (Instant::now(), renew().await)
-        });
-        match renewed.await {
-            Ok((now, Ok(true))) => (asked, pause) = (now, ttl / 5),
-            Ok((_, Ok(false))) => return anyhow!("the lock was lost: its lease has ended, or its key was deleted"),
-            Ok((_, Err(_))) => pause = PAUSE,
-            Err(_) => return anyhow!("the lock may be lost: the cluster has not renewed its lease in time"),
+    /// Until when the command may run, unless the lease is renewed.
+    fn deadline(&self) -> Instant {
+        self.renewed.get() + self.ttl * 3 / 4
+    }
+
+    /// Waits for the lock, and then runs the command. Its exit code becomes ours.
+    async fn hold(&self, signals: &mut Signals, running: &mut Option<Running>) -> Result<Done> {
+        let join = Command::Txn(queue::join(self.args.name.as_bytes(), self.lease, Bytes::new()));
+        let (_, joined) = history::write(self.client, &join).await?;
+        let place = Place::of(&joined).context("the lock's key is missing in the reply")?;
+        let place = self.place.get_or_init(|| place);
+        loop {
+            let turn = self.turn(place).await;
+            if let Some(caught) = signals.take().next() {
+                return Ok(by_signal(caught.number));
+            }
+            match turn {
+                Ok(Turn::First) => break,
+                Ok(Turn::Lost) => bail!("the place in the lock's queue was lost"),
+                Err(error) if !history::may_pass(&error) => return Err(error),
+                Ok(Turn::Behind(_)) | Err(_) => sleep(PAUSE).await,
+            }
         }
+        let running = running.insert(Running::start(self.args, place, self.ttl / 8)?);
+        loop {
+            running.allow_until(self.deadline());
+            signals.take().for_each(|caught| running.tell(Order::Signal(caught)));
+            if let Some(done) = running.outcome()? {
+                return Ok(done);
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    async fn turn(&self, place: &Place) -> Result<Turn> {
+        let (_, seen) = history::read(self.client, &Query::Txn(place.look(self.args.name.as_bytes()))).await?;
+        Ok(Place::turn(&seen))
+    }
+
+    /// Renews the lease. Returns when the lock is lost, or may be so soon.
+    async fn keep_alive(&self) -> anyhow::Error {
+        let mut pause = self.ttl / 5;
+        loop {
+            let renewal = timeout_at(self.deadline(), async {
+                sleep(pause).await;
+                (Instant::now(), self.renew().await)
+            });
+            match renewal.await {
+                Ok((_, Ok(false))) => return anyhow!("the lock was lost: its lease has ended, or its key was deleted"),
+                Ok((asked, Ok(true))) if Instant::now() < self.deadline() => {
+                    self.renewed.set(asked);
+                    pause = self.ttl / 5;
+                }
+                Ok((_, Err(_))) => pause = PAUSE,
+                // After the deadline, the supervisor ends the command whatever the answer.
+                Ok((_, Ok(true))) | Err(_) => {
+                    return anyhow!("the lock may be lost: the cluster has not renewed its lease in time");
+                }
+            }
+        }
+    }
+
+    /// Whether the lease and its key are still there.
+    async fn renew(&self) -> Result<bool> {
+        let (_, ttls) = history::write::<Vec<i64>>(self.client, &Command::Renew { leases: vec![self.lease] }).await?;
+        let has_key = if let Some(place) = self.place.get() { self.turn(place).await? != Turn::Lost } else { true };
+        Ok(ttls != [0] && has_key)
     }
 }
