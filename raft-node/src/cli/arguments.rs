@@ -15,8 +15,19 @@ use raft_node::config::flags::{Variables, check_path, is_key_material, parse_tim
 use super::{Cli, ServeArgs, output};
 
 const DAY: u64 = 86_400;
-/// The variables that stand in for flags.
-const VARIABLES: [&str; 3] = ["RAFT_CLIENT_CONFIG", "RAFT_NODE_CONFIG", "RAFT_NODE_ENGINE"];
+/// The variables that stand in for flags whose values are checked.
+const VARIABLES: [&str; 10] = [
+    "RAFT_CLIENT_CONFIG",
+    "RAFT_NODE_CONFIG",
+    "RAFT_NODE_ENGINE",
+    "ETCDCTL_CACERT",
+    "ETCDCTL_CERT",
+    "ETCDCTL_KEY",
+    "ETCDCTL_INSECURE_TRANSPORT",
+    "ETCDCTL_INSECURE_SKIP_TLS_VERIFY",
+    "ETCDCTL_DIAL_TIMEOUT",
+    "ETCDCTL_COMMAND_TIMEOUT",
+];
 
 /// Parses the arguments, of which the first is the name of the program.
 pub(super) fn parse(arguments: &[OsString]) -> Result<Cli, Error> {

@@ -1,13 +1,17 @@
 //! `raft-node import` from a real etcd.
 
+use std::fs;
+use std::io::Write as _;
 use std::net::SocketAddr;
+use std::process::Command;
 
 use raft_node_etcd_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use raft_node_etcd_proto::etcdserverpb::{PutRequest, RangeRequest};
-use tokio::io::{AsyncReadExt as _, copy};
+use tokio::io::{AsyncReadExt as _, copy, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tonic::Code;
+use xtask_cluster::free_tcp_address;
 
 use crate::client::{assert_fails, one, put};
 use crate::cluster::{Folder, Nodes, Oracle, PATIENCE, Running};
@@ -86,4 +90,139 @@ async fn an_import_that_is_interrupted_or_overtaken_leaves_no_backup() {
         "a key may have 4096 bytes",
     );
     assert!(!folder.path("other.backup").exists());
+}
+
+/// Runs an import with these variables and this standard input, and removes its file. Returns the exit code and the output.
+fn import_with(folder: &Folder, variables: &str, flags: &str, input: &str) -> (Option<i32>, String) {
+    let mut command = folder.command(&format!("import {flags} new.backup"));
+    command.envs(variables.split_whitespace().filter_map(|variable| variable.split_once('=')));
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    writer.write_all(input.as_bytes()).unwrap();
+    drop(writer);
+    let output = command.stdin(reader).output().unwrap();
+    assert_eq!(fs::remove_file(folder.path("new.backup")).is_ok(), output.status.success());
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
+}
+
+#[track_caller]
+fn assert_says((code, said): (Option<i32>, String), expected: &str) {
+    assert!(said.contains(expected) && (code == Some(0)) == (expected == "verified;"), "{expected}: {code:?} {said}");
+}
+
+#[tokio::test]
+async fn members_that_are_dead_silent_or_lost_are_passed_over() {
+    let (oracle, folder) = (filled().await, Folder::new());
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (dead, silent) = (free_tcp_address().unwrap(), silent.local_addr().unwrap());
+    let endpoints = format!("ETCDCTL_ENDPOINTS={dead},http://{silent}/,{}", oracle.address());
+    assert_says(import_with(&folder, &endpoints, "", ""), "verified;");
+    assert_says(import_with(&folder, &endpoints, &format!("--endpoints {dead}"), ""), "Connection refused");
+    assert_says(import_with(&folder, "", &format!("--endpoints https://{}", oracle.address()), ""), "write http://");
+
+    // The second endpoint begins to answer when the first is lost.
+    let other = Oracle::start();
+    for (next, code, expected) in [(other.address(), 1, "another cluster"), (oracle.address(), 0, "200 keys")] {
+        let second = free_tcp_address().unwrap();
+        let flags = format!("--endpoints {second}");
+        let (mut import, proxy) = halfway(&folder, oracle.address(), &flags).await;
+        let listener = TcpListener::bind(second).await.unwrap();
+        tokio::spawn(async move {
+            while let Ok((mut client, _)) = listener.accept().await {
+                let mut etcd = TcpStream::connect(next).await.unwrap();
+                tokio::spawn(async move { copy_bidirectional(&mut client, &mut etcd).await });
+            }
+        });
+        drop(proxy);
+        assert_eq!(import.exit_code().await, Some(code));
+        assert!(import.output().contains(expected));
+    }
+}
+
+#[tokio::test]
+async fn passwords_are_taken_as_by_etcdctl_and_a_token_is_renewed() {
+    let (oracle, folder) = (filled().await, Folder::new());
+    let endpoints = format!("--endpoints {}", oracle.address());
+    assert_says(import_with(&folder, "ETCDCTL_USER=root:not-asked-for", &endpoints, ""), "verified;");
+    folder.says(&format!("etcdctl {endpoints} user add root --new-user-password a:b"), 0, "");
+    folder.says(&format!("etcdctl {endpoints} auth enable"), 0, "");
+    for (variables, flags, input, expected) in [
+        ("ETCDCTL_USER=root:a:b", "", "", "verified;"),
+        ("ETCDCTL_USER=root ETCDCTL_PASSWORD=a:b", "", "", "verified;"),
+        ("", "--user root", "a:b\n", "verified;"),
+        ("", "--user root", "", "--password is not given"),
+        ("", "--user root --password wrong", "", "invalid user ID or password"),
+        ("", "", "", "give --user"),
+    ] {
+        assert_says(import_with(&folder, variables, &format!("{endpoints} {flags}"), input), expected);
+    }
+
+    let (mut import, proxy) = halfway(&folder, oracle.address(), "--user root:a:b").await;
+    // This ends all tokens.
+    folder.says(&format!("etcdctl {endpoints} --user root:a:b auth disable"), 0, "");
+    folder.says(&format!("etcdctl {endpoints} auth enable"), 0, "");
+    proxy();
+    assert_eq!(import.exit_code().await, Some(0));
+}
+
+/// The file of a Unix socket. Its name has the host of the certificate, and must differ from the TCP address.
+fn socket(address: SocketAddr) -> String {
+    format!("{address}0")
+}
+
+/// An etcd that shows the certificate `NAME.pem` at this address and at a socket, and demands one that `ca.pem` has signed.
+async fn etcd_with_tls(folder: &Folder, name: &str, address: SocketAddr) -> Running {
+    let peer = format!("http://{}", free_tcp_address().unwrap());
+    let flags = format!(
+        "--data-dir {name}.data --unsafe-no-fsync --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} \
+         --initial-cluster default={peer} --listen-client-urls https://{address},unixs://{} \
+         --advertise-client-urls https://{address} --cert-file {name}.pem --key-file {name}.key \
+         --trusted-ca-file ca.pem --client-cert-auth",
+        socket(address)
+    );
+    let mut command = xtask_cluster::etcd::command("etcd").unwrap();
+    command.current_dir(folder.path("")).args(flags.split_whitespace());
+    let etcd = folder.spawn(command);
+    etcd.prints("serving client traffic securely").await;
+    etcd
+}
+
+#[tokio::test]
+async fn certificates_are_taken_as_by_etcdctl_or_refused_in_words() {
+    let folder = Folder::new();
+    let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
+    let sign = "-CA ca.pem -CAkey ca.key -CAcreateserial";
+    fs::write(folder.path("extensions"), "subjectAltName=IP:127.0.0.1").unwrap();
+    for line in [
+        format!("req -x509 {key} -keyout ca.key -subj /CN=ca -out ca.pem"),
+        format!("req -x509 {key} -keyout own.key -subj /CN=own -addext subjectAltName=IP:127.0.0.1 -out own.pem"),
+        format!("req -new {key} -keyout server.key -subj /CN=server -out server.csr"),
+        format!("x509 -req -in server.csr {sign} -extfile extensions -out server.pem"),
+        // Without extensions, it is of version 1 up to OpenSSL 3.1.
+        format!("req -new {key} -keyout client.key -subj /CN=client -out client.csr"),
+        format!("x509 -req -in client.csr {sign} -out client.pem"),
+    ] {
+        let made = Command::new("openssl").current_dir(folder.path("")).args(line.split(' ')).output();
+        assert!(made.as_ref().is_ok_and(|made| made.status.success()), "openssl {line}: {made:?}");
+    }
+    let (address, other) = (free_tcp_address().unwrap(), free_tcp_address().unwrap());
+    let _etcds = (etcd_with_tls(&folder, "server", address).await, etcd_with_tls(&folder, "own", other).await);
+    let all = "ETCDCTL_CACERT=ca.pem ETCDCTL_CERT=client.pem ETCDCTL_KEY=client.key";
+    let own = "--cert client.pem --key client.key";
+    let both = ["client.pem", "client.key"].map(|name| fs::read_to_string(folder.path(name)).unwrap()).concat();
+    for (variables, flags, expected) in [
+        (all, format!("{address}"), "verified;"),
+        (all, format!("unixs://{}", socket(address)), "verified;"),
+        (all, format!("{address} --cert /dev/stdin --key /dev/stdin"), "verified;"),
+        ("SSL_CERT_FILE=ca.pem", format!("https://{address} {own}"), "verified;"),
+        ("", format!("{address}"), "write https://"),
+        ("", format!("{address} {own}"), "give that authority's certificate with --cacert"),
+        ("ETCDCTL_INSECURE_SKIP_TLS_VERIFY=true", format!("{address} {own}"), "in spite of --insecure-skip"),
+        ("", format!("{address} --cacert ca.pem"), "give --cert and --key"),
+        (all, format!("{address} --cert own.pem --key own.key"), "it refuses this client"),
+        (all, format!("{address} --key own.key"), "does not belong to certificate"),
+        (all, format!("localhost:{}", address.port()), "is for 127.0.0.1, not for localhost"),
+        (all, format!("{other} --cacert own.pem"), "CA:FALSE"),
+    ] {
+        assert_says(import_with(&folder, variables, &format!("--endpoints {flags}"), &both), expected);
+    }
 }
