@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory as _, Error, FromArgMatches as _};
-use raft_node::config::flags::{Variables, check_path, is_key_material, parse_time};
+use raft_node::config::flags::{Variables, check_path, is_key_material, is_stream, parse_time};
 
 use super::{Cli, ServeArgs, output};
 
@@ -144,9 +144,13 @@ fn adapted(command: Command) -> Command {
         }
         if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
             let is_config = arg.get_id() == "config";
+            let is_folder = arg.get_value_names().is_some_and(|names| names == ["DIR"]);
             arg = arg.value_parser(PathBufValueParser::new().try_map(move |path| {
                 if is_config && path.as_os_str() == "-" && !path.exists() {
                     return Ok(PathBuf::from("/dev/stdin"));
+                }
+                if is_folder && is_stream(&path) {
+                    return Err("it is a pipe or a device, but must be a folder for regular files".to_owned());
                 }
                 check_path(&path).map(|()| path)
             }));

@@ -29,6 +29,7 @@ mod remedy;
 mod repair;
 mod serve;
 mod services;
+mod settings;
 mod signals;
 mod space;
 mod stale;
@@ -229,7 +230,7 @@ struct RecoverArgs {
 struct BackupArgs {
     #[command(flatten)]
     node: OfflineArgs,
-    /// File of the backup
+    /// The backup: a regular file
     #[arg(value_name = "BACKUP")]
     file: PathBuf,
 }

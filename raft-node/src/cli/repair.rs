@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::Done;
 use super::remedy::{self, NeedsRepair};
+use super::settings::Settings;
 use super::signals::Signals;
 
 /// Runs `serve`. Returns `None` if the program is to be [started again](restart).
@@ -57,10 +58,15 @@ pub(super) async fn around(
 
 /// Replaces the process by a new start of the program, with the same process id. So no thread of the former node is left
 /// that could touch the new files. Returns only if that fails.
-pub(super) fn restart() -> anyhow::Error {
+pub(super) fn restart(settings: &Settings) -> anyhow::Error {
     // After an upgrade, only the second path leads to this version.
     let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut words = std::env::args_os();
-    let error = Command::new(program).arg0(words.next().unwrap_or_default()).args(words).exec();
+    let mut program = Command::new(program);
+    program.arg0(words.next().unwrap_or_default()).args(words);
+    let error = match settings.hand_over(&mut program) {
+        Ok(_open) => program.exec(),
+        Err(error) => error,
+    };
     anyhow::Error::new(error).context("cannot start the program again; its next start goes on with the repair")
 }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use raft_net::TlsIdentity;
 use raft_node::client::Service;
-use raft_node::config::flags::Variables;
 use raft_node::config::{Limits, LogFormat, LogSettings, NodeConfig, Overrides};
 use raft_node::kv::history::Phase;
 use raft_node::kv::{KvIdentity, KvStore};
@@ -30,6 +29,7 @@ use super::certificates::Certificates;
 use super::monitor::{Findings, Monitor};
 use super::page::Page;
 use super::services::{self, Services};
+use super::settings::Settings;
 use super::signals::{self, Signals};
 use super::space::Disk;
 use super::{Done, ServeArgs, dev, exporter, founding, limits, offline, output, repair};
@@ -43,7 +43,8 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
     let ServeArgs { config: file, check, data_dir, listen, join, engine, log_level, log_format, .. } = args;
     dev::end_with_parent()?;
     let overrides = Overrides { data_dir, listen, join, engine, log_level, log_format };
-    let config = NodeConfig::of_program(file.as_deref(), Variables::of_node(std::env::vars_os()), overrides)?;
+    let settings = Settings::read(file.as_deref())?;
+    let config = settings.config(overrides)?;
     filter(&config.log.level).with_context(|| {
         let file = file.as_ref().map(|file| format!("{}, ", file.display())).unwrap_or_default();
         format!("{file}RAFT_NODE_LOG_LEVEL, or --log-level")
@@ -69,7 +70,7 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
     let done = runtime.block_on(serving)?;
     done.ok_or_else(|| {
         drop(logging);
-        repair::restart()
+        repair::restart(&settings)
     })
 }
 
@@ -265,7 +266,14 @@ fn service(admission: Admission, cluster: String, limits: Limits) -> Service {
     Service::new(raft, cluster, limits.service)
         .admission(admission)
         .metrics(Arc::new(move || counters(&metrics, &found)))
-        .not_ready(move || findings.last().problem)
+        .not_ready(move || not_ready(&findings))
+}
+
+/// Why the node cannot serve, beside what its Raft knows.
+fn not_ready(findings: &Findings) -> Option<String> {
+    let is_repaired = findings.repair.get().is_some_and(Repair::is_running);
+    let repair = is_repaired.then(|| "it is being repaired, and comes back by itself".to_owned());
+    repair.into_iter().chain(findings.last().problem).reduce(|first, second| format!("{first}; {second}"))
 }
 
 fn counters(metrics: &Metrics, findings: &Findings) -> BTreeMap<String, u64> {

@@ -78,8 +78,8 @@ pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides
 pub mod flags {
     pub use super::address::{is_same as is_same_address, parse_listen_address, parse_peer_address};
     pub use super::node::NEW_CLUSTER;
-    pub use super::path::{check_path, is_descriptor};
-    pub use super::text::is_key_material;
+    pub use super::path::{check_path, is_descriptor, is_stream};
+    pub use super::text::{is_key_material, read as read_text};
     pub use super::value::parse_time;
     pub use super::variables::Variables;
 }

@@ -30,7 +30,7 @@ fn check_beside(folder: &Path, path: &Path) -> Result<(), String> {
     } else if is_all_new && text.starts_with('~') {
         "only a shell expands `~`: write the full path"
     } else if is_all_new && text == "-" {
-        "`-` does not stand for standard input or output here"
+        "`-` does not stand for standard input or output here: name a regular file or a folder"
     } else if text.contains("://") {
         "it is a URL: write a path on this machine"
     } else if is_drive || text.contains('\\') {
@@ -53,6 +53,11 @@ pub fn is_descriptor(path: &Path) -> bool {
     path == Path::new("/dev/stdin")
         || folder == Path::new("/dev/fd")
         || folder.starts_with("/proc") && folder.ends_with("fd")
+}
+
+/// Whether `path` leads to a pipe, a socket or a device.
+pub fn is_stream(path: &Path) -> bool {
+    path.metadata().is_ok_and(|found| !found.is_file() && !found.is_dir())
 }
 
 impl Source<'_> {

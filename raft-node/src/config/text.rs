@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io::{self, Read as _};
+use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
@@ -21,9 +22,18 @@ const PASTED_KEY: &str = "holds a key or a certificate itself (not shown): \
 pub(super) const PLACEHOLDER: &str = "a placeholder was not filled in, and raft-node expands no variables";
 
 /// Reads a file in UTF-8, or in UTF-16 as Windows PowerShell writes it.
-pub(super) fn read(path: &Path) -> io::Result<String> {
+///
+/// # Errors
+/// It cannot be read, or is too long.
+pub fn read(path: &Path) -> io::Result<String> {
+    // Standard input cannot be opened by its name if it is a socket, or another user's pipe.
+    let file = if path == Path::new("/dev/stdin") {
+        File::from(io::stdin().as_fd().try_clone_to_owned()?)
+    } else {
+        File::open(path)?
+    };
     let mut bytes = Vec::new();
-    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| match error.kind() {
+    file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(|error| match error.kind() {
         kind @ io::ErrorKind::IsADirectory => io::Error::new(kind, "is a directory, but a TOML file is needed"),
         _ => error,
     })?;

@@ -26,6 +26,7 @@ mod input;
 mod library;
 mod members;
 mod moves;
+mod pipes;
 mod progress;
 mod read_from;
 mod reads;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use tokio::task::JoinHandle;
 use crate::cluster::{Cluster, rounds};
 use crate::damage::{copy, flip_a_bit, largest, noise};
 use crate::groups::sleep::eventually;
+use crate::refusals::says;
 
 /// The scrub begins soon, the log is soon too short for a new node, and a leader outlasts a busy machine.
 const SETTINGS: &str =
@@ -357,4 +359,33 @@ async fn a_healthy_learner_is_not_replaced() {
     let (code, said) = cluster.run(None, &["member", "replace", "2"]);
     assert!(code == 1 && said.contains("nothing to replace") && said.contains("member promote"), "{said}");
     assert_eq!(cluster.client().status(NodeId(1)).await.unwrap().members[&learner].role, "learner");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_settings_came_through_a_pipe_is_rebuilt() {
+    let mut cluster = started(3).await;
+    let id = NodeId(1);
+    damage(&mut cluster, id, Part::Table, Harm::Removal).await;
+    let mut shell = Command::new("bash");
+    let script = r#"cd "$(dirname "$3")" && exec "$0" serve --data-dir node-1.data --config - < <(cat "$3")"#;
+    cluster.spawn_in(id, shell.args(["-c", script]));
+    healthy(&cluster, |all| all[&id].metrics["repair.count"] == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_says_that_it_is_being_repaired() {
+    // The snapshot that it needs takes minutes to arrive.
+    let settings = SETTINGS.replace("keep_entries = 50", "keep_entries = 0\nmax_bytes_per_second = 100000");
+    let mut cluster = Cluster::start_with(3, &settings).await;
+    let (id, client) = (NodeId(1), patient(&cluster));
+    for key in 0..20 {
+        client.put(&[key], &noise(1_000_000)).await.unwrap();
+    }
+    eventually("the record is written", async || cluster.file(id, "data").join("member").exists().then_some(())).await;
+    for id in cluster.ids() {
+        eventually("a snapshot", async || client.snapshot(id, PATIENCE).await.ok()).await;
+    }
+    damage(&mut cluster, id, Part::Table, Harm::Removal).await;
+    cluster.spawn(id);
+    says(&cluster, id, "it is being repaired").await;
 }

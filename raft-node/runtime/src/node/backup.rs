@@ -183,6 +183,8 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
         let path = path.to_owned();
         move |source| SnapshotFileError::Io { path, source }
     };
+    // Before anything is created beside it, perhaps in `/dev`.
+    check_unused(to).map_err(io(to))?;
     let source = File::open(from).map_err(io(from))?;
     // The node may remove the file at any moment. It does not truncate one that is locked.
     check_lock(&source.try_lock_shared(), "the node is removing it").map_err(io(from))?;
@@ -190,7 +192,7 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
     let target = create_locked(&part).map_err(io(&part))?;
     let folder = folder_of(to);
     let write = || {
-        // Only with the lock: whoever had it before may have just finished.
+        // Again with the lock: whoever had it before may have just finished.
         check_unused(to).map_err(io(to))?;
         fill(&source, &target, folder).map_err(io(&part))?;
         // If the copy is damaged because the snapshot is, the error names the snapshot.
@@ -224,7 +226,14 @@ fn check_lock(locked: &Result<(), TryLockError>, otherwise: &str) -> io::Result<
 }
 
 fn check_unused(name: &Path) -> io::Result<()> {
-    if name.symlink_metadata().is_ok() { Err(rustix::io::Errno::EXIST.into()) } else { Ok(()) }
+    match name.symlink_metadata() {
+        Ok(found) if found.is_file() => Err(rustix::io::Errno::EXIST.into()),
+        Ok(_) => {
+            let why = "it is a pipe, a device, a link or a folder, but a backup is written only to a new regular file";
+            Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
+        }
+        Err(_) => Ok(()),
+    }
 }
 
 /// Makes `target`, which is in `folder`, a durable copy of `source`.
@@ -268,7 +277,7 @@ impl<M: StateMachine> Builder<M> {
     /// The node becomes the only voter, and leads when it is started the next time. Others can be added then. The
     /// builder needs the same settings as for [`survivor`](Self::survivor), but the data directory must never have been
     /// used by a node, and the state machine must be empty. The new cluster may have another name than the one that the
-    /// backup is from.
+    /// backup is from. The backup is read twice, so it must be a regular file.
     ///
     /// **Nodes of the former cluster must never be started again** with their old data, if the new cluster has the same
     /// name and certificates.

@@ -223,6 +223,12 @@ impl FileReader {
     /// Like [`open`](Self::open), for a backup. One that was fetched through etcd's API is filled up with zeros to a
     /// multiple of [`BLOCK`] bytes, and ends with a hash for `etcdctl`. Our own checksums cover all that counts.
     pub(crate) fn open_backup(path: &Path) -> Result<Self, SnapshotFileError> {
+        // Before it is opened, which waits for the writer of a named pipe.
+        if path.metadata().is_ok_and(|file| !file.is_file()) {
+            let why = "a backup is read twice, so it must be a regular file: save what comes from a pipe in one";
+            let source = io::Error::new(io::ErrorKind::InvalidInput, why);
+            return Err(SnapshotFileError::Io { path: path.to_owned(), source });
+        }
         let reader = FileReader::open(path)?;
         let may_be_padded = reader.file.metadata().is_ok_and(|file| file.len() % BLOCK as u64 == HASH as u64);
         Ok(FileReader { may_be_padded, ..reader })
