@@ -8,12 +8,14 @@ use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{self, Client};
+use raft_node::kv::bump_snapshot;
+use raft_node::kv::history::Phase;
 use raft_node::repair::Repair;
 use raft_node::{Backup, Consistency};
 use serde_json::json;
 
 use super::progress::Progress;
-use super::{BackupArgs, Done, MakeBackupArgs, RestoreArgs, SnapshotArgs, commands, offline, output, stale};
+use super::{BackupArgs, Done, MakeBackupArgs, RestoreArgs, SnapshotArgs, bump, commands, offline, output, stale};
 
 /// How the names of a node's snapshots begin.
 const SNAPSHOT: &[u8] = b"snapshot-";
@@ -112,26 +114,33 @@ pub(super) fn back_up(MakeBackupArgs { backup: args, stale }: &MakeBackupArgs) -
             config.id
         ));
     }
-    told(args, &backup, "a node with an empty data directory can begin a cluster with it: `raft-node restore`")
+    told(args, &backup, None, "a node with an empty data directory can begin a cluster with it: `raft-node restore`")
 }
 
-pub(super) fn restore(RestoreArgs { backup: args, engine }: &RestoreArgs) -> Result<Done> {
+pub(super) fn restore(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
     let mut config = offline::config(&args.node)?;
     config.engine = engine.map(Into::into).or(config.engine);
-    let (id, data_dir, cluster) = (config.id, config.data_dir.clone(), config.cluster.clone());
-    let node = offline::node(config)?;
+    let id = config.id;
+    let store = offline::store(&config)?;
+    let stored = store.monitor().progress();
+    let node = offline::node(&config, store)?;
     let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
-    let restored = Progress::new(args.node.json).of_reading(&steps, || node.restore(&args.file));
+    let restored = Progress::new(args.node.json).of_reading(&steps, || match bump.by {
+        // The node's first snapshot has the new revision. So no start, and no node that joins, sees the old one.
+        Some(by) => node.restore_with(&args.file, |data, out| bump_snapshot(data, out, by)),
+        None => node.restore(&args.file),
+    });
     let backup = restored.map_err(|error| offline::explain(id, error))?;
-    Repair::forget(&data_dir, &cluster, id).context("cannot give up the repair that was under way")?;
-    told(
-        args,
-        &backup,
-        &format!(
-            "node {id} is the only voter now: start it, and add others, which begin with `raft-node serve --join`"
-        ),
-    )
+    Repair::forget(&config.data_dir, &config.cluster, id).context("cannot give up the repair that was under way")?;
+    let stored = *stored.borrow();
+    let revision = (stored.phase == Phase::On).then_some(stored.revision);
+    if revision.is_some() && bump.by.is_none() {
+        bump::advise(&args.node);
+    }
+    let next =
+        format!("node {id} is the only voter now: start it, and add others, which begin with `raft-node serve --join`");
+    told(args, &backup, revision, &next)
 }
 
 /// The name of the backup's file, without its folder.
@@ -139,14 +148,20 @@ fn name(args: &BackupArgs) -> &[u8] {
     args.file.file_name().unwrap_or(args.file.as_os_str()).as_bytes()
 }
 
-fn told(args: &BackupArgs, backup: &Backup, next: &str) -> Result<Done> {
+/// `revision` is that of a restored store with history.
+fn told(args: &BackupArgs, backup: &Backup, revision: Option<i64>, next: &str) -> Result<Done> {
     let Backup { last, bytes } = backup;
     if args.node.json {
-        output::json(&json!({ "last_index": last.index.0, "last_term": last.term.0, "bytes": bytes }))?;
+        let mut document = json!({ "last_index": last.index.0, "last_term": last.term.0, "bytes": bytes });
+        if let Some(revision) = revision {
+            document["revision"] = revision.into();
+        }
+        output::json(&document)?;
     } else {
         let file = args.file.display();
+        let revision = revision.map(|revision| format!("; the revision is {revision}")).unwrap_or_default();
         output::text(&format!(
-            "{file}: {bytes} bytes, everything up to entry {} of term {}\n{next}",
+            "{file}: {bytes} bytes, everything up to entry {} of term {}{revision}\n{next}",
             last.index, last.term
         ))?;
     }

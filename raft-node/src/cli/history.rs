@@ -31,7 +31,7 @@ pub(super) enum HistoryCommand {
     Compact(CompactArgs),
     /// Skip revisions and give up all before, so that watches end and caches start over
     ///
-    /// Run this after `restore` or `recover`, before the clients return: they may know revisions that were lost.
+    /// For a cluster that runs. `restore` and `recover` take --bump-revision, which acts before any client returns.
     Bump(BumpArgs),
 }
 

@@ -3,6 +3,7 @@
 mod admission;
 mod arguments;
 mod backup;
+mod bump;
 mod cert;
 mod certificates;
 mod checks;
@@ -224,6 +225,8 @@ struct RecoverArgs {
     /// Make the change, instead of only showing what would follow
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    bump: bump::RevisionArgs,
 }
 
 #[derive(Debug, Args)]
@@ -251,6 +254,8 @@ struct RestoreArgs {
     /// Storage engine of the log, instead of `storage.engine`
     #[arg(long, env = "RAFT_NODE_ENGINE")]
     engine: Option<EngineName>,
+    #[command(flatten)]
+    bump: bump::RevisionArgs,
 }
 
 #[derive(Debug, Subcommand)]

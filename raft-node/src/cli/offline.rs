@@ -39,15 +39,20 @@ pub(super) fn config(args: &OfflineArgs) -> Result<NodeConfig> {
     Ok(NodeConfig::of_program(args.config.as_deref(), Variables::of_node(std::env::vars_os()), overrides)?)
 }
 
-/// A builder with the store and the settings with which the node would be started, except for those of the network.
-pub(super) fn node(config: NodeConfig) -> Result<Builder<KvStore>> {
-    let NodeConfig { id, cluster, data_dir, peers, raft, engine, kv, .. } = config;
-    raft_node::prepare_data_dir(&data_dir).map_err(|error| explain(id, error))?;
-    let identity = KvIdentity { cluster: cluster.clone(), node: id };
-    let store = KvStore::open(data_dir.join("kv"), &identity, &kv).map_err(|error| match error {
+/// Opens the store of a node that is stopped.
+pub(super) fn store(config: &NodeConfig) -> Result<KvStore> {
+    let id = config.id;
+    raft_node::prepare_data_dir(&config.data_dir).map_err(|error| explain(id, error))?;
+    let identity = KvIdentity { cluster: config.cluster.clone(), node: id };
+    KvStore::open(config.data_dir.join("kv"), &identity, &config.kv).map_err(|error| match error {
         KvError::InUse { .. } => running(id, error.into()),
         error => remedy::add(id, anyhow::Error::new(error).context(format!("the state of node {id} cannot be read"))),
-    })?;
+    })
+}
+
+/// A builder with the settings with which the node would be started, except for those of the network.
+pub(super) fn node(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStore>> {
+    let NodeConfig { id, cluster, data_dir, peers, raft, engine, .. } = config.clone();
     let mut storage = StoreOptions::default();
     // The engine on the disk counts: `serve --engine` may have chosen another one than the file.
     storage.engine = Engine::found_in(data_dir.join("log")).or(engine);

@@ -2,11 +2,15 @@
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::{LogIndex, NodeId, Status};
+use raft_node::config::NodeConfig;
 use raft_node::repair::Repair;
+use raft_node::{Replies, StateMachine as _, Survivor};
 use raft_storage::Engine;
 use serde_json::json;
 
-use super::{Done, RecoverArgs, offline, output};
+use super::{Done, RecoverArgs, bump, offline, output};
+
+const UNKNOWN: &str = "it is not known whether that was written: look again";
 
 pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
@@ -15,31 +19,66 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     if Engine::found_in(config.data_dir.join("log")).is_none() {
         bail!("there is no log of a node in {dir}");
     }
-    let (data_dir, cluster) = (config.data_dir.clone(), config.cluster.clone());
-    let survivor = offline::node(config)?.survivor().map_err(|error| offline::explain(id, error))?;
+    let store = offline::store(&config)?;
+    let stored = store.monitor().progress();
+    let survivor = offline::node(&config, store)?.survivor().map_err(|error| offline::explain(id, error))?;
     let status = survivor.status().clone();
     if status.last_log.index == LogIndex::ZERO {
         bail!("node {id} remembers nothing in {dir}: there is nothing to begin with");
     }
-    let (is_alone, forced) = (survivor.is_alone(), args.force);
-    if forced {
-        Repair::forget(&data_dir, &cluster, id).context("cannot give up the repair that was under way")?;
+    let phase = stored.borrow().phase;
+    let has_history = bump::has_history(phase, &survivor).map_err(|error| offline::explain(id, error.into()))?;
+    if args.bump.by.is_some() && !has_history {
+        bail!("history is off at node {id}, so its revision cannot be raised: leave out --bump-revision");
     }
-    if forced && !is_alone {
-        survivor.recover().context("it is not known whether that was written: look again")?;
+    let is_alone = survivor.is_alone();
+    let is_needed = !is_alone || args.bump.by.is_some();
+    let mut revision = None;
+    if args.force {
+        Repair::forget(&config.data_dir, &config.cluster, id)
+            .context("cannot give up the repair that was under way")?;
+        match args.bump.by {
+            Some(by) => revision = Some(recover_and_bump(survivor, &config, by)?),
+            None if is_needed => survivor.recover().context(UNKNOWN)?,
+            None => {}
+        }
     }
-    let done = if is_alone || forced { Done::Ok } else { Done::DryRun };
+    if has_history && args.bump.by.is_none() {
+        bump::advise(&args.node);
+    }
+    let done = if is_needed && !args.force { Done::DryRun } else { Done::Ok };
     if args.node.json {
-        output::json(&found(&status, is_alone, forced && !is_alone))?;
+        let mut document = found(&status, is_alone, is_needed && args.force);
+        if let Some(revision) = revision {
+            document["revision"] = revision.into();
+        }
+        output::json(&document)?;
         return Ok(done);
     }
-    let outcome = match (is_alone, forced) {
-        (true, _) => format!("Node {id} is the only voter already. Nothing was changed: start it."),
-        (false, true) => format!("Node {id} is the only voter now. Start it, and add others:\n{}", others(&status)),
-        (false, false) => format!("{}\nNothing was changed. With --force it is done.", outlook(&status)),
+    let outcome = match (is_needed, args.force) {
+        (false, _) => format!("Node {id} is the only voter already. Nothing was changed: start it."),
+        (true, true) => format!("Node {id} is the only voter now. Start it, and add others:\n{}", others(&status)),
+        (true, false) => format!("{}\nNothing was changed. With --force it is done.", outlook(&status)),
     };
-    output::text(&format!("{}\n{outcome}", describe(&status, &dir)))?;
+    let revision = revision.map(|revision| format!("The revision is {revision} now.\n")).unwrap_or_default();
+    output::text(&format!("{}\n{revision}{outcome}", describe(&status, &dir)))?;
     Ok(done)
+}
+
+/// Returns the new revision. The write that makes the node the only voter also logs the commands that raise it, so nodes
+/// that join apply them, too. They are applied here, because a node answers stale reads before it has applied its log.
+fn recover_and_bump(survivor: Survivor, config: &NodeConfig, by: i64) -> Result<i64> {
+    let mut store = offline::store(config)?;
+    let unapplied = survivor.recover_with(&bump::commands(by)).context(UNKNOWN)?;
+    let apply = || {
+        for entries in unapplied {
+            store.apply(&entries?, &mut Replies::new(false))?;
+        }
+        anyhow::Ok(store.flush()?)
+    };
+    apply().context("the node is the only voter now, but its log cannot be applied: repeat the command")?;
+    let revision = store.monitor().progress().borrow().revision;
+    Ok(revision)
 }
 
 /// The other members, as far as this node knows.

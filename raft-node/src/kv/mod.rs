@@ -40,4 +40,6 @@ pub use raft_node_api::kv::{
 };
 pub use store::KvStore;
 #[doc(hidden)]
+pub use store::bump::bump_snapshot;
+#[doc(hidden)]
 pub use store::import::Import;

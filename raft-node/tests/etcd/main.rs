@@ -1,5 +1,6 @@
 //! Tests of the etcd API, with real processes of `raft-node` and of etcd.
 
+mod bump;
 mod client;
 mod cluster;
 mod differential;

@@ -285,12 +285,28 @@ impl<M: StateMachine> Builder<M> {
     /// # Errors
     /// [`StartError::NotEmpty`]: no state was changed. After any other error begin anew with an empty data directory.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
+        self.restore_with(backup, |data, out| io::copy(data, out).map(drop))
+    }
+
+    /// Like [`restore`](Self::restore), with the state that `convert` makes of the backup's. It is called twice, and if
+    /// it fails the first time, nothing was changed.
+    ///
+    /// # Errors
+    /// Also those of `convert`.
+    #[doc(hidden)]
+    pub fn restore_with(
+        self,
+        backup: &Path,
+        convert: impl Fn(&mut dyn io::Read, &mut dyn io::Write) -> io::Result<()>,
+    ) -> Result<Backup, StartError> {
         let named = self.start.cluster.clone().zip(self.start.id);
         let (cluster, node) = named.ok_or(StartError::Missing("identity"))?;
         let data_dir = self.start.data_dir.clone().ok_or(StartError::Missing("data_dir"))?;
         // Check the backup before anything is created.
         let mut checked = FileReader::open_backup(backup)?;
+        let converted = convert(&mut checked, &mut io::sink());
         checked.check_rest()?;
+        converted.map_err(|source| SnapshotFileError::Io { path: backup.to_owned(), source })?;
         let (header, bytes) = (checked.header, std::fs::metadata(backup).map_or(0, |file| file.len()));
         // Not after the log has been opened: that creates one in an unused directory.
         if self.machine.applied() > LogIndex::ZERO || newest(&open::folder(&data_dir, GroupId::FIRST))?.is_some() {
@@ -311,7 +327,7 @@ impl<M: StateMachine> Builder<M> {
         let meta = SnapshotMeta { last: header.meta.last, membership };
         let mut data = FileReader::open_backup(backup)?;
         if let Some(directory) = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())? {
-            directory.make(meta, |file| io::copy(&mut data, file).map(drop))?;
+            directory.make(meta, |file| convert(&mut data, file))?;
         }
         let survivor = self.survivor()?;
         // A survivor does without a snapshot that is of no use.

@@ -1,10 +1,12 @@
 //! Beginning again from one node when a majority of the others is lost for good: what is on its disk, and the write that makes it the only voter.
 
+use std::io;
 use std::sync::Arc;
 
-use raft_core::{GroupId, Instant, Raft as Core, Status, Write};
+use bytes::Bytes;
+use raft_core::{Entries, EntryKind, GroupId, Instant, LogIndex, Raft as Core, Segment, Status, Write};
 use raft_node_api::{MemberInfo, StateMachine};
-use raft_storage::{Identity, Storage, StorageError, Store};
+use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 
 use super::builder::Builder;
 use crate::base::cancel::CallOff;
@@ -13,6 +15,9 @@ use crate::event_loop::open::{self, Wanted};
 use crate::peers::member;
 use crate::snapshot::directory::Directory;
 use crate::workers::data_dir;
+
+/// Bytes of the log that are read at a time.
+const PIECE: usize = 1 << 20;
 
 /// A stopped node that can go on alone. Its data directory is locked meanwhile. Made by [`Builder::survivor`].
 #[derive(Debug)]
@@ -46,13 +51,58 @@ impl Survivor {
     /// # Errors
     /// It is not known whether the write has taken effect: make another [`Survivor`], and look.
     pub fn recover(mut self) -> Result<(), StorageError> {
+        self.write()
+    }
+
+    /// Like [`recover`](Self::recover), and the same write appends `commands` to the log. Returns the entries that the
+    /// state machine has not applied, all of which count as committed now.
+    ///
+    /// # Errors
+    /// As for [`recover`](Self::recover).
+    #[doc(hidden)]
+    pub fn recover_with(
+        mut self,
+        commands: &[Bytes],
+    ) -> Result<impl Iterator<Item = Result<Entries, StorageError>> + use<>, StorageError> {
+        let entries = &mut self.write.entries;
+        if let Some((index, term)) = entries.last_index().zip(entries.last_term()).filter(|_| !commands.is_empty()) {
+            let appended = Segment::pack(index.next(), term, EntryKind::Command, commands)
+                .is_some_and(|segment| entries.push(segment).is_ok());
+            if !appended {
+                return Err(StorageError::engine("append commands", io::Error::other("they do not fit into the log")));
+            }
+        }
+        let last = entries.last_index().unwrap_or(self.status.last_log.index);
+        self.write()?;
+        let mut applied = self.status.applied_index;
+        Ok(std::iter::from_fn(move || self.read(&mut applied, last)))
+    }
+
+    /// The entries that the state machine has not applied.
+    #[doc(hidden)]
+    pub fn unapplied(&self) -> impl Iterator<Item = Result<Entries, StorageError>> {
+        let mut applied = self.status.applied_index;
+        std::iter::from_fn(move || self.read(&mut applied, self.status.last_log.index))
+    }
+
+    /// Reads some of the entries after `done` and up to `last`, and moves `done` behind them.
+    fn read(&self, done: &mut LogIndex, last: LogIndex) -> Option<Result<Entries, StorageError>> {
+        if *done >= last {
+            return None;
+        }
+        let entries = self.storage.reader().entries(GroupId::FIRST, done.next(), last, PIECE);
+        *done = entries.as_ref().ok().and_then(Entries::last_index).unwrap_or(last);
+        Some(entries)
+    }
+
+    fn write(&mut self) -> Result<(), StorageError> {
         // Received snapshots that were not restored belong to the history of the lost cluster, and must not be sent to
         // anybody.
         if let Some(snapshots) = &self.snapshots {
             let forgotten = snapshots.forget_after(self.status.applied_index);
             forgotten.map_err(|error| StorageError::engine("forget the snapshots of the lost cluster", error))?;
         }
-        self.storage.write(&[(GroupId::FIRST, self.write)])
+        self.storage.write(&[(GroupId::FIRST, self.write.clone())])
     }
 }
 

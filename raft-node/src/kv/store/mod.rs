@@ -1,6 +1,7 @@
 //! The store itself: the newest changes in memory, everything else in a RocksDB, where the mutations of many batches and the
 //! applied index become visible together.
 
+pub(super) mod bump;
 mod checksum;
 mod history;
 pub(super) mod import;

@@ -276,28 +276,11 @@ pub(super) fn read(
     let options = database_options(options).map_err(|error| failed(error.into()))?;
     let mut tables = Tables::create(&options, dir, FILE_BYTES).map_err(|error| failed(error.into()))?;
     let mut items = 0u64;
-    let (mut key, mut value) = (Vec::new(), Vec::new());
-    loop {
-        let mut tag = [0];
-        data.read_exact(&mut tag)?;
-        let tag = match tag {
-            [END] => break,
-            [tag @ (DATA | SESSION)] => tag,
-            [tag] if HISTORY.contains(&tag) => tag,
-            [other] => return Err(senseless(format!("an item of unknown kind {other}"))),
-        };
-        let (key_len, value_len) = (number(data)?, number(data)?);
-        // History escapes keys, and adds numbers to them.
-        let longest_key = if HISTORY.contains(&tag) { 3 * MAX_KEY_BYTES } else { MAX_KEY_BYTES };
-        if key_len > longest_key || value_len > MAX_STORED || (tag == DATA && value_len < 8) {
-            return Err(senseless(format!("an item with a key of {key_len} and a value of {value_len} bytes")));
-        }
+    let (mut name, mut key, mut value) = (Vec::new(), Vec::new(), Vec::new());
+    while let Some(tag) = read_item(data, &mut name, &mut value)? {
         key.clear();
         key.extend_from_slice(&group_key(space, tag));
-        key.resize(PREFIX + key_len, 0);
-        data.read_exact(&mut key[PREFIX..])?;
-        value.resize(value_len, 0);
-        data.read_exact(&mut value)?;
+        key.extend_from_slice(&name);
         // After the switch it would be too late: the store could not even be opened again.
         if tag == SESSION && !load_session(&mut Sessions::new(SessionLimits::default()), &key, &value) {
             return Err(senseless("a session cannot be decoded".into()));
@@ -312,15 +295,44 @@ pub(super) fn read(
         tables.put(&key, &value).map_err(failed)?;
         items += 1;
     }
+    read_end(data, items)?;
+    tables.finish().map_err(failed)
+}
+
+/// Reads the next item into `key` and `value`, and returns its tag. `None`: the [end](read_end) follows.
+pub(super) fn read_item(data: &mut dyn Read, key: &mut Vec<u8>, value: &mut Vec<u8>) -> io::Result<Option<u8>> {
+    let mut tag = [0];
+    data.read_exact(&mut tag)?;
+    let tag = match tag {
+        [END] => return Ok(None),
+        [tag @ (DATA | SESSION)] => tag,
+        [tag] if HISTORY.contains(&tag) => tag,
+        [other] => return Err(invalid(format!("an item of unknown kind {other}"))),
+    };
+    let (key_len, value_len) = (number(data)?, number(data)?);
+    // History escapes keys, and adds numbers to them.
+    let longest_key = if HISTORY.contains(&tag) { 3 * MAX_KEY_BYTES } else { MAX_KEY_BYTES };
+    if key_len > longest_key || value_len > MAX_STORED || (tag == DATA && value_len < 8) {
+        return Err(invalid(format!("an item with a key of {key_len} and a value of {value_len} bytes")));
+    }
+    key.resize(key_len, 0);
+    data.read_exact(key)?;
+    value.resize(value_len, 0);
+    data.read_exact(value)?;
+    Ok(Some(tag))
+}
+
+/// Checks that the snapshot ends here, after so many `items`.
+pub(super) fn read_end(data: &mut dyn Read, items: u64) -> io::Result<()> {
     let mut count = [0; 8];
     data.read_exact(&mut count)?;
     if u64::from_be_bytes(count) != items {
-        return Err(senseless(format!("{items} items instead of {}", u64::from_be_bytes(count))));
+        return Err(invalid(format!("{items} items instead of {}", u64::from_be_bytes(count))));
     }
     if data.read(&mut [0])? > 0 {
-        return Err(senseless("something behind the end".into()));
+        return Err(invalid("something behind the end".into()));
     }
-    tables.finish().map_err(failed)
+    Ok(())
 }
 
 fn number(data: &mut dyn Read) -> io::Result<usize> {
@@ -330,7 +342,11 @@ fn number(data: &mut dyn Read) -> io::Result<usize> {
 }
 
 fn senseless(what: String) -> RestoreError<KvError> {
-    RestoreError::Data(io::Error::new(io::ErrorKind::InvalidData, what))
+    RestoreError::Data(invalid(what))
+}
+
+fn invalid(what: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
 /// Makes `space` the one that counts, durably. One batch says so, together with the applied index.
