@@ -1,5 +1,6 @@
 //! Tests of the etcd API, with real processes of `raft-node` and of etcd.
 
+mod bump;
 mod client;
 mod cluster;
 mod differential;
@@ -8,6 +9,7 @@ mod history;
 mod import;
 mod leases;
 mod limits;
+mod lock_command;
 mod locks;
 mod maintenance;
 mod native;

@@ -183,6 +183,8 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
         let path = path.to_owned();
         move |source| SnapshotFileError::Io { path, source }
     };
+    // Before anything is created beside it, perhaps in `/dev`.
+    check_unused(to).map_err(io(to))?;
     let source = File::open(from).map_err(io(from))?;
     // The node may remove the file at any moment. It does not truncate one that is locked.
     check_lock(&source.try_lock_shared(), "the node is removing it").map_err(io(from))?;
@@ -190,7 +192,7 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
     let target = create_locked(&part).map_err(io(&part))?;
     let folder = folder_of(to);
     let write = || {
-        // Only with the lock: whoever had it before may have just finished.
+        // Again with the lock: whoever had it before may have just finished.
         check_unused(to).map_err(io(to))?;
         fill(&source, &target, folder).map_err(io(&part))?;
         // If the copy is damaged because the snapshot is, the error names the snapshot.
@@ -224,7 +226,14 @@ fn check_lock(locked: &Result<(), TryLockError>, otherwise: &str) -> io::Result<
 }
 
 fn check_unused(name: &Path) -> io::Result<()> {
-    if name.symlink_metadata().is_ok() { Err(rustix::io::Errno::EXIST.into()) } else { Ok(()) }
+    match name.symlink_metadata() {
+        Ok(found) if found.is_file() => Err(rustix::io::Errno::EXIST.into()),
+        Ok(_) => {
+            let why = "it is a pipe, a device, a link or a folder, but a backup is written only to a new regular file";
+            Err(io::Error::new(io::ErrorKind::AlreadyExists, why))
+        }
+        Err(_) => Ok(()),
+    }
 }
 
 /// Makes `target`, which is in `folder`, a durable copy of `source`.
@@ -268,7 +277,7 @@ impl<M: StateMachine> Builder<M> {
     /// The node becomes the only voter, and leads when it is started the next time. Others can be added then. The
     /// builder needs the same settings as for [`survivor`](Self::survivor), but the data directory must never have been
     /// used by a node, and the state machine must be empty. The new cluster may have another name than the one that the
-    /// backup is from.
+    /// backup is from. The backup is read twice, so it must be a regular file.
     ///
     /// **Nodes of the former cluster must never be started again** with their old data, if the new cluster has the same
     /// name and certificates.
@@ -276,12 +285,28 @@ impl<M: StateMachine> Builder<M> {
     /// # Errors
     /// [`StartError::NotEmpty`]: no state was changed. After any other error begin anew with an empty data directory.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
+        self.restore_with(backup, |data, out| io::copy(data, out).map(drop))
+    }
+
+    /// Like [`restore`](Self::restore), with the state that `convert` makes of the backup's. It is called twice, and if
+    /// it fails the first time, nothing was changed.
+    ///
+    /// # Errors
+    /// Also those of `convert`.
+    #[doc(hidden)]
+    pub fn restore_with(
+        self,
+        backup: &Path,
+        convert: impl Fn(&mut dyn io::Read, &mut dyn io::Write) -> io::Result<()>,
+    ) -> Result<Backup, StartError> {
         let named = self.start.cluster.clone().zip(self.start.id);
         let (cluster, node) = named.ok_or(StartError::Missing("identity"))?;
         let data_dir = self.start.data_dir.clone().ok_or(StartError::Missing("data_dir"))?;
         // Check the backup before anything is created.
         let mut checked = FileReader::open_backup(backup)?;
+        let converted = convert(&mut checked, &mut io::sink());
         checked.check_rest()?;
+        converted.map_err(|source| SnapshotFileError::Io { path: backup.to_owned(), source })?;
         let (header, bytes) = (checked.header, std::fs::metadata(backup).map_or(0, |file| file.len()));
         // Not after the log has been opened: that creates one in an unused directory.
         if self.machine.applied() > LogIndex::ZERO || newest(&open::folder(&data_dir, GroupId::FIRST))?.is_some() {
@@ -302,7 +327,7 @@ impl<M: StateMachine> Builder<M> {
         let meta = SnapshotMeta { last: header.meta.last, membership };
         let mut data = FileReader::open_backup(backup)?;
         if let Some(directory) = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())? {
-            directory.make(meta, |file| io::copy(&mut data, file).map(drop))?;
+            directory.make(meta, |file| convert(&mut data, file))?;
         }
         let survivor = self.survivor()?;
         // A survivor does without a snapshot that is of no use.

@@ -1,0 +1,146 @@
+//! `raft-node import`: makes a backup of the keys and leases of a running etcd, for `raft-node restore`.
+
+mod access;
+mod connection;
+mod endpoint;
+mod source;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use bytes::BytesMut;
+use clap::Args;
+use raft_core::NodeId;
+use raft_node::StateMachine as _;
+use raft_node::kv::history::{self, KeyRange, KeyValue, Query, Range, Response, Slice};
+use raft_node::kv::{Import, KvIdentity, KvOptions, KvStore};
+use raft_node_runtime::NewBackup;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use self::access::{Access, AccessArgs};
+use self::connection::Connection;
+use self::source::Source;
+use super::progress::{Amount, Progress};
+use super::{Done, limits, offline, output};
+
+#[derive(Debug, Args)]
+pub(super) struct ImportArgs {
+    #[command(flatten)]
+    etcd: AccessArgs,
+    /// Take the keys as they were when the import began, even if etcd is written to meanwhile: for a rehearsal
+    #[arg(long)]
+    allow_writes: bool,
+    /// Print JSON, errors too
+    #[arg(long)]
+    pub(super) json: bool,
+    /// The new regular file; its disk needs room for twice the keys
+    #[arg(value_name = "BACKUP")]
+    file: PathBuf,
+}
+
+/// What has been copied, or is found in the copy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Summary {
+    revision: i64,
+    keys: u64,
+    checksum: u32,
+    leases: usize,
+}
+
+impl Summary {
+    fn add(&mut self, item: &KeyValue) {
+        (self.keys, self.checksum) = (self.keys + 1, item.checksum(self.checksum));
+    }
+}
+
+pub(super) fn run(args: &ImportArgs) -> Result<Done> {
+    offline::keep_files_private();
+    limits::raise_for_files();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
+    let backup = NewBackup::create(&args.file)?;
+    let access = Access::new(&args.etcd)?;
+    let mut source = Source(runtime.block_on(Connection::open(&access))?);
+    let progress = Progress::new(args.json);
+    let mut copied = Err(anyhow!("nothing was copied"));
+    let written = backup.write(|out| {
+        copied = runtime.block_on(source.copy(Import::new(out), &progress));
+        Ok(())
+    });
+    let copied = copied?;
+    written.with_context(|| format!("cannot write {}", args.file.display()))?;
+    let (read_at, copied) = copied;
+    let found = verify(&backup, &args.file, copied.keys, &progress).context("the copy cannot be verified")?;
+    ensure!(found == copied, "the copy differs from what etcd has sent: {found:?} instead of {copied:?}");
+    if !args.allow_writes {
+        let now = runtime.block_on(source.check_unchanged(read_at))?;
+        if now >= copied.revision && !args.json {
+            let warning = "warning: leases have ended in etcd meanwhile, so its watchers know later revisions: \
+                           give `raft-node restore` --bump-revision 1000000000";
+            progress.above(|| output::hint(warning));
+        }
+    }
+    let bytes = backup.finish().with_context(|| format!("cannot write {}", args.file.display()))?;
+    drop(progress);
+    let Summary { revision, keys, leases, .. } = copied;
+    if args.json {
+        output::json(&json!({ "keys": keys, "leases": leases, "revision": revision, "bytes": bytes }))?;
+    } else {
+        output::text(&format!(
+            "{}: {bytes} bytes, {keys} keys and {leases} leases, verified; the revision is {revision}\n\
+             a node with an empty data directory can begin a cluster with it: `raft-node restore`",
+            args.file.display()
+        ))?;
+    }
+    Ok(Done::Ok)
+}
+
+/// Loads the copy into a store beside it, as a node would, and reads everything.
+fn verify(backup: &NewBackup, file: &Path, total: u64, progress: &Progress) -> Result<Summary> {
+    fn ask<T: DeserializeOwned>(store: &mut KvStore, query: &Query) -> Result<T> {
+        let mut answer = BytesMut::new();
+        store.query(&history::encode(query), &mut answer)?;
+        Ok(history::decode::<Response<T>>(&answer)?.result?)
+    }
+    progress.show("verifying the copy", Amount::Keys { done: 0, total });
+    let dir = Scratch::create(file.with_added_extension("verify"))?;
+    let mut store =
+        KvStore::open(&dir.0, &KvIdentity { cluster: "import".into(), node: NodeId(1) }, &KvOptions::default())?;
+    let (meta, mut state) = backup.read()?;
+    store.restore(&meta, &mut state)?;
+    let mut found = Summary { leases: ask::<Vec<i64>>(&mut store, &Query::Leases)?.len(), ..Summary::default() };
+    let mut keys = Some(KeyRange::ALL);
+    while let Some(rest) = keys {
+        let slice: Slice = ask(&mut store, &Query::Slice { range: Range::of(rest), continues: false })?;
+        slice.items.iter().for_each(|item| found.add(item));
+        (found.revision, keys) = (slice.revision, slice.next.map(|start| KeyRange { start, ..KeyRange::ALL }));
+        progress.show("verifying the copy", Amount::Keys { done: found.keys, total });
+    }
+    Ok(found)
+}
+
+/// A folder that is removed when this is dropped.
+struct Scratch(PathBuf);
+
+impl Scratch {
+    /// One that an interrupted import has left is replaced. It has a file that says so.
+    fn create(dir: PathBuf) -> Result<Scratch> {
+        const MARK: &str = "LOG.import";
+        let create = || {
+            if dir.join(MARK).exists() {
+                std::fs::remove_dir_all(&dir)?;
+            }
+            std::fs::create_dir(&dir)?;
+            std::fs::write(dir.join(MARK), "")
+        };
+        create().with_context(|| format!("cannot create {}", dir.display()))?;
+        Ok(Scratch(dir))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // What stays is replaced the next time.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
