@@ -1,5 +1,6 @@
 //! How the leader renews and ends [leases](crate::kv::history::Leases).
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -8,9 +9,9 @@ use raft_node_api::protocol::Response;
 use tokio::time::sleep;
 
 use super::leader::{Admitted, Leader, RETRY_AFTER};
-use super::space::{Purpose, Reservation, Shortage};
+use super::space::{Purpose, Reservation, Shortage, Space};
 use crate::Consistency;
-use crate::kv::history::{self, BRIEF_WORK, Command, Cost, Expired, Failure, MAX_RENEWALS, Query, State};
+use crate::kv::history::{self, BRIEF_WORK, Command, Cost, Expired, Failure, Leases, MAX_RENEWALS, Query, State};
 
 /// Most leases that expire by one entry, and their most bytes unless there is only one.
 const EXPIRED_AT_ONCE: usize = 256;
@@ -41,8 +42,8 @@ pub(super) async fn renew(leader: &Leader, ids: &[i64], encoded: Bytes, must_log
     Ok(leader.propose(encoded, None).await)
 }
 
-fn reserve(leader: &Leader, bytes: u64) -> Result<Reservation, Shortage> {
-    leader.space.reserve(Cost { written: bytes, ..Cost::default() }, Purpose::Delete)
+fn reserve(space: &Arc<Space>, bytes: u64) -> Result<Reservation, Shortage> {
+    space.reserve(Cost { written: bytes, ..Cost::default() }, Purpose::Delete)
 }
 
 /// Carries out a [`Command::Revoke`]. That is never refused: if it cannot be proposed in time, the lease expires as soon
@@ -55,7 +56,7 @@ pub(super) async fn revoke(leader: &Leader, id: i64, encoded: Bytes) -> Result<R
         let is_brief = bytes() <= BRIEF_WORK;
         let turn = if is_brief { None } else { leader.turn().await };
         if (is_brief || turn.is_some())
-            && let Ok(space) = reserve(leader, bytes())
+            && let Ok(space) = reserve(&leader.space, bytes())
         {
             leader.store.leases().begin_to_end(id);
             return Ok(leader.propose(encoded, Some(Admitted { _space: space, _turn: turn })).await);
@@ -77,39 +78,75 @@ pub(super) enum Expiry {
     Nothing,
 }
 
+/// The leases that one entry ends.
+#[derive(Default)]
+struct Choice {
+    /// Each with its last logged renewal.
+    leases: Vec<(i64, u64)>,
+    reservations: Vec<Reservation>,
+    /// Whether others were left out that the disks have no space for.
+    lacks_space: bool,
+}
+
+/// Chooses among the expired leases, and marks them at once, so that no renewal comes in between.
+fn choose(leases: &mut Leases, space: &Arc<Space>, term: Term, now: Instant) -> Choice {
+    let (mut choice, mut all_bytes) = (Choice::default(), 0);
+    for Expired { id, renewed, bytes } in leases.expired(term.0, now).take(EXPIRED_AT_ONCE) {
+        if all_bytes > 0 && all_bytes + bytes > EXPIRED_BYTES {
+            break;
+        }
+        match reserve(space, bytes) {
+            Ok(reservation) => {
+                all_bytes += bytes;
+                choice.leases.push((id, renewed));
+                choice.reservations.push(reservation);
+            }
+            Err(shortage) => choice.lacks_space |= shortage == Shortage::Lasting,
+        }
+    }
+    choice.leases.iter().for_each(|(id, _)| leases.begin_to_end(*id));
+    choice
+}
+
 /// Ends some of the leases whose time is up, as the leader of this term.
 pub(super) async fn expire(leader: &Leader, term: Term) -> Expiry {
-    let (mut ending, mut reservations) = (Vec::new(), Vec::new());
-    let mut otherwise = Expiry::Nothing;
-    {
-        // One lock for the choice and the mark, so that no renewal comes between them.
-        let mut leases = leader.store.leases();
-        let mut all_bytes = 0;
-        for Expired { id, renewed, bytes } in leases.expired(term.0, Instant::now()).take(EXPIRED_AT_ONCE) {
-            if all_bytes > 0 && all_bytes + bytes > EXPIRED_BYTES {
-                break;
-            }
-            match reserve(leader, bytes) {
-                Ok(reservation) => {
-                    all_bytes += bytes;
-                    ending.push((id, renewed));
-                    reservations.push(reservation);
-                }
-                Err(Shortage::Lasting) => otherwise = Expiry::NoSpace,
-                Err(Shortage::Passing) => {}
-            }
-        }
-        ending.iter().for_each(|(id, _)| leases.begin_to_end(*id));
-    }
-    if ending.is_empty() {
-        return otherwise;
+    let Choice { leases, reservations: _reservations, lacks_space } =
+        choose(&mut leader.store.leases(), &leader.space, term, Instant::now());
+    if leases.is_empty() {
+        return if lacks_space { Expiry::NoSpace } else { Expiry::Nothing };
     }
     // In a later term, another leader may have renewed them in between.
-    match leader.raft.propose_in(term, history::encode(&Command::Expire { leases: ending })).await {
+    match leader.raft.propose_in(term, history::encode(&Command::Expire { leases })).await {
         Ok(_) => Expiry::Ended,
         Err(error) => {
             tracing::debug!(%error, "the expiry of leases has failed");
             Expiry::Nothing
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::watch;
+
+    use super::super::space::FreeSpace;
+    use super::*;
+    use crate::kv::history::Progress;
+
+    #[test]
+    fn only_as_many_leases_expire_as_the_disks_take_and_no_renewal_overtakes_their_end() {
+        let progress = Progress { revision: 1, ..Progress::default() };
+        let space = Space::new(watch::channel(progress).1);
+        space.update(progress, FreeSpace { free: 2000, spare: 1000, is_flushed: true }, &[], 0);
+        let (mut leases, begin) = (Leases::default(), Instant::now());
+        leases.enter_term(1, || begin);
+        for (id, bytes) in [(1, 600), (2, 600), (3, 5000), (4, 0)] {
+            leases.set(id, 2, 9, begin);
+            leases.attach(id, bytes);
+        }
+        let later = begin + Duration::from_secs(2);
+        let choice = choose(&mut leases, &space, Term(1), later);
+        assert_eq!((&choice.leases[..], choice.lacks_space), (&[(1, 9), (4, 9)][..], true));
+        assert_eq!([1, 2].map(|id| leases.renew(&[id], later)), [None, Some(vec![2])]);
     }
 }
