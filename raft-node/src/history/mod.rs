@@ -136,6 +136,11 @@ impl History {
         &self.router.raft
     }
 
+    /// The connections on which this node asks the others.
+    pub fn forwarder(&self) -> Forwarder {
+        self.router.forwarder()
+    }
+
     pub fn store(&self) -> &KvMonitor {
         &self.store
     }

@@ -74,6 +74,11 @@ impl Repair {
         matches!(self.0.record.lock().phase, Phase::Joining(_))
     }
 
+    /// Whether the node is leaving for a repair, or has not yet got its place back.
+    pub fn is_running(&self) -> bool {
+        self.0.record.lock().former().is_some()
+    }
+
     /// For the node's status. Times are in seconds since 1970, and 0 for never.
     pub fn counters(&self) -> [(&'static str, u64); 5] {
         let record = self.0.record.lock();
