@@ -4,7 +4,7 @@ use prost::Message as _;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=src/proto");
-    let files = protox::compile(["rpc.proto", "lock.proto", "election.proto"], ["src/proto"])?;
+    let files = protox::compile(["rpc.proto", "lock.proto", "election.proto", "health.proto"], ["src/proto"])?;
     pbjson_build::Builder::new()
         .register_descriptors(&files.encode_to_vec())?
         .preserve_proto_field_names()

@@ -113,6 +113,9 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod history;
 pub mod kv;
+#[cfg(feature = "program")]
+#[doc(hidden)]
+pub mod monitoring;
 #[doc(hidden)]
 pub mod repair;
 mod replica;

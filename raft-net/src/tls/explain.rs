@@ -1,10 +1,10 @@
 //! Why a certificate is refused or a connection has ended, in words for an operator.
 
 use quinn::ConnectionError;
-use rustls::AlertDescription;
+use rustls::{AlertDescription, CertificateError};
 use time::OffsetDateTime;
 
-use crate::text::excerpt;
+use crate::text::{excerpt, harmless};
 use crate::tls::names::CertifiedName;
 
 /// Why a connection or its handshake has ended, in words. "It" is the other end.
@@ -65,6 +65,34 @@ pub(crate) fn out_of_date(is_early: bool, bound: u64, clock: &str, now: u64) -> 
     format!("{what} {}, and {clock} says {}", date(bound), date(now))
 }
 
+/// What a verifier has found wrong with the form or the signature of a certificate, which is "it".
+pub(crate) fn malformed(error: &CertificateError) -> String {
+    const SIGNATURES: &str = "sign with SHA-256 or SHA-384, and a CA key of P-256, P-384, Ed25519 or RSA";
+    match error {
+        CertificateError::Expired => "its validity ends before it begins".to_owned(),
+        CertificateError::BadSignature => {
+            "it is signed by another authority of the CA's name, or the CA's RSA key has fewer than 2048 bits".into()
+        }
+        CertificateError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id: id, .. }
+        | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { public_key_algorithm_id: id, .. } => {
+            let algorithm = unsupported(id).unwrap_or("an algorithm");
+            format!("it is signed using {algorithm}, which is not supported: {SIGNATURES}")
+        }
+        CertificateError::Other(other) => match other.0.downcast_ref() {
+            Some(webpki::Error::CaUsedAsEndEntity) => "it is marked as a CA: issue it with CA:FALSE".into(),
+            Some(webpki::Error::EndEntityUsedAsCa) => "an intermediate certificate is not marked as a CA".into(),
+            Some(webpki::Error::PathLenConstraintViolated) => "the CA allows no chain of this length".into(),
+            Some(webpki::Error::NameConstraintViolation) => "the CA may not sign one of its names".into(),
+            Some(webpki::Error::UnsupportedCertVersion) => {
+                "its chain is not all of X.509 version 3: without extensions, OpenSSL makes version 1".into()
+            }
+            Some(webpki::Error::UnsupportedCriticalExtension) => "it has an unknown critical extension".into(),
+            _ => format!("it is malformed ({other})"),
+        },
+        other => format!("it is malformed ({})", harmless(&other.to_string())),
+    }
+}
+
 pub(crate) fn date(seconds: u64) -> String {
     match i64::try_from(seconds).map(OffsetDateTime::from_unix_timestamp) {
         Ok(Ok(at)) => format!("{} {:02}:{:02}:{:02} UTC", at.date(), at.hour(), at.minute(), at.second()),
@@ -106,7 +134,6 @@ pub(crate) fn contains(bytes: &[u8], part: &[u8]) -> bool {
 mod tests {
     use bytes::Bytes;
     use quinn::{ApplicationClose, ConnectionClose, TransportErrorCode, VarInt};
-    use rustls::CertificateError;
     use rustls::pki_types::UnixTime;
 
     use super::*;

@@ -18,7 +18,7 @@ use rustls::{CertificateError, RootCertStore};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::text::harmless;
-use crate::tls::explain::{out_of_date, unsupported};
+use crate::tls::explain::{malformed, out_of_date};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity, valid_until};
 use crate::tls::pem::Source;
 
@@ -185,7 +185,6 @@ impl TlsIdentity {
 
     /// Puts the verdict of a verifier into words.
     fn refused(&self, error: rustls::Error) -> TlsError {
-        const SIGNATURES: &str = "sign with SHA-256 or SHA-384, and a CA key of P-256, P-384, Ed25519 or RSA";
         let rustls::Error::InvalidCertificate(error) = error else { return error.into() };
         let dated = |is_early, bound: UnixTime, now: UnixTime| {
             let fault = out_of_date(is_early, bound.as_secs(), "this machine's clock", now.as_secs());
@@ -198,7 +197,6 @@ impl TlsIdentity {
             CertificateError::NotValidYetContext { time, not_before } => {
                 return TlsError::NotYetValid(dated(true, not_before, time));
             }
-            CertificateError::Expired => "its validity ends before it begins".to_owned(),
             CertificateError::UnknownIssuer => {
                 let issuer = X509Certificate::from_der(&self.chain[0]).map(|(_, own)| own.issuer().to_string());
                 format!(
@@ -207,10 +205,6 @@ impl TlsIdentity {
                     harmless(&issuer.unwrap_or_default())
                 )
             }
-            CertificateError::BadSignature => {
-                "it is signed by another authority of the CA's name, or the CA's RSA key has fewer than 2048 bits"
-                    .into()
-            }
             CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
                 match self.name.identity {
                     PeerIdentity::Node(_) => "a node needs both serverAuth and clientAuth as its extended key usage",
@@ -218,23 +212,7 @@ impl TlsIdentity {
                 }
                 .to_owned()
             }
-            CertificateError::UnsupportedSignatureAlgorithmContext { signature_algorithm_id: id, .. }
-            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext {
-                public_key_algorithm_id: id, ..
-            } => {
-                let algorithm = unsupported(&id).unwrap_or("an algorithm");
-                format!("it is signed using {algorithm}, which is not supported: {SIGNATURES}")
-            }
-            CertificateError::Other(other) => match other.0.downcast_ref() {
-                Some(webpki::Error::CaUsedAsEndEntity) => "it is marked as a CA: issue it with CA:FALSE".into(),
-                Some(webpki::Error::EndEntityUsedAsCa) => "an intermediate certificate is not marked as a CA".into(),
-                Some(webpki::Error::PathLenConstraintViolated) => "the CA allows no chain of this length".into(),
-                Some(webpki::Error::NameConstraintViolation) => "the CA may not sign one of its names".into(),
-                Some(webpki::Error::UnsupportedCertVersion) => "its chain is not all of X.509 version 3".into(),
-                Some(webpki::Error::UnsupportedCriticalExtension) => "it has an unknown critical extension".into(),
-                _ => format!("it is malformed ({other})"),
-            },
-            other => format!("it is malformed ({})", harmless(&other.to_string())),
+            other => malformed(&other),
         };
         TlsError::Untrusted { cert: self.origin.clone(), reason }
     }

@@ -2,47 +2,260 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{fmt, io};
 
-use rustls::ServerConfig;
-use rustls::server::WebPkiClientVerifier;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, ServerConfig};
+use x509_parser::der_parser::asn1_rs::Tag;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use crate::tls::explain::{malformed, out_of_date};
 use crate::tls::identity::{TlsError, authorities, provider};
-use crate::tls::names::{CertifiedName, NameError, PeerIdentity, valid_until};
+use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::Source;
 
-/// A server that shows `cert`, and demands a certificate that `ca` has signed. Also returns when `cert` expires.
-///
-/// # Errors
-/// [`TlsError`] names the file and what is wrong with it.
-pub fn server_config(ca: &Path, cert: &Path, key: &Path) -> Result<(ServerConfig, SystemTime), TlsError> {
-    let read = |path| Source::read(path).map_err(|(path, source)| TlsError::Read { path, source });
-    let (ca, cert, key) = (read(ca)?, read(cert)?, read(key)?);
-    let (_, roots) = authorities(&ca)?;
-    let mut chain = cert.certificates("certificate")?;
-    let (private_key, own) = key.key(&chain)?;
-    let own = own.ok_or_else(|| TlsError::KeyMismatch { cert: cert.origin.clone(), key: key.origin.clone() })?;
-    chain[..=own].rotate_right(1);
-    let expires =
-        valid_until([&*chain[0]].into_iter()).map_err(|source| TlsError::Name { cert: cert.origin, source })?;
-    let provider = Arc::new(provider());
-    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
-    let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    Ok((config.with_client_cert_verifier(verifier).with_single_cert(chain, private_key)?, expires))
+const CLOCK: &str = "this machine's clock";
+/// How to make a certificate that the port takes from a client.
+const REMEDY: &str = "Make one with `raft-node cert client`, or with `openssl x509 -req -sha256 -extfile FILE`, where \
+                      FILE has the line `extendedKeyUsage=clientAuth`";
+
+/// The certificate of a port, and the authorities of its clients.
+#[derive(Clone)]
+pub struct ServerIdentity {
+    config: Arc<ServerConfig>,
+    certificate: CertificateDer<'static>,
+    /// Where the certificate came from.
+    origin: String,
+    /// When the certificate and its intermediate ones are all valid, in seconds since 1970.
+    not_before: u64,
+    not_after: u64,
 }
 
-/// The name of the client that holds a certificate. That is its common name, unless the certificate is in the form of
-/// [`CertifiedName`]: then it must be for a client of `cluster`. `None`: it names no such client.
-pub fn client_name(der: &[u8], cluster: &str) -> Option<String> {
-    match CertifiedName::from_certificate(der) {
-        Ok(CertifiedName { cluster: own, identity: PeerIdentity::Client { name } }) if own == cluster => Some(name),
-        Err(NameError::Unnamed) => {
-            let (_, certificate) = X509Certificate::from_der(der).ok()?;
-            let name = certificate.subject().iter_common_name().next()?.as_str().ok()?;
-            Some(name.to_owned())
+impl fmt::Debug for ServerIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServerIdentity").field("origin", &self.origin).finish_non_exhaustive()
+    }
+}
+
+impl ServerIdentity {
+    /// A server for HTTP that shows `cert`, and demands a certificate that `ca` has signed. Any authority may have
+    /// signed `cert`, since only the clients need to trust it.
+    ///
+    /// # Errors
+    /// [`TlsError`] names the file and what is wrong with it.
+    pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
+        let (ca, cert, key) = (read(ca)?, read(cert)?, read(key)?);
+        let (authorities, roots) = authorities(&ca)?;
+        let mut chain = cert.certificates("certificate")?;
+        let (private_key, own) = key.key(&chain)?;
+        let origin = cert.origin;
+        let own = own.ok_or_else(|| TlsError::KeyMismatch { cert: origin.clone(), key: key.origin.clone() })?;
+        chain[..=own].rotate_right(1);
+        let certificate = chain[0].clone();
+        if !is_for_servers(&certificate) {
+            let reason = "its extended key usage lacks serverAuth: issue it with that, as `raft-node cert etcd` does";
+            return Err(TlsError::Untrusted { cert: origin, reason: reason.to_owned() });
         }
-        _ => None,
+        let (not_before, not_after) = validity(&chain, &authorities);
+
+        let provider = Arc::new(provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
+        // `with_single_cert` would refuse certificates that many clients take, such as those of X.509 version 1.
+        let shown = CertifiedKey::new(chain, provider.key_provider.load_private_key(private_key)?);
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let identity = ServerIdentity { config: Arc::new(config), certificate, origin, not_before, not_after };
+        identity.check_at(SystemTime::now())?;
+        Ok(identity)
+    }
+
+    /// For accepting connections.
+    pub fn config(&self) -> Arc<ServerConfig> {
+        self.config.clone()
+    }
+
+    /// When the certificate expires, or one of the intermediate ones, if that is sooner.
+    pub fn valid_until(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(self.not_after)
+    }
+
+    /// Checks the dates, as clients do whose clocks say `now`.
+    ///
+    /// # Errors
+    /// [`TlsError::Expired`] or [`TlsError::NotYetValid`], with the date and `now` in words.
+    pub fn check_at(&self, now: SystemTime) -> Result<(), TlsError> {
+        let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let dated =
+            |is_early, bound| format!("certificate ({}) {}", self.origin, out_of_date(is_early, bound, CLOCK, now));
+        if now > self.not_after {
+            return Err(TlsError::Expired(dated(false, self.not_after)));
+        }
+        if now < self.not_before {
+            return Err(TlsError::NotYetValid(dated(true, self.not_before)));
+        }
+        Ok(())
+    }
+
+    /// Whether the certificate has this host name or IP address among its subject alternative names.
+    pub fn names(&self, host: &str) -> bool {
+        let (Ok(own), Ok(host)) = (ParsedCertificate::try_from(&self.certificate), ServerName::try_from(host)) else {
+            return false;
+        };
+        rustls::client::verify_server_name(&own, &host).is_ok()
+    }
+}
+
+fn read(path: &Path) -> Result<Source, TlsError> {
+    Source::read(path).map_err(|(path, source)| TlsError::Read { path, source })
+}
+
+fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate)
+}
+
+/// A certificate that names no usage is for any.
+fn is_for_servers(der: &CertificateDer<'_>) -> bool {
+    let Some(certificate) = parse(der) else { return false };
+    certificate.extended_key_usage().ok().flatten().is_none_or(|usage| usage.value.server_auth || usage.value.any)
+}
+
+/// The latest beginning and the earliest end on the way from the first certificate of `chain` to its authority. Files
+/// often hold more, such as an intermediate certificate that has been renewed, and clients pass over these.
+fn validity(chain: &[CertificateDer<'_>], authorities: &[CertificateDer<'_>]) -> (u64, u64) {
+    let authorities: Vec<_> = authorities.iter().filter_map(parse).collect();
+    let is_intermediate = |it: &X509Certificate<'_>| {
+        it.subject() != it.issuer() && authorities.iter().all(|ca| ca.subject() != it.subject())
+    };
+    let mut rest: Vec<_> = chain.iter().skip(1).filter_map(parse).filter(is_intermediate).collect();
+    rest.sort_by_key(|it| it.validity().not_after.timestamp());
+    let (mut not_before, mut not_after) = (0, i64::MAX);
+    let mut next = chain.first().and_then(parse);
+    while let Some(certificate) = next {
+        not_before = not_before.max(certificate.validity().not_before.timestamp());
+        not_after = not_after.min(certificate.validity().not_after.timestamp());
+        next = rest.iter().rposition(|it| it.subject() == certificate.issuer()).map(|at| rest.remove(at));
+    }
+    (not_before.try_into().unwrap_or(0), not_after.try_into().unwrap_or(0))
+}
+
+/// Whether all authorities in the file `ca` are also in the file `among`. Reads only regular files, since a pipe can be
+/// read only once.
+pub fn is_among(ca: &Path, among: &Path) -> bool {
+    let certificates = |path: &Path| read(path).and_then(|file| file.certificates("CA certificate")).ok();
+    if ca == among {
+        return true;
+    }
+    if !ca.is_file() || !among.is_file() {
+        return false;
+    }
+    certificates(ca).zip(certificates(among)).is_some_and(|(some, all)| some.iter().all(|one| all.contains(one)))
+}
+
+/// Why the holder of a valid certificate is no client of a cluster.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotAClient {
+    /// It is a node, or a client of another cluster.
+    #[error("its certificate is for {0}, not for a client of this cluster: make one with `raft-node cert client`")]
+    Other(CertifiedName),
+    /// There is no telling who it is.
+    #[error("{0}: make another with `raft-node cert client`")]
+    Unclear(NameError),
+}
+
+/// The name of the client that holds a certificate, if it has one. That is its common name, unless the certificate has
+/// a name in the form of [`CertifiedName`]: then it must be for a client of `cluster`.
+///
+/// # Errors
+/// See [`NotAClient`].
+pub fn client_name(der: &CertificateDer<'_>, cluster: &str) -> Result<Option<String>, NotAClient> {
+    let certified = match CertifiedName::from_certificate(der) {
+        Ok(certified) => certified,
+        Err(NameError::Unnamed) => {
+            let name = common_name(der);
+            match name.as_deref().and_then(CertifiedName::from_dns_name) {
+                Some(certified) => certified,
+                None => return Ok(name),
+            }
+        }
+        Err(error) => return Err(NotAClient::Unclear(error)),
+    };
+    match certified {
+        CertifiedName { cluster: own, identity: PeerIdentity::Client { name } } if own == cluster => Ok(Some(name)),
+        other => Err(NotAClient::Other(other)),
+    }
+}
+
+fn common_name(der: &CertificateDer<'_>) -> Option<String> {
+    let certificate = parse(der)?;
+    let value = certificate.subject().iter_common_name().next()?.attr_value();
+    // Older tools use these two encodings for a name with a character such as `_`.
+    let name = match value.tag() {
+        Tag::T61String => value.data.iter().copied().map(char::from).collect(),
+        Tag::BmpString => {
+            let units: Vec<_> = value.data.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
+            String::from_utf16(&units).ok()?
+        }
+        _ => String::from_utf8(value.data.to_vec()).ok()?,
+    };
+    Some(name).filter(|name| !name.is_empty())
+}
+
+/// Why the handshake with a client has failed, in words and with a remedy. "It" is the client. `None` if it has just
+/// gone away, as a probe of the port does.
+pub fn explain_handshake(error: &io::Error) -> Option<String> {
+    Some(match error.get_ref()?.downcast_ref()? {
+        Error::InvalidCertificate(error) => format!("its certificate cannot be used: {}. {REMEDY}", fault(error)),
+        Error::NoCertificatesPresented => {
+            format!("it has shown no certificate: it has none, or none of the port's authority. {REMEDY}")
+        }
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "it does not speak TLS: give it an https:// URL and a certificate".to_owned()
+        }
+        Error::AlertReceived(
+            alert @ (AlertDescription::BadCertificate
+            | AlertDescription::CertificateExpired
+            | AlertDescription::CertificateUnknown
+            | AlertDescription::UnknownCA
+            | AlertDescription::UnsupportedCertificate),
+        ) => format!(
+            "it refuses the port's certificate ({alert:?}): it must trust the authority of that, and dial a host that is \
+             named there. `raft-node cert etcd --host HOST` makes one"
+        ),
+        Error::PeerIncompatible(what) => {
+            format!("it needs TLS 1.2 or 1.3, with ECDHE and with AES-GCM or ChaCha20 ({what:?})")
+        }
+        other => format!("TLS: {other}"),
+    })
+}
+
+/// What is wrong with a client's certificate, which is "it".
+fn fault(error: &CertificateError) -> String {
+    match error {
+        CertificateError::ExpiredContext { time, not_after } => {
+            format!("it {}", out_of_date(false, not_after.as_secs(), CLOCK, time.as_secs()))
+        }
+        CertificateError::NotValidYetContext { time, not_before } => {
+            format!("it {}", out_of_date(true, not_before.as_secs(), CLOCK, time.as_secs()))
+        }
+        CertificateError::UnknownIssuer => {
+            "it is signed by another authority than the port's CA; or an intermediate certificate is missing behind it, \
+             or is not of X.509 version 3"
+                .to_owned()
+        }
+        CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
+            "its extended key usage, or that of an intermediate certificate, lacks clientAuth".to_owned()
+        }
+        CertificateError::BadSignature => {
+            "it is signed by another authority of the CA's name, or an RSA key has fewer than 2048 bits".to_owned()
+        }
+        other => malformed(other),
     }
 }
 
@@ -60,9 +273,9 @@ mod tests {
             let certificates = Source::in_memory(&issued.unwrap().cert_pem).certificates("certificate").unwrap();
             client_name(&certificates[0], "prod")
         };
-        assert_eq!(name(ca.issue_client("prod", "shop", DEFAULT_VALIDITY)).as_deref(), Some("shop"));
-        assert_eq!(name(ca.issue_client("test", "shop", DEFAULT_VALIDITY)), None);
-        assert_eq!(name(ca.issue_node("prod", NodeId(1), DEFAULT_VALIDITY)), None);
-        assert_eq!(name(ca.issue_server(&["db.example".into()], DEFAULT_VALIDITY)).as_deref(), Some("db.example"));
+        assert_eq!(name(ca.issue_client("prod", "shop", DEFAULT_VALIDITY)), Ok(Some("shop".into())));
+        assert!(name(ca.issue_client("test", "shop", DEFAULT_VALIDITY)).is_err());
+        assert!(name(ca.issue_node("prod", NodeId(1), DEFAULT_VALIDITY)).is_err());
+        assert_eq!(name(ca.issue_server(&["db.example".into()], DEFAULT_VALIDITY)), Ok(Some("db.example".into())));
     }
 }

@@ -16,3 +16,9 @@ macro_rules! packages {
 }
 
 packages!(mvccpb, etcdserverpb, v3lockpb, v3electionpb);
+
+/// The package `grpc.health.v1`.
+pub mod health {
+    include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.rs"));
+    include!(concat!(env!("OUT_DIR"), "/grpc.health.v1.serde.rs"));
+}

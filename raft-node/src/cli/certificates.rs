@@ -1,12 +1,13 @@
-//! Keeps a node's certificate valid: files that were replaced are read again without a restart, and the log warns
-//! before the certificate expires.
+//! Keeps a node's certificates valid: files that were replaced are read again without a restart, and the log warns
+//! before a certificate expires.
 
 use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use raft_core::NodeId;
-use raft_net::TlsIdentity;
+use raft_net::tcp::ServerIdentity;
+use raft_net::{TlsError, TlsIdentity};
 use raft_node::config::TlsFiles;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -22,31 +23,80 @@ const TOLD_EVERY: Duration = Duration::from_hours(24);
 /// Contents of the files (authority, certificate, key); `None` for one that cannot be read.
 type Contents = [Option<Vec<u8>>; 3];
 
-/// The files of a node's certificate.
-pub(super) struct Certificates {
+/// A certificate that is loaded: that of the node, or that of its port for etcd's API.
+pub(super) trait Identity {
+    /// What the log calls it.
+    const NAME: &str;
+    /// What the log says of new files that cannot be used.
+    const UNUSABLE: &str;
+
+    fn expires(&self) -> SystemTime;
+}
+
+impl Identity for TlsIdentity {
+    const NAME: &str = "the certificate";
+    const UNUSABLE: &str = "the certificate's files have changed, and cannot be used: the one before stays in use";
+
+    fn expires(&self) -> SystemTime {
+        self.valid_until()
+    }
+}
+
+impl Identity for ServerIdentity {
+    const NAME: &str = "the certificate of `[etcd]`";
+    const UNUSABLE: &str = "the files of `[etcd]` have changed, and cannot be used: those before stay in use";
+
+    fn expires(&self) -> SystemTime {
+        self.valid_until()
+    }
+}
+
+/// Loads the files, and checks them.
+type Load<T> = Box<dyn Fn(&TlsFiles) -> Result<T, TlsError> + Send + Sync>;
+
+/// The files of a certificate.
+pub(super) struct Certificates<T> {
     files: TlsFiles,
-    owner: (String, NodeId),
+    load: Load<T>,
     /// The files that are in use.
     used: Contents,
     /// The files at the last check.
     seen: Contents,
     /// Whether it has been logged that the files in `seen` cannot be used.
     is_told: bool,
-    current: watch::Sender<TlsIdentity>,
+    current: watch::Sender<T>,
 }
 
-impl Certificates {
-    /// Loads them for the first time.
-    pub(super) fn load(files: TlsFiles, cluster: &str, id: NodeId) -> Result<Self, raft_net::TlsError> {
+impl Certificates<TlsIdentity> {
+    /// Loads those of a node.
+    pub(super) fn load(files: TlsFiles, cluster: &str, id: NodeId) -> Result<Self, TlsError> {
+        let cluster = cluster.to_owned();
+        let load = move |files: &TlsFiles| {
+            let tls = files.load()?;
+            tls.expect_node(&cluster, id)?;
+            Ok(tls)
+        };
+        Self::new(files, Box::new(load))
+    }
+}
+
+impl Certificates<ServerIdentity> {
+    /// Loads those of `[etcd]`.
+    pub(super) fn load_for_port(files: TlsFiles) -> Result<Self, TlsError> {
+        Self::new(files, Box::new(|files| ServerIdentity::load(&files.ca, &files.cert, &files.key)))
+    }
+}
+
+impl<T: Identity> Certificates<T> {
+    fn new(files: TlsFiles, load: Load<T>) -> Result<Self, TlsError> {
         // Read before they are loaded, so that a change in between is noticed at the next check.
         let used = contents(&files);
-        let tls = load(&files, cluster, id)?;
-        let owner = (cluster.to_owned(), id);
-        Ok(Certificates { files, owner, seen: used.clone(), used, is_told: false, current: watch::Sender::new(tls) })
+        let current = watch::Sender::new(load(&files)?);
+        Ok(Certificates { files, load, seen: used.clone(), used, is_told: false, current })
     }
 
     /// The certificate in use, as it changes.
-    pub(super) fn current(&self) -> watch::Receiver<TlsIdentity> {
+    pub(super) fn current(&self) -> watch::Receiver<T> {
         self.current.subscribe()
     }
 
@@ -57,12 +107,12 @@ impl Certificates {
             if self.look() {
                 told_at = None;
             }
-            let left = self.current.borrow().valid_until().duration_since(SystemTime::now()).unwrap_or_default();
+            let left = self.current.borrow().expires().duration_since(SystemTime::now()).unwrap_or_default();
             if left < EXPIRES_SOON && told_at.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
                 told_at = Some(Instant::now());
                 let (cert, days) = (self.files.cert.display(), left.as_secs() / (24 * 3600));
                 let what = if left.is_zero() { "has expired" } else { "expires soon" };
-                tracing::warn!(%cert, days, "the certificate {what}: replace its files; no restart is needed");
+                tracing::warn!(%cert, days, "{} {what}: replace its files; no restart is needed", T::NAME);
             }
             if tokio::time::timeout(LOOKS_EVERY, reload.notified()).await.is_ok() {
                 // Whoever asks has finished writing them.
@@ -81,9 +131,9 @@ impl Certificates {
         if self.seen == self.used {
             return false;
         }
-        match load(&self.files, &self.owner.0, self.owner.1) {
+        match (self.load)(&self.files) {
             Ok(tls) => {
-                tracing::info!(cert = %self.files.cert.display(), "the certificate was replaced");
+                tracing::info!(cert = %self.files.cert.display(), "{} was replaced", T::NAME);
                 self.used.clone_from(&self.seen);
                 self.current.send_replace(tls);
                 true
@@ -92,18 +142,12 @@ impl Certificates {
                 // The files are tried again at each check, since the certificate may become valid in a moment. The
                 // error is logged once for each change of the files.
                 if !std::mem::replace(&mut self.is_told, true) {
-                    tracing::error!(%error, "the certificate's files have changed, and cannot be used: the one before stays in use");
+                    tracing::error!(%error, "{}", T::UNUSABLE);
                 }
                 false
             }
         }
     }
-}
-
-fn load(files: &TlsFiles, cluster: &str, id: NodeId) -> Result<TlsIdentity, raft_net::TlsError> {
-    let tls = files.load()?;
-    tls.expect_node(cluster, id)?;
-    Ok(tls)
 }
 
 fn contents(files: &TlsFiles) -> Contents {

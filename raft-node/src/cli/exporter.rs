@@ -1,5 +1,5 @@
-//! Monitoring over HTTP: `/metrics` has the node's state and counters for Prometheus, `/health` says whether it is
-//! ready, and `/` is the status page.
+//! Monitoring over HTTP: `/metrics` has the node's state and counters for Prometheus, `/health`, `/readyz` and `/livez`
+//! say how it is, and `/` is the status page.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,7 +25,9 @@ use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Service, ServiceLimits};
-use raft_node::{Consistency, Durations, Raft};
+use raft_node::monitoring::probes::{self, Probe};
+use raft_node::monitoring::{ANSWER_WITHIN, Health, in_time};
+use raft_node::{Durations, Raft};
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
@@ -42,8 +44,7 @@ const CONNECTIONS: usize = 16;
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Pause after a connection could not be accepted (because there are too many open files, say).
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long the node may take to answer for a request.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const STARTING: &str = "it is starting: it opens and verifies its store and its log";
 
 /// Counters of the node: the name in its status, the name in Prometheus (which adds `_total`), and what is counted.
 const COUNTERS: [(&str, &str, &str); 18] = [
@@ -132,12 +133,12 @@ pub(super) struct Node {
 impl Node {
     fn running(&self) -> Result<Raft, String> {
         let raft = self.raft.borrow().clone();
-        raft.ok_or_else(|| "it is starting: it opens and verifies its store and its log".to_owned())
+        raft.ok_or_else(|| STARTING.to_owned())
     }
 
     async fn metrics(&self) -> Result<String, String> {
         let raft = self.running()?;
-        let status = in_time(raft.status(), "it does not answer").await?;
+        let status = status_in_time(&raft).await?;
         let NodeStatus { mut metrics, not_ready, .. } = self.describe(&raft, &status);
         metrics.insert("ready".to_owned(), u64::from(not_ready.is_empty()));
         Ok(render(status, metrics, waits(&raft), &self.more))
@@ -145,7 +146,7 @@ impl Node {
 
     async fn status(&self) -> Result<NodeStatus, String> {
         let raft = self.running()?;
-        Ok(self.describe(&raft, &in_time(raft.status(), "it does not answer").await?))
+        Ok(self.describe(&raft, &status_in_time(&raft).await?))
     }
 
     /// What `raft-node status` would be told. It takes no connection, so it works with an expired certificate, too.
@@ -155,27 +156,27 @@ impl Node {
         service.metrics(Arc::new(move || counters.clone())).not_ready(move || problem.clone()).describe(raft, status)
     }
 
+    fn health(&self) -> Result<&Health, String> {
+        self.running()?;
+        self.findings.health.get().ok_or_else(|| STARTING.to_owned())
+    }
+
     /// Fails with the reason why a client could not use the node now.
-    async fn health(&self) -> Result<String, String> {
-        let raft = self.running()?;
-        if let Some(why) = self.findings.last().problem {
-            return Err(why);
-        }
-        if let Some(why) = in_time(raft.not_ready(), "it does not answer").await? {
-            return Err(why);
-        }
-        // Whatever the node believes: this takes a leader with a majority, all committed entries, and the state machine.
-        let read = raft.read(Bytes::new(), Consistency::Linearizable);
-        in_time(read, "it cannot serve a linearizable read").await?;
+    async fn ready(&self, query: Option<&str>) -> Result<String, String> {
+        probes::health(self.health()?, query).await.map_err(|unhealthy| unhealthy.why)?;
         Ok("ready\n".to_owned())
+    }
+
+    async fn probe(&self, probe: Probe) -> (StatusCode, String) {
+        match self.health() {
+            Ok(health) => probe.answer(health).await,
+            Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        }
     }
 }
 
-async fn in_time<T>(answer: impl Future<Output = Result<T, impl fmt::Display>>, failure: &str) -> Result<T, String> {
-    match tokio::time::timeout(ANSWER_WITHIN, answer).await {
-        Ok(answer) => answer.map_err(|error| format!("{failure}: {error}")),
-        Err(_) => Err(format!("{failure} within {ANSWER_WITHIN:?}")),
-    }
+async fn status_in_time(raft: &Raft) -> Result<Status, String> {
+    in_time(raft.status(), ANSWER_WITHIN, "it does not answer").await
 }
 
 /// Answers requests until it is dropped.
@@ -224,8 +225,14 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Ful
     let (code, kind, text) = match request.uri().path() {
         "/" => (StatusCode::OK, HTML, node.page.render(node.status().await, request.uri().query()).await),
         "/metrics" => answer(OPEN_METRICS, node.metrics().await),
-        "/health" => answer(PLAIN, node.health().await),
-        _ => (StatusCode::NOT_FOUND, PLAIN, "there are /, /metrics and /health\n".to_owned()),
+        "/health" => answer(PLAIN, node.ready(request.uri().query()).await),
+        _ => match Probe::of(request.uri()) {
+            Some(probe) => {
+                let (code, text) = node.probe(probe).await;
+                (code, PLAIN, text)
+            }
+            None => (StatusCode::NOT_FOUND, PLAIN, "there are /, /metrics, /health, /readyz and /livez\n".to_owned()),
+        },
     };
     let mut response = Response::new(Full::from(text));
     *response.status_mut() = code;

@@ -2,13 +2,16 @@
 //! better.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
+use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId, Status};
 use raft_net::TlsIdentity;
+use raft_net::tcp::ServerIdentity;
 use raft_node::config::{Limits, NodeConfig};
 use raft_node::kv::KvMonitor;
+use raft_node::monitoring::{Health, Problems};
 use raft_node::{Damage, Raft};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -34,7 +37,13 @@ const SNAPSHOT_STAYS: Duration = Duration::from_mins(10);
 pub(super) struct Findings {
     pub(super) quota: Quota,
     pub(super) checks: Found,
-    pub(super) repair: std::sync::OnceLock<raft_node::repair::Repair>,
+    pub(super) repair: OnceLock<raft_node::repair::Repair>,
+    /// There once the node runs.
+    pub(super) health: OnceLock<Health>,
+    /// What `health` goes by.
+    pub(super) problems: watch::Sender<Problems>,
+    /// The certificate of `[etcd]`, if there is one.
+    pub(super) port_certificate: OnceLock<watch::Receiver<ServerIdentity>>,
     last: watch::Sender<Look>,
     /// In seconds since 1970; `None` before the first look.
     pub(super) certificate_expires: watch::Sender<Option<u64>>,
@@ -52,6 +61,12 @@ impl Findings {
     pub(super) fn last(&self) -> Look {
         self.last.borrow().clone()
     }
+
+    /// In seconds since 1970.
+    pub(super) fn port_certificate_expires(&self) -> Option<u64> {
+        let expires = self.port_certificate.get()?.borrow().valid_until();
+        Some(expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs())
+    }
 }
 
 pub(super) struct Monitor {
@@ -63,7 +78,9 @@ pub(super) struct Monitor {
     store: KvMonitor,
     findings: Arc<Findings>,
     progress: Progress,
-    stale: StaleFile,
+    /// `None` once the node stops.
+    stale: Arc<Mutex<Option<StaleFile>>>,
+    updating_stale: Option<JoinHandle<()>>,
     comparison: StoreComparison,
     /// The report that is sent next.
     report: Option<Report>,
@@ -89,7 +106,8 @@ impl Monitor {
             store,
             findings,
             progress: Progress::default(),
-            stale: StaleFile::new(&config.data_dir, Instant::now()),
+            stale: Arc::new(Mutex::new(Some(StaleFile::new(&config.data_dir, Instant::now())))),
+            updating_stale: None,
             comparison: StoreComparison::default(),
             report: None,
             handing_over: None,
@@ -125,8 +143,12 @@ impl Monitor {
 
     /// The node is about to be stopped.
     pub(super) fn stop(&mut self) {
-        self.stale.stop(Instant::now());
-        self.findings.last.send_modify(|look| look.problem = Some("it is stopping".to_owned()));
+        let problem = Some("it is stopping".to_owned());
+        self.findings.last.send_modify(|look| look.problem.clone_from(&problem));
+        self.findings.problems.send_replace(Problems { first: problem.clone(), besides_space: problem });
+        if let Some(mut stale) = self.stale.lock().take() {
+            stale.stop(Instant::now());
+        }
     }
 
     fn look(&mut self, raft: &Raft, status: &Status) {
@@ -134,7 +156,7 @@ impl Monitor {
         self.findings.certificate_expires.send_replace(Some(expires.as_secs()));
         let (now, time) = (Instant::now(), SystemTime::now());
         let clock = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        self.stale.update(status, now);
+        self.update_stale(status, now);
         self.comparison.look(raft, &status.membership, &self.store, &self.findings.checks);
         // If the directory is gone, the node is about to notice.
         let Ok(disk) = Disk::of(&self.data_dir) else { return };
@@ -151,10 +173,14 @@ impl Monitor {
         self.findings.quota.renew(for_puts, when_used_up);
         let not_committed = self.progress.not_committed(status, now);
         let can_serve = unfit.is_none();
+        let besides_space = unfit.clone().or_else(|| not_committed.clone()).or_else(|| self.connections(raft));
         let problem = unfit.or(no_room).or(not_committed).or_else(|| self.connections(raft));
         let report = *self.report.insert(Report { can_serve, room, clock, is_healthy: problem.is_none() });
 
-        let problem = problem.or_else(|| voters.unhealthy_leader(status.leader));
+        // Not in the report: the other nodes forward to this one without that port.
+        let port = self.port_certificate(time);
+        let problem = problem.or_else(|| port.clone()).or_else(|| voters.unhealthy_leader(status.leader));
+        self.findings.problems.send_replace(Problems { first: problem.clone(), besides_space: besides_space.or(port) });
         let before = self.findings.last.send_replace(Look { problem: problem.clone(), disk: Some((disk, reserve)) });
         match (before.problem, problem) {
             (None, Some(why)) => tracing::warn!("this node cannot serve: {why}"),
@@ -163,6 +189,23 @@ impl Monitor {
         }
         self.set_priority(raft, report, reserve);
         self.hand_over(raft, status, voters.better_leaders(report));
+    }
+
+    /// Writes on another thread: this one also serves the metrics port, which must answer while the disk hangs.
+    fn update_stale(&mut self, status: &Status, now: Instant) {
+        if self.updating_stale.as_ref().is_none_or(JoinHandle::is_finished) {
+            let (stale, status) = (self.stale.clone(), status.clone());
+            self.updating_stale = Some(tokio::task::spawn_blocking(move || {
+                if let Some(stale) = &mut *stale.lock() {
+                    stale.update(&status, now);
+                }
+            }));
+        }
+    }
+
+    fn port_certificate(&self, time: SystemTime) -> Option<String> {
+        let error = self.findings.port_certificate.get()?.borrow().check_at(time).err()?;
+        Some(format!("no client can connect to its etcd port: {error}"))
     }
 
     fn certificate(&self, time: SystemTime) -> Option<String> {

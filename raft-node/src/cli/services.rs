@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result};
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use raft_net::TlsIdentity;
+use raft_net::tcp::ServerIdentity;
 use raft_node::Raft;
 use raft_node::config::NodeConfig;
 #[cfg(feature = "etcd")]
@@ -13,11 +14,13 @@ use raft_node::etcd;
 use raft_node::history::{Duties, History};
 use raft_node::kv::KvMonitor;
 use raft_node::kv::history::Phase;
-use tokio::sync::watch;
+use raft_node::monitoring::Health;
+use tokio::sync::{Notify, watch};
 
 use super::admission::Disks;
-use super::founding;
+use super::certificates::Certificates;
 use super::monitor::Findings;
+use super::{founding, output};
 
 /// Adds the metrics of history and of the API.
 pub(super) type Register = Box<dyn Fn(&mut Registry) + Send + Sync>;
@@ -27,39 +30,69 @@ pub(super) struct Services {
     config: NodeConfig,
     duties: Duties,
     store: Arc<std::sync::OnceLock<KvMonitor>>,
+    /// Those of `[etcd]`, until they are [kept](Self::keep_certificates).
+    certificates: Option<Certificates<ServerIdentity>>,
     #[cfg(feature = "etcd")]
     port: Option<etcd::Port>,
     #[cfg(feature = "etcd")]
     server: Option<etcd::Server>,
 }
 
-/// Checks what a start would need for `[etcd]`.
+/// Checks what a start would need for `[etcd]`, and prints what it would warn of.
 pub(super) fn check(config: &NodeConfig) -> Result<()> {
-    let Some(etcd) = &config.etcd else { return Ok(()) };
+    for warning in warnings(config, port_certificates(config)?.as_ref()) {
+        output::hint(&format!("warning: {warning}"));
+    }
+    Ok(())
+}
+
+fn port_certificates(config: &NodeConfig) -> Result<Option<Certificates<ServerIdentity>>> {
+    let Some(etcd) = &config.etcd else { return Ok(None) };
     anyhow::ensure!(
         cfg!(feature = "etcd"),
         "`[etcd]` cannot listen at {}: this build lacks the feature `etcd`",
         etcd.listen
     );
-    #[cfg(feature = "etcd")]
-    etcd.tls.iter().try_for_each(etcd::check_certificates).context("the certificates of `[etcd]` cannot be used")?;
-    Ok(())
+    etcd.tls.clone().map(Certificates::load_for_port).transpose().context("the certificates of `[etcd]` cannot be used")
+}
+
+/// Settings for the port that can be meant, but are more likely mistakes.
+fn warnings(config: &NodeConfig, certificates: Option<&Certificates<ServerIdentity>>) -> Vec<String> {
+    let (Some(etcd), Some(certificates)) = (&config.etcd, certificates) else { return Vec::new() };
+    let mut warnings = config.access.warnings(&config.cluster);
+    let address = etcd.advertise.trim_start_matches("https://");
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    if !certificates.current().borrow().names(host) {
+        warnings.push(format!(
+            "the certificate of `[etcd]` lacks {host} as a subject alternative name, so most clients will refuse it at \
+             {}: `raft-node cert etcd --host {host}` makes one that has it",
+            etcd.advertise
+        ));
+    }
+    warnings
 }
 
 impl Services {
     pub(super) fn prepare(config: &NodeConfig) -> Result<Self> {
-        check(config)?;
+        let certificates = port_certificates(config)?;
+        for warning in warnings(config, certificates.as_ref()) {
+            tracing::warn!("{warning}");
+        }
         let (retention, election_timeout) = (config.history_retention, config.raft.election_timeout);
         let duties =
             Duties { url: None, founded: !config.join && !founding::has_log(config), retention, election_timeout };
         #[cfg(feature = "etcd")]
-        let port = config.etcd.as_ref().map(etcd::Port::bind).transpose()?;
+        let port =
+            config.etcd.as_ref().map(|etcd| etcd::Port::bind(etcd, certificates.as_ref().map(Certificates::current)));
+        #[cfg(feature = "etcd")]
+        let port = port.transpose()?;
         #[cfg(feature = "etcd")]
         let duties = Duties { url: port.as_ref().map(etcd::Port::url), ..duties };
         Ok(Services {
             config: config.clone(),
             duties,
             store: Arc::default(),
+            certificates,
             #[cfg(feature = "etcd")]
             port,
             #[cfg(feature = "etcd")]
@@ -97,6 +130,11 @@ impl Services {
         findings: &Arc<Findings>,
     ) -> Result<()> {
         let mut progress = self.store.get_or_init(|| store.clone()).progress();
+        let health = Health::new(raft.clone(), store.progress(), findings.problems.subscribe());
+        findings.health.get_or_init(|| health.clone());
+        if let Some(certificates) = &self.certificates {
+            findings.port_certificate.get_or_init(|| certificates.current());
+        }
         let disks = Disks { findings: findings.clone(), store: store.clone(), data_dir: self.config.data_dir.clone() };
         let (raft, room, duties) = (raft.clone(), Arc::new(disks), self.duties.clone());
         let start =
@@ -104,16 +142,15 @@ impl Services {
         #[cfg(feature = "etcd")]
         if let Some(port) = self.port.take() {
             let NodeConfig { cluster, data_dir, access, raft, .. } = self.config.clone();
-            let findings = findings.clone();
-            let (problem, election_timeout) = (Box::new(move || findings.last().problem), raft.election_timeout);
             self.server = Some(port.serve(etcd::Node {
                 history: start()?,
                 cluster,
                 data_dir,
                 access,
-                election_timeout,
-                problem,
-            })?);
+                election_timeout: raft.election_timeout,
+                health: health.needing_history(),
+                repair: findings.repair.get().cloned(),
+            }));
             return Ok(());
         }
         // A node without history needs no socket for forwarding.
@@ -126,6 +163,22 @@ impl Services {
             }
         });
         Ok(())
+    }
+
+    /// Watches the files of the `node`'s certificate, and those of `[etcd]`. Both are read at once on a `reload`.
+    pub(super) fn keep_certificates(&mut self, node: Certificates<TlsIdentity>, reload: Arc<Notify>) {
+        let (for_node, for_port) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+        tokio::spawn(node.keep(for_node.clone()));
+        if let Some(port) = self.certificates.take() {
+            tokio::spawn(port.keep(for_port.clone()));
+        }
+        tokio::spawn(async move {
+            loop {
+                reload.notified().await;
+                for_node.notify_one();
+                for_port.notify_one();
+            }
+        });
     }
 
     /// Before the node stops, so that the requests in progress get their answers.

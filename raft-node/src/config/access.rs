@@ -19,15 +19,56 @@ pub struct Access {
 }
 
 impl Access {
-    /// Refuses names that no certificate can have: the reader that is meant by one would be allowed to write.
-    pub(super) fn validate(&self, source: &Source<'_>, cluster: &str) -> Result<(), ConfigError> {
-        let administrators = self.administrators.iter().flatten().map(|name| ("access.administrators", name));
-        for (key, name) in administrators.chain(self.readers.iter().map(|name| ("access.readers", name))) {
-            if let Err(error) = CertifiedName::client(cluster, name).dns_name() {
+    /// Refuses names that no certificate can have: the reader that is meant by one would be allowed to write. If the
+    /// port of etcd's API `has_other_authority` than the cluster's, a certificate there may have nearly any name.
+    pub(super) fn validate(
+        &self,
+        source: &Source<'_>,
+        cluster: &str,
+        has_other_authority: bool,
+    ) -> Result<(), ConfigError> {
+        for (key, name) in self.names() {
+            let Err(error) = CertifiedName::client(cluster, name).dns_name() else { continue };
+            if CertifiedName::from_dns_name(&name.trim().to_ascii_lowercase()).is_some() {
+                let problem = format!(
+                    "has a name that no client can have: `{name}`. Write only what was given to `cert client --name`, \
+                     which is the part before `.client`"
+                );
+                return Err(source.invalid(key, problem));
+            }
+            if !has_other_authority {
                 return Err(source.invalid(key, format!("has a name that no client can have: {error}")));
             }
         }
         Ok(())
+    }
+
+    /// A warning for each name that only a certificate of another authority than the cluster's can have.
+    #[doc(hidden)]
+    pub fn warnings(&self, cluster: &str) -> Vec<String> {
+        let foreign = self.names().filter(|(_, name)| CertifiedName::client(cluster, *name).dns_name().is_err());
+        let warning = |(key, name): (&str, &String)| {
+            let name = raft_net::harmless(name);
+            format!(
+                "`{key}` has `{name}`, which no certificate from `raft-node cert client` can have: it applies only at \
+                 the etcd port, to exactly this common name"
+            )
+        };
+        foreign.map(warning).collect()
+    }
+
+    /// All names, each with the key of its list.
+    fn names(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let administrators = self.administrators.iter().flatten().map(|name| ("access.administrators", name));
+        administrators.chain(self.readers.iter().map(|name| ("access.readers", name)))
+    }
+
+    pub(crate) fn may_write(&self, client: &str) -> bool {
+        !self.readers.contains(client)
+    }
+
+    pub(crate) fn may_administer(&self, client: &str) -> bool {
+        self.may_write(client) && self.administrators.as_ref().is_none_or(|all| all.contains(client))
     }
 
     /// Checks whether `client` may make this request.
@@ -35,13 +76,11 @@ impl Access {
     /// # Errors
     /// The response that the client gets instead.
     pub fn admit(&self, client: &str, request: &Request) -> Result<(), Response> {
-        let administers = || self.administrators.as_ref().is_none_or(|all| all.contains(client));
-        let is_writer = || !self.readers.contains(client);
         let (may, what) = match request {
             Request::Read { .. } | Request::Status { .. } => return Ok(()),
-            Request::Write { .. } => (is_writer(), "write"),
+            Request::Write { .. } => (self.may_write(client), "write"),
             Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } => {
-                (is_writer() && administers(), "administer the cluster")
+                (self.may_administer(client), "administer the cluster")
             }
         };
         let refusal = || {

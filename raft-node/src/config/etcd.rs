@@ -2,11 +2,12 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use serde::Deserialize;
 
 use super::address::{parse_listen_address, parse_peer_address};
-use super::value::{count, size, switch};
+use super::value::{count, millis, size, switch};
 use super::{ConfigError, Source, TlsFiles};
 
 /// Most bytes of a request. Its command may be twice as long, and must fit into an entry.
@@ -28,6 +29,8 @@ pub struct EtcdConfig {
     pub max_connections: usize,
     /// Bytes of large requests and replies in progress. One connection may have half of them.
     pub max_buffered_bytes: usize,
+    /// Time between two notifications of progress, for a watcher that wants them and has had no events.
+    pub progress_interval: Duration,
 }
 
 #[derive(Deserialize)]
@@ -46,13 +49,11 @@ pub(super) struct EtcdSection {
     max_connections: Option<usize>,
     #[serde(default, deserialize_with = "size")]
     max_buffered_bytes: Option<usize>,
+    #[serde(default, deserialize_with = "millis")]
+    progress_interval_ms: Option<u64>,
 }
 
 impl EtcdSection {
-    pub(super) fn has_authority(&self) -> bool {
-        self.ca.is_some()
-    }
-
     /// `own` is where the other nodes reach this one, if that is known.
     pub(super) fn validate(self, source: &Source<'_>, own: Option<&str>) -> Result<EtcdConfig, ConfigError> {
         let listen = self
@@ -97,6 +98,11 @@ impl EtcdSection {
             within("etcd.max_request_bytes", self.max_request_bytes, 3 << 19, 1 << 10..=MAX_REQUEST_BYTES)?;
         // A reply has at most half of them, and gRPC counts its length in 32 bits.
         let buffered = 4 * max_request_bytes..=usize::try_from(4u64 << 30).unwrap_or(usize::MAX);
+        let progress_interval = Duration::from_millis(self.progress_interval_ms.unwrap_or(5000));
+        if !(Duration::from_millis(100)..=Duration::from_hours(24)).contains(&progress_interval) {
+            let problem = "must be from 100 ms to 24 h; write its unit, like \"5s\"";
+            return Err(source.invalid("etcd.progress_interval_ms", problem));
+        }
         Ok(EtcdConfig {
             listen,
             advertise: format!("{scheme}://{address}"),
@@ -104,6 +110,7 @@ impl EtcdSection {
             max_request_bytes,
             max_connections: within("etcd.max_connections", self.max_connections, 8192, 1..=1 << 20)?,
             max_buffered_bytes: within("etcd.max_buffered_bytes", self.max_buffered_bytes, 1 << 30, buffered)?,
+            progress_interval,
         })
     }
 }

@@ -388,10 +388,6 @@ impl NodeConfig {
         if let Err(error) = raft_net::CertifiedName::node(cluster.as_str(), id).dns_name() {
             return Err(source.invalid("node.cluster", format!("cannot be used: {error}")));
         }
-        // At the port of etcd's API, a certificate from another authority may have any name.
-        if !etcd.as_ref().is_some_and(EtcdSection::has_authority) {
-            access.validate(source, &cluster)?;
-        }
         let listen = match overrides.listen {
             Some(listen) => listen,
             None => source.address("node.listen", &node.listen, parse_listen_address)?,
@@ -445,6 +441,10 @@ impl NodeConfig {
             let problem = "must be at least a second; write its unit, like \"1h\", or leave it out to keep everything";
             return Err(source.invalid("storage.history_retention_ms", problem));
         }
+        let tls = tls.validate(source)?;
+        let port = etcd.as_ref().and_then(|etcd| etcd.tls.as_ref());
+        let has_other_authority = port.is_some_and(|port| !raft_net::tcp::is_among(&port.ca, &tls.ca));
+        access.validate(source, &cluster, has_other_authority)?;
         Ok(NodeConfig {
             etcd,
             history_retention: storage.history_retention_ms.map(Duration::from_millis),
@@ -456,7 +456,7 @@ impl NodeConfig {
             join,
             repair: node.repair.unwrap_or(true),
             peers,
-            tls: tls.validate(source)?,
+            tls,
             raft,
             limits,
             access,

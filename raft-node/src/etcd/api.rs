@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,6 +17,8 @@ use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
 use crate::config::Access;
 use crate::history::{Done, Error, History};
+use crate::monitoring::Health;
+use crate::repair::Repair;
 
 /// Messages up to this size do not count as buffered. The number of requests in progress limits them.
 pub(super) const SMALL_BYTES: usize = 8 << 10;
@@ -30,14 +33,18 @@ pub struct Node {
     pub data_dir: PathBuf,
     pub access: Access,
     pub election_timeout: Duration,
-    /// Says why clients cannot use the node, if it knows of a reason.
-    pub problem: Box<dyn Fn() -> Option<String> + Send + Sync>,
+    pub health: Health,
+    pub repair: Option<Repair>,
 }
 
+/// What the connections share, from when the port opens until it closes.
 pub(super) struct Api {
-    pub(super) node: Node,
+    pub(super) node: Arc<Node>,
     pub(super) cluster_id: u64,
     pub(super) max_request_bytes: usize,
+    /// Time between two notifications of progress, for a watcher that wants them and has had no events.
+    #[allow(dead_code)]
+    pub(super) progress_interval: Duration,
     pub(super) hub: Arc<Hub>,
     pub(super) metrics: Arc<Metrics>,
     /// Counts the requests and streams in progress.
@@ -45,7 +52,10 @@ pub(super) struct Api {
     /// For the revision and the end of a list: a key, and the number of keys from there on. Counting them anew for each
     /// page would take quadratic time.
     pub(super) counts: quick_cache::sync::Cache<(i64, Bytes), (Bytes, u64)>,
-    pub(super) is_stopping: watch::Receiver<bool>,
+    /// Whether a client has opened a watch stream that needs a leader.
+    pub(super) has_leader_watches: AtomicBool,
+    /// Its sender is dropped when the port closes.
+    pub(super) open: watch::Receiver<()>,
 }
 
 /// What a client may do. Each right includes those before it.
@@ -106,8 +116,8 @@ impl Client {
 }
 
 impl Api {
-    /// Returns when the node is to stop.
+    /// Returns when the clients are to leave: the node stops, or cannot serve them.
     pub(super) async fn stopping(&self) {
-        let _ = self.is_stopping.clone().wait_for(|is_stopping| *is_stopping).await;
+        let _ = self.open.clone().changed().await;
     }
 }

@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use super::api::{Client, Messages, Right};
 use super::errors::status;
 use crate::Consistency::Linearizable;
-use crate::history::{Done, Error};
+use crate::history::{Done, Error, History};
 use crate::kv::history::{Alarm, Command, KeyRange, Query, Range, Slice, State};
 
 /// The version of etcd whose behaviour clients may count on. They read it as three numbers.
@@ -41,7 +41,7 @@ pub(super) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Re
         raft_index: node.commit_index.0,
         raft_term: node.current_term.0,
         raft_applied_index: node.applied_index.0,
-        errors: no_leader.into_iter().chain(alarms).chain((client.api.node.problem)()).collect(),
+        errors: no_leader.into_iter().chain(alarms).chain(client.api.node.health.problem()).collect(),
         db_size_in_use: size,
         is_learner: node.membership.learners().contains(&node.id),
     })
@@ -122,10 +122,10 @@ pub(super) async fn move_leader(
     Ok(pb::MoveLeaderResponse { header: client.header() })
 }
 
-/// Makes a snapshot with every write that has been acknowledged, and sends it as a backup for `raft-node restore`.
+/// Makes a snapshot, and sends it as a backup for `raft-node restore`.
 pub(super) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<pb::SnapshotResponse> {
     let begin = async move {
-        let header = client.header_of(&client.history().state().await?);
+        let header = client.header_of(&state_to_back_up(client.history()).await?);
         client.history().raft().snapshot().await.map_err(|error| status(Code::Unavailable, error))?;
         let ((pieces, mut received), data_dir) = (mpsc::channel(2), client.api.node.data_dir.clone());
         tokio::task::spawn_blocking(move || {
@@ -144,6 +144,33 @@ pub(super) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<
         Ok::<_, Status>(stream::poll_fn(move |context| received.poll_recv(context)))
     };
     stream::once(begin).try_flatten().boxed()
+}
+
+/// Waits until the node has applied every write that has been acknowledged.
+///
+/// Without a leader it cannot know of all, and what it has will do, as in etcd. But it must have applied its whole log:
+/// the rest may have been acknowledged, and after a restart that rest can be long.
+async fn state_to_back_up(history: &History) -> Result<Done<State>, Status> {
+    let error = match history.state().await {
+        Ok(state) => return Ok(state),
+        Err(error) => error,
+    };
+    let node = history.raft().status().await.map_err(|_| Error::Stopped)?;
+    if node.leader.is_some() {
+        return Err(error.into());
+    }
+    let unapplied = node.last_log.index.0.saturating_sub(node.applied_index.0);
+    if unapplied > 0 {
+        let id = node.id;
+        let why = format!(
+            "no leader, and a backup would lack the last {unapplied} entries of this node's log, which may have been \
+             acknowledged. If the majority is lost for good, `raft-node recover` keeps them. For a backup without them, \
+             run `raft-node snapshot --node {id} --stale`, and then `raft-node backup --stale`"
+        );
+        return Err(status(Code::FailedPrecondition, why));
+    }
+    tracing::warn!("sending a backup without a leader: it lacks what the other nodes may have written since");
+    Ok(history.peek(&Query::State).await?)
 }
 
 /// Calls `send` with each piece, and the bytes that are left after it, the hash not counted.

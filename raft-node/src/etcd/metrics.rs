@@ -1,12 +1,14 @@
 //! What the API counts, for Prometheus.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use raft_net::tcp::ServerIdentity;
+use tokio::sync::watch;
 use tonic::Code;
 
 use super::budget::Budget;
@@ -43,7 +45,8 @@ pub struct Metrics {
     pub(super) watchers: Gauge,
     pub(super) events: Counter,
     pub(super) overflows: Counter,
-    pub(super) expires: Gauge,
+    pub(super) is_open: Gauge,
+    certificate: Option<watch::Receiver<ServerIdentity>>,
     pub(super) buffered: std::sync::Arc<Budget>,
 }
 
@@ -57,9 +60,14 @@ impl Metrics {
             watchers: Gauge::default(),
             events: Counter::default(),
             overflows: Counter::default(),
-            expires: Gauge::default(),
+            is_open: Gauge::default(),
+            certificate: None,
             buffered,
         }
+    }
+
+    pub(super) fn with_certificate(self, certificate: Option<watch::Receiver<ServerIdentity>>) -> Self {
+        Metrics { certificate, ..self }
     }
 
     /// Counts a request that was answered, or a stream that has begun.
@@ -72,6 +80,7 @@ impl Metrics {
         let etcd = registry.sub_registry_with_prefix("etcd");
         etcd.register("requests", "Requests that were answered, and streams that have begun", self.requests.clone());
         etcd.register("request_seconds", "How long that has taken", self.seconds.clone());
+        etcd.register("port_open", "Whether the port takes connections: 1 or 0", self.is_open.clone());
         etcd.register("connections", "Connections of clients", self.connections.clone());
         let refused = self.refused_connections.clone();
         etcd.register("refused_connections", "Connections beyond the limit, or without a valid certificate", refused);
@@ -85,11 +94,12 @@ impl Metrics {
         );
         let buffered = ConstGauge::new(self.buffered.used().cast_signed() as i64);
         etcd.register("buffered_bytes", "Bytes of large requests and replies in progress", buffered);
-        if self.expires.get() > 0 {
+        if let Some(certificate) = &self.certificate {
+            let expires = certificate.borrow().valid_until().duration_since(UNIX_EPOCH).unwrap_or_default();
             etcd.register(
                 "certificate_expiry_timestamp_seconds",
                 "When the port's certificate expires",
-                self.expires.clone(),
+                ConstGauge::new(expires.as_secs().cast_signed()),
             );
         }
     }

@@ -19,6 +19,7 @@ mod hub;
 mod api;
 
 mod cluster;
+mod health;
 mod kv;
 mod lease;
 mod maintenance;
@@ -30,11 +31,12 @@ mod call;
 
 mod routes;
 
-mod tls;
+mod availability;
+mod connection;
+mod farewell;
 
 mod server;
 
 pub use api::Node;
 pub use metrics::Metrics;
 pub use server::{Port, Server, StartError};
-pub use tls::check as check_certificates;

@@ -1,22 +1,32 @@
 //! Which path leads to which service, in gRPC and in the JSON gateway, and which right that needs.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper::header::{CONTENT_TYPE, ORIGIN};
-use hyper::{Method, Request, StatusCode};
+use hyper::header::{CONTENT_TYPE, HeaderValue, ORIGIN};
+use hyper::{HeaderMap, Method, Request, StatusCode, Uri};
 use serde_json::json;
+use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::api::{Client, Messages, Right};
 use super::call::{Call, Format, Message, Response, document};
 use super::maintenance::VERSION;
-use super::{cluster, kv, lease, lock, maintenance, watch};
+use super::{cluster, health, kv, lease, lock, maintenance, watch};
 use crate::history::Error;
-use crate::kv::history::{Failure, Query, State};
+use crate::kv::history::Failure;
+use crate::monitoring::Cause;
+use crate::monitoring::probes::{self, Probe};
+
+/// How long the body of a request is read that is answered without it.
+const DISCARD_WITHIN: Duration = Duration::from_secs(1);
+
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 struct Route {
     grpc: &'static str,
@@ -69,7 +79,20 @@ const ROUTES: &[Route] = routes! {
     "/v3electionpb.Election/Leader" ["election/leader"] Read read lock::leader;
     "/v3electionpb.Election/Observe" ["election/observe"] Read stream lock::observe;
     "/v3electionpb.Election/Resign" ["election/resign"] Write write lock::resign;
+    "/grpc.health.v1.Health/Check" [] Read read health::check;
+    "/grpc.health.v1.Health/Watch" [] Read stream health::watch;
 };
+
+impl Route {
+    /// Its label in the metrics.
+    fn method(&self) -> &'static str {
+        match self.grpc {
+            "/grpc.health.v1.Health/Check" => "HealthCheck",
+            "/grpc.health.v1.Health/Watch" => "HealthWatch",
+            path => path.rsplit('/').next().unwrap_or_default(),
+        }
+    }
+}
 
 /// The beginnings of paths that etcd has and we do not, in gRPC and in the gateway, and what to do instead.
 const UNSUPPORTED: [(&str, &str, &str); 5] = [
@@ -147,10 +170,11 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     let in_gateway = ["/v3/", "/v3beta/"].iter().find_map(|version| path.strip_prefix(version)).filter(|_| !is_grpc);
     let is_meant = |route: &&Route| in_gateway.map_or(is_grpc && route.grpc == path, |path| route.json.contains(&path));
     let Some(route) = ROUTES.iter().find(is_meant) else {
-        return Box::pin(respond_otherwise(&client, format, path, in_gateway)).await;
+        Box::pin(discard(body, format)).await;
+        return Box::pin(respond_otherwise(&client, format, &head.uri, in_gateway)).await;
     };
     let (api, began) = (client.api.clone(), Instant::now());
-    let outcome = async {
+    let admit = || {
         if head.method != Method::POST {
             return Err(Status::unimplemented("Method Not Allowed"));
         }
@@ -159,23 +183,54 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             return Err(Status::permission_denied("requests from web pages are not served"));
         }
         client.may(route.right)?;
-        let needs_leader = head
-            .headers
-            .get(if is_grpc { "hasleader" } else { "grpc-metadata-hasleader" })
-            .is_some_and(|it| it == "true");
+        let needs_leader = needs_leader(&head.headers, format);
+        if needs_leader && route.grpc == WATCH {
+            api.has_leader_watches.store(true, Ordering::Relaxed);
+        }
         if needs_leader && client.history().raft().leader().borrow().is_none() {
             return Err(Error::NoLeader.into());
         }
         let place = api.calls.charge(1).ok_or(Error::Busy)?;
-        (route.handler)(Call { client, format, needs_leader, _place: place }, body).await
+        Ok(Call { client, format, needs_leader, _place: place })
     };
-    let outcome = outcome.await;
-    let method = route.grpc.rsplit('/').next().unwrap_or_default();
-    api.metrics.count(method, outcome.as_ref().map_or_else(Status::code, |_| Code::Ok), began.elapsed());
+    let outcome = match admit() {
+        Ok(call) => (route.handler)(call, body).await,
+        Err(refusal) => {
+            Box::pin(discard(body, format)).await;
+            Err(refusal)
+        }
+    };
+    api.metrics.count(route.method(), outcome.as_ref().map_or_else(Status::code, |_| Code::Ok), began.elapsed());
     outcome.unwrap_or_else(|status| format.failure(&status))
 }
 
-async fn respond_otherwise(client: &Client, format: Format, path: &str, in_gateway: Option<&str>) -> Response {
+fn needs_leader(headers: &HeaderMap, format: Format) -> bool {
+    let name = if format == Format::Grpc { "hasleader" } else { "grpc-metadata-hasleader" };
+    headers.get(name).is_some_and(|value| value == "true")
+}
+
+/// The response of a node that cannot serve, if the request is for a watch stream that needs a leader.
+pub(super) async fn refuse_leader_watch(request: Request<Incoming>) -> Option<Response> {
+    if request.uri().path() != WATCH || !needs_leader(request.headers(), Format::Grpc) {
+        return None;
+    }
+    discard(request.into_body(), Format::Grpc).await;
+    Some(Format::Grpc.failure(&Error::NoLeader.into()))
+}
+
+/// Reads a body that is not needed. If it were dropped, HTTP/2 would reset its stream. Then some clients lose the
+/// response, and the frames that are still on their way count as errors, of which a connection may have only so many.
+async fn discard(mut body: Incoming, format: Format) {
+    let read = timeout(DISCARD_WITHIN, async move { while let Some(Ok(_)) = body.frame().await {} });
+    match format {
+        // A stream of requests does not end before the response.
+        Format::Grpc => drop(tokio::spawn(read)),
+        Format::Json => drop(read.await),
+    }
+}
+
+async fn respond_otherwise(client: &Client, format: Format, uri: &Uri, in_gateway: Option<&str>) -> Response {
+    let (path, health) = (uri.path(), &client.api.node.health);
     let is_meant = |(grpc, json, _): &&(&str, &str, &str)| {
         in_gateway.map_or(path.starts_with(grpc), |path| path.starts_with(json))
     };
@@ -184,27 +239,23 @@ async fn respond_otherwise(client: &Client, format: Format, path: &str, in_gatew
         (_, _, Some((_, _, instead))) => format.failure(&Status::unimplemented(format!("not supported: {instead}"))),
         (Format::Grpc, ..) => format.failure(&Status::unimplemented("unknown service or method")),
         (_, "/version", _) => document(StatusCode::OK, text(json!({ "etcdserver": VERSION, "etcdcluster": VERSION }))),
-        (_, "/health" | "/readyz" | "/livez", _) => match health(client, path != "/livez").await {
-            Ok(()) => document(StatusCode::OK, text(json!({ "health": "true", "reason": "" }))),
-            Err(why) => document(StatusCode::SERVICE_UNAVAILABLE, text(json!({ "health": "false", "reason": why }))),
-        },
-        _ => format.failure(&Status::not_found("Not Found")),
+        (_, "/health", _) => {
+            let Err(unhealthy) = probes::health(health, uri.query()).await else {
+                return document(StatusCode::OK, text(json!({ "health": "true", "reason": "" })));
+            };
+            let reason = match unhealthy.cause {
+                Cause::Alarm => "ALARM NOSPACE",
+                Cause::NoLeader => "RAFT NO LEADER",
+                Cause::Other => &unhealthy.why,
+            };
+            document(StatusCode::SERVICE_UNAVAILABLE, text(json!({ "health": "false", "reason": reason })))
+        }
+        _ => {
+            let Some(probe) = Probe::of(uri) else { return format.failure(&Status::not_found("Not Found")) };
+            let (code, lines) = probe.answer(health).await;
+            let mut response = document(code, lines.into());
+            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+            response
+        }
     }
-}
-
-/// Whether the node answers; and for `is_ready`, whether clients can read and write there.
-async fn health(client: &Client, is_ready: bool) -> Result<(), String> {
-    let history = client.history();
-    if !is_ready {
-        return history.peek::<State>(&Query::State).await.map(drop).map_err(|error| error.to_string());
-    }
-    if history.raft().leader().borrow().is_none() {
-        return Err("RAFT NO LEADER".to_owned());
-    }
-    let state = history
-        .read::<State>(&Query::State, crate::Consistency::Linearizable)
-        .await
-        .map_err(|error| error.to_string())?;
-    let alarm = (!state.value.alarms.is_empty()).then(|| "ALARM NOSPACE".to_owned());
-    alarm.or_else(&client.api.node.problem).map_or(Ok(()), Err)
 }

@@ -1,60 +1,52 @@
-//! The port: its threads, its connections, and who is at their other ends.
+//! The port: its threads, and its socket, which listens while the node can serve.
 
-use std::convert::Infallible;
+use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
-use raft_core::GroupId;
-use raft_node_api::protocol::Request;
+use parking_lot::Mutex;
+use raft_net::tcp::ServerIdentity;
 use ring::digest::{SHA256, digest};
-use socket2::{SockRef, TcpKeepalive};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{self, Runtime};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::watch::{self, error::RecvError};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
 use super::api::{Api, Client, Node, Right};
-use super::authority::AnyAuthority;
+use super::availability::{self, Unavailable};
 use super::budget::Budget;
+use super::connection::{self, Refusal};
+use super::farewell;
 use super::hub::Hub;
 use super::metrics::Metrics;
-use super::{routes, tls};
 use crate::config::EtcdConfig;
 
-/// Most requests and streams in progress: of the node, and of one connection.
+/// Most requests and streams in progress.
 const MAX_CALLS: usize = 1 << 16;
-const MAX_STREAMS: u32 = 1 << 14;
 /// Most threads. More would only wait for the node's loop.
 const MAX_THREADS: usize = 8;
+/// Connections that wait to be accepted.
+const BACKLOG: u32 = 4096;
 /// Lists whose counts are remembered.
 const COUNTS: usize = 1024;
-/// How long a client may take for its handshake.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
-/// A connection that is silent for so long is probed.
-const KEEP_ALIVE: Duration = Duration::from_mins(1);
-/// A client that takes none of its large replies for so long is cut off, if others need the memory.
-const STUCK_AFTER: Duration = Duration::from_secs(15);
 /// How long the requests in progress get when the node stops.
 const STOP_WITHIN: Duration = Duration::from_secs(1);
-/// Pause after a connection could not be accepted, because there are too many open files, say.
+/// Pause after the port could not listen or accept, because there are too many open files, say.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Time before a warning is repeated, and the most different ones in that time.
+const WARN_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const MAX_WARNINGS: usize = 16;
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
     #[error("cannot listen at `etcd.listen`, {0}")]
     Listen(SocketAddr, #[source] io::Error),
-    #[error("the certificates of `[etcd]` cannot be used")]
-    Tls(#[from] raft_net::TlsError),
     #[error("cannot start the threads of the etcd API")]
     Threads(#[source] io::Error),
 }
@@ -72,37 +64,36 @@ impl Drop for Threads {
 pub struct Port {
     config: EtcdConfig,
     socket: TcpSocket,
-    tls: Option<watch::Receiver<TlsAcceptor>>,
+    tls: Option<watch::Receiver<ServerIdentity>>,
     metrics: Arc<Metrics>,
     runtime: runtime::Handle,
     threads: Threads,
 }
 
-/// A port that serves. Dropping it closes all connections.
+/// A port that serves whenever its node can. Dropping it closes all connections.
 pub struct Server {
-    is_stopping: watch::Sender<bool>,
+    listening: JoinHandle<()>,
     calls: Arc<Budget>,
     _threads: Threads,
 }
 
+fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
 impl Port {
-    pub fn bind(config: &EtcdConfig) -> Result<Port, StartError> {
-        let metrics = Arc::new(Metrics::new(Budget::new(config.max_buffered_bytes)));
-        let tls = config.tls.clone().map(|files| tls::keep(files, metrics.clone())).transpose()?;
-        let address = config.listen;
-        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-        let socket =
-            socket.and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).map(|()| socket));
-        let socket = socket.map_err(|error| StartError::Listen(address, error))?;
+    /// `tls` has what the files in `config` hold, as that changes.
+    pub fn bind(config: &EtcdConfig, tls: Option<watch::Receiver<ServerIdentity>>) -> Result<Port, StartError> {
+        let metrics = Arc::new(Metrics::new(Budget::new(config.max_buffered_bytes)).with_certificate(tls.clone()));
+        let socket = bind(config.listen).map_err(|error| StartError::Listen(config.listen, error))?;
         // TLS, HTTP/2 and protobuf must not hold up the node's loop, which needs a processor, too.
         let count = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, MAX_THREADS));
         let threads =
             runtime::Builder::new_multi_thread().worker_threads(count).thread_name("etcd-api").enable_all().build();
         let threads = threads.map_err(StartError::Threads)?;
-        let tls = tls.map(|(current, task)| {
-            threads.spawn(task);
-            current
-        });
         Ok(Port {
             config: config.clone(),
             socket,
@@ -124,38 +115,37 @@ impl Port {
         url.strip_suffix(":0").map_or_else(|| url.clone(), |host| format!("{host}:{port}"))
     }
 
-    pub fn serve(self, node: Node) -> Result<Server, StartError> {
+    pub fn serve(self, node: Node) -> Server {
         let url = self.url();
         let Port { config, socket, tls, metrics, runtime, threads } = self;
         let _inside = runtime.enter();
-        let listener = socket.listen(4096).map_err(|error| StartError::Listen(config.listen, error))?;
+        let node = Arc::new(node);
         let (hub, calls) = (Hub::new(node.history.clone(), metrics.clone()), Budget::new(MAX_CALLS));
-        let name = digest(&SHA256, node.cluster.as_bytes());
-        let is_stopping = watch::Sender::new(false);
-        let api = Api {
-            cluster_id: name.as_ref().first_chunk().map_or(1, |first| u64::from_be_bytes(*first)),
-            node,
-            max_request_bytes: config.max_request_bytes,
-            hub: hub.clone(),
-            metrics,
-            calls: calls.clone(),
-            counts: quick_cache::sync::Cache::new(COUNTS),
-            is_stopping: is_stopping.subscribe(),
-        };
         if tls.is_none() && !config.listen.ip().is_loopback() {
             tracing::warn!(address = %config.listen, "`etcd.insecure`: whoever reaches this port may read, write and administer");
         }
+        let (verdicts, verdict) = watch::channel(Some(Unavailable::Starting));
+        runtime.spawn(availability::follow(node.clone(), verdicts));
+        let listener = Listener {
+            config,
+            url,
+            reserved: socket,
+            tls,
+            node,
+            hub: hub.clone(),
+            metrics,
+            calls: calls.clone(),
+            warnings: Arc::default(),
+        };
         runtime.spawn(async move { hub.run().await });
-        runtime.spawn(accept(listener, Arc::new(api), tls, config));
-        tracing::info!(url, "etcd's API is served");
-        Ok(Server { is_stopping, calls, _threads: threads })
+        Server { listening: runtime.spawn(listener.run(verdict)), calls, _threads: threads }
     }
 }
 
 impl Server {
     /// Sends the clients to other nodes, and waits a moment for the requests in progress.
     pub async fn stop(&self) {
-        self.is_stopping.send_replace(true);
+        self.listening.abort();
         let end = Instant::now() + STOP_WITHIN;
         while self.calls.used() > 0 && Instant::now() < end {
             sleep(Duration::from_millis(5)).await;
@@ -163,88 +153,137 @@ impl Server {
     }
 }
 
-async fn accept(listener: TcpListener, api: Arc<Api>, tls: Option<watch::Receiver<TlsAcceptor>>, config: EtcdConfig) {
-    let mut warned = None::<Instant>;
-    let (failures, mut failed) = tokio::sync::mpsc::channel::<String>(1);
-    loop {
-        let stream = tokio::select! {
-            accepted = listener.accept() => accepted,
-            () = api.stopping() => return,
-            Some(why) = failed.recv() => {
-                // Clients may be many, and connect again at once.
-                if warned.is_none_or(|at| at.elapsed() >= HANDSHAKE_WITHIN) {
-                    warned = Some(Instant::now());
-                    tracing::warn!(why = raft_net::harmless(&why), "a connection to the etcd API is refused");
+/// Opens and closes the port.
+struct Listener {
+    config: EtcdConfig,
+    url: String,
+    /// Never listens. It keeps the system from giving the address away while the port is closed.
+    reserved: TcpSocket,
+    tls: Option<watch::Receiver<ServerIdentity>>,
+    node: Arc<Node>,
+    hub: Arc<Hub>,
+    metrics: Arc<Metrics>,
+    calls: Arc<Budget>,
+    warnings: Arc<Warnings>,
+}
+
+impl Listener {
+    async fn run(self, mut verdict: watch::Receiver<Option<Unavailable>>) {
+        loop {
+            let current = *verdict.borrow_and_update();
+            let changed = match current {
+                None => self.open(&mut verdict).await,
+                Some(Unavailable::Starting) => verdict.changed().await,
+                Some(why) => {
+                    tracing::warn!("the etcd port is closed, so that its clients turn to other nodes: {why}");
+                    verdict.changed().await
                 }
-                continue;
+            };
+            if changed.is_err() {
+                return;
             }
-        };
-        let Ok((stream, from)) = stream.inspect_err(|error| drop(failures.try_send(error.to_string()))) else {
-            sleep(PAUSE).await;
-            continue;
-        };
-        let (api, failures, tls) = (api.clone(), failures.clone(), tls.as_ref().map(|tls| tls.borrow().clone()));
-        let is_beyond = api.metrics.connections.inc() as usize >= config.max_connections;
-        // One client cannot take all.
-        let buffered = api.metrics.buffered.part(config.max_buffered_bytes / 2);
-        tokio::spawn(async move {
-            let client = Client { api: api.clone(), right: Right::Administer, buffered };
-            let served =
-                if is_beyond { Err("see `etcd.max_connections`".to_owned()) } else { admit(client, stream, tls).await };
-            if let Err(why) = served {
-                api.metrics.refused_connections.inc();
-                let _ = failures.try_send(format!("{from}: {why}"));
-            }
-            api.metrics.connections.dec();
-        });
-    }
-}
-
-/// Finds out who the client is, and serves it.
-async fn admit(mut client: Client, stream: TcpStream, tls: Option<TlsAcceptor>) -> Result<(), String> {
-    // A connection that is gone already fails below.
-    let _ = stream.set_nodelay(true);
-    let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
-    let Some(tls) = tls else {
-        serve(client, stream).await;
-        return Ok(());
-    };
-    let stream = timeout(HANDSHAKE_WITHIN, tls.accept(stream)).await.map_err(|_| "no TLS handshake in time")?;
-    let stream = stream.map_err(|error| format!("TLS: {error}"))?;
-    let Node { cluster, access, .. } = &client.api.node;
-    let name =
-        stream.get_ref().1.peer_certificates().and_then(|chain| raft_net::tcp::client_name(chain.first()?, cluster));
-    let name = name.ok_or("its certificate names no client of this cluster")?;
-    let group = GroupId::FIRST;
-    let needs = [
-        (Right::Administer, Request::Snapshot { group }),
-        (Right::Write, Request::Write { group, command: Bytes::new() }),
-    ];
-    client.right =
-        needs.iter().find(|(_, request)| access.admit(&name, request).is_ok()).map_or(Right::Read, |(right, _)| *right);
-    serve(client, stream).await;
-    Ok(())
-}
-
-async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-    let client = Arc::new(client);
-    let (api, buffered) = (client.api.clone(), client.buffered.clone());
-    let service = service_fn(move |request| {
-        let response = routes::respond(client.clone(), request);
-        async move { Ok::<_, Infallible>(response.await) }
-    });
-    let mut http = auto::Builder::new(TokioExecutor::new());
-    // Clients cancel many calls at once, when they time out together.
-    http.http2().max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
-    http.http2().timer(TokioTimer::new()).auto_date_header(false);
-    let mut connection = pin!(http.serve_connection(TokioIo::new(AnyAuthority::new(stream)), service));
-    // Errors are the client's: it is gone, or does not speak HTTP.
-    tokio::select! {
-        _ = &mut connection => return,
-        () = buffered.is_stuck(STUCK_AFTER) => {
-            return tracing::warn!(bytes = buffered.used(), "closing a connection of the etcd API: its client does not read");
         }
-        () = api.stopping() => connection.as_mut().graceful_shutdown(),
     }
-    let _ = connection.await;
+
+    /// Serves until the `verdict` changes, or this is dropped. Then the streams end, and each connection closes once
+    /// its requests are answered.
+    async fn open(&self, verdict: &mut watch::Receiver<Option<Unavailable>>) -> Result<(), RecvError> {
+        let listener = tokio::select! {
+            listener = self.listen() => listener,
+            changed = verdict.changed() => return changed,
+        };
+        let open = watch::Sender::new(());
+        let name = digest(&SHA256, self.node.cluster.as_bytes());
+        let api = Arc::new(Api {
+            cluster_id: name.as_ref().first_chunk().map_or(1, |first| u64::from_be_bytes(*first)),
+            node: self.node.clone(),
+            max_request_bytes: self.config.max_request_bytes,
+            progress_interval: self.config.progress_interval,
+            hub: self.hub.clone(),
+            metrics: self.metrics.clone(),
+            calls: self.calls.clone(),
+            counts: quick_cache::sync::Cache::new(COUNTS),
+            has_leader_watches: false.into(),
+            open: open.subscribe(),
+        });
+        self.metrics.is_open.set(1);
+        tracing::info!(url = self.url, "etcd's API is served");
+        tokio::select! {
+            changed = verdict.changed() => changed?,
+            () = self.accept(&listener, &api) => {}
+        }
+        drop(open);
+        self.metrics.is_open.set(0);
+        if api.has_leader_watches.load(Ordering::Relaxed) {
+            farewell::close(listener, self.acceptor(), BACKLOG).await;
+        }
+        Ok(())
+    }
+
+    fn acceptor(&self) -> Option<TlsAcceptor> {
+        self.tls.as_ref().map(|tls| tls.borrow().config().into())
+    }
+
+    async fn listen(&self) -> TcpListener {
+        loop {
+            match self.reserved.local_addr().and_then(bind).and_then(|socket| socket.listen(BACKLOG)) {
+                Ok(listener) => return listener,
+                Err(error) => self.pause_after("cannot listen at `etcd.listen`", &error).await,
+            }
+        }
+    }
+
+    async fn accept(&self, listener: &TcpListener, api: &Arc<Api>) {
+        loop {
+            let (stream, from) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    self.pause_after("cannot take a connection to the etcd API", &error).await;
+                    continue;
+                }
+            };
+            let tls = self.acceptor();
+            let (metrics, warnings) = (self.metrics.clone(), self.warnings.clone());
+            let is_beyond = metrics.connections.inc() as usize >= self.config.max_connections;
+            // One client cannot take all.
+            let buffered = metrics.buffered.part(self.config.max_buffered_bytes / 2);
+            let client = Client { api: api.clone(), right: Right::Administer, buffered };
+            tokio::spawn(async move {
+                let served =
+                    if is_beyond { Err(Refusal::TooMany) } else { connection::admit(client, stream, tls).await };
+                if let Err(refusal) = served {
+                    metrics.refused_connections.inc();
+                    let why = raft_net::harmless(&refusal.to_string());
+                    // Load balancers probe the port by connecting.
+                    if refusal != Refusal::Gone && warnings.is_due(&why) {
+                        tracing::warn!(why = format!("{from}: {why}"), "a connection to the etcd API is refused");
+                    }
+                }
+                metrics.connections.dec();
+            });
+        }
+    }
+
+    async fn pause_after(&self, failure: &str, error: &io::Error) {
+        if self.warnings.is_due(failure) {
+            tracing::warn!(address = %self.config.listen, %error, "{failure}");
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// The recent warnings. Clients may be many and connect again at once, and one's mistake must not hide another's.
+#[derive(Default)]
+struct Warnings(Mutex<HashMap<String, Instant>>);
+
+impl Warnings {
+    fn is_due(&self, text: &str) -> bool {
+        let mut recent = self.0.lock();
+        recent.retain(|_, at| at.elapsed() < WARN_AGAIN_AFTER);
+        let is_due = recent.len() < MAX_WARNINGS && !recent.contains_key(text);
+        if is_due {
+            recent.insert(text.to_owned(), Instant::now());
+        }
+        is_due
+    }
 }

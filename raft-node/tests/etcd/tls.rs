@@ -2,15 +2,26 @@
 
 use std::fs;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use raft_net::tcp::{ServerIdentity, client_name};
+use raft_node::pki::CertificateAuthority;
 use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
 use raft_node_etcd_proto::etcdserverpb::{AlarmRequest, MoveLeaderRequest, RequestOp, TxnRequest};
+use rcgen::string::{BmpString, TeletexString};
+use rcgen::{CertificateParams, DistinguishedName, DnType, DnValue, Issuer, KeyPair};
 use tonic::Code;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use xtask_cluster::free_tcp_address;
 
-use crate::client::{Api, assert_fails, one, put, watch_all};
+use crate::client::{Api, Http, assert_fails, one, put, watch_all};
 use crate::cluster::{Folder, Running, eventually};
+
+/// One of the files that OpenSSL has made for the tests of `raft-net`.
+fn sample(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../raft-net/tests/pki").join(name)
+}
 
 struct Secured {
     node: Running,
@@ -51,6 +62,31 @@ impl Secured {
     fn client(&self, name: &str) -> Api {
         self.folder.says(&format!("cert client --ca out/ca --name {name} --out clients"), 0, "");
         self.api("out/ca", Some(&format!("clients/client-{name}")))
+    }
+
+    /// A client whose certificate has no name at all.
+    fn unnamed(&self) -> Api {
+        let read = |name| fs::read_to_string(self.folder.path(name)).unwrap();
+        let issuer =
+            Issuer::from_ca_cert_pem(&read("out/ca/ca.pem"), KeyPair::from_pem(&read("out/ca/ca.key")).unwrap());
+        let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::OrganizationName, "databases");
+        fs::write(self.folder.path("unnamed.pem"), params.signed_by(&key, &issuer.unwrap()).unwrap().pem()).unwrap();
+        fs::write(self.folder.path("unnamed.key"), key.serialize_pem()).unwrap();
+        self.api("out/ca", Some("unnamed"))
+    }
+
+    /// Replaces the port's certificate.
+    fn certify(&self, validity: Duration) {
+        let path = |name| self.folder.path(name);
+        let authority = CertificateAuthority::load(&path("out/ca/ca.pem"), &path("out/ca/ca.key")).unwrap();
+        let issued = authority.issue_server(&["127.0.0.1".to_owned()], validity).unwrap();
+        issued.write(&path("out/node-1/etcd.pem"), &path("out/node-1/etcd.key")).unwrap();
+    }
+
+    fn copy(&self, name: &str, to: &str) {
+        fs::copy(sample(name), self.folder.path(to)).unwrap();
     }
 }
 
@@ -139,4 +175,105 @@ async fn the_files_are_read_again_and_bad_ones_are_not_used() {
     secured.api("new", Some("out/client/client-admin")).ready().await.put("a", "2").await.unwrap();
     assert!(secured.admin().range(one("a")).await.is_err(), "the old certificate is still shown");
     assert_eq!(before.get("a").await.unwrap().value, "2");
+}
+
+#[tokio::test]
+async fn a_certificate_without_a_name_is_served_only_where_access_is_empty() {
+    Secured::start("").await.unnamed().put("a", "1").await.unwrap();
+    for access in ["readers = [\"viewer\"]", "administrators = []"] {
+        let secured = Secured::start(&format!("[access]\n{access}\n")).await;
+        assert!(secured.unnamed().range(one("a")).await.is_err(), "{access}");
+        assert!(secured.node.prints("has no common name").await.contains("/CN=NAME"));
+    }
+}
+
+#[tokio::test]
+async fn the_log_says_what_is_wrong_with_a_certificate_of_a_client() {
+    let mut secured = Secured::start("").await;
+    let file = secured.folder.path("out/node-1/node.toml");
+    let text = fs::read_to_string(&file).unwrap();
+    let (rest, etcd) = text.split_once("[etcd]").unwrap();
+    fs::write(&file, format!("{rest}[etcd]{}", etcd.replace("\"ca.pem\"", "\"other.pem\""))).unwrap();
+    secured.copy("ca.pem", "out/node-1/other.pem");
+    secured.copy("node.key", "app.key");
+    secured.node.process.kill().unwrap();
+    secured.node.exit_code().await;
+    secured.node = secured.folder.start("serve --config out/node-1/node.toml");
+    secured.node.prints("etcd's API is served").await;
+    for (name, words) in [
+        ("version1.pem", "X.509 version 3"),
+        ("marked-as-ca.pem", "CA:FALSE"),
+        ("server-only.pem", "lacks clientAuth"),
+        ("sha512.pem", "ECDSA with SHA-512"),
+        ("by-intermediate.pem", "an intermediate certificate is missing"),
+        ("node.pem", "is for node 1 of cluster `test`"),
+    ] {
+        secured.copy(name, name);
+        let files = format!("--cacert out/ca/ca.pem --cert {name} --key app.key");
+        let _client = secured.folder.start(&format!("etcdctl --endpoints https://{} {files} get a", secured.address));
+        assert!(secured.node.prints(words).await.contains("raft-node cert client"), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn the_certificate_of_the_port_is_checked_at_the_start() {
+    const CHECK: &str = "serve --config out/node-1/node.toml --check";
+    let secured = Secured::start("").await;
+    assert!(!secured.folder.says(CHECK, 0, "is valid").contains("warning"));
+    secured.copy("node.key", "out/node-1/etcd.key");
+    secured.copy("version1.pem", "out/node-1/etcd.pem");
+    secured.folder.says(CHECK, 0, "lacks 127.0.0.1 as a subject alternative name");
+    secured.copy("client-only.pem", "out/node-1/etcd.pem");
+    secured.folder.says(CHECK, 1, "lacks serverAuth");
+    secured.copy("ca.key", "out/node-1/etcd.key");
+    secured.copy("ca-expired.pem", "out/node-1/etcd.pem");
+    secured.folder.says(CHECK, 1, "has expired at 2021-01-01");
+}
+
+#[tokio::test]
+async fn a_node_is_not_healthy_while_the_certificate_of_its_port_is_out_of_date() {
+    let metrics = free_tcp_address().unwrap();
+    let secured = Secured::start(&format!("[metrics]\nlisten = \"{metrics}\"\n")).await;
+    let has_health = async |status: u16, words: &str| {
+        let mut health = Http::send(metrics, "GET /health", "").await;
+        (health.status == status && health.line().await?.contains(words)).then_some(())
+    };
+    secured.certify(Duration::from_secs(15));
+    secured.node.prints("the certificate of `[etcd]` expires soon").await;
+    eventually("it tells", async || has_health(503, "no client can connect to its etcd port").await).await;
+    assert_eq!(Http::send(metrics, "GET /livez", "").await.status, 200);
+    secured.certify(Duration::from_hours(24));
+    eventually("it is well again", async || has_health(200, "ready").await).await;
+    secured.admin().put("a", "1").await.unwrap();
+}
+
+#[test]
+fn a_common_name_may_have_any_encoding_and_must_not_be_that_of_a_node() {
+    let name = |value: DnValue| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, value);
+        client_name(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der(), "prod")
+    };
+    let teletex = DnValue::TeletexString(TeletexString::try_from("a_b").unwrap());
+    for value in ["a_b".into(), teletex, DnValue::BmpString(BmpString::try_from("a_b").unwrap())] {
+        assert_eq!(name(value), Ok(Some("a_b".into())));
+    }
+    assert_eq!(name("".into()), Ok(None));
+    assert_eq!(name("shop.client.prod.raft.internal".into()), Ok(Some("shop".into())));
+    for other in ["shop.client.test.raft.internal", "node-1.prod.raft.internal"] {
+        assert!(name(other.into()).is_err(), "{other}");
+    }
+}
+
+#[test]
+fn only_certificates_on_the_way_to_the_authority_limit_the_validity() {
+    let folder = Folder::new();
+    let end = |names: &[&str]| {
+        let chain: Vec<u8> = names.iter().flat_map(|name| fs::read(sample(name)).unwrap()).collect();
+        fs::write(folder.path("chain"), chain).unwrap();
+        ServerIdentity::load(&sample("ca.pem"), &folder.path("chain"), &sample("node.key")).unwrap().valid_until()
+    };
+    assert!(end(&["by-intermediate.pem", "intermediate.pem"]) < end(&["by-intermediate.pem"]));
+    assert_eq!(end(&["node.pem", "intermediate.pem"]), end(&["node.pem"]));
+    assert_eq!(end(&["by-expired.pem", "ca-expired.pem"]), end(&["by-expired.pem"]));
 }

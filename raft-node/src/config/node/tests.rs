@@ -61,6 +61,43 @@ fn a_name_that_no_client_can_have_is_refused() {
 }
 
 #[test]
+fn only_another_authority_at_the_etcd_port_allows_other_names() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = || crate::pki::CertificateAuthority::generate(Duration::from_hours(1)).unwrap();
+    let [own, other] = [authority(), authority()].map(|ca| ca.credentials().cert_pem.clone());
+    for (name, text) in [("own", own.clone()), ("copy", format!("# A copy\n{own}")), ("both", own + &other)] {
+        std::fs::write(dir.path().join(name), text).unwrap();
+    }
+    let warnings = |ca: &str, name: &str| {
+        let text = format!(
+            "[node]\nid = 1\ncluster = 'demo'\ndata_dir = 'data'\nlisten = '127.0.0.1:1'\njoin = true\n\
+             [tls]\nca = 'own'\ncert = 'cert'\nkey = 'key'\n[access]\nreaders = ['{name}']\n\
+             [etcd]\nlisten = '127.0.0.1:2'\nca = '{ca}'\ncert = 'cert'\nkey = 'key'\n"
+        );
+        let config = NodeConfig::parse(&dir.path().join("node.toml"), &text, Overrides::default());
+        config.ok().map(|config| config.access.warnings("demo").len())
+    };
+    for (ca, misspelt) in [("own", None), ("copy", None), ("both", Some(1))] {
+        let found = ["dash", "Dash", "dash.client.demo.raft.internal"].map(|name| warnings(ca, name));
+        assert_eq!(found, [Some(0), misspelt, None], "{ca}");
+    }
+}
+
+#[test]
+fn the_interval_of_progress_notifications_has_bounds() {
+    let interval = |line: &str| {
+        let config = parse(&format!("{GOOD}[etcd]\nlisten = '127.0.0.1:2379'\ninsecure = true\n{line}"));
+        config.map(|config| config.etcd.unwrap().progress_interval)
+    };
+    assert_eq!(interval(""), Ok(Duration::from_secs(5)));
+    assert_eq!(interval("progress_interval_ms = '10m'"), Ok(Duration::from_mins(10)));
+    for wrong in ["5", "'25h'"] {
+        let error = interval(&format!("progress_interval_ms = {wrong}")).unwrap_err();
+        assert!(error.contains("`etcd.progress_interval_ms`"), "{error}");
+    }
+}
+
+#[test]
 fn who_lets_more_be_on_its_way_gets_windows_for_it() {
     let window = |more: &str| parse(&format!("{GOOD}[raft]\n{more}")).unwrap().net_limits().stream_receive_window;
     assert_eq!(window("max_inflight_bytes = 500_000"), raft_net::Limits::default().stream_receive_window);

@@ -1,0 +1,115 @@
+//! One connection: who is at its other end, and HTTP on it.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use raft_net::tcp::{NotAClient, client_name, explain_handshake};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use super::api::{Client, Right};
+use super::authority::AnyAuthority;
+use super::routes;
+use crate::config::Access;
+
+/// Most requests and streams in progress.
+const MAX_STREAMS: u32 = 1 << 14;
+/// Bytes that a client may send ahead of what has been read: on one stream, and on all.
+///
+/// The library for HTTP/2 counts each unread frame as up to 256 bytes, and ends the connection if they come to half of
+/// its window. A keep-alive has 7 to 16 bytes. So a stream's window is small enough to hold a client back before that.
+const STREAM_WINDOW: u32 = 128 << 10;
+const CONNECTION_WINDOW: u32 = 128 * STREAM_WINDOW;
+/// How long a client may take for its handshake. Servers of gRPC allow as much.
+const HANDSHAKE_WITHIN: Duration = Duration::from_mins(2);
+/// A connection that is silent for so long is probed.
+const KEEP_ALIVE: Duration = Duration::from_mins(1);
+/// A client that takes none of its large replies for so long is cut off, if others need the memory.
+const STUCK_AFTER: Duration = Duration::from_secs(15);
+/// How long a connection may outlast the port, besides two election timeouts. A request times out sooner.
+const LEAVE_WITHIN: Duration = Duration::from_secs(8);
+
+/// Why a connection is not served. "It" is the client.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Refusal {
+    #[error("there are too many: see `etcd.max_connections`")]
+    TooMany,
+    #[error("it has gone away during the TLS handshake")]
+    Gone,
+    #[error("no TLS handshake in time")]
+    TooSlow,
+    #[error("{0}")]
+    Handshake(String),
+    #[error(transparent)]
+    NotAClient(#[from] NotAClient),
+    #[error(
+        "its certificate has no common name, so `[access]` cannot tell its rights: issue it with one (`-subj /CN=NAME`, \
+         or `raft-node cert client --name NAME`), or leave `[access]` empty"
+    )]
+    Unnamed,
+}
+
+/// Finds out who the client is, and serves it.
+pub(super) async fn admit(mut client: Client, stream: TcpStream, tls: Option<TlsAcceptor>) -> Result<(), Refusal> {
+    // A connection that is gone already fails below.
+    let _ = stream.set_nodelay(true);
+    let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
+    let Some(tls) = tls else {
+        serve(client, stream).await;
+        return Ok(());
+    };
+    let stream = tokio::select! {
+        stream = timeout(HANDSHAKE_WITHIN, tls.accept(stream)) => stream.map_err(|_| Refusal::TooSlow)?,
+        () = client.api.stopping() => return Ok(()),
+    };
+    let stream = stream.map_err(|error| explain_handshake(&error).map_or(Refusal::Gone, Refusal::Handshake))?;
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).ok_or(Refusal::Gone)?;
+    let name = client_name(certificate, &client.api.node.cluster)?;
+    client.right = right(&client.api.node.access, name.as_deref())?;
+    serve(client, stream).await;
+    Ok(())
+}
+
+fn right(access: &Access, name: Option<&str>) -> Result<Right, Refusal> {
+    match name {
+        None if *access == Access::default() => Ok(Right::Administer),
+        // It may be meant as a reader.
+        None => Err(Refusal::Unnamed),
+        Some(name) if access.may_administer(name) => Ok(Right::Administer),
+        Some(name) if access.may_write(name) => Ok(Right::Write),
+        Some(_) => Ok(Right::Read),
+    }
+}
+
+async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+    let client = Arc::new(client);
+    let (api, buffered) = (client.api.clone(), client.buffered.clone());
+    let service = service_fn(move |request| {
+        let response = routes::respond(client.clone(), request);
+        async move { Ok::<_, Infallible>(response.await) }
+    });
+    let mut http = auto::Builder::new(TokioExecutor::new());
+    // Clients cancel many calls at once, when they time out together.
+    http.http2().max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
+    http.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
+    http.http2().timer(TokioTimer::new()).auto_date_header(false);
+    let mut connection = pin!(http.serve_connection(TokioIo::new(AnyAuthority::new(stream)), service));
+    // Errors are the client's: it is gone, or does not speak HTTP.
+    tokio::select! {
+        _ = &mut connection => return,
+        () = buffered.is_stuck(STUCK_AFTER) => {
+            return tracing::warn!(bytes = buffered.used(), "closing a connection of the etcd API: its client does not read");
+        }
+        () = api.stopping() => connection.as_mut().graceful_shutdown(),
+    }
+    // A client that does not read would keep its streams open for ever.
+    let _ = timeout(LEAVE_WITHIN + 2 * api.node.election_timeout, connection).await;
+}

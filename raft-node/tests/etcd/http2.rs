@@ -1,0 +1,69 @@
+//! Clients that send many small frames, or a body that the node has no use for.
+
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use futures_util::stream::{self, Stream, StreamExt as _};
+use http_body_util::{BodyExt as _, StreamBody};
+use hyper::body::Frame;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use tonic::body::Body;
+use tonic::codegen::Service as _;
+use tonic::transport::Endpoint;
+
+use crate::client::Api;
+use crate::cluster::{Nodes, PATIENCE, eventually};
+
+/// Sends each piece in a frame of its own.
+async fn post(
+    api: &Api,
+    path: &str,
+    kind: &str,
+    pieces: impl Stream<Item = Bytes> + Send + 'static,
+) -> hyper::Response<Body> {
+    let body = Body::new(StreamBody::new(pieces.map(|piece| Ok::<_, Infallible>(Frame::data(piece)))));
+    let request = hyper::Request::post(path).header("content-type", kind).body(body).unwrap();
+    let mut channel = api.0.clone();
+    std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
+    channel.call(request).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_burst_of_keep_alives_does_not_end_the_connection() {
+    /// The shortest there is: for lease 7.
+    const KEEP_ALIVE: Bytes = Bytes::from_static(&[0, 0, 0, 0, 2, 8, 7]);
+    const COUNT: usize = 50_000;
+    let nodes = Nodes::start(1).await;
+    // This client has the same limit on small frames as the node.
+    let endpoint = Endpoint::from_shared(format!("http://{}", nodes.address(1))).unwrap();
+    let api = Api::at(&endpoint.initial_connection_window_size(1 << 30));
+    api.grant(7, 1000).await;
+    let burst = stream::repeat(KEEP_ALIVE).take(COUNT);
+    let response = post(&api, "/etcdserverpb.Lease/LeaseKeepAlive", "application/grpc", burst).await;
+    let body = timeout(PATIENCE, response.into_body().collect()).await.unwrap().unwrap();
+    assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
+    let replies = body.to_bytes();
+    assert_eq!(replies.len(), COUNT * (5 + usize::from(replies[4])));
+}
+
+#[tokio::test]
+async fn the_body_of_a_refused_request_is_read_so_that_its_stream_is_not_reset() {
+    let nodes = Nodes::start(1).await;
+    let api = nodes.api(1);
+    for (path, kind) in [("/v3/auth/enable", "application/json"), ("/etcdserverpb.Auth/AuthEnable", "application/grpc")]
+    {
+        // More than a stream's window, so that it is only sent if it is read.
+        eventually("the whole body is sent", async || {
+            let (sent, is_sent) = oneshot::channel();
+            let last = stream::once(async move {
+                let _ = sent.send(());
+                Bytes::from_static(b" ")
+            });
+            let pieces = stream::repeat(Bytes::from_static(&[b' '; 16 << 10])).take(100).chain(last);
+            let _response = post(&api, path, kind, pieces).await;
+            timeout(PATIENCE, is_sent).await.unwrap().ok()
+        })
+        .await;
+    }
+}
