@@ -142,7 +142,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
         }
     };
     tokio::spawn(repair.run(raft.clone(), certificates.current(), true));
-    tokio::spawn(certificates.keep(reload));
+    services.keep_certificates(certificates, reload);
     running.send_replace(Some(raft.clone()));
     let failure = tokio::select! {
         biased;
@@ -287,6 +287,9 @@ fn counters(metrics: &Metrics, findings: &Findings) -> BTreeMap<String, u64> {
     }
     if let Some(expires) = *findings.certificate_expires.borrow() {
         add("certificate.expires", expires);
+    }
+    if let Some(expires) = findings.port_certificate_expires() {
+        add("etcd.certificate.expires", expires);
     }
     let snapshots = metrics.snapshots.snapshot();
     add("snapshot.made", snapshots.made);

@@ -181,3 +181,15 @@ tests:
         eval_time: 2m
         exp_samples:
           - {labels: '{alertname="RaftCertificateExpires", severity="warning", job="raft", instance="a"}', value: 1}
+
+  - name: only the certificate of the etcd port expires
+    interval: 1m
+    input_series:
+      - {series: 'raft_certificate_expiry_timestamp_seconds{job="raft", instance="a"}', values: 99999999x5}
+      - {series: 'raft_etcd_certificate_expiry_timestamp_seconds{job="raft", instance="a"}', values: 1209690x5}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="RaftCertificateExpires", severity="warning", job="raft", instance="a"}', value: 1}

@@ -87,10 +87,12 @@ groups:
           summary: "1 % of the commits of {{ $labels.job }} take {{ $value | humanizeDuration }} or more."
 
       - alert: RaftCertificateExpires
-        expr: raft_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: >-
+          raft_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+          or raft_etcd_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left."
+          summary: "A certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left."
 
       - alert: RaftReplicasNotCompared
         expr: raft_digest_uncompared_peers > 0

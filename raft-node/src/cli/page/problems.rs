@@ -56,6 +56,7 @@ pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
         if let Ok(it) = answer {
             let own = [differs(it), repair(it, now), not_ready(survey, it), disk(it), certificate(it, now)];
             found.extend(own.into_iter().flatten());
+            found.extend(port_certificate(it, now));
         }
     }
     found.sort_by_key(|problem| Reverse(problem.severity));
@@ -173,4 +174,13 @@ fn certificate(status: &NodeStatus, now: u64) -> Option<Problem> {
          needs no restart."
     );
     (counter(status, "certificate.expires") < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
+}
+
+fn port_certificate(status: &NodeStatus, now: u64) -> Option<Problem> {
+    let id = status.node;
+    let end = *status.metrics.get("etcd.certificate.expires")?;
+    let what = format!("The certificate of the etcd port of node {id} {}.", words::expiry(end, now));
+    let remedy = "Make a new one with `raft-node cert etcd --ca DIR --host HOST --out new`, and replace the port's two \
+                  files. It needs no restart.";
+    (end < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
 }

@@ -48,12 +48,13 @@ fn counters_are_put_into_words_and_only_bad_ones_are_problems() {
     type Counters<'a> = &'a [(&'a str, u64)];
     let disk =
         |free: u64| [("disk.size_bytes", 1 << 30), ("disk.free_bytes", free << 20), ("disk.reserved_bytes", 100 << 20)];
-    let cases: [(Counters<'_>, &str, Option<&str>); 13] = [
+    let cases: [(Counters<'_>, &str, Option<&str>); 14] = [
         (&disk(200), "200 MiB of 1024 MiB free", None),
         (&disk(199), "199 MiB of 1024 MiB free", Some("Node 3 is short of space")),
         (&[("certificate.expires", NOW + 15 * 86_400)], "expires in 15 days", None),
         (&[("certificate.expires", NOW + 13 * 86_400)], "expires in 13 days", Some("--id 3")),
         (&[("certificate.expires", NOW - 7200)], "expired 2 h ago", Some("node 3 expired 2 h ago")),
+        (&[("etcd.certificate.expires", NOW + 13 * 86_400)], "expires in 13 days", Some("cert etcd")),
         (&[("scrub.bytes", 20 << 20)], "under way, 20 MiB read", None),
         (&[("scrub.finished", NOW - 600)], "finished 10 min ago", None),
         (&[("digest.index", 7), ("digest.uncompared_peers", 1)], "entry 7; not compared with 1 node", None),

@@ -58,8 +58,11 @@ pub(super) fn disk(status: &NodeStatus) -> Option<String> {
 }
 
 pub(super) fn certificate(status: &NodeStatus, now: u64) -> Option<String> {
-    let end = *status.metrics.get("certificate.expires")?;
-    Some(if end > now { format!("expires in {}", span(end - now)) } else { format!("expired {}", ago(end, now)) })
+    Some(expiry(*status.metrics.get("certificate.expires")?, now))
+}
+
+pub(super) fn expiry(end: u64, now: u64) -> String {
+    if end > now { format!("expires in {}", span(end - now)) } else { format!("expired {}", ago(end, now)) }
 }
 
 /// The nodes that have applied other entries than this one, if there are any.
