@@ -61,8 +61,8 @@ async fn a_node_that_was_removed_while_it_was_down_learns_that_and_one_that_join
     let id = leader % 3 + 1;
     nodes.cluster.kill(id).unwrap();
     nodes.api(leader).cluster().member_remove(MemberRemoveRequest { id }).await.unwrap();
-    // The next leader has never had it as a follower, and so sends it nothing.
-    nodes.serve(leader, STEADY);
+    // Until the next change, the leader would tell it of its removal.
+    nodes.folder.says(&format!("member demote {} --timeout 60s", id % 3 + 1), 0, "");
     eventually("a put", async || nodes.api(leader).put("a", "").await.ok()).await;
     nodes.serve(id, &format!("{STEADY}[metrics]\nlisten = \"{metrics}\"\n"));
     closes_its_port(&nodes, id).await;
