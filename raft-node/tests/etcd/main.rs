@@ -1,11 +1,13 @@
 //! Tests of the etcd API, with real processes of `raft-node` and of etcd.
 
+mod availability;
 mod bump;
 mod client;
 mod cluster;
 mod differential;
 mod gateway;
 mod history;
+mod http2;
 mod import;
 mod leases;
 mod limits;
@@ -13,6 +15,7 @@ mod lock_command;
 mod locks;
 mod maintenance;
 mod native;
+mod probes;
 mod requests;
 mod space;
 mod tls;
