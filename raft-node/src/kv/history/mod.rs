@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
-pub use txn::{Compare, MAX_DEPTH, Op, OpReply, Put, Relation, Txn, TxnReply};
+pub use txn::{Compare, MAX_DEPTH, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};
 
 /// The first byte of every message here. No native command, query, reply or answer begins with it.
 const MARK: u8 = 0x40;

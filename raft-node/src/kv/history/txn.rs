@@ -12,7 +12,7 @@ use crate::kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 /// Most comparisons, or operations of one branch. A nested transaction gets what those around it have left.
 const MAX_OPERATIONS: usize = 128;
 /// Most comparisons and operations in all branches together.
-const MAX_TOTAL: usize = 16_384;
+pub const MAX_TOTAL: usize = 16_384;
 /// Most transactions within each other.
 pub const MAX_DEPTH: usize = 32;
 
