@@ -8,7 +8,7 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct Budget {
     used: AtomicUsize,
-    /// The number of charges that have ended.
+    /// How often bytes have been released.
     released: AtomicUsize,
     limit: usize,
     whole: Option<Arc<Budget>>,
@@ -32,6 +32,10 @@ impl Budget {
 
     pub(super) fn used(&self) -> usize {
         self.used.load(Relaxed)
+    }
+
+    pub(super) fn limit(&self) -> usize {
+        self.limit
     }
 
     fn levels(&self) -> impl Iterator<Item = &Budget> {
@@ -74,10 +78,23 @@ impl Budget {
     }
 }
 
+impl Charge {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Ceases to count some of the bytes.
+    pub(super) fn release(&mut self, bytes: usize) {
+        let bytes = bytes.min(self.bytes);
+        self.bytes -= bytes;
+        self.budget.released.fetch_add(1, Relaxed);
+        self.budget.levels().for_each(|budget| _ = budget.used.fetch_sub(bytes, Relaxed));
+    }
+}
+
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.budget.released.fetch_add(1, Relaxed);
-        self.budget.levels().for_each(|budget| _ = budget.used.fetch_sub(self.bytes, Relaxed));
+        self.release(self.bytes);
     }
 }
 

@@ -39,7 +39,7 @@ pub(super) fn delete(request: pb::DeleteRangeRequest) -> Op {
     Op::Delete { keys: KeyRange { start: request.key, end: request.range_end }, with_previous: request.prev_kv }
 }
 
-/// The decoders of protobuf and JSON limit the depth.
+/// The decoders of requests limit the depth.
 pub(super) fn txn(request: pb::TxnRequest) -> Result<Txn, Status> {
     use pb::request_op::Request;
     let op = |op: pb::RequestOp| match op.request {

@@ -9,10 +9,14 @@ use raft_node_etcd_proto::etcdserverpb::response_op::Response;
 use tonic::Status;
 
 use super::api::{Client, Right, SMALL_BYTES};
+use super::blocking::{self, LARGE_BYTES};
+use super::budget::Charge;
 use super::convert;
+use super::reply::{KEY_BYTES, List, Unsent, WithKeys, check_size};
 use crate::Consistency;
 use crate::history::{Done, Error};
-use crate::kv::history::{Command, Failure, KeyRange, Query, Range, RangeReply, Reading, Slice, Txn, TxnReply};
+use crate::kv::history::{Command, Failure, KeyRange, KeyValue, OpReply, Query, Range, RangeReply, Reading, Slice};
+use crate::kv::history::{Txn, TxnReply};
 
 /// Attempts to read a range whose revision is removed while it is read.
 const ATTEMPTS: usize = 3;
@@ -23,47 +27,93 @@ fn consistency(is_serializable: bool) -> Consistency {
     if is_serializable { Consistency::Stale } else { Consistency::Linearizable }
 }
 
-pub(super) async fn range(client: Arc<Client>, request: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+pub(super) async fn range(client: Arc<Client>, request: pb::RangeRequest) -> Result<List, Status> {
     if request.key.is_empty() {
         return Err(Failure::EmptyKey.into());
     }
     let consistency = consistency(request.serializable);
-    let read = read(&client, &convert::range(request)?, consistency).await?;
-    Ok(convert::range_response(client.header_of(&read), read.value))
+    let (read, charge) = read_counted(&client, &convert::range(request)?, consistency).await?;
+    Ok(List { response: convert::range_response(client.header_of(&read), read.value), charge })
 }
 
-/// Reads a range at one revision, in slices between which writes go on.
+/// Reads a few keys, which do not count as buffered afterwards.
 pub(super) async fn read(client: &Client, range: &Range, consistency: Consistency) -> Result<Done<RangeReply>, Error> {
+    match read_counted(client, range, consistency).await {
+        Ok((read, _)) => Ok(read),
+        Err(Unsent::TooLarge { .. }) => Err(Failure::ReplyTooLarge.into()),
+        Err(Unsent::Failed(error)) => Err(error),
+    }
+}
+
+/// Keys, and the charge for their memory unless it is small.
+type Counted = (Done<RangeReply>, Option<Charge>);
+
+/// Reads a range at one revision, in slices between which writes go on.
+async fn read_counted(client: &Client, range: &Range, consistency: Consistency) -> Result<Counted, Unsent> {
     let mut attempts = 1;
     loop {
         match read_once(client, range, consistency).await {
-            Err(Error::Refused(Failure::Compacted)) if range.revision <= 0 && attempts < ATTEMPTS => attempts += 1,
+            Err(Unsent::Failed(Error::Refused(Failure::Compacted))) if range.revision <= 0 && attempts < ATTEMPTS => {
+                attempts += 1;
+            }
             outcome => return outcome,
         }
     }
 }
 
-async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> Result<Done<RangeReply>, Error> {
+/// A [`Reading`] that counts as buffered.
+struct CountedReading {
+    reading: Reading,
+    /// Keys that it has, and that it keeps at most.
+    keys: usize,
+    max_keys: usize,
+    charge: Option<Charge>,
+}
+
+impl CountedReading {
+    fn new(range: &Range) -> Self {
+        let max_keys = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
+        CountedReading { reading: Reading::new(range.clone()), keys: 0, max_keys, charge: None }
+    }
+
+    fn add(&mut self, client: &Client, slice: Slice) -> Result<(), Unsent> {
+        let slice_bytes: usize = slice.items.iter().map(KeyValue::bytes).sum();
+        self.keys = self.max_keys.min(self.keys + slice.items.len());
+        self.reading.add(slice);
+        let bytes = self.reading.bytes() + self.keys * (KEY_BYTES - KeyValue::OVERHEAD);
+        check_size(client, bytes)?;
+        // The next slice is in memory before it arrives here, and is probably like this one.
+        let has_more = self.reading.rest().is_some() && !self.reading.is_full();
+        let with_next = if has_more { bytes + slice_bytes } else { bytes };
+        self.charge = None;
+        self.charge = client.charge(with_next.min(client.buffered.limit()))?;
+        Ok(())
+    }
+}
+
+async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> Result<Counted, Unsent> {
     let first = Query::Slice { range: range.clone(), continues: false };
     let Done { revision, term, value: slice } = client.history().read::<Slice>(&first, consistency).await?;
     let (counts, at) = (&client.api.counts, slice.revision);
     let is_page =
         range.limit > 0 && range.is_in_key_order() && !range.has_filter() && range.keys.end.len() <= SMALL_BYTES;
-    let mut reading = Reading::new(range.clone());
-    reading.add(slice);
-    let known = if is_page && reading.rest().is_some() { known_count(client, &range.keys, at).await? } else { None };
-    while let Some(rest) = reading.rest().filter(|_| known.is_none() || !reading.is_full()) {
-        let _charge = client.charge(reading.bytes())?;
+    let mut list = CountedReading::new(range);
+    list.add(client, slice)?;
+    let known =
+        if is_page && list.reading.rest().is_some() { known_count(client, &range.keys, at).await? } else { None };
+    while let Some(rest) = list.reading.rest().filter(|_| known.is_none() || !list.reading.is_full()) {
         let next = Query::Slice { range: rest.clone(), continues: true };
-        reading.add(client.history().peek(&next).await?.value);
+        list.add(client, client.history().peek(&next).await?.value)?;
     }
-    let mut value = reading.finish();
+    let CountedReading { reading, charge, .. } = list;
+    let sorts_much = !range.is_in_key_order() && reading.bytes() > LARGE_BYTES;
+    let (mut value, charge) = blocking::run(sorts_much, move || (reading.finish(), charge)).await?;
     value.count = known.unwrap_or(value.count);
     if let Some(last) = value.items.last().filter(|_| is_page && value.more) {
         let rest = (range.keys.after(&last.key).start, value.count - value.items.len() as u64);
         counts.insert((at, Bytes::copy_from_slice(&range.keys.end)), rest);
     }
-    Ok(Done { revision, term, value })
+    Ok((Done { revision, term, value }, charge))
 }
 
 /// The number of keys in a range, if this node has served an earlier page of the list. Other nodes may have served those
@@ -98,9 +148,11 @@ pub(super) async fn put(client: Arc<Client>, request: pb::PutRequest) -> Result<
 pub(super) async fn delete(
     client: Arc<Client>,
     request: pb::DeleteRangeRequest,
-) -> Result<pb::DeleteRangeResponse, Status> {
+) -> Result<WithKeys<pb::DeleteRangeResponse>, Status> {
     match write_one(&client, &Command::Txn(Txn::of(convert::delete(request)))).await? {
-        (header, Some(Response::ResponseDeleteRange(response))) => Ok(pb::DeleteRangeResponse { header, ..response }),
+        (header, Some(Response::ResponseDeleteRange(response))) => {
+            Ok(WithKeys { keys: response.prev_kvs.len(), message: pb::DeleteRangeResponse { header, ..response } })
+        }
         _ => Err(Failure::Malformed.into()),
     }
 }
@@ -112,7 +164,18 @@ fn is_serializable(request: &pb::TxnRequest) -> bool {
         && ops.all(|op| matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if range.serializable))
 }
 
-pub(super) async fn txn(client: Arc<Client>, request: pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+/// The keys in a reply. The reply to an operation takes as much memory as one more.
+fn count_keys(reply: &TxnReply) -> usize {
+    let keys = |reply: &OpReply| match reply {
+        OpReply::Range(range) => range.items.len(),
+        OpReply::Put { previous } => usize::from(previous.is_some()),
+        OpReply::Delete { previous, .. } => previous.len(),
+        OpReply::Txn(nested) => count_keys(nested),
+    };
+    reply.replies.iter().map(|(_, reply)| 1 + keys(reply)).sum()
+}
+
+pub(super) async fn txn(client: Arc<Client>, request: pb::TxnRequest) -> Result<WithKeys<pb::TxnResponse>, Status> {
     let is_serializable = is_serializable(&request);
     let txn = convert::txn(request)?;
     let done: Done<TxnReply> = if txn.may_write() {
@@ -122,7 +185,7 @@ pub(super) async fn txn(client: Arc<Client>, request: pb::TxnRequest) -> Result<
         txn.check()?;
         client.history().read(&Query::Txn(txn), consistency(is_serializable)).await?
     };
-    Ok(convert::txn_response(client.header_of(&done), done.value))
+    Ok(WithKeys { keys: count_keys(&done.value), message: convert::txn_response(client.header_of(&done), done.value) })
 }
 
 pub(super) async fn compact(

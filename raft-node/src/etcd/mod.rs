@@ -6,17 +6,25 @@
 
 // Each module imports only those above it.
 mod authority;
+mod blocking;
 mod budget;
 
 mod convert;
+mod json;
 
 mod errors;
+
+mod format;
+
+mod request;
 
 mod metrics;
 
 mod hub;
 
 mod api;
+
+mod reply;
 
 mod cluster;
 mod kv;

@@ -82,14 +82,35 @@ impl Api {
 
     /// Calls any method, with bytes that need not be its request, and fails unless there is a response.
     pub(crate) async fn raw(&self, path: &str, body: impl Into<Bytes>) -> Result<(), Status> {
+        self.raw_with(path, &[], body).await.map(drop)
+    }
+
+    /// Like [`raw`](Self::raw), with further headers. Returns the body of the response.
+    pub(crate) async fn raw_with(
+        &self,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Bytes>,
+    ) -> Result<Bytes, Status> {
+        let (head, body) = self.begin(path, headers, body).await.into_parts();
+        let body = timeout(PATIENCE, body.collect()).await.expect("no end of the response").unwrap();
+        let status = Status::from_header_map(body.trailers().unwrap_or(&head.headers)).expect("no status");
+        if status.code() == Code::Ok { Ok(body.to_bytes()) } else { Err(status) }
+    }
+
+    /// Sends these bytes to a method, and waits for the headers of the response.
+    pub(crate) async fn begin(
+        &self,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Bytes>,
+    ) -> hyper::Response<tonic::body::Body> {
         let request = hyper::Request::post(path).header("content-type", "application/grpc");
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let request = request.body(tonic::body::Body::new(Full::new(body.into()))).unwrap();
         let mut channel = self.0.clone();
         std::future::poll_fn(|context| channel.poll_ready(context)).await.unwrap();
-        let (head, body) = channel.call(request).await.unwrap().into_parts();
-        let body = timeout(PATIENCE, body.collect()).await.expect("no end of the response").unwrap();
-        let status = Status::from_header_map(body.trailers().unwrap_or(&head.headers)).expect("no status");
-        if status.code() == Code::Ok { Ok(()) } else { Err(status) }
+        channel.call(request).await.unwrap()
     }
 
     pub(crate) async fn grant(&self, id: i64, ttl: i64) {
@@ -107,6 +128,11 @@ impl Api {
         assert!(created.created && !created.canceled, "{created:?}");
         watches
     }
+}
+
+/// An uncompressed gRPC message.
+pub(crate) fn framed(message: &[u8]) -> Vec<u8> {
+    [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
 }
 
 pub(crate) fn one(key: &str) -> RangeRequest {

@@ -34,6 +34,8 @@ const CALLS: &[(&str, &str)] = &[
         r#"{"compare": [{"key": "Yg==", "target": "VALUE", "result": "NOT_EQUAL", "value": "Yw=="}],
             "failure": [{"requestDeleteRange": {"key": "Yw==", "prev_kv": true}}]}"#,
     ),
+    ("/v3/lease/grant", r#"{"ID": 1e2, "TTL": 3000.0}"#),
+    ("/v3/lease/revoke", r#"{"ID": "100"}"#),
     ("/v3/lease/leases", "{}"),
     ("/v3/kv/lease/leases", ""),
     ("/v3/lease/keepalive", r#"{"ID": 7}"#),
@@ -91,6 +93,26 @@ async fn bodies_and_codes_are_those_of_etcd() {
     same_json(&mut both(addresses, "GET /health", "").await, "health").await;
     let [mut version, _] = both(addresses, "GET /version", "").await;
     assert_eq!(version.json().await, json!({ "etcdserver": "3.6.0", "etcdcluster": "3.6.0" }));
+}
+
+#[tokio::test]
+async fn whole_numbers_have_any_form_and_errors_name_their_field() {
+    let nodes = Nodes::start(1).await;
+    let call =
+        async |path: &str, body| Http::send(nodes.address(1), &format!("POST /v3/{path}"), body).await.json().await;
+    let id = json!("9007199254740993");
+    let granted = call("lease/grant", r#"{"ID": 9007199254740993.0, "TTL": "1e3"}"#).await;
+    assert_eq!((&granted["ID"], &granted["TTL"]), (&id, &json!("1000")));
+    assert_eq!(call("lease/keepalive", r#"{"ID": 9.007199254740993e15}"#).await["result"]["ID"], id);
+    for (path, body, field) in [
+        ("lease/grant", r#"{"TTL": 30.5}"#, "TTL"),
+        ("kv/range", r#"{"key": "YQ==", "sort_order": "UP"}"#, "sort_order"),
+        ("kv/txn", r#"{"success": [{"request_put": {"key": "not base64"}}]}"#, "success[0].request_put.key"),
+        ("watch", r#"{"create_request": {"prev_kv": 1}}"#, "create_request.prev_kv"),
+    ] {
+        let error = call(path, body).await.to_string();
+        assert!(error.contains(&format!("cannot be decoded: {field}: ")), "{error}");
+    }
 }
 
 #[tokio::test]

@@ -11,14 +11,10 @@ use tokio::time::timeout;
 use tonic::Code;
 use xtask_cluster::free_tcp_address;
 
-use crate::client::{Http, assert_fails, one, put, watch_all};
+use crate::client::{Http, assert_fails, framed, one, put, watch_all};
 use crate::cluster::{Nodes, PATIENCE, eventually};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
-
-fn framed(message: &[u8]) -> Vec<u8> {
-    [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
-}
 
 fn nested(depth: usize) -> TxnRequest {
     let around = |op| TxnRequest { success: vec![RequestOp { request: Some(op) }], ..Default::default() };

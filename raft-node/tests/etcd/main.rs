@@ -1,5 +1,6 @@
 //! Tests of the etcd API, with real processes of `raft-node` and of etcd.
 
+mod calls;
 mod client;
 mod cluster;
 mod differential;
@@ -7,6 +8,7 @@ mod gateway;
 mod history;
 mod import;
 mod limits;
+mod lists;
 mod locks;
 mod maintenance;
 mod native;
