@@ -12,11 +12,14 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use super::api::{Client, Messages, Right};
-use super::call::{Call, Format, Message, Response, document};
+use super::call::Call;
+use super::format::{Format, Message, Response, document};
 use super::maintenance::VERSION;
+use super::reply::{Reply, Unsent};
+use super::request::Compression;
 use super::{cluster, kv, lease, lock, maintenance, watch};
 use crate::history::Error;
-use crate::kv::history::{Failure, Query, State};
+use crate::kv::history::{Query, State};
 
 struct Route {
     grpc: &'static str,
@@ -96,7 +99,7 @@ const UNSUPPORTED: [(&str, &str, &str); 5] = [
     ("/etcdserverpb.KV/RangeStream", "kv/rangestream", "use Range, in pages"),
 ];
 
-async fn read<Q: Message, R: Message, F>(
+async fn read<Q: Message, R: Reply, F>(
     call: Call,
     body: Incoming,
     handler: fn(Arc<Client>, Q) -> F,
@@ -105,11 +108,12 @@ where
     F: Future<Output = Result<R, Status>>,
 {
     let (request, _charge) = call.request(body).await?;
-    Ok(call.response(&handler(call.client.clone(), request).await?)?)
+    let reply = handler(call.client.clone(), request).await?;
+    Ok(call.response(reply).await?)
 }
 
 /// If there is no room for the response, the client must not think that nothing was done.
-async fn write<Q: Message, R: Message, F>(
+async fn write<Q: Message, R: Reply, F>(
     call: Call,
     body: Incoming,
     handler: fn(Arc<Client>, Q) -> F,
@@ -118,7 +122,8 @@ where
     F: Future<Output = Result<R, Status>>,
 {
     let (request, _charge) = call.request(body).await?;
-    call.response(&handler(call.client.clone(), request).await?).map_err(|_| Failure::ReplyTooLarge.into())
+    let reply = handler(call.client.clone(), request).await?;
+    call.response(reply).await.map_err(Unsent::after_write)
 }
 
 async fn stream<Q: Message, R: Message>(
@@ -167,7 +172,8 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             return Err(Error::NoLeader.into());
         }
         let place = api.calls.charge(1).ok_or(Error::Busy)?;
-        (route.handler)(Call { client, format, needs_leader, _place: place }, body).await
+        let compression = Compression::of(&head.headers);
+        (route.handler)(Call { client, format, compression, needs_leader, _place: place }, body).await
     };
     let outcome = outcome.await;
     let method = route.grpc.rsplit('/').next().unwrap_or_default();
