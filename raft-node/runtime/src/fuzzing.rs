@@ -1,13 +1,17 @@
-//! The fuzz target for snapshot files, which come from the disk or from a leader. `raft_node::fuzzing` lists it.
+//! The fuzz targets for snapshot files, which come from the disk or from a leader, and for the file `digest`.
+//! `raft_node::fuzzing` lists them.
 
 use std::io::Read as _;
 use std::path::Path;
 
 use raft_core::fuzzing::Choices;
-use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
+use raft_core::{Entries, EntryKind, GroupId, HardState, LogId, LogIndex, Membership, NodeId, Segment, SnapshotMeta};
+use raft_core::{Term, Write, WriteSeq};
+use raft_storage::{MemoryStorage, Storage as _};
 
 use crate::base::error::SnapshotFileError;
 use crate::snapshot::file::{FileHeader, FileReader, chunk_head, footer};
+use crate::workers::digest_file::{self, DigestFile};
 
 /// Makes a snapshot file, and changes a part of it. The reader must accept it exactly if it is unchanged, and must hand
 /// out no byte that was not written, however the reading ends, except for those of a damaged footer.
@@ -65,4 +69,45 @@ fn changed(mut parts: Vec<Vec<u8>>, choices: &mut Choices<'_>) -> (Vec<u8>, bool
         checksum.copy_from_slice(&crc32c::crc32c(covered).to_be_bytes());
     }
     (parts.concat(), kind == 9)
+}
+
+/// The first byte says how much of a log is applied. The others get the right checksum, and are the file `digest` beside
+/// that log. Whatever they are, the node must start with a digest of all that it has applied, and must read what it saves.
+pub fn digest(data: &[u8]) -> bool {
+    const INCARNATION: u128 = 7;
+    let mut choices = Choices::new(data);
+    let id = |index| LogId::new(Term(1), LogIndex(index));
+    let applied = id(choices.between(0, 15));
+    let body = choices.rest();
+    let file = |checksum: u32| [&checksum.to_be_bytes(), body].concat();
+    let checksum = crc32c::crc32c(body);
+    assert_eq!(digest_file::decode(&file(!checksum), INCARNATION), None);
+    if digest_file::decode(&file(checksum), INCARNATION).is_none() {
+        return false;
+    }
+
+    // The log has the entries after 4 up to 12.
+    let entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &[b"command"; 12]).expect("there are some");
+    let start = SnapshotMeta { last: id(4), membership: Membership::of_voters([NodeId(1)]) };
+    let hard_state = Some(HardState { current_term: Term(1), voted_for: None });
+    let write = |entries, log_start| Write { seq: WriteSeq(1), hard_state, log_start, truncate_from: None, entries };
+    let writes = [write(entries.into(), None), write(Entries::new(), Some(start))];
+    let mut storage = MemoryStorage::default();
+    storage.write(&writes.map(|write| (GroupId::FIRST, write))).expect("memory can be written");
+    let log = storage.recover(GroupId::FIRST).expect("memory can be read");
+
+    let dir = tempfile::tempdir().expect("there is a temporary directory");
+    std::fs::write(dir.path().join(digest_file::NAME), file(checksum)).expect("it can be written");
+    let opened =
+        DigestFile::open(dir.path(), INCARNATION, (&log, &storage.reader()), applied).expect("the log is sound");
+    let digest = opened.digest.into_inner();
+    let checkpoint = digest.checkpoint();
+    assert!(checkpoint.last.index >= applied.index, "applied entries are missing");
+    assert!(digest.summary().sums.iter().all(|(index, _)| *index <= checkpoint.last.index.0));
+
+    let differing = opened.differing.into_inner();
+    let saved = digest_file::encode(INCARNATION, checkpoint, &differing);
+    let kept = differing.into_iter().take(digest_file::MOST_PEERS).collect();
+    assert_eq!(digest_file::decode(&saved, INCARNATION), Some((checkpoint, kept)));
+    true
 }

@@ -13,17 +13,17 @@ use hyper::http::uri::Authority;
 use loona_hpack::{Decoder, Encoder};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Bytes before a frame's payload, and its kinds and flags (RFC 9113, section 6).
-const HEAD: usize = 9;
-const HEADERS: u8 = 1;
-const CONTINUATION: u8 = 9;
+pub(super) const HEAD: usize = 9;
+pub(super) const HEADERS: u8 = 1;
+pub(super) const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
+pub(super) const END_HEADERS: u8 = 4;
 const PADDED: u8 = 8;
 const PRIORITY: u8 = 0x20;
 /// The server's limits on a frame's payload, on the headers of a request, and on the table of their compression.
-const MAX_FRAME: usize = 16 << 10;
+pub(super) const MAX_FRAME: usize = 16 << 10;
 const MAX_HEADERS: usize = 16 << 10;
 const MAX_TABLE: usize = 4 << 10;
 

@@ -42,6 +42,9 @@ mod tls;
 
 mod server;
 
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
+
 pub use api::Node;
 pub use metrics::Metrics;
 pub use server::{Port, Server, StartError};

@@ -9,21 +9,34 @@ mod frames;
 mod history;
 mod states;
 
+#[cfg(feature = "etcd")]
+pub use crate::etcd::fuzzing::{authority, gateway, grpc};
+pub use crate::repair::fuzzing::member;
+pub use crate::replica::fuzzing::typed;
 pub use commands::commands;
 pub use config::config;
 pub use frames::{requests, responses};
 pub use history::history;
 pub use raft_core::fuzzing::Target;
-pub use raft_node_runtime::fuzzing::snapshots;
+pub use raft_node_runtime::fuzzing::{digest, snapshots};
 pub use states::states;
 
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[
+    #[cfg(feature = "etcd")]
+    Target { name: "authority", run: authority },
     Target { name: "commands", run: commands },
     Target { name: "config", run: config },
+    Target { name: "digest", run: digest },
+    #[cfg(feature = "etcd")]
+    Target { name: "gateway", run: gateway },
+    #[cfg(feature = "etcd")]
+    Target { name: "grpc", run: grpc },
     Target { name: "history", run: history },
+    Target { name: "member", run: member },
     Target { name: "requests", run: requests },
     Target { name: "responses", run: responses },
     Target { name: "snapshots", run: snapshots },
     Target { name: "states", run: states },
+    Target { name: "typed", run: typed },
 ];

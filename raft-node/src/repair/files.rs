@@ -55,6 +55,11 @@ pub(super) fn new_folder(dir: &Path, first: u64) -> String {
     names.find(|name| dir.join(name).symlink_metadata().is_err()).unwrap_or_default()
 }
 
+/// Whether [`new_folder`] could have chosen this name.
+pub(super) fn is_folder_name(name: &str) -> bool {
+    name.strip_prefix(PREFIX).is_some_and(|number| number.parse::<u64>().is_ok())
+}
+
 /// Durably moves the node's files into `folder`. After a crash it moves the rest.
 pub(super) fn set_aside(dir: &Path, folder: &str) -> io::Result<()> {
     let folder = dir.join(folder);

@@ -70,7 +70,7 @@ impl Repair {
                     (Phase::Leaving(former), false)
                 }
                 Leave::Done(former) => {
-                    (Phase::Moving(files::new_folder(&self.0.dir, record.count + 1), Some(former)), true)
+                    (Phase::Moving(files::new_folder(&self.0.dir, record.count.saturating_add(1)), Some(former)), true)
                 }
             };
             let noted = self.update(|record| {
@@ -78,7 +78,7 @@ impl Repair {
                 let addresses = leader.members.iter().filter(|(_, member)| !member.address.is_empty());
                 record.addresses.extend(addresses.map(|(id, member)| (*id, member.address.clone())));
                 if is_done {
-                    (record.count, record.started) = (record.count + 1, now());
+                    (record.count, record.started) = (record.count.saturating_add(1), now());
                 }
             });
             noted.await.map_err(Obstacle::Final)?;

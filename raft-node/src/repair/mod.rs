@@ -9,6 +9,7 @@
 //! after a crash at any step.
 
 mod files;
+
 mod record;
 
 mod plan;
@@ -20,5 +21,8 @@ mod shared;
 
 mod leaving;
 mod running;
+
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 
 pub use shared::Repair;

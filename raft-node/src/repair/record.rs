@@ -10,6 +10,8 @@ use raft_core::NodeId;
 use raft_node_api::MemberInfo;
 use serde::{Deserialize, Serialize};
 
+use super::files::is_folder_name;
+
 /// The file: the format in one byte, the record in postcard, and a CRC-32C of both.
 const FILE: &str = "member";
 const UNFINISHED: &str = "member.tmp";
@@ -75,16 +77,26 @@ impl Record {
         own.unwrap_or_else(|| Record { cluster: cluster.to_owned(), id, ..Record::default() })
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (body, sum) = bytes.split_last_chunk()?;
         let fields = body.strip_prefix(&[FORMAT]).filter(|_| crc32c::crc32c(body) == u32::from_le_bytes(*sum))?;
-        postcard::from_bytes(fields).ok()
+        let record: Record = postcard::from_bytes(fields).ok()?;
+        match &record.phase {
+            // Any other name could lead out of the data directory.
+            Phase::Moving(folder, _) if !is_folder_name(folder) => None,
+            _ => Some(record),
+        }
+    }
+
+    pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
+        let mut bytes = postcard::to_extend(self, vec![FORMAT]).map_err(io::Error::other)?;
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        Ok(bytes)
     }
 
     /// Replaces the file, atomically and durably.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        let mut bytes = postcard::to_extend(self, vec![FORMAT]).map_err(io::Error::other)?;
-        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        let bytes = self.encode()?;
         let mut file = File::create(dir.join(UNFINISHED))?;
         file.write_all(&bytes)?;
         file.sync_all()?;
@@ -105,6 +117,14 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_record_sends_no_files_out_of_the_directory() {
+        for (folder, is_read) in [("set-aside-1", true), ("", false), ("/other", false), ("set-aside-1/../..", false)] {
+            let record = Record { phase: Phase::Moving(folder.to_owned(), None), ..Record::default() };
+            assert_eq!(Record::decode(&record.encode().unwrap()).is_some(), is_read, "{folder}");
+        }
+    }
 
     #[test]
     fn a_damaged_record_or_that_of_another_node_gives_no_identity() {

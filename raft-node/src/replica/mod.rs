@@ -19,6 +19,9 @@ mod handle;
 
 mod builder;
 
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
+
 pub use app::App;
 pub use builder::ReplicaBuilder;
 pub use error::ReplicaError;

@@ -19,11 +19,11 @@ use raft_storage::{RecoveredLog, StorageError, StorageReader};
 
 use crate::base::digest::{Checkpoint, Digest};
 
-pub(super) const NAME: &str = "digest";
+pub(crate) const NAME: &str = "digest";
 const FORMAT: u8 = 1;
 const SECTOR: usize = 512;
 /// Most differing peers that are stored. They fit whatever their numbers.
-const MOST_PEERS: usize = 14;
+pub(crate) const MOST_PEERS: usize = 14;
 /// Bytes of the log that are read at a time.
 const PIECE: usize = 1 << 20;
 
@@ -80,7 +80,11 @@ impl DigestFile {
     }
 }
 
-fn encode(incarnation: u128, Checkpoint { origin, last, sum }: Checkpoint, differing: &Differing) -> Vec<u8> {
+pub(crate) fn encode(
+    incarnation: u128,
+    Checkpoint { origin, last, sum }: Checkpoint,
+    differing: &Differing,
+) -> Vec<u8> {
     let peers = differing.iter().take(MOST_PEERS).map(|(id, (identity, index))| (id.0, *identity, index.0));
     let stored: Stored = (FORMAT, incarnation, origin.0, last.term.0, last.index.0, sum, peers.collect());
     // Numbers can always be encoded.
@@ -90,7 +94,7 @@ fn encode(incarnation: u128, Checkpoint { origin, last, sum }: Checkpoint, diffe
 }
 
 /// `None` if the file is damaged, of another format, or was left by another log.
-fn decode(bytes: &[u8], incarnation: u128) -> Option<(Checkpoint, Differing)> {
+pub(crate) fn decode(bytes: &[u8], incarnation: u128) -> Option<(Checkpoint, Differing)> {
     let (_, body) = bytes.split_first_chunk().filter(|(crc, body)| **crc == crc32c::crc32c(body).to_be_bytes())?;
     let (format, owner, origin, term, index, sum, peers): Stored = postcard::from_bytes(body).ok()?;
     let checkpoint = Checkpoint { origin: LogIndex(origin), last: LogId::new(Term(term), LogIndex(index)), sum };

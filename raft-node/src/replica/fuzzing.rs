@@ -1,0 +1,95 @@
+//! The fuzz target for the commands, snapshots and replies of the typed layer. [`crate::fuzzing`] lists it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use raft_core::{EntryKind, LogId, LogIndex, Membership, Segment, SnapshotMeta, Term};
+use raft_node_api::sessions::{Once, command_of};
+use raft_node_api::{Replies, StateMachine};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::app::App;
+use super::format;
+use super::machine::Machine;
+use super::view::View;
+
+/// An application with many kinds of types.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Notes {
+    #[serde(default)]
+    notes: BTreeMap<String, Note>,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Note {
+    Empty,
+    Number(i64),
+    Pair(char, Option<bool>),
+    Blob(#[serde(with = "serde_bytes")] Vec<u8>),
+    Folder { notes: Vec<Note> },
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Command {
+    Clear,
+    Put { name: String, note: Note },
+}
+
+impl App for Notes {
+    type Command = Command;
+    type Reply = Option<Note>;
+
+    fn apply(&mut self, command: Command) -> Option<Note> {
+        match command {
+            Command::Clear => std::mem::take(&mut self.notes).into_values().next(),
+            Command::Put { name, note } => self.notes.insert(name, note),
+        }
+    }
+}
+
+fn machine() -> Once<Machine<Notes>> {
+    Once::new(Machine::new(Arc::new(RwLock::new(Some(Notes::default()))), watch::Sender::new(View::blank())))
+}
+
+fn restore(machine: &mut Once<Machine<Notes>>, mut snapshot: &[u8]) -> bool {
+    let meta = SnapshotMeta { last: LogId::new(Term(1), LogIndex(100)), membership: Membership::default() };
+    machine.restore(&meta, &mut snapshot).is_ok()
+}
+
+fn cut(machine: &mut Once<Machine<Notes>>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    let cut = machine.cut().expect("it works").expect("it has snapshots");
+    cut.write_to(&mut bytes).expect("memory can be written");
+    bytes
+}
+
+/// The bytes are taken as a snapshot, as a reply and as a command. A refused snapshot must change nothing, a command that a
+/// leader would admit must not stop the node, and every state must come back from its own snapshot.
+pub fn typed(data: &[u8]) -> bool {
+    let mut node = machine();
+    let blank = cut(&mut node);
+    let is_snapshot = restore(&mut node, data);
+    assert!(is_snapshot || cut(&mut node) == blank, "a refused snapshot has changed the state");
+
+    let reply = format::decode_reply::<Option<Note>>(data);
+    if let Ok((index, note)) = &reply {
+        assert_eq!(format::decode_reply(&format::encode_reply(*index, note)), reply);
+    }
+
+    let command = command_of(data).map(|command| format::decode::<Command>(format::COMMAND, command));
+    let entries =
+        Segment::pack(node.applied().next(), Term(1), EntryKind::Command, &[data, data]).expect("there are two");
+    let applied = node.apply(&entries.into(), &mut Replies::new(true));
+    match &command {
+        Some(Err(why)) => assert!(!why.contains(char::is_control), "not safe to print: {why:?}"),
+        _ => applied.expect("a leader admits it"),
+    }
+
+    let snapshot = cut(&mut node);
+    let mut other = machine();
+    assert!(restore(&mut other, &snapshot), "its own snapshot is refused");
+    assert_eq!(cut(&mut other), snapshot);
+    is_snapshot || reply.is_ok() || !matches!(command, Some(Err(_)))
+}
