@@ -20,7 +20,7 @@ struct Prerequisite {
     name: &'static str,
     /// The Debian package that brings it.
     package: &'static str,
-    /// Without it only some tests are skipped.
+    /// Without it only some tests fail.
     optional: bool,
     present: fn() -> bool,
 }
@@ -57,7 +57,7 @@ pub(crate) fn ensure() -> Result<()> {
     if workspace::on_path("apt-get") {
         if let Some(rights) = Rights::of_this_user().or_else(|| Rights::asked_for(!required.is_empty())) {
             match (rights.install(&packages), required.is_empty()) {
-                (Err(error), true) => eprintln!("warning: {error:#}; the tests that need it are skipped"),
+                (Err(error), true) => eprintln!("warning: {error:#}; the tests that need it will fail"),
                 (outcome, _) => outcome?,
             }
         } else if required.is_empty() {

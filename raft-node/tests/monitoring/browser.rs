@@ -35,9 +35,8 @@ pub(crate) struct Browser {
 }
 
 impl Browser {
-    /// `None` if Chromium is not installed.
-    pub(crate) fn start() -> Option<Browser> {
-        let (chromium, home) = (tool("chromium")?, tempfile::tempdir().unwrap());
+    pub(crate) fn start() -> Browser {
+        let (chromium, home) = (tool("chromium"), tempfile::tempdir().unwrap());
         let mut command = xtask_cluster::leashed("sh");
         // It reads from descriptor 3, and writes to 4.
         command.args(["-c", "exec \"$@\" 3<&0 4>&1 </dev/null >&2", "sh", &chromium]).args(FLAGS);
@@ -55,7 +54,7 @@ impl Browser {
         let tab = browser.call("Target.createTarget", &json!({ "url": "about:blank" })).unwrap();
         let attach = json!({ "targetId": tab["targetId"], "flatten": true });
         browser.session = Some(browser.call("Target.attachToTarget", &attach).unwrap()["sessionId"].take());
-        Some(browser)
+        browser
     }
 
     /// Fails with the browser's error, as it may while a page is being replaced.

@@ -24,13 +24,15 @@ fn eventually<T>(mut attempt: impl FnMut() -> Result<T, String>) -> T {
     }
 }
 
-/// A program on the `PATH`, or where `cargo xtask test` unpacks it. If there is none, this says that the test is skipped.
-fn tool(name: &str) -> Option<String> {
+/// A program on the `PATH`, or where `cargo xtask test` unpacks it. If there is none, the test fails.
+fn tool(name: &str) -> String {
     let places = [name.to_owned(), format!("{}/{name}", env!("CARGO_TARGET_TMPDIR"))];
     let runs = |path: &String| Command::new(path).arg("--version").output().is_ok_and(|it| it.status.success());
-    let found = places.into_iter().find(runs);
-    if found.is_none() {
-        eprintln!("skipped: {name} is not installed (`cargo xtask test` installs it)");
-    }
-    found
+    places.into_iter().find(runs).unwrap_or_else(|| panic!("{name} is not installed (`cargo xtask test` installs it)"))
+}
+
+#[test]
+#[should_panic(expected = "no-such-tool is not installed")]
+fn a_test_whose_tool_is_missing_fails() {
+    tool("no-such-tool");
 }

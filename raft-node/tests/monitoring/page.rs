@@ -52,7 +52,7 @@ fn fits(browser: &mut Browser, state: &str) {
 
 #[test]
 fn the_page_follows_a_cluster_from_health_to_the_loss_of_its_majority() {
-    let Some(mut browser) = Browser::start() else { return };
+    let mut browser = Browser::start();
     let mut nodes = Nodes::start();
     nodes.put();
     let (leader, _) = nodes.leader();

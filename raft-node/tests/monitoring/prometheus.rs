@@ -14,7 +14,7 @@ const MANUAL: &str = include_str!("../../../docs/monitoring.md");
 const CASES: &str = concat!(include_str!("minutes.yml"), include_str!("hours.yml"));
 
 fn promtool(arguments: &[&str]) {
-    let Some(promtool) = tool("promtool") else { return };
+    let promtool = tool("promtool");
     let output = Command::new(promtool).args(arguments).current_dir(env!("CARGO_MANIFEST_DIR")).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
 }

@@ -9,11 +9,11 @@ use super::{Rights, ensure_programs};
 use crate::report::Task;
 use crate::workspace;
 
-/// Gets what is missing. If that fails, it warns, and the tests that need it are skipped.
+/// Gets what is missing. If that fails, it only warns, since the tests that need it may not be asked for.
 pub(crate) fn ensure() {
     let outcomes = [ensure_programs(&["chromium"], "chromium", "").map(drop), ensure_promtool()];
     for error in outcomes.into_iter().filter_map(Result::err) {
-        eprintln!("warning: some tests of the monitoring are skipped: {error:#}");
+        eprintln!("warning: some tests of the monitoring will fail: {error:#}");
     }
 }
 
