@@ -28,7 +28,7 @@ pub fn cache_can_be_watched() -> bool {
     let _ = rustix::fs::fadvise(&probe, 0, None, rustix::fs::Advice::DontNeed);
     let is_counted = uncached(probe.path()) >= BYTES as u64;
     if !is_counted {
-        eprintln!("skipped: temporary files are on no disk, or reads are not counted");
+        eprintln!("reads of temporary files are not counted: set `TMPDIR` to a folder on a disk");
     }
     is_counted
 }

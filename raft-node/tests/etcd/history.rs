@@ -51,9 +51,8 @@ async fn a_full_disk_raises_the_alarm_until_keys_are_deleted_and_compacted() {
             .arg(&dir);
         command
     };
-    if !small_disk().arg("true").status().is_ok_and(|status| status.success()) {
-        return eprintln!("skipped: `unshare` cannot mount a tmpfs here");
-    }
+    let can_mount = small_disk().arg("true").status().is_ok_and(|status| status.success());
+    assert!(can_mount, "this test needs `unshare`, and the right to mount a tmpfs in a user namespace");
     nodes.cluster.configure(1, &nodes.cluster.addresses, &nodes.section(1)).unwrap();
     let mut serve = nodes.cluster.serve(1, Some(&small_disk())).unwrap();
     nodes.cluster.spawn(1, &mut serve).unwrap();

@@ -12,7 +12,7 @@ use rustix::fs::{Mode, OFlags};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, free_port, program};
-use crate::failing_store::{can_trace, strace};
+use crate::failing_store::{require_strace, strace};
 
 fn run(command: &mut Command) -> (i32, String, String) {
     let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().expect("the program starts");
@@ -130,9 +130,7 @@ async fn a_second_signal_ends_a_node_at_once_and_its_data_survives() {
 /// RocksDB would abort the process.
 #[tokio::test]
 async fn a_lack_of_threads_is_an_error_with_a_remedy() {
-    if !can_trace() {
-        return;
-    }
+    require_strace();
     let mut cluster = Cluster::start(1).await;
     cluster.kill(NodeId(1));
     for arguments in [&["serve"][..], &["recover"], &["restore", "monday.backup"]] {

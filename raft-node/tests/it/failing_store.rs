@@ -71,9 +71,7 @@ impl Trial {
             }
             return None;
         }
-        if !can_trace() {
-            return None;
-        }
+        require_strace();
         let all = tempfile::tempdir().unwrap();
         let mut model = try_open(&all.path().join("model")).unwrap();
         let states = STEPS.map(|keys| (put(&mut model, keys, value), snapshot(&mut model)).1);
@@ -132,13 +130,10 @@ impl Trial {
     }
 }
 
-/// If not, this says that the test is skipped.
-pub(crate) fn can_trace() -> bool {
+/// Fails the test unless strace works.
+pub(crate) fn require_strace() {
     let can = strace().args(["-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success());
-    if !can {
-        eprintln!("skipped: strace is not installed (`cargo xtask setup` installs it), or may not trace");
-    }
-    can
+    assert!(can, "strace is not installed (`cargo xtask setup` installs it), or may not trace");
 }
 
 pub(crate) fn strace() -> process::Command {

@@ -12,7 +12,7 @@ use raft_storage::Engine;
 use rustix::process::Signal;
 
 use crate::cluster::{Cluster, free_port};
-use crate::failing_store::{can_trace, strace};
+use crate::failing_store::{require_strace, strace};
 use crate::groups::sleep::eventually;
 
 /// Gives a node that does not run a port for metrics.
@@ -66,9 +66,7 @@ async fn a_node_tells_whether_it_can_serve_and_how_long_its_disk_takes() {
 
 #[tokio::test]
 async fn a_node_that_is_slow_to_start_says_so() {
-    if !can_trace() {
-        return;
-    }
+    require_strace();
     let mut cluster = Cluster::prepare(1, "");
     let address = export(&cluster, NodeId(1));
     // With -D the node itself is the child, and strace ends with it.

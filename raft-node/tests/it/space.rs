@@ -23,15 +23,13 @@ fn on_a_disk_of(mib: u32, dir: PathBuf) -> Command {
     command
 }
 
-/// `None` if there can be no small disks here.
-fn prepare() -> Option<Cluster> {
+/// Fails if there can be no small disks here.
+fn prepare() -> Cluster {
     let cluster = Cluster::prepare(3, "");
     let tried = on_a_disk_of(1, cluster.dir().join("trial")).arg("true").status();
-    if !tried.is_ok_and(|status| status.success()) {
-        eprintln!("skipped: `unshare` cannot mount a tmpfs here");
-        return None;
-    }
-    Some(cluster)
+    let can_mount = tried.is_ok_and(|status| status.success());
+    assert!(can_mount, "this test needs `unshare`, and the right to mount a tmpfs in a user namespace");
+    cluster
 }
 
 async fn start(cluster: &mut Cluster, mib: [u32; 3]) -> Client {
@@ -90,7 +88,7 @@ async fn all_run(client: &Client) {
 #[tokio::test]
 async fn puts_are_refused_in_time_and_return_when_keys_are_deleted() {
     for bytes in [1_000_000, 3000] {
-        let Some(mut cluster) = prepare() else { return };
+        let mut cluster = prepare();
         let address = export(&cluster, NodeId(1));
         let client = start(&mut cluster, [48; 3]).await;
         let (written, why) = fill(&client, bytes).await;
@@ -118,7 +116,7 @@ async fn puts_are_refused_in_time_and_return_when_keys_are_deleted() {
 
 #[tokio::test]
 async fn a_leader_with_room_does_not_fill_the_disks_of_a_majority() {
-    let Some(mut cluster) = prepare() else { return };
+    let mut cluster = prepare();
     let client = start(&mut cluster, [2048, 48, 48]).await;
     let (_, why) = fill(&client, 1_000_000).await;
     assert!(why.contains("nearly full at node"), "{why}");
@@ -127,7 +125,7 @@ async fn a_leader_with_room_does_not_fill_the_disks_of_a_majority() {
 
 #[tokio::test]
 async fn a_leader_whose_disk_is_filled_by_others_hands_over_and_is_well_again_when_there_is_room() {
-    let (Some(mut cluster), id) = (prepare(), NodeId(1)) else { return };
+    let (mut cluster, id) = (prepare(), NodeId(1));
     let address = export(&cluster, id);
     let client = start(&mut cluster, [48, 2048, 2048]).await;
     cluster.lead(&client, id).await;
@@ -141,7 +139,7 @@ async fn a_leader_whose_disk_is_filled_by_others_hands_over_and_is_well_again_wh
 
 #[tokio::test]
 async fn a_snapshot_stays_for_a_backup_while_there_is_any_room() {
-    let (Some(mut cluster), id) = (prepare(), NodeId(1)) else { return };
+    let (mut cluster, id) = (prepare(), NodeId(1));
     let client = start(&mut cluster, [48, 2048, 2048]).await;
     let snapshots = leave_free(&cluster, id, 16).with_file_name("snapshots");
     client.put(b"k", b"before").await.unwrap();

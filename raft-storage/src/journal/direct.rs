@@ -67,16 +67,16 @@ impl Direct {
     }
 }
 
-/// Whether temporary files can be written directly, page by page. Does without [`Direct`]: a fault of that must fail
-/// the tests, and not skip them.
+/// Fails the test unless temporary files can be written directly, page by page. Does without [`Direct`], so that a fault
+/// of that is not blamed on the machine.
 #[cfg(test)]
-pub(super) fn is_possible() -> bool {
+pub(super) fn require_direct_io() {
     #[repr(align(4096))]
     struct Page([u8; PAGE]);
     let (dir, page) = (tempfile::tempdir().unwrap(), Page([1; PAGE]));
     let file = rustix::fs::open(dir.path().join("probe"), OFlags::WRONLY | OFlags::CREATE | OFlags::DIRECT, Mode::RWXU);
     let written = file.and_then(|file| rustix::io::pwrite(file, &page.0, PAGE as u64));
-    written.inspect_err(|error| eprintln!("skipped: no direct I/O: {error}")).is_ok()
+    written.expect("this test needs direct I/O: set `TMPDIR` to a folder on a disk");
 }
 
 #[cfg(test)]
@@ -89,13 +89,14 @@ mod tests {
     /// Most bytes of a direct write in these tests: with the smaller memory, they reach its end more often.
     const LARGEST: usize = super::super::pages::ORDINARY;
 
-    /// A segment that is only allocated. `None` where temporary files cannot be written directly.
-    fn segment(capacity: usize) -> Option<(tempfile::TempDir, SegmentFile, Direct)> {
+    /// A segment that is only allocated.
+    fn segment(capacity: usize) -> (tempfile::TempDir, SegmentFile, Direct) {
+        require_direct_io();
         let dir = tempfile::tempdir().unwrap();
         let file = SegmentFile::create(dir.path(), 1, capacity as u64, |_| Fill::Allocate).unwrap();
-        let direct = is_possible().then(|| Direct::open(&file, Pages::with("[never]").unwrap()).unwrap())?;
+        let direct = Direct::open(&file, Pages::with("[never]").unwrap()).unwrap();
         assert!(rustix::fs::fcntl_getfl(&direct.file).unwrap().contains(OFlags::DIRECT));
-        Some((dir, file, direct))
+        (dir, file, direct)
     }
 
     /// What belongs at these offsets. No two pages are alike.
@@ -112,7 +113,7 @@ mod tests {
 
     #[test]
     fn each_write_keeps_what_came_before_it() {
-        let Some((_dir, file, mut direct)) = segment(4 * LARGEST + 10 * PAGE) else { return };
+        let (_dir, file, mut direct) = segment(4 * LARGEST + 10 * PAGE);
         let mut expected = vec![1; file.capacity as usize];
         file.write(&mut [IoSlice::new(&expected)], 0).unwrap();
         // It begins within a page that this writer has not written, as after a restart.
@@ -132,7 +133,7 @@ mod tests {
     fn a_whole_huge_page_is_written_at_once() {
         let mut pages = Pages::with("[always]").unwrap();
         let size = pages.bytes().len();
-        let Some((_dir, file, mut direct)) = segment(2 * size + 2 * PAGE) else { return };
+        let (_dir, file, mut direct) = segment(2 * size + 2 * PAGE);
         direct.pages = pages;
         for (range, is_direct) in [(0..size - 8, true), (size - 8..2 * size, false), (2 * size..2 * size + 8, true)] {
             write(&mut direct, &file, range.clone());
@@ -144,7 +145,7 @@ mod tests {
     /// To read it from the disk again would make a small write take a sixth longer.
     #[test]
     fn the_last_page_is_not_read_again() {
-        let Some((_dir, file, mut direct)) = segment(4 * PAGE) else { return };
+        let (_dir, file, mut direct) = segment(4 * PAGE);
         write(&mut direct, &file, 0..PAGE + 100);
         file.write(&mut [IoSlice::new(b"not seen")], PAGE as u64).unwrap();
         write(&mut direct, &file, PAGE + 104..PAGE + 200);
@@ -158,7 +159,7 @@ mod tests {
     fn a_reader_never_gets_an_old_page_from_the_cache() {
         const FRAME: usize = 1000;
         const END: usize = 8000 * FRAME;
-        let Some((_dir, file, mut direct)) = segment(END) else { return };
+        let (_dir, file, mut direct) = segment(END);
         let written = AtomicUsize::new(FRAME);
         write(&mut direct, &file, 0..FRAME);
         std::thread::scope(|scope| {

@@ -78,9 +78,8 @@ mod tests {
     /// Whether the kernel then has a huge page to give is not up to us.
     #[test]
     fn the_kernel_is_asked_for_a_whole_huge_page() {
-        if !std::fs::exists("/sys/kernel/mm/transparent_hugepage").unwrap_or(false) {
-            return eprintln!("skipped: the kernel has no transparent huge pages");
-        }
+        let has_huge_pages = std::fs::exists("/sys/kernel/mm/transparent_hugepage").unwrap_or(false);
+        assert!(has_huge_pages, "this test needs a kernel with transparent huge pages");
         let mut pages = Pages::with("always [madvise] never\n").unwrap();
         let (start, length) = (pages.bytes().as_ptr().addr(), pages.bytes().len());
         assert_eq!((start % HUGE_PAGE, length), (0, HUGE_PAGE));

@@ -70,21 +70,21 @@ fn writes_are_direct_if_that_is_wanted_and_there_is_one_group() {
     let dir = tempfile::tempdir().unwrap();
     let open = |direct_io| open(dir.path(), &JournalOptions { segment_bytes: 16_384, spare_segments: 2, direct_io });
     let mut storage = open(true);
-    let is_possible = direct::is_possible();
+    direct::require_direct_io();
     for direct_io in [true, false, true] {
         drop(storage);
         storage = open(direct_io);
         storage.commit(&mut Parts::default()).unwrap();
-        assert_eq!(storage.active.is_direct(), direct_io && is_possible);
+        assert_eq!(storage.active.is_direct(), direct_io);
         begin_next_segment(&mut storage);
-        assert_eq!(storage.active.is_direct(), direct_io && is_possible);
+        assert_eq!(storage.active.is_direct(), direct_io);
     }
     storage.write(&[(GroupId(9), append(LogIndex(1)).1)]).unwrap();
     begin_next_segment(&mut storage);
     assert!(!storage.active.is_direct());
     storage.delete(GroupId(9)).unwrap();
     begin_next_segment(&mut storage);
-    assert_eq!(storage.active.is_direct(), is_possible);
+    assert!(storage.active.is_direct());
     let last = storage.recover(GroupId::FIRST).unwrap().last_index;
     let entries = storage.reader().entries(GroupId::FIRST, LogIndex(1), last, usize::MAX).unwrap();
     assert_eq!(entries.len() as u64, last.0);
@@ -93,9 +93,7 @@ fn writes_are_direct_if_that_is_wanted_and_there_is_one_group() {
 /// To find another huge page, the kernel may hold up the write.
 #[test]
 fn the_memory_for_direct_writes_goes_on_to_the_next_segment() {
-    if !direct::is_possible() {
-        return;
-    }
+    direct::require_direct_io();
     let dir = tempfile::tempdir().unwrap();
     let mut storage = open(dir.path(), &JournalOptions { segment_bytes: 16_384, ..JournalOptions::default() });
     let mut pages = Pages::new().unwrap();
@@ -109,9 +107,7 @@ fn the_memory_for_direct_writes_goes_on_to_the_next_segment() {
 /// An old page in the cache would make acknowledged frames look like an interrupted write.
 #[test]
 fn opening_reads_the_disk_and_not_the_cache() {
-    if !cache_can_be_watched() {
-        return;
-    }
+    assert!(cache_can_be_watched());
     let dir = tempfile::tempdir().unwrap();
     let file = open(dir.path(), &JournalOptions::default()).active.file.clone();
     file.read_whole(Vec::new()).unwrap();
@@ -126,9 +122,7 @@ fn opening_reads_the_disk_and_not_the_cache() {
 #[test]
 fn zeros_leave_the_cache_while_a_segment_is_being_filled() {
     const WATCHED: u64 = 4 << 20;
-    if !cache_can_be_watched() {
-        return;
-    }
+    assert!(cache_can_be_watched());
     let dir = tempfile::tempdir().unwrap();
     let mut file = SegmentFile::create(dir.path(), 1, PAGE as u64, |_| Fill::On).unwrap();
     let (path, mut read) = (file.path().to_owned(), None);
@@ -147,9 +141,7 @@ fn zeros_leave_the_cache_while_a_segment_is_being_filled() {
 #[test]
 fn old_entries_leave_the_cache_behind_their_reader_unless_other_groups_share_the_segments() {
     const SEGMENT: u64 = 8 << 20;
-    if !cache_can_be_watched() {
-        return;
-    }
+    assert!(cache_can_be_watched());
     for is_shared in [false, true] {
         let dir = tempfile::tempdir().unwrap();
         let mut storage = open(dir.path(), &JournalOptions { segment_bytes: SEGMENT, ..JournalOptions::default() });

@@ -78,9 +78,7 @@ fn a_failed_sync_is_final() {
     if let Some(dir) = env::var_os(SYNC_DIR) {
         return write_until_it_fails(Path::new(&dir));
     }
-    if !strace_works() {
-        return;
-    }
+    require_strace();
     // Opening syncs some files as well, and fails when that fails. The first sync after it is that of the first write.
     for engine in [Engine::RocksDb, Engine::Journal] {
         let fails = |nth| writes_until_sync_fails(engine, nth);
@@ -122,9 +120,7 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
         let written = (1..=WRITES).filter(|&index| storage.write(&[append(index, 1, &[&payload(index)])]).is_ok());
         return println!("acknowledged {} writes", written.count());
     }
-    if !strace_works() {
-        return;
-    }
+    require_strace();
     // Returns the descriptors of all writes to the segment.
     let run_in = |dir: tempfile::TempDir, segment: u64, error: &str, nth: u32, expected: u64| -> Vec<String> {
         let output = Command::new("strace")
@@ -145,9 +141,8 @@ fn a_direct_write_that_is_refused_is_repeated_and_one_that_fails_is_not() {
     // The first write is made by opening the segment, through the cache.
     let run = |error, nth, expected| run_in(made_with(Engine::Journal), 1, error, nth, expected);
     let direct_writes = |descriptors: Vec<String>| descriptors.iter().filter(|one| **one != descriptors[0]).count();
-    if direct_writes(run("EIO", 1000, WRITES)) < WRITES as usize {
-        return eprintln!("skipped: temporary files cannot be written directly");
-    }
+    let is_direct = direct_writes(run("EIO", 1000, WRITES)) >= WRITES as usize;
+    assert!(is_direct, "writes are not direct: does `TMPDIR` name a folder on a disk?");
     assert_eq!(direct_writes(run("EIO", 5, 3)), 4);
     assert_eq!(direct_writes(run("EINVAL", 5, WRITES)), 4, "it is not tried again");
     assert_eq!(direct_writes(run("EINVAL", 2, WRITES)), 1);
@@ -164,9 +159,7 @@ fn a_failed_write_or_sync_is_final_while_a_journal_is_opened() {
         let opened = Store::open(Path::new(&dir), &me(), &StoreOptions::default());
         return println!("{}", opened.map_or_else(|error| error.to_string(), |_| "opened".to_owned()));
     }
-    if !strace_works() {
-        return;
-    }
+    require_strace();
     let cases = [
         ("pwritev", 1, "write the log"),
         ("fdatasync", 1, "write the log"),
@@ -260,9 +253,7 @@ fn a_failed_sync_of_the_mark_is_final_for_the_log() {
         wait_until("it is poisoned", || storage.founders(GROUP).is_err());
         return println!("{}", storage.write(&[append(2, 1, &[b"x"])]).unwrap_err());
     }
-    if !strace_works() {
-        return;
-    }
+    require_strace();
     for (engine, mark) in [(Engine::RocksDb, "MARK"), (Engine::Journal, "meta/MARK")] {
         let dir = made_with(engine);
         std::fs::remove_file(dir.path().join(mark)).unwrap();
@@ -288,9 +279,7 @@ fn the_mark_does_not_count_a_write_whose_sync_has_failed() {
         let write = |index: &u64| storage.write(&[append(*index, 1, &[format!("entry {index}.").as_bytes()])]).is_ok();
         return println!("acknowledged {} writes", (1..100).take_while(write).count());
     }
-    if !strace_works() {
-        return;
-    }
+    require_strace();
     for engine in [Engine::RocksDb, Engine::Journal] {
         let dir = made_with(engine);
         let output = Command::new("strace")
@@ -312,22 +301,17 @@ fn the_mark_does_not_count_a_write_whose_sync_has_failed() {
     }
 }
 
-/// Whether strace can be used. It may be missing, or not be allowed to trace other programs, as in some containers.
-fn strace_works() -> bool {
+/// Fails the test unless strace works. It may be missing, or not be allowed to trace other programs, as in some containers.
+fn require_strace() {
     let works =
         Command::new("strace").args(["-qq", "-o", "/dev/null", "true"]).status().is_ok_and(|status| status.success());
-    if !works {
-        eprintln!("skipped: strace is not installed (`cargo xtask setup` installs it), or may not trace");
-    }
-    works
+    assert!(works, "strace is not installed (`cargo xtask setup` installs it), or may not trace");
 }
 
 /// Runs the test again in processes of its own, in which the first, second, third... sync fails. One of these is the
 /// sync that the test is about: then it prints "poisoned".
 fn dies_of_a_failed_sync(variable: &str, test: &str) {
-    if !strace_works() {
-        return;
-    }
+    require_strace();
     let fails = |nth: u32| {
         let dir = tempfile::tempdir().unwrap();
         let inject = format!("inject=fdatasync:error=EIO:when={nth}");

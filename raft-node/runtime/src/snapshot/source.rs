@@ -325,9 +325,7 @@ mod tests {
     #[test]
     fn what_has_been_sent_or_read_for_the_last_time_leaves_the_page_cache() {
         use raft_storage::cache_probe::{cache_can_be_watched, uncached};
-        if !cache_can_be_watched() {
-            return;
-        }
+        assert!(cache_can_be_watched());
         let (_dir, directory, meta) = directory();
         let stored = directory.make(meta, |file| file.write_all(&vec![7; 5 * STRETCH as usize])).unwrap();
         assert_eq!(
