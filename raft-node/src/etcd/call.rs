@@ -44,15 +44,50 @@ async fn read_more(body: &mut Incoming, reader: &mut Reader) -> Result<bool, Sta
     Ok(true)
 }
 
+struct Requests {
+    body: Incoming,
+    reader: Reader,
+    /// Bytes that were read and decoded since the stream last let other calls run.
+    work: usize,
+}
+
+impl Requests {
+    async fn next<T: Message>(&mut self) -> Result<Option<T>, Status> {
+        // What has arrived at once may unpack to a thousand times its length.
+        if self.work > MAX_STREAMED {
+            self.work = 0;
+            tokio::task::yield_now().await;
+        }
+        loop {
+            if let Some(request) = self.reader.take()? {
+                self.work += request.length();
+                let decoded = blocking::run(request.is_slow(), move || request.decode()).await??;
+                self.work += decoded.bytes;
+                return Ok(Some(decoded.message));
+            }
+            if !read_more(&mut self.body, &mut self.reader).await? {
+                return self.reader.finish().map(|()| None);
+            }
+        }
+    }
+}
+
 impl Call {
     /// Reads the one request of a call. It counts as buffered from its first byte on, which tonic's reader would not allow.
     pub(super) async fn request<T: Message>(&self, mut body: Incoming) -> Result<(T, Option<Charge>), Status> {
         let mut reader = Reader::new(self.format, self.compression, self.client.api.max_request_bytes);
         let mut charge = None;
         while timeout(READ_TIMEOUT, read_more(&mut body, &mut reader)).await.map_err(|_| Error::TimedOut)?? {
-            reader.check_length(reader.buffered())?;
             drop(charge.take());
-            charge = self.client.charge(reader.buffered())?;
+            let length = reader.buffered();
+            match reader.check_length(length).and_then(|()| Ok(self.client.charge(length)?)) {
+                Ok(new) => charge = new,
+                Err(refusal) => {
+                    drop(reader);
+                    Box::pin(self.skip_rest(body)).await;
+                    return Err(refusal);
+                }
+            }
         }
         let request = reader.only()?;
         let decoded = blocking::run(request.is_slow(), move || {
@@ -65,20 +100,18 @@ impl Call {
         Ok((decoded.message, charge))
     }
 
+    /// Reads a refused request to its end. Clients of the gateway lose a response that comes while they still send.
+    async fn skip_rest(&self, mut body: Incoming) {
+        if self.format == Format::Json {
+            let _ = timeout(READ_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+        }
+    }
+
     /// Reads a stream of requests.
     pub(super) fn requests<T: Message>(&self, body: Incoming) -> Messages<T> {
-        let next = |(mut body, mut reader): (Incoming, Reader)| async move {
-            loop {
-                if let Some(request) = reader.take()? {
-                    let decoded = blocking::run(request.is_slow(), move || request.decode()).await??;
-                    return Ok(Some((decoded.message, (body, reader))));
-                }
-                if !read_more(&mut body, &mut reader).await? {
-                    return reader.finish().map(|()| None);
-                }
-            }
-        };
-        stream::try_unfold((body, Reader::new(self.format, self.compression, MAX_STREAMED)), next).boxed()
+        let requests = Requests { body, reader: Reader::new(self.format, self.compression, MAX_STREAMED), work: 0 };
+        stream::try_unfold(requests, |mut requests| async move { Ok(requests.next().await?.map(|it| (it, requests))) })
+            .boxed()
     }
 
     /// Fails if the reply is too large, or too much is buffered already.

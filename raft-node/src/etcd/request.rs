@@ -18,8 +18,9 @@ use crate::kv::history::{Failure, MAX_DEPTH, MAX_TOTAL};
 
 /// Memory that a decoded operation or comparison takes besides its bytes, roughly.
 const OPERATION_BYTES: usize = 192;
-/// JSON or gzip of more bytes may take milliseconds to decode.
-const QUICK_BYTES: usize = 32 << 10;
+/// JSON and gzip of more bytes may take milliseconds to decode.
+const QUICK_JSON: usize = 32 << 10;
+const QUICK_GZIP: usize = 4 << 10;
 /// Most characters of the reason why a request is malformed. It may quote the request.
 const LONGEST_REASON: usize = 1000;
 
@@ -166,9 +167,17 @@ impl Reader {
 }
 
 impl Encoded {
+    pub(super) fn length(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Whether decoding it may hold up other calls.
     pub(super) fn is_slow(&self) -> bool {
-        self.encoding != Encoding::Protobuf && self.bytes.len() > QUICK_BYTES
+        match self.encoding {
+            Encoding::Protobuf => false,
+            Encoding::Gzip => self.length() > QUICK_GZIP,
+            Encoding::Json => self.length() > QUICK_JSON,
+        }
     }
 
     pub(super) fn decode<T: Message>(self) -> Result<Decoded<T>, Status> {
@@ -299,6 +308,10 @@ mod tests {
                 assert_refused::<TxnRequest>(Encoding::Protobuf, txn, LIMIT, "too many operations");
             }
         }
+    }
+
+    #[test]
+    fn too_many_json_values_are_refused_before_they_are_parsed() {
         let many =
             |field: &str, item: &str| format!(r#"{{"{field}": [{}{item}]}}"#, format!("{item},").repeat(750_000));
         assert_refused::<TxnRequest>(Encoding::Json, many("success", "{}"), LIMIT, "too many operations");

@@ -113,6 +113,20 @@ async fn requests_are_served_up_to_their_limits() {
 }
 
 #[tokio::test]
+async fn a_client_that_reads_only_after_it_has_sent_learns_that_its_request_is_too_large() {
+    // More than the buffers of the two sockets take.
+    const LENGTH: usize = 64 << 20;
+    let nodes = Nodes::start(1).await;
+    let mut stream = TcpStream::connect(nodes.address(1)).await.unwrap();
+    let head = format!("POST /v3/kv/put HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {LENGTH}\r\n\r\n");
+    stream.write_all(head.as_bytes()).await.unwrap();
+    stream.write_all(&vec![b' '; LENGTH]).await.unwrap();
+    let mut response = String::new();
+    timeout(PATIENCE, stream.read_to_string(&mut response)).await.unwrap().unwrap();
+    assert!(response.contains("request is too large"), "{response}");
+}
+
+#[tokio::test]
 async fn malformed_requests_change_nothing() {
     let nodes = Nodes::start(1).await;
     let (api, address) = (nodes.api(1), nodes.address(1));

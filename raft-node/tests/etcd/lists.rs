@@ -61,11 +61,18 @@ async fn a_reply_that_can_never_fit_is_refused_with_the_limit() {
     let keys = RangeRequest { keys_only: true, ..under("long/") };
     assert_never_fits(api.range(RangeRequest { sort_target: SortTarget::Value.into(), ..keys.clone() }).await);
     assert_eq!(api.range(keys).await.unwrap().kvs.len(), 500);
+}
 
+#[tokio::test]
+async fn a_write_whose_reply_does_not_fit_says_that_it_was_made() {
+    let nodes = Nodes::start_with(1, BUFFERS).await;
+    let api = nodes.api(1);
+    fill(&api, "long/", 5, 10_000).await;
     let delete = DeleteRangeRequest { key: "long/".into(), range_end: "long/~".into(), prev_kv: true };
     let deleted = api.kv().delete_range(delete).await;
     assert!(deleted.as_ref().is_err_and(|status| status.message().contains("any writes were made")));
     assert_never_fits(deleted);
+    assert_eq!(api.contents().await.1, []);
 }
 
 #[tokio::test]
