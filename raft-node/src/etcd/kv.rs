@@ -151,7 +151,8 @@ pub(super) async fn delete(
 ) -> Result<WithKeys<pb::DeleteRangeResponse>, Status> {
     match write_one(&client, &Command::Txn(Txn::of(convert::delete(request)))).await? {
         (header, Some(Response::ResponseDeleteRange(response))) => {
-            Ok(WithKeys { keys: response.prev_kvs.len(), message: pb::DeleteRangeResponse { header, ..response } })
+            let keys = response.prev_kvs.len();
+            Ok(WithKeys { message: pb::DeleteRangeResponse { header, ..response }, keys, is_read_only: false })
         }
         _ => Err(Failure::Malformed.into()),
     }
@@ -178,14 +179,17 @@ fn count_keys(reply: &TxnReply) -> usize {
 pub(super) async fn txn(client: Arc<Client>, request: pb::TxnRequest) -> Result<WithKeys<pb::TxnResponse>, Status> {
     let is_serializable = is_serializable(&request);
     let txn = convert::txn(request)?;
-    let done: Done<TxnReply> = if txn.may_write() {
+    let may_write = txn.may_write();
+    let done: Done<TxnReply> = if may_write {
         client.may(Right::Write)?;
         client.history().write(&Command::Txn(txn)).await?
     } else {
         txn.check()?;
         client.history().read(&Query::Txn(txn), consistency(is_serializable)).await?
     };
-    Ok(WithKeys { keys: count_keys(&done.value), message: convert::txn_response(client.header_of(&done), done.value) })
+    let keys = count_keys(&done.value);
+    let message = convert::txn_response(client.header_of(&done), done.value);
+    Ok(WithKeys { message, keys, is_read_only: !may_write })
 }
 
 pub(super) async fn compact(

@@ -99,12 +99,17 @@ pub(super) async fn streamed(client: &Client, format: Format, message: impl Mess
 
 /// What a call with one response returns.
 pub(super) trait Reply: Send + 'static {
+    /// Whether its request has only read, although that kind of request may write.
+    fn is_read_only(&self) -> bool {
+        false
+    }
+
     fn into_response(self, client: &Client, format: Format) -> impl Future<Output = Result<Response, Unsent>> + Send;
 }
 
 impl<T: Message> Reply for T {
     fn into_response(self, client: &Client, format: Format) -> impl Future<Output = Result<Response, Unsent>> + Send {
-        WithKeys { message: self, keys: 0 }.into_response(client, format)
+        WithKeys { message: self, keys: 0, is_read_only: false }.into_response(client, format)
     }
 }
 
@@ -112,11 +117,16 @@ impl<T: Message> Reply for T {
 pub(super) struct WithKeys<T> {
     pub(super) message: T,
     pub(super) keys: usize,
+    pub(super) is_read_only: bool,
 }
 
 impl<T: Message> Reply for WithKeys<T> {
+    fn is_read_only(&self) -> bool {
+        self.is_read_only
+    }
+
     async fn into_response(self, client: &Client, format: Format) -> Result<Response, Unsent> {
-        let WithKeys { message, keys } = self;
+        let WithKeys { message, keys, .. } = self;
         let length = message.encoded_len();
         let memory = length + keys * KEY_BYTES;
         let bytes = if memory <= LARGE_BYTES {

@@ -95,6 +95,8 @@ async fn lists_count_until_they_are_read_and_arrive_whole() {
     }
     assert!((7_000_000..=8_000_000).contains(&buffered(metrics).await));
     assert_fails(api.range(under("a/")).await, Code::ResourceExhausted, "too many requests");
+    let in_txn = api.kv().txn(txn([Op::RequestRange(under("a/"))])).await;
+    assert_fails(in_txn, Code::ResourceExhausted, "too many requests");
     drop(unread);
     eventually("the memory is free", async || (buffered(metrics).await == 0).then_some(())).await;
 
