@@ -123,7 +123,8 @@ where
 {
     let (request, _charge) = call.request(body).await?;
     let reply = handler(call.client.clone(), request).await?;
-    call.response(reply).await.map_err(Unsent::after_write)
+    let refusal = if reply.is_read_only() { Status::from } else { Unsent::after_write };
+    call.response(reply).await.map_err(refusal)
 }
 
 async fn stream<Q: Message, R: Message>(
