@@ -43,7 +43,6 @@ pub(super) struct Api {
     pub(super) cluster_id: u64,
     pub(super) max_request_bytes: usize,
     /// Time between two notifications of progress, for a watcher that wants them and has had no events.
-    #[allow(dead_code)]
     pub(super) progress_interval: Duration,
     pub(super) hub: Arc<Hub>,
     pub(super) metrics: Arc<Metrics>,

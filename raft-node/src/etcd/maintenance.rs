@@ -42,7 +42,7 @@ pub(super) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Re
         raft_term: node.current_term.0,
         raft_applied_index: node.applied_index.0,
         errors: no_leader.into_iter().chain(alarms).chain(client.api.node.health.problem()).collect(),
-        db_size_in_use: size,
+        db_size_in_use: history.store().size_in_use().cast_signed().min(size),
         is_learner: node.membership.learners().contains(&node.id),
     })
 }

@@ -6,17 +6,25 @@
 
 // Each module imports only those above it.
 mod authority;
+mod blocking;
 mod budget;
 
 mod convert;
+mod json;
 
 mod errors;
+
+mod format;
+
+mod request;
 
 mod metrics;
 
 mod hub;
 
 mod api;
+
+mod reply;
 
 mod cluster;
 mod health;
@@ -36,6 +44,9 @@ mod connection;
 mod farewell;
 
 mod server;
+
+#[cfg(feature = "fuzzing")]
+pub(crate) mod fuzzing;
 
 pub use api::Node;
 pub use metrics::Metrics;

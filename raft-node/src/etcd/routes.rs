@@ -15,11 +15,13 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::api::{Client, Messages, Right};
-use super::call::{Call, Format, Message, Response, document};
+use super::call::Call;
+use super::format::{Format, Message, Response, document};
 use super::maintenance::VERSION;
+use super::reply::{Reply, Unsent};
+use super::request::Compression;
 use super::{cluster, health, kv, lease, lock, maintenance, watch};
 use crate::history::Error;
-use crate::kv::history::Failure;
 use crate::monitoring::Cause;
 use crate::monitoring::probes::{self, Probe};
 
@@ -119,7 +121,7 @@ const UNSUPPORTED: [(&str, &str, &str); 5] = [
     ("/etcdserverpb.KV/RangeStream", "kv/rangestream", "use Range, in pages"),
 ];
 
-async fn read<Q: Message, R: Message, F>(
+async fn read<Q: Message, R: Reply, F>(
     call: Call,
     body: Incoming,
     handler: fn(Arc<Client>, Q) -> F,
@@ -128,11 +130,12 @@ where
     F: Future<Output = Result<R, Status>>,
 {
     let (request, _charge) = call.request(body).await?;
-    Ok(call.response(&handler(call.client.clone(), request).await?)?)
+    let reply = handler(call.client.clone(), request).await?;
+    Ok(call.response(reply).await?)
 }
 
 /// If there is no room for the response, the client must not think that nothing was done.
-async fn write<Q: Message, R: Message, F>(
+async fn write<Q: Message, R: Reply, F>(
     call: Call,
     body: Incoming,
     handler: fn(Arc<Client>, Q) -> F,
@@ -141,7 +144,9 @@ where
     F: Future<Output = Result<R, Status>>,
 {
     let (request, _charge) = call.request(body).await?;
-    call.response(&handler(call.client.clone(), request).await?).map_err(|_| Failure::ReplyTooLarge.into())
+    let reply = handler(call.client.clone(), request).await?;
+    let refusal = if reply.is_read_only() { Status::from } else { Unsent::after_write };
+    call.response(reply).await.map_err(refusal)
 }
 
 async fn stream<Q: Message, R: Message>(
@@ -191,7 +196,8 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             return Err(Error::NoLeader.into());
         }
         let place = api.calls.charge(1).ok_or(Error::Busy)?;
-        Ok(Call { client, format, needs_leader, _place: place })
+        let compression = Compression::of(&head.headers);
+        Ok(Call { client, format, compression, needs_leader, _place: place })
     };
     let outcome = match admit() {
         Ok(call) => (route.handler)(call, body).await,

@@ -24,8 +24,6 @@ use crate::kv::history::{Change, Failure, KeyRange};
 
 /// Stands for no watcher, or for all of a stream.
 const NO_ID: i64 = -1;
-/// Time between two notifications of progress, for a watcher that wants them and has had no events.
-const NOTIFY_EVERY: Duration = Duration::from_secs(5);
 /// First and longest pause before a request for progress is looked at again.
 const FIRST_PAUSE: Duration = Duration::from_millis(1);
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
@@ -61,6 +59,7 @@ struct Watch {
 }
 
 pub(super) fn watch(client: Arc<Client>, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
+    let interval = client.api.progress_interval;
     let watch = Watch {
         subscription: client.subscription(),
         client,
@@ -71,8 +70,8 @@ pub(super) fn watch(client: Arc<Client>, requests: Messages<WatchRequest>) -> Me
         ready: VecDeque::new(),
         charge: None,
         asked: None,
-        notify_at: Instant::now() + NOTIFY_EVERY,
-        timer: Box::pin(sleep(NOTIFY_EVERY)),
+        notify_at: Instant::now() + interval,
+        timer: Box::pin(sleep(interval)),
         is_marked: false,
     };
     // Boxed, or it would be moved for each response.
@@ -248,7 +247,7 @@ impl Watch {
         let progress = |watch_id| WatchResponse { header, watch_id, ..WatchResponse::default() };
         let has_reached = |token: &Token| self.subscription.has_reached(*token, mark);
         if now >= self.notify_at {
-            self.notify_at = now + NOTIFY_EVERY;
+            self.notify_at = now + self.client.api.progress_interval;
             for (token, watcher) in &mut self.watchers {
                 if std::mem::replace(&mut watcher.is_quiet, true) && watcher.wants_progress && has_reached(token) {
                     self.ready.push_back(progress(watcher.id));

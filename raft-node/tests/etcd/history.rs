@@ -1,12 +1,11 @@
 //! Lists in pages, and what keeps history from filling the disk.
 
-use std::process::Command;
-
 use raft_node_etcd_proto::etcdserverpb::{AlarmRequest, CompactionRequest, DeleteRangeRequest, RangeRequest};
 use tonic::Code;
 
 use crate::client::one;
 use crate::cluster::{Nodes, eventually};
+use crate::space::on_a_small_disk;
 
 #[tokio::test]
 async fn each_page_counts_the_rest_of_its_revision_whichever_node_serves_it() {
@@ -41,23 +40,7 @@ async fn old_revisions_are_compacted_after_the_retention_time() {
 
 #[tokio::test]
 async fn a_full_disk_raises_the_alarm_until_keys_are_deleted_and_compacted() {
-    let mut nodes = Nodes::new(1);
-    let dir = nodes.cluster.file(1, "data");
-    std::fs::create_dir(&dir).unwrap();
-    let small_disk = || {
-        let mut command = Command::new("unshare");
-        command
-            .args(["--map-root-user", "--mount", "sh", "-c", "mount -t tmpfs -o size=128m none \"$0\" && exec \"$@\""])
-            .arg(&dir);
-        command
-    };
-    if !small_disk().arg("true").status().is_ok_and(|status| status.success()) {
-        return eprintln!("skipped: `unshare` cannot mount a tmpfs here");
-    }
-    nodes.cluster.configure(1, &nodes.cluster.addresses, &nodes.section(1)).unwrap();
-    let mut serve = nodes.cluster.serve(1, Some(&small_disk())).unwrap();
-    nodes.cluster.spawn(1, &mut serve).unwrap();
-    let api = nodes.api(1).ready().await;
+    let (_nodes, api) = on_a_small_disk().await;
     let mut value = vec![0; 500_000];
     rand::fill(&mut value[..]);
     let alarms = async || api.maintenance().alarm(AlarmRequest::default()).await.unwrap().into_inner().alarms.len();

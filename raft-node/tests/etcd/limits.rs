@@ -11,14 +11,10 @@ use tokio::time::timeout;
 use tonic::Code;
 use xtask_cluster::free_tcp_address;
 
-use crate::client::{Http, assert_fails, one, put, watch_all};
+use crate::client::{Http, assert_fails, framed, one, put, watch_all};
 use crate::cluster::{Nodes, PATIENCE, eventually};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
-
-fn framed(message: &[u8]) -> Vec<u8> {
-    [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat()
-}
 
 fn nested(depth: usize) -> TxnRequest {
     let around = |op| TxnRequest { success: vec![RequestOp { request: Some(op) }], ..Default::default() };
@@ -114,6 +110,20 @@ async fn requests_are_served_up_to_their_limits() {
     let compare = vec![Compare { key: "a".into(), target: 9, ..Default::default() }];
     invalid(api.kv().txn(TxnRequest { compare, ..nested(1) }).await.map(drop), "invalid compare option");
     assert!(api.contents().await == before);
+}
+
+#[tokio::test]
+async fn a_client_that_reads_only_after_it_has_sent_learns_that_its_request_is_too_large() {
+    // More than the buffers of the two sockets take.
+    const LENGTH: usize = 64 << 20;
+    let nodes = Nodes::start(1).await;
+    let mut stream = TcpStream::connect(nodes.address(1)).await.unwrap();
+    let head = format!("POST /v3/kv/put HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: {LENGTH}\r\n\r\n");
+    stream.write_all(head.as_bytes()).await.unwrap();
+    stream.write_all(&vec![b' '; LENGTH]).await.unwrap();
+    let mut response = String::new();
+    timeout(PATIENCE, stream.read_to_string(&mut response)).await.unwrap().unwrap();
+    assert!(response.contains("request is too large"), "{response}");
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 mod availability;
 mod bump;
+mod calls;
 mod client;
 mod cluster;
 mod differential;
@@ -11,6 +12,7 @@ mod http2;
 mod import;
 mod leases;
 mod limits;
+mod lists;
 mod lock_command;
 mod locks;
 mod maintenance;

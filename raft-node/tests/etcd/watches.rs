@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tonic::transport::Endpoint;
 
 use crate::client::{Api, one, watch_all};
-use crate::cluster::{Nodes, eventually};
+use crate::cluster::{Nodes, PATIENCE, eventually};
 
 #[tokio::test]
 async fn a_node_without_a_majority_serves_serializable_reads_and_watches() {
@@ -84,4 +84,17 @@ async fn a_watch_from_a_negative_revision_replays_nothing() {
     api.put("key", "after").await.unwrap();
     assert_eq!(from_now.next().await.events[0].kv.as_ref().unwrap().value, "after");
     assert!(cancelled.next().await.canceled);
+}
+
+#[tokio::test]
+async fn progress_is_notified_at_the_interval_that_is_set() {
+    let nodes = Nodes::start_with(1, "progress_interval_ms = 100\n").await;
+    let mut watch = nodes.api(1).watch(WatchCreateRequest { progress_notify: true, ..watch_all(0) }).await;
+    // By default these would take longer than a test waits.
+    let many = async {
+        for _ in 0..20 {
+            assert!(watch.next().await.events.is_empty());
+        }
+    };
+    tokio::time::timeout(PATIENCE, many).await.unwrap();
 }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use cost::{BRIEF_WORK, Cost, KEY_WORK, MAX_LEASE_BYTES, MAX_WORK, SEARCH_WORK, change_bytes};
 pub(crate) use leases::{Expired, Leases};
 pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
-pub use txn::{Compare, MAX_DEPTH, Op, OpReply, Put, Relation, Txn, TxnReply};
+pub use txn::{Compare, MAX_DEPTH, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};
 
 /// The first byte of every message here. No native command, query, reply or answer begins with it.
 const MARK: u8 = 0x40;

@@ -77,7 +77,7 @@ impl Node {
 
     /// Puts the keys `prefix` and a number, a hundred at a time.
     fn fill(&mut self, prefix: u8, count: u16, value: &[u8]) {
-        for numbers in Vec::from_iter(0..count).chunks(100) {
+        for numbers in (0..count).collect::<Vec<_>>().chunks(100) {
             let put = |number: &u16| Op::Put(Put::new(numbered(prefix, *number), value.to_vec()));
             self.write::<TxnReply>(&Command::Txn(all(numbers.iter().map(put).collect()))).unwrap();
         }
