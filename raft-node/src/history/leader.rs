@@ -16,11 +16,18 @@ use tokio::time::timeout;
 
 use super::space::{Purpose, Reservation, Shortage, Space};
 use crate::kv::history::{self, Command, Cost, Failure, KeyRange, MAX_LEASE_BYTES, Op, Progress, Put, Query, Txn};
+use crate::kv::history::{Compare, Field, Relation};
 use crate::kv::{self, KvMonitor};
 use crate::{Consistency, Raft, RequestError};
 
 /// How long a request waits for its turn, before it is told to try again.
 const TURN_WITHIN: Duration = Duration::from_secs(3);
+/// Most brief transactions and measurements that the store has queued. Other reads wait behind them.
+const BRIEF_QUERIES: usize = 256;
+/// Most keys that the commands in progress may read without having been measured. Each may have a long value.
+const UNMEASURED_READS: usize = 2048;
+/// Bytes that a command may copy with `keeps_value` without waiting for its turn.
+const SHORT_COPY: u64 = 64 << 10;
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(50);
 const BUSY: Response = Response::Busy { retry_after: RETRY_AFTER };
 
@@ -30,12 +37,14 @@ pub(super) struct Leader {
     pub(super) space: Arc<Space>,
     /// Requests that take long go one at a time, so that others come between them.
     turns: Arc<Semaphore>,
+    brief_queries: Arc<Semaphore>,
+    unmeasured_reads: Arc<Semaphore>,
 }
 
 /// What a command holds until it has been applied.
 pub(super) struct Admitted {
     pub(super) _space: Reservation,
-    pub(super) _turn: Option<OwnedSemaphorePermit>,
+    pub(super) _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// A future that goes on as a task if it is dropped before its end.
@@ -76,55 +85,94 @@ pub(super) fn decode(command: &Bytes) -> Option<Command> {
         kv::Command::Delete { .. } => {
             Command::Txn(Txn::of(Op::Delete { keys: KeyRange::one(key), with_previous: false }))
         }
+        kv::Command::Cas { .. } => Command::Txn(Txn {
+            compare: vec![Compare::new(KeyRange::one(key.clone()), Field::ModRevision, Relation::Equal, 0)],
+            ..Txn::of(Op::Put(Put::new(key, command.slice_ref(value))))
+        }),
         _ => Command::Put(Put::new(key, command.slice_ref(value))),
     })
 }
 
+async fn acquire(semaphore: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
+    timeout(TURN_WITHIN, semaphore.clone().acquire_owned()).await.ok()?.ok()
+}
+
 impl Leader {
     pub(super) fn new(raft: Raft, store: KvMonitor) -> Self {
-        Leader { raft, space: Space::new(store.progress()), store, turns: Arc::new(Semaphore::new(1)) }
+        let [turns, brief_queries, unmeasured_reads] =
+            [1, BRIEF_QUERIES, UNMEASURED_READS].map(|permits| Arc::new(Semaphore::new(permits)));
+        Leader { raft, space: Space::new(store.progress()), store, turns, brief_queries, unmeasured_reads }
     }
 
-    /// `None` if others take too long.
+    /// For a request that takes long. `None` if others take too long.
     pub(super) async fn turn(&self) -> Option<OwnedSemaphorePermit> {
-        timeout(TURN_WITHIN, self.turns.clone().acquire_owned()).await.ok()?.ok()
+        acquire(&self.turns).await
+    }
+
+    /// The same for a query that may take milliseconds.
+    pub(super) async fn brief_turn(&self) -> Option<OwnedSemaphorePermit> {
+        acquire(&self.brief_queries).await
     }
 
     /// Carries out a command, which comes `encoded`, too. An error is the response to one that was not proposed.
     pub(super) async fn write(&self, command: Command, encoded: Bytes) -> Result<Response, Response> {
-        let worst = Cost::worst(&command, self.store.last_progress().largest_lease);
-        let admitted = match worst.and_then(|cost| self.space.reserve_worst(cost)) {
-            Some(space) => Admitted { _space: space, _turn: None },
+        let admitted = match self.admit_unmeasured(&command) {
+            Some(admitted) => admitted,
             // Boxed, since it is seldom needed.
             None => Box::pin(self.admit(command)).await?,
         };
         Ok(self.propose(encoded, Some(admitted)).await)
     }
 
+    /// A value is replaced or deleted only once, so the time for that was paid for by its put. But any number of commands
+    /// can read or copy it.
+    fn admit_unmeasured(&self, command: &Command) -> Option<Admitted> {
+        if command.keeps_a_value() {
+            return None;
+        }
+        let space = self.reserve_worst(command)?;
+        let permit = match command.reads() {
+            0 => None,
+            reads => Some(self.unmeasured_reads.clone().try_acquire_many_owned(reads as u32).ok()?),
+        };
+        Some(Admitted { _space: space, _permit: permit })
+    }
+
+    fn reserve_worst(&self, command: &Command) -> Option<Reservation> {
+        self.space.reserve_worst(Cost::worst(command, self.store.last_progress().largest_lease)?)
+    }
+
     /// Has the store measure a command, and reserves what that costs.
     async fn admit(&self, command: Command) -> Result<Admitted, Response> {
         let purpose = if command.longest_value().is_some() { Purpose::Store } else { Purpose::Delete };
-        let txn = match command {
-            Command::Txn(txn) => txn,
-            Command::Put(put) => Txn::of(Op::Put(put)),
+        let txn = match &command {
+            Command::Txn(txn) => txn.clone(),
+            Command::Put(put) => Txn::of(Op::Put(put.clone())),
             _ => Txn::default(),
         };
         self.own_term().await?;
-        // A value that grows after it was measured is then copied by one transaction, and not by thousands.
-        let brief = if txn.keeps_a_value() { Err(Failure::TooMuchWork) } else { self.measure(&txn, true).await? };
-        let (cost, turn) = match brief {
-            Err(Failure::TooMuchWork) => {
-                let turn = self.turn().await.ok_or(BUSY)?;
-                (self.measure(&txn, false).await?, Some(turn))
-            }
-            cost => (cost, None),
+        let brief_turn = self.brief_turn().await.ok_or(BUSY)?;
+        let brief = self.measure(&txn, true).await?;
+        drop(brief_turn);
+        // A value may grow after it was measured. Then it must be copied by one command, or there must be space for that.
+        if command.keeps_a_value()
+            && brief.is_ok_and(|cost| cost.written <= SHORT_COPY)
+            && let Some(space) = self.reserve_worst(&command)
+        {
+            return Ok(Admitted { _space: space, _permit: None });
+        }
+        let (cost, turn) = if command.keeps_a_value() || brief == Err(Failure::TooMuchWork) {
+            let turn = self.turn().await.ok_or(BUSY)?;
+            (self.measure(&txn, false).await?, Some(turn))
+        } else {
+            (brief, None)
         };
         let cost = cost.map_err(|failure| self.reply::<()>(Err(failure)))?;
         if cost.largest_lease > MAX_LEASE_BYTES {
             return Err(self.reply::<()>(Err(Failure::LeaseTooLarge)));
         }
         match self.space.reserve(cost, purpose) {
-            Ok(space) => Ok(Admitted { _space: space, _turn: turn }),
+            Ok(space) => Ok(Admitted { _space: space, _permit: turn }),
             Err(Shortage::Passing) => Err(BUSY),
             Err(Shortage::Lasting) => {
                 let why = "the disk is nearly full, and history keeps what is replaced or deleted: run `raft-node history compact`";
@@ -195,7 +243,8 @@ mod tests {
         let put = kv::Command::Put { key: b"k", value: b"v" }.encode();
         let in_session = kv::Command::InSession { session: 1, serial: 1, first_unanswered: 1, command: &put }.encode();
         let swap = kv::Command::Cas { key: b"k", expected: 0, value: b"v" }.encode();
-        for command in [put, in_session, swap] {
+        assert_eq!(decode(&swap).unwrap().reads(), 1);
+        for command in [put, in_session] {
             assert_eq!(decode(&command), Some(Command::Put(Put::new("k", "v"))));
         }
         let delete = decode(&kv::Command::Delete { key: b"k" }.encode()).unwrap();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_core::Term;
 use raft_node_api::protocol::Response;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::leader::{Admitted, Leader, RETRY_AFTER};
 use super::space::{Purpose, Reservation, Shortage, Space};
@@ -16,6 +16,9 @@ use crate::kv::history::{self, BRIEF_WORK, Command, Cost, Expired, Failure, Leas
 /// Most leases that expire by one entry, and their most bytes unless there is only one.
 const EXPIRED_AT_ONCE: usize = 256;
 const EXPIRED_BYTES: u64 = 16 << 20;
+/// A renewal gets an entry after all if a majority has not confirmed the leader by then. That waits behind other queries,
+/// which entries overtake.
+const CONFIRMED_WITHIN: Duration = Duration::from_millis(700);
 /// How long a revocation waits for space on the disks.
 const SPACE_WITHIN: Duration = Duration::from_secs(3);
 
@@ -27,10 +30,13 @@ pub(super) async fn renew(leader: &Leader, ids: &[i64], encoded: Bytes, must_log
     }
     // At once, so that no lease expires while its renewal waits.
     let needs_no_entry = leader.store.leases().renew(ids, Instant::now()).is_some();
-    if needs_no_entry && !must_log {
-        // A majority confirms that there is no later leader, whose grace might have begun before the client asked. And
-        // the end of a lease that an earlier leader has proposed is applied by then, or never will be.
-        let confirmed = leader.raft.read(history::encode(&Query::State), Consistency::Linearizable).await;
+    // A majority confirms that there is no later leader, whose grace might have begun before the client asked. And the
+    // end of a lease that an earlier leader has proposed is applied by then, or never will be.
+    let confirmation = leader.raft.read(history::encode(&Query::State), Consistency::Linearizable);
+    if needs_no_entry
+        && !must_log
+        && let Ok(confirmed) = timeout(CONFIRMED_WITHIN, confirmation).await
+    {
         let confirmed = history::decode::<history::Response<State>>(&confirmed.map_err(|error| leader.failed(&error))?);
         let ttls = leader.store.leases().renew(ids, Instant::now());
         // A follower could have made that read, too.
@@ -43,7 +49,7 @@ pub(super) async fn renew(leader: &Leader, ids: &[i64], encoded: Bytes, must_log
 }
 
 fn reserve(space: &Arc<Space>, bytes: u64) -> Result<Reservation, Shortage> {
-    space.reserve(Cost { written: bytes, ..Cost::default() }, Purpose::Delete)
+    space.reserve(Cost { written: bytes, ..Cost::default() }, Purpose::EndOfLease)
 }
 
 /// Carries out a [`Command::Revoke`]. That is never refused: if it cannot be proposed in time, the lease expires as soon
@@ -59,7 +65,7 @@ pub(super) async fn revoke(leader: &Leader, id: i64, encoded: Bytes) -> Result<R
             && let Ok(space) = reserve(&leader.space, bytes())
         {
             leader.store.leases().begin_to_end(id);
-            return Ok(leader.propose(encoded, Some(Admitted { _space: space, _turn: turn })).await);
+            return Ok(leader.propose(encoded, Some(Admitted { _space: space, _permit: turn })).await);
         }
         drop(turn);
         sleep(RETRY_AFTER).await;
@@ -137,7 +143,7 @@ mod tests {
     fn only_as_many_leases_expire_as_the_disks_take_and_no_renewal_overtakes_their_end() {
         let progress = Progress { revision: 1, ..Progress::default() };
         let space = Space::new(watch::channel(progress).1);
-        space.update(progress, FreeSpace { free: 2000, spare: 1000, is_flushed: true }, &[], 0);
+        space.update(progress, FreeSpace { free: 2000, spare: 1000, is_flushed: true }, &[], 0, true);
         let (mut leases, begin) = (Leases::default(), Instant::now());
         leases.enter_term(1, || begin);
         for (id, bytes) in [(1, 600), (2, 600), (3, 5000), (4, 0)] {

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::kv::KvMonitor;
-use crate::kv::history::{self, Command, Failure, Phase, Progress, Query, State};
+use crate::kv::history::{self, BRIEF_WORK, Command, Failure, Phase, Progress, Query, State};
 use crate::replica::route::Router;
 use crate::{Consistency, Raft, RequestError};
 pub use duties::Duties;
@@ -200,7 +200,13 @@ impl History {
         } else {
             self.wait_until_on(end).await?;
         }
-        match (self.ask_here(query, consistency, end).await, query) {
+        let brief_turn = match query {
+            Query::Txn(_) | Query::Leases => Some(self.leader.brief_turn().await.ok_or(Error::Busy)?),
+            _ => None,
+        };
+        let outcome = self.ask_here(query, consistency, end).await;
+        drop(brief_turn);
+        match (outcome, query) {
             (Err(Error::Refused(Failure::TooMuchWork)), Query::Txn(txn)) => {
                 let _turn = self.leader.turn().await.ok_or(Error::Busy)?;
                 // The first attempt has brought this node up to date.
@@ -214,6 +220,14 @@ impl History {
     pub async fn read_at_leader<T: DeserializeOwned>(&self, query: &Query) -> Result<Done<T>, Error> {
         let (end, consistency) = (Instant::now() + self.timeout, Consistency::Linearizable);
         self.wait_until_on(end).await?;
+        let is_long = |lease| self.store().leases().bytes(lease) > Some(BRIEF_WORK);
+        let _turn = match *query {
+            Query::Lease { lease, with_keys: true } if is_long(lease) => {
+                Some(self.leader.turn().await.ok_or(Error::Busy)?)
+            }
+            Query::Lease { with_keys: true, .. } => Some(self.leader.brief_turn().await.ok_or(Error::Busy)?),
+            _ => None,
+        };
         let request = Request::Read { group: GroupId::FIRST, consistency, query: history::encode(query) };
         let answer = attempts(end, || async { self.ask_leader(&request, end).await.map_err(Miss::harmless) });
         done(history::decode(&answer.await?)?)

@@ -60,10 +60,10 @@ impl Peers {
 
                 let voters = status.membership.voters();
                 let others: Vec<_> = voters.iter().filter_map(report_of).collect();
-                // A minority without space holds nobody up. But when all disks are full, none is to overflow.
                 let present = voters.iter().filter(|id| **id == status.id || connected.contains_key(id)).count();
-                let expendable = if room.is_full() { 0 } else { present.saturating_sub(voters.len() / 2 + 1) };
-                leader.space.update(before, disk, &others, expendable);
+                let expendable = present.saturating_sub(voters.len() / 2 + 1);
+                let is_short = room.is_full() || leader.store.is_short_of_space();
+                leader.space.update(before, disk, &others, expendable, is_short);
             }
             tokio::time::sleep(INTERVAL).await;
         }

@@ -16,6 +16,10 @@ use crate::kv::history::{Cost, MAX_LEASE_BYTES, Progress};
 
 /// Updates that are remembered. A node that is further behind counts as if it were at the oldest.
 const SAMPLES: usize = 256;
+/// A node may still be freeing the space of what was deleted in so many updates.
+const RECENT_SAMPLES: usize = 25;
+/// Bytes that are not worth waiting for.
+const LITTLE: u64 = 4 << 20;
 
 /// A node's disk, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +46,8 @@ pub(super) enum Purpose {
     Store,
     /// It only deletes keys.
     Delete,
+    /// It deletes the keys of leases, which nobody can do in smaller parts.
+    EndOfLease,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,14 +66,29 @@ struct Limit {
     ceiling: u64,
 }
 
+/// This node at one update.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    applied: u64,
+    written: u64,
+    deleted: u64,
+}
+
 #[derive(Debug, Default)]
 struct State {
-    /// [`Progress::index`] and [`Progress::written`] at each update, the oldest first.
-    samples: VecDeque<(u64, u64)>,
+    /// The oldest first.
+    samples: VecDeque<Sample>,
     limit: Option<Limit>,
+    /// The lowest ceiling of all nodes, while the cluster is short of space.
+    lowest_ceiling: Option<u64>,
     /// Of the commands in progress: all bytes, and those that they add to leases.
     reserved: u64,
     leased: u64,
+    /// All bytes that were reserved for measured deletes.
+    deleted: u64,
+    /// What ends of leases have taken beyond the spare bytes, since there were some or history was `compacted` anew.
+    overdrawn: u64,
+    compacted: i64,
 }
 
 #[derive(Debug)]
@@ -94,23 +115,32 @@ impl Space {
     }
 
     /// Takes this node's disk, as measured after `before`, and the reports of the other voters. Of those, so many may
-    /// run out of space.
-    pub(super) fn update(&self, before: Progress, own: FreeSpace, others: &[Report], expendable: usize) {
+    /// run out of space. While the cluster `is_short` of space, deletes give even these some time.
+    pub(super) fn update(
+        &self,
+        before: Progress,
+        own: FreeSpace,
+        others: &[Report],
+        expendable: usize,
+        is_short: bool,
+    ) {
         let state = &mut *self.state.lock();
         if state.samples.len() == SAMPLES {
             state.samples.pop_front();
         }
-        state.samples.push_back((before.index, before.written));
+        state.samples.push_back(Sample { applied: before.index, written: before.written, deleted: state.deleted });
         let limit_of = |&Report { applied, disk }: &Report| {
-            let later = state.samples.partition_point(|(index, _)| *index <= applied);
-            let (_, measured_at) = state.samples[later.saturating_sub(1)];
+            let later = state.samples.partition_point(|sample| sample.applied <= applied);
+            let measured_at = state.samples[later.saturating_sub(1)].written;
             Limit { disk, measured_at, ceiling: measured_at.saturating_add(disk.spare) }
         };
         let mut others: Vec<_> = others.iter().map(limit_of).collect();
         others.sort_unstable_by_key(|limit| Reverse(limit.ceiling));
+        let lowest_ceiling = others.last().filter(|_| is_short).map(|limit| limit.ceiling);
         others.truncate(others.len().saturating_sub(expendable));
         let own = limit_of(&Report { applied: before.index, disk: own });
-        state.limit = Some(others.into_iter().fold(own, |a, b| Limit {
+        state.lowest_ceiling = lowest_ceiling;
+        let limit = others.into_iter().fold(own, |a, b| Limit {
             disk: FreeSpace {
                 free: a.disk.free.min(b.disk.free),
                 spare: a.disk.spare.min(b.disk.spare),
@@ -118,7 +148,12 @@ impl Space {
             },
             measured_at: a.measured_at.min(b.measured_at),
             ceiling: a.ceiling.min(b.ceiling),
-        }));
+        });
+        state.limit = Some(limit);
+        if limit.disk.spare > LITTLE || before.compacted != state.compacted {
+            state.overdrawn = 0;
+            state.compacted = before.compacted;
+        }
     }
 
     /// Reserves a cost that may be far too high, if there is plenty of space. Half stays for costs that were measured.
@@ -139,18 +174,23 @@ impl Space {
         let Progress { written, lease_reserve, revision, compacted, .. } = *self.progress.borrow();
         let Some(Limit { disk, measured_at, ceiling }) = state.limit else { return Err(Shortage::Passing) };
         let needed = bytes_of(cost) + if purpose == Purpose::Store { lease_reserve } else { 0 };
-        if written + state.reserved + needed <= ceiling && state.leaves_leases_small(cost) {
-            return Ok(self.take(&mut state, cost));
+        let ceiling = if purpose == Purpose::Store { ceiling } else { state.ceiling_for_deletes(ceiling) };
+        let fits = written + state.reserved + needed <= ceiling && state.leaves_leases_small(cost);
+        if !fits {
+            if needed <= disk.spare {
+                return Err(Shortage::Passing);
+            }
+            if purpose == Purpose::EndOfLease && state.overdrawn + needed <= LITTLE.min(disk.free / 4) {
+                state.overdrawn += needed;
+            } else if purpose == Purpose::Store || revision > compacted || needed > disk.free / 4 {
+                return Err(Shortage::Lasting);
+            } else if state.reserved > 0 || measured_at < written || !disk.is_flushed {
+                // Without spare bytes deletes go one by one, each after a compaction. Otherwise nothing could be freed.
+                return Err(Shortage::Passing);
+            }
         }
-        if needed <= disk.spare {
-            return Err(Shortage::Passing);
-        }
-        // Without spare bytes deletes go one by one, each after a compaction. Otherwise nothing could ever be freed.
-        if purpose == Purpose::Store || revision > compacted || needed > disk.free / 4 {
-            return Err(Shortage::Lasting);
-        }
-        if state.reserved > 0 || measured_at < written || !disk.is_flushed {
-            return Err(Shortage::Passing);
+        if purpose != Purpose::Store {
+            state.deleted += needed;
         }
         Ok(self.take(&mut state, cost))
     }
@@ -163,6 +203,14 @@ impl Space {
 }
 
 impl State {
+    /// A minority without space holds nobody up for long. But one that is only slower at freeing space must not overflow,
+    /// so deletes wait for it as long as much was deleted lately.
+    fn ceiling_for_deletes(&self, ceiling: u64) -> u64 {
+        let earlier = self.samples.get(self.samples.len().saturating_sub(RECENT_SAMPLES));
+        let is_freeing = earlier.is_some_and(|earlier| self.deleted > earlier.deleted + LITTLE);
+        self.lowest_ceiling.filter(|_| is_freeing).map_or(ceiling, |lowest| lowest.min(ceiling))
+    }
+
     /// The commands in progress may all add to the same lease.
     fn leaves_leases_small(&self, cost: Cost) -> bool {
         cost.leased == 0 || cost.largest_lease + self.leased <= MAX_LEASE_BYTES

@@ -2,14 +2,19 @@
 
 use std::time::Duration;
 
+use raft_core::{GroupId, NodeId};
+use raft_node::kv::history::{Command, Query, encode};
+use raft_node::{Consistency, TlsIdentity};
+use raft_node_api::protocol::{Request, Response};
+use raft_node_client::Forwarder;
 use raft_node_etcd_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use raft_node_etcd_proto::etcdserverpb::{PutRequest, StatusRequest};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 use xtask_cluster::Signal;
 
 use crate::client::{Api, assert_fails, next, put, stream};
-use crate::cluster::{Nodes, STEADY, eventually};
+use crate::cluster::{Nodes, PATIENCE, STEADY, eventually};
 
 /// Returns the time to live.
 async fn renew(api: &Api, id: i64) -> Result<i64, Status> {
@@ -98,6 +103,27 @@ async fn a_leader_without_a_majority_renews_nothing() {
     sleep(Duration::from_millis(200)).await;
     let renewed = timeout(Duration::from_secs(1), renew(&api, 1)).await;
     assert!(!matches!(renewed, Ok(Ok(_))), "{renewed:?}");
+}
+
+/// As when another node still takes it for the leader.
+#[tokio::test]
+async fn a_follower_renews_nothing_and_tells_no_time_to_live() {
+    let nodes = Nodes::start_with(3, STEADY).await;
+    let leader = nodes.leader(1).await;
+    let (follower, api) = (leader % 3 + 1, nodes.api(leader));
+    api.grant(1, 60).await;
+    until_renewals_need_no_entry(&api, &api, 1).await;
+    let [ca, cert, key] = nodes.cluster.certificate(&format!("node-{leader}"));
+    let forwarder = Forwarder::new(&TlsIdentity::load(&ca, &cert, &key).unwrap()).unwrap();
+    forwarder.locate(NodeId(follower), nodes.address(follower).to_string());
+    let renewal = Request::Write { group: GroupId::FIRST, command: encode(&Command::Renew { leases: vec![1] }) };
+    let query = encode(&Query::Lease { lease: 1, with_keys: false });
+    let time_to_live = Request::Read { group: GroupId::FIRST, consistency: Consistency::Linearizable, query };
+    for request in [&renewal, &time_to_live].repeat(5) {
+        let response = forwarder.ask(NodeId(follower), request, Instant::now() + PATIENCE).await.unwrap();
+        assert!(matches!(response, Response::NotLeader { .. }), "{response:?}");
+        sleep(Duration::from_millis(100)).await;
+    }
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::process::Command;
 use futures_util::future::join_all;
 use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
 use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest};
-use raft_node_etcd_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use raft_node_etcd_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use tonic::{Code, Status};
 
 use crate::client::{Api, one, put};
@@ -113,4 +113,23 @@ async fn requests_are_admitted_by_what_they_write_and_not_by_their_length() {
     let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
     assert!(api.kv().delete_range(all).await.is_err());
     assert!(api.get("0").await.is_some());
+}
+
+/// Without turns, the copies would all be in the log before the other client's put.
+#[tokio::test]
+async fn a_put_comes_between_requests_that_copy_long_values() {
+    let nodes = Nodes::start(1).await;
+    let api = nodes.api(1);
+    let first = api.put("long", noise()).await.unwrap();
+    let copies = join_all((0..400).map(async |_| {
+        // It may have had to wait for too long.
+        let _ = api.kv().put(PutRequest { ignore_value: true, ..put("long", "") }).await;
+    }));
+    let mut watch = nodes.api(1).watch(WatchCreateRequest { key: "long".into(), ..Default::default() }).await;
+    let other = async {
+        watch.next().await;
+        api.put("other", "").await.unwrap()
+    };
+    let (_, revision) = tokio::join!(copies, other);
+    assert!(revision - first < 200, "{revision}");
 }

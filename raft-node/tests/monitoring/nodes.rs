@@ -1,4 +1,4 @@
-//! Three nodes with metrics ports.
+//! Three nodes with metrics ports, and with etcd ports, which have metrics of their own.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -31,7 +31,9 @@ impl Nodes {
         let ports: BTreeMap<_, _> = (1..=3).zip(free).collect();
         for (&id, port) in &ports {
             let more = format!("name = \"{}\"\n[metrics]\nlisten = \"{port}\"\n", name(id));
-            cluster.configure(id, &addresses, &more).unwrap();
+            let [ca, cert, key] = cluster.certificate(&format!("node-{id}")).map(|file| file.display().to_string());
+            let etcd = format!("[etcd]\nlisten = '127.0.0.1:0'\nca = '{ca}'\ncert = '{cert}'\nkey = '{key}'\n");
+            cluster.configure(id, &addresses, &(more + &etcd)).unwrap();
             cluster.start(id, &[]).unwrap();
         }
         Nodes { cluster, ports, program, _dir: dir }

@@ -1,4 +1,4 @@
-use super::Purpose::{Delete, Store};
+use super::Purpose::{Delete, EndOfLease, Store};
 use super::Shortage::{Lasting, Passing};
 use super::*;
 
@@ -27,7 +27,7 @@ impl Disks {
     fn measure(&self, own: u64, others: &[(u64, u64)], expendable: usize) {
         let others: Vec<_> = others.iter().map(|&(applied, spare)| Report { applied, disk: disk(spare) }).collect();
         let before = *self.progress.borrow();
-        self.space.update(before, disk(own), &others, expendable);
+        self.space.update(before, disk(own), &others, expendable, true);
     }
 
     fn apply(&self, written: u64) {
@@ -75,6 +75,21 @@ fn only_expendable_nodes_may_run_out_of_space() {
 }
 
 #[test]
+fn deletes_wait_for_a_minority_only_while_that_may_be_freeing_space() {
+    let plenty = 100 * LITTLE;
+    let disks = Disks::with(plenty);
+    disks.space.reserve(writes(2 * LITTLE), Delete).unwrap();
+    disks.apply(2 * LITTLE);
+    for update in 1..=RECENT_SAMPLES {
+        disks.measure(plenty, &[(2, 10), (2, plenty)], 1);
+        let expected = (update < RECENT_SAMPLES).then_some(Passing);
+        assert_eq!([Store, Delete].map(|purpose| disks.shortage(11, purpose)), [None, expected], "{update}");
+    }
+    let _put = disks.space.reserve(writes(2 * LITTLE), Store).unwrap();
+    assert_eq!(disks.shortage(11, Delete), None);
+}
+
+#[test]
 fn puts_leave_the_space_for_the_ends_of_leases() {
     let disks = Disks::with(1000);
     disks.progress.send_modify(|progress| progress.lease_reserve = 700);
@@ -107,4 +122,17 @@ fn without_spare_bytes_deletes_go_one_by_one_after_compactions() {
     assert_eq!(disks.shortage(20, Delete), Some(Passing));
     disks.measure(0, &[], 0);
     assert_eq!(disks.shortage(20, Delete), None);
+}
+
+#[test]
+fn small_leases_end_without_spare_bytes_until_they_have_taken_a_quarter_of_the_rest() {
+    let disks = Disks::with(0);
+    let ends = || (0..100).take_while(|_| disks.shortage(5, EndOfLease).is_none()).count();
+    assert_eq!(ends(), 5);
+    disks.measure(0, &[], 0);
+    assert_eq!(ends(), 0);
+    disks.apply(25);
+    disks.progress.send_modify(|progress| progress.compacted = 1);
+    disks.measure(0, &[], 0);
+    assert_eq!(ends(), 5);
 }

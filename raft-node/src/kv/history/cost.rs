@@ -75,6 +75,23 @@ impl Cost {
     }
 }
 
+impl Command {
+    /// Whether a put in it copies the value that its key has.
+    pub fn keeps_a_value(&self) -> bool {
+        match self {
+            Command::Put(put) => put.keeps_value,
+            Command::Txn(txn) => txn.keeps_a_value(),
+            _ => false,
+        }
+    }
+
+    /// Its comparisons and reads, without those of nested transactions.
+    pub fn reads(&self) -> usize {
+        let Command::Txn(txn) = self else { return 0 };
+        txn.compare.len() + txn.ops().filter(|op| matches!(op, Op::Range(_))).count()
+    }
+}
+
 impl Txn {
     /// Whether it names only a few single keys.
     pub(crate) fn is_short(&self) -> bool {
@@ -88,8 +105,7 @@ impl Txn {
             })
     }
 
-    /// Whether a put in it copies the value that its key has.
-    pub fn keeps_a_value(&self) -> bool {
+    fn keeps_a_value(&self) -> bool {
         self.ops().any(|op| match op {
             Op::Put(put) => put.keeps_value,
             Op::Txn(txn) => txn.keeps_a_value(),
