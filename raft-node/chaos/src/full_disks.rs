@@ -25,7 +25,7 @@ const PREFIX: &str = "large/";
 /// In seconds. The leases are renewed after each put, until the disks are full.
 const TTL: i64 = 5;
 /// Refusals in a row after which the disks count as full.
-const REFUSALS: usize = 6;
+const REFUSALS: usize = 8;
 /// Time limits of a call, and of each step.
 const CALL_WITHIN: Duration = Duration::from_secs(10);
 const STEP_WITHIN: Duration = Duration::from_mins(3);
@@ -185,7 +185,7 @@ impl Run<'_> {
         self.begin("the space comes back");
         let is_free = |arena: &Arena| {
             let disks = arena.small.iter().map(|(_, disk)| disk).chain(&arena.further_disks);
-            disks.map(|disk| Ok(disk.used()? < DISK_BYTES / 2)).collect::<Result<Vec<_>>>()
+            disks.map(|disk| Ok(disk.used()? < DISK_BYTES / 4)).collect::<Result<Vec<_>>>()
         };
         while is_free(self.arena)?.contains(&false) {
             self.compact().await;

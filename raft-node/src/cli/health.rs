@@ -88,23 +88,26 @@ impl Voters {
 
     /// The room for puts, what becomes of those beyond it, and why this node is not healthy if there is none.
     ///
-    /// A minority without room holds nobody up. A leader without room [hands over](Self::better_leaders) if it can.
+    /// A minority without room holds nobody up, unless the majority is about to be full, too: the little that could still
+    /// be put is not worth a node. A leader without room [hands over](Self::better_leaders) if it can.
     pub(super) fn room(&self, id: NodeId, disk: Disk, reserve: u64) -> (u64, UsedUp, Option<String>) {
         let own = disk.free.saturating_sub(reserve);
         let of_majority = self.room_of_majority(own);
+        let of_all = self.reports.values().map(|report| report.room).fold(own, u64::min);
+        let of_cluster = if of_majority < reserve { of_all } else { of_majority };
         let full = self.reports.iter().filter(|(_, report)| report.room == 0).map(|(id, _)| id.to_string());
-        let cause = match (own, of_majority) {
+        let cause = match (own, of_cluster) {
             (0, _) => {
                 let (free, reserve) = (size(disk.free), size(reserve));
                 format!("the disk of node {id} is nearly full: {free} of space are free, and {reserve} must stay so")
             }
             (_, 0) => {
                 let full = full.collect::<Vec<_>>().join(", ");
-                format!("no majority has free space: the disk is nearly full at node {full}")
+                format!("no majority has much free space: the disk is nearly full at node {full}")
             }
-            _ => return (own.min(of_majority), UsedUp::Wait, None),
+            _ => return (own.min(of_cluster), UsedUp::Wait, None),
         };
-        if of_majority > ROOM_TO_TAKE_OVER {
+        if of_cluster > ROOM_TO_TAKE_OVER {
             return (0, UsedUp::Wait, Some(format!("{cause}; the others go on writing, so give it more space")));
         }
         let why = format!("{cause}; puts are refused until keys are deleted or there is more space");
@@ -197,6 +200,8 @@ mod tests {
             (500, &[Some(FULL), Some(FULL)][..], true, "nearly full at node 2, 3;"),
             (500, &[Some(FULL)], true, "nearly full at node 2;"),
             (0, &[Some(FULL), Some(WELL)], true, "node 1 is nearly full: 30 MiB"),
+            (29, &[Some(FULL), Some(WELL)], true, "nearly full at node 2;"),
+            (0, &[Some(Report { room: 29 * MIB, ..WELL }); 2], true, "node 1 is nearly full"),
             (0, &[Some(WELL), Some(WELL)], false, "the others go on"),
         ] {
             let found = room(own, others);
