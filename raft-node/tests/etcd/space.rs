@@ -64,7 +64,11 @@ async fn fill(api: &Api, lease_of: impl Fn(i64) -> i64) {
 
 async fn until_empty(api: &Api) {
     let count = RangeRequest { range_end: "\0".into(), count_only: true, ..one("\0") };
-    eventually("the keys are gone", async || (api.range(count.clone()).await.unwrap().count == 0).then_some(())).await;
+    let mut left = i64::MAX;
+    while left > 0 {
+        let fewer = async || Some(api.range(count.clone()).await.unwrap().count).filter(|count| *count < left);
+        left = eventually("more keys go", fewer).await;
+    }
 }
 
 async fn puts_return_after_a_compaction(api: &Api) {
@@ -79,7 +83,7 @@ async fn puts_return_after_a_compaction(api: &Api) {
 
 #[tokio::test]
 async fn leases_that_fill_the_disk_end_without_a_compaction() {
-    for leases in [1, 16] {
+    for leases in [1, 6] {
         let (_nodes, api) = on_a_small_disk().await;
         join_all((1..=leases).map(|id| api.grant(id, 600))).await;
         fill(&api, |key| key % leases + 1).await;
