@@ -610,6 +610,17 @@ fn a_transaction_passes_deleted_keys_once_however_many_of_its_ranges_cover_them(
 }
 
 #[test]
+fn a_transaction_reads_the_keys_that_it_has_put_among_deleted_ones() {
+    let mut node = Node::with_history();
+    node.fill(b'q', 100, b"");
+    node.write::<TxnReply>(&Command::Txn(Txn::of(delete(KeyRange::ALL)))).unwrap();
+    let read = Op::Range(Range::of(KeyRange::ALL));
+    let txn = all(vec![read.clone(), Op::Put(Put::new(numbered(b'q', 50), "")), read]);
+    let reply = node.write::<TxnReply>(&Command::Txn(txn)).unwrap();
+    assert_eq!([0, 2].map(|at| reply.found(at).is_some()), [false, true]);
+}
+
+#[test]
 fn too_much_work_is_refused_in_a_query_and_never_in_an_entry() {
     let mut node = Node::with_history();
     node.fill(b'k', 3, &vec![7; 3 << 20]);
