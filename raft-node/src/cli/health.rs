@@ -18,6 +18,8 @@ const STUCK_AFTER: Duration = Duration::from_secs(10);
 /// Room with which a node takes over from a leader that has none, in bytes. Without a margin, nodes whose disks fill up
 /// together would hand over again and again.
 const ROOM_TO_TAKE_OVER: u64 = 4 << 20;
+/// How long only a minority must have been without room before its leader hands over.
+const FULL_FOR: Duration = Duration::from_secs(2);
 
 /// What a node tells the others of itself, in postcard. Later versions may append fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,6 +131,19 @@ impl Voters {
     }
 }
 
+/// Since when this node has had no room while the cluster has.
+#[derive(Debug, Default)]
+pub(super) struct Shortage(Option<Instant>);
+
+impl Shortage {
+    /// Whether who leads may be decided by this node's report. A large delete takes the room of every node for a moment,
+    /// and the leader's first. An election would gain nothing then, and give all leases their time anew.
+    pub(super) fn counts(&mut self, own: Report, is_cluster_full: bool, now: Instant) -> bool {
+        self.0 = (own.room == 0 && !is_cluster_full).then(|| self.0.unwrap_or(now));
+        !own.can_serve || own.room > 0 || self.0.is_some_and(|since| now >= since + FULL_FOR)
+    }
+}
+
 /// Notices an index that does not move although it should.
 #[derive(Debug, Default)]
 struct Stall(Option<(LogIndex, Instant)>);
@@ -219,6 +234,27 @@ mod tests {
         assert_eq!(better(FULL, [Report { room: MIB, ..WELL }; 2]), [0; 0], "they are about to be full, too");
         for same in [WELL, FULL, UNREACHABLE] {
             assert_eq!(better(same, [same; 2]), [0; 0]);
+        }
+    }
+
+    #[test]
+    fn a_leader_stays_while_its_disk_is_full_for_a_moment_or_like_the_others() {
+        let (mut shortage, begin) = (Shortage::default(), Instant::now());
+        for (seconds, own, is_cluster_full, counts) in [
+            (0, FULL, false, false),
+            (1, FULL, true, false),
+            (9, FULL, true, false),
+            (10, Report { can_serve: false, ..FULL }, true, true),
+            (11, FULL, false, false),
+            (13, FULL, false, true),
+            (14, WELL, false, true),
+            (15, FULL, false, false),
+        ] {
+            assert_eq!(
+                shortage.counts(own, is_cluster_full, begin + Duration::from_secs(seconds)),
+                counts,
+                "{seconds}"
+            );
         }
     }
 

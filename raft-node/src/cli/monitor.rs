@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::checks::{Found, StoreComparison};
-use super::health::{Progress, Report, Voters};
+use super::health::{Progress, Report, Shortage, Voters};
 use super::space::{Disk, Quota};
 use super::stale::StaleFile;
 
@@ -80,6 +80,7 @@ pub(super) struct Monitor {
     store: KvMonitor,
     findings: Arc<Findings>,
     progress: Progress,
+    shortage: Shortage,
     /// `None` once the node stops.
     stale: Arc<Mutex<Option<StaleFile>>>,
     updating_stale: Option<JoinHandle<()>>,
@@ -108,6 +109,7 @@ impl Monitor {
             store,
             findings,
             progress: Progress::default(),
+            shortage: Shortage::default(),
             stale: Arc::new(Mutex::new(Some(StaleFile::new(&config.data_dir, Instant::now())))),
             updating_stale: None,
             comparison: StoreComparison::default(),
@@ -189,8 +191,10 @@ impl Monitor {
             (Some(_), None) => tracing::info!("what kept this node from serving is over"),
             _ => {}
         }
-        self.set_priority(raft, report, reserve);
-        self.hand_over(raft, status, voters.better_leaders(report));
+        if self.shortage.counts(report, self.findings.quota.is_full(), now) {
+            self.set_priority(raft, report, reserve);
+            self.hand_over(raft, status, voters.better_leaders(report));
+        }
     }
 
     /// Writes on another thread: this one also serves the metrics port, which must answer while the disk hangs.
