@@ -6,13 +6,15 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use raft_core::NodeId;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
-use raft_node::client::{Client, ClientConfig};
+use raft_node::client::{Client, ClientConfig, Error};
 use raft_node::config::flags::parse_peer_address;
 
 use super::{AddArgs, Done, Operator, PAUSE, newest, parse_duration};
 
 /// How long a node that was started as an initial voter may take to begin anew, once its predecessor is removed.
 const RESTART: Duration = Duration::from_secs(20);
+/// How long one that has just been started may take to reach the others.
+const FIRST_CONTACT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub(super) struct ReplaceArgs {
@@ -28,6 +30,21 @@ pub(super) struct ReplaceArgs {
     /// How long to wait while the node makes no progress with catching up: 90s, 10m
     #[arg(long, value_name = "TIME", default_value = "300s", value_parser = parse_duration)]
     wait: Duration,
+}
+
+/// An initial voter learns that it has lost its disk only when the others refuse it. They would not if its predecessor
+/// were removed before, and then it would never begin anew.
+async fn status_after_contact(id: NodeId, there: &Client) -> Result<NodeStatus, Error> {
+    let end = Instant::now() + FIRST_CONTACT;
+    loop {
+        let found = there.status(id).await?;
+        let is_alone =
+            found.identity == 0 && found.last_index == 0 && found.leader.is_none() && found.refusals.is_empty();
+        if !is_alone || Instant::now() >= end {
+            return Ok(found);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
 }
 
 impl Operator<'_> {
@@ -57,7 +74,7 @@ impl Operator<'_> {
         known: Option<&'m Member>,
         there: &Client,
     ) -> Result<Option<&'m Member>> {
-        let found = there.status(id).await.with_context(|| {
+        let found = status_after_contact(id, there).await.with_context(|| {
             format!("node {id} does not answer at {address}: start it first, with an empty data directory")
         })?;
         let Some(old) = known else { return Ok(None) };
