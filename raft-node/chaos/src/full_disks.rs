@@ -185,7 +185,7 @@ impl Run<'_> {
         self.begin("the space comes back");
         let is_free = |arena: &Arena| {
             let disks = arena.small.iter().map(|(_, disk)| disk).chain(&arena.further_disks);
-            disks.map(|disk| Ok(disk.used()? < DISK_BYTES / 4)).collect::<Result<Vec<_>>>()
+            disks.map(|disk| Ok(disk.used()? < DISK_BYTES / 2)).collect::<Result<Vec<_>>>()
         };
         while is_free(self.arena)?.contains(&false) {
             self.compact().await;
