@@ -103,6 +103,8 @@
 #![forbid(unsafe_code)]
 
 pub mod client;
+#[doc(hidden)]
+pub mod cluster;
 pub mod config;
 #[cfg(feature = "etcd")]
 #[doc(hidden)]

@@ -229,6 +229,13 @@ pub struct NodeStatus {
     pub metrics: BTreeMap<String, u64>,
 }
 
+impl NodeStatus {
+    /// Whether the node believes that it leads.
+    pub fn is_leader(&self) -> bool {
+        self.role == "leader"
+    }
+}
+
 /// What a follower lacks of the leader's log: entries that are not known to be on its disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lag {
@@ -270,6 +277,18 @@ pub struct Member {
     pub name: String,
     /// Its [`NodeStatus::identity`], which tells it from other nodes that have had the same id.
     pub identity: u64,
+}
+
+impl Member {
+    /// Whether it has a vote, and is neither getting nor losing it.
+    pub fn is_voter(&self) -> bool {
+        self.role == "voter"
+    }
+
+    /// Whether it has no vote, and is not getting one.
+    pub fn is_learner(&self) -> bool {
+        self.role == "learner"
+    }
 }
 
 /// Why a frame cannot be read. The connection can only go on after [`TooLong`](Self::TooLong).

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Args, Subcommand};
-use raft_core::{NodeId, Term};
+use raft_core::NodeId;
 use raft_node::MemberInfo;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
 use raft_node::client::{Client, ClientConfig, Complaints, Error, Missing};
+use raft_node::cluster::members::{Known, Obstacle, Verdict, addition, judge};
 use raft_node::config::flags::parse_peer_address;
 use serde_json::json;
 
@@ -152,16 +153,12 @@ pub(super) fn run(args: &MemberArgs) -> Result<Done> {
     })
 }
 
-fn is_voter(member: &Member) -> bool {
-    member.role == "voter"
-}
-
 /// The status of the leader or, without one, of the node with the highest term and the newest membership.
 async fn newest(client: &Client) -> Result<NodeStatus, Error> {
     let start = Instant::now();
     let answers = client.status_of_all().await;
     let known = answers.values().flatten();
-    let newest = known.max_by_key(|status| (status.term, status.role == "leader", status.membership_index));
+    let newest = known.max_by_key(|status| (status.term, status.is_leader(), status.membership_index));
     newest.cloned().ok_or_else(|| {
         let complaints = answers.iter().filter_map(|(id, answer)| Some((*id, reason(*id, answer.as_ref().err()?))));
         let nodes = Complaints(complaints.collect());
@@ -198,45 +195,28 @@ async fn list(args: &ClientArgs, client: &Client) -> Result<Done> {
             output::hint(&format!("the change at index {} is not committed yet", status.membership_index));
         }
     }
-    Ok(if status.role == "leader" { Done::Ok } else { Done::NoLeader })
+    Ok(if status.is_leader() { Done::Ok } else { Done::NoLeader })
 }
 
-/// Why a node cannot be added, if there is a reason that the leader would not find.
-///
-/// `known` is the member with its id, `found` the status of the node that answers at its address, and `newest` that
-/// of the cluster.
-fn obstacle(id: NodeId, known: Option<&Member>, found: Option<&NodeStatus>, newest: &NodeStatus) -> Option<String> {
-    if let (Some(member), Some(found)) = (known, found)
-        && found.identity != member.identity
-    {
-        return Some(format!(
+/// Why node `id` cannot be added, in words. `found` is the status of the node that answers at its address, and `newest`
+/// that of the cluster.
+fn refusal(id: NodeId, found: Option<&NodeStatus>, newest: &NodeStatus) -> Option<String> {
+    let verdict = found.map(|found| judge(found, Known::from_status(newest, id)));
+    Some(match (verdict, newest.members.get(&id)) {
+        (Some(Ok(Verdict::Successor)), Some(member)) => format!(
             "the node that answers has another data directory than node {id}, which is a member ({}): \
              remove that first: `raft-node member remove {id}`",
             member.role
-        ));
-    }
-    // A node that has lost its disk has no leader: the others refuse it.
-    let is_led = found.is_some_and(|found| found.leader.is_some() && found.leader == newest.leader);
-    if let Some(member) = known.filter(|member| member.role != "learner" && !is_led) {
-        return Some(format!(
+        ),
+        // A learner that does not answer is left to the leader, which knows how far it has come.
+        (None, Some(member)) if member.is_learner() => return None,
+        (None | Some(Err(Obstacle::NotJoining)), Some(member)) => format!(
             "node {id} is a member already: {}. If its disk was lost, remove it first: `raft-node member remove {id}`, \
              and start it with an empty directory and --join",
             member.role
-        ));
-    }
-    // It may have committed entries where the survivor has others. As a voter it would never acknowledge anything.
-    if found.is_some_and(|found| found.last_index > 0 && Term(found.term).recoveries() < Term(newest.term).recoveries())
-        && known.is_none()
-    {
-        return Some(format!(
-            "node {id} has a log from before the cluster was recovered: start it again with an empty directory and --join"
-        ));
-    }
-    // It has founded a cluster of its own, whose log is no part of ours; or it has belonged to this one, and lost its
-    // disk.
-    let is_founder = found.is_some_and(|found| found.identity == 0 && found.members.contains_key(&id));
-    (is_founder && known.is_none()).then(|| {
-        format!("node {id} was not started to join, and has a log of its own: start it again with an empty directory and --join")
+        ),
+        (Some(Err(obstacle)), _) => format!("node {id} {obstacle}: start it again with an empty directory and --join"),
+        (Some(Ok(_)) | None, _) => return None,
     })
 }
 
@@ -258,19 +238,19 @@ impl Operator<'_> {
         let there = Client::new(ClientConfig { nodes, read_from: [].into(), ..self.config.clone() })?;
         let answer = there.status(id).await;
         there.close().await;
-        if let Some(why) = obstacle(id, known, answer.as_ref().ok(), &newest) {
+        if let Some(why) = refusal(id, answer.as_ref().ok(), &newest) {
             bail!(why);
         }
         let name = args.name.clone().or_else(|| known.map(|member| member.name.clone())).unwrap_or_default();
-        let info = vec![(id, MemberInfo { address: address.clone(), name: name.clone() })];
+        let info = MemberInfo { address: address.clone(), name: name.clone() };
         let index = match known {
-            Some(member) if is_voter(member) && args.learner => {
+            Some(member) if member.is_voter() && args.learner => {
                 bail!("node {id} is a member already, and votes: `raft-node member demote {id}` makes it a learner");
             }
             // Nothing to do in this step: the next one gives it its vote, or another address or name. A learner that
             // remains one has no next step, and gets these in the arm below.
             Some(member)
-                if is_voter(member) || member.address == *address && (!args.learner || member.name == name) =>
+                if member.is_voter() || member.address == *address && (!args.learner || member.name == name) =>
             {
                 newest.membership_index
             }
@@ -278,12 +258,7 @@ impl Operator<'_> {
                 let status = answer.with_context(|| {
                     format!("node {id} does not answer at {address}: start it first, with `raft-node serve --join`")
                 })?;
-                let change = MemberChange {
-                    learners: vec![id],
-                    info: info.clone(),
-                    identities: vec![(id, status.identity)],
-                    ..MemberChange::default()
-                };
+                let change = addition(id, status.identity, info.clone());
                 let is_there = |newest: &NodeStatus| {
                     let member = newest.members.get(&id);
                     member.is_some_and(|member| {
@@ -303,14 +278,14 @@ impl Operator<'_> {
             return self.report(&[args.id], "learner", index);
         }
         // A new node may have told its own address and name by now, which must not be overwritten.
-        let info = if known.is_some() { info } else { Vec::new() };
+        let info = if known.is_some() { vec![(id, info)] } else { Vec::new() };
         let change = MemberChange { voters: vec![id], info, ..MemberChange::default() };
         let votes = |newest: &NodeStatus| {
             // A new node may have told its address by now, in another form.
             newest
                 .members
                 .get(&id)
-                .is_some_and(|member| is_voter(member) && (known.is_none() || member.address == *address))
+                .is_some_and(|member| member.is_voter() && (known.is_none() || member.address == *address))
         };
         match self.change_while(change, args.wait, votes, Some(id)).await {
             Ok(index) => self.report(&[args.id], "voter", index),
@@ -323,7 +298,7 @@ impl Operator<'_> {
                 )
             }
             // The node was added, so the exit code must not say that nothing was changed.
-            Err(error @ Error::Timeout { .. }) if !known.is_some_and(is_voter) => {
+            Err(error @ Error::Timeout { .. }) if !known.is_some_and(Member::is_voter) => {
                 bail!(
                     "node {id} was added, and remains a learner: {error}; `raft-node member promote {id}` tries again"
                 )
@@ -342,7 +317,7 @@ impl Operator<'_> {
         };
         let is_so = |newest: &NodeStatus| {
             let are_gone = !removed.iter().any(|id| newest.members.contains_key(id));
-            are_gone && voters.iter().all(|id| newest.members.get(id).is_some_and(is_voter))
+            are_gone && voters.iter().all(|id| newest.members.get(id).is_some_and(Member::is_voter))
         };
         let index = self.change(change, self.client.timeout(), is_so).await?;
         if args.replace.is_empty() {
@@ -370,8 +345,8 @@ impl Operator<'_> {
             bail!("node {id} is no member");
         }
         let change = MemberChange { learners: learners.clone(), forced: args.force, ..MemberChange::default() };
-        let is_learner = |member: &Member| member.role == "learner";
-        let are_so = |newest: &NodeStatus| learners.iter().all(|id| newest.members.get(id).is_some_and(is_learner));
+        let are_so =
+            |newest: &NodeStatus| learners.iter().all(|id| newest.members.get(id).is_some_and(Member::is_learner));
         let index = self.change(change, self.client.timeout(), are_so).await?;
         self.report(&args.ids, "learner", index)
     }
@@ -380,7 +355,7 @@ impl Operator<'_> {
         let removed = nodes(&args.ids);
         // The leader refuses a change as a whole if it removes a node that is no member any more.
         let newest = newest(&self.client).await.unwrap_or_default();
-        let is_gone = |id: &NodeId| newest.role == "leader" && !newest.members.contains_key(id);
+        let is_gone = |id: &NodeId| newest.is_leader() && !newest.members.contains_key(id);
         let members: Vec<NodeId> = removed.iter().copied().filter(|id| !is_gone(id)).collect();
         let leave = if members.is_empty() { removed.clone() } else { members };
         let change = MemberChange { removed: leave, forced: args.force, ..MemberChange::default() };
@@ -462,7 +437,7 @@ impl Operator<'_> {
                 }
                 Err(refused @ Error::ChangeRefused { later: false, .. }) => match newest(&self.client).await {
                     Ok(newest) => {
-                        let is_settled = newest.role == "leader" && newest.membership_index <= newest.commit_index;
+                        let is_settled = newest.is_leader() && newest.membership_index <= newest.commit_index;
                         if is_settled && is_so(&newest) {
                             return Ok(newest.membership_index);
                         } else if is_settled || unknown.is_none() {

@@ -10,12 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_core::{GroupId, LogIndex, Status, Term};
-use raft_node_api::protocol::{NodeStatus, Request, Response};
+use raft_core::{LogIndex, Status, Term};
+use raft_node_api::protocol::NodeStatus;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::api::Node;
+use crate::cluster::status;
 use crate::history::History;
 use crate::repair::Repair;
 use crate::{Raft, RequestError};
@@ -93,11 +94,9 @@ async fn own_status(raft: &Raft, blocked: impl FnOnce() -> bool) -> Result<Statu
 async fn ask_others(history: &History) -> Vec<Peer> {
     let (raft, forwarder) = (history.raft(), history.forwarder());
     let others: Vec<_> = raft.addresses().borrow().keys().copied().filter(|id| *id != raft.id()).collect();
-    let (request, end) = (Request::Status { group: GroupId::FIRST }, Instant::now() + ASK_TIMEOUT);
-    let answers = join_all(others.iter().map(|id| forwarder.ask(*id, &request, end))).await;
-    let decode = |answer| {
-        let Ok(Response::Done(body)) = answer else { return None };
-        let status: NodeStatus = postcard::from_bytes(&body).ok()?;
+    let end = Instant::now() + ASK_TIMEOUT;
+    let answers = join_all(others.iter().map(|id| status::fetch(&forwarder, *id, end))).await;
+    let decode = |status: NodeStatus| {
         // A node that has yet to join knows nothing.
         if status.members.is_empty() {
             return None;
@@ -111,7 +110,7 @@ async fn ask_others(history: &History) -> Vec<Peer> {
             our_identity: status.members.get(&raft.id()).map(|member| member.identity),
         })
     };
-    answers.into_iter().filter_map(decode).collect()
+    answers.into_iter().flatten().filter_map(decode).collect()
 }
 
 /// What this node knows of itself.

@@ -126,7 +126,7 @@ async fn has_no_keys(history: &History) -> Option<bool> {
 async fn phase_of(history: &History, member: NodeId) -> Option<Phase> {
     let (consistency, query) = (Consistency::Stale, history::encode(&Query::State));
     let (request, end) =
-        (Request::Read { group: GroupId::FIRST, consistency, query }, Instant::now() + history.timeout);
+        (Request::Read { group: GroupId::FIRST, consistency, query }, Instant::now() + history.router.policy.timeout);
     let Ok(protocol::Response::Done(answer)) = history.router.forwarder().ask(member, &request, end).await else {
         return None;
     };
@@ -140,7 +140,7 @@ async fn leading(history: &History) -> Option<Status> {
 
 /// Never forwards: what a leader has decided does not hold for the next one.
 async fn propose(history: &History, command: &Command) -> Option<()> {
-    timeout(history.timeout, history.raft().propose(history::encode(command))).await.ok()?.ok().map(drop)
+    timeout(history.router.policy.timeout, history.raft().propose(history::encode(command))).await.ok()?.ok().map(drop)
 }
 
 async fn expire(history: &History) {

@@ -8,10 +8,11 @@ use futures_util::stream::FuturesUnordered;
 use raft_core::{GroupId, NodeId};
 use raft_net::TlsIdentity;
 use raft_node_api::protocol::{MemberChange, NodeStatus, Request, Response};
-use raft_node_client::{Forwarder, NoResponse};
+use raft_node_client::Forwarder;
 use tokio::time::Instant;
 
 use super::plan::{Obstacle, is_settled};
+use crate::cluster::{Miss, status};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -30,24 +31,23 @@ impl Peers {
     /// The status of a [settled](is_settled) leader. If there is none, the next call also asks the nodes that the
     /// answers have named.
     pub(super) async fn leader(&mut self, seen: u64) -> Result<NodeStatus, Obstacle> {
-        let (forwarder, request) = (self.forwarder.clone(), Request::Status { group: GroupId::FIRST });
+        let forwarder = self.forwarder.clone();
         let end = Instant::now() + TIMEOUT;
         let mut asked: FuturesUnordered<_> =
-            self.addresses.keys().map(|id| forwarder.ask(*id, &request, end)).collect();
+            self.addresses.keys().map(|id| status::fetch(&forwarder, *id, end)).collect();
         let mut why = "no majority of the other nodes has a leader";
         while let Some(answer) = asked.next().await {
             match answer {
-                Ok(Response::Done(body)) => {
-                    let Ok(status) = postcard::from_bytes::<NodeStatus>(&body) else { continue };
+                Ok(status) => {
                     self.learn(&status, seen);
                     if is_settled(&status, seen) {
                         return Ok(status);
-                    } else if status.role == "leader" && status.commit_index >= seen {
+                    } else if status.is_leader() && status.commit_index >= seen {
                         why = "a change of the membership is under way";
                     }
                 }
-                Err(NoResponse::Unsupported) => why = "there is no leader, or it runs version 0.1.0",
-                _ => {}
+                Err(Miss::Unsupported(_)) => why = "there is no leader, or it runs version 0.1.0",
+                Err(_) => {}
             }
         }
         Err(Obstacle::Passing(why.to_owned()))

@@ -6,8 +6,8 @@
 use raft_core::{NodeId, Status};
 use raft_node_api::protocol::MemberChange;
 
-use super::plan::addition;
 use super::record::Place;
+use crate::cluster::members::addition;
 
 /// Seconds for which a place is kept. A repair that was given up holds the next one up for so long.
 const KEPT_FOR: u64 = 3600;

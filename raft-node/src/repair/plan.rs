@@ -5,6 +5,8 @@ use raft_node_api::MemberInfo;
 use raft_node_api::protocol::{MemberChange, NodeStatus};
 
 use super::record::{Former, Record};
+use crate::cluster::members::addition;
+use crate::cluster::status::differing_peers;
 
 /// Why a repair does not go on.
 #[derive(Debug, PartialEq, Eq)]
@@ -29,8 +31,8 @@ pub(super) enum Leave {
 ///
 /// Nodes name different indexes for one membership, if some have it from a snapshot. So the commit index is compared.
 pub(super) fn is_settled(status: &NodeStatus, seen: u64) -> bool {
-    let is_joint = status.members.values().any(|member| member.role != "voter" && member.role != "learner");
-    status.role == "leader" && !is_joint && seen.max(status.membership_index) <= status.commit_index
+    let is_joint = status.members.values().any(|member| !member.is_voter() && !member.is_learner());
+    status.is_leader() && !is_joint && seen.max(status.membership_index) <= status.commit_index
 }
 
 /// How a node gets out of the membership of a [settled](is_settled) `leader`. It has stopped, unless it `runs`.
@@ -43,20 +45,20 @@ pub(super) fn leave(record: &Record, leader: &NodeStatus, runs: bool) -> Result<
     if Some(member.identity) != record.identity {
         return Err(Obstacle::Final(format!("the cluster knows node {id} with another data directory")));
     }
-    if leader.metrics.contains_key(&format!("digest.differs_from.{id}")) {
+    if differing_peers(leader).any(|peer| peer == id) {
         return Err(Obstacle::Final("there are two histories, and a person has to choose".to_owned()));
     }
     let is_heard = |id: NodeId| id == leader.node || leader.lags.get(&id).is_some_and(|lag| lag.silent_ms == 0);
     if !runs && is_heard(id) {
         return Err(Obstacle::Passing(format!("the leader still hears from a node {id}")));
     }
-    let voters = || leader.members.iter().filter(|(_, member)| member.role == "voter").map(|(id, _)| *id);
+    let voters = || leader.members.iter().filter(|(_, member)| member.is_voter()).map(|(id, _)| *id);
     if voters().filter(|voter| *voter != id && is_heard(*voter)).count() <= voters().count() / 2 {
         return Err(Obstacle::Passing("the other nodes that answer are no majority".to_owned()));
     }
     let info = MemberInfo { address: member.address.clone(), name: member.name.clone() };
     // A node that is damaged again before it has its vote back is still to get it.
-    let votes = member.role == "voter" || record.former().is_some_and(|former| former.votes);
+    let votes = member.is_voter() || record.former().is_some_and(|former| former.votes);
     Ok(Leave::Ask(Former { info, votes }))
 }
 
@@ -74,20 +76,10 @@ pub(super) fn join(
             Err(Obstacle::Final(format!("the cluster knows node {id} with another data directory")))
         }
         // The leader refuses this until the node has caught up.
-        Some(member) if former.votes && member.role != "voter" => {
+        Some(member) if former.votes && !member.is_voter() => {
             Ok(Some(MemberChange { voters: vec![id], identities: vec![(id, identity)], ..MemberChange::default() }))
         }
         Some(_) => Ok(None),
-    }
-}
-
-/// Adds a node as a learner.
-pub(super) fn addition(id: NodeId, identity: u64, info: MemberInfo) -> MemberChange {
-    MemberChange {
-        learners: vec![id],
-        info: vec![(id, info)],
-        identities: vec![(id, identity)],
-        ..MemberChange::default()
     }
 }
 

@@ -20,9 +20,9 @@ use super::admission::admission;
 use super::app::App;
 use super::handle::Replica;
 use super::machine::{Machine, State};
-use super::route::Router;
 use super::view::{self, View};
-use super::{members, sessions};
+use super::{members, route, sessions};
+use crate::cluster::route::Router;
 use crate::repair::Repair;
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
@@ -183,7 +183,8 @@ impl<A: App> ReplicaBuilder<A> {
         if let Some(repair) = repair {
             tokio::spawn(repair.run(raft.clone(), renewed.clone(), false));
         }
-        let (router, events) = (Arc::new(Router::new(raft.clone(), timeout, forwarder, tls)), view.subscribe());
+        let (router, events) =
+            (Arc::new(Router::new(raft.clone(), route::policy(timeout), forwarder, tls)), view.subscribe());
         let maintained = router.clone();
         tokio::spawn(async move { maintained.maintain(renewed).await });
         tokio::spawn(view::follow(raft, view));

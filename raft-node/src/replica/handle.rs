@@ -10,10 +10,10 @@ use tokio::sync::watch;
 use super::app::App;
 use super::error::ReplicaError;
 use super::machine::State;
-use super::route::Router;
 use super::sessions::Pool;
 use super::view::View;
-use super::{format, members};
+use super::{format, members, route};
+use crate::cluster::route::{Repeat, Router};
 
 /// A node that replicates an [`App`]. Every call works on any member, whichever leads.
 ///
@@ -73,7 +73,7 @@ impl<A: App> Replica<A> {
         let command = format::encode(format::COMMAND, &command).map_err(|why| refused("encoded", why))?;
         // In the log, such a command would stop all nodes.
         format::decode::<A::Command>(format::COMMAND, &command[..]).map_err(|why| refused("decoded again", why))?;
-        let reply = self.sessions.submit(self.router.begin(), &command).await?;
+        let reply = self.sessions.submit(self.router.begin(Repeat::Recognised), &command).await?;
         format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)
     }
 
@@ -105,7 +105,7 @@ impl<A: App> Replica<A> {
     /// # Errors
     /// [`ReplicaError::Unavailable`] says what is missing; or [`ReplicaError::Stopped`].
     pub async fn ready(&self) -> Result<NodeId, ReplicaError> {
-        self.router.begin().catch_up().await
+        route::catch_up(&mut self.router.begin(Repeat::Harmless)).await
     }
 
     /// Waits, without a timeout, until this node has applied the entry at `index`.

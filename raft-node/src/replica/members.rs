@@ -1,13 +1,16 @@
 //! Adding, replacing and removing members, from any node. Each call can be repeated, and then does what is left.
 
-use raft_core::{GroupId, Membership, NodeId, Status, Term};
+use raft_core::{GroupId, Membership, NodeId, Status};
 use raft_net::harmless;
 use raft_node_api::MemberInfo;
 use raft_node_api::protocol::{MemberChange, NodeStatus, Request};
 use raft_node_client::Forwarder;
 
 use super::error::ReplicaError;
-use super::route::{Attempts, Miss, Router, judge};
+use super::route::{catch_up, fail};
+use crate::cluster::members::{Known, Verdict, addition, judge};
+use crate::cluster::route::{Attempts, Repeat, Router};
+use crate::cluster::{Miss, status};
 use crate::config::flags::parse_peer_address;
 
 /// Makes `id` a voter, and removes `old` in the same change.
@@ -24,28 +27,27 @@ pub(super) async fn add_voter(
     }
     let newcomer = Newcomer::new(router, id, &address)?;
     let found = newcomer.status().await?;
-    let own = settled(router, router.begin()).await?;
+    let own = settled(router.begin(Repeat::Harmless)).await?;
     let members = &own.membership;
     if let Some(old) = old.filter(|old| !members.contains(*old) && *old != id && !members.is_voter(id)) {
         return Err(ReplicaError::Refused(format!("node {old} is no member")));
     }
-    // All initial voters have the identity 0, so one that has lost its disk shows only by its empty log.
-    let is_member = members.contains(id)
-        && members.identity(id) == found.identity
-        && (found.identity != 0 || found.last_index > 0 || found.leader.is_some());
-    if !is_member {
-        check_newcomer(&found, &own)?;
-        if members.contains(id) && old != Some(id) {
+    let identity = members.contains(id).then(|| members.identity(id));
+    let verdict =
+        judge(&found, Known { term: own.current_term, leader: own.leader, identity }).map_err(|obstacle| {
+            ReplicaError::Refused(format!("node {id} {obstacle}: start it with an empty directory and `join(true)`"))
+        })?;
+    if verdict == Verdict::Successor {
+        if old != Some(id) {
             return Err(ReplicaError::Refused(format!(
                 "node {id} is a member with another data directory; if that is lost, call `replace_member` with its id twice"
             )));
-        } else if members.contains(id) {
-            let removal = MemberChange { removed: vec![id], ..MemberChange::default() };
-            let old = members.identity(id);
-            change(router, removal, |members| !members.contains(id) || members.identity(id) != old).await?;
         }
-        let (info, identities) = (vec![(id, MemberInfo::at(&address))], vec![(id, found.identity)]);
-        let learner = MemberChange { learners: vec![id], info, identities, ..MemberChange::default() };
+        let removal = MemberChange { removed: vec![id], ..MemberChange::default() };
+        change(router, removal, |members| !members.contains(id) || Some(members.identity(id)) != identity).await?;
+    }
+    if verdict != Verdict::Member {
+        let learner = addition(id, found.identity, MemberInfo::at(&address));
         change(router, learner, |members| members.contains(id) && members.identity(id) == found.identity).await?;
     }
     let removed: Vec<NodeId> = old.filter(|old| *old != id && members.contains(*old)).into_iter().collect();
@@ -77,19 +79,6 @@ pub(super) fn checked(id: NodeId, address: &str) -> Result<String, String> {
     parse_peer_address(address).map_err(|why| harmless(&format!("the address `{address}` of node {id}: {why}")))
 }
 
-/// Refuses a node whose log is no part of this cluster's. The leader could not tell.
-fn check_newcomer(found: &NodeStatus, own: &Status) -> Result<(), ReplicaError> {
-    let why = if found.identity == 0 && found.members.contains_key(&found.node) {
-        "was not started to join"
-    } else if found.last_index > 0 && Term(found.term).recoveries() < own.current_term.recoveries() {
-        "has a log from before the cluster was recovered"
-    } else {
-        return Ok(());
-    };
-    let node = found.node;
-    Err(ReplicaError::Refused(format!("node {node} {why}: start it with an empty directory and `join(true)`")))
-}
-
 /// The entries up to `goal` that a node has applied, and the bytes that it has of a snapshot.
 fn progress(status: &NodeStatus, goal: u64) -> (u64, u64) {
     (status.applied_index.min(goal), status.snapshots.iter().map(|snapshot| snapshot.bytes).max().unwrap_or(0))
@@ -101,23 +90,17 @@ async fn change(
     change: MemberChange,
     is_done: impl Fn(&Membership) -> bool,
 ) -> Result<(), ReplicaError> {
-    let mut attempts = router.begin();
+    let mut attempts = router.begin(Repeat::Recognised);
+    let request = Request::Member { group: GroupId::FIRST, change: Box::new(change) };
     loop {
-        let request = Request::Member { group: GroupId::FIRST, change: Box::new(change.clone()) };
-        match attempts.ask_leader(request).await {
-            Ok(_) => return Ok(()),
-            Err(Miss::Final(refusal @ ReplicaError::Refused(_))) => {
-                let now = settled(router, attempts.aside()).await;
-                return if now.is_ok_and(|now| is_done(&now.membership)) {
-                    Ok(())
-                } else {
-                    Err(attempts.fail(refusal))
-                };
-            }
-            Err(miss) => attempts.after(miss).await?,
+        let Err(miss) = attempts.ask_leader(&request, &router.raft).await else { return Ok(()) };
+        if let Err(given_up) = attempts.after(miss).await {
+            let was_made =
+                !given_up.is_out_of_time && settled(attempts.aside()).await.is_ok_and(|now| is_done(&now.membership));
+            return if was_made { Ok(()) } else { Err(given_up.into()) };
         }
         // Another caller may have done the same meanwhile, and gone on. To add its voter as a learner would demote it.
-        let now = settled(router, attempts.aside()).await.map_err(|error| attempts.fail(error))?;
+        let now = settled(attempts.aside()).await.map_err(|error| fail(attempts.doubt(), error))?;
         if is_done(&now.membership) {
             return Ok(());
         }
@@ -125,14 +108,14 @@ async fn change(
 }
 
 /// This node's status, once it is up to date and no change is under way.
-async fn settled(router: &Router, mut attempts: Attempts<'_>) -> Result<Status, ReplicaError> {
+async fn settled(mut attempts: Attempts<'_>) -> Result<Status, ReplicaError> {
     loop {
-        attempts.catch_up().await?;
-        let status = router.raft.status().await.map_err(|_| ReplicaError::Stopped)?;
+        catch_up(&mut attempts).await?;
+        let status = attempts.router.raft.status().await.map_err(|_| ReplicaError::Stopped)?;
         if !status.membership.is_joint() && status.membership_index <= status.commit_index {
             return Ok(status);
         }
-        attempts.after(Miss::NotDone("another change of the membership is under way".to_owned())).await?;
+        attempts.after(Miss::RefusedForNow("another change of the membership is under way".to_owned())).await?;
     }
 }
 
@@ -151,15 +134,11 @@ impl<'a> Newcomer<'a> {
     }
 
     async fn status(&self) -> Result<NodeStatus, ReplicaError> {
-        let (mut attempts, request) = (self.router.begin(), Request::Status { group: GroupId::FIRST });
+        let mut attempts = self.router.begin(Repeat::Harmless);
         loop {
-            match judge(self.id, self.forwarder.ask(self.id, &request, attempts.end).await) {
-                Ok(status) => {
-                    let unreadable =
-                        |_| ReplicaError::Refused(format!("the status of node {} makes no sense", self.id));
-                    return postcard::from_bytes(&status).map_err(unreadable);
-                }
-                Err(miss) => attempts.after(miss.harmless()).await?,
+            match status::fetch(&self.forwarder, self.id, attempts.end).await {
+                Ok(status) => return Ok(status),
+                Err(miss) => attempts.after(miss).await?,
             }
         }
     }

@@ -10,7 +10,7 @@ mod app;
 
 mod admission;
 mod machine;
-pub(crate) mod route;
+mod route;
 
 mod members;
 mod sessions;

@@ -7,7 +7,8 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
 use super::error::ReplicaError;
-use super::route::Attempts;
+use super::route::fail;
+use crate::cluster::route::Attempts;
 
 /// Most commands in progress on one node, and so most sessions. The state machine keeps 10 000.
 const IN_PROGRESS: usize = 1024;
@@ -75,8 +76,8 @@ impl Pool {
             lease.session = None;
             self.idle.lock().clear();
             // Another session would not recognise a copy that was applied in this one.
-            if attempts.is_in_doubt() {
-                return Err(attempts.fail(ReplicaError::Refused(refusal.to_string())));
+            if attempts.doubt().is_some() {
+                return Err(fail(attempts.doubt(), ReplicaError::Refused(refusal.to_string())));
             }
         }
     }
@@ -87,7 +88,7 @@ async fn open(mut attempts: Attempts<'_>) -> Result<Session, ReplicaError> {
     loop {
         match Session::open(&attempts).await {
             Ok(session) => return Ok(session),
-            Err(SessionError::NoReply(miss)) => attempts.after(miss.harmless()).await?,
+            Err(SessionError::NoReply(miss)) => attempts.after(miss).await?,
             Err(error) => return Err(ReplicaError::Refused(error.to_string())),
         }
     }

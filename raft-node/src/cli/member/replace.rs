@@ -7,6 +7,7 @@ use clap::Args;
 use raft_core::NodeId;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
 use raft_node::client::{Client, ClientConfig, Error};
+use raft_node::cluster::members::{Known, Verdict, judge};
 use raft_node::config::flags::parse_peer_address;
 
 use super::{AddArgs, Done, Operator, PAUSE, newest, parse_duration};
@@ -58,31 +59,31 @@ impl Operator<'_> {
         let address = address.with_context(|| format!("node {id} is no member: say where it is with --address"))?;
         let nodes = [(id, address.clone())].into();
         let there = Client::new(ClientConfig { nodes, read_from: [].into(), ..self.config.clone() })?;
-        let removed = self.make_way(id, &address, known, &there).await;
+        let removed = self.make_way(id, &address, &cluster, &there).await;
         there.close().await;
         let old = removed?;
         let name = old.map(|old| old.name.clone()).filter(|name| !name.is_empty());
-        let learner = args.learner || old.is_some_and(|old| old.role == "learner");
+        let learner = args.learner || old.is_some_and(Member::is_learner);
         self.add(&AddArgs { id: args.id, address, name, learner, wait: args.wait }).await
     }
 
-    /// Removes and returns the member that is `known`. Refuses if that is the node `there`.
+    /// Removes and returns the member of the `cluster` that has this id. Refuses if that is the node `there`.
     async fn make_way<'m>(
         &self,
         id: NodeId,
         address: &str,
-        known: Option<&'m Member>,
+        cluster: &'m NodeStatus,
         there: &Client,
     ) -> Result<Option<&'m Member>> {
         let found = status_after_contact(id, there).await.with_context(|| {
             format!("node {id} does not answer at {address}: start it first, with an empty data directory")
         })?;
-        let Some(old) = known else { return Ok(None) };
-        // All initial voters have the identity 0, so one that has lost its disk shows only by its empty log.
-        if found.identity == old.identity && (found.identity != 0 || found.leader.is_some()) {
-            let vote = if old.role == "learner" { "; `raft-node member promote` gives it a vote" } else { "" };
+        let Some(old) = cluster.members.get(&id) else { return Ok(None) };
+        if judge(&found, Known::from_status(cluster, id)) == Ok(Verdict::Member) {
+            let vote = if old.is_learner() { "; `raft-node member promote` gives it a vote" } else { "" };
             bail!(
-                "node {id} is a member with the data directory that it has now, so there is nothing to replace{vote}"
+                "node {id} is a member with the data directory that it has now, so there is nothing to replace{vote}; \
+                 if its log is to go, stop the node, move its data directory aside, and start it again"
             );
         }
         ensure!(

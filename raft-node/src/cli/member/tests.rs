@@ -32,15 +32,11 @@ fn a_node_that_gets_further_is_waited_for() {
 fn who_is_added_must_be_the_one_that_is_meant() {
     let member =
         |role: &str, identity| Member { role: role.into(), identity, address: "a:1".into(), name: String::new() };
-    let node = |identity, term| NodeStatus { identity, term, ..NodeStatus::default() };
+    let node = |identity, term| NodeStatus { node: NodeId(4), identity, term, ..NodeStatus::default() };
     let obstacle = |known: Option<Member>, found: Option<NodeStatus>| {
-        super::obstacle(
-            NodeId(4),
-            known.as_ref(),
-            found.as_ref(),
-            &NodeStatus { leader: Some(NodeId(1)), ..node(0, 3) },
-        )
-        .unwrap_or_default()
+        let members = known.into_iter().map(|member| (NodeId(4), member)).collect();
+        let newest = NodeStatus { leader: Some(NodeId(1)), members, ..node(0, 3) };
+        refusal(NodeId(4), found.as_ref(), &newest).unwrap_or_default()
     };
     assert_eq!(obstacle(None, Some(node(7, 0))), "");
     assert_eq!(obstacle(Some(member("learner", 7)), Some(node(7, 3))), "", "it goes on where it was");
@@ -55,7 +51,7 @@ fn who_is_added_must_be_the_one_that_is_meant() {
     let led = |id| NodeStatus { leader: Some(NodeId(id)), ..node(0, 3) };
     assert_eq!(obstacle(Some(member("voter", 0)), Some(led(1))), "", "it is as it should be");
     assert_ne!(obstacle(Some(member("voter", 0)), Some(led(4))), "", "it leads a cluster of its own");
-    let founder = NodeStatus { members: [(NodeId(4), member("voter", 0))].into(), ..NodeStatus::default() };
+    let founder = NodeStatus { members: [(NodeId(4), member("voter", 0))].into(), ..node(0, 0) };
     assert!(obstacle(None, Some(founder.clone())).contains("--join"));
     let leads = NodeStatus { term: 3, leader: Some(NodeId(4)), ..founder };
     assert!(obstacle(None, Some(leads)).contains("--join"), "it has elected itself meanwhile");

@@ -1,0 +1,44 @@
+//! The status of another node, and the counters in it that steer code.
+
+use raft_core::{GroupId, NodeId};
+use raft_node_api::protocol::{NodeStatus, Request};
+use raft_node_client::Forwarder;
+use tokio::time::Instant;
+
+use super::miss::{Miss, judge};
+
+/// Every version that compares its entries with those of its peers has this counter.
+pub const DIGEST_INDEX: &str = "digest.index";
+/// Followed by the id of a peer with another history. The value is the index at which that was found.
+pub const DIFFERS_FROM: &str = "digest.differs_from.";
+/// The last request for a checksum of the state that the node has applied, the index of that, and the result.
+pub const CHECKSUM_ID: &str = "checksum.id";
+pub const CHECKSUM_INDEX: &str = "checksum.index";
+pub const CHECKSUM_VALUE: &str = "checksum.value";
+
+/// Asks `node` once for its status.
+pub async fn fetch(forwarder: &Forwarder, node: NodeId, end: Instant) -> Result<NodeStatus, Miss> {
+    let body = judge(node, forwarder.ask(node, &Request::Status { group: GroupId::FIRST }, end).await)?;
+    postcard::from_bytes(&body)
+        .map_err(|error| Miss::Refused(format!("the status of node {node} cannot be decoded: {error}")))
+}
+
+/// Whether the node's version compares its entries with those of its peers.
+pub fn compares_entries(status: &NodeStatus) -> bool {
+    status.metrics.contains_key(DIGEST_INDEX)
+}
+
+/// The peers that the node knows to have applied other entries.
+pub fn differing_peers(status: &NodeStatus) -> impl Iterator<Item = NodeId> {
+    status.metrics.keys().filter_map(|name| name.strip_prefix(DIFFERS_FROM)?.parse().ok().map(NodeId))
+}
+
+/// Whether the last request for a checksum that the node has applied is the one with this `id`.
+pub fn has_begun_checksum(status: &NodeStatus, id: u32) -> bool {
+    status.metrics.get(CHECKSUM_ID) == Some(&id.into())
+}
+
+/// The index and the value of the node's last checksum, once that is complete.
+pub fn checksum(status: &NodeStatus) -> Option<(u64, u64)> {
+    Some((*status.metrics.get(CHECKSUM_INDEX)?, *status.metrics.get(CHECKSUM_VALUE)?))
+}
