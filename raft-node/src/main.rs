@@ -2,6 +2,7 @@
 #![forbid(unsafe_code)]
 
 mod cli;
+mod daemon;
 
 use std::process::ExitCode;
 

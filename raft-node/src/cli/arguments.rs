@@ -11,6 +11,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory as _, Error, FromArgMatches as _};
 use raft_node::config::flags::{Variables, check_path, is_key_material, is_stream, parse_time};
+use raft_node::monitoring::text::one_line;
 
 use super::{Cli, ServeArgs, output};
 
@@ -132,7 +133,7 @@ fn explain_value(error: &mut Error) {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
     }
     let shown = value.rsplit_once('@').map_or_else(|| value.clone(), |(_, rest)| format!("...@{rest}"));
-    error.insert(ContextKind::InvalidValue, ContextValue::String(output::one_line(&shown)));
+    error.insert(ContextKind::InvalidValue, ContextValue::String(one_line(&shown)));
 }
 
 /// Applies to all arguments of all commands: an empty variable is not set, words have any letter case, and paths are

@@ -13,7 +13,8 @@ use raft_core::NodeId;
 use raft_node::config::flags::{is_same_address, parse_listen_address, parse_peer_address};
 
 use super::templates::{CLIENT, Templates};
-use super::{AuthorityArgs, CertCommand, Done, OutArgs, cert, founding, output, parse_days};
+use super::{AuthorityArgs, CertCommand, Done, OutArgs, cert, output, parse_days};
+use crate::daemon::founding;
 
 const JOIN: &str = "\
 # With an empty data directory the node waits to be added, unless the file NEW_CLUSTER is in there.

@@ -1,17 +1,11 @@
 //! The command line.
 
-mod admission;
 mod arguments;
 mod backup;
 mod bump;
 mod cert;
-mod certificates;
-mod checks;
 mod commands;
 mod dev;
-mod exporter;
-mod founding;
-mod health;
 mod history;
 #[cfg(feature = "etcd")]
 mod import;
@@ -20,19 +14,13 @@ mod limits;
 mod lock;
 mod manual;
 mod member;
-mod monitor;
 mod offline;
 mod output;
-mod page;
 mod progress;
 mod recover;
-mod remedy;
-mod repair;
 mod serve;
-mod services;
 mod settings;
 mod signals;
-mod space;
 mod stale;
 mod status;
 mod templates;
@@ -57,6 +45,7 @@ use self::dev::DevArgs;
 use self::init::InitArgs;
 use self::lock::supervisor;
 use self::member::MemberArgs;
+use crate::daemon::{remedy, told};
 
 /// How long to wait until an error message is written: its reader may have stalled.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -554,19 +543,6 @@ fn report(outcome: Result<Done, anyhow::Error>, json: bool, if_damaged: Option<u
     }
 }
 
-/// The error and all its causes, each told once: the messages of some errors contain their causes.
-fn told(error: &anyhow::Error) -> String {
-    let mut story = String::new();
-    for cause in error.chain().map(ToString::to_string) {
-        if story.is_empty() {
-            story = cause;
-        } else if !story.ends_with(&cause) {
-            story = format!("{story}: {cause}");
-        }
-    }
-    story
-}
-
 impl Command {
     fn wants_json(&self) -> bool {
         #[cfg(feature = "etcd")]
@@ -618,14 +594,6 @@ fn exit_code(error: &anyhow::Error) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_cause_is_told_once() {
-        let io = || std::io::Error::other("no disk");
-        let tells_it = raft_node::config::ConfigError::Read { path: "a.toml".into(), source: io() };
-        assert_eq!(told(&anyhow::Error::new(tells_it)), "a.toml: no disk");
-        assert_eq!(told(&anyhow::Error::new(io()).context("cannot start")), "cannot start: no disk");
-    }
 
     fn parse(line: &str) -> Result<Command, clap::error::ErrorKind> {
         let line: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();

@@ -5,12 +5,13 @@ use raft_core::NodeId;
 use raft_node::config::flags::Variables;
 use raft_node::config::{NodeConfig, Overrides};
 use raft_node::kv::{KvError, KvIdentity, KvStore};
+use raft_node::monitoring::Disk;
 use raft_node::{Builder, Raft, StartError};
 use raft_storage::{Engine, StorageError, StoreOptions};
 use rustix::fs::Mode;
 
-use super::space::Disk;
-use super::{OfflineArgs, limits, remedy};
+use super::{OfflineArgs, limits};
+use crate::daemon::remedy;
 
 /// For a command that opens the log and the store.
 pub(super) fn prepare(args: &OfflineArgs) -> Result<()> {

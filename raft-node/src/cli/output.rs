@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use data_encoding::BASE64;
 use raft_node::client::Page;
+use raft_node::monitoring::text::{escape, is_control, one_line};
 use serde_json::{Map, Value};
 use unicode_width::UnicodeWidthStr as _;
 
@@ -144,29 +145,6 @@ fn insert_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
         Ok(text) => object.insert(name.into(), text.into()),
         Err(_) => object.insert(format!("{name}_base64"), BASE64.encode(bytes).into()),
     };
-}
-
-/// Whether a character commands a terminal, breaks the line, or reorders the text around it.
-fn is_control(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Writes the characters that `is_escaped` picks, and bytes that are not UTF-8, as escapes like `\n` and `\x1b`.
-fn escape(bytes: &[u8], is_escaped: impl Fn(char) -> bool) -> String {
-    let mut text = String::with_capacity(bytes.len());
-    let escapes = |text: &mut String, bytes: &[u8]| text.extend(bytes.escape_ascii().map(char::from));
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            if is_escaped(c) { escapes(&mut text, c.encode_utf8(&mut [0; 4]).as_bytes()) } else { text.push(c) }
-        }
-        escapes(&mut text, chunk.invalid());
-    }
-    text
-}
-
-/// Text that stays on its line.
-pub(super) fn one_line(text: &str) -> String {
-    escape(text.as_bytes(), is_control)
 }
 
 /// A path as one word for a shell.

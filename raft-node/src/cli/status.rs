@@ -6,7 +6,9 @@ use anyhow::{Result, bail};
 use raft_core::NodeId;
 use raft_node::Stage;
 use raft_node::client::Error;
-use raft_node::client::protocol::{Lag, Member, NodeStatus, SnapshotTransfer};
+use raft_node::client::protocol::{NodeStatus, SnapshotTransfer};
+use raft_node::monitoring::separate_leaders;
+use raft_node::monitoring::text::{lacks, size};
 use serde_json::{Value, json};
 
 use super::{ClientArgs, Done, commands, output, verify};
@@ -38,32 +40,6 @@ pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
         let led = answers.values().flatten().any(|status| status.role == "leader");
         Ok(if led { Done::Ok } else { Done::NoLeader })
     })
-}
-
-/// Two leaders that cannot belong to one cluster, if there are any.
-///
-/// A leader that has been deposed and does not know yet has an older term than its successor, has members in common
-/// with it, and is not followed by a majority.
-pub(super) fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
-    let leaders: Vec<_> = answers.values().flatten().filter(|status| status.role == "leader").collect();
-    let has_majority = |leader: &NodeStatus| {
-        let voters: Vec<_> = leader.members.iter().filter(|(_, member)| member.role != "learner").collect();
-        let follows = |id: &NodeId, member: &Member| {
-            let is_led = |it: &NodeStatus| {
-                (it.term, it.leader, it.identity) == (leader.term, Some(leader.node), member.identity)
-            };
-            matches!(answers.get(id), Some(Ok(status)) if is_led(status))
-        };
-        voters.iter().filter(|(id, member)| follows(id, member)).count() > voters.len() / 2
-    };
-    let are_separate = |one: &NodeStatus, other: &NodeStatus| {
-        let is_shared =
-            |(id, member): (&NodeId, &Member)| other.members.get(id).is_some_and(|it| it.identity == member.identity);
-        one.term == other.term || !one.members.iter().any(is_shared) || has_majority(one) && has_majority(other)
-    };
-    let mut pairs =
-        leaders.iter().enumerate().flat_map(|(at, one)| leaders[at + 1..].iter().map(move |other| (one, other)));
-    pairs.find(|(one, other)| are_separate(one, other)).map(|(one, other)| [one.node, other.node])
 }
 
 fn as_json(answers: &Answers) -> Value {
@@ -178,43 +154,6 @@ fn note(status: &NodeStatus) -> String {
     not_ready.into_iter().chain(refusals).chain(followers).chain(transfers).collect::<Vec<_>>().join(", ")
 }
 
-pub(super) fn lacks(lag: &Lag) -> String {
-    match *lag {
-        // A silent follower may have lost what it had: do not say that it has everything.
-        Lag { entries: 0, silent_ms, .. } if silent_ms > 0 => silence(silent_ms),
-        Lag { silent_ms, .. } if silent_ms > 0 => {
-            format!("{} and {}", silence(silent_ms), lacks(&Lag { silent_ms: 0, ..*lag }))
-        }
-        Lag { entries: 0, .. } => "has everything".to_owned(),
-        Lag { entries, bytes, is_guess, .. } => {
-            let plural = if entries == 1 { "entry" } else { "entries" };
-            let size = match (bytes, is_guess) {
-                (0, true) => String::new(),
-                (_, true) => format!(" (about {})", size(bytes)),
-                (_, false) => format!(" ({})", size(bytes)),
-            };
-            format!("lacks {entries} {plural}{size}")
-        }
-    }
-}
-
-fn silence(millis: u64) -> String {
-    match millis {
-        0..10_000 => format!("not heard for {:.1} s", millis as f64 / 1e3),
-        _ => format!("not heard for {} s", millis / 1000),
-    }
-}
-
-/// Formats a number of bytes for people.
-pub(super) fn size(bytes: u64) -> String {
-    match bytes {
-        0..=9_999 => format!("{bytes} B"),
-        10_000..=9_999_999 => format!("{} KiB", bytes >> 10),
-        10_000_000..=9_999_999_999 => format!("{} MiB", bytes >> 20),
-        _ => format!("{} GiB", bytes >> 30),
-    }
-}
-
 /// Why this node has not answered. Of a timeout's message, which is about all nodes, only the part about this one.
 pub(super) fn reason(id: NodeId, error: &Error) -> String {
     match error {
@@ -227,6 +166,7 @@ pub(super) fn reason(id: NodeId, error: &Error) -> String {
 mod tests {
     use std::time::Duration;
 
+    use raft_node::client::protocol::{Lag, Member};
     use raft_node::client::{Complaints, Missing};
 
     use super::*;
@@ -291,46 +231,12 @@ snapshot to node 3: 25 % of 20 MiB
     }
 
     #[test]
-    fn of_a_follower_that_is_silent_it_is_not_said_that_it_has_everything() {
-        let lag = |entries, silent_ms| Lag { entries, silent_ms, ..Lag::default() };
-        assert_eq!(lacks(&lag(0, 0)), "has everything");
-        assert_eq!(lacks(&lag(0, 4321)), "not heard for 4.3 s");
-        assert_eq!(lacks(&lag(7, 83_000)), "not heard for 83 s and lacks 7 entries (0 B)");
-        assert_eq!(lacks(&Lag { is_guess: true, ..lag(1, 0) }), "lacks 1 entry");
-    }
-
-    #[test]
     fn who_refuses_a_node_is_told_once() {
         let mut answers = answers();
         let Some(Ok(status)) = answers.get_mut(&NodeId(1)) else { panic!("it answers") };
         assert!(!note(status).contains("refused by"), "{}", note(status));
         status.not_ready.clear();
         assert!(note(status).starts_with("refused by node 3: who are you, node 2 lacks"), "{}", note(status));
-    }
-
-    #[test]
-    fn separate_clusters_are_told_from_a_leader_that_does_not_know_its_successor_yet() {
-        // Id, term, leader, and the voters with their identities.
-        type Node<'a> = (u64, u64, u64, &'a [(u64, u64)]);
-        let are_separate = |nodes: &[Node<'_>]| {
-            let status = |&(id, term, leader, voters): &Node<'_>| {
-                let member =
-                    |identity| Member { role: "voter".into(), address: String::new(), name: String::new(), identity };
-                let members: BTreeMap<_, _> =
-                    voters.iter().map(|&(id, identity)| (NodeId(id), member(identity))).collect();
-                let (node, role) = (NodeId(id), if id == leader { "leader" } else { "follower" }.to_owned());
-                let (leader, identity) = (Some(NodeId(leader)), members[&node].identity);
-                (node, Ok(NodeStatus { node, role, term, leader, identity, members, ..NodeStatus::default() }))
-            };
-            separate_leaders(&nodes.iter().map(status).collect()).is_some()
-        };
-        let all = &[(1, 0), (2, 0), (3, 0)];
-        assert!(!are_separate(&[(1, 2, 1, all), (2, 2, 1, all)]), "a node is down");
-        assert!(!are_separate(&[(1, 2, 1, all), (2, 3, 2, all), (3, 3, 2, all)]), "a leader of an older term");
-        assert!(!are_separate(&[(1, 2, 1, all), (2, 3, 2, &all[1..]), (3, 3, 2, &all[1..])]), "that was removed");
-        assert!(are_separate(&[(1, 2, 1, &[(1, 7)]), (2, 5, 2, &[(2, 8)])]), "each was restored");
-        assert!(are_separate(&[(1, 9, 1, &[(1, 7)]), (2, 3, 2, all)]), "one was restored");
-        assert!(are_separate(&[(1, 1, 1, &all[..1]), (2, 3, 2, all), (3, 3, 2, all)]), "one began anew, alone");
     }
 
     #[test]

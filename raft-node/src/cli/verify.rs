@@ -13,8 +13,8 @@ use raft_node::kv::Checksum;
 use serde_json::json;
 
 use super::arguments::parse_duration;
-use super::checks::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_VALUE, DIFFERS_FROM, DIGEST_INDEX};
 use super::{ClientArgs, Done, commands, output, status};
+use crate::daemon::checks::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_VALUE, DIFFERS_FROM, DIGEST_INDEX};
 
 /// Time between two questions to a node.
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -19,8 +19,9 @@ use tokio::sync::{Notify, watch};
 
 use super::admission::Disks;
 use super::certificates::Certificates;
+use super::errors::told;
+use super::founding;
 use super::monitor::Findings;
-use super::{founding, output};
 
 /// Adds the metrics of history and of the API.
 pub(super) type Register = Box<dyn Fn(&mut Registry) + Send + Sync>;
@@ -38,12 +39,9 @@ pub(super) struct Services {
     server: Option<etcd::Server>,
 }
 
-/// Checks what a start would need for `[etcd]`, and prints what it would warn of.
-pub(super) fn check(config: &NodeConfig) -> Result<()> {
-    for warning in warnings(config, port_certificates(config)?.as_ref()) {
-        output::hint(&format!("warning: {warning}"));
-    }
-    Ok(())
+/// Checks what a start would need for `[etcd]`, and returns what it would warn of.
+pub(super) fn check(config: &NodeConfig) -> Result<Vec<String>> {
+    Ok(warnings(config, port_certificates(config)?.as_ref()))
 }
 
 fn port_certificates(config: &NodeConfig) -> Result<Option<Certificates<ServerIdentity>>> {
@@ -164,7 +162,7 @@ impl Services {
             if progress.wait_for(|progress| progress.phase != Phase::Off).await.is_ok()
                 && let Err(error) = start()
             {
-                tracing::error!(%node, error = super::told(&error), "leases will not expire while this node leads: restart it");
+                tracing::error!(%node, error = told(&error), "leases will not expire while this node leads: restart it");
             }
         });
         Ok(())

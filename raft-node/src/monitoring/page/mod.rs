@@ -13,43 +13,43 @@ use std::time::{Instant, SystemTime};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
-use raft_node::Metrics;
-use raft_node::client::protocol::NodeStatus;
-use raft_node::config::NodeConfig;
 use tokio::sync::watch;
 
 use self::html::Frame;
-pub(super) use self::recent::RECORD_EVERY;
+pub use self::recent::RECORD_EVERY;
 use self::recent::{Recent, Sample};
 use self::survey::Surveyor;
+use crate::Metrics;
+use crate::client::protocol::NodeStatus;
+use crate::config::NodeConfig;
 
 /// The page's HTTP headers. The policy lets a browser load nothing and run nothing. The connection is closed, so that
 /// open browsers do not take up those that probes need.
-pub(super) const HEADERS: [(&str, &str); 3] = [
+pub const HEADERS: [(&str, &str); 3] = [
     ("content-security-policy", "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'"),
     ("cache-control", "no-store"),
     ("connection", "close"),
 ];
 
-pub(super) struct Page {
-    pub(super) cluster: String,
+pub struct Page {
+    pub cluster: String,
     id: NodeId,
     surveyor: Surveyor,
     recent: Mutex<Recent>,
 }
 
 impl Page {
-    pub(super) fn new(config: &NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Self {
+    pub fn new(config: &NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Self {
         Page { cluster: config.cluster.clone(), id: config.id, surveyor: Surveyor::new(tls), recent: Mutex::default() }
     }
 
     /// Notes the counters for the charts. To be called every [`RECORD_EVERY`].
-    pub(super) fn record(&self, metrics: &Metrics) {
+    pub fn record(&self, metrics: &Metrics) {
         self.recent.lock().add(Sample::of(metrics, Instant::now()));
     }
 
     /// The page, from this node's status or the reason why there is none. `query` is that of the request.
-    pub(super) async fn render(&self, own: Result<NodeStatus, String>, query: Option<&str>) -> String {
+    pub async fn render(&self, own: Result<NodeStatus, String>, query: Option<&str>) -> String {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         let frame = Frame { cluster: &self.cluster, id: self.id, now, is_paused: query == Some(html::PAUSED) };
         match own {

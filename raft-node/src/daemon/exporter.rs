@@ -25,6 +25,7 @@ use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{Service, ServiceLimits};
+use raft_node::monitoring::page::{self, Page};
 use raft_node::monitoring::probes::{self, Probe};
 use raft_node::monitoring::{ANSWER_WITHIN, Health, in_time};
 use raft_node::{Durations, Raft};
@@ -32,7 +33,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 
 use super::monitor::Findings;
-use super::page::{self, Page};
 use super::services::Register;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -18,12 +18,12 @@ const TOPIC: u8 = b'c';
 const TIME_TO_TELL: Duration = Duration::from_secs(2);
 
 /// Every version that compares itself has this counter.
-pub(super) const DIGEST_INDEX: &str = "digest.index";
+pub(crate) const DIGEST_INDEX: &str = "digest.index";
 /// Followed by the id of a peer with another history. The value is the index at which that was found.
-pub(super) const DIFFERS_FROM: &str = "digest.differs_from.";
-pub(super) const CHECKSUM_ID: &str = "checksum.id";
-pub(super) const CHECKSUM_INDEX: &str = "checksum.index";
-pub(super) const CHECKSUM_VALUE: &str = "checksum.value";
+pub(crate) const DIFFERS_FROM: &str = "digest.differs_from.";
+pub(crate) const CHECKSUM_ID: &str = "checksum.id";
+pub(crate) const CHECKSUM_INDEX: &str = "checksum.index";
+pub(crate) const CHECKSUM_VALUE: &str = "checksum.value";
 
 /// What the checks have found at the last look.
 #[derive(Debug, Default)]

@@ -3,11 +3,10 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use raft_node::{Durations, Metrics};
-
 use super::words;
+use crate::{Durations, Metrics};
 
-pub(in crate::cli) const RECORD_EVERY: Duration = Duration::from_secs(2);
+pub const RECORD_EVERY: Duration = Duration::from_secs(2);
 /// The time that a chart shows.
 pub(super) const WINDOW: Duration = Duration::from_mins(5);
 

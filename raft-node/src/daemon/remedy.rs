@@ -6,6 +6,8 @@ use raft_core::NodeId;
 use raft_node::kv::KvError;
 use raft_node::{Fatal, StartError};
 
+use super::errors::told;
+
 /// Damage of which there is only a description.
 #[derive(Debug, thiserror::Error)]
 #[error("damaged data: {0}")]
@@ -14,20 +16,20 @@ pub(super) struct Damaged(pub(super) String);
 /// The message of an error about damaged data, with what has to be done.
 #[derive(Debug, thiserror::Error)]
 #[error("{cause}. {remedy}")]
-pub(super) struct NeedsRepair {
+pub(crate) struct NeedsRepair {
     cause: String,
     remedy: String,
 }
 
 /// If the error of node `id` is about damaged data, adds what has to be done.
-pub(super) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
+pub(crate) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
     if error.chain().any(is_divergence) {
         let remedy = format!(
             "Keep its files, and choose. For the history of the others: `raft-node member remove {id}`, move its data \
              directory aside, start it with --join, and `raft-node member add {id} ADDRESS`. For its own: see \"Two histories\" \
              in docs/operations.md"
         );
-        return anyhow::Error::new(NeedsRepair { cause: super::told(&error), remedy });
+        return anyhow::Error::new(NeedsRepair { cause: told(&error), remedy });
     }
     if !error.chain().any(is_damage) {
         return error;
@@ -37,7 +39,7 @@ pub(super) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
          replace {id}` (or `raft-node member remove {id}`, to go on without it). Without a majority of sound nodes: \
          `raft-node recover` at one of them, or `raft-node restore` (docs/operations.md)"
     );
-    anyhow::Error::new(NeedsRepair { cause: super::told(&error), remedy })
+    anyhow::Error::new(NeedsRepair { cause: told(&error), remedy })
 }
 
 /// What was found, if the error is a [`NeedsRepair`].

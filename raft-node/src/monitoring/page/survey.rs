@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_core::{GroupId, NodeId};
 use raft_net::TlsIdentity;
-use raft_node::client::protocol::{Lag, NodeStatus, Request, Response};
 use raft_node_client::{Forwarder, NoResponse};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
+
+use crate::client::protocol::{Lag, NodeStatus, Request, Response};
 
 /// How long a member may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);

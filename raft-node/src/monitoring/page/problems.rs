@@ -5,11 +5,12 @@
 use std::cmp::Reverse;
 
 use raft_core::NodeId;
-use raft_node::client::protocol::NodeStatus;
 
 use super::survey::{Survey, Unknown};
 use super::words::{self, counter};
-use crate::cli::status::{lacks, separate_leaders, size};
+use crate::client::protocol::NodeStatus;
+use crate::monitoring::leaders::separate_leaders;
+use crate::monitoring::text::{lacks, size};
 
 /// A follower that lacks more entries is behind. Under load it always lacks some.
 const BEHIND: u64 = 10_000;

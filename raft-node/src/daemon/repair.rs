@@ -1,25 +1,30 @@
 //! Runs a node so that damage ends in a [repair](raft_node::repair) if one is possible.
 
-use std::os::unix::process::CommandExt as _;
 use std::pin::pin;
-use std::process::Command;
 
 use anyhow::Result;
 use raft_node::config::NodeConfig;
 use raft_node::repair::Repair;
 use tokio::sync::oneshot;
 
-use super::Done;
+use super::errors::told;
 use super::remedy::{self, NeedsRepair};
-use super::settings::Settings;
 use super::signals::Signals;
 
-/// Runs `serve`. Returns `None` if the program is to be [started again](restart).
+/// How a node has ended without an error.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum End {
+    Stopped,
+    /// The program is to be started again, for a repair.
+    Restart,
+}
+
+/// Runs `serve`.
 pub(super) async fn around(
     mut config: NodeConfig,
     Signals { mut stop, reload }: Signals,
-    serve: impl AsyncFnOnce(NodeConfig, Signals, Repair) -> Result<Done>,
-) -> Result<Option<Done>> {
+    serve: impl AsyncFnOnce(NodeConfig, Signals, Repair) -> Result<()>,
+) -> Result<End> {
     let (id, tls) = (config.id, config.tls.clone());
     let repair = Repair::open(&config.data_dir, &config.cluster, id, config.repair)?;
     config.join |= repair.joins();
@@ -31,19 +36,19 @@ pub(super) async fn around(
     let error = tokio::select! {
         served = &mut serving => match served {
             Err(error) if error.is::<NeedsRepair>() => error,
-            served => return served.map(Some),
+            served => return served.map(|()| End::Stopped),
         },
         _ = &mut stop => {
             let _ = end.send(());
-            return serving.await.map(Some);
+            return serving.await.map(|()| End::Stopped);
         }
         () = repair.restart_wanted() => {
             let _ = end.send(());
             // The files are set aside however the node ends.
             if let Err(error) = serving.await {
-                tracing::warn!(error = %super::told(&error), "while stopping for a repair");
+                tracing::warn!(error = %told(&error), "while stopping for a repair");
             }
-            return Ok(stop.try_recv().is_ok().then_some(Done::Ok));
+            return Ok(if stop.try_recv().is_ok() { End::Stopped } else { End::Restart });
         }
     };
     let prepared =
@@ -53,20 +58,5 @@ pub(super) async fn around(
         _ = stop => Err("it was asked to stop".to_owned()),
         prepared = prepared => prepared,
     };
-    prepared.map(|()| None).map_err(|why| remedy::not_repaired(error, &why))
-}
-
-/// Replaces the process by a new start of the program, with the same process id. So no thread of the former node is left
-/// that could touch the new files. Returns only if that fails.
-pub(super) fn restart(settings: &Settings) -> anyhow::Error {
-    // After an upgrade, only the second path leads to this version.
-    let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
-    let mut words = std::env::args_os();
-    let mut program = Command::new(program);
-    program.arg0(words.next().unwrap_or_default()).args(words);
-    let error = match settings.hand_over(&mut program) {
-        Ok(_open) => program.exec(),
-        Err(error) => error,
-    };
-    anyhow::Error::new(error).context("cannot start the program again; its next start goes on with the repair")
+    prepared.map(|()| End::Restart).map_err(|why| remedy::not_repaired(error, &why))
 }

@@ -1,8 +1,7 @@
 //! Figures and counters in words.
 
-use raft_node::client::protocol::NodeStatus;
-
-use crate::cli::status::size;
+use crate::client::protocol::NodeStatus;
+use crate::monitoring::text::size;
 
 /// One of the node's counters. One that it does not have is 0.
 pub(super) fn counter(status: &NodeStatus, key: &str) -> u64 {

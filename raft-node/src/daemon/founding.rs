@@ -14,23 +14,23 @@ use raft_node::config::flags::NEW_CLUSTER;
 use raft_storage::Engine;
 
 /// The data directory in a folder from `raft-node init`.
-pub(super) const DATA_DIR: &str = "data";
+pub(crate) const DATA_DIR: &str = "data";
 
 /// Makes a data directory's node one of the initial voters.
-pub(super) fn mark(data_dir: &Path) -> std::io::Result<()> {
+pub(crate) fn mark(data_dir: &Path) -> std::io::Result<()> {
     let text = "This file lets the node begin a new cluster with its peers. Its first start deletes it.\n\
                 Never put it back once the cluster has run.\n";
     fs::write(data_dir.join(NEW_CLUSTER), text)
 }
 
 /// Whether a node has been started in its data directory.
-pub(super) fn has_log(config: &NodeConfig) -> bool {
+pub(crate) fn has_log(config: &NodeConfig) -> bool {
     Engine::found_in(config.data_dir.join("log")).is_some()
 }
 
 /// Refuses a first start if the file was left beside the configuration, and the data directory is elsewhere. The node
 /// would wait to be added, and could not begin the cluster afterwards.
-pub(super) fn check_place(file: &Path, config: &NodeConfig) -> Result<()> {
+pub(crate) fn check_place(file: &Path, config: &NodeConfig) -> Result<()> {
     let beside = file.with_file_name(DATA_DIR);
     let left = beside.join(NEW_CLUSTER);
     if left.exists() && !has_log(config) && beside.canonicalize().ok() != config.data_dir.canonicalize().ok() {

@@ -12,15 +12,15 @@ use raft_net::tcp::ServerIdentity;
 use raft_node::config::{Limits, NodeConfig};
 use raft_node::history::History;
 use raft_node::kv::KvMonitor;
-use raft_node::monitoring::{Health, Problems};
+use raft_node::monitoring::stale::StaleFile;
+use raft_node::monitoring::{Disk, Health, Problems};
 use raft_node::{Damage, Raft};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::checks::{Found, StoreComparison};
 use super::health::{Progress, Report, Shortage, Voters};
-use super::space::{Disk, Quota};
-use super::stale::StaleFile;
+use super::space::{Quota, needed_bytes};
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -164,7 +164,7 @@ impl Monitor {
         self.comparison.look(raft, &status.membership, &self.store, &self.findings.checks);
         // If the directory is gone, the node is about to notice.
         let Ok(disk) = Disk::of(&self.data_dir) else { return };
-        let reserve = disk.reserve(self.store.needed_bytes(), self.limits.max_value_bytes);
+        let reserve = disk.reserve(needed_bytes(self.store.needed_bytes(), self.limits.max_value_bytes));
         let room = disk.free.saturating_sub(reserve);
         self.free_space(raft, status, (room, reserve), now);
 

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
-use raft_node::client::protocol::{Lag, Member, NodeStatus};
 
 use super::html::Frame;
 use super::problems::{self, Severity};
 use super::recent::{Histogram, Recent, Sample};
 use super::survey::{Survey, Unknown};
+use crate::client::protocol::{Lag, Member, NodeStatus};
 
 const NOW: u64 = 1_800_000_000;
 

@@ -12,10 +12,11 @@ use raft_node::config::Access;
 use raft_node::history::{FreeSpace, Room};
 use raft_node::kv::history::{self, Phase, Progress, Query};
 use raft_node::kv::{Command, KvMonitor, Refusal};
+use raft_node::monitoring::Disk;
 use tokio::sync::watch;
 
 use super::monitor::Findings;
-use super::space::{Disk, stores_a_value};
+use super::space::stores_a_value;
 
 pub(super) struct Admission {
     pub(super) raft: Raft,
@@ -158,7 +159,7 @@ impl Room for Disks {
         let needed = self.store.needed_without_leases();
         let is_flushed = self.store.buffered_bytes() <= LITTLE;
         let disk = Disk::of(&self.data_dir)?;
-        let spare = disk.free.saturating_sub(needed + disk.reserve(0, 0) / 2);
+        let spare = disk.free.saturating_sub(needed + disk.reserve(0) / 2);
         Ok(FreeSpace { free: disk.free, spare, is_flushed })
     }
 }

@@ -4,14 +4,13 @@ use std::time::{Duration, SystemTime};
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use raft_core::NodeId;
-use raft_node::client::protocol::NodeStatus;
 
 use super::problems::{self, Problem, Severity};
 use super::recent::{Chart, WINDOW};
 use super::survey::{Survey, Unknown};
 use super::words::{self, counter};
-use crate::cli::output::one_line as plain;
-use crate::cli::status::{lacks, size};
+use crate::client::protocol::NodeStatus;
+use crate::monitoring::text::{lacks, one_line as plain, size};
 
 /// The query of a page that does not refresh itself.
 pub(super) const PAUSED: &str = "paused";

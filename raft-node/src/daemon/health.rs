@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Role, Status};
+use raft_node::monitoring::Disk;
+use raft_node::monitoring::text::size;
 use serde::{Deserialize, Serialize};
 
-use super::space::{Disk, UsedUp};
-use super::status::size;
+use super::space::UsedUp;
 
 /// Difference between clocks, in seconds, from which one is wrong. It judges the dates of clients' certificates.
 const WRONG_CLOCK: u64 = 3600;
