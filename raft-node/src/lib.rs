@@ -115,7 +115,7 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod history;
 pub mod kv;
-#[cfg(feature = "program")]
+#[cfg(feature = "monitoring")]
 #[doc(hidden)]
 pub mod monitoring;
 #[doc(hidden)]

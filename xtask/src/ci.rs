@@ -25,6 +25,9 @@ const STEPS: &[Step] = &[
     ("format", || cargo(&["fmt", "--all", "--check"])),
     ("lints", || cargo(&["clippy", "--workspace", "--all-targets", "--all-features", "--", "-D", "warnings"])),
     ("the library alone", || cargo(&["check", "--package", "raft-node", "--lib", "--no-default-features"])),
+    ("the library with monitoring", || {
+        cargo(&["check", "--package", "raft-node", "--lib", "--no-default-features", "--features", "monitoring"])
+    }),
     ("documentation", documentation),
     ("licences and bans", deny),
     ("mutants apply", || passed(mutants::check())),

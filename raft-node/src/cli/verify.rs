@@ -10,11 +10,12 @@ use raft_core::NodeId;
 use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::kv::Checksum;
+use raft_node::monitoring::{DIFFERS_FROM, DIGEST_INDEX};
 use serde_json::json;
 
 use super::arguments::parse_duration;
 use super::{ClientArgs, Done, commands, output, status};
-use crate::daemon::checks::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_VALUE, DIFFERS_FROM, DIGEST_INDEX};
+use crate::daemon::checks::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_VALUE};
 
 /// Time between two questions to a node.
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ use raft_node::kv::{Command, KvMonitor, Refusal};
 use raft_node::monitoring::Disk;
 use tokio::sync::watch;
 
-use super::monitor::Findings;
+use super::application::{ALARM, KvApplication};
 use super::space::stores_a_value;
 
 pub(super) struct Admission {
@@ -41,10 +41,9 @@ impl Admission {
             _ => return Ok(()),
         };
         if self.progress.borrow().has_alarm && stores_a_value(command) && !self.disks.is_full() {
-            let why = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it".to_owned();
-            return Err(Response::Refused { later: true, why });
+            return Err(Response::Refused { later: true, why: ALARM.to_owned() });
         }
-        self.disks.findings.quota.admit(command, || self.leads())
+        self.disks.application.quota.admit(command, || self.leads())
     }
 
     fn admit_query(&self, query: &[u8]) -> Result<(), Response> {
@@ -114,9 +113,9 @@ impl Admission {
 }
 
 /// While history is on, it carries out the writes of the native port, too.
-pub(super) fn through_history(findings: &Findings, request: &Request) -> Option<BoxFuture<'static, Response>> {
+pub(super) fn through_history(application: &KvApplication, request: &Request) -> Option<BoxFuture<'static, Response>> {
     let Request::Write { command, .. } = request else { return None };
-    let history = findings.history.get()?.upgrade().filter(|history| history.progress().phase == Phase::On)?;
+    let history = application.history.get()?.upgrade().filter(|history| history.progress().phase == Phase::On)?;
     let command = command.clone();
     Some(Box::pin(async move { history.carry_out(command).await }))
 }
@@ -136,18 +135,18 @@ fn check(command: &[u8], max_value: usize) -> Result<(), Response> {
 /// Decides what the disks have room for, at both ports.
 #[derive(Clone)]
 pub(super) struct Disks {
-    pub(super) findings: Arc<Findings>,
+    pub(super) application: Arc<KvApplication>,
     pub(super) store: KvMonitor,
     pub(super) data_dir: PathBuf,
 }
 
 impl Room for Disks {
     fn admit(&self, command: &[u8]) -> Result<(), Response> {
-        self.findings.quota.admit(command, || true)
+        self.application.quota.admit(command, || true)
     }
 
     fn is_full(&self) -> bool {
-        self.findings.quota.is_full()
+        self.application.quota.is_full()
     }
 
     /// With history a delete takes space, until the old value's place is freed. So deletes get half of what is kept free

@@ -1,82 +1,58 @@
-//! What a running node does for `verify`, and the counters of its checks.
+//! What a running node does for `verify`.
 //!
 //! Nodes tell each other their store's last checksum. A store that differs from those of a majority, although it has
 //! applied the same entries, is damaged.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
 use raft_node::kv::{Checksum, KvMonitor};
 use raft_node::{Checks, Raft};
-use tokio::sync::watch;
 
 /// Another way to compute the checksum needs another topic.
 const TOPIC: u8 = b'c';
 /// How long a node goes on after it has found its store to differ, so that `verify` gets its checksum and can name it.
 const TIME_TO_TELL: Duration = Duration::from_secs(2);
 
-/// Every version that compares itself has this counter.
-pub(crate) const DIGEST_INDEX: &str = "digest.index";
-/// Followed by the id of a peer with another history. The value is the index at which that was found.
-pub(crate) const DIFFERS_FROM: &str = "digest.differs_from.";
 pub(crate) const CHECKSUM_ID: &str = "checksum.id";
 pub(crate) const CHECKSUM_INDEX: &str = "checksum.index";
 pub(crate) const CHECKSUM_VALUE: &str = "checksum.value";
 
-/// What the checks have found at the last look.
-#[derive(Debug, Default)]
-pub(super) struct Found(watch::Sender<(Checks, Option<Checksum>)>);
-
-impl Found {
-    pub(super) fn counters(&self) -> BTreeMap<String, u64> {
-        let (checks, checksum) = &*self.0.borrow();
-        let finished = checks.scrub_finished.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-        let always = [
-            ("scrub.passes", checks.scrub_passes),
-            ("scrub.bytes", checks.scrub_bytes),
-            ("scrub.finished", finished.unwrap_or_default().as_secs()),
-            (DIGEST_INDEX, checks.equal.values().max().map_or(0, |index| index.0)),
-            ("digest.differing_peers", checks.differing.len() as u64),
-            ("digest.uncompared_peers", checks.uncompared.len() as u64),
-        ];
-        let begun = checksum.iter().flat_map(|it| [(CHECKSUM_ID, it.id.into()), (CHECKSUM_INDEX, it.index)]);
-        let done = checksum.and_then(|it| Some((CHECKSUM_VALUE, it.value?)));
-        let differing = checks.differing.iter().map(|(id, index)| (format!("{DIFFERS_FROM}{id}"), index.0));
-        always
-            .into_iter()
-            .chain(begun)
-            .chain(done)
-            .map(|(name, value)| (name.to_owned(), value))
-            .chain(differing)
-            .collect()
-    }
-}
-
 /// Compares the store with those of the other nodes.
 #[derive(Default)]
 pub(super) struct StoreComparison {
+    /// The store's checksum at the last look.
+    checksum: Mutex<Option<Checksum>>,
     /// Since when the store is known to differ, and from whose.
-    verdict: Option<(Instant, String)>,
+    verdict: Mutex<Option<(Instant, String)>>,
 }
 
 impl StoreComparison {
-    pub(super) fn look(&mut self, raft: &Raft, membership: &Membership, store: &KvMonitor, found: &Found) {
-        let (checks, own) = (raft.checks(), store.checksum());
+    pub(super) fn counters(&self) -> Vec<(&'static str, u64)> {
+        let checksum = *self.checksum.lock();
+        let begun = checksum.iter().flat_map(|it| [(CHECKSUM_ID, it.id.into()), (CHECKSUM_INDEX, it.index)]);
+        let done = checksum.and_then(|it| Some((CHECKSUM_VALUE, it.value?)));
+        begun.chain(done).collect()
+    }
+
+    pub(super) fn look(&self, raft: &Raft, membership: &Membership, checks: &Checks, store: &KvMonitor) {
+        let own = store.checksum();
         if let (Some(own @ Checksum { value: Some(_), index, .. }), Some(reports)) = (own, raft.reports()) {
             // Numbers can always be encoded.
             let peers = reports.on_topic(TOPIC).exchange(&postcard::to_stdvec(&own).unwrap_or_default().into());
-            if let Some(majority) = outvoted(own, &peers, &checks, membership) {
+            if let Some(majority) = outvoted(own, &peers, checks, membership) {
                 let majority = majority.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                 let what = format!(
                     "at index {index} its content differs from that of a majority (node {majority}), which has applied the same entries"
                 );
-                self.verdict.get_or_insert((Instant::now(), what));
+                self.verdict.lock().get_or_insert((Instant::now(), what));
             }
         }
-        found.0.send_replace((checks, own));
-        if let Some((_, what)) = self.verdict.take_if(|(since, _)| since.elapsed() >= TIME_TO_TELL) {
+        *self.checksum.lock() = own;
+        if let Some((_, what)) = self.verdict.lock().take_if(|(since, _)| since.elapsed() >= TIME_TO_TELL) {
             store.report_damage(what);
         }
     }

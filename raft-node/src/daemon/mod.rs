@@ -9,17 +9,14 @@ pub(crate) mod founding;
 pub(crate) mod signals;
 mod space;
 
-mod health;
+mod application;
 pub(crate) mod remedy;
 
-mod monitor;
+mod admission;
+mod damage;
 mod repair;
 
-mod admission;
-
 mod services;
-
-mod exporter;
 
 mod node;
 

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
-use prometheus_client::metrics::gauge::ConstGauge;
-use prometheus_client::registry::Registry;
 use raft_net::TlsIdentity;
 use raft_net::tcp::ServerIdentity;
 use raft_node::Raft;
@@ -13,24 +11,24 @@ use raft_node::config::NodeConfig;
 use raft_node::etcd;
 use raft_node::history::{Duties, History};
 use raft_node::kv::KvMonitor;
+#[cfg(feature = "etcd")]
+use raft_node::kv::history::Failure;
 use raft_node::kv::history::Phase;
 use raft_node::monitoring::Health;
+use raft_node::repair::Repair;
 use tokio::sync::{Notify, watch};
 
 use super::admission::Disks;
+use super::application::KvApplication;
 use super::certificates::Certificates;
 use super::errors::told;
 use super::founding;
-use super::monitor::Findings;
-
-/// Adds the metrics of history and of the API.
-pub(super) type Register = Box<dyn Fn(&mut Registry) + Send + Sync>;
 
 /// Made before the node starts, so that a port that is taken or a wrong certificate changes nothing.
 pub(super) struct Services {
     config: NodeConfig,
     duties: Duties,
-    store: Arc<std::sync::OnceLock<KvMonitor>>,
+    pub(super) application: Arc<KvApplication>,
     /// Those of `[etcd]`, until they are [kept](Self::keep_certificates).
     certificates: Option<Certificates<ServerIdentity>>,
     #[cfg(feature = "etcd")]
@@ -86,10 +84,17 @@ impl Services {
         let port = port.transpose()?;
         #[cfg(feature = "etcd")]
         let duties = Duties { url: port.as_ref().map(etcd::Port::url), ..duties };
+        let application = KvApplication {
+            max_value_bytes: config.limits.max_value_bytes,
+            port_certificate: certificates.as_ref().map(Certificates::current),
+            #[cfg(feature = "etcd")]
+            port_metrics: port.as_ref().map(etcd::Port::metrics),
+            ..KvApplication::default()
+        };
         Ok(Services {
             config: config.clone(),
             duties,
-            store: Arc::default(),
+            application: Arc::new(application),
             certificates,
             #[cfg(feature = "etcd")]
             port,
@@ -98,61 +103,38 @@ impl Services {
         })
     }
 
-    pub(super) fn metrics(&self) -> Register {
-        let store = self.store.clone();
-        #[cfg(feature = "etcd")]
-        let api = self.port.as_ref().map(etcd::Port::metrics);
-        Box::new(move |registry| {
-            #[cfg(feature = "etcd")]
-            api.iter().for_each(|api| api.register(registry));
-            let Some(now) = store.get().map(|store| *store.progress().borrow()).filter(|now| now.phase == Phase::On)
-            else {
-                return;
-            };
-            for (name, help, value) in [
-                ("history_revision", "The current revision", now.revision),
-                ("history_compacted_revision", "The oldest revision that can be read", now.compacted),
-                ("history_leases", "Leases that exist", now.leases.try_into().unwrap_or(i64::MAX)),
-                ("history_alarm", "Whether the alarm NOSPACE is raised: 1 or 0", now.has_alarm.into()),
-            ] {
-                registry.register(name, help, ConstGauge::new(value));
-            }
-        })
-    }
-
+    #[cfg_attr(not(feature = "etcd"), expect(unused_variables, clippy::needless_pass_by_value))]
     pub(super) fn start(
         &mut self,
         raft: &Raft,
         store: KvMonitor,
         tls: watch::Receiver<TlsIdentity>,
-        findings: &Arc<Findings>,
+        health: Health,
+        repair: Repair,
     ) -> Result<()> {
-        let mut progress = self.store.get_or_init(|| store.clone()).progress();
-        let health = Health::new(raft.clone(), store.progress(), findings.problems.subscribe());
-        findings.health.get_or_init(|| health.clone());
-        if let Some(certificates) = &self.certificates {
-            findings.port_certificate.get_or_init(|| certificates.current());
-        }
-        let disks = Disks { findings: findings.clone(), store: store.clone(), data_dir: self.config.data_dir.clone() };
+        let application = self.application.clone();
+        let mut progress = application.store.get_or_init(|| store.clone()).progress();
+        let disks =
+            Disks { application: application.clone(), store: store.clone(), data_dir: self.config.data_dir.clone() };
         let (raft, room, duties) = (raft.clone(), Arc::new(disks), self.duties.clone());
-        let found = findings.clone();
         let start = move || {
             let history =
                 History::start(raft, store, tls, room, duties).context("cannot start the duties of history")?;
-            found.history.get_or_init(|| Arc::downgrade(&history));
+            application.history.get_or_init(|| Arc::downgrade(&history));
             anyhow::Ok(history)
         };
         #[cfg(feature = "etcd")]
         if let Some(port) = self.port.take() {
             let NodeConfig { cluster, data_dir, access, raft, .. } = self.config.clone();
+            let lacks_history = move || (progress.borrow().phase != Phase::On).then(|| Failure::Off.to_string());
             self.server = Some(port.serve(etcd::Node {
                 history: start()?,
                 cluster,
                 data_dir,
                 access,
                 election_timeout: raft.election_timeout,
-                health: health.needing_history(),
-                repair: findings.repair.get().cloned(),
+                health: health.with_condition(lacks_history),
+                repair: Some(repair),
             }));
             return Ok(());
         }

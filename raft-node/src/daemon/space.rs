@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use raft_node::client::protocol::Response;
 use raft_node::kv::{Command, history};
+use raft_node::monitoring::UsedUp;
 use tokio::sync::watch;
 
 /// Room that a byte of a put takes at most: twice in the log, in the store, and in a compaction of that.
@@ -25,16 +26,6 @@ pub(super) fn needed_bytes(for_store: u64, max_value: usize) -> u64 {
 pub(super) struct Quota {
     bytes: AtomicI64,
     when_used_up: watch::Sender<UsedUp>,
-}
-
-/// What becomes of puts beyond the quota.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) enum UsedUp {
-    /// There will be another quota, or another leader, in a moment.
-    #[default]
-    Wait,
-    /// There is no room, for this reason.
-    Refuse(String),
 }
 
 impl Quota {

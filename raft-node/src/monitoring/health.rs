@@ -1,27 +1,18 @@
 //! The one function that says whether clients could use a node.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::watch;
 
-use crate::kv::history::{Failure, Phase, Progress};
+use super::findings::{Findings, Problems};
 use crate::{Consistency, Raft};
 
 /// How long a node may take for its status, or for a linearizable read.
-pub const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The same for a serializable read. That is more, since a node that fails it may be killed.
 const ALIVE_WITHIN: Duration = Duration::from_secs(7);
-
-/// Why clients cannot use a node, apart from what [`Raft::not_ready`] knows.
-#[derive(Clone, Debug, Default)]
-pub struct Problems {
-    /// The first of all reasons.
-    pub first: Option<String>,
-    /// The first that would remain if all disks had free space.
-    pub besides_space: Option<String>,
-}
 
 /// What a probe asks of a node.
 #[derive(Clone, Copy, Debug)]
@@ -47,32 +38,34 @@ pub enum Cause {
     Other,
 }
 
-#[derive(Clone, Debug)]
+/// Says why the clients of one port can do nothing, if that is so.
+type Condition = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
+#[derive(Clone)]
 pub struct Health {
     raft: Raft,
-    progress: watch::Receiver<Progress>,
-    problems: watch::Receiver<Problems>,
-    needs_history: bool,
+    findings: Arc<Findings>,
+    condition: Option<Condition>,
 }
 
 impl Health {
-    pub fn new(raft: Raft, progress: watch::Receiver<Progress>, problems: watch::Receiver<Problems>) -> Self {
-        Health { raft, progress, problems, needs_history: false }
+    pub fn new(raft: Raft, findings: Arc<Findings>) -> Self {
+        Health { raft, findings, condition: None }
     }
 
-    /// For a port whose clients can do nothing while history is off.
+    /// For a port whose clients need more than a node that is up to date. `lacks` says what is missing.
     #[must_use]
-    pub fn needing_history(self) -> Self {
-        Health { needs_history: true, ..self }
+    pub fn with_condition(self, lacks: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        Health { condition: Some(Arc::new(lacks)), ..self }
     }
 
-    /// See [`Problems::first`].
+    /// The first reason why clients cannot use the node, apart from what [`Raft::not_ready`] knows.
     pub fn problem(&self) -> Option<String> {
-        self.problems.borrow().first.clone()
+        self.findings.problems().first
     }
 
     pub(super) async fn check(&self, demands: Demands) -> Result<(), Unhealthy> {
-        let Problems { first, besides_space } = self.problems.borrow().clone();
+        let Problems { first, besides_space } = self.findings.problems();
         let problem = if demands.needs_space { first } else { besides_space };
         if demands.is_linearizable {
             let found = self.is_up_to_date(problem.clone()).await;
@@ -88,11 +81,10 @@ impl Health {
 
     /// The `problem` says more than the alarm, if full disks have raised that.
     fn has_no_alarm(&self, demands: Demands, problem: Option<String>) -> Result<(), Unhealthy> {
-        if !demands.needs_space || !self.progress.borrow().has_alarm {
-            return Ok(());
+        match self.findings.node.application.alarm() {
+            Some(alarm) if demands.needs_space => Err(Unhealthy { cause: Cause::Alarm, why: problem.unwrap_or(alarm) }),
+            _ => Ok(()),
         }
-        let why = problem.unwrap_or_else(|| "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it".to_owned());
-        Err(Unhealthy { cause: Cause::Alarm, why })
     }
 
     async fn is_up_to_date(&self, problem: Option<String>) -> Result<(), String> {
@@ -105,10 +97,7 @@ impl Health {
         // Whatever the node believes: this takes a leader with a majority, all committed entries, and the state machine.
         let read = self.raft.read(Bytes::new(), Consistency::Linearizable);
         in_time(read, ANSWER_WITHIN, "it cannot serve a linearizable read").await?;
-        if self.needs_history && self.progress.borrow().phase != Phase::On {
-            return Err(Failure::Off.to_string());
-        }
-        Ok(())
+        self.condition.as_ref().and_then(|lacks| lacks()).map_or(Ok(()), Err)
     }
 
     async fn is_alive(&self) -> Result<(), String> {
@@ -124,7 +113,7 @@ impl Health {
 }
 
 /// Waits for an answer of the node. The text of an error begins with `failure`.
-pub async fn in_time<T>(
+pub(super) async fn in_time<T>(
     answer: impl Future<Output = Result<T, impl Display>>,
     limit: Duration,
     failure: &str,

@@ -14,7 +14,7 @@ pub const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
 const STOPPED_TOGETHER: Duration = Duration::from_secs(10);
 
 /// Keeps the file up to date while the node runs.
-pub struct StaleFile {
+pub(super) struct StaleFile {
     path: PathBuf,
     /// What the file says; `None` if there is none.
     says: Option<String>,
@@ -25,12 +25,12 @@ pub struct StaleFile {
 }
 
 impl StaleFile {
-    pub fn new(data_dir: &Path, now: Instant) -> Self {
+    pub(super) fn new(data_dir: &Path, now: Instant) -> Self {
         let says = read(data_dir);
         StaleFile { path: data_dir.join(FILE), says, is_removed: false, led_at: None, started_at: now }
     }
 
-    pub fn update(&mut self, status: &Status, now: Instant) {
+    pub(super) fn update(&mut self, status: &Status, now: Instant) {
         let Status { id, identity, membership, .. } = status;
         self.is_removed = !membership.contains(*id) || membership.identity(*id) != *identity;
         if self.is_removed {
@@ -44,7 +44,7 @@ impl StaleFile {
     }
 
     /// The node is stopped in order.
-    pub fn stop(&mut self, now: Instant) {
+    pub(super) fn stop(&mut self, now: Instant) {
         if !self.is_removed && self.led_at.is_some_and(|at| now < at + STOPPED_TOGETHER) {
             self.set(None);
         }

@@ -12,44 +12,47 @@ use std::time::{Instant, SystemTime};
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
-use raft_net::TlsIdentity;
-use tokio::sync::watch;
 
 use self::html::Frame;
-pub use self::recent::RECORD_EVERY;
+pub(super) use self::recent::RECORD_EVERY;
 use self::recent::{Recent, Sample};
 use self::survey::Surveyor;
+use super::findings::Node;
 use crate::Metrics;
 use crate::client::protocol::NodeStatus;
-use crate::config::NodeConfig;
 
 /// The page's HTTP headers. The policy lets a browser load nothing and run nothing. The connection is closed, so that
 /// open browsers do not take up those that probes need.
-pub const HEADERS: [(&str, &str); 3] = [
+pub(super) const HEADERS: [(&str, &str); 3] = [
     ("content-security-policy", "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'"),
     ("cache-control", "no-store"),
     ("connection", "close"),
 ];
 
-pub struct Page {
-    pub cluster: String,
+pub(super) struct Page {
+    cluster: String,
     id: NodeId,
     surveyor: Surveyor,
     recent: Mutex<Recent>,
 }
 
 impl Page {
-    pub fn new(config: &NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Self {
-        Page { cluster: config.cluster.clone(), id: config.id, surveyor: Surveyor::new(tls), recent: Mutex::default() }
+    pub(super) fn new(node: &Node) -> Self {
+        Page {
+            cluster: node.cluster.clone(),
+            id: node.id,
+            surveyor: Surveyor::new(node.tls.clone()),
+            recent: Mutex::default(),
+        }
     }
 
     /// Notes the counters for the charts. To be called every [`RECORD_EVERY`].
-    pub fn record(&self, metrics: &Metrics) {
+    pub(super) fn record(&self, metrics: &Metrics) {
         self.recent.lock().add(Sample::of(metrics, Instant::now()));
     }
 
     /// The page, from this node's status or the reason why there is none. `query` is that of the request.
-    pub async fn render(&self, own: Result<NodeStatus, String>, query: Option<&str>) -> String {
+    pub(super) async fn render(&self, own: Result<NodeStatus, String>, query: Option<&str>) -> String {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         let frame = Frame { cluster: &self.cluster, id: self.id, now, is_paused: query == Some(html::PAUSED) };
         match own {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::words;
 use crate::{Durations, Metrics};
 
-pub const RECORD_EVERY: Duration = Duration::from_secs(2);
+pub(in crate::monitoring) const RECORD_EVERY: Duration = Duration::from_secs(2);
 /// The time that a chart shows.
 pub(super) const WINDOW: Duration = Duration::from_mins(5);
 

@@ -4,11 +4,9 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
@@ -23,17 +21,17 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use raft_core::Status;
-use raft_node::client::protocol::NodeStatus;
-use raft_node::client::{Service, ServiceLimits};
-use raft_node::monitoring::page::{self, Page};
-use raft_node::monitoring::probes::{self, Probe};
-use raft_node::monitoring::{ANSWER_WITHIN, Health, in_time};
-use raft_node::{Durations, Raft};
 use tokio::net::TcpListener;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 
-use super::monitor::Findings;
-use super::services::Register;
+use super::findings::Findings;
+use super::health::{ANSWER_WITHIN, Health, in_time};
+use super::page::{self, Page};
+use super::probes::{self, Probe};
+use super::status::counters;
+use crate::client::protocol::NodeStatus;
+use crate::client::{Service, ServiceLimits};
+use crate::{Durations, Raft};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
@@ -113,27 +111,15 @@ fn waits(raft: &Raft) -> Waits {
     ]
 }
 
-pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener> {
-    TcpListener::bind(address).await.with_context(|| format!("cannot listen at `metrics.listen`, {address}"))
-}
-
-/// The counters of a node, by their names in its status.
-type Counters = Box<dyn Fn(&Raft) -> BTreeMap<String, u64> + Send + Sync>;
-
 /// The node that is reported on.
-pub(super) struct Node {
-    /// `None` while it starts.
-    pub(super) raft: watch::Receiver<Option<Raft>>,
-    pub(super) findings: Arc<Findings>,
-    pub(super) counters: Counters,
-    pub(super) more: Register,
-    pub(super) page: Page,
+struct Node {
+    findings: Arc<Findings>,
+    page: Page,
 }
 
 impl Node {
     fn running(&self) -> Result<Raft, String> {
-        let raft = self.raft.borrow().clone();
-        raft.ok_or_else(|| STARTING.to_owned())
+        self.findings.raft.get().cloned().ok_or_else(|| STARTING.to_owned())
     }
 
     async fn metrics(&self) -> Result<String, String> {
@@ -141,7 +127,7 @@ impl Node {
         let status = status_in_time(&raft).await?;
         let NodeStatus { mut metrics, not_ready, .. } = self.describe(&raft, &status);
         metrics.insert("ready".to_owned(), u64::from(not_ready.is_empty()));
-        Ok(render(status, metrics, waits(&raft), &self.more))
+        Ok(render(status, metrics, waits(&raft), &|registry| self.findings.node.application.register(registry)))
     }
 
     async fn status(&self) -> Result<NodeStatus, String> {
@@ -151,25 +137,24 @@ impl Node {
 
     /// What `raft-node status` would be told. It takes no connection, so it works with an expired certificate, too.
     fn describe(&self, raft: &Raft, status: &Status) -> NodeStatus {
-        let (counters, problem) = ((self.counters)(raft), self.findings.last().problem);
-        let service = Service::new(raft.clone(), &self.page.cluster, ServiceLimits::default());
+        let (counters, problem) = (counters(raft.metrics(), &self.findings), self.findings.problems().first);
+        let service = Service::new(raft.clone(), &self.findings.node.cluster, ServiceLimits::default());
         service.metrics(Arc::new(move || counters.clone())).not_ready(move || problem.clone()).describe(raft, status)
     }
 
-    fn health(&self) -> Result<&Health, String> {
-        self.running()?;
-        self.findings.health.get().ok_or_else(|| STARTING.to_owned())
+    fn health(&self) -> Result<Health, String> {
+        Ok(Health::new(self.running()?, self.findings.clone()))
     }
 
     /// Fails with the reason why a client could not use the node now.
     async fn ready(&self, query: Option<&str>) -> Result<String, String> {
-        probes::health(self.health()?, query).await.map_err(|unhealthy| unhealthy.why)?;
+        probes::health(&self.health()?, query).await.map_err(|unhealthy| unhealthy.why)?;
         Ok("ready\n".to_owned())
     }
 
     async fn probe(&self, probe: Probe) -> (StatusCode, String) {
         match self.health() {
-            Ok(health) => probe.answer(health).await,
+            Ok(health) => probe.answer(&health).await,
             Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
         }
     }
@@ -179,8 +164,9 @@ async fn status_in_time(raft: &Raft) -> Result<Status, String> {
     in_time(raft.status(), ANSWER_WITHIN, "it does not answer").await
 }
 
-/// Answers requests until it is dropped.
-pub(super) async fn serve(listener: TcpListener, node: Node) {
+/// Answers requests until it is dropped. Until the monitor runs, they are told that the node is starting.
+pub async fn serve(listener: TcpListener, findings: Arc<Findings>) {
+    let node = Node { page: Page::new(&findings.node), findings };
     let (places, node) = (Arc::new(Semaphore::new(CONNECTIONS)), Arc::new(node));
     tokio::spawn(record(Arc::downgrade(&node)));
     loop {

@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Role, Status};
-use raft_node::monitoring::Disk;
-use raft_node::monitoring::text::size;
 use serde::{Deserialize, Serialize};
 
-use super::space::UsedUp;
+use super::application::UsedUp;
+use super::disk::Disk;
+use super::text::size;
 
 /// Difference between clocks, in seconds, from which one is wrong. It judges the dates of clients' certificates.
 const WRONG_CLOCK: u64 = 3600;
@@ -89,11 +89,12 @@ impl Voters {
         all.get(self.majority - 1).copied().unwrap_or(own)
     }
 
-    /// The room for puts, what becomes of those beyond it, and why this node is not healthy if there is none.
+    /// The room for puts, what becomes of those beyond it, and why this node is not healthy if there is none. That ends
+    /// with the `advice` if the whole cluster is full.
     ///
     /// A minority without room holds nobody up, unless the majority is about to be full, too: the little that could still
     /// be put is not worth a node. A leader without room [hands over](Self::better_leaders) if it can.
-    pub(super) fn room(&self, id: NodeId, disk: Disk, reserve: u64) -> (u64, UsedUp, Option<String>) {
+    pub(super) fn room(&self, id: NodeId, disk: Disk, reserve: u64, advice: &str) -> (u64, UsedUp, Option<String>) {
         let own = disk.free.saturating_sub(reserve);
         let of_majority = self.room_of_majority(own);
         let of_all = self.reports.values().map(|report| report.room).fold(own, u64::min);
@@ -113,7 +114,7 @@ impl Voters {
         if of_cluster > ROOM_TO_TAKE_OVER {
             return (0, UsedUp::Wait, Some(format!("{cause}; the others go on writing, so give it more space")));
         }
-        let why = format!("{cause}; puts are refused until keys are deleted or there is more space");
+        let why = format!("{cause}; {advice}");
         (0, UsedUp::Refuse(why.clone()), Some(why))
     }
 
@@ -206,7 +207,7 @@ mod tests {
     fn puts_are_refused_unless_a_majority_has_room() {
         let room = |own_mib: u64, others: &[Option<Report>]| {
             let disk = Disk { size: 1 << 40, free: (own_mib + 30) * MIB };
-            let (room, used_up, problem) = voters(others).room(NodeId(1), disk, 30 * MIB);
+            let (room, used_up, problem) = voters(others).room(NodeId(1), disk, 30 * MIB, "delete keys");
             (room / MIB, matches!(used_up, UsedUp::Refuse(_)), problem.unwrap_or_default())
         };
         assert_eq!(room(500, &[Some(WELL), Some(FULL)]), (100, false, String::new()));

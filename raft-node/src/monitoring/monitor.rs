@@ -1,26 +1,20 @@
 //! Looks after a running node: finds out whether it can serve, says so, and has it hand over if another node would do
 //! better.
 
-use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, Weak};
+use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId, Status};
-use raft_net::TlsIdentity;
-use raft_net::tcp::ServerIdentity;
-use raft_node::config::{Limits, NodeConfig};
-use raft_node::history::History;
-use raft_node::kv::KvMonitor;
-use raft_node::monitoring::stale::StaleFile;
-use raft_node::monitoring::{Disk, Health, Problems};
-use raft_node::{Damage, Raft};
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::checks::{Found, StoreComparison};
-use super::health::{Progress, Report, Shortage, Voters};
-use super::space::{Quota, needed_bytes};
+use super::application::UsedUp;
+use super::disk::Disk;
+use super::findings::{Findings, Problems};
+use super::stale::StaleFile;
+use super::voters::{Progress, Report, Shortage, Voters};
+use crate::Raft;
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -33,58 +27,15 @@ const COMPACT_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A compaction removes the snapshots before it. A new one is kept for a backup for so long, while there is any room.
 const SNAPSHOT_STAYS: Duration = Duration::from_mins(10);
 
-/// What the monitor has found at its last look, for the client service and the exporter.
-#[derive(Debug, Default)]
-pub(super) struct Findings {
-    pub(super) quota: Quota,
-    pub(super) checks: Found,
-    pub(super) history: OnceLock<Weak<History>>,
-    pub(super) repair: OnceLock<raft_node::repair::Repair>,
-    /// There once the node runs.
-    pub(super) health: OnceLock<Health>,
-    /// What `health` goes by.
-    pub(super) problems: watch::Sender<Problems>,
-    /// The certificate of `[etcd]`, if there is one.
-    pub(super) port_certificate: OnceLock<watch::Receiver<ServerIdentity>>,
-    last: watch::Sender<Look>,
-    /// In seconds since 1970; `None` before the first look.
-    pub(super) certificate_expires: watch::Sender<Option<u64>>,
-}
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Look {
-    /// Why clients cannot use the node, apart from what the node knows itself.
-    pub(super) problem: Option<String>,
-    /// The disk, and the bytes that must stay free on it; `None` before the first look.
-    pub(super) disk: Option<(Disk, u64)>,
-}
-
-impl Findings {
-    pub(super) fn last(&self) -> Look {
-        self.last.borrow().clone()
-    }
-
-    /// In seconds since 1970.
-    pub(super) fn port_certificate_expires(&self) -> Option<u64> {
-        let expires = self.port_certificate.get()?.borrow().valid_until();
-        Some(expires.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs())
-    }
-}
-
-pub(super) struct Monitor {
-    data_dir: PathBuf,
-    limits: Limits,
+pub struct Monitor {
     /// The node's configured priority as a leader, and whether it is lowered to 0.
     priority: (u8, bool),
-    tls: watch::Receiver<TlsIdentity>,
-    store: KvMonitor,
     findings: Arc<Findings>,
     progress: Progress,
     shortage: Shortage,
     /// `None` once the node stops.
     stale: Arc<Mutex<Option<StaleFile>>>,
     updating_stale: Option<JoinHandle<()>>,
-    comparison: StoreComparison,
     /// The report that is sent next.
     report: Option<Report>,
     handing_over: Option<JoinHandle<()>>,
@@ -95,24 +46,15 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(
-        config: &NodeConfig,
-        tls: watch::Receiver<TlsIdentity>,
-        store: KvMonitor,
-        findings: Arc<Findings>,
-    ) -> Self {
+    pub fn new(findings: Arc<Findings>) -> Self {
+        let stale = StaleFile::new(&findings.node.data_dir, Instant::now());
         Monitor {
-            data_dir: config.data_dir.clone(),
-            limits: config.limits,
-            priority: (config.raft.priority, false),
-            tls,
-            store,
+            priority: (findings.node.priority, false),
             findings,
             progress: Progress::default(),
             shortage: Shortage::default(),
-            stale: Arc::new(Mutex::new(Some(StaleFile::new(&config.data_dir, Instant::now())))),
+            stale: Arc::new(Mutex::new(Some(stale))),
             updating_stale: None,
-            comparison: StoreComparison::default(),
             report: None,
             handing_over: None,
             compacted: None,
@@ -120,12 +62,10 @@ impl Monitor {
         }
     }
 
-    /// Returns only when the node must be stopped, with the reason.
-    pub(super) async fn run(&mut self, raft: &Raft) -> anyhow::Error {
+    /// Looks after the node until this future is dropped. From now on the node no longer counts as starting.
+    pub async fn run(&mut self, raft: &Raft) -> Infallible {
+        self.findings.raft.get_or_init(|| raft.clone());
         loop {
-            if let Err(error) = self.check(raft) {
-                return error;
-            }
             // Otherwise the node is ending.
             if let Ok(status) = raft.status().await {
                 self.look(raft, &status);
@@ -134,37 +74,30 @@ impl Monitor {
         }
     }
 
-    /// Checks that neither the store nor a snapshot has turned out to be damaged.
-    pub(super) fn check(&self, raft: &Raft) -> anyhow::Result<()> {
-        self.store.check()?;
-        let Some(cause) = raft.metrics().snapshots.damage() else { return Ok(()) };
-        let cause = format!(
-            "{cause}; store and log were not found damaged, so if you trust the disk, delete DAMAGED in the data directory"
-        );
-        Damage::record(&self.data_dir, &cause);
-        Err(super::remedy::Damaged(cause).into())
-    }
-
     /// The node is about to be stopped.
-    pub(super) fn stop(&mut self) {
+    pub fn stop(&mut self) {
         let problem = Some("it is stopping".to_owned());
-        self.findings.last.send_modify(|look| look.problem.clone_from(&problem));
-        self.findings.problems.send_replace(Problems { first: problem.clone(), besides_space: problem });
+        self.findings.last.lock().problems = Problems { first: problem.clone(), besides_space: problem };
         if let Some(mut stale) = self.stale.lock().take() {
             stale.stop(Instant::now());
         }
     }
 
     fn look(&mut self, raft: &Raft, status: &Status) {
-        let expires = self.tls.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        self.findings.certificate_expires.send_replace(Some(expires.as_secs()));
+        let findings = self.findings.clone();
+        let application = &findings.node.application;
+        let expires =
+            findings.node.tls.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        findings.last.lock().certificate_expires = Some(expires.as_secs());
         let (now, time) = (Instant::now(), SystemTime::now());
         let clock = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         self.update_stale(status, now);
-        self.comparison.look(raft, &status.membership, &self.store, &self.findings.checks);
+        let checks = raft.checks();
+        findings.last.lock().checks.clone_from(&checks);
+        application.observe(raft, status, &checks);
         // If the directory is gone, the node is about to notice.
-        let Ok(disk) = Disk::of(&self.data_dir) else { return };
-        let reserve = disk.reserve(needed_bytes(self.store.needed_bytes(), self.limits.max_value_bytes));
+        let Ok(disk) = Disk::of(&findings.node.data_dir) else { return };
+        let reserve = disk.reserve(application.needed_bytes());
         let room = disk.free.saturating_sub(reserve);
         self.free_space(raft, status, (room, reserve), now);
 
@@ -173,25 +106,27 @@ impl Monitor {
         let voters = Voters::new(status, &raft.reports().map(|it| it.exchange(&report)).unwrap_or_default(), clock);
         let not_applied = self.progress.not_applied(status, now);
         let unfit = self.certificate(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
-        let (for_puts, when_used_up, no_room) = voters.room(status.id, disk, reserve);
-        self.findings.quota.renew(for_puts, when_used_up);
+        let (for_writes, when_used_up, no_room) = voters.room(status.id, disk, reserve, application.advice_when_full());
+        let is_cluster_full = when_used_up != UsedUp::Wait;
+        application.limit_writes(for_writes, when_used_up);
         let not_committed = self.progress.not_committed(status, now);
         let can_serve = unfit.is_none();
         let besides_space = unfit.clone().or_else(|| not_committed.clone()).or_else(|| self.connections(raft));
         let problem = unfit.or(no_room).or(not_committed).or_else(|| self.connections(raft));
         let report = *self.report.insert(Report { can_serve, room, clock, is_healthy: problem.is_none() });
 
-        // Not in the report: the other nodes forward to this one without that port.
-        let port = self.port_certificate(time);
-        let problem = problem.or_else(|| port.clone()).or_else(|| voters.unhealthy_leader(status.leader));
-        self.findings.problems.send_replace(Problems { first: problem.clone(), besides_space: besides_space.or(port) });
-        let before = self.findings.last.send_replace(Look { problem: problem.clone(), disk: Some((disk, reserve)) });
-        match (before.problem, problem) {
+        // Not in the report: the other nodes can still forward to this one.
+        let local = application.local_problem(time);
+        let problem = problem.or_else(|| local.clone()).or_else(|| voters.unhealthy_leader(status.leader));
+        let problems = Problems { first: problem.clone(), besides_space: besides_space.or(local) };
+        findings.last.lock().disk = Some((disk, reserve));
+        let before = std::mem::replace(&mut findings.last.lock().problems, problems);
+        match (before.first, problem) {
             (None, Some(why)) => tracing::warn!("this node cannot serve: {why}"),
             (Some(_), None) => tracing::info!("what kept this node from serving is over"),
             _ => {}
         }
-        if self.shortage.counts(report, self.findings.quota.is_full(), now) {
+        if self.shortage.counts(report, is_cluster_full, now) {
             self.set_priority(raft, report, reserve);
             self.hand_over(raft, status, voters.better_leaders(report));
         }
@@ -209,26 +144,21 @@ impl Monitor {
         }
     }
 
-    fn port_certificate(&self, time: SystemTime) -> Option<String> {
-        let error = self.findings.port_certificate.get()?.borrow().check_at(time).err()?;
-        Some(format!("no client can connect to its etcd port: {error}"))
-    }
-
     fn certificate(&self, time: SystemTime) -> Option<String> {
-        let tls = self.tls.borrow();
+        let tls = self.findings.node.tls.borrow();
         let error = tls.check_at(time).and_then(|()| tls.check_at(time + EXPIRY_MARGIN)).err()?;
         Some(format!("no client can connect: {error}"))
     }
 
     fn connections(&self, raft: &Raft) -> Option<String> {
         let (open, limit) =
-            (raft.metrics().net.as_ref()?.snapshot().clients_connected, self.limits.service.connections);
+            (raft.metrics().net.as_ref()?.snapshot().clients_connected, self.findings.node.max_connections);
         (open >= limit as u64).then(|| format!("no client can connect: all {limit} connections are in use"))
     }
 
     /// Has what is deleted or applied removed from store and log, well before the `room` beyond the `reserve` is used up.
     fn free_space(&mut self, raft: &Raft, status: &Status, (room, reserve): (u64, u64), now: Instant) {
-        self.store.set_short_of_space(room < reserve);
+        self.findings.node.application.set_short_of_space(room < reserve);
         let made = raft.metrics().snapshots.snapshot().made;
         if made > self.snapshots.0 {
             self.snapshots = (made, now + SNAPSHOT_STAYS);

@@ -1,0 +1,100 @@
+//! What the key-value store adds to the monitoring of its node.
+
+use std::sync::{OnceLock, Weak};
+use std::time::SystemTime;
+
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use raft_core::Status;
+use raft_net::tcp::ServerIdentity;
+use raft_node::history::History;
+use raft_node::kv::KvMonitor;
+use raft_node::kv::history::{Phase, Progress};
+use raft_node::monitoring::{Application, UsedUp};
+use raft_node::{Checks, Raft};
+use tokio::sync::watch;
+
+use super::checks::StoreComparison;
+use super::space::{Quota, needed_bytes};
+
+/// What clients and probes are told of the alarm.
+pub(super) const ALARM: &str = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it";
+
+/// What the monitor, the admission of requests and the services share. It exists before the store is open.
+#[derive(Default)]
+pub(super) struct KvApplication {
+    pub(super) max_value_bytes: usize,
+    /// The certificate of `[etcd]`, if there is one.
+    pub(super) port_certificate: Option<watch::Receiver<ServerIdentity>>,
+    #[cfg(feature = "etcd")]
+    pub(super) port_metrics: Option<std::sync::Arc<raft_node::etcd::Metrics>>,
+    /// There once the node runs.
+    pub(super) store: OnceLock<KvMonitor>,
+    pub(super) history: OnceLock<Weak<History>>,
+    pub(super) quota: Quota,
+    pub(super) comparison: StoreComparison,
+}
+
+impl KvApplication {
+    fn progress(&self) -> Option<Progress> {
+        self.store.get().map(|store| *store.progress().borrow())
+    }
+}
+
+impl Application for KvApplication {
+    fn needed_bytes(&self) -> u64 {
+        needed_bytes(self.store.get().map_or(0, KvMonitor::needed_bytes), self.max_value_bytes)
+    }
+
+    fn set_short_of_space(&self, is_short: bool) {
+        if let Some(store) = self.store.get() {
+            store.set_short_of_space(is_short);
+        }
+    }
+
+    fn limit_writes(&self, bytes: u64, when_used_up: UsedUp) {
+        self.quota.renew(bytes, when_used_up);
+    }
+
+    fn advice_when_full(&self) -> &'static str {
+        "puts are refused until keys are deleted or there is more space"
+    }
+
+    fn observe(&self, raft: &Raft, status: &Status, checks: &Checks) {
+        if let Some(store) = self.store.get() {
+            self.comparison.look(raft, &status.membership, checks, store);
+        }
+    }
+
+    fn local_problem(&self, time: SystemTime) -> Option<String> {
+        let error = self.port_certificate.as_ref()?.borrow().check_at(time).err()?;
+        Some(format!("no client can connect to its etcd port: {error}"))
+    }
+
+    fn alarm(&self) -> Option<String> {
+        self.progress()?.has_alarm.then(|| ALARM.to_owned())
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        let mut counters = self.comparison.counters();
+        if let Some(certificate) = &self.port_certificate {
+            let expires = certificate.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH);
+            counters.push(("etcd.certificate.expires", expires.unwrap_or_default().as_secs()));
+        }
+        counters
+    }
+
+    fn register(&self, registry: &mut Registry) {
+        #[cfg(feature = "etcd")]
+        self.port_metrics.iter().for_each(|api| api.register(registry));
+        let Some(now) = self.progress().filter(|now| now.phase == Phase::On) else { return };
+        for (name, help, value) in [
+            ("history_revision", "The current revision", now.revision),
+            ("history_compacted_revision", "The oldest revision that can be read", now.compacted),
+            ("history_leases", "Leases that exist", now.leases.try_into().unwrap_or(i64::MAX)),
+            ("history_alarm", "Whether the alarm NOSPACE is raised: 1 or 0", now.has_alarm.into()),
+        ] {
+            registry.register(name, help, ConstGauge::new(value));
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Notices damage that does not stop a node by itself.
+
+use std::path::Path;
+use std::time::Duration;
+
+use raft_node::kv::KvMonitor;
+use raft_node::{Damage, Raft};
+
+use super::remedy::Damaged;
+
+/// Time between two checks.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// Returns only when the node must be stopped, with the reason.
+pub(super) async fn watch(raft: &Raft, store: &KvMonitor, data_dir: &Path) -> anyhow::Error {
+    loop {
+        if let Err(error) = check(raft, store, data_dir) {
+            return error;
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Checks that neither the store nor a snapshot has turned out to be damaged.
+pub(super) fn check(raft: &Raft, store: &KvMonitor, data_dir: &Path) -> anyhow::Result<()> {
+    store.check()?;
+    let Some(cause) = raft.metrics().snapshots.damage() else { return Ok(()) };
+    let cause = format!(
+        "{cause}; store and log were not found damaged, so if you trust the disk, delete DAMAGED in the data directory"
+    );
+    Damage::record(data_dir, &cause);
+    Err(Damaged(cause).into())
+}
