@@ -18,6 +18,16 @@ pub struct Access {
     pub readers: BTreeSet<String>,
 }
 
+/// What a client may do. Each right includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub enum Right {
+    Read,
+    Write,
+    Administer,
+}
+
 impl Access {
     /// Refuses names that no certificate can have: the reader that is meant by one would be allowed to write. If the
     /// port of etcd's API `has_other_authority` than the cluster's, a certificate there may have nearly any name.
@@ -63,12 +73,15 @@ impl Access {
         administrators.chain(self.readers.iter().map(|name| ("access.readers", name)))
     }
 
-    pub(crate) fn may_write(&self, client: &str) -> bool {
-        !self.readers.contains(client)
-    }
-
-    pub(crate) fn may_administer(&self, client: &str) -> bool {
-        self.may_write(client) && self.administrators.as_ref().is_none_or(|all| all.contains(client))
+    /// The most that `client` may do.
+    pub(crate) fn right(&self, client: &str) -> Right {
+        if self.readers.contains(client) {
+            Right::Read
+        } else if self.administrators.as_ref().is_none_or(|all| all.contains(client)) {
+            Right::Administer
+        } else {
+            Right::Write
+        }
     }
 
     /// Checks whether `client` may make this request.
@@ -76,19 +89,27 @@ impl Access {
     /// # Errors
     /// The response that the client gets instead.
     pub fn admit(&self, client: &str, request: &Request) -> Result<(), Response> {
-        let (may, what) = match request {
-            Request::Read { .. } | Request::Status { .. } => return Ok(()),
-            Request::Write { .. } => (self.may_write(client), "write"),
-            Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } => {
-                (self.may_administer(client), "administer the cluster")
-            }
+        let needed = match request {
+            Request::Read { .. } | Request::Status { .. } => Right::Read,
+            Request::Write { .. } => Right::Write,
+            Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } => Right::Administer,
         };
-        let refusal = || {
-            Response::BadRequest(format!(
-                "the client `{client}` may not {what}: see `[access]` in the file of the node"
-            ))
+        self.require(client, needed)
+    }
+
+    /// Checks whether `client` has the right that is `needed`. An error is the response that it gets instead.
+    #[doc(hidden)]
+    pub fn require(&self, client: &str, needed: Right) -> Result<(), Response> {
+        let what = match needed {
+            // Every client has this right.
+            Right::Read => return Ok(()),
+            _ if self.right(client) >= needed => return Ok(()),
+            Right::Write => "write",
+            Right::Administer => "administer the cluster",
         };
-        may.then_some(()).ok_or_else(refusal)
+        Err(Response::BadRequest(format!(
+            "the client `{client}` may not {what}: see `[access]` in the file of the node"
+        )))
     }
 }
 
@@ -116,5 +137,12 @@ mod tests {
         assert_eq!(may(&access, "shop"), [true, true, true, false]);
         assert_eq!(may(&access, "dashboard"), [true, true, false, false]);
         assert!(toml::from_str::<Access>("writers = []").is_err());
+    }
+
+    #[test]
+    fn a_reader_stays_one_although_it_is_among_the_administrators() {
+        let access: Access = toml::from_str("administrators = ['admin', 'both']\nreaders = ['both']").unwrap();
+        let rights = ["admin", "shop", "both"].map(|client| access.right(client));
+        assert_eq!(rights, [Right::Administer, Right::Write, Right::Read]);
     }
 }

@@ -69,6 +69,8 @@ use serde::de::DeserializeOwned;
 use self::variables::{Naming, Variables};
 
 pub use access::Access;
+#[doc(hidden)]
+pub use access::Right;
 pub use address::is_address;
 pub use client::ClientFile;
 pub use etcd::EtcdConfig;

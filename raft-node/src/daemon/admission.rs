@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use raft_core::{GroupId, NodeId};
+use raft_core::NodeId;
 use raft_net::ClientConnection;
 use raft_node::Raft;
 use raft_node::client::protocol::{Request, Response};
-use raft_node::config::Access;
+use raft_node::config::{Access, Right};
 use raft_node::history::{FreeSpace, Room};
 use raft_node::kv::history::{self, Phase, Progress, Query};
 use raft_node::kv::{Command, KvMonitor, Refusal};
@@ -87,7 +87,7 @@ impl Admission {
     fn admit_to_history(&self, name: &str, command: &history::Command) -> Result<(), Response> {
         use history::Command::{Alarm, Bump, Enable, Expire, Prepare, Publish};
         if matches!(command, Prepare | Bump { .. }) {
-            self.access.admit(name, &Request::Snapshot { group: GroupId::FIRST })?;
+            self.access.require(name, Right::Administer)?;
         }
         match (command, command.longest_value()) {
             (Enable { .. } | Expire { .. } | Publish { .. } | Alarm { .. }, _) => {

@@ -15,7 +15,7 @@ use super::budget::{Budget, Charge};
 use super::errors::denied;
 use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
-use crate::config::Access;
+use crate::config::{Access, Right};
 use crate::history::{Done, Error, History};
 use crate::monitoring::Health;
 use crate::repair::Repair;
@@ -57,18 +57,11 @@ pub(super) struct Api {
     pub(super) open: watch::Receiver<()>,
 }
 
-/// What a client may do. Each right includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Right {
-    Read,
-    Write,
-    Administer,
-}
-
 /// One connection.
 pub(super) struct Client {
     pub(super) api: Arc<Api>,
-    pub(super) right: Right,
+    /// The name in its certificate. A client without one is let in only where `[access]` does not apply, and may do all.
+    pub(super) name: Option<String>,
     pub(super) buffered: Arc<Budget>,
 }
 
@@ -81,8 +74,9 @@ impl Client {
         Subscription::new(self.api.hub.clone(), self.buffered.clone())
     }
 
-    pub(super) fn may(&self, right: Right) -> Result<(), Status> {
-        if self.right >= right { Ok(()) } else { Err(denied()) }
+    pub(super) fn may(&self, needed: Right) -> Result<(), Status> {
+        let right = self.name.as_deref().map_or(Right::Administer, |name| self.api.node.access.right(name));
+        if right >= needed { Ok(()) } else { Err(denied()) }
     }
 
     /// Counts a message as buffered, or refuses it.

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use super::api::{Client, Right};
+use super::api::Client;
 use super::authority::AnyAuthority;
 use super::routes;
 use crate::config::Access;
@@ -72,21 +72,13 @@ pub(super) async fn admit(mut client: Client, stream: TcpStream, tls: Option<Tls
     };
     let stream = stream.map_err(|error| explain_handshake(&error).map_or(Refusal::Gone, Refusal::Handshake))?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).ok_or(Refusal::Gone)?;
-    let name = client_name(certificate, &client.api.node.cluster)?;
-    client.right = right(&client.api.node.access, name.as_deref())?;
+    client.name = client_name(certificate, &client.api.node.cluster)?;
+    // It may be meant as a reader.
+    if client.name.is_none() && client.api.node.access != Access::default() {
+        return Err(Refusal::Unnamed);
+    }
     serve(client, stream).await;
     Ok(())
-}
-
-fn right(access: &Access, name: Option<&str>) -> Result<Right, Refusal> {
-    match name {
-        None if *access == Access::default() => Ok(Right::Administer),
-        // It may be meant as a reader.
-        None => Err(Refusal::Unnamed),
-        Some(name) if access.may_administer(name) => Ok(Right::Administer),
-        Some(name) if access.may_write(name) => Ok(Right::Write),
-        Some(_) => Ok(Right::Read),
-    }
 }
 
 async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {

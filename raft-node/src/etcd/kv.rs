@@ -8,12 +8,13 @@ use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_etcd_proto::etcdserverpb::response_op::Response;
 use tonic::Status;
 
-use super::api::{Client, Right, SMALL_BYTES};
+use super::api::{Client, SMALL_BYTES};
 use super::blocking::{self, LARGE_BYTES};
 use super::budget::Charge;
 use super::convert;
 use super::reply::{KEY_BYTES, List, Unsent, WithKeys, check_size};
 use crate::Consistency;
+use crate::config::Right;
 use crate::history::{Done, Error};
 use crate::kv::history::{Command, Failure, KeyRange, KeyValue, OpReply, Query, Range, RangeReply, Reading, Slice};
 use crate::kv::history::{Txn, TxnReply};

@@ -13,9 +13,10 @@ use ring::digest::{Context, SHA256};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
-use super::api::{Client, Messages, Right};
+use super::api::{Client, Messages};
 use super::errors::status;
 use crate::Consistency::Linearizable;
+use crate::config::Right;
 use crate::history::{Done, Error, History};
 use crate::kv::history::{Alarm, Command, KeyRange, Query, Range, Slice, State};
 

@@ -14,13 +14,14 @@ use serde_json::json;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::api::{Client, Messages, Right};
+use super::api::{Client, Messages};
 use super::call::Call;
 use super::format::{Format, Message, Response, document};
 use super::maintenance::VERSION;
 use super::reply::{Reply, Unsent};
 use super::request::Compression;
 use super::{cluster, health, kv, lease, lock, maintenance, watch};
+use crate::config::Right;
 use crate::history::Error;
 use crate::monitoring::Cause;
 use crate::monitoring::probes::{self, Probe};

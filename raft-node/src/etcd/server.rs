@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 
-use super::api::{Api, Client, Node, Right};
+use super::api::{Api, Client, Node};
 use super::availability::{self, Unavailable};
 use super::budget::Budget;
 use super::connection::{self, Refusal};
@@ -247,7 +247,7 @@ impl Listener {
             let is_beyond = metrics.connections.inc() as usize >= self.config.max_connections;
             // One client cannot take all.
             let buffered = metrics.buffered.part(self.config.max_buffered_bytes / 2);
-            let client = Client { api: api.clone(), right: Right::Administer, buffered };
+            let client = Client { api: api.clone(), name: None, buffered };
             tokio::spawn(async move {
                 let served =
                     if is_beyond { Err(Refusal::TooMany) } else { connection::admit(client, stream, tls).await };
