@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 use raft_node::kv::KvError;
+use raft_node::repair::Cause;
 use raft_node::{Fatal, StartError};
 
 use super::errors::told;
@@ -17,7 +18,7 @@ pub(super) struct Damaged(pub(super) String);
 #[derive(Debug, thiserror::Error)]
 #[error("{cause}. {remedy}")]
 pub(crate) struct NeedsRepair {
-    cause: String,
+    cause: Cause,
     remedy: String,
 }
 
@@ -29,7 +30,7 @@ pub(crate) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
              directory aside, start it with --join, and `raft-node member add {id} ADDRESS`. For its own: see \"Two histories\" \
              in docs/operations.md"
         );
-        return anyhow::Error::new(NeedsRepair { cause: told(&error), remedy });
+        return anyhow::Error::new(NeedsRepair { cause: Cause::Divergence(told(&error)), remedy });
     }
     if !error.chain().any(is_damage) {
         return error;
@@ -39,22 +40,18 @@ pub(crate) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
          replace {id}` (or `raft-node member remove {id}`, to go on without it). Without a majority of sound nodes: \
          `raft-node recover` at one of them, or `raft-node restore` (docs/operations.md)"
     );
-    anyhow::Error::new(NeedsRepair { cause: told(&error), remedy })
+    anyhow::Error::new(NeedsRepair { cause: Cause::Damage(told(&error)), remedy })
 }
 
-/// What was found, if the error is a [`NeedsRepair`].
-pub(super) fn cause(error: &anyhow::Error) -> &str {
-    error.downcast_ref().map_or("", |found: &NeedsRepair| &found.cause)
-}
+impl NeedsRepair {
+    pub(super) fn cause(&self) -> &Cause {
+        &self.cause
+    }
 
-/// Adds to a [`NeedsRepair`] why the node does not repair itself.
-pub(super) fn not_repaired(error: anyhow::Error, why: &str) -> anyhow::Error {
-    error.downcast().map_or_else(
-        |other| other,
-        |NeedsRepair { cause, remedy }| {
-            NeedsRepair { cause, remedy: format!("The node does not repair itself: {why}. {remedy}") }.into()
-        },
-    )
+    /// Adds why the node does not repair itself.
+    pub(super) fn not_repaired(self, why: &str) -> Self {
+        NeedsRepair { remedy: format!("The node does not repair itself: {why}. {}", self.remedy), ..self }
+    }
 }
 
 fn is_divergence(error: &(dyn std::error::Error + 'static)) -> bool {
@@ -85,5 +82,17 @@ mod tests {
         assert!(has_remedy(running(Fatal::Storage(log()))) && has_remedy(running(Fatal::StateMachine(store().into()))));
         let full = StorageError::engine("write", std::io::Error::from(std::io::ErrorKind::StorageFull));
         assert!(!has_remedy(running(Fatal::Storage(full))));
+    }
+
+    #[test]
+    fn two_histories_are_told_from_damage_by_the_type_of_the_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let cause_with = |record: &str, text: &str| {
+            std::fs::write(dir.path().join(record), text).unwrap();
+            let error = raft_node::prepare_data_dir(dir.path()).unwrap_err();
+            add(NodeId(3), error.into()).downcast::<NeedsRepair>().unwrap().cause
+        };
+        assert!(matches!(cause_with("DAMAGED", "a bit"), Cause::Damage(_)));
+        assert!(matches!(cause_with("DIVERGED", "a bit"), Cause::Divergence(_)));
     }
 }

@@ -33,10 +33,10 @@ pub(super) async fn around(
         let served = serve(config, Signals { stop: ends, reload }, repair.clone()).await;
         served.map_err(|error| remedy::add(id, error))
     });
-    let error = tokio::select! {
+    let found: NeedsRepair = tokio::select! {
         served = &mut serving => match served {
-            Err(error) if error.is::<NeedsRepair>() => error,
-            served => return served.map(|()| End::Stopped),
+            Ok(()) => return Ok(End::Stopped),
+            Err(error) => error.downcast()?,
         },
         _ = &mut stop => {
             let _ = end.send(());
@@ -51,12 +51,11 @@ pub(super) async fn around(
             return Ok(if stop.try_recv().is_ok() { End::Stopped } else { End::Restart });
         }
     };
-    let prepared =
-        async { repair.prepare(&tls.load().map_err(|error| error.to_string())?, remedy::cause(&error)).await };
+    let prepared = async { repair.prepare(&tls.load().map_err(|error| error.to_string())?, found.cause()).await };
     let prepared = tokio::select! {
         biased;
         _ = stop => Err("it was asked to stop".to_owned()),
         prepared = prepared => prepared,
     };
-    prepared.map(|()| End::Restart).map_err(|why| remedy::not_repaired(error, &why))
+    prepared.map(|()| End::Restart).map_err(|why| found.not_repaired(&why).into())
 }

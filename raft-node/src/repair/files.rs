@@ -5,18 +5,18 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use super::cause::Cause;
+
 /// Begins the name of a folder with files that are set aside.
 const PREFIX: &str = "set-aside-";
 /// With so many of these folders, the disk is taken to be bad. A person lifts that by deleting them.
 const MOST_FOLDERS: usize = 2;
 const FOLDERS: [&str; 3] = ["log", "kv", "snapshots"];
 const FILES: [&str; 6] = ["log.mark", "log.mark.tmp", "digest", "STALE", "NEW_CLUSTER", "DAMAGED"];
-/// In the text of `Fatal::CommittedConflict`, and so in the record of that damage.
-const CONFLICT: &str = "histories differ";
 
 /// Checks that a node which has stopped for this `cause` may be rebuilt in its directory.
-pub(super) fn check(dir: &Path, cause: &str) -> Result<(), String> {
-    if cause.contains(CONFLICT) || dir.join("DIVERGED").symlink_metadata().is_ok() {
+pub(super) fn check(dir: &Path, cause: &Cause) -> Result<(), String> {
+    if matches!(cause, Cause::Divergence(_)) || dir.join("DIVERGED").symlink_metadata().is_ok() {
         return Err("there are two histories, and a person has to choose".to_owned());
     }
     // The disk was full. The cause may have been a conflict.
@@ -102,6 +102,10 @@ fn folders(dir: &Path) -> impl Iterator<Item = PathBuf> {
 mod tests {
     use super::*;
 
+    fn damage() -> Cause {
+        Cause::Damage("a bit".to_owned())
+    }
+
     fn fill(dir: &Path) {
         for name in FOLDERS {
             fs::create_dir(dir.join(name)).and_then(|()| fs::write(dir.join(name).join("file"), "12345")).unwrap();
@@ -115,7 +119,7 @@ mod tests {
         fs::write(dir.join("node.toml"), "").unwrap();
         for repairs in 1..=2 {
             fill(dir);
-            assert_eq!(check(dir, "a bit"), Ok(()));
+            assert_eq!(check(dir, &damage()), Ok(()));
             let folder = new_folder(dir, 1);
             // As after a crash in the middle.
             fs::create_dir(dir.join(&folder)).unwrap();
@@ -125,10 +129,10 @@ mod tests {
         }
         assert!(dir.join("node.toml").exists());
         fill(dir);
-        assert!(check(dir, "a bit").unwrap_err().contains("may be bad"));
+        assert!(check(dir, &damage()).unwrap_err().contains("may be bad"));
         assert!(set_aside(dir, "set-aside-1").unwrap_err().to_string().contains("already"));
         fs::remove_dir_all(dir.join("set-aside-1")).unwrap();
-        assert_eq!(check(dir, "a bit"), Ok(()));
+        assert_eq!(check(dir, &damage()), Ok(()));
     }
 
     #[test]
@@ -146,12 +150,12 @@ mod tests {
                 "a link",
             ),
         ];
-        assert!(check(Path::new("none"), "the nodes' histories differ").unwrap_err().contains("two histories"));
+        assert!(check(Path::new("none"), &Cause::Divergence(String::new())).unwrap_err().contains("two histories"));
         for (change, why) in changes {
             let dir = tempfile::tempdir().unwrap();
             fill(dir.path());
             change(dir.path()).unwrap();
-            assert!(check(dir.path(), "a bit").unwrap_err().contains(why), "{why}");
+            assert!(check(dir.path(), &damage()).unwrap_err().contains(why), "{why}");
         }
     }
 }

@@ -7,6 +7,7 @@ use raft_net::TlsIdentity;
 use raft_node_api::protocol::{MemberChange, NodeStatus, Response};
 use tokio::time::{Instant, sleep};
 
+use super::cause::Cause;
 use super::peers::Peers;
 use super::plan::{self, Leave, Obstacle};
 use super::record::Phase;
@@ -17,12 +18,12 @@ use super::{files, place};
 const PATIENCE: Duration = Duration::from_secs(20);
 
 impl Repair {
-    /// For a node that has stopped, or has not started, because of the damage in `cause`. After `Ok`, its next start
+    /// For a node that has stopped, or has not started, for this `cause`. After `Ok`, its next start
     /// rebuilds it.
     ///
     /// # Errors
     /// Why a person is needed. The node's files are as they were.
-    pub async fn prepare(&self, tls: &TlsIdentity, cause: &str) -> Result<(), String> {
+    pub async fn prepare(&self, tls: &TlsIdentity, cause: &Cause) -> Result<(), String> {
         if !self.0.is_on {
             return Err("repair is turned off".to_owned());
         }
@@ -32,14 +33,14 @@ impl Repair {
         self.leave(tls, cause, false).await
     }
 
-    pub(super) async fn leave(&self, tls: &TlsIdentity, cause: &str, runs: bool) -> Result<(), String> {
+    pub(super) async fn leave(&self, tls: &TlsIdentity, cause: &Cause, runs: bool) -> Result<(), String> {
         let record = self.record();
         if record.identity.is_none() && record.former().is_none() {
             return Err("its data directory does not say which member it is".to_owned());
         } else if record.is_needed {
             return Err("the other voters are no majority".to_owned());
         }
-        tracing::error!(cause, "the node is to be repaired, if a majority works without it");
+        tracing::error!(cause = cause.to_string(), "the node is to be repaired, if a majority works without it");
         let (mut peers, mut end) = (Peers::new(tls, record.addresses)?, Instant::now() + PATIENCE);
         let mut was_queued = false;
         loop {

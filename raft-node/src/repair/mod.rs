@@ -8,6 +8,8 @@
 //! These are the changes that an operator would make, so safety rests on the core alone. The [record] lets a node go on
 //! after a crash at any step.
 
+mod cause;
+
 mod files;
 
 mod record;
@@ -25,4 +27,5 @@ mod running;
 #[cfg(feature = "fuzzing")]
 pub(crate) mod fuzzing;
 
+pub use cause::Cause;
 pub use shared::Repair;

@@ -13,6 +13,7 @@ use raft_node_runtime::server::Admission;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use super::cause::Cause;
 use super::peers::Peers;
 use super::plan::{self, Obstacle};
 use super::record::{Former, Phase, Record};
@@ -112,10 +113,9 @@ impl Repair {
             // A new node may be told of the losses of the one that had its id.
             let was_member = first.identity == Some(status.identity);
             if was_member && (raft.was_reverted() || matches!(first.phase, Phase::Leaving(_))) {
-                let (cause, tls) =
-                    ("its disk was reverted, or an earlier repair was interrupted", tls.borrow().clone());
-                let left = match files::check(&self.0.dir, cause) {
-                    Ok(()) => self.leave(&tls, cause, true).await,
+                let tls = tls.borrow().clone();
+                let left = match files::check(&self.0.dir, &Cause::Reverted) {
+                    Ok(()) => self.leave(&tls, &Cause::Reverted, true).await,
                     refused => refused,
                 };
                 // Its removal may have been asked for, and may yet be committed.

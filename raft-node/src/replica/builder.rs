@@ -23,7 +23,7 @@ use super::machine::{Machine, State};
 use super::view::{self, View};
 use super::{members, route, sessions};
 use crate::cluster::route::Router;
-use crate::repair::Repair;
+use crate::repair::{Cause, Repair};
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,7 +81,7 @@ impl<A: App> Replica<A> {
             builder.join |= repair.joins();
             match builder.start_with(Some(repair.clone())).await {
                 Err(error) if error.is_damage() => {
-                    if let Err(why) = repair.prepare(&tls, &error.to_string()).await {
+                    if let Err(why) = repair.prepare(&tls, &Cause::Damage(error.to_string())).await {
                         tracing::error!("the node does not repair itself: {why}");
                         return Err(error);
                     }
