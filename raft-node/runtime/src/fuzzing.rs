@@ -10,6 +10,7 @@ use raft_core::{Term, Write, WriteSeq};
 use raft_storage::{MemoryStorage, Storage as _};
 
 use crate::base::error::SnapshotFileError;
+use crate::base::layout::DIGEST;
 use crate::snapshot::file::{FileHeader, FileReader, chunk_head, footer};
 use crate::workers::digest_file::{self, DigestFile};
 
@@ -97,7 +98,7 @@ pub fn digest(data: &[u8]) -> bool {
     let log = storage.recover(GroupId::FIRST).expect("memory can be read");
 
     let dir = tempfile::tempdir().expect("there is a temporary directory");
-    std::fs::write(dir.path().join(digest_file::NAME), file(checksum)).expect("it can be written");
+    std::fs::write(dir.path().join(DIGEST), file(checksum)).expect("it can be written");
     let opened =
         DigestFile::open(dir.path(), INCARNATION, (&log, &storage.reader()), applied).expect("the log is sound");
     let digest = opened.digest.into_inner();

@@ -53,4 +53,4 @@ pub use workers::data_dir::prepare_data_dir;
 pub use node::backup::{NewBackup, open_newest_snapshot};
 // For the key-value store and the configuration file of `raft-node`.
 #[doc(hidden)]
-pub use base::{defaults::INFLIGHT_BYTES, defaults::suited, reserve::Reserve};
+pub use base::{defaults::INFLIGHT_BYTES, defaults::suited, layout, reserve::Reserve};

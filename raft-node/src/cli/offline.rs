@@ -7,6 +7,7 @@ use raft_node::config::{NodeConfig, Overrides};
 use raft_node::kv::{KvError, KvIdentity, KvStore};
 use raft_node::monitoring::Disk;
 use raft_node::{Builder, Raft, StartError};
+use raft_node_runtime::layout;
 use raft_storage::{Engine, StorageError, StoreOptions};
 use rustix::fs::Mode;
 
@@ -45,7 +46,7 @@ pub(super) fn store(config: &NodeConfig) -> Result<KvStore> {
     let id = config.id;
     raft_node::prepare_data_dir(&config.data_dir).map_err(|error| explain(id, error))?;
     let identity = KvIdentity { cluster: config.cluster.clone(), node: id };
-    KvStore::open(config.data_dir.join("kv"), &identity, &config.kv).map_err(|error| match error {
+    KvStore::open(config.data_dir.join(layout::KV), &identity, &config.kv).map_err(|error| match error {
         KvError::InUse { .. } => running(id, error.into()),
         error => remedy::add(id, anyhow::Error::new(error).context(format!("the state of node {id} cannot be read"))),
     })
@@ -56,7 +57,7 @@ pub(super) fn node(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStor
     let NodeConfig { id, cluster, data_dir, peers, raft, engine, .. } = config.clone();
     let mut storage = StoreOptions::default();
     // The engine on the disk counts: `serve --engine` may have chosen another one than the file.
-    storage.engine = Engine::found_in(data_dir.join("log")).or(engine);
+    storage.engine = Engine::found_in(data_dir.join(layout::LOG)).or(engine);
     Disk::of(&data_dir)?.fit(&mut storage);
     let builder = Raft::builder(store).identity(id, cluster).data_dir(data_dir).peers(peers).storage_options(storage);
     Ok(builder.tune(move |config| *config = raft))

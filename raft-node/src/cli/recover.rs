@@ -5,6 +5,7 @@ use raft_core::{LogIndex, NodeId, Status};
 use raft_node::config::NodeConfig;
 use raft_node::repair::Repair;
 use raft_node::{Replies, StateMachine as _, Survivor};
+use raft_node_runtime::layout;
 use raft_storage::Engine;
 use serde_json::json;
 
@@ -16,7 +17,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
     let config = offline::config(&args.node)?;
     let (id, dir) = (config.id, config.data_dir.display().to_string());
-    if Engine::found_in(config.data_dir.join("log")).is_none() {
+    if Engine::found_in(config.data_dir.join(layout::LOG)).is_none() {
         bail!("there is no log of a node in {dir}");
     }
     let store = offline::store(&config)?;

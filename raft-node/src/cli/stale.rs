@@ -5,6 +5,7 @@ use std::path::Path;
 
 use raft_node::monitoring::stale::{CUT_OFF_AFTER, read};
 use raft_node::{Damage, Divergence};
+use raft_node_runtime::layout;
 use rustix::process::{FlockType, fcntl_getlk};
 
 /// Why the state in this data directory may be old, if it may. Gives a node that has just found a leader the time to
@@ -13,7 +14,7 @@ pub(super) fn lasting(data_dir: &Path) -> Option<String> {
     if let Err(divergence) = Divergence::check(data_dir) {
         return Some(format!("it has stopped, since {}", divergence.cause));
     }
-    let damage = [data_dir.to_owned(), data_dir.join("kv")].into_iter().find_map(|dir| Damage::check(&dir).err());
+    let damage = [data_dir.to_owned(), data_dir.join(layout::KV)].into_iter().find_map(|dir| Damage::check(&dir).err());
     if let Some(damage) = damage {
         return Some(format!("it has stopped, since {damage}"));
     }
@@ -25,5 +26,5 @@ pub(super) fn lasting(data_dir: &Path) -> Option<String> {
 /// Whether no node runs in this data directory. Then nothing there tells what the cluster has done since.
 pub(super) fn is_stopped(data_dir: &Path) -> bool {
     let is_free = |lock| fcntl_getlk(lock, &FlockType::WriteLock.into()).is_ok_and(|holder| holder.is_none());
-    fs::File::open(data_dir.join("kv/LOCK")).is_ok_and(is_free)
+    fs::File::open(data_dir.join(layout::KV).join("LOCK")).is_ok_and(is_free)
 }

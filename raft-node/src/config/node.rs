@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::{Lease, NodeId, Thrift};
+use raft_node_runtime::layout;
 use raft_node_runtime::{INFLIGHT_BYTES, suited};
 use raft_storage::{Engine, JournalOptions};
 use serde::Deserialize;
@@ -20,7 +21,7 @@ use crate::kv::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::{MemberInfo, SnapshotPolicy};
 
 /// With this file in its data directory, the program begins a cluster in spite of `node.join`.
-pub const NEW_CLUSTER: &str = "NEW_CLUSTER";
+pub const NEW_CLUSTER: &str = layout::NEW_CLUSTER;
 
 /// Bytes that a command needs besides its key and value, at most.
 const COMMAND_OVERHEAD: usize = 64;

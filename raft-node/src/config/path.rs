@@ -5,6 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
+use raft_node_runtime::layout;
+
 use super::text::{PLACEHOLDER, has_placeholder, is_key_material};
 use super::{ConfigError, Source};
 
@@ -103,7 +105,7 @@ impl Source<'_> {
         } else {
             return Ok(dir);
         };
-        let has_data = ["kv", "log"].iter().any(|part| dir.join(part).is_dir());
+        let has_data = [layout::KV, layout::LOG].iter().any(|part| dir.join(part).is_dir());
         if has_data { Ok(dir) } else { Err(self.invalid(KEY, problem)) }
     }
 }

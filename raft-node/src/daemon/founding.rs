@@ -11,6 +11,7 @@ use anyhow::{Context as _, Result, bail};
 use raft_node::Raft;
 use raft_node::config::NodeConfig;
 use raft_node::config::flags::NEW_CLUSTER;
+use raft_node_runtime::layout;
 use raft_storage::Engine;
 
 /// The data directory in a folder from `raft-node init`.
@@ -25,7 +26,7 @@ pub(crate) fn mark(data_dir: &Path) -> std::io::Result<()> {
 
 /// Whether a node has been started in its data directory.
 pub(crate) fn has_log(config: &NodeConfig) -> bool {
-    Engine::found_in(config.data_dir.join("log")).is_some()
+    Engine::found_in(config.data_dir.join(layout::LOG)).is_some()
 }
 
 /// Refuses a first start if the file was left beside the configuration, and the data directory is elsewhere. The node

@@ -13,6 +13,7 @@ use raft_node::kv::{KvIdentity, KvStore};
 use raft_node::monitoring::{self, Disk, Findings, Health, Monitor};
 use raft_node::repair::Repair;
 use raft_node::{Damage, Fatal, Raft};
+use raft_node_runtime::layout;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
@@ -91,8 +92,8 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
     raft.shutdown();
     let stopped = raft.stopped().await;
     // Whichever part has noticed that first. Without a record, a restart would begin anew in an empty directory.
-    if data_dir.join("log").try_exists().is_ok_and(|exists| !exists) {
-        let gone = Arc::new(Fatal::LogGone(data_dir.join("log")));
+    if data_dir.join(layout::LOG).try_exists().is_ok_and(|exists| !exists) {
+        let gone = Arc::new(Fatal::LogGone(data_dir.join(layout::LOG)));
         if raft_node::prepare_data_dir(&data_dir).is_ok() {
             Damage::record(&data_dir, &gone.to_string());
         }
@@ -112,7 +113,7 @@ async fn open_store(config: &NodeConfig) -> Result<KvStore> {
     let (data_dir, options) = (config.data_dir.clone(), config.kv.clone());
     let open = move || {
         raft_node::prepare_data_dir(&data_dir)?;
-        Ok(KvStore::open(data_dir.join("kv"), &identity, &options)?)
+        Ok(KvStore::open(data_dir.join(layout::KV), &identity, &options)?)
     };
     let (opened, store) = oneshot::channel();
     thread::Builder::new().name("kv-open".into()).spawn(move || drop(opened.send(open())))?;

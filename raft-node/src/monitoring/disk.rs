@@ -3,6 +3,7 @@
 use std::io;
 use std::path::Path;
 
+use raft_node_runtime::layout;
 use raft_storage::StoreOptions;
 
 /// Bytes that always stay free for the log, which allocates its files in advance and keeps two copies of new entries
@@ -28,7 +29,7 @@ impl Disk {
                 _ => Disk { size: bytes(found.f_blocks), free: bytes(found.f_bavail) },
             })
         };
-        let parts = ["log", "kv"].into_iter().filter_map(|part| disk(&data_dir.join(part)).ok());
+        let parts = [layout::LOG, layout::KV].into_iter().filter_map(|part| disk(&data_dir.join(part)).ok());
         parts.min_by_key(|disk| disk.free).map_or_else(|| disk(data_dir), Ok)
     }
 

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use raft_core::Status;
+use raft_node_runtime::layout;
 
-const FILE: &str = "STALE";
 /// A node without a leader counts as cut off after this time, which is more than an election takes.
 pub const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
 /// A node that is stopped sooner after it has lost its leader is taken to be stopped with its whole cluster.
@@ -27,7 +27,7 @@ pub(super) struct StaleFile {
 impl StaleFile {
     pub(super) fn new(data_dir: &Path, now: Instant) -> Self {
         let says = read(data_dir);
-        StaleFile { path: data_dir.join(FILE), says, is_removed: false, led_at: None, started_at: now }
+        StaleFile { path: data_dir.join(layout::STALE), says, is_removed: false, led_at: None, started_at: now }
     }
 
     pub(super) fn update(&mut self, status: &Status, now: Instant) {
@@ -65,7 +65,7 @@ impl StaleFile {
 
 /// What the file says, if there is one.
 pub fn read(data_dir: &Path) -> Option<String> {
-    let text = fs::read(data_dir.join(FILE)).ok()?;
+    let text = fs::read(data_dir.join(layout::STALE)).ok()?;
     Some(match String::from_utf8_lossy(&text).trim() {
         "" => "it is cut off, or was removed".to_owned(),
         why => why.to_owned(),

@@ -5,30 +5,30 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
+use raft_node_runtime::layout;
+
 use super::cause::Cause;
 
 /// Begins the name of a folder with files that are set aside.
 const PREFIX: &str = "set-aside-";
 /// With so many of these folders, the disk is taken to be bad. A person lifts that by deleting them.
 const MOST_FOLDERS: usize = 2;
-const FOLDERS: [&str; 3] = ["log", "kv", "snapshots"];
-const FILES: [&str; 6] = ["log.mark", "log.mark.tmp", "digest", "STALE", "NEW_CLUSTER", "DAMAGED"];
 
 /// Checks that a node which has stopped for this `cause` may be rebuilt in its directory.
 pub(super) fn check(dir: &Path, cause: &Cause) -> Result<(), String> {
-    if matches!(cause, Cause::Divergence(_)) || dir.join("DIVERGED").symlink_metadata().is_ok() {
+    if matches!(cause, Cause::Divergence(_)) || dir.join(layout::DIVERGED).symlink_metadata().is_ok() {
         return Err("there are two histories, and a person has to choose".to_owned());
     }
     // The disk was full. The cause may have been a conflict.
-    if dir.join("DAMAGED").metadata().is_ok_and(|record| record.len() == 0) {
+    if dir.join(layout::DAMAGED).metadata().is_ok_and(|record| record.len() == 0) {
         return Err("the file DAMAGED does not say what was found".to_owned());
     }
-    if !fs::read_dir(dir.join("log")).is_ok_and(|mut files| files.next().is_some()) {
+    if !fs::read_dir(dir.join(layout::LOG)).is_ok_and(|mut files| files.next().is_some()) {
         return Err("its whole log is gone, perhaps with a disk that is not mounted".to_owned());
     }
     let device = dir.metadata().map_err(|error| error.to_string())?.dev();
     let is_elsewhere = |found: fs::Metadata| found.is_symlink() || found.dev() != device;
-    if let Some(name) = FOLDERS.iter().find(|name| dir.join(name).symlink_metadata().is_ok_and(is_elsewhere)) {
+    if let Some(name) = layout::folders().find(|name| dir.join(name).symlink_metadata().is_ok_and(is_elsewhere)) {
         return Err(format!("`{name}` in its data directory is a link or a mount point, which cannot be set aside"));
     }
     // Number 0 has the blank files of an initial voter whose disk was replaced.
@@ -65,7 +65,7 @@ pub(super) fn set_aside(dir: &Path, folder: &str) -> io::Result<()> {
     let folder = dir.join(folder);
     DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
     File::open(dir)?.sync_all()?;
-    for name in FOLDERS.iter().chain(&FILES) {
+    for name in layout::set_aside() {
         // One that is in both places was made by a start of another version since, and may be all that is left.
         if dir.join(name).symlink_metadata().is_ok() && folder.join(name).symlink_metadata().is_ok() {
             return Err(io::Error::other(format!("`{name}` is in {} already", folder.display())));
@@ -107,7 +107,7 @@ mod tests {
     }
 
     fn fill(dir: &Path) {
-        for name in FOLDERS {
+        for name in layout::folders() {
             fs::create_dir(dir.join(name)).and_then(|()| fs::write(dir.join(name).join("file"), "12345")).unwrap();
         }
     }
@@ -133,6 +133,19 @@ mod tests {
         assert!(set_aside(dir, "set-aside-1").unwrap_err().to_string().contains("already"));
         fs::remove_dir_all(dir.join("set-aside-1")).unwrap();
         assert_eq!(check(dir, &damage()), Ok(()));
+    }
+
+    #[test]
+    fn what_a_node_needs_to_come_back_is_not_set_aside() {
+        let dir = tempfile::tempdir().unwrap();
+        let moved = ["log.mark", "log.mark.tmp", "digest", "STALE", "NEW_CLUSTER", "DAMAGED"];
+        let kept = ["member", "quic.keys", "lost+found"];
+        for name in moved.iter().chain(&kept) {
+            fs::write(dir.path().join(name), "").unwrap();
+        }
+        set_aside(dir.path(), "set-aside-1").unwrap();
+        assert_eq!(moved.map(|name| dir.path().join("set-aside-1").join(name).exists()), [true; 6]);
+        assert_eq!(kept.map(|name| dir.path().join(name).exists()), [true; 3]);
     }
 
     #[test]

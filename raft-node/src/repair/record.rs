@@ -8,13 +8,14 @@ use std::path::Path;
 
 use raft_core::NodeId;
 use raft_node_api::MemberInfo;
+use raft_node_runtime::layout;
 use serde::{Deserialize, Serialize};
 
 use super::files::is_folder_name;
 
 /// The file: the format in one byte, the record in postcard, and a CRC-32C of both.
-const FILE: &str = "member";
-const UNFINISHED: &str = "member.tmp";
+const FILE: &str = layout::MEMBER;
+const UNFINISHED: &str = layout::MEMBER_UNFINISHED;
 const FORMAT: u8 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-/// Name of the file that says what was found.
-const FILE: &str = "DAMAGED";
+use super::layout::DAMAGED;
 
 /// Damage that was found in a directory at an earlier time. The directory is refused as long as [`file`](Self::file)
 /// exists.
@@ -24,7 +23,7 @@ pub struct Damage {
 impl Damage {
     /// Durably records damage in `dir`. An earlier record stays as it is. A failure is logged: the caller stops anyway.
     pub fn record(dir: &Path, cause: &str) {
-        write_record(dir, FILE, cause);
+        write_record(dir, DAMAGED, cause);
     }
 
     /// Checks that no damage is on record in `dir`, which need not exist.
@@ -32,7 +31,7 @@ impl Damage {
     /// # Errors
     /// The record, even if it cannot be read.
     pub fn check(dir: &Path) -> Result<(), Damage> {
-        let file = dir.join(FILE);
+        let file = dir.join(DAMAGED);
         read_record(&file).map_or(Ok(()), |cause| Err(Damage { file, cause }))
     }
 }

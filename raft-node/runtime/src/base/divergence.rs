@@ -9,9 +9,8 @@ use raft_core::{LogIndex, NodeId};
 use raft_net::Reports;
 
 use super::damage::{read_record, write_record};
+use super::layout::DIVERGED;
 
-/// Name of the file that says what was found.
-const FILE: &str = "DIVERGED";
 /// Topic of the reports with which a node says that it has stopped: an index, and the nodes that differ from it there.
 const TOPIC: u8 = b's';
 /// How often it says so, and the time between.
@@ -35,7 +34,7 @@ pub struct Divergence {
 
 impl Divergence {
     pub(crate) fn record(dir: &Path, cause: &str) {
-        write_record(dir, FILE, cause);
+        write_record(dir, DIVERGED, cause);
     }
 
     /// Checks that no divergence is on record in `dir`, which need not exist.
@@ -43,7 +42,7 @@ impl Divergence {
     /// # Errors
     /// The record, even if it cannot be read.
     pub fn check(dir: &Path) -> Result<(), Divergence> {
-        let file = dir.join(FILE);
+        let file = dir.join(DIVERGED);
         read_record(&file).map_or(Ok(()), |cause| Err(Divergence { file, cause }))
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod digest;
 pub(crate) mod divergence;
 pub(crate) mod durations;
 pub(crate) mod error;
+pub mod layout;
 pub(crate) mod liveness;
 pub(crate) mod metrics;
 pub(crate) mod reply;

@@ -24,6 +24,7 @@ use super::ports::GroupState;
 use crate::base::cancel::CallOff;
 use crate::base::clock::Clock;
 use crate::base::error::{GroupError, SnapshotFileError, StartError};
+use crate::base::layout;
 use crate::base::liveness::Presence;
 use crate::base::metrics::{Metrics, SnapshotMetrics};
 use crate::base::request::{Life, Stopped};
@@ -338,7 +339,7 @@ pub(crate) fn open_directory(
 
 /// Deletes the snapshots of deleted groups that a crash has left behind.
 pub(crate) fn delete_leftovers(data_dir: &Path, storage: &mut impl Storage) -> std::io::Result<()> {
-    let folders = match std::fs::read_dir(data_dir.join("snapshots")) {
+    let folders = match std::fs::read_dir(data_dir.join(layout::SNAPSHOTS)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         folders => folders?,
     };
@@ -361,7 +362,7 @@ pub(crate) fn delete_leftovers(data_dir: &Path, storage: &mut impl Storage) -> s
 
 /// Folder of a group's snapshots. The first group's folder contains those of the other groups.
 pub(crate) fn folder(data_dir: &Path, group: GroupId) -> PathBuf {
-    let all = data_dir.join("snapshots");
+    let all = data_dir.join(layout::SNAPSHOTS);
     if group == GroupId::FIRST { all } else { all.join(format!("group-{group}")) }
 }
 

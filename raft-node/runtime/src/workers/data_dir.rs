@@ -14,23 +14,8 @@ use super::inbox::{Inbox, News};
 use crate::base::damage::Damage;
 use crate::base::divergence::Divergence;
 use crate::base::error::{Fatal, StartError};
+use crate::base::layout::{self, LOG, MARK};
 
-const LOG: &str = "log";
-/// The log's high-water mark. It is outside the log's folder, so that an older copy of that folder is noticed, too.
-const MARK: &str = "log.mark";
-const FOLDERS: [&str; 3] = [LOG, "kv", "snapshots"];
-/// What else a directory may hold that is the node's alone.
-const FILES: [&str; 9] = [
-    MARK,
-    super::digest_file::NAME,
-    "log.mark.tmp",
-    "member",
-    "member.tmp",
-    "quic.keys",
-    "STALE",
-    "NEW_CLUSTER",
-    "lost+found",
-];
 /// Time between two checks that the directory is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -46,12 +31,11 @@ pub fn prepare_data_dir(dir: &Path) -> Result<(), StartError> {
     Divergence::check(dir)?;
     Damage::check(dir)?;
     create(dir).map_err(|source| StartError::DataDir { dir: dir.to_owned(), source })?;
-    let is_ours = |name: &str| FOLDERS.contains(&name) || FILES.contains(&name);
     let mut names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    if names.all(|name| name.to_str().is_some_and(is_ours)) {
+    if names.all(|name| name.to_str().is_some_and(layout::is_known)) {
         make_private(dir);
     }
-    FOLDERS.iter().for_each(|name| make_private(&dir.join(name)));
+    layout::folders().for_each(|name| make_private(&dir.join(name)));
     Ok(())
 }
 

@@ -18,8 +18,8 @@ use raft_core::{GroupId, LogId, LogIndex, NodeId, Term};
 use raft_storage::{RecoveredLog, StorageError, StorageReader};
 
 use crate::base::digest::{Checkpoint, Digest};
+use crate::base::layout::DIGEST;
 
-pub(crate) const NAME: &str = "digest";
 const FORMAT: u8 = 1;
 const SECTOR: usize = 512;
 /// Most differing peers that are stored. They fit whatever their numbers.
@@ -50,7 +50,7 @@ impl DigestFile {
         (log, reader): (&RecoveredLog, &impl StorageReader),
         applied: LogId,
     ) -> Result<Self, StorageError> {
-        let path = data_dir.join(NAME);
+        let path = data_dir.join(DIGEST);
         let is_in_log = |id: LogId| log.term_at(id.index) == Some(id.term);
         let (stored, differing) = fs::read(&path).ok().and_then(|bytes| decode(&bytes, incarnation)).unzip();
         let from = stored.filter(|stored| is_in_log(stored.last)).unwrap_or(Checkpoint::after(log.log_start));
@@ -127,7 +127,7 @@ mod tests {
     fn a_digest_goes_on_from_its_file_only_if_that_fits_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let found = |incarnation, applied| open(dir.path(), incarnation, applied).digest.lock().checkpoint();
-        let store = |checkpoint| fs::write(dir.path().join(NAME), encode(7, checkpoint, &Differing::new())).unwrap();
+        let store = |checkpoint| fs::write(dir.path().join(DIGEST), encode(7, checkpoint, &Differing::new())).unwrap();
         let [saved, whole, from_the_log] =
             [(0, 50), (0, 80), (20, 80)].map(|(from, to)| digest(from, to, 0).checkpoint());
         assert_eq!(found(7, 80), from_the_log, "there is no file");
@@ -149,7 +149,7 @@ mod tests {
         file.differing.lock().clone_from(&peers);
         file.save();
         assert_eq!(*open(dir.path(), u128::MAX, 80).differing.lock(), peers);
-        let good = fs::read(dir.path().join(NAME)).unwrap();
+        let good = fs::read(dir.path().join(DIGEST)).unwrap();
         for bit in 0..SECTOR * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);

@@ -1,0 +1,70 @@
+//! The names in a node's data directory.
+
+/// The folder of the log.
+pub const LOG: &str = "log";
+/// The folder of the key-value store.
+pub const KV: &str = "kv";
+/// The folder of the snapshots.
+pub const SNAPSHOTS: &str = "snapshots";
+/// The log's high-water mark. It is outside the log's folder, so that an older copy of that folder is noticed, too.
+pub const MARK: &str = "log.mark";
+/// The digest of the applied entries.
+pub const DIGEST: &str = "digest";
+/// Says why the node's state may be old.
+pub const STALE: &str = "STALE";
+/// Lets the program begin a cluster.
+pub const NEW_CLUSTER: &str = "NEW_CLUSTER";
+/// The record of [damage](crate::Damage).
+pub const DAMAGED: &str = "DAMAGED";
+/// The record of a [divergence](crate::Divergence).
+pub const DIVERGED: &str = "DIVERGED";
+/// What a repair needs to know of the node.
+pub const MEMBER: &str = "member";
+/// The same while it is written.
+pub const MEMBER_UNFINISHED: &str = "member.tmp";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// A folder with the node's state. A repair sets it aside.
+    Folder,
+    /// A file that belongs to that state. A repair sets it aside, too.
+    File,
+    /// A repair leaves it in place.
+    Kept,
+}
+
+/// All that a directory may hold which is the node's alone, in the order in which a repair sets it aside.
+const TABLE: [(&str, Kind); 14] = [
+    (LOG, Kind::Folder),
+    (KV, Kind::Folder),
+    (SNAPSHOTS, Kind::Folder),
+    (MARK, Kind::File),
+    // `raft-storage` derives this name from that of the mark.
+    ("log.mark.tmp", Kind::File),
+    (DIGEST, Kind::File),
+    (STALE, Kind::File),
+    (NEW_CLUSTER, Kind::File),
+    (DAMAGED, Kind::File),
+    (DIVERGED, Kind::Kept),
+    (MEMBER, Kind::Kept),
+    (MEMBER_UNFINISHED, Kind::Kept),
+    // `raft-net` names this file.
+    ("quic.keys", Kind::Kept),
+    // The directory may be the root of a file system.
+    ("lost+found", Kind::Kept),
+];
+
+/// The folders with the node's state.
+pub fn folders() -> impl Iterator<Item = &'static str> {
+    TABLE.into_iter().filter(|(_, kind)| *kind == Kind::Folder).map(|(name, _)| name)
+}
+
+/// The folders and files that a repair sets aside.
+pub fn set_aside() -> impl Iterator<Item = &'static str> {
+    TABLE.into_iter().filter(|(_, kind)| *kind != Kind::Kept).map(|(name, _)| name)
+}
+
+/// Whether a directory that holds `name` may still be the node's alone.
+pub(crate) fn is_known(name: &str) -> bool {
+    TABLE.iter().any(|(known, _)| *known == name)
+}
