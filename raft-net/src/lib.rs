@@ -103,6 +103,9 @@ pub use quic::reports::Reports;
 pub use text::harmless;
 pub use tls::explain::explain;
 pub use tls::identity::{ALPN_CLIENT, ALPN_NODE, TlsError, TlsIdentity};
+// For `raft-node --version`.
+#[doc(hidden)]
+pub use tls::identity::{ALPN_FORWARD, ALPN_NEWEST};
 pub use tls::names::{CertifiedName, NameError, PeerIdentity};
 pub use tls::pki;
 #[doc(hidden)]

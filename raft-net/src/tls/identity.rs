@@ -29,11 +29,11 @@ use crate::tls::pem::Source;
 pub const ALPN_NODE: &[u8] = b"raft/8";
 /// ALPN protocol between nodes that also know the commands of the key-value store's history. It has the format of
 /// [`ALPN_NODE`]. Nodes speak both, and prefer this one.
-pub(crate) const ALPN_NEWEST: &[u8] = b"raft/9";
+pub const ALPN_NEWEST: &[u8] = b"raft/9";
 /// ALPN protocol between clients and nodes. The number is the version of its format.
 pub const ALPN_CLIENT: &[u8] = b"raft-client/2";
 /// ALPN protocol in which a node forwards requests to another. It has the format of [`ALPN_CLIENT`].
-pub(crate) const ALPN_FORWARD: &[u8] = b"raft-forward/1";
+pub const ALPN_FORWARD: &[u8] = b"raft-forward/1";
 
 /// Why certificates and keys cannot be used.
 #[derive(Debug, thiserror::Error)]

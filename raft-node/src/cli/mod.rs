@@ -36,6 +36,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+use raft_net::{ALPN_CLIENT, ALPN_FORWARD, ALPN_NEWEST, ALPN_NODE};
 use raft_node::client;
 use raft_node::config::flags::parse_listen_address;
 use raft_node::config::{EngineName, LogFormat};
@@ -62,10 +63,10 @@ Exit codes:
 /// Version and protocols. Nodes with the same protocols understand each other, even if their versions differ: see the
 /// test `the_key_value_store_does_what_it_did`.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let [nodes, clients] = [raft_net::ALPN_NODE, raft_net::ALPN_CLIENT].map(String::from_utf8_lossy);
+    let protocols = [ALPN_NEWEST, ALPN_NODE, ALPN_CLIENT, ALPN_FORWARD].map(String::from_utf8_lossy).join(", ");
     // Set by `cargo xtask pgo`.
     let build = option_env!("RAFT_NODE_BUILD").map(|kind| format!(", {kind}")).unwrap_or_default();
-    format!("{} (protocols {nodes} and {clients}){build}", env!("CARGO_PKG_VERSION"))
+    format!("{} (protocols {protocols}){build}", env!("CARGO_PKG_VERSION"))
 });
 
 /// A node of a replicated key-value store, and the tools to talk to it.
@@ -594,6 +595,14 @@ fn exit_code(error: &anyhow::Error) -> u8 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_version_names_all_protocols() {
+        let printed = Cli::try_parse_from(["raft-node", "--version"]).unwrap_err().to_string();
+        let version = env!("CARGO_PKG_VERSION");
+        let expected = format!("raft-node {version} (protocols raft/9, raft/8, raft-client/2, raft-forward/1)");
+        assert!(printed.starts_with(&expected), "{printed}");
+    }
 
     fn parse(line: &str) -> Result<Command, clap::error::ErrorKind> {
         let line: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
