@@ -37,7 +37,7 @@ pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
             output::hint(&note);
         }
         verify::check_histories(answers.values().flatten())?;
-        let led = answers.values().flatten().any(|status| status.role == "leader");
+        let led = answers.values().flatten().any(NodeStatus::is_leader);
         Ok(if led { Done::Ok } else { Done::NoLeader })
     })
 }

@@ -9,13 +9,12 @@ use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
+use raft_node::cluster::status::{checksum, compares_entries, differing_peers, has_begun_checksum};
 use raft_node::kv::Checksum;
-use raft_node::monitoring::{DIFFERS_FROM, DIGEST_INDEX};
 use serde_json::json;
 
 use super::arguments::parse_duration;
 use super::{ClientArgs, Done, commands, output, status};
-use crate::daemon::checks::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_VALUE};
 
 /// Time between two questions to a node.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -46,10 +45,8 @@ pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
             _ => (node, finished(&client, (node, member.identity), id, args.wait).await),
         });
         let statuses: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
-        let of =
-            |status: &NodeStatus| Some((*status.metrics.get(CHECKSUM_INDEX)?, *status.metrics.get(CHECKSUM_VALUE)?));
-        let checksum = |status: &Result<_, String>| of(status.as_ref()?).ok_or_else(|| "it has no checksum".to_owned());
-        let checksums: Checksums = statuses.iter().map(|(node, status)| (*node, checksum(status))).collect();
+        let of = |status: &Result<_, String>| checksum(status.as_ref()?).ok_or_else(|| "it has no checksum".to_owned());
+        let checksums: Checksums = statuses.iter().map(|(node, status)| (*node, of(status))).collect();
         show(&args.client, &checksums)?;
         check_histories(answers.values().flatten().chain(statuses.values().flatten()))?;
         judge(&checksums).map(|()| Done::Ok)
@@ -66,12 +63,12 @@ async fn finished(
     let (begin, mut has_begun) = (Instant::now(), false);
     loop {
         let status = client.status(node).await.map_err(|error| status::reason(node, &error))?;
-        let is_at_it = status.metrics.get(CHECKSUM_ID) == Some(&id.into());
-        if is_at_it && status.metrics.contains_key(CHECKSUM_VALUE) {
+        let is_at_it = has_begun_checksum(&status, id);
+        if is_at_it && checksum(&status).is_some() {
             return Ok(status);
         }
         let obstacles = [
-            (!status.metrics.contains_key(DIGEST_INDEX), OLDER_VERSION),
+            (!compares_entries(&status), OLDER_VERSION),
             (identity != 0 && identity != status.identity, "another node answers in its place"),
             (!is_at_it && has_begun, "it was restarted, cannot read its store, or another `verify` runs"),
             (!is_at_it && begin.elapsed() >= wait, "it lags, has got a snapshot instead, or another `verify` runs"),
@@ -123,8 +120,8 @@ fn judge(checksums: &Checksums) -> Result<()> {
 pub(super) fn check_histories<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Result<()> {
     let mut found_by = BTreeMap::<NodeId, BTreeSet<NodeId>>::new();
     for status in statuses {
-        for peer in status.metrics.keys().filter_map(|name| name.strip_prefix(DIFFERS_FROM)?.parse().ok()) {
-            found_by.entry(NodeId(peer)).or_default().insert(status.node);
+        for peer in differing_peers(status) {
+            found_by.entry(peer).or_default().insert(status.node);
         }
     }
     if found_by.is_empty() {
@@ -140,7 +137,7 @@ pub(super) fn check_histories<'a>(statuses: impl Iterator<Item = &'a NodeStatus>
 
 /// Names the nodes that do not compare themselves with the others, unless none does.
 pub(super) fn not_compared<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Option<String> {
-    let (newer, older): (Vec<_>, Vec<_>) = statuses.partition(|status| status.metrics.contains_key(DIGEST_INDEX));
+    let (newer, older): (Vec<_>, Vec<_>) = statuses.partition(|status| compares_entries(status));
     let nodes = list(older.iter().map(|status| &status.node));
     (!newer.is_empty() && !older.is_empty()).then(|| format!("node {nodes} is not compared: {OLDER_VERSION}"))
 }
@@ -151,6 +148,8 @@ fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raft_node::cluster::status::DIGEST_INDEX;
+
     use super::*;
 
     #[test]

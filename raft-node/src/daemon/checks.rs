@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_core::{Membership, NodeId};
+use raft_node::cluster::status::{CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_VALUE};
 use raft_node::kv::{Checksum, KvMonitor};
 use raft_node::{Checks, Raft};
 
@@ -16,10 +17,6 @@ use raft_node::{Checks, Raft};
 const TOPIC: u8 = b'c';
 /// How long a node goes on after it has found its store to differ, so that `verify` gets its checksum and can name it.
 const TIME_TO_TELL: Duration = Duration::from_secs(2);
-
-pub(crate) const CHECKSUM_ID: &str = "checksum.id";
-pub(crate) const CHECKSUM_INDEX: &str = "checksum.index";
-pub(crate) const CHECKSUM_VALUE: &str = "checksum.value";
 
 /// Compares the store with those of the other nodes.
 #[derive(Default)]

@@ -3,7 +3,7 @@
 
 // Each module imports only those above it.
 mod certificates;
-pub(crate) mod checks;
+mod checks;
 mod errors;
 pub(crate) mod founding;
 pub(crate) mod signals;

@@ -31,6 +31,7 @@ use super::probes::{self, Probe};
 use super::status::counters;
 use crate::client::protocol::NodeStatus;
 use crate::client::{Service, ServiceLimits};
+use crate::cluster::status::DIGEST_INDEX;
 use crate::{Durations, Raft};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -87,7 +88,7 @@ const CHECK_COUNTERS: [(&str, &str, &str); 3] = [
 /// The same for gauges.
 const CHECK_GAUGES: [(&str, &str, &str); 8] = [
     ("scrub.finished", "scrub_finished_timestamp_seconds", "When the last pass of the scrub ended; 0 if none has"),
-    ("digest.index", "digest_index", "Highest index at which another node was found equal"),
+    (DIGEST_INDEX, "digest_index", "Highest index at which another node was found equal"),
     ("digest.differing_peers", "digest_differing_peers", "Other nodes that have applied other entries"),
     ("digest.uncompared_peers", "digest_uncompared_peers", "Other nodes that are connected, but not compared"),
     ("repair.running", "repair_running", "Whether the node is being rebuilt: 1 or 0"),

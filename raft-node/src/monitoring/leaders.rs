@@ -14,9 +14,9 @@ type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 /// A leader that has been deposed and does not know yet has an older term than its successor, has members in common
 /// with it, and is not followed by a majority.
 pub fn separate_leaders(answers: &Answers) -> Option<[NodeId; 2]> {
-    let leaders: Vec<_> = answers.values().flatten().filter(|status| status.role == "leader").collect();
+    let leaders: Vec<_> = answers.values().flatten().filter(|status| status.is_leader()).collect();
     let has_majority = |leader: &NodeStatus| {
-        let voters: Vec<_> = leader.members.iter().filter(|(_, member)| member.role != "learner").collect();
+        let voters: Vec<_> = leader.members.iter().filter(|(_, member)| !member.is_learner()).collect();
         let follows = |id: &NodeId, member: &Member| {
             let is_led = |it: &NodeStatus| {
                 (it.term, it.leader, it.identity) == (leader.term, Some(leader.node), member.identity)

@@ -36,4 +36,4 @@ pub use findings::{Findings, Node};
 pub use health::{Cause, Health, Unhealthy};
 pub use leaders::separate_leaders;
 pub use monitor::Monitor;
-pub use status::{DIFFERS_FROM, DIGEST_INDEX, with_findings};
+pub use status::with_findings;

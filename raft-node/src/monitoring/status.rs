@@ -6,13 +6,9 @@ use std::time::{Duration, SystemTime};
 
 use super::findings::Findings;
 use crate::client::Service;
+use crate::cluster::status::{DIFFERS_FROM, DIGEST_INDEX};
 use crate::repair::Repair;
 use crate::{Checks, Metrics, Raft};
-
-/// Every version that compares itself has this counter.
-pub const DIGEST_INDEX: &str = "digest.index";
-/// Followed by the id of a peer with another history. The value is the index at which that was found.
-pub const DIFFERS_FROM: &str = "digest.differs_from.";
 
 type Counters = BTreeMap<String, u64>;
 

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_core::{GroupId, NodeId};
+use raft_core::NodeId;
 use raft_net::TlsIdentity;
-use raft_node_client::{Forwarder, NoResponse};
+use raft_node_client::Forwarder;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use crate::client::protocol::{Lag, NodeStatus, Request, Response};
+use crate::client::protocol::{Lag, NodeStatus};
+use crate::cluster::Miss;
+use crate::cluster::status::fetch;
 
 /// How long a member may take to answer.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -68,7 +70,7 @@ impl Survey {
 
     /// How many voters are known to run, and how many there are.
     pub(super) fn voters(&self) -> (usize, usize) {
-        let voters: Vec<_> = self.own.members.iter().filter(|(_, member)| member.role != "learner").collect();
+        let voters: Vec<_> = self.own.members.iter().filter(|(_, member)| !member.is_learner()).collect();
         let runs = |id: NodeId| {
             !matches!(self.others.get(&id), Some(Err(Unknown::NoAnswer(_)))) || self.is_heard_by_leader(id)
         };
@@ -128,15 +130,11 @@ async fn ask_all(tls: &TlsIdentity, addresses: BTreeMap<NodeId, String>) -> Answ
 }
 
 async fn ask(forwarder: &Forwarder, id: NodeId) -> Result<NodeStatus, Unknown> {
-    let why = match forwarder.ask(id, &Request::Status { group: GroupId::FIRST }, Instant::now() + PATIENCE).await {
-        Ok(Response::Done(body)) => match postcard::from_bytes(&body) {
-            Ok(status) => return Ok(status),
-            Err(error) => format!("its status cannot be decoded: {error}"),
-        },
-        Ok(Response::ShuttingDown) => "it is stopping".to_owned(),
-        Ok(Response::BadRequest(why)) | Err(NoResponse::NotSent(why) | NoResponse::MaybeSent(why)) => why,
-        Ok(other) => format!("it has replied with {other:?}"),
-        Err(NoResponse::Unsupported) => return Err(Unknown::OldVersion),
-    };
-    Err(Unknown::NoAnswer(why))
+    fetch(forwarder, id, Instant::now() + PATIENCE).await.map_err(|miss| match miss {
+        Miss::Unsupported(_) => Unknown::OldVersion,
+        // The page shows the reason under the node's name.
+        Miss::Stopping(_) => Unknown::NoAnswer("it is stopping".to_owned()),
+        Miss::NotSent(_, why) => Unknown::NoAnswer(why),
+        other => Unknown::NoAnswer(other.to_string()),
+    })
 }

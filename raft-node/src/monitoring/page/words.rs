@@ -1,6 +1,7 @@
 //! Figures and counters in words.
 
 use crate::client::protocol::NodeStatus;
+use crate::cluster::status::{DIGEST_INDEX, differing_peers};
 use crate::monitoring::text::size;
 
 /// One of the node's counters. One that it does not have is 0.
@@ -66,8 +67,7 @@ pub(super) fn expiry(end: u64, now: u64) -> String {
 
 /// The nodes that have applied other entries than this one, if there are any.
 pub(super) fn differing(status: &NodeStatus) -> Option<String> {
-    let ids = status.metrics.keys().filter_map(|key| key.strip_prefix("digest.differs_from."));
-    let named: Vec<_> = ids.map(|id| format!("node {id}")).collect();
+    let named: Vec<_> = differing_peers(status).map(|id| format!("node {id}")).collect();
     match counter(status, "digest.differing_peers") {
         0 => None,
         all if named.is_empty() => Some(count(all, "node")),
@@ -76,7 +76,7 @@ pub(super) fn differing(status: &NodeStatus) -> Option<String> {
 }
 
 pub(super) fn comparison(status: &NodeStatus) -> String {
-    let found = match (differing(status), counter(status, "digest.index")) {
+    let found = match (differing(status), counter(status, DIGEST_INDEX)) {
         (Some(others), _) => format!("differs from {others}"),
         (None, 0) => return "not compared with any node".to_owned(),
         (None, index) => format!("equal up to entry {index}"),
