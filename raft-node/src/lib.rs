@@ -1,9 +1,46 @@
-//! A Raft node: the pure core wired to a disk, a network and a state machine.
+//! Raft with its log, transport and snapshots built in. Embed it around your own state, or run the program `raft-node`, a
+//! replicated key-value store that also serves etcd's v3 API.
 //!
 //! # As a library
 //!
 //! Implement [`App`] for your state, and start a [`Replica`] in each process. Any of them takes typed commands, applies
 //! each once, and answers reads. [`testing::TestCluster`] runs several in one test.
+//!
+//! ```
+//! use raft_node::{App, NodeId, Replica, TlsIdentity, pki};
+//!
+//! #[derive(Default, serde::Serialize, serde::Deserialize)]
+//! struct Counter(u64);
+//!
+//! impl App for Counter {
+//!     type Command = u32;
+//!     type Reply = u64;
+//!
+//!     fn apply(&mut self, add: u32) -> u64 {
+//!         self.0 += u64::from(add);
+//!         self.0
+//!     }
+//! }
+//!
+//! # tokio::runtime::Runtime::new()?.block_on(async {
+//! // The certificate names the node and its cluster. It is usually made once, with `raft-node cert`.
+//! let ca = pki::CertificateAuthority::generate(pki::DEFAULT_VALIDITY)?;
+//! let node = ca.issue_node("demo", NodeId(1), pki::DEFAULT_VALIDITY)?;
+//! let tls = TlsIdentity::from_pem(&ca.credentials().cert_pem, &node.cert_pem, &node.key_pem)?;
+//! let dir = tempfile::tempdir()?;
+//!
+//! // A cluster of one. In a larger one, each node lists the addresses of all.
+//! let builder = Replica::builder(Counter::default()).tls(tls).data_dir(dir.path());
+//! # let builder = builder.listen("127.0.0.1:0".parse()?); // any free port, for the test
+//! let counter = builder.peers([(NodeId(1), "127.0.0.1:7401")]).start().await?;
+//!
+//! assert_eq!(counter.submit(5).await?, 5);
+//! assert_eq!(counter.read(|counter| counter.0).await?, 5);
+//! counter.shutdown().await?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! # })?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 //!
 //! # With a state machine of bytes
 //!
@@ -99,7 +136,9 @@
 //! # As a program
 //!
 //! The binary `raft-node` serves the replicated key-value store in [`kv`] to the clients in [`client`]; [`config`] is its
-//! configuration file.
+//! configuration file. With the default feature `etcd`, it also serves etcd's v3 API as gRPC and JSON: transactions,
+//! watches, leases, locks and elections. Use one of etcd's clients for these; `docs/etcd.md` in the repository has the
+//! set-up and the differences.
 #![forbid(unsafe_code)]
 
 pub mod client;
@@ -139,6 +178,11 @@ pub use raft_node_runtime::{
     SnapshotError, SnapshotFileError, SnapshotMetrics, SnapshotPolicy, SnapshotStats, Stage, StageTimes, Standing,
     StartError, Survivor, Timings, TransferFailure, back_up, prepare_data_dir,
 };
+
+/// Compiles and runs the example of `docs/replica.md`.
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/replica.md")]
+struct ReplicaPage;
 
 /// Compiles and runs the examples of `docs/library.md`.
 #[cfg(doctest)]

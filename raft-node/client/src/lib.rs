@@ -5,7 +5,27 @@
 //! the leader by itself. Share one client among the tasks of a program: requests on one connection share packets, so a
 //! cluster serves more of them than if each had its own.
 //!
-//! What it repeats, and what not:
+//! ```no_run
+//! use raft_core::NodeId;
+//! use raft_net::TlsIdentity;
+//! use raft_node_client::{CasOutcome, Client, ClientConfig, Consistency};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! // `raft-node cert client` makes the certificate. One address is enough: the client learns the others.
+//! let tls = TlsIdentity::load("ca.pem".as_ref(), "client-admin.pem".as_ref(), "client-admin.key".as_ref())?;
+//! let client = Client::new(ClientConfig::new([(NodeId(1), "127.0.0.1:7401".to_owned())].into(), tls))?;
+//!
+//! client.put(b"colour", b"red").await?;
+//! let revision = client.get(b"colour", Consistency::Linearizable).await?.map_or(0, |read| read.revision);
+//! if let CasOutcome::Mismatch { current } = client.cas(b"colour", revision, b"blue").await? {
+//!     println!("somebody was faster, with revision {current}");
+//! }
+//! client.close().await;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # What it repeats
 //!
 //! | what happened | reads | writes |
 //! |---|---|---|
@@ -24,12 +44,6 @@
 //!
 //! Texts that come from a node, in errors and in a status, have been made [`harmless`], so they can be printed. Keys,
 //! values and the replies of state machines are bytes, and are handed on as they are.
-//!
-//! The layers: [`protocol`] is the bytes on the wire, `link` one connection, `pending` a request on it, `nodes` all
-//! connections, `failure` says when to dial again, `lookups` resolves host names, `search` looks for the leader and
-//! decides what is repeated, `conditions` finds out why no node serves, `readers` sends reads to other nodes, `session`
-//! numbers the writes, `kv` has the methods of the key-value store.
-//! `raft_node_runtime::server` is the other end, in the node.
 #![forbid(unsafe_code)]
 
 mod conditions;
