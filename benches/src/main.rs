@@ -15,6 +15,7 @@ mod backoff;
 mod baseline;
 mod caller;
 mod cluster;
+mod comparison;
 mod engine;
 mod figures;
 mod lane;

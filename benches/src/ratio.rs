@@ -43,12 +43,6 @@ impl Ratio {
         let half = student(count - 1.0) * (variance / count).sqrt();
         Some(Ratio { guess: mean.exp(), low: (mean - half).exp(), high: (mean + half).exp() })
     }
-
-    /// Whether it is certainly (at 95 %) not 1.
-    #[allow(dead_code, reason = "the comparisons with raft-rs and openraft share this file, and need it")]
-    pub(crate) fn is_outside_noise(&self) -> bool {
-        self.low > 1.0 || self.high < 1.0
-    }
 }
 
 struct Logs {
@@ -95,6 +89,13 @@ fn student(freedom: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Ratio {
+        /// Whether it is certainly (at 95 %) not 1.
+        fn is_outside_noise(&self) -> bool {
+            self.low > 1.0 || self.high < 1.0
+        }
+    }
 
     #[test]
     fn noise_is_told_from_change() {

@@ -104,6 +104,13 @@ pub(crate) fn notes(report: &Report) -> Vec<String> {
     if !report.others.is_empty() {
         notes.push("times: this build's figure divided by the other cluster's, with the 95 % interval".to_owned());
     }
+    notes.extend(warnings(report));
+    notes
+}
+
+/// What has disturbed a run, one line each.
+pub(crate) fn warnings(report: &Report) -> Vec<String> {
+    let mut notes = Vec::new();
     notes.extend(report.rejected.iter().map(|one| format!("rejected and repeated: {}: {}", one.scenario, one.reason)));
     notes.extend(report.dropped.iter().map(|one| format!("LEFT OUT: {}: {}", one.scenario, one.reason)));
     let all = || report.rows().flat_map(|(_, scenario)| &scenario.repetitions);

@@ -131,33 +131,19 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
     values.get(values.len() / 2).copied().unwrap_or(0.0)
 }
 
-const HEADER: [&str; 8] = [
-    "batch",
-    "ours, ns a command",
-    "raft-rs, ns a command",
-    "ratio",
-    "95 %",
-    "verdict",
-    "messages a command",
-    "of raft-rs",
-];
+const HEADER: [&str; 7] =
+    ["batch", "ours, ns a command", "raft-rs, ns a command", "ratio", "95 %", "messages a command", "of raft-rs"];
 
 /// First cells of a table row; `None` if there are too few samples.
-fn row(batch: u64, samples: &[(f64, f64)]) -> Option<[String; 6]> {
+fn row(batch: u64, samples: &[(f64, f64)]) -> Option<[String; 5]> {
     let (ours, theirs): (Vec<f64>, Vec<f64>) = samples.iter().copied().unzip();
     let ratio = Ratio::of_pairs(&ours, &theirs)?;
-    let verdict = match ratio.is_outside_noise() {
-        false => "not certain",
-        true if ratio.guess < 1.0 => "ahead",
-        true => "behind",
-    };
     Some([
         batch.to_string(),
         format!("{:.0}", median(ours.iter().copied())),
         format!("{:.0}", median(theirs.iter().copied())),
         format!("{:.3}", ratio.guess),
         format!("{:.3} .. {:.3}", ratio.low, ratio.high),
-        verdict.to_owned(),
     ])
 }
 

@@ -21,13 +21,12 @@ pub(crate) struct Row {
 /// Reads a figure from a repetition.
 type Figure = fn(&Measured) -> f64;
 
-const HEADER: [&str; 12] = [
+const HEADER: [&str; 11] = [
     "clients",
     "ours, op/s",
     "openraft, op/s",
     "ratio",
     "95 %",
-    "verdict",
     "ours, p50 us",
     "openraft, p50 us",
     "ours, p99 us",
@@ -46,14 +45,8 @@ impl Row {
         Ratio::of_pairs(&rates(&self.ours), &rates(&self.theirs))
     }
 
-    fn cells(&self) -> [String; 12] {
+    fn cells(&self) -> [String; 11] {
         let ratio = self.ratio();
-        let verdict = match ratio {
-            Some(ratio) if !ratio.is_outside_noise() => "not certain",
-            Some(ratio) if ratio.guess > 1.0 => "ahead",
-            Some(_) => "behind",
-            None => "too few values",
-        };
         let both = |figure: Figure, digits: usize| {
             [&self.ours, &self.theirs].map(|all| format!("{:.digits$}", median(all, figure)))
         };
@@ -67,7 +60,6 @@ impl Row {
             their_rate,
             ratio.map_or("-".to_owned(), |ratio| format!("{:.3}", ratio.guess)),
             ratio.map_or("-".to_owned(), |ratio| format!("{:.3} .. {:.3}", ratio.low, ratio.high)),
-            verdict.to_owned(),
             p50,
             their_p50,
             p99,
@@ -93,7 +85,7 @@ fn median(all: &[Measured], figure: Figure) -> f64 {
 
 /// Prints the table, and writes the figures into the folder `RAFT_BENCH_OUT` if that is set.
 pub(crate) fn show(args: &Args, started: &str, workers: usize, rows: &[Row]) -> Result<()> {
-    let cells: Vec<[String; 12]> = rows.iter().map(Row::cells).collect();
+    let cells: Vec<[String; 11]> = rows.iter().map(Row::cells).collect();
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN).set_header(HEADER).add_rows(&cells);
     table.column_iter_mut().for_each(|column| column.set_cell_alignment(CellAlignment::Right));
@@ -109,7 +101,7 @@ fn save(
     started: &str,
     (args, workers): (&Args, usize),
     rows: &[Row],
-    cells: &[[String; 12]],
+    cells: &[[String; 11]],
 ) -> Result<()> {
     let figures: [(&str, Figure); 4] =
         [("op_per_second", |m| m.rate), ("p50_us", |m| m.p50), ("p99_us", |m| m.p99), ("cpu_us", |m| m.cpu)];

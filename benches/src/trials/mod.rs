@@ -5,7 +5,7 @@
 
 mod catchup;
 mod client;
-mod etcd_api;
+pub(crate) mod etcd_api;
 mod failover;
 mod flame;
 mod fleet;

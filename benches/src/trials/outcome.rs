@@ -27,12 +27,15 @@ pub(crate) struct Outcome {
     trial: String,
     pub(super) started: String,
     pub(super) commit: String,
-    machine: Machine,
+    pub(crate) machine: Machine,
     /// What the host of a virtual machine took from it during the trial.
-    pub(super) stolen_percent: Option<Steal>,
+    pub(crate) stolen_percent: Option<Steal>,
     settings: BTreeMap<String, String>,
     header: Vec<String>,
     rows: Vec<Vec<String>>,
+    /// What the columns mean.
+    #[serde(default)]
+    legend: Option<String>,
     /// Every value that went into the table.
     pub(super) samples: Samples,
     #[serde(default)]
@@ -103,6 +106,11 @@ impl Outcome {
         self.notes.push(note.into());
     }
 
+    /// Says what the columns of the table mean.
+    pub(super) fn legend(&mut self, legend: &str) {
+        self.legend = Some(legend.to_owned());
+    }
+
     /// Makes the trial fail. Its figures are shown all the same.
     pub(super) fn fail(&mut self, why: String) {
         self.failures.push(why);
@@ -144,10 +152,16 @@ impl Outcome {
         shown
     }
 
-    /// What a reader must know to judge the table, one line each.
+    /// The cells below this title of the table.
+    pub(super) fn column(&self, title: &str) -> Vec<&str> {
+        let at = self.header.iter().position(|other| other == title);
+        self.rows.iter().filter_map(|row| Some(row.get(at?)?.as_str())).collect()
+    }
+
+    /// What a reader must know to judge the figures, apart from the machine. One line each.
     pub(crate) fn notes(&self) -> Vec<String> {
         let settings: Vec<String> = self.settings.iter().map(|(name, value)| format!("{name}: {value}")).collect();
-        let mut notes = vec![format!("machine: {}", self.machine), settings.join("; ")];
+        let mut notes = vec![settings.join("; ")];
         notes.extend(self.stolen_percent.map(|steal| steal.to_string()));
         notes.extend(self.notes.iter().cloned());
         notes
@@ -155,7 +169,10 @@ impl Outcome {
 
     /// The outcome as text.
     pub(super) fn render(&self) -> String {
-        format!("\n{}\n\n{}", self.table(), self.notes().join("\n"))
+        let mut lines = vec![format!("machine: {}", self.machine)];
+        lines.extend(self.legend.clone());
+        lines.extend(self.notes());
+        format!("\n{}\n\n{}", self.table(), lines.join("\n"))
     }
 
     /// The figures of an earlier run beside those of this one, as text.

@@ -6,7 +6,7 @@
 mod client;
 mod gauge;
 mod loads;
-mod report;
+pub(crate) mod report;
 mod side;
 mod watch;
 

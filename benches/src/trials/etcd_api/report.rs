@@ -1,7 +1,10 @@
-//! The table, and the verdict on each aim.
+//! The table of all figures, and the shorter ones for the documentation.
+
+use clap::ValueEnum as _;
 
 use super::Args;
 use super::loads::Load;
+use crate::comparison::{self, Rounds};
 use crate::figures::Summary;
 use crate::peers::members::QUOTA;
 use crate::ratio::Ratio;
@@ -46,49 +49,6 @@ const P99: Figure = |one| Some(one.latency.p99);
 const RESIDENT: Figure = |one| Some(one.resident? as f64 / 1e6);
 const ANONYMOUS: Figure = |one| Some(one.anonymous? as f64 / 1e6);
 
-/// What our figure, divided by etcd's, should be.
-#[derive(Clone, Copy)]
-enum Bound {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
-const AIMS: [(Load, &str, Figure, Bound); 6] = [
-    (Load::Put, "puts a second", RATE, Bound::AtLeast(5.0)),
-    (Load::Get, "gets a second", RATE, Bound::AtLeast(3.0)),
-    (Load::LonePut, "p50 of a lone put", P50, Bound::AtMost(0.7)),
-    (Load::Watch, "p99 from put to event", P99, Bound::AtMost(1.0)),
-    (Load::List, "pages a second", RATE, Bound::AtLeast(1.0)),
-    (Load::List, "RSS while listing", RESIDENT, Bound::AtMost(0.5)),
-];
-/// The aims for lists are for so many keys.
-const MANY_KEYS: u32 = 1_000_000;
-
-impl Bound {
-    /// An aim is met or missed only if the whole interval says so.
-    fn verdict(self, ratio: Option<Ratio>) -> &'static str {
-        let Some(Ratio { low, high, .. }) = ratio else { return "unknown" };
-        let holds = |times| match self {
-            Bound::AtLeast(bound) => times >= bound,
-            Bound::AtMost(bound) => times <= bound,
-        };
-        match (holds(low), holds(high)) {
-            (true, true) => "met",
-            (false, false) => "missed",
-            _ => "not certain",
-        }
-    }
-}
-
-impl std::fmt::Display for Bound {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Bound::AtLeast(bound) => write!(f, "at least {bound}"),
-            Bound::AtMost(bound) => write!(f, "at most {bound}"),
-        }
-    }
-}
-
 impl Row {
     /// Our figure divided by etcd's.
     fn times(&self, figure: Figure) -> Option<Ratio> {
@@ -126,7 +86,7 @@ pub(super) fn write(args: &Args, version: &str, rows: &[Row], outcome: &mut Outc
     for row in rows {
         for (name, all) in [OURS, ETCD].into_iter().zip(&row.sides) {
             outcome.row(row.cells(name, all));
-            outcome.samples.add_repetitions(&format!("{}, {} keys, {name}", row.load.name(), row.keys), all);
+            outcome.samples.add_repetitions(&measurement(row.load, &row.keys.to_string(), name), all);
         }
     }
     outcome.setting("rounds", format!("{} of {} s", args.rounds(), args.seconds));
@@ -138,7 +98,7 @@ pub(super) fn write(args: &Args, version: &str, rows: &[Row], outcome: &mut Outc
          majority, clients on plain TCP; only this build encrypts between nodes",
         QUOTA >> 30
     ));
-    outcome.note(
+    outcome.legend(
         "medians; ±: half the range; CPU, RSS: of all 3 nodes; without files: RSS without mapped files, such as etcd's database; \
          refused, failed: sums; times: this build's figure divided by etcd's, with the 95 % interval",
     );
@@ -151,49 +111,101 @@ pub(super) fn write(args: &Args, version: &str, rows: &[Row], outcome: &mut Outc
             "warning: in {disturbed} of {all} repetitions the host and other programs had more than {percent:.0} % of the machine"
         ));
     }
-    verdicts(rows).into_iter().for_each(|verdict| outcome.note(verdict));
 }
 
-/// A line for each aim whose load was measured.
-fn verdicts(rows: &[Row]) -> Vec<String> {
-    let line = |(load, what, figure, bound): (Load, &str, Figure, Bound)| {
-        let judged = |row: &Row| {
-            let times = row.times(figure);
-            let is_meant = load != Load::List || row.keys >= MANY_KEYS;
-            let verdict = if is_meant { bound.verdict(times) } else { "too few keys for the aim" };
-            format!("{} with {} keys, {verdict}", ratio(times), row.keys)
-        };
-        let all: Vec<String> = rows.iter().filter(|row| row.load == load).map(judged).collect();
-        (!all.is_empty()).then(|| format!("aim: {what} {bound} times etcd's: {}", all.join("; ")))
+/// The name under which the samples of one side are kept.
+fn measurement(load: Load, keys: &str, cluster: &str) -> String {
+    format!("{}, {keys} keys, {cluster}", load.name())
+}
+
+/// For the documentation: a table for each number of keys, with the memory that both sides ended with.
+pub(crate) fn comparisons(outcome: &Outcome) -> Vec<String> {
+    let mut sizes = outcome.column("keys");
+    sizes.dedup();
+    sizes.into_iter().filter_map(|keys| comparison_with(keys, outcome)).collect()
+}
+
+fn comparison_with(keys: &str, outcome: &Outcome) -> Option<String> {
+    let samples =
+        |load, cluster, figure| outcome.samples.of(&format!("{}, {figure}", measurement(load, keys, cluster)));
+    let rounds =
+        |load, cluster| Rounds { rates: samples(load, cluster, "op/s"), p99: samples(load, cluster, "p99 us") };
+    let was_measured = |load: &Load| !samples(*load, OURS, "op/s").is_empty();
+    let loads: Vec<Load> = Load::value_variants().iter().copied().filter(was_measured).collect();
+    let last = *loads.last()?;
+    let rows = loads.into_iter().map(|load| comparison::Row {
+        load: load.name().to_owned(),
+        is_rate_given: load == Load::Watch,
+        ours: rounds(load, OURS),
+        theirs: rounds(load, ETCD),
+    });
+    let megabytes = |cluster, figure| shown(Summary::of(samples(last, cluster, figure)).map(|all| all.median / 1e6), 0);
+    let memory = |cluster| {
+        format!("{} MB ({} without mapped files)", megabytes(cluster, "resident B"), megabytes(cluster, "own_memory B"))
     };
-    AIMS.into_iter().filter_map(line).collect()
+    Some(format!(
+        "With {keys} keys:\n\n{}\n\nMemory of all nodes in the last load: ours {}, etcd {}.",
+        comparison::table(ETCD, rows),
+        memory(OURS),
+        memory(ETCD)
+    ))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
+pub(crate) mod tests {
+    use clap::Parser as _;
 
-    fn row(load: Load, keys: u32, ours: [u32; 3]) -> Row {
-        let round = |figure: u32| Repetition {
-            throughput: figure.into(),
-            resident: Some(figure.into()),
-            ..Repetition::default()
+    use super::*;
+    use crate::trials::Command;
+
+    /// A run with two numbers of keys, in which the host disturbed etcd's rounds.
+    pub(crate) fn outcome() -> Outcome {
+        let side = |throughput, p99, megabytes: u64, foreign_cpu| {
+            let mut round = Repetition {
+                throughput,
+                resident: Some(megabytes * 1_000_000),
+                anonymous: Some(megabytes * 500_000),
+                foreign_cpu,
+                ..Repetition::default()
+            };
+            round.latency.p99 = p99;
+            vec![round; 2]
         };
-        Row { load, keys, sides: [ours, [100; 3]].map(|side| side.map(round).to_vec()) }
+        let row = |load, keys, megabytes| Row {
+            load,
+            keys,
+            sides: [side(300.0, 2500.0, megabytes, None), side(200.0, 40_000.0, 800, Some(0.5))],
+        };
+        let rows = [row(Load::Watch, 1000, 100), row(Load::Put, 1000, 400), row(Load::Put, 2000, 600)];
+        let line = "raft-load etcd-api --program none --dir none";
+        let crate::Cli::Trial(Command::EtcdApi(args)) = crate::Cli::parse_from(line.split(' ')) else {
+            panic!("{line}")
+        };
+        let mut outcome = Outcome::new("etcd-api", ".".as_ref(), &HEADER);
+        write(&args, "3.5.16", &rows, &mut outcome);
+        outcome
     }
 
     #[test]
-    fn an_aim_is_judged_by_the_whole_interval() {
-        let of_puts = |ours| verdicts(&[row(Load::Put, 1000, ours)]).concat();
-        assert_eq!(
-            of_puts([600; 3]),
-            "aim: puts a second at least 5 times etcd's: 6.00 (6.00 .. 6.00) with 1000 keys, met"
-        );
-        for (ours, verdict) in [([400, 401, 402], "missed"), ([450, 600, 750], "not certain"), ([0, 9, 9], "unknown")] {
-            assert!(of_puts(ours).ends_with(verdict), "{ours:?}");
-        }
-        let lists = verdicts(&[row(Load::List, 1000, [40; 3]), row(Load::List, MANY_KEYS, [40; 3])]);
-        assert!(lists[0].contains("too few keys") && lists[0].ends_with("missed"), "{lists:?}");
-        assert!(lists[1].starts_with("aim: RSS") && lists[1].ends_with(" met"), "{lists:?}");
+    fn each_number_of_keys_gets_a_table() {
+        let tables = comparisons(&outcome());
+        let first = "With 1000 keys:
+
+| load | ours, op/s | etcd, op/s | ratio | ours, p99 | etcd, p99 |
+|---|--:|--:|--:|--:|--:|
+| events, 1000 watchers | 300 | 200 | - | 2.5 ms | 40 ms |
+| put, 256 clients | 300 | 200 | 1.50 (1.50 .. 1.50) | 2.5 ms | 40 ms |
+
+Memory of all nodes in the last load: ours 400 MB (200 without mapped files), etcd 800 MB (400 without mapped files).";
+        assert_eq!(tables.len(), 2);
+        assert_eq!(tables[0], first);
+        assert!(tables[1].starts_with("With 2000 keys") && !tables[1].contains("watchers"), "{}", tables[1]);
+    }
+
+    #[test]
+    fn the_legend_is_shown_only_with_the_columns_that_it_explains() {
+        let outcome = outcome();
+        assert!(outcome.render().contains("half the range"));
+        assert!(!outcome.notes().concat().contains("half the range"));
     }
 }
