@@ -17,7 +17,8 @@
 //! Limits on keys, values and sessions are constants of the format, because every node must come to the same verdict on the same
 //! command. A node may refuse more at its edge (see [`Command::check`]), before a command gets into the log.
 
-// Each folder imports only those before it: `history`, `buffer`, `db`, `store`.
+// Each folder imports only those before it: `history`, `base`, `buffer`, `db`, `store`.
+mod base;
 mod buffer;
 mod db;
 #[cfg(test)]
@@ -27,13 +28,13 @@ pub mod history;
 #[cfg(test)]
 mod simulated;
 mod store;
-#[cfg(test)]
-mod testing;
 
+pub use base::error::KvError;
+pub use base::identity::KvIdentity;
 #[doc(hidden)]
-pub use db::monitor::Checksum;
-pub use db::monitor::KvMonitor;
-pub use db::open::{KvError, KvIdentity, KvOptions};
+pub use base::monitor::Checksum;
+pub use base::monitor::KvMonitor;
+pub use db::open::KvOptions;
 pub use raft_node_api::kv::{
     Answer, Command, DecodeError, Item, MAX_KEY_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ITEMS, MAX_SESSION_REPLIES,
     MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply,

@@ -16,16 +16,16 @@ use rocksdb::DB;
 ///
 /// More than twice the number that a compaction [begins with](super::tuning::BUFFERS_AT_ONCE): these count until it ends,
 /// and by then a compaction that just keeps up has been joined by as many again.
-const LIMITED_FROM: u64 = 30;
+pub(crate) const LIMITED_FROM: u64 = 30;
 /// The limit, in bytes of entries a second, with [`LIMITED_FROM`] waiting buffers.
 const FIRST_LIMIT: f64 = 128e6;
 /// So many more waiting buffers halve the limit.
 const HALVED_BY: f64 = 4.0;
 /// With so many waiting buffers, few are written before they are full. Otherwise few writes could make many small files,
 /// and so a low limit.
-const SELDOM_EARLY_FROM: u64 = 36;
+pub(crate) const SELDOM_EARLY_FROM: u64 = 36;
 /// Least time from the last flush to such an early one. It must come in the end: compactions may need the room of the log.
-const SELDOM: Duration = Duration::from_secs(10);
+pub(crate) const SELDOM: Duration = Duration::from_secs(10);
 /// With so many, RocksDB takes no more until a compaction has ended. It holds up a batch with one less.
 pub(super) const MOST_BUFFERS: u8 = 56;
 /// Longest wait of one batch, and so until the end of a compaction is noticed.
@@ -105,12 +105,7 @@ impl Throttle {
 
 #[cfg(test)]
 mod tests {
-    use raft_core::{Entries, EntryKind, Segment, Term};
-
     use super::*;
-    use crate::kv::testing::{open, wait_until, write};
-    use crate::kv::{Command, KvStore};
-    use crate::{Replies, StateMachine, Work};
 
     const MB: usize = 1_000_000;
 
@@ -179,61 +174,5 @@ mod tests {
             (0..32).for_each(|_| now += throttle.admit(1 << 20, now));
         }
         assert_eq!((now - begin).as_secs() / 60, 2);
-    }
-
-    /// Flushes a buffer that has the same keys each time.
-    fn flush(store: &mut KvStore) {
-        write(store, (0..100u64).map(|key| Command::Put { key: &key.to_be_bytes(), value: b"v" }.encode()));
-    }
-
-    /// A store in which so many buffers wait for a compaction that does not come.
-    fn behind(buffers: u64) -> (tempfile::TempDir, KvStore) {
-        let dir = tempfile::tempdir().unwrap();
-        let mut store = open(dir.path());
-        store.db.set_options(&[("disable_auto_compactions", "true")]).unwrap();
-        while waiting(&store.db) < buffers {
-            flush(&mut store);
-        }
-        (dir, store)
-    }
-
-    fn catch_up(store: &KvStore) {
-        store.db.set_options(&[("disable_auto_compactions", "false")]).unwrap();
-        wait_until("compacted", || waiting(&store.db) < LIMITED_FROM);
-    }
-
-    /// Puts 100 kB. Returns whether the store took that to be prompt.
-    fn put(store: &mut KvStore) -> bool {
-        let puts = vec![Command::Put { key: b"k", value: &[0; 1000] }.encode(); 100];
-        let entries: Entries =
-            Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &puts).unwrap().into();
-        let is_prompt = store.is_prompt(Work::Apply(&entries));
-        store.apply(&entries, &mut Replies::new(false)).unwrap();
-        is_prompt
-    }
-
-    #[test]
-    fn a_store_waits_until_compactions_have_caught_up_and_says_so_before() {
-        let (_dir, mut store) = behind(54);
-        let begin = Instant::now();
-        assert_eq!([(); 5].map(|()| put(&mut store)), [false; 5]);
-        assert!(begin.elapsed() >= Duration::from_millis(200), "400 kB at 2 MB a second");
-        catch_up(&store);
-        put(&mut store);
-        assert!(put(&mut store), "without another flush");
-    }
-
-    #[test]
-    fn small_files_are_seldom_added_to_a_large_backlog() {
-        let (_dir, mut store) = behind(SELDOM_EARLY_FROM);
-        let begin = Instant::now();
-        flush(&mut store);
-        put(&mut store);
-        store.persist().unwrap();
-        assert!(store.flushing.is_none() || begin.elapsed() >= SELDOM);
-        assert!(may_flush_early(u64::MAX, SELDOM));
-        catch_up(&store);
-        store.persist().unwrap();
-        wait_until("durable", || store.durable() == Some(store.applied()));
     }
 }

@@ -23,10 +23,10 @@ use raft_core::GroupId;
 use raft_node_runtime::Reserve;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB};
 
-use super::monitor::KvMonitor;
 use super::open::KvOptions;
 use super::tuning::{BLOB_FILE_BYTES, level_bytes};
 use crate::kv::MAX_VALUE_BYTES;
+use crate::kv::base::monitor::KvMonitor;
 
 /// Time between two looks at the database while there is nothing to do.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ const RELOCATE: &str = "enable_blob_garbage_collection";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Usage {
     /// Size of the files with the keys and the small values.
-    tables: u64,
+    pub(crate) tables: u64,
     /// Size of the blob files.
     pub(crate) blobs: u64,
     /// The part of `blobs` that RocksDB knows to be obsolete.
@@ -366,6 +366,24 @@ impl Collector {
     pub(crate) fn sweep_before(&self, space: GroupId) {
         // If the thread has panicked, that has been printed.
         let _ = self.restored.as_ref().map(|restored| restored.send(space));
+    }
+}
+
+#[cfg(test)]
+impl Collector {
+    /// What each [`Hold`] refers to.
+    pub(crate) fn holds(&self) -> Arc<()> {
+        self.holds.clone()
+    }
+
+    /// Ends the thread, as if the node had stopped.
+    pub(crate) fn stop(&mut self) {
+        self.restored = None;
+    }
+
+    /// Relocates all values, on this thread.
+    pub(crate) fn fails_to_relocate(&self) -> bool {
+        Job::Relocate { files: 2, all: 1 }.run(&self.db).is_err()
     }
 }
 

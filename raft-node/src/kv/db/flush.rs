@@ -13,10 +13,11 @@ use rocksdb::{DB, ErrorKind, WriteBatch};
 
 use super::collector::{Usage, room_for_tables};
 use super::layout::{applied_entry, data_key, session_key, tagged_key, write_options};
-use super::monitor::KvMonitor;
-use super::open::{KvError, KvOptions};
+use super::open::KvOptions;
 use super::tables::TableError;
 use super::{files, ingestion};
+use crate::kv::base::error::KvError;
+use crate::kv::base::monitor::KvMonitor;
 use crate::kv::buffer::Buffer;
 
 /// A buffer that takes no more changes, and the last entry that it contains.

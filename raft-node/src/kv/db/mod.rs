@@ -6,9 +6,10 @@ pub(super) mod files;
 pub(super) mod flush;
 pub(super) mod ingestion;
 pub(super) mod layout;
-pub(super) mod monitor;
 pub(super) mod open;
 pub(super) mod record;
 pub(super) mod scrub;
 pub(super) mod tables;
+#[cfg(test)]
+pub(super) mod testing;
 pub(super) mod tuning;

@@ -3,33 +3,19 @@
 use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use raft_core::{GroupId, LogIndex, NodeId};
+use raft_core::{GroupId, NodeId};
 use raft_storage::{FramingError, check_framing, cut_unfinished_write};
-use rocksdb::{DB, ErrorKind, IteratorMode, WriteBatch};
+use rocksdb::{DB, IteratorMode, WriteBatch};
 
 use super::collector::Usage;
 use super::files;
 use super::layout::{PREFIX, group_key, write_options};
 use super::tuning::database_options;
 use crate::Damage;
-
-/// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2,
-/// and one that may have history 3. So older versions can open it for as long as possible.
-const FORMAT: u32 = 3;
-const RESTORED: u32 = 2;
-const NEW: u32 = 1;
-
-/// The cluster and the node that a store's directory belongs to. Written when the directory is created, and compared at
-/// every later opening.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KvIdentity {
-    /// Name of the cluster.
-    pub cluster: String,
-    /// The node.
-    pub node: NodeId,
-}
+use crate::kv::base::error::KvError;
+use crate::kv::base::identity::{FORMAT, KvIdentity, NEW, RESTORED};
 
 /// Settings of the store's RocksDB.
 #[derive(Clone, Debug)]
@@ -59,112 +45,6 @@ impl Default for KvOptions {
             max_replay_bytes: 64 << 20,
             block_cache_bytes: 32 << 20,
             value_cache_bytes: 8 << 20,
-        }
-    }
-}
-
-/// Why the store cannot be opened, or cannot go on. Trying again does not help until the cause is removed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum KvError {
-    /// Another process (or another store of this one) has it open.
-    #[error("{}: the state machine's directory is in use by another process", dir.display())]
-    InUse {
-        /// The directory.
-        dir: PathBuf,
-    },
-    /// The directory holds something else.
-    #[error("{}: not a directory of this state machine: {why}", dir.display())]
-    NotOurs {
-        /// The directory.
-        dir: PathBuf,
-        /// What was found.
-        why: String,
-    },
-    /// The directory belongs to another node or cluster.
-    #[error(
-        "{}: this state machine belongs to node {} of cluster `{}`, not to node {} of cluster `{}`",
-        dir.display(), found.node, found.cluster, expected.node, expected.cluster
-    )]
-    WrongIdentity {
-        /// The directory.
-        dir: PathBuf,
-        /// The identity that the store was opened with.
-        expected: KvIdentity,
-        /// The directory's identity.
-        found: KvIdentity,
-    },
-    /// A newer version wrote it.
-    #[error("{}: format {found} is newer than {FORMAT}, the newest that this version knows", dir.display())]
-    NewerFormat {
-        /// The directory.
-        dir: PathBuf,
-        /// Its format.
-        found: u32,
-    },
-    /// Its content contradicts itself.
-    #[error("{}: damaged: {what}", dir.display())]
-    Damaged {
-        /// The directory.
-        dir: PathBuf,
-        /// What is wrong, and where.
-        what: String,
-    },
-    /// The first entry to be applied does not follow on the applied index.
-    #[error("entries from {first} on do not follow on the applied index {applied}")]
-    Gap {
-        /// First index of the entries.
-        first: LogIndex,
-        /// Index of the last entry that the store contains.
-        applied: LogIndex,
-    },
-    /// The directory, or a file in it, cannot be read or written.
-    #[error("{}: {source}", dir.display())]
-    Directory {
-        /// The directory.
-        dir: PathBuf,
-        /// What the operating system says.
-        source: io::Error,
-    },
-    /// An earlier flush or compaction failed: what was applied since then can never be written out.
-    #[error("{}: an earlier flush or compaction failed: {why}", dir.display())]
-    FlushFailed {
-        /// The directory.
-        dir: PathBuf,
-        /// What RocksDB or the operating system said then.
-        why: String,
-    },
-    /// The store has failed earlier, or in the background.
-    #[error("{}: {why}", dir.display())]
-    #[non_exhaustive]
-    Failed {
-        /// The directory.
-        dir: PathBuf,
-        /// What failed.
-        why: String,
-    },
-    /// RocksDB failed.
-    #[error("{}: {doing}: {source}", dir.display())]
-    Database {
-        /// The directory.
-        dir: PathBuf,
-        /// What was being done.
-        doing: &'static str,
-        /// What RocksDB says.
-        source: rocksdb::Error,
-    },
-}
-
-impl KvError {
-    /// Whether files of the store are damaged or missing. A restart is no remedy: replace the node as if its disk was
-    /// lost.
-    pub fn is_damage(&self) -> bool {
-        match self {
-            KvError::Damaged { .. } => true,
-            KvError::Database { source, .. } => {
-                source.kind() == ErrorKind::Corruption || source.as_ref().contains("No such file or directory")
-            }
-            _ => false,
         }
     }
 }

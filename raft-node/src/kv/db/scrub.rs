@@ -5,8 +5,9 @@ use std::sync::Weak;
 use raft_storage::{Pace, scrub_database};
 use rocksdb::{DB, ReadOptions};
 
-use super::monitor::KvMonitor;
-use super::open::{KvError, check_blob_files, check_table_files};
+use super::open::{check_blob_files, check_table_files};
+use crate::kv::base::error::KvError;
+use crate::kv::base::monitor::KvMonitor;
 
 /// Bytes that are read with one iterator. It keeps old files alive, so none is held during a pause.
 const PIECE: u64 = 256 << 10;

@@ -9,7 +9,7 @@ use std::path::Path;
 use rocksdb::{Options, SstFileWriter};
 
 use super::files::Files;
-use super::open::KvError;
+use crate::kv::base::error::KvError;
 
 /// Size at which a file is complete, in bytes.
 pub(crate) const FILE_BYTES: u64 = 16 << 20;

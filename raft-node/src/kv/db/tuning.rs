@@ -157,10 +157,12 @@ mod tests {
     use std::cell::Cell;
     use std::fs;
 
+    use raft_core::NodeId;
     use rocksdb::DB;
 
     use super::*;
-    use crate::kv::testing::try_open;
+    use crate::kv::base::identity::KvIdentity;
+    use crate::kv::db::open::open;
 
     thread_local! {
         /// An option that RocksDB gets besides the others, on this thread.
@@ -170,11 +172,13 @@ mod tests {
     #[test]
     fn an_option_that_rocksdb_refuses_fails_the_open() {
         let dir = tempfile::tempdir().unwrap();
+        let identity = KvIdentity { cluster: "test".into(), node: NodeId(1) };
+        let try_open = || open(dir.path(), &identity, &KvOptions::default());
         FURTHER.set("no_such_option=true");
-        let error = try_open(dir.path()).err().expect("it is refused");
+        let error = try_open().expect_err("it is refused");
         assert!(error.to_string().contains("no_such_option") && !error.is_damage(), "{error}");
         FURTHER.set("");
-        try_open(dir.path()).unwrap();
+        try_open().unwrap();
     }
 
     /// The options that RocksDB has understood, as it saves them. What they bring, only benchmarks show.

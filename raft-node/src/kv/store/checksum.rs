@@ -14,8 +14,8 @@ use raft_storage::background::yield_to_others;
 
 use super::KvStore;
 use crate::kv::Command;
-use crate::kv::db::monitor::Checksum;
-use crate::kv::db::open::KvError;
+use crate::kv::base::error::KvError;
+use crate::kv::base::monitor::Checksum;
 
 /// The id of a request is added to this. A session would need an index of nearly 2^50 to have such an id.
 const FIRST_SESSION: u64 = u64::MAX << 32;
@@ -104,8 +104,9 @@ mod tests {
     use raft_core::{EntryKind, Segment, Term};
 
     use super::*;
+    use crate::kv::db::testing::wait_until;
     use crate::kv::history::{self, Command as History, Query};
-    use crate::kv::testing::{open, wait_until};
+    use crate::kv::store::testing::open;
     use crate::{Replies, StateMachine as _};
 
     fn put(key: &str, value: &str) -> Bytes {

@@ -4,9 +4,9 @@ use raft_node_api::kv::{check_key, key_of_usual_put};
 use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 
 use super::KvStore;
+use crate::kv::base::error::KvError;
 use crate::kv::buffer::records::Change;
 use crate::kv::db::layout::{data_key, group_key};
-use crate::kv::db::open::KvError;
 use crate::kv::db::record::Record;
 use crate::kv::history::is_marked;
 use crate::kv::{Command, Query};
@@ -184,7 +184,7 @@ mod tests {
 
     use super::*;
     use crate::kv::buffer::{AT_ONCE, PREFETCHED};
-    use crate::kv::testing::open;
+    use crate::kv::store::testing::open;
     use crate::{Replies, StateMachine};
 
     fn put(key: usize) -> Bytes {

@@ -9,6 +9,8 @@ mod lookup;
 mod scan;
 mod snapshot;
 mod staging;
+#[cfg(test)]
+mod testing;
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -21,6 +23,9 @@ use raft_node_api::kv::check_key;
 use raft_storage::{Pace, head_start};
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
 
+use crate::kv::base::error::KvError;
+use crate::kv::base::identity::KvIdentity;
+use crate::kv::base::monitor::KvMonitor;
 use crate::kv::buffer::recent::Recent;
 use crate::kv::buffer::{AT_ONCE, Buffer, OVERHEAD};
 use crate::kv::db::backpressure::{Stall, Throttle, may_flush_early, stall, waiting};
@@ -29,8 +34,7 @@ use crate::kv::db::files;
 use crate::kv::db::flush::{Flusher, Full};
 use crate::kv::db::ingestion::URGENT_FROM;
 use crate::kv::db::layout::{APPLIED, PREFIX, SESSION, group_key};
-use crate::kv::db::monitor::KvMonitor;
-use crate::kv::db::open::{self, KvError, KvIdentity, KvOptions};
+use crate::kv::db::open::{self, KvOptions};
 use crate::kv::db::record::Record;
 use crate::kv::db::scrub::scrub;
 use crate::kv::history::{Phase, is_marked};

@@ -10,9 +10,9 @@ use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::KvStore;
 use super::lookup::Reach;
+use crate::kv::base::error::KvError;
 use crate::kv::buffer::Changed;
 use crate::kv::db::layout::{DATA, PREFIX, group_key};
-use crate::kv::db::open::KvError;
 use crate::kv::db::record::Record;
 use crate::kv::{Answer, Item, MAX_SCAN_BYTES, MAX_SCAN_ITEMS};
 

@@ -21,14 +21,16 @@ use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
 use super::scan::walk;
 use super::{KvStore, history, load_session};
+use crate::kv::base::error::KvError;
+use crate::kv::base::identity::KvIdentity;
+use crate::kv::base::monitor::KvMonitor;
 use crate::kv::buffer::{Buffer, Changed};
 use crate::kv::db::collector::Hold;
 use crate::kv::db::files::Files;
 use crate::kv::db::layout::{
     BY_KEY, CHANGE, DATA, HISTORY, META, PREFIX, SESSION, STATE_KEY, applied_entry, group_key, write_options,
 };
-use crate::kv::db::monitor::KvMonitor;
-use crate::kv::db::open::{KvError, KvIdentity, KvOptions, allows_history, encode_identity, identity_key};
+use crate::kv::db::open::{KvOptions, allows_history, encode_identity, identity_key};
 use crate::kv::db::record::{ChangeId, Record, by_key};
 use crate::kv::db::tables::{FILE_BYTES, TableError, Tables};
 use crate::kv::db::tuning::database_options;

@@ -8,8 +8,9 @@ use parking_lot::Mutex;
 use raft_core::GroupId;
 
 use super::snapshot::{next_space, read};
+use crate::kv::base::error::KvError;
 use crate::kv::db::files::Files;
-use crate::kv::db::open::{KvError, KvOptions};
+use crate::kv::db::open::KvOptions;
 use crate::{RestoreError, Staged, Stager};
 
 /// Shared by the store and the threads that receive snapshots.

@@ -12,7 +12,7 @@ use super::super::open::KvOptions;
 use super::super::tuning::{BUFFERS_AT_ONCE, database_options};
 use super::*;
 use crate::kv::buffer::{Buffer, LARGE_VALUE_BYTES};
-use crate::kv::testing::{self, wait_until, write};
+use crate::kv::db::testing::wait_until;
 
 const SPACE: GroupId = GroupId::FIRST;
 const LAST_LEVEL: i32 = 6;
@@ -192,12 +192,4 @@ fn nothing_is_ingested_while_compactions_are_far_behind() {
         assert!((0..10 * BUFFERS_AT_ONCE).any(|_| (ingest(&db, &next), !suits(&db, &next)).1), "{limit}");
         wait_until("compacted", || suits(&db, &next));
     }
-}
-
-#[test]
-fn a_store_ingests_its_buffers() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut store = testing::open(dir.path());
-    write(&mut store, (0..100).map(|key| crate::kv::Command::Put { key: &[key], value: b"v" }.encode()));
-    assert!(store.db.latest_sequence_number() < 100, "a batch takes one for each key");
 }

@@ -9,8 +9,8 @@ use raft_core::LogId;
 use super::Stop;
 use super::txn::MAX_REPLY;
 use crate::kv::KvStore;
+use crate::kv::base::error::KvError;
 use crate::kv::db::layout::{DATA, LEASE_KEY, LEASED, META};
-use crate::kv::db::open::KvError;
 use crate::kv::history::{self, Failure, Leases, MAX_TTL, MIN_TTL, change_bytes};
 use crate::kv::store::lookup::Reach;
 

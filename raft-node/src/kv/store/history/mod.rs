@@ -22,8 +22,9 @@ use serde::Serialize;
 
 use super::KvStore;
 use super::lookup::Reach;
+use crate::kv::base::error::KvError;
 use crate::kv::db::layout::{BY_KEY, CHANGE, LEASE_KEY, LEASED, META, STATE_KEY};
-use crate::kv::db::open::{self, KvError};
+use crate::kv::db::open;
 use crate::kv::db::record::{ChangeId, Record, Undo, by_key};
 use crate::kv::history::{self, Command, Failure, MAX_LEASES, MIN_TTL, Op, Phase, Progress, Query, Response, State};
 use crate::kv::history::{BRIEF_WORK, Leases, MAX_WORK, change_bytes};
@@ -46,7 +47,7 @@ pub(super) struct History {
     /// Bytes of changes that were removed since the files were last rewritten.
     removed: u64,
     /// See [`Progress::written`].
-    written: u64,
+    pub(super) written: u64,
     /// Later revisions are only in the buffers; and the same once `flushing` is written.
     stored_revision: i64,
     flushing_revision: i64,
@@ -390,6 +391,3 @@ impl KvStore {
         stored.map(|stored| self.record(stored)).transpose()
     }
 }
-
-#[cfg(test)]
-mod tests;

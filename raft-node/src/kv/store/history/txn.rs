@@ -8,7 +8,7 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use super::Stop;
 use super::work::Work;
 use crate::kv::KvStore;
-use crate::kv::db::open::KvError;
+use crate::kv::base::error::KvError;
 use crate::kv::db::record::Record;
 use crate::kv::history::{Compare, Failure, Field, KeyRange, KeyValue, Op, OpReply, Put, Range, RangeReply, Reading};
 use crate::kv::history::{KEY_WORK, MAX_WORK, Relation, SEARCH_WORK, Txn, TxnReply, change_bytes};

@@ -4,8 +4,8 @@
 //! entry does. Instead a transaction passes each long run of them only once, however many of its ranges cover that.
 
 use super::gaps::{GapCursor, Gaps, LONG_RUN};
+use crate::kv::base::error::KvError;
 use crate::kv::db::layout::{DATA, group_key};
-use crate::kv::db::open::KvError;
 use crate::kv::history::{Failure, KEY_WORK, SEARCH_WORK};
 use crate::kv::store::scan::{Bounds, Visited, deleted_keys_passed, passed_in_buffers};
 use crate::kv::{KvStore, MAX_KEY_BYTES};

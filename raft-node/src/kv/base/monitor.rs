@@ -9,7 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use raft_storage::background::numbered_files;
 use tokio::sync::watch;
 
-use super::open::KvError;
+use super::error::KvError;
 use crate::Damage;
 use crate::kv::history::{Leases, Progress};
 
@@ -154,7 +154,7 @@ impl KvMonitor {
         self.0.buffered.store(bytes as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn set_files(&self, live: u64, garbage: u64, for_compaction: u64) {
+    pub(crate) fn set_files(&self, live: u64, garbage: u64, for_compaction: u64) {
         self.0.garbage.store(garbage, Ordering::Relaxed);
         self.0.live.store(live, Ordering::Relaxed);
         self.0.for_compaction.store(for_compaction, Ordering::Relaxed);

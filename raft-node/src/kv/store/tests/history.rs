@@ -13,13 +13,14 @@ use tempfile::TempDir;
 
 use crate::kv::db::layout::{BY_KEY, CHANGE};
 use crate::kv::db::open::allows_history;
+use crate::kv::db::testing::wait_until;
+use crate::kv::history::{Alarm, Cost, change_bytes, decode, encode};
 use crate::kv::history::{Change, Changes, Command, Compare, Failure, Field, KeyRange, KeyValue, Lease, Op, OpReply};
-use crate::kv::history::{Cost, change_bytes, decode, encode};
 use crate::kv::history::{Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn, TxnReply};
 use crate::kv::store::lookup::Reach;
 use crate::kv::store::scan::deleted_keys_passed;
-use crate::kv::testing::{open, wait_until};
-use crate::kv::{self, Import, KvStore};
+use crate::kv::store::testing::open;
+use crate::kv::{Answer, Command as NativeCommand, Import, KvStore, Query as NativeQuery, Reply};
 use crate::{Replies, StateMachine as _, Work};
 
 /// A store with its log.
@@ -372,9 +373,9 @@ fn write_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
         }
         6..9 => {
             let key = dice.key();
-            let reply = node.apply(kv::Command::Put { key: &key, value: b"native" }.encode());
+            let reply = node.apply(NativeCommand::Put { key: &key, value: b"native" }.encode());
             model.txn(&Txn::of(Op::Put(Put::new(key, "native")))).unwrap();
-            assert_eq!(kv::Reply::decode(&reply), Ok(kv::Reply::Written { revision: model.revision() as u64 }));
+            assert_eq!(Reply::decode(&reply), Ok(Reply::Written { revision: model.revision() as u64 }));
         }
         _ => {
             let txn = Txn::of(dice.op(0));
@@ -428,7 +429,7 @@ fn the_store_does_what_the_model_does_through_flushes_crashes_sweeps_and_snapsho
 #[test]
 fn keys_from_before_the_switch_stay_and_revisions_go_on_above_them() {
     let mut node = Node::new();
-    node.apply(kv::Command::Put { key: b"old", value: b"value" }.encode());
+    node.apply(NativeCommand::Put { key: b"old", value: b"value" }.encode());
     assert_eq!(node.write::<TxnReply>(&Command::Put(Put::new("new", ""))), Err(Failure::Off));
     assert!(!allows_history(&node.store.db).unwrap());
     node.write::<()>(&Command::Prepare).unwrap();
@@ -440,15 +441,15 @@ fn keys_from_before_the_switch_stay_and_revisions_go_on_above_them() {
         node.write::<()>(&Command::Enable { is_new }).unwrap();
         assert_eq!(node.state(), State { phase: Phase::On, revision: 3, compacted: 3, ..State::default() });
     }
-    let reply = node.apply(kv::Command::Cas { key: b"old", expected: 1, value: b"2" }.encode());
-    assert_eq!(kv::Reply::decode(&reply), Ok(kv::Reply::Written { revision: 4 }));
+    let reply = node.apply(NativeCommand::Cas { key: b"old", expected: 1, value: b"2" }.encode());
+    assert_eq!(Reply::decode(&reply), Ok(Reply::Written { revision: 4 }));
     let [Change { current, previous: Some(previous) }] = &node.changes(&KeyRange::ALL, 3).unwrap()[..] else {
         panic!()
     };
     assert_eq!([previous, current].map(|it| (it.create_revision, it.mod_revision, it.version)), [(1, 1, 1), (1, 4, 2)]);
     let mut answer = BytesMut::new();
-    node.store.query(&kv::Query::Get { key: b"old" }.encode(), &mut answer).unwrap();
-    assert_eq!(kv::Answer::decode(&answer), Ok(kv::Answer::Value { revision: 4, value: b"2" }));
+    node.store.query(&NativeQuery::Get { key: b"old" }.encode(), &mut answer).unwrap();
+    assert_eq!(Answer::decode(&answer), Ok(Answer::Value { revision: 4, value: b"2" }));
     assert!(allows_history(&Node::restored(node.log.clone(), &node.snapshot()).store.db).unwrap());
 }
 
@@ -557,7 +558,7 @@ fn on_full_disks_little_is_deleted_at_a_time_and_a_compaction_frees_the_last_del
     for key in 0..17 {
         node.write::<TxnReply>(&Command::Put(Put::new(vec![1, key], vec![7; 1 << 20]))).unwrap();
     }
-    node.write::<bool>(&Command::Alarm { node: 1, alarm: Some(kv::history::Alarm::Automatic) }).unwrap();
+    node.write::<bool>(&Command::Alarm { node: 1, alarm: Some(Alarm::Automatic) }).unwrap();
     let puts = (0..17).map(|key| Op::Put(Put::new(vec![1, key], ""))).collect();
     let delete = |keys| Command::Txn(Txn::of(delete(keys)));
     for command in [delete(KeyRange::ALL), Command::Txn(Txn { success: puts, ..Txn::default() })] {
@@ -659,7 +660,7 @@ fn a_short_command_on_a_long_value_is_not_applied_on_the_loop() {
     for (prefix, is_prompt) in [(b'l', false), (b's', true)] {
         let key = numbered(prefix, 0);
         let read = Txn::of(Op::Range(Range::of(KeyRange::one(key.clone()))));
-        let native = kv::Command::Delete { key: &key }.encode();
+        let native = NativeCommand::Delete { key: &key }.encode();
         for command in [encode(&Command::Put(Put::new(key.clone(), ""))), encode(&Command::Txn(read)), native] {
             let entries = Segment::pack(node.store.applied().next(), Term(1), EntryKind::Command, &[command]).unwrap();
             assert_eq!(node.store.is_prompt(Work::Apply(&entries.into())), is_prompt);

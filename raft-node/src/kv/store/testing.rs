@@ -1,12 +1,11 @@
 //! What the store's unit tests share.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{EntryKind, NodeId, Segment, Term};
 
-use super::{KvError, KvIdentity, KvOptions, KvStore};
+use crate::kv::{KvError, KvIdentity, KvOptions, KvStore};
 use crate::{Replies, StateMachine};
 
 /// A store with a buffer of a MiB, which collects garbage from that size on.
@@ -25,13 +24,4 @@ pub(super) fn write(store: &mut KvStore, commands: impl Iterator<Item = Bytes>) 
     let entries = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &commands).unwrap();
     store.apply(&entries.into(), &mut Replies::new(false)).unwrap();
     store.flush().unwrap();
-}
-
-/// Waits for RocksDB's threads or the store's. Fails after a minute.
-pub(super) fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !is_so() {
-        assert!(begin.elapsed() < Duration::from_mins(1), "never: {what}");
-        std::thread::sleep(Duration::from_millis(2));
-    }
 }

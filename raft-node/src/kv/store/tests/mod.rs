@@ -1,3 +1,7 @@
+mod backpressure;
+mod history;
+mod large_values;
+
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -657,4 +661,12 @@ fn sessions_survive_a_restart() {
     assert_eq!(apply(&mut store, &[write]), [Reply::Written { revision: 3 }]);
     assert_eq!(apply(&mut store, &[in_session(2, 1, 1, &put(b"l", b"2"))]), [Reply::Refused(Refusal::SessionExpired)]);
     assert_eq!(get(&mut store, b"k"), Some((3, b"1".to_vec())));
+}
+
+#[test]
+fn a_store_ingests_its_buffers() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = testing::open(dir.path());
+    testing::write(&mut store, (0..100).map(|key| Command::Put { key: &[key], value: b"v" }.encode()));
+    assert!(store.db.latest_sequence_number() < 100, "a batch takes one for each key");
 }

@@ -1,0 +1,19 @@
+//! What a store's directory says about itself: its format, and whose it is.
+
+use raft_core::NodeId;
+
+/// The newest format of the directory that this version reads. A new directory has format 1; one that was restored from a snapshot has 2,
+/// and one that may have history 3. So older versions can open it for as long as possible.
+pub(crate) const FORMAT: u32 = 3;
+pub(crate) const RESTORED: u32 = 2;
+pub(crate) const NEW: u32 = 1;
+
+/// The cluster and the node that a store's directory belongs to. Written when the directory is created, and compared at
+/// every later opening.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KvIdentity {
+    /// Name of the cluster.
+    pub cluster: String,
+    /// The node.
+    pub node: NodeId,
+}

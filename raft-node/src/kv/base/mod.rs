@@ -1,0 +1,5 @@
+//! What all parts of the store share: its identity, its errors and its monitor.
+
+pub(super) mod error;
+pub(super) mod identity;
+pub(super) mod monitor;
