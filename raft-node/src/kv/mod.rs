@@ -17,7 +17,9 @@
 //! Limits on keys, values and sessions are constants of the format, because every node must come to the same verdict on the same
 //! command. A node may refuse more at its edge (see [`Command::check`]), before a command gets into the log.
 
-// Each folder imports only those before it: `history`, `base`, `buffer`, `db`, `store`.
+// Each folder imports only those before it: `history`, `base`, `buffer`, `db`, `backend`, `mvcc`, `store`. `mvcc` names
+// neither `buffer` nor `db`.
+mod backend;
 mod base;
 mod buffer;
 mod db;
@@ -25,6 +27,7 @@ mod db;
 mod golden;
 #[doc(hidden)]
 pub mod history;
+mod mvcc;
 #[cfg(test)]
 mod simulated;
 mod store;

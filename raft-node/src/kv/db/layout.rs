@@ -37,11 +37,6 @@ pub(crate) const CHANGE: u8 = b'h';
 pub(crate) const LEASED: u8 = b'k';
 pub(crate) const META: u8 = b'm';
 pub(crate) const BY_KEY: u8 = b'p';
-/// The tags of history, in order. They lie between [`DATA`] and [`SESSION`].
-pub(crate) const HISTORY: [u8; 4] = [CHANGE, LEASED, META, BY_KEY];
-/// Keys under [`META`].
-pub(crate) const LEASE_KEY: u8 = b'l';
-pub(crate) const STATE_KEY: &[u8] = b"s";
 pub(crate) const PREFIX: usize = 9;
 
 /// No write-ahead log, hence nothing to sync.

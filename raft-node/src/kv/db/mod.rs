@@ -7,7 +7,6 @@ pub(super) mod flush;
 pub(super) mod ingestion;
 pub(super) mod layout;
 pub(super) mod open;
-pub(super) mod record;
 pub(super) mod scrub;
 pub(super) mod tables;
 #[cfg(test)]

@@ -2,8 +2,9 @@
 
 use std::io::{self, Read, Write};
 
-use super::snapshot::{add_end, add_item, read_end, read_item};
-use crate::kv::db::layout::{BY_KEY, CHANGE, META, STATE_KEY};
+use crate::kv::backend::STATE_KEY;
+use crate::kv::backend::snapshot::{add_end, add_item, read_end, read_item};
+use crate::kv::db::layout::{BY_KEY, CHANGE, META};
 use crate::kv::history::{self, Phase, State};
 
 /// The first revision that [`history::Command::Bump`] refuses to reach.

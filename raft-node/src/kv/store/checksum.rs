@@ -74,9 +74,9 @@ impl KvStore {
         self.checksum = None;
         // As if the batch ended here. Sessions may have changed even if no key has.
         (self.applied, self.torn) = (at, false);
-        self.replay_bytes += 1;
+        self.backend.add_replay_bytes(1);
         // Before history is on, a node may or may not have stored that it is prepared for it.
-        let cut = self.cut_with(self.history.is_on());
+        let cut = self.cut_with(self.mvcc.is_on());
         self.torn = true;
         let (cut, monitor, is_cancelled) = (cut?, self.monitor(), Arc::<AtomicBool>::default());
         let mut hasher = Hasher { crc: 0, bytes: 0, is_cancelled: is_cancelled.clone() };
@@ -92,7 +92,7 @@ impl KvStore {
             Ok(thread) => self.checksum = Some(Computation { is_cancelled, thread: Some(thread) }),
             Err(error) => {
                 tracing::warn!(%error, "no checksum is made");
-                self.monitor.set_checksum(None);
+                self.backend.monitor().set_checksum(None);
             }
         }
         Ok(())

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
-use super::history::encode_lease;
-use super::snapshot::{add_end, add_item};
-use crate::kv::db::layout::{DATA, LEASED, META, STATE_KEY};
-use crate::kv::db::record::Record;
+use crate::kv::backend::snapshot::{add_end, add_item};
+use crate::kv::backend::{Record, STATE_KEY};
+use crate::kv::db::layout::{DATA, LEASED, META};
 use crate::kv::history::{self, KeyValue, MAX_TTL, MIN_TTL, Phase, State};
+use crate::kv::mvcc::encode_lease;
 
 /// Writes what [`KvStore`](super::KvStore) restores. That checks the order and the sizes.
 pub struct Import<'a> {

@@ -1,37 +1,10 @@
-//! Finding a key: in the buffers, among what was read lately, in what RocksDB has in memory, or on the disk.
+//! The keys that encoded commands and queries concern, and whether a command finds them in memory.
 
 use raft_node_api::kv::{check_key, key_of_usual_put};
-use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 
 use super::KvStore;
-use crate::kv::base::error::KvError;
-use crate::kv::buffer::records::Change;
-use crate::kv::db::layout::{data_key, group_key};
-use crate::kv::db::record::Record;
 use crate::kv::history::is_marked;
-use crate::kv::{Command, Query};
-
-/// Where a key is looked for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reach {
-    /// The buffers, the values read lately, and what RocksDB has in memory: the thread of the node's loop need not wait
-    /// for these.
-    Memory,
-    Disk,
-}
-
-/// In bytes.
-const SHORT_RECORD: usize = 16 << 10;
-
-pub(super) fn at_hand() -> ReadOptions {
-    let mut options = ReadOptions::default();
-    options.set_read_tier(ReadTier::BlockCache);
-    options
-}
-
-fn is_out_of_reach(error: &rocksdb::Error) -> bool {
-    error.kind() == ErrorKind::Incomplete
-}
+use crate::kv::{Command, Query, mvcc};
 
 /// The key that an encoded command concerns, in a session or not. A malformed one may have a key, too.
 pub(super) fn key_of_command(command: &[u8]) -> Option<&[u8]> {
@@ -62,117 +35,24 @@ pub(super) fn key_of_query(query: &[u8]) -> Option<&[u8]> {
 }
 
 impl KvStore {
-    /// [`look_up`](Self::look_up), with the record decoded.
-    pub(super) fn look_up_record<T>(
-        &mut self,
-        key: &[u8],
-        reach: Reach,
-        is_read: bool,
-        found: impl FnOnce(Option<Record<'_>>) -> T,
-    ) -> Result<Option<T>, KvError> {
-        let decoded = self.look_up(key, reach, is_read, |parts| match parts {
-            None => Some(found(None)),
-            Some((first, rest)) => Record::of_parts(first, rest).map(|record| found(Some(record))),
-        })?;
-        decoded.map(|decoded| decoded.ok_or_else(|| self.damaged("a value without a revision"))).transpose()
-    }
-
-    /// Finds the newest record of a key, as its first number and the rest, and returns what `found` makes of them. `None`: they are beyond
-    /// `reach`, which never happens with [`Reach::Disk`].
-    ///
-    /// `is_read`: a client reads the key, and may do so again, so the value is remembered.
-    pub(super) fn look_up<T>(
-        &mut self,
-        key: &[u8],
-        reach: Reach,
-        is_read: bool,
-        found: impl FnOnce(Option<(u64, &[u8])>) -> T,
-    ) -> Result<Option<T>, KvError> {
-        if let Some(change) = self.changed(key) {
-            return Ok(Some(found(change.map(|stored| self.split(stored)).transpose()?)));
-        }
-        if let Some(known) = self.recent.get(key) {
-            return Ok(Some(found(known.value())));
-        }
-        data_key(self.space, key, &mut self.key);
-        let stored = match reach {
-            Reach::Disk => self.db.get_pinned(&self.key),
-            Reach::Memory => self.db.get_pinned_opt(&self.key, &self.at_hand),
-        };
-        match stored {
-            Err(error) if reach == Reach::Memory && is_out_of_reach(&error) => Ok(None),
-            Err(error) => Err(self.database("reading a key", error)),
-            Ok(stored) => {
-                let value = stored.as_deref().map(|stored| self.split(stored)).transpose()?;
-                if is_read {
-                    self.recent.remember(key, value);
-                }
-                Ok(Some(found(value)))
-            }
-        }
-    }
-
-    /// The newest change of a key, if it is in one of the buffers.
-    fn changed(&self, key: &[u8]) -> Option<Change<'_>> {
-        self.active.get(key).or_else(|| self.flushing.as_ref()?.get(key))
-    }
-
     /// Whether an encoded command can be carried out without a look at the disk, or at all sessions. Not for certain: a
     /// block may leave the cache before the command is applied.
     pub(super) fn is_at_hand(&self, command: &[u8]) -> bool {
-        if key_of_usual_put(command).is_some() && !self.history.is_on() {
+        if key_of_usual_put(command).is_some() && !self.mvcc.is_on() {
             return true;
         }
         match without_session(command) {
-            None if is_marked(command) => self.is_history_at_hand(command),
+            None if is_marked(command) => mvcc::is_at_hand(&self.backend, command),
             Some(Command::Put { key, .. } | Command::Delete { key } | Command::Cas { key, .. })
-                if self.history.is_on() =>
+                if self.mvcc.is_on() =>
             {
-                self.is_short_and_cached(key)
+                self.backend.is_short_and_cached(key)
             }
-            Some(Command::Delete { key } | Command::Cas { key, .. }) => self.is_key_at_hand(key),
+            Some(Command::Delete { key } | Command::Cas { key, .. }) => self.backend.is_key_at_hand(key),
             // When the table is full, all sessions are sorted now and then, to find the least recently used ones.
             Some(Command::Register) => false,
             Some(end @ Command::EndSession { .. }) => super::checksum::requested(end).is_none(),
             Some(Command::Put { .. } | Command::InSession { .. }) | None => true,
-        }
-    }
-
-    fn is_key_at_hand(&self, key: &[u8]) -> bool {
-        self.cached_length(key).is_some()
-    }
-
-    /// Whether history can copy a key's record in microseconds.
-    pub(super) fn is_short_and_cached(&self, key: &[u8]) -> bool {
-        self.cached_length(key).is_some_and(|length| length <= SHORT_RECORD)
-    }
-
-    /// The value of a key under one of history's tags.
-    pub(super) fn tagged(&self, tag: u8, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        match self.active.tagged.get(tag, key).or_else(|| self.flushing.as_ref()?.tagged.get(tag, key)) {
-            Some(change) => Ok(change.map(<[u8]>::to_vec)),
-            None => self.tagged_in_database(tag, key),
-        }
-    }
-
-    /// The value of a key under any tag, whatever the buffers have.
-    pub(super) fn tagged_in_database(&self, tag: u8, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        self.db.get([&group_key(self.space, tag), key].concat()).map_err(|e| self.database("reading a key", e))
-    }
-
-    /// The length of a key's record, or 0 if there is none. `None`: only the disk can tell.
-    fn cached_length(&self, key: &[u8]) -> Option<usize> {
-        if let Some(change) = self.changed(key) {
-            return Some(change.map_or(0, <[u8]>::len));
-        }
-        if let Some(known) = self.recent.get(key) {
-            return Some(known.value().map_or(0, |(_, rest)| rest.len()));
-        }
-        let mut name = Vec::new();
-        data_key(self.space, key, &mut name);
-        match self.db.get_pinned_opt(&name, &self.at_hand) {
-            Err(error) if is_out_of_reach(&error) => None,
-            found => Some(found.ok().flatten().map_or(0, |stored| stored.len())),
         }
     }
 }

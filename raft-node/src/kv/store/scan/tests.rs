@@ -1,5 +1,4 @@
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use proptest::collection::vec;
 use proptest::option;
@@ -64,7 +63,7 @@ struct Stuck<'a>(&'a mut KvStore);
 
 impl<'a> Stuck<'a> {
     fn new(store: &'a mut KvStore) -> Self {
-        store.flushing = Some(Arc::new(std::mem::take(&mut store.active)));
+        store.backend.fake_flush_of_active();
         Stuck(store)
     }
 }
@@ -72,7 +71,7 @@ impl<'a> Stuck<'a> {
 /// The store would wait for that flush when it is dropped, also after a panic.
 impl Drop for Stuck<'_> {
     fn drop(&mut self) {
-        self.0.flushing = None;
+        self.0.backend.abandon_flush();
     }
 }
 

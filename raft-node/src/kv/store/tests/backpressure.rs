@@ -19,16 +19,16 @@ fn flush(store: &mut KvStore) {
 fn behind(buffers: u64) -> (tempfile::TempDir, KvStore) {
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
-    store.db.set_options(&[("disable_auto_compactions", "true")]).unwrap();
-    while waiting(&store.db) < buffers {
+    store.backend.db().set_options(&[("disable_auto_compactions", "true")]).unwrap();
+    while waiting(store.backend.db()) < buffers {
         flush(&mut store);
     }
     (dir, store)
 }
 
 fn catch_up(store: &KvStore) {
-    store.db.set_options(&[("disable_auto_compactions", "false")]).unwrap();
-    wait_until("compacted", || waiting(&store.db) < LIMITED_FROM);
+    store.backend.db().set_options(&[("disable_auto_compactions", "false")]).unwrap();
+    wait_until("compacted", || waiting(store.backend.db()) < LIMITED_FROM);
 }
 
 /// Puts 100 kB. Returns whether the store took that to be prompt.
@@ -58,7 +58,7 @@ fn small_files_are_seldom_added_to_a_large_backlog() {
     flush(&mut store);
     put(&mut store);
     store.persist().unwrap();
-    assert!(store.flushing.is_none() || begin.elapsed() >= SELDOM);
+    assert!(!store.backend.is_flushing() || begin.elapsed() >= SELDOM);
     assert!(may_flush_early(u64::MAX, SELDOM));
     catch_up(&store);
     store.persist().unwrap();

@@ -11,14 +11,11 @@ use rand::{Rng as _, SeedableRng as _};
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
-use crate::kv::db::layout::{BY_KEY, CHANGE};
-use crate::kv::db::open::allows_history;
+use crate::kv::backend::{Reach, Tag, deleted_keys_passed};
 use crate::kv::db::testing::wait_until;
 use crate::kv::history::{Alarm, Cost, change_bytes, decode, encode};
 use crate::kv::history::{Change, Changes, Command, Compare, Failure, Field, KeyRange, KeyValue, Lease, Op, OpReply};
 use crate::kv::history::{Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn, TxnReply};
-use crate::kv::store::lookup::Reach;
-use crate::kv::store::scan::deleted_keys_passed;
 use crate::kv::store::testing::open;
 use crate::kv::{Answer, Command as NativeCommand, Import, KvStore, Query as NativeQuery, Reply};
 use crate::{Replies, StateMachine as _, Work};
@@ -381,9 +378,9 @@ fn write_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
             let txn = Txn::of(dice.op(0));
             // Which of several faults is named, the comparison with etcd shows.
             let expected = txn.check().and_then(|()| model.txn(&txn)).ok();
-            let (cost, before) = (node.cost(&txn), node.store.history.written);
+            let (cost, before) = (node.cost(&txn), node.store.monitor().last_progress().written);
             assert_eq!(node.write(&Command::Txn(txn.clone())).ok(), expected, "{txn:?}");
-            let written = node.store.history.written - before;
+            let written = node.store.monitor().last_progress().written - before;
             assert!(written <= cost.map_or(0, |cost| cost.written), "{written}, {cost:?}: {txn:?}");
         }
     }
@@ -415,7 +412,7 @@ fn the_store_does_what_the_model_does_through_flushes_crashes_sweeps_and_snapsho
             for &lease in &model.leases {
                 let items = model.at(0).unwrap().values().filter(|item| item.lease == lease);
                 let bytes = items.map(|item| change_bytes(item.key.len(), item.value.len())).sum();
-                assert_eq!(node.store.monitor.leases().bytes(lease), Some(bytes));
+                assert_eq!(node.store.monitor().leases().bytes(lease), Some(bytes));
             }
         }
         // A follower, which makes no replies, has flushed at other times and has removed nothing.
@@ -431,12 +428,12 @@ fn keys_from_before_the_switch_stay_and_revisions_go_on_above_them() {
     let mut node = Node::new();
     node.apply(NativeCommand::Put { key: b"old", value: b"value" }.encode());
     assert_eq!(node.write::<TxnReply>(&Command::Put(Put::new("new", ""))), Err(Failure::Off));
-    assert!(!allows_history(&node.store.db).unwrap());
+    assert!(!node.store.backend.allows_history().unwrap());
     node.write::<()>(&Command::Prepare).unwrap();
     // The format counts even if the entry has not been replayed yet.
     node.log.pop();
     let mut node = node.crash();
-    assert!(allows_history(&node.store.db).unwrap() && node.state().phase == Phase::Prepared);
+    assert!(node.store.backend.allows_history().unwrap() && node.state().phase == Phase::Prepared);
     for is_new in [true, false] {
         node.write::<()>(&Command::Enable { is_new }).unwrap();
         assert_eq!(node.state(), State { phase: Phase::On, revision: 3, compacted: 3, ..State::default() });
@@ -450,7 +447,7 @@ fn keys_from_before_the_switch_stay_and_revisions_go_on_above_them() {
     let mut answer = BytesMut::new();
     node.store.query(&NativeQuery::Get { key: b"old" }.encode(), &mut answer).unwrap();
     assert_eq!(Answer::decode(&answer), Ok(Answer::Value { revision: 4, value: b"2" }));
-    assert!(allows_history(&Node::restored(node.log.clone(), &node.snapshot()).store.db).unwrap());
+    assert!(Node::restored(node.log.clone(), &node.snapshot()).store.backend.allows_history().unwrap());
 }
 
 #[test]
@@ -464,7 +461,7 @@ fn a_lease_that_was_renewed_meanwhile_does_not_expire() {
     let mut node = node.crash();
     let lease = node.ask::<Option<Lease>>(&Query::Lease { lease: 7, with_keys: true }).unwrap().unwrap();
     assert_eq!((lease.ttl, lease.keys), (100, node.keys()));
-    assert_eq!(node.store.monitor.leases().expired(1, Instant::now()).count(), 0);
+    assert_eq!(node.store.monitor().leases().expired(1, Instant::now()).count(), 0);
     node.write::<()>(&Command::Expire { leases: vec![(7, 4)] }).unwrap();
     assert!(node.keys().is_empty() && node.ask(&Query::Leases) == Ok(Vec::<i64>::new()));
 }
@@ -480,13 +477,13 @@ fn compacted_changes_can_be_read_until_they_are_removed_and_a_bump_ends_every_wa
     assert_eq!(node.changes(&KeyRange::ALL, 20), Err(Failure::Compacted));
     assert!(node.changes(&KeyRange::ALL, 21).unwrap()[0].previous.is_some());
     let mut node = node.crash();
-    for tag in [CHANGE, BY_KEY] {
+    for tag in [Tag::Change, Tag::ByKey] {
         let mut left = 0;
         let count = |_: &[u8], _: &[u8]| {
             left += 1;
             Ok(std::ops::ControlFlow::<()>::Continue(()))
         };
-        node.store.walk_tag(tag, (&[], None), Reach::Disk, count).unwrap();
+        node.store.backend.walk_tag(tag, (&[], None), Reach::Disk, count).unwrap();
         assert_eq!(left, 1);
     }
     node.write::<()>(&Command::Bump { by: 100 }).unwrap();
@@ -545,9 +542,7 @@ fn a_short_batch_that_replaces_large_values_does_not_fill_the_memory() {
     node.write::<TxnReply>(&Command::Put(Put::new("large", value.clone()))).unwrap();
     node.log.extend(vec![encode(&Command::Put(Put { keeps_value: true, ..Put::new("large", "") })); 30]);
     node.replay(false);
-    assert!(
-        node.store.flushing.iter().map(|it| it.bytes()).chain([node.store.active.bytes()]).all(|bytes| bytes < 7 << 20)
-    );
+    assert!(node.store.backend.buffer_sizes().all(|bytes| bytes < 7 << 20));
     let mut node = node.crash();
     assert_eq!(node.read(&Range::of(KeyRange::ALL)).unwrap().items[0].version, 31);
 }
@@ -649,7 +644,7 @@ fn the_cost_counts_old_values_and_the_branch_that_is_not_taken() {
     assert_eq!(node.cost(&attach(1)), Ok(Cost { written: one + 100_000, leased: one, largest_lease: 2 * one }));
     let never = Txn { failure: vec![delete(KeyRange::ALL)], ..Txn::default() };
     assert_eq!(node.cost(&never).unwrap().written, 2 * one);
-    assert!(node.store.monitor.needed_bytes() - node.store.monitor.needed_without_leases() >= one);
+    assert!(node.store.monitor().needed_bytes() - node.store.monitor().needed_without_leases() >= one);
 }
 
 #[test]
@@ -686,6 +681,6 @@ fn the_space_of_compacted_history_comes_back_by_itself() {
         let revision = node.state().revision;
         node.write::<()>(&Command::Compact { revision }).unwrap();
         node.sweep(false);
-        wait_until("the store shrinks", || node.store.monitor.size_in_use() < 500_000);
+        wait_until("the store shrinks", || node.store.monitor().size_in_use() < 500_000);
     }
 }

@@ -39,7 +39,7 @@ fn blob_bytes(dir: &Path) -> u64 {
 }
 
 fn live(store: &KvStore) -> u64 {
-    Usage::of(&store.db).unwrap().blobs
+    Usage::of(store.backend.db()).unwrap().blobs
 }
 
 fn snapshot(cut: Box<dyn crate::Cut>) -> Vec<u8> {
@@ -61,7 +61,7 @@ fn replaced_values_give_their_room_back_and_a_cut_still_has_them() {
     put(&mut store, 0..200, 0);
     let cut = store.cut().unwrap().unwrap();
     (1..8).for_each(|version| put(&mut store, version..200, version));
-    let holds = store.collector.holds();
+    let holds = store.backend.collector().holds();
     assert_eq!((Arc::strong_count(&holds), Arc::weak_count(&holds)), (3, 1), "the collector's thread knows of the cut");
     wait_until("relocated", || blob_bytes(dir.path()) > live(&store) && live(&store) < 200 * VALUE * 5 / 3);
     let mut restored = open(other.path());
@@ -113,7 +113,7 @@ fn a_restore_gives_the_room_of_the_old_state_back_even_if_the_node_stops() {
         let old = blob_files(dir.path());
         assert!(!old.is_empty());
         if stops {
-            store.collector.stop();
+            store.backend.collector().stop();
         }
         restore(&mut store, &snapshot);
         if stops {
@@ -133,9 +133,9 @@ fn a_restore_gives_the_room_of_small_values_back() {
     let (mut store, mut source) = (open(dir.path()), open(other.path()));
     write(&mut store, (0..1000).map(small));
     write(&mut source, (0..10).map(small));
-    assert!(Usage::of(&store.db).unwrap().tables > MIB);
+    assert!(Usage::of(store.backend.db()).unwrap().tables > MIB);
     restore(&mut store, &snapshot(source.cut().unwrap().unwrap()));
-    wait_until("removed", || Usage::of(&store.db).unwrap().tables < MIB / 10);
+    wait_until("removed", || Usage::of(store.backend.db()).unwrap().tables < MIB / 10);
     assert!(snapshot(store.cut().unwrap().unwrap()) == snapshot(source.cut().unwrap().unwrap()));
 }
 
@@ -183,7 +183,7 @@ fn after_a_failed_compaction_nothing_more_is_applied() {
     let mut store = open(dir.path());
     put(&mut store, 0..3, 0);
     fs::remove_file(blob_files(dir.path()).pop_first().unwrap()).unwrap();
-    assert!(store.collector.fails_to_relocate());
+    assert!(store.backend.collector().fails_to_relocate());
     let mut fails = || {
         let entries = Segment::pack(store.applied().next(), Term(1), EntryKind::Command, &[b""]).unwrap();
         store.apply(&entries.into(), &mut Replies::new(false)).is_err_and(|error| error.to_string().contains(".blob"))

@@ -1,16 +1,17 @@
 mod backpressure;
 mod history;
 mod large_values;
+mod snapshot;
 
 use std::path::PathBuf;
 
 use bytes::Bytes;
-use raft_core::{NodeId, Segment};
-use rocksdb::{BottommostLevelCompaction, CompactOptions, SliceTransform};
+use raft_core::{GroupId, NodeId, Segment, Term};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, SliceTransform};
 
 use super::*;
 use crate::kv::MAX_SCAN_BYTES;
-use crate::kv::db::layout::{data_key, write_options};
+use crate::kv::db::layout::{APPLIED, data_key, group_key, write_options};
 use crate::kv::db::tuning::{Index, file_options};
 
 fn identity() -> KvIdentity {
@@ -115,13 +116,13 @@ fn a_read_finds_the_newest_value_wherever_that_is_by_now() {
             assert_eq!(get(&mut store, b"other"), None);
             store.flush().unwrap();
         }
-        assert!(store.recent.get(b"k").is_some(), "it is remembered");
+        assert!(store.backend.is_in_value_cache(b"k"), "it is remembered");
     }
     apply(&mut store, &[delete(b"k"), put(b"other", b"1")]);
     store.flush().unwrap();
     // A compare-and-swap does not put the key into the cache.
     assert_eq!(apply(&mut store, &[cas(b"other", 9, b"2")]), [Reply::Mismatch { current: 5 }]);
-    assert!(store.recent.get(b"other").is_none());
+    assert!(!store.backend.is_in_value_cache(b"other"));
     assert_eq!((get(&mut store, b"k"), get(&mut store, b"other")), (None, Some((5, b"1".to_vec()))));
 }
 
@@ -374,7 +375,7 @@ fn flushing_makes_no_difference() {
             |n: u32| format!("key-{}", (round.wrapping_mul(2_654_435_761) >> 7).wrapping_add(n * 7) % 60).into_bytes();
         let batch = [put(&key(1), &round.to_be_bytes()), delete(&key(2)), cas(&key(3), 0, b"new"), put(&key(4), b"x")];
         assert_eq!(apply(&mut small, &batch), apply(&mut large, &batch));
-        flushed += u32::from(small.flushing.is_some());
+        flushed += u32::from(small.backend.is_flushing());
         if round % 10 == 0 {
             small.flush().unwrap();
         }
@@ -384,7 +385,7 @@ fn flushing_makes_no_difference() {
         let range = Query::Scan { start: b"key-2", end: Some(serde_bytes::Bytes::new(b"key-5")), limit: 20 };
         assert_eq!(ask(&mut small, range), ask(&mut large, range));
     }
-    assert!(flushed > 0 && small.db.get_pinned(group_key(GroupId::FIRST, APPLIED)).unwrap().is_some());
+    assert!(flushed > 0 && small.backend.db().get_pinned(group_key(GroupId::FIRST, APPLIED)).unwrap().is_some());
     small.flush().unwrap();
     let all = Query::Scan { start: b"", end: None, limit: 100 };
     assert_eq!(ask(&mut small, all), ask(&mut large, all));
@@ -434,7 +435,7 @@ fn a_write_that_begins_a_flush_is_not_prompt() {
     let options = KvOptions { write_buffer_bytes: 100_000, ..KvOptions::default() };
     let mut store = KvStore::open(dir.path(), &identity(), &options).unwrap();
     let mut prompt = Vec::new();
-    while store.flushing.is_none() {
+    while !store.backend.is_flushing() {
         let command = [put(&prompt.len().to_be_bytes(), &[7; 1000])];
         prompt.push(store.is_prompt(Work::Apply(&entries(1, 1, &command))));
         apply(&mut store, &command);
@@ -455,7 +456,7 @@ fn a_cut_finds_its_moment_however_much_is_written() {
     apply(&mut store, &[put(b"k", &[7; 2100])]);
     assert!(store.can_cut().unwrap());
     apply(&mut store, &[put(b"l", &[7; 2100])]);
-    assert!(store.flushing.is_some(), "nobody cuts, and there is no end to it");
+    assert!(store.backend.is_flushing(), "nobody cuts, and there is no end to it");
 }
 
 #[test]
@@ -465,15 +466,15 @@ fn a_flush_is_urgent_when_the_next_buffer_is_half_full_or_somebody_waits() {
     let mut store = KvStore::open(dir.path(), &identity(), &options).unwrap();
     let mut is_urgent_after = |step: fn(&mut KvStore)| {
         step(&mut store);
-        store.flusher.is_urgent()
+        store.backend.is_flush_urgent()
     };
     assert!(!is_urgent_after(|store| {
-        store.flushing = Some(Arc::default());
+        store.backend.fake_flush();
         apply(store, &[put(b"k", &[7; 14_000])]);
     }));
     assert!(is_urgent_after(|store| drop(apply(store, &[put(b"l", &[7; 1000])]))));
     assert!(!is_urgent_after(|store| {
-        store.flushing = None;
+        store.backend.abandon_flush();
         store.persist().unwrap();
     }));
     assert!(is_urgent_after(|store| store.flush().unwrap()));
@@ -490,7 +491,7 @@ fn writes_slow_down_beside_a_slow_flush_and_not_on_the_thread_of_the_loop() {
     let dir = tempfile::tempdir().unwrap();
     let options = KvOptions { write_buffer_bytes: 10_000, ..KvOptions::default() };
     let mut store = KvStore::open(dir.path(), &identity(), &options).unwrap();
-    store.flushing = Some(Arc::default());
+    store.backend.fake_flush();
     let flush_has_taken = std::time::Duration::from_millis(100);
     std::thread::sleep(flush_has_taken);
     let tiny: Vec<_> = (0..120u8).map(|key| put(&[key], b"")).collect();
@@ -498,7 +499,7 @@ fn writes_slow_down_beside_a_slow_flush_and_not_on_the_thread_of_the_loop() {
     let begin = std::time::Instant::now();
     apply(&mut store, &tiny);
     let waited = begin.elapsed();
-    store.flushing = None;
+    store.backend.abandon_flush();
     assert_eq!(is_prompt, [true, false]);
     assert!(waited >= flush_has_taken / 2, "they take half of the room beyond the limit: {waited:?}");
 }
@@ -538,7 +539,7 @@ fn a_batch_that_breaks_off_is_never_written() {
     apply(&mut store, &[put(b"a", b"1")]);
     let mut key = Vec::new();
     data_key(GroupId::FIRST, b"damaged", &mut key);
-    store.db.put_opt(&key, b"short", &write_options()).unwrap();
+    store.backend.db().put_opt(&key, b"short", &write_options()).unwrap();
     let half = entries(2, 1, &[put(b"a", b"2"), delete(b"damaged")]);
     assert!(matches!(store.apply(&half, &mut Replies::new(false)), Err(KvError::Damaged { .. })));
     drop(store);
@@ -668,5 +669,5 @@ fn a_store_ingests_its_buffers() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = testing::open(dir.path());
     testing::write(&mut store, (0..100).map(|key| Command::Put { key: &[key], value: b"v" }.encode()));
-    assert!(store.db.latest_sequence_number() < 100, "a batch takes one for each key");
+    assert!(store.backend.db().latest_sequence_number() < 100, "a batch takes one for each key");
 }

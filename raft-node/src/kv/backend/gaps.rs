@@ -5,14 +5,100 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use rocksdb::{DB, DBRawIterator, ErrorKind, ReadOptions};
 
-use crate::kv::store::scan::{Cursor, deleted_keys_passed};
+use super::Backend;
+use super::walk::{Bounds, Cursor, Visited, deleted_keys_passed, passed_in_buffers};
+use crate::kv::MAX_KEY_BYTES;
+use crate::kv::base::error::KvError;
+use crate::kv::db::layout::{DATA, group_key};
 
 /// Deleted keys in a row from which it is cheaper to search for the key behind them.
-pub(super) const LONG_RUN: u64 = if cfg!(test) { 2 } else { 128 };
+const LONG_RUN: u64 = if cfg!(test) { 2 } else { 128 };
+/// Comes after every key.
+const BEHIND_ALL: &[u8] = &[u8::MAX; MAX_KEY_BYTES + 1];
+
+/// The gaps that the walks of one request have found. It must not outlive its request.
+#[derive(Debug, Default)]
+pub(crate) struct KnownGaps {
+    /// Where the store has no keys, and its buffers have many deleted ones.
+    gaps: Gaps,
+    /// Where the database has no keys, and many deleted ones. The buffers may have keys there.
+    gaps_in_database: Gaps,
+    searches: u64,
+    deleted_keys: u64,
+}
+
+impl KnownGaps {
+    /// How often the walks have searched the database.
+    pub(crate) fn searches(&self) -> u64 {
+        self.searches
+    }
+
+    /// The [deleted keys](deleted_keys_passed) that the walks have passed to find the gaps.
+    pub(crate) fn deleted_keys(&self) -> u64 {
+        self.deleted_keys
+    }
+
+    /// Must be called for each key that the request puts.
+    pub(crate) fn has_put(&mut self, key: &[u8]) {
+        self.gaps.fill(key);
+    }
+}
+
+impl Backend {
+    /// Like [`walk_keys`](Self::walk_keys) for the present keys. It passes over the `known` gaps, and adds those that it
+    /// finds.
+    pub(crate) fn walk_present<B>(
+        &self,
+        known: &mut KnownGaps,
+        (start, end): Bounds<'_>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Visited<B>,
+    ) -> Result<Option<B>, KvError> {
+        let end = end.map_or(BEHIND_ALL, |end| end.min(BEHIND_ALL));
+        let stored_key = |key: &[u8]| [&group_key(self.space, DATA), key].concat();
+        let KnownGaps { gaps, gaps_in_database, searches, deleted_keys } = known;
+        let mut from = gaps.skip(start).to_vec();
+        while from[..] < *end {
+            let next_gap = gaps.next(&from).filter(|gap| *gap < end);
+            let (until, ends_at_gap) = (next_gap.unwrap_or(end).to_vec(), next_gap.is_some());
+            let mut passed = passed_in_buffers();
+            let mut run_length = || {
+                let before = std::mem::replace(&mut passed, passed_in_buffers());
+                passed - before
+            };
+            // There is no key from here up to where the walk is.
+            let mut run_start = from.clone();
+            let mut stored = GapCursor::new(&self.db, gaps_in_database, stored_key(&from), stored_key(&until));
+            let ended = self.walk_keys_with((&from, Some(&until)), &mut stored, |key, record| {
+                let length = run_length();
+                if length >= LONG_RUN {
+                    gaps.add(run_start.clone(), key.to_vec());
+                    *deleted_keys += length;
+                }
+                run_start.clear();
+                run_start.extend_from_slice(key);
+                run_start.push(0);
+                visit(key, record)
+            })?;
+            *searches += stored.searches;
+            *deleted_keys += stored.in_new_gaps;
+            if ended.is_some() {
+                return Ok(ended);
+            }
+            // Joins gaps that have no key between them. Otherwise each later walk would need a search for each.
+            let length = run_length();
+            if length >= LONG_RUN || ends_at_gap {
+                gaps.add(run_start, until.clone());
+                *deleted_keys += length;
+            }
+            from = gaps.skip(&until).to_vec();
+        }
+        Ok(None)
+    }
+}
 
 /// Ranges that have no keys: the end of each by its start. They neither overlap nor touch.
 #[derive(Debug, Default)]
-pub(super) struct Gaps(BTreeMap<Vec<u8>, Vec<u8>>);
+struct Gaps(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Gaps {
     /// The last gap that begins at this key or before.
@@ -21,17 +107,17 @@ impl Gaps {
     }
 
     /// The first key from this one on that is in no gap.
-    pub(super) fn skip<'a>(&'a self, key: &'a [u8]) -> &'a [u8] {
+    fn skip<'a>(&'a self, key: &'a [u8]) -> &'a [u8] {
         self.last_up_to(key).map_or(key, |(_, end)| key.max(end))
     }
 
     /// Where the next gap after this key begins.
-    pub(super) fn next(&self, key: &[u8]) -> Option<&[u8]> {
+    fn next(&self, key: &[u8]) -> Option<&[u8]> {
         self.0.range::<[u8], _>((Excluded(key), Unbounded)).next().map(|(start, _)| &start[..])
     }
 
     /// Adds a range that overlaps no gap.
-    pub(super) fn add(&mut self, start: Vec<u8>, end: Vec<u8>) {
+    fn add(&mut self, start: Vec<u8>, end: Vec<u8>) {
         if start < end {
             let end = self.0.remove(&end).unwrap_or(end);
             let joined = self.last_up_to(&start).filter(|(_, before)| **before == start);
@@ -41,7 +127,7 @@ impl Gaps {
     }
 
     /// Takes a key out of its gap, if it is in one.
-    pub(super) fn fill(&mut self, key: &[u8]) {
+    fn fill(&mut self, key: &[u8]) {
         let Some((start, end)) = self.last_up_to(key).filter(|(_, end)| key < end.as_slice()) else { return };
         let (start, end) = (start.clone(), end.clone());
         self.0.remove(&start);
@@ -53,7 +139,7 @@ impl Gaps {
 /// Goes through the database, and searches its way past long runs of deleted keys that are known as gaps.
 ///
 /// A buffer may reach the database meanwhile. That changes only keys for which the buffer counts anyway.
-pub(super) struct GapCursor<'a> {
+struct GapCursor<'a> {
     db: &'a DB,
     gaps: &'a mut Gaps,
     end: Vec<u8>,
@@ -62,9 +148,9 @@ pub(super) struct GapCursor<'a> {
     /// The first key that the iterator has not passed for certain.
     from: Vec<u8>,
     failure: Option<rocksdb::Error>,
-    pub(super) searches: u64,
+    searches: u64,
     /// The deleted keys in the gaps that it has added.
-    pub(super) in_new_gaps: u64,
+    in_new_gaps: u64,
 }
 
 /// An iterator at the first key from `start` on. It passes so many deleted keys in a row at most; 0: any number.
@@ -79,7 +165,7 @@ fn search<'a>(db: &'a DB, start: &[u8], end: &[u8], most_deleted: u64) -> DBRawI
 
 impl<'a> GapCursor<'a> {
     /// The bounds and the gaps are keys of the database.
-    pub(super) fn new(db: &'a DB, gaps: &'a mut Gaps, from: Vec<u8>, end: Vec<u8>) -> Self {
+    fn new(db: &'a DB, gaps: &'a mut Gaps, from: Vec<u8>, end: Vec<u8>) -> Self {
         let iterator = search(db, &from, &end, LONG_RUN);
         let mut cursor = GapCursor { db, gaps, end, iterator, from, failure: None, searches: 1, in_new_gaps: 0 };
         cursor.leave_run();

@@ -1,13 +1,17 @@
+//! Cutting snapshots, and restoring them.
+
 use std::fs;
+use std::io::{self, Write};
 use std::path::Path;
 
 use bytes::{Bytes, BytesMut};
-use raft_core::{Entries, EntryKind, NodeId, Segment};
+use raft_core::{Entries, EntryKind, LogId, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
 use rocksdb::{IteratorMode, WaitForCompactOptions};
 
-use super::*;
-use crate::kv::{Answer, Command, KvOptions, Query, Reply};
-use crate::{Replies, StateMachine};
+use crate::kv::backend::snapshot::END;
+use crate::kv::db::layout::{DATA, SESSION};
+use crate::kv::{Answer, Command, KvIdentity, KvOptions, KvStore, Query, Reply};
+use crate::{Cut, Replies, RestoreError, StateMachine};
 
 fn identity() -> KvIdentity {
     KvIdentity { cluster: "test".into(), node: NodeId(1) }
@@ -74,7 +78,7 @@ fn crashed(dir: &Path) -> tempfile::TempDir {
 
 /// The spaces in which there is anything.
 fn spaces(store: &KvStore) -> Vec<u64> {
-    let keys = store.db.iterator(IteratorMode::Start).map(|item| item.unwrap().0);
+    let keys = store.backend.db().iterator(IteratorMode::Start).map(|item| item.unwrap().0);
     let mut spaces: Vec<u64> = keys.map(|key| u64::from_be_bytes(*key.first_chunk().unwrap())).collect();
     spaces.dedup();
     spaces
@@ -117,7 +121,7 @@ fn a_cut_is_of_one_point_in_time_wherever_the_state_is() {
     assert!(matches!(apply(&mut copy, &[late])[..], [Reply::Refused(_)]));
     copy.restore(&meta(40), &mut &bytes(second)[..]).unwrap();
     assert_eq!((all(&mut copy), copy.applied()), (expected_second, LogIndex(40)));
-    assert_eq!(spaces(&copy), [0, copy.space.0], "what was before is gone");
+    assert_eq!(spaces(&copy), [0, copy.backend.space().0], "what was before is gone");
     drop(copy);
     let copy = open(other.path());
     assert_eq!((copy.applied(), copy.restored()), (LogIndex(40), Some(meta(40))));
@@ -142,7 +146,6 @@ fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
     let (dir, mut store, snapshot) = bench();
     let old = vec![("old".to_owned(), 1, "durable".to_owned())];
     let new = vec![("new".to_owned(), 1, "state".to_owned())];
-    let space = next_space(store.space);
     let check = |what: &str, expected: &[(String, u64, String)], applied: u64, restored: Option<SnapshotMeta>| {
         let copy = crashed(dir.path());
         let mut after = open(copy.path());
@@ -154,13 +157,14 @@ fn a_crash_at_any_step_leaves_the_old_state_or_the_new_one() {
         assert_eq!((all(&mut after), after.applied().0), (new.clone(), 90), "{what}");
     };
     // Half-way through, and all of the data: they do not count before the switch.
-    let read = |data: &[u8]| read(&store.dir, &store.options, space, &mut &*data);
+    let read = |data: &[u8]| store.staging.read(&mut &*data);
     assert!(read(&snapshot[..snapshot.len() - 3]).is_err());
     check("half of it", &old, 1, None);
-    read(&snapshot).unwrap().ingest(&store.db).unwrap();
+    let (space, files) = read(&snapshot).unwrap();
+    files.ingest(store.backend.db()).unwrap();
     check("all of it", &old, 1, None);
     assert_eq!(spaces(&store), [0, 1, space.0], "what does not count yet");
-    switch(&store, &identity(), space, &meta(50)).unwrap();
+    store.backend.only_switch(space, &meta(50));
     check("switched", &new, 50, Some(meta(50)));
     store.restore(&meta(60), &mut &snapshot[..]).unwrap();
     check("once more", &new, 60, Some(meta(60)));
@@ -236,13 +240,13 @@ fn what_was_read_before_a_restore_is_not_remembered_after_it() {
 #[test]
 fn a_cut_that_was_wanted_before_a_restore_holds_back_no_flush() {
     let (_dir, mut store, snapshot) = bench();
-    store.flushing = Some(Arc::default());
+    store.backend.fake_flush();
     assert!(!store.can_cut().unwrap());
-    store.flushing = None;
+    store.backend.abandon_flush();
     store.restore(&meta(9), &mut &snapshot[..]).unwrap();
-    store.options.write_buffer_bytes = 1000;
+    store.backend.set_write_buffer_bytes(1000);
     apply(&mut store, &[put("large", &"x".repeat(1100))]);
-    assert!(store.flushing.is_some());
+    assert!(store.backend.is_flushing());
 }
 
 #[test]
@@ -299,8 +303,8 @@ fn a_cut_that_nobody_wants_or_that_cannot_be_written_is_no_harm() {
 #[test]
 fn the_end_of_a_cut_rewrites_no_file() {
     let files = |store: &KvStore| -> Vec<String> {
-        store.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
-        store.db.live_files().unwrap().into_iter().map(|file| file.name).collect()
+        store.backend.db().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+        store.backend.db().live_files().unwrap().into_iter().map(|file| file.name).collect()
     };
     let dir = tempfile::tempdir().unwrap();
     let mut store = open(dir.path());
@@ -323,11 +327,11 @@ fn a_cut_outlives_a_restore_and_leaves_nothing_of_the_old_state() {
     let expected = bytes(cut(&mut store));
     let open = cut(&mut store);
     store.restore(&meta(5000), &mut &snapshot[..]).unwrap();
-    store.db.compact_range(None::<&[u8]>, None::<&[u8]>);
+    store.backend.db().compact_range(None::<&[u8]>, None::<&[u8]>);
     assert_eq!(bytes(open), expected);
     // Nobody writes to the old space again, so no later compaction would come by.
-    store.db.wait_for_compact(&WaitForCompactOptions::default()).unwrap();
-    let live = store.db.live_files().unwrap();
+    store.backend.db().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
+    let live = store.backend.db().live_files().unwrap();
     let stored: u64 = live.iter().map(|file| file.num_entries).sum();
     assert!(stored < 100, "{stored}");
     let paths = fs::read_dir(dir.path()).unwrap().map(|file| file.unwrap().path());

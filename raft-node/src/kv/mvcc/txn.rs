@@ -5,11 +5,10 @@
 use std::cmp::Ordering;
 use std::ops::ControlFlow::{self, Break, Continue};
 
-use super::Stop;
 use super::work::Work;
-use crate::kv::KvStore;
+use super::{Mvcc, Stop};
+use crate::kv::backend::{Backend, Record};
 use crate::kv::base::error::KvError;
-use crate::kv::db::record::Record;
 use crate::kv::history::{Compare, Failure, Field, KeyRange, KeyValue, Op, OpReply, Put, Range, RangeReply, Reading};
 use crate::kv::history::{KEY_WORK, MAX_WORK, Relation, SEARCH_WORK, Txn, TxnReply, change_bytes};
 
@@ -68,42 +67,52 @@ fn holds(compare: &Compare, key: &[u8], record: Record<'_>) -> bool {
     }
 }
 
-impl KvStore {
+impl Mvcc {
     /// Outside a transaction, etcd looks for the lease before the key.
-    pub(super) fn lone_put(&mut self, put: Put, is_wanted: bool) -> Result<TxnReply, Stop> {
+    pub(super) fn lone_put(&mut self, backend: &mut Backend, put: Put, is_wanted: bool) -> Result<TxnReply, Stop> {
         self.check_lease(put.lease)?;
-        self.txn(&Txn::of(Op::Put(put)), is_wanted, Work::unlimited())
+        self.txn(backend, &Txn::of(Op::Put(put)), is_wanted, Work::unlimited())
     }
 
     /// Answers a transaction that is a query, with no more than so much work.
-    pub(super) fn read_txn(&mut self, txn: &Txn, most_work: u64) -> Result<TxnReply, Stop> {
+    pub(super) fn read_txn(&mut self, backend: &mut Backend, txn: &Txn, most_work: u64) -> Result<TxnReply, Stop> {
         if txn.may_write() {
             return Err(Failure::Malformed.into());
         }
         txn.check()?;
-        self.txn(txn, true, Work::up_to(most_work))
+        self.txn(backend, txn, true, Work::up_to(most_work))
     }
 
     /// Carries out a transaction that has been [checked](Txn::check). If it is in the log, its `work` must be unlimited:
     /// that differs between nodes.
-    pub(super) fn txn(&mut self, txn: &Txn, is_wanted: bool, mut work: Work) -> Result<TxnReply, Stop> {
+    pub(super) fn txn(
+        &mut self,
+        backend: &mut Backend,
+        txn: &Txn,
+        is_wanted: bool,
+        mut work: Work,
+    ) -> Result<TxnReply, Stop> {
         let mut plan = Plan::default();
-        self.plan(txn, &mut plan, &mut work)?;
+        self.plan(backend, txn, &mut plan, &mut work)?;
         for op in &plan.ops {
             match op {
-                Op::Put(put) if (put.keeps_value || put.keeps_lease) && self.stored(&put.key)?.is_none() => {
+                Op::Put(put) if (put.keeps_value || put.keeps_lease) && backend.stored(&put.key)?.is_none() => {
                     return Err(Failure::KeyNotFound.into());
                 }
                 Op::Put(put) => {
                     self.check_lease(put.lease)?;
                     if plan.ops.len() > FEW_PUTS {
-                        self.each_key(&KeyRange::one(put.key.clone()), &mut plan.touched, &mut work, |_, _| {
-                            Continue(())
-                        })?;
+                        self.each_key(
+                            backend,
+                            &KeyRange::one(put.key.clone()),
+                            &mut plan.touched,
+                            &mut work,
+                            |_, _| Continue(()),
+                        )?;
                     }
                 }
                 Op::Delete { keys, .. } => {
-                    self.each_key(keys, &mut plan.touched, &mut work, |_, _| Continue(()))?;
+                    self.each_key(backend, keys, &mut plan.touched, &mut work, |_, _| Continue(()))?;
                 }
                 Op::Range(_) | Op::Txn(_) => {}
             }
@@ -112,16 +121,16 @@ impl KvStore {
             if let Op::Range(range) = op
                 && range.revision != 0
             {
-                self.check_revision(range.revision, self.history.state.compacted)?;
+                self.check_revision(range.revision, self.state.compacted)?;
             }
         }
-        let most_bytes = MAX_REPLIES.saturating_sub(self.history.reply_bytes).clamp(SHORT_REPLY, MAX_REPLY);
+        let most_bytes = MAX_REPLIES.saturating_sub(self.reply_bytes).clamp(SHORT_REPLY, MAX_REPLY);
         let mut reply = Reply { is_made: is_wanted, bytes: 0, most_bytes };
         // From here on the limit only ends the reads.
         work.allow(MAX_WORK);
-        let done = self.run(txn, &mut plan.outcomes.into_iter(), &mut reply, &mut work)?;
+        let done = self.run(backend, txn, &mut plan.outcomes.into_iter(), &mut reply, &mut work)?;
         if txn.may_write() {
-            self.history.reply_bytes += reply.bytes;
+            self.reply_bytes += reply.bytes;
         } else {
             work.left()?;
         }
@@ -132,24 +141,30 @@ impl KvStore {
         if lease == 0 || self.monitor.leases().ttl(lease).is_some() { Ok(()) } else { Err(Failure::LeaseNotFound) }
     }
 
-    fn plan<'a>(&mut self, txn: &'a Txn, plan: &mut Plan<'a>, work: &mut Work) -> Result<(), Stop> {
+    fn plan<'a>(&self, backend: &mut Backend, txn: &'a Txn, plan: &mut Plan<'a>, work: &mut Work) -> Result<(), Stop> {
         let mut succeeded = true;
         for compare in &txn.compare {
-            succeeded = succeeded && self.compare(compare, &mut plan.touched, work)?;
+            succeeded = succeeded && self.compare(backend, compare, &mut plan.touched, work)?;
         }
         plan.outcomes.push(succeeded);
         for op in txn.branch(succeeded) {
             match op {
-                Op::Txn(nested) => self.plan(nested, plan, work)?,
+                Op::Txn(nested) => self.plan(backend, nested, plan, work)?,
                 _ => plan.ops.push(op),
             }
         }
         Ok(())
     }
 
-    pub(super) fn compare(&mut self, compare: &Compare, touched: &mut u64, work: &mut Work) -> Result<bool, Stop> {
+    pub(super) fn compare(
+        &self,
+        backend: &mut Backend,
+        compare: &Compare,
+        touched: &mut u64,
+        work: &mut Work,
+    ) -> Result<bool, Stop> {
         let mut is_empty = true;
-        let fails = self.each_key(&compare.keys, touched, work, |key, record| {
+        let fails = self.each_key(backend, &compare.keys, touched, work, |key, record| {
             is_empty = false;
             if holds(compare, key, record) { Continue(()) } else { Break(()) }
         })?;
@@ -158,13 +173,14 @@ impl KvStore {
 
     /// Shows `visit` the present keys of a range, and adds their bytes to `touched`. Returns whether it broke off.
     pub(super) fn each_key(
-        &mut self,
+        &self,
+        backend: &mut Backend,
         keys: &KeyRange,
         touched: &mut u64,
         work: &mut Work,
         mut visit: impl FnMut(&[u8], Record<'_>) -> ControlFlow<()>,
     ) -> Result<bool, Stop> {
-        let most = if self.history.is_full() { MAX_TOUCHED_WHEN_FULL } else { MAX_TOUCHED };
+        let most = if self.is_full() { MAX_TOUCHED_WHEN_FULL } else { MAX_TOUCHED };
         let most_seen = work.left()?;
         let mut seen = 0;
         let mut count = |key: &[u8], record: Record<'_>| {
@@ -174,10 +190,11 @@ impl KvStore {
         };
         let broke_off = if keys.is_one() {
             work.add(SEARCH_WORK);
-            let stored = self.stored(&keys.start)?;
-            self.decode(stored.as_deref())?.is_some_and(|record| count(&keys.start, record).is_break())
+            let stored = backend.stored(&keys.start)?;
+            backend.decode(stored.as_deref())?.is_some_and(|record| count(&keys.start, record).is_break())
         } else {
-            work.walk(self, (&keys.start, keys.bound()), |key, stored| Ok(count(key, self.record(stored)?)))?.is_some()
+            work.walk(backend, (&keys.start, keys.bound()), |key, stored| Ok(count(key, backend.record(stored)?)))?
+                .is_some()
         };
         work.add(seen);
         work.left()?;
@@ -186,6 +203,7 @@ impl KvStore {
 
     fn run(
         &mut self,
+        backend: &mut Backend,
         txn: &Txn,
         outcomes: &mut impl Iterator<Item = bool>,
         reply: &mut Reply,
@@ -194,22 +212,28 @@ impl KvStore {
         let mut all = TxnReply { succeeded: outcomes.next() == Some(true), replies: Vec::new() };
         for op in txn.branch(all.succeeded) {
             let done = match op {
-                Op::Range(range) => OpReply::Range(self.read(range, reply, work)?),
-                Op::Put(put) => self.put(put, reply, work)?,
-                Op::Delete { keys, with_previous } => self.delete(keys, *with_previous, reply, work)?,
-                Op::Txn(nested) => OpReply::Txn(self.run(nested, outcomes, reply, work)?),
+                Op::Range(range) => OpReply::Range(self.read(backend, range, reply, work)?),
+                Op::Put(put) => self.put(backend, put, reply, work)?,
+                Op::Delete { keys, with_previous } => self.delete(backend, keys, *with_previous, reply, work)?,
+                Op::Txn(nested) => OpReply::Txn(self.run(backend, nested, outcomes, reply, work)?),
             };
             if reply.is_made {
-                all.replies.push((self.history.state.revision, done));
+                all.replies.push((self.state.revision, done));
             }
         }
         Ok(all)
     }
 
-    fn read(&mut self, range: &Range, reply: &mut Reply, work: &mut Work) -> Result<RangeReply, KvError> {
+    fn read(
+        &self,
+        backend: &mut Backend,
+        range: &Range,
+        reply: &mut Reply,
+        work: &mut Work,
+    ) -> Result<RangeReply, KvError> {
         let (mut reading, mut counted) = (Reading::new(range.clone()), 0);
         while let Some(rest) = reading.rest().filter(|_| reply.is_made) {
-            reading.add(self.slice(rest, work)?);
+            reading.add(self.slice(backend, rest, work)?);
             if range.limit > 0 && !range.is_in_key_order() {
                 // What is kept is sorted again with each slice.
                 work.add((reading.count_kept() * KeyValue::OVERHEAD) as u64);
@@ -221,18 +245,25 @@ impl KvStore {
         Ok(reading.finish())
     }
 
-    fn put(&mut self, put: &Put, reply: &mut Reply, work: &mut Work) -> Result<OpReply, KvError> {
-        let stored = self.stored(&put.key)?;
-        let old = self.decode(stored.as_deref())?;
+    fn put(
+        &mut self,
+        backend: &mut Backend,
+        put: &Put,
+        reply: &mut Reply,
+        work: &mut Work,
+    ) -> Result<OpReply, KvError> {
+        let stored = backend.stored(&put.key)?;
+        let old = backend.decode(stored.as_deref())?;
         let value = old.filter(|_| put.keeps_value).map_or(&put.value[..], |old| old.value);
         let lease = old.filter(|_| put.keeps_lease).map_or(put.lease, |old| old.lease);
-        self.change(&put.key, stored.as_deref(), Some((value, lease)))?;
+        self.change(backend, &put.key, stored.as_deref(), Some((value, lease)))?;
         work.has_put(&put.key);
         Ok(OpReply::Put { previous: previous(&put.key, old.filter(|_| put.with_previous), reply) })
     }
 
     fn delete(
         &mut self,
+        backend: &mut Backend,
         keys: &KeyRange,
         with_previous: bool,
         reply: &mut Reply,
@@ -240,17 +271,17 @@ impl KvStore {
     ) -> Result<OpReply, KvError> {
         let mut found = Vec::new();
         if keys.is_one() {
-            found.extend(self.stored(&keys.start)?.map(|stored| (keys.start.to_vec(), stored)));
+            found.extend(backend.stored(&keys.start)?.map(|stored| (keys.start.to_vec(), stored)));
         } else {
-            work.walk::<()>(self, (&keys.start, keys.bound()), |key, stored| {
+            work.walk::<()>(backend, (&keys.start, keys.bound()), |key, stored| {
                 found.push((key.to_vec(), stored.to_vec()));
                 Ok(Continue(()))
             })?;
         }
         let (deleted, mut all) = (found.len() as u64, Vec::new());
         for (key, stored) in found {
-            self.change(&key, Some(&stored), None)?;
-            all.extend(previous(&key, Some(self.record(&stored)?).filter(|_| with_previous), reply));
+            self.change(backend, &key, Some(&stored), None)?;
+            all.extend(previous(&key, Some(backend.record(&stored)?).filter(|_| with_previous), reply));
         }
         Ok(OpReply::Delete { deleted, previous: all })
     }

@@ -1,0 +1,159 @@
+//! Finding a key: in the buffers, among what was read lately, in what RocksDB has in memory, or on the disk.
+
+use rocksdb::{ErrorKind, ReadOptions, ReadTier};
+
+use super::Backend;
+use super::record::Record;
+use crate::kv::base::error::KvError;
+use crate::kv::buffer::records::Change;
+use crate::kv::db::layout::{DATA, data_key, group_key};
+
+/// Where a key is looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// The buffers, the values read lately, and what RocksDB has in memory: the thread of the node's loop need not wait
+    /// for these.
+    Memory,
+    Disk,
+}
+
+/// In bytes.
+const SHORT_RECORD: usize = 16 << 10;
+
+pub(super) fn at_hand() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_read_tier(ReadTier::BlockCache);
+    options
+}
+
+fn is_out_of_reach(error: &rocksdb::Error) -> bool {
+    error.kind() == ErrorKind::Incomplete
+}
+
+impl Backend {
+    /// [`look_up`](Self::look_up), with the record decoded.
+    pub(crate) fn look_up_record<T>(
+        &mut self,
+        key: &[u8],
+        reach: Reach,
+        is_read: bool,
+        found: impl FnOnce(Option<Record<'_>>) -> T,
+    ) -> Result<Option<T>, KvError> {
+        let decoded = self.look_up(key, reach, is_read, |parts| match parts {
+            None => Some(found(None)),
+            Some((first, rest)) => Record::of_parts(first, rest).map(|record| found(Some(record))),
+        })?;
+        decoded.map(|decoded| decoded.ok_or_else(|| self.damaged("a value without a revision"))).transpose()
+    }
+
+    /// Finds the newest record of a key, as its first number and the rest, and returns what `found` makes of them. `None`: they are beyond
+    /// `reach`, which never happens with [`Reach::Disk`].
+    ///
+    /// `is_read`: a client reads the key, and may do so again, so the value is remembered.
+    fn look_up<T>(
+        &mut self,
+        key: &[u8],
+        reach: Reach,
+        is_read: bool,
+        found: impl FnOnce(Option<(u64, &[u8])>) -> T,
+    ) -> Result<Option<T>, KvError> {
+        if let Some(change) = self.changed(key) {
+            return Ok(Some(found(change.map(|stored| self.split(stored)).transpose()?)));
+        }
+        if let Some(known) = self.recent.get(key) {
+            return Ok(Some(found(known.value())));
+        }
+        data_key(self.space, key, &mut self.key);
+        let stored = match reach {
+            Reach::Disk => self.db.get_pinned(&self.key),
+            Reach::Memory => self.db.get_pinned_opt(&self.key, &self.at_hand),
+        };
+        match stored {
+            Err(error) if reach == Reach::Memory && is_out_of_reach(&error) => Ok(None),
+            Err(error) => Err(self.database("reading a key", error)),
+            Ok(stored) => {
+                let value = stored.as_deref().map(|stored| self.split(stored)).transpose()?;
+                if is_read {
+                    self.recent.remember(key, value);
+                }
+                Ok(Some(found(value)))
+            }
+        }
+    }
+
+    /// The newest change of a key, if it is in one of the buffers.
+    fn changed(&self, key: &[u8]) -> Option<Change<'_>> {
+        self.active.get(key).or_else(|| self.flushing.as_ref()?.get(key))
+    }
+
+    /// Whether a key can be found without a look at the disk.
+    pub(crate) fn is_key_at_hand(&self, key: &[u8]) -> bool {
+        self.cached_length(key).is_some()
+    }
+
+    /// Whether history can copy a key's record in microseconds.
+    pub(crate) fn is_short_and_cached(&self, key: &[u8]) -> bool {
+        self.cached_length(key).is_some_and(|length| length <= SHORT_RECORD)
+    }
+
+    /// The length of a key's record, or 0 if there is none. `None`: only the disk can tell.
+    fn cached_length(&self, key: &[u8]) -> Option<usize> {
+        if let Some(change) = self.changed(key) {
+            return Some(change.map_or(0, <[u8]>::len));
+        }
+        if let Some(known) = self.recent.get(key) {
+            return Some(known.value().map_or(0, |(_, rest)| rest.len()));
+        }
+        let mut name = Vec::new();
+        data_key(self.space, key, &mut name);
+        match self.db.get_pinned_opt(&name, &self.at_hand) {
+            Err(error) if is_out_of_reach(&error) => None,
+            found => Some(found.ok().flatten().map_or(0, |stored| stored.len())),
+        }
+    }
+
+    /// A copy of a key's present record.
+    pub(crate) fn stored(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        let copy = |found: Option<(u64, &[u8])>| found.map(|(first, rest)| [&first.to_be_bytes(), rest].concat());
+        Ok(self.look_up(key, Reach::Disk, false, copy)?.flatten())
+    }
+
+    /// Decodes a record, if there is one.
+    pub(crate) fn decode<'a>(&self, stored: Option<&'a [u8]>) -> Result<Option<Record<'a>>, KvError> {
+        stored.map(|stored| self.record(stored)).transpose()
+    }
+
+    /// The record of a user's key as it was last written out, whatever the buffers have.
+    pub(crate) fn flushed_record(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        self.in_database(DATA, key)
+    }
+
+    /// The value of a key under any tag, whatever the buffers have.
+    pub(super) fn in_database(&self, tag: u8, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        self.db.get([&group_key(self.space, tag), key].concat()).map_err(|e| self.database("reading a key", e))
+    }
+
+    fn split<'v>(&self, stored: &'v [u8]) -> Result<(u64, &'v [u8]), KvError> {
+        let (revision, value) = stored.split_first_chunk().ok_or_else(|| self.damaged("a value without a revision"))?;
+        Ok((u64::from_be_bytes(*revision), value))
+    }
+
+    /// Decodes a record. If that fails, so does the store.
+    pub(crate) fn record<'v>(&self, stored: &'v [u8]) -> Result<Record<'v>, KvError> {
+        Record::decode(stored).ok_or_else(|| self.damaged("a value without a revision"))
+    }
+
+    /// Brings the changes of these keys into the processor's cache, for commands that are applied next.
+    pub(crate) fn prefetch_for_writes<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.active.prefetch(keys);
+    }
+
+    /// Brings the records of `keys` into the processor's cache, for so many `queries`.
+    pub(crate) fn prefetch_for_reads<'k, I: Iterator<Item = &'k [u8]>>(&self, queries: usize, keys: impl Fn() -> I) {
+        let changed = if self.active.is_empty() { 0 } else { self.active.prefetch(keys()) };
+        // Which of the keys have changed is not kept: for the few, the cache is asked in vain.
+        if changed * 2 < queries {
+            self.recent.prefetch(keys());
+        }
+    }
+}

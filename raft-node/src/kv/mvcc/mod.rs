@@ -1,0 +1,470 @@
+//! The store's [history](crate::kv::history): its state, and what its commands and queries do.
+//!
+//! A change stores the record that it has replaced. So a key at revision R is what its first change after R has replaced,
+//! or else its present record, and reading the present costs what it does without history.
+//!
+//! What a command does depends only on the compaction mark, never on what this node has removed.
+
+mod changes;
+mod cost;
+mod layout;
+mod leases;
+mod range;
+mod txn;
+mod work;
+
+use std::ops::ControlFlow;
+use std::time::Instant;
+
+use bytes::BytesMut;
+use raft_core::LogId;
+use serde::Serialize;
+
+use crate::Replies;
+use crate::kv::backend::snapshot::Filter;
+use crate::kv::backend::{Backend, Reach, Record, STATE_KEY, Tag};
+use crate::kv::base::error::KvError;
+use crate::kv::base::monitor::KvMonitor;
+use crate::kv::history::{self, Command, Failure, MAX_LEASES, MIN_TTL, Op, Phase, Progress, Query, Response, State};
+use crate::kv::history::{BRIEF_WORK, Leases, MAX_WORK, change_bytes};
+use crate::kv::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply};
+use layout::{ChangeId, Undo, by_key};
+pub(super) use leases::encode_lease;
+use leases::{LEASE_KEY, load_lease, load_lease_sizes};
+use work::Work;
+
+/// What a store has in memory of its history. All else is in the [`Backend`] that the methods are given.
+#[derive(Debug)]
+pub(super) struct Mvcc {
+    state: State,
+    /// Holds the leases, which the program reads too, and is told the progress.
+    monitor: KvMonitor,
+    /// Changes in the revision that is being made.
+    changes: u32,
+    /// From this revision on, this node has removed nothing. At most the compaction mark.
+    whole_from: i64,
+    /// Before this change, it has removed everything.
+    swept_to: Option<ChangeId>,
+    /// Bytes of changes that were removed since the files were last rewritten.
+    removed: u64,
+    /// See [`Progress::written`].
+    written: u64,
+    /// The revision when the last flush began, and when the one before it did.
+    saved_revision: i64,
+    saved_before: i64,
+    is_untouched: bool,
+    /// Bytes of the replies in the batch that is being applied.
+    reply_bytes: usize,
+}
+
+/// What has come of a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Queried {
+    /// There is no answer: it would have needed the disk.
+    OutOfReach,
+    Answered,
+    /// There is an answer, and the store should begin a flush. None is under way.
+    WantsFlush,
+}
+
+/// Takes in a key under [`Tag::Meta`]. Returns `false` if it cannot be decoded.
+fn load_meta(state: &mut State, leases: &mut Leases, key: &[u8], value: &[u8]) -> bool {
+    if let Some(id) = key.strip_prefix(&[LEASE_KEY]) {
+        return load_lease(leases, id, value);
+    }
+    let loaded = history::decode::<State>(value).ok().filter(|_| key == STATE_KEY);
+    // Far from an overflow.
+    let is_sane = |state: &State| (-1..=state.revision).contains(&state.compacted) && state.revision < 1 << 62;
+    loaded.filter(is_sane).map(|loaded| *state = loaded).is_some()
+}
+
+/// Whether a command of history can be carried out in microseconds.
+pub(super) fn is_at_hand(backend: &Backend, command: &[u8]) -> bool {
+    match history::decode(command) {
+        Ok(Command::Put(put)) => backend.is_short_and_cached(&put.key),
+        Ok(Command::Txn(txn)) => {
+            txn.is_short()
+                && txn.compare.iter().all(|compare| backend.is_short_and_cached(&compare.keys.start))
+                && txn.ops().all(|op| match op {
+                    Op::Range(range) => range.revision == 0 && backend.is_short_and_cached(&range.keys.start),
+                    Op::Put(put) => backend.is_short_and_cached(&put.key),
+                    Op::Delete { .. } | Op::Txn(_) => false,
+                })
+        }
+        _ => false,
+    }
+}
+
+/// Whether a snapshot's item under one of history's tags can be decoded.
+pub(super) fn is_valid(tag: Tag, key: &[u8], value: &[u8]) -> bool {
+    let is_undo =
+        |undo: Undo<'_>| undo.key.len() <= MAX_KEY_BYTES && undo.replaced.is_none_or(|it| Record::decode(it).is_some());
+    match tag {
+        Tag::Change => ChangeId::decode(key).is_some() && Undo::decode(value).is_some_and(is_undo),
+        Tag::ByKey => by_key::key(key).is_some() && value.len() == size_of::<u32>(),
+        Tag::Leased => (9..=8 + MAX_KEY_BYTES).contains(&key.len()),
+        Tag::Meta => load_meta(&mut State::default(), &mut Leases::default(), key, value),
+    }
+}
+
+/// Why a request has no result.
+enum Stop {
+    Refused(Failure),
+    Failed(KvError),
+}
+
+impl From<Failure> for Stop {
+    fn from(failure: Failure) -> Self {
+        Stop::Refused(failure)
+    }
+}
+
+impl From<KvError> for Stop {
+    fn from(error: KvError) -> Self {
+        Stop::Failed(error)
+    }
+}
+
+impl Mvcc {
+    /// History is off until it is [loaded](Self::load).
+    pub(super) fn new(monitor: KvMonitor) -> Self {
+        Mvcc {
+            state: State::default(),
+            monitor,
+            changes: 0,
+            whole_from: 0,
+            swept_to: None,
+            removed: 0,
+            written: 0,
+            saved_revision: 0,
+            saved_before: 0,
+            is_untouched: false,
+            reply_bytes: 0,
+        }
+    }
+
+    /// Reads the state and the leases of a store that was opened or restored. Each lease gets its whole time to live.
+    pub(super) fn load(&mut self, backend: &Backend, applied: LogId) -> Result<(), KvError> {
+        let mut state = State::default();
+        let mut leases = Leases::default();
+        backend.walk_tag::<()>(Tag::Meta, (&[], None), Reach::Disk, |key, value| {
+            if !load_meta(&mut state, &mut leases, key, value) {
+                return Err(backend.damaged("the state of its history cannot be decoded"));
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        load_lease_sizes(backend, &mut leases)?;
+        std::mem::swap(&mut *self.monitor.leases(), &mut leases);
+        if state.phase == Phase::Off && backend.allows_history()? {
+            state.phase = Phase::Prepared;
+        }
+        *self = Mvcc {
+            whole_from: state.compacted,
+            written: self.written,
+            saved_revision: state.revision,
+            saved_before: state.revision,
+            is_untouched: applied == LogId::ZERO,
+            state,
+            ..Mvcc::new(self.monitor.clone())
+        };
+        self.publish_progress(applied);
+        Ok(())
+    }
+
+    /// Adds the state to the active buffer, which is about to be written. No other flush may be under way.
+    pub(super) fn save(&mut self, backend: &mut Backend) {
+        if self.state.phase != Phase::Off {
+            backend.set_tagged(Tag::Meta, STATE_KEY, Some(history::encode(&self.state).into()));
+            self.saved_before = self.saved_revision;
+            self.saved_revision = self.state.revision;
+        }
+    }
+
+    /// Later revisions are only in the buffers.
+    fn flushed_revision(&self, backend: &Backend) -> i64 {
+        if backend.is_flushing() { self.saved_before } else { self.saved_revision }
+    }
+
+    /// Leaves the changes below the present compaction mark out of a snapshot.
+    pub(super) fn snapshot_filter(&self) -> Filter {
+        let compacted = self.state.compacted;
+        Box::new(move |tag, key| {
+            let revision = match tag {
+                Tag::Change => ChangeId::decode(key).map(|change| change.revision),
+                Tag::ByKey => by_key::revision(key),
+                Tag::Leased | Tag::Meta => None,
+            };
+            revision.is_none_or(|revision| revision >= compacted)
+        })
+    }
+
+    #[inline]
+    pub(super) fn is_on(&self) -> bool {
+        self.state.phase == Phase::On
+    }
+
+    /// Whether the leader has found that the disks are full.
+    fn is_full(&self) -> bool {
+        self.state.alarms.values().any(|alarm| *alarm == history::Alarm::Automatic)
+    }
+
+    /// Takes note of a put, a delete or a compare-and-swap while history is off.
+    #[inline]
+    pub(super) fn note_native_write(&mut self, applied: LogId) {
+        if std::mem::take(&mut self.is_untouched) {
+            self.publish_progress(applied);
+        }
+    }
+
+    /// Takes note that a batch has ended with the entry `applied`.
+    pub(super) fn end_batch(&mut self, applied: LogId) {
+        if self.state.phase != Phase::Off {
+            self.reply_bytes = 0;
+            self.publish_progress(applied);
+        }
+    }
+
+    fn publish_progress(&self, applied: LogId) {
+        let Mvcc { state, is_untouched, written, .. } = self;
+        let mut leases = self.monitor.leases();
+        leases.enter_term(applied.term.0, Instant::now);
+        let (count, largest_lease, lease_reserve) = (leases.count(), leases.largest(), leases.reserve());
+        drop(leases);
+        self.monitor.set_progress(Progress {
+            phase: state.phase,
+            index: applied.index.0,
+            term: applied.term.0,
+            revision: state.revision,
+            compacted: state.compacted,
+            leases: count,
+            largest_lease,
+            lease_reserve,
+            written: *written,
+            has_alarm: !state.alarms.is_empty(),
+            is_untouched: *is_untouched,
+        });
+    }
+
+    /// Carries out a command of history, and pushes its reply.
+    pub(super) fn apply(
+        &mut self,
+        backend: &mut Backend,
+        at: LogId,
+        command: &[u8],
+        replies: &mut Replies,
+    ) -> Result<(), KvError> {
+        let is_wanted = replies.wanted();
+        macro_rules! reply {
+            ($result:expr) => {{
+                let result = $result;
+                let response = self.response(at, result)?;
+                replies.push_with(|bytes| history::encode_to(&response, bytes));
+            }};
+        }
+        self.changes = 0;
+        match history::decode(command).and_then(|command: Command| command.check().map(|()| command)) {
+            Err(failure) => reply!(Err::<(), _>(failure.into())),
+            Ok(Command::Prepare) => reply!(self.prepare(backend)),
+            Ok(Command::Enable { is_new }) => reply!(self.enable(backend, at, is_new)),
+            Ok(_) if !self.is_on() => reply!(Err::<(), _>(Failure::Off.into())),
+            Ok(Command::Put(put)) => reply!(self.lone_put(backend, put, is_wanted)),
+            Ok(Command::Txn(txn)) => reply!(self.txn(backend, &txn, is_wanted, Work::unlimited())),
+            Ok(Command::Compact { revision }) => reply!(self.compact(revision)),
+            Ok(Command::Bump { by }) => reply!(self.bump(by)),
+            Ok(Command::Grant { lease, ttl }) => reply!(self.grant(backend, lease, ttl, at)),
+            Ok(Command::Revoke { lease }) => reply!(self.revoke(backend, lease)),
+            Ok(Command::Renew { leases }) => {
+                reply!(Ok(leases.into_iter().map(|id| self.renew(backend, id, at)).collect::<Vec<_>>()));
+            }
+            Ok(Command::Expire { leases }) => reply!(self.expire(backend, &leases)),
+            Ok(Command::Publish { node, url }) => {
+                self.state.urls.insert(node, url);
+                self.state.urls.retain(|_, url| !url.is_empty());
+                reply!(Ok(()));
+            }
+            Ok(Command::Alarm { node, alarm }) => {
+                let alarms = &mut self.state.alarms;
+                let before = if let Some(alarm) = alarm { alarms.insert(node, alarm) } else { alarms.remove(&node) };
+                reply!(Ok(before.is_some()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Answers a query of history. The store has applied the entries up to `applied`.
+    pub(super) fn query(
+        &mut self,
+        backend: &mut Backend,
+        applied: LogId,
+        query: &[u8],
+        reach: Reach,
+        answer: &mut BytesMut,
+    ) -> Result<Queried, KvError> {
+        macro_rules! answer {
+            ($result:expr) => {{
+                let result = $result;
+                history::encode_to(&self.response(applied, result)?, answer);
+            }};
+        }
+        match history::decode(query) {
+            Err(failure) => answer!(Err::<(), _>(failure.into())),
+            Ok(Query::State) => answer!(Ok(&self.state)),
+            Ok(_) if !self.is_on() => answer!(Err::<(), _>(Failure::Off.into())),
+            Ok(Query::Slice { range, .. }) if range.keys.is_one() && range.revision <= 0 => {
+                let Some(slice) = self.present_key(backend, &range, reach)? else { return Ok(Queried::OutOfReach) };
+                answer!(Ok(slice));
+            }
+            Ok(Query::Changes { keys, from }) if reach == Reach::Disk || self.is_recent(backend, from) => {
+                answer!(self.changes(backend, &keys, from));
+            }
+            Ok(_) if reach == Reach::Memory => return Ok(Queried::OutOfReach),
+            Ok(Query::Slice { range, continues }) => answer!(self.checked_slice(backend, &range, continues)),
+            Ok(Query::Txn(txn)) => answer!(self.read_txn(backend, &txn, BRIEF_WORK)),
+            Ok(Query::LongTxn(txn)) => answer!(self.read_txn(backend, &txn, MAX_WORK)),
+            Ok(Query::Cost { txn, is_brief }) => {
+                answer!(self.cost(backend, &txn, if is_brief { BRIEF_WORK } else { MAX_WORK }));
+            }
+            Ok(Query::Changes { .. }) => answer!(Err::<(), _>(Failure::Malformed.into())),
+            Ok(Query::Lease { lease, with_keys }) => answer!(self.lease(backend, lease, with_keys)),
+            Ok(Query::Leases) => answer!(Ok(self.monitor.leases().ids())),
+            Ok(Query::Sweep { below, frees_space }) => {
+                let swept = self.sweep(backend, below, frees_space)?;
+                answer!(Ok(swept.has_more));
+                if swept.wants_flush {
+                    return Ok(Queried::WantsFlush);
+                }
+            }
+        }
+        Ok(Queried::Answered)
+    }
+
+    fn response<T: Serialize>(&self, at: LogId, result: Result<T, Stop>) -> Result<Response<T>, KvError> {
+        let result = match result {
+            Ok(result) => Ok(result),
+            Err(Stop::Refused(failure)) => Err(failure),
+            Err(Stop::Failed(error)) => return Err(error),
+        };
+        Ok(Response { index: at.index.0, term: at.term.0, revision: self.state.revision, result })
+    }
+
+    fn prepare(&mut self, backend: &Backend) -> Result<(), Stop> {
+        if self.state.phase == Phase::Off {
+            backend.allow_history()?;
+            self.state.phase = Phase::Prepared;
+        }
+        Ok(())
+    }
+
+    /// Does not depend on [`prepare`](Self::prepare), which a node may have passed over while it ran an older version.
+    fn enable(&mut self, backend: &Backend, at: LogId, is_new: bool) -> Result<(), Stop> {
+        self.prepare(backend)?;
+        if !self.is_on() {
+            let is_empty =
+                || backend.walk_keys((&[], None), &[], |_, _| Ok(ControlFlow::Break(()))).map(|found| found.is_none());
+            let index = at.index.0.cast_signed();
+            let (revision, compacted) = if is_new && is_empty()? { (1, -1) } else { (index, index) };
+            self.state = State { phase: Phase::On, revision, compacted, ..State::default() };
+            self.whole_from = compacted;
+        }
+        Ok(())
+    }
+
+    fn compact(&mut self, revision: i64) -> Result<(), Stop> {
+        let (is_full, state) = (self.is_full(), &mut self.state);
+        if revision <= state.compacted {
+            return Err(Failure::Compacted.into());
+        }
+        if revision > state.revision {
+            return Err(Failure::FutureRevision.into());
+        }
+        state.compacted = revision;
+        // The changes at the mark stay, and no put could follow. So an empty revision frees what the last delete has kept.
+        if is_full && revision == state.revision {
+            (state.revision, state.compacted) = (revision + 1, revision + 1);
+        }
+        Ok(())
+    }
+
+    fn bump(&mut self, by: u32) -> Result<(), Stop> {
+        // Two at least: a watch that has seen everything must be below the mark, too.
+        let revision = self.state.revision + i64::from(by.max(2));
+        if revision >= 1 << 61 {
+            return Err(Failure::TooLarge.into());
+        }
+        (self.state.revision, self.whole_from) = (revision, revision);
+        self.compact(revision)
+    }
+
+    fn grant(&self, backend: &mut Backend, lease: i64, ttl: i64, at: LogId) -> Result<i64, Stop> {
+        if self.monitor.leases().ttl(lease).is_some() {
+            return Err(Failure::LeaseExists.into());
+        }
+        if self.monitor.leases().count() >= MAX_LEASES {
+            return Err(Failure::TooManyLeases.into());
+        }
+        Ok(self.set_lease(backend, lease, ttl.max(MIN_TTL), at))
+    }
+
+    /// A native put, delete or compare-and-swap, while history is on. A put ends the key's lease.
+    pub(super) fn apply_native(&mut self, backend: &mut Backend, command: NativeCommand<'_>) -> Result<Reply, KvError> {
+        let Some((key, value)) = command.key_and_value() else { return Ok(Reply::Refused(Refusal::Malformed)) };
+        let stored = backend.stored(key)?;
+        let current = backend.decode(stored.as_deref())?.map_or(0, |record| record.mod_revision.cast_unsigned());
+        self.changes = 0;
+        Ok(match command {
+            NativeCommand::Cas { expected, .. } if expected != current => Reply::Mismatch { current },
+            NativeCommand::Delete { .. } if stored.is_none() => Reply::Deleted { existed: false },
+            NativeCommand::Delete { .. } => {
+                self.change(backend, key, stored.as_deref(), None)?;
+                Reply::Deleted { existed: true }
+            }
+            _ => {
+                self.change(backend, key, stored.as_deref(), Some((value, 0)))?;
+                Reply::Written { revision: self.state.revision.cast_unsigned() }
+            }
+        })
+    }
+
+    /// Gives a key a value and a lease, or deletes it. `replaced` is its present record. The first change of a command
+    /// begins a revision, and no key may change twice in one.
+    fn change(
+        &mut self,
+        backend: &mut Backend,
+        key: &[u8],
+        replaced: Option<&[u8]>,
+        put: Option<(&[u8], i64)>,
+    ) -> Result<(), KvError> {
+        let old = backend.decode(replaced)?;
+        let old_length = old.map_or(0, |old| old.value.len());
+        let length = put.map_or(0, |(value, _)| value.len());
+        let Mvcc { state, changes, written, .. } = self;
+        *written += change_bytes(key.len(), old_length + length);
+        state.revision += i64::from(*changes == 0);
+        let id = ChangeId { revision: state.revision, number: *changes };
+        *changes += 1;
+        backend.set_tagged(Tag::Change, &id.encode(), Some(Undo { is_delete: put.is_none(), key, replaced }.encode()));
+        backend.set_tagged(Tag::ByKey, &by_key::at(key, id.revision), Some(id.number.to_be_bytes().into()));
+        let (before, after) = (old.map_or(0, |old| old.lease), put.map_or(0, |(_, lease)| lease));
+        for (lease, entry) in [(before, None), (after, Some(Vec::new()))] {
+            if lease != 0 && before != after {
+                backend.set_tagged(Tag::Leased, &[&lease.to_be_bytes(), key].concat(), entry);
+            }
+        }
+        if before != 0 {
+            self.monitor.leases().detach(before, change_bytes(key.len(), old_length));
+        }
+        if after != 0 {
+            self.monitor.leases().attach(after, change_bytes(key.len(), length));
+        }
+        match put {
+            Some((value, lease)) => {
+                let (create_revision, version) = old.map_or((id.revision, 0), |old| (old.create_revision, old.version));
+                let version = version.saturating_add(1);
+                let record = Record { mod_revision: id.revision, create_revision, version, lease, value };
+                backend.put_record(key, record);
+            }
+            None => backend.delete(key),
+        }
+        Ok(())
+    }
+}
