@@ -288,7 +288,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv;
+    use crate::kv::{Command as NativeCommand, Query as NativeQuery};
 
     /// Logs on disk hold these bytes: a change here is a change of format.
     #[test]
@@ -319,7 +319,7 @@ mod tests {
             let bytes = encode(&command);
             assert_eq!(bytes, [b"\x40", expected].concat(), "{command:?}");
             assert_eq!(decode(&bytes), Ok(command));
-            assert!(kv::Command::decode(&bytes).is_err() && kv::Query::decode(&bytes).is_err());
+            assert!(NativeCommand::decode(&bytes).is_err() && NativeQuery::decode(&bytes).is_err());
             assert!((0..bytes.len()).all(|cut| decode::<Command>(&bytes[..cut]).is_err()));
             assert!(decode::<Command>(&[&bytes[..], &[0]].concat()).is_err());
         }
