@@ -19,7 +19,7 @@ pub enum UsedUp {
 
 /// The part of monitoring that depends on the state machine. The defaults add nothing.
 ///
-/// All methods are called on the thread that answers the probes, so they should return at once.
+/// Its methods are called on threads that answer probes and clients, so they should return at once.
 pub trait Application: Send + Sync {
     /// Free bytes that it needs on the disk, beside those for the log.
     fn needed_bytes(&self) -> u64 {
