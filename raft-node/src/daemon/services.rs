@@ -103,7 +103,10 @@ impl Services {
         })
     }
 
-    #[cfg_attr(not(feature = "etcd"), expect(unused_variables, clippy::needless_pass_by_value))]
+    #[cfg_attr(
+        not(feature = "etcd"),
+        expect(unused_variables, clippy::needless_pass_by_value, clippy::unnecessary_wraps)
+    )]
     pub(super) fn start(
         &mut self,
         raft: &Raft,
