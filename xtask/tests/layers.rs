@@ -30,6 +30,27 @@ fn runtime_imports_point_one_way() {
 }
 
 #[test]
+fn node_imports_point_one_way() {
+    let layers = [
+        "client",
+        "sessions",
+        "kv",
+        "config",
+        "cluster",
+        "repair",
+        "monitoring",
+        "replica",
+        "testing",
+        "history",
+        "etcd",
+        "fuzzing",
+        "daemon",
+        "cli",
+    ];
+    check("raft-node", &layers);
+}
+
+#[test]
 fn kv_imports_point_one_way() {
     let layers = ["history", "base", "buffer", "db", "backend", "mvcc", "store", "golden", "simulated"];
     let found = violations(&sources("raft-node"), Scope::Folder("kv"), &layers);
