@@ -43,12 +43,15 @@
 //!
 //! It does not cover crashes, partitions and concurrent clients: the simulator `raft_core::sim` does.
 
+mod reopening;
+
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raft_core::{Entries, EntryKind, LogId, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
 
 use crate::state_machine::{Replies, RestoreError, StateMachine};
+pub use reopening::run_durable;
 
 const TERM: Term = Term(1);
 /// Longest wait for a machine to make its state durable, or to be ready for a cut.
@@ -61,23 +64,13 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// [promptly](StateMachine::query_promptly) or [announced](StateMachine::prefetch), or whether the machine is
 /// [catching up](StateMachine::set_catching_up).
 ///
-/// `create` returns a new, empty machine. One with a disk needs an empty directory each time. Use commands and queries
-/// of all kinds, also invalid ones.
+/// `create` returns a new, empty machine. For one with a disk, use [`run_durable`], which also opens it again. Use commands
+/// and queries of all kinds, also invalid ones.
 ///
 /// # Panics
 /// A check failed; the message says which.
 pub fn run<M: StateMachine>(create: impl FnMut() -> M, commands: &[impl AsRef<[u8]>], queries: &[impl AsRef<[u8]>]) {
-    // A leader's first entry is a no-op, and more entries that are no commands may come at any time.
-    let mut log = vec![(EntryKind::NoOp, Vec::new())];
-    for command in commands {
-        log.push((EntryKind::Command, command.as_ref().to_vec()));
-        if log.len() % 3 == 0 {
-            log.push((EntryKind::NoOp, Vec::new()));
-        }
-    }
-    // There and back: a machine that caches only its last answer is asked for that one next.
-    let queries = queries.iter().chain(queries.iter().rev()).map(|query| query.as_ref().to_vec()).collect();
-    let mut suite = Suite { create, log, queries };
+    let mut suite = Suite::new(create, commands, queries);
     suite.batches_make_no_difference();
     suite.hints_make_no_difference();
     suite.what_is_applied_becomes_durable();
@@ -108,7 +101,35 @@ fn wait<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     }
 }
 
+fn make_durable(machine: &mut impl StateMachine) {
+    done(machine.persist(), "make its state durable");
+    let goal = machine.applied();
+    wait("`durable` does not reach what was applied before `persist`", || {
+        let durable = machine.durable().expect("`durable` must not be `None` later on");
+        assert!(durable <= goal, "more is durable than was applied");
+        // A flush that was already under way may have held only part of it.
+        (durable == goal).then_some(()).or_else(|| {
+            done(machine.persist(), "make its state durable");
+            None
+        })
+    });
+}
+
 impl<M: StateMachine, F: FnMut() -> M> Suite<F> {
+    fn new(create: F, commands: &[impl AsRef<[u8]>], queries: &[impl AsRef<[u8]>]) -> Self {
+        // A leader's first entry is a no-op, and more entries that are no commands may come at any time.
+        let mut log = vec![(EntryKind::NoOp, Vec::new())];
+        for command in commands {
+            log.push((EntryKind::Command, command.as_ref().to_vec()));
+            if log.len() % 3 == 0 {
+                log.push((EntryKind::NoOp, Vec::new()));
+            }
+        }
+        // There and back: a machine that caches only its last answer is asked for that one next.
+        let queries = queries.iter().chain(queries.iter().rev()).map(|query| query.as_ref().to_vec()).collect();
+        Suite { create, log, queries }
+    }
+
     fn create(&mut self) -> M {
         let machine = (self.create)();
         assert_eq!(machine.applied(), LogIndex::ZERO, "a new machine has applied something");
@@ -216,17 +237,7 @@ impl<M: StateMachine, F: FnMut() -> M> Suite<F> {
             return;
         }
         self.feed(&mut machine, self.log.len(), false);
-        done(machine.persist(), "make its state durable");
-        let goal = machine.applied();
-        wait("`durable` does not reach what was applied before `persist`", || {
-            let durable = machine.durable().expect("`durable` must not be `None` later on");
-            assert!(durable <= goal, "more is durable than was applied");
-            // A flush that was already under way may have held only part of it.
-            (durable == goal).then_some(()).or_else(|| {
-                done(machine.persist(), "make its state durable");
-                None
-            })
-        });
+        make_durable(&mut machine);
     }
 
     fn a_snapshot_holds_one_moment(&mut self) {

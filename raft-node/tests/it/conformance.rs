@@ -1,17 +1,16 @@
 //! The key-value store keeps the contract of a state machine.
 
+use std::path::Path;
+
 use raft_core::NodeId;
-use raft_node::conformance::run;
+use raft_node::conformance::run_durable;
 use raft_node::kv::{Command, KvIdentity, KvOptions, KvStore, Query};
 
 #[test]
 fn the_key_value_store_passes() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let mut count = 0;
-    let create = || {
-        count += 1;
+    let open = |dir: &Path| {
         let identity = KvIdentity { cluster: "test".into(), node: NodeId(1) };
-        KvStore::open(dir.path().join(count.to_string()), &identity, &KvOptions::default()).expect("it is empty")
+        KvStore::open(dir, &identity, &KvOptions::default()).expect("it is sound")
     };
     let (key, value) = (&b"a"[..], &b"1"[..]);
     let commands = [
@@ -26,5 +25,5 @@ fn the_key_value_store_passes() {
     ];
     let queries =
         [Query::Get { key }.encode(), Query::Scan { start: b"", end: None, limit: 9 }.encode(), b"\xff"[..].into()];
-    run(create, &commands, &queries);
+    run_durable(open, &commands, &queries);
 }
