@@ -154,7 +154,10 @@ fn missing_votes(status: &Status) -> String {
     if missing.is_empty() {
         return String::new();
     }
-    format!("; {}. If their disks are lost for good: `raft-node recover`", missing.join(", and "))
+    format!(
+        "; {}. If their disks are lost for good: `raft-node recover`, or `survivor` in the library",
+        missing.join(", and ")
+    )
 }
 
 /// What each follower lacks, when the node leads.
@@ -256,7 +259,7 @@ mod tests {
         assert_eq!(
             reason(&status),
             "it stands for election in term 0; no majority of the voters answers: it waits for 2, 3. \
-             If their disks are lost for good: `raft-node recover`"
+             If their disks are lost for good: `raft-node recover`, or `survivor` in the library"
         );
         status.votes.insert(NodeId(3), false);
         assert_eq!(reason(&status), "it stands for election in term 0");
@@ -285,7 +288,7 @@ mod tests {
 
     #[test]
     fn while_the_voters_change_it_takes_two_majorities() {
-        const LOST: &str = ". If their disks are lost for good: `raft-node recover`";
+        const LOST: &str = ". If their disks are lost for good: `raft-node recover`, or `survivor` in the library";
         let mut status = status();
         let change = MembershipChange::new().remove(NodeId(2)).remove(NodeId(3));
         let change = change.voter(NodeId(4)).voter(NodeId(5)).identity(NodeId(4), 4).identity(NodeId(5), 5);

@@ -84,7 +84,7 @@ fn no_leader(survey: &Survey) -> Option<Problem> {
     } else {
         format!(
             "An election needs {} of the {all} voters, and this node finds {running}. Start the others, or check the \
-             network. Only if their disks are lost for good, run `raft-node recover`.",
+             network. Only if their disks are lost for good, run `raft-node recover`, or `survivor` in the library.",
             all / 2 + 1
         )
     };
@@ -164,7 +164,7 @@ fn not_ready(survey: &Survey, status: &NodeStatus) -> Option<Problem> {
 fn disk(status: &NodeStatus) -> Option<Problem> {
     let (id, free, reserve) = (status.node, counter(status, "disk.free_bytes"), counter(status, "disk.reserved_bytes"));
     let what = format!("Node {id} is short of space: {} are free, and {} must stay so.", size(free), size(reserve));
-    (free < reserve.saturating_mul(2)).then(|| Problem::warning(id, what, "Enlarge its disk, or delete keys."))
+    (free < reserve.saturating_mul(2)).then(|| Problem::warning(id, what, "Enlarge its disk, or delete data."))
 }
 
 fn certificate(status: &NodeStatus, now: u64) -> Option<Problem> {
