@@ -15,7 +15,7 @@ use rustls::sign::Signer;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::tls::identity::{TlsError, provider};
+use crate::tls::identity::{TlsError, TlsIdentity, provider};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::{self, Source};
 
@@ -224,6 +224,29 @@ impl CertificateAuthority {
         let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(Credentials { cert_pem: certificate.pem(), key_pem: key.serialize_pem() })
     }
+}
+
+/// The identity of node `id` for a trial on one machine.
+///
+/// The first call makes an authority in `dir` (`ca.pem` and `ca.key`), and all processes that name this folder share it.
+/// Whoever can read that key can become any node. So for a real cluster, keep it off the nodes, and
+/// [load](TlsIdentity::load) certificates that were issued elsewhere.
+///
+/// # Errors
+/// The folder or the authority in it cannot be used, or `cluster` is no valid name.
+pub fn local(dir: impl AsRef<Path>, cluster: &str, id: NodeId) -> Result<TlsIdentity, PkiError> {
+    let dir = dir.as_ref();
+    let (cert, key) = (dir.join("ca.pem"), dir.join("ca.key"));
+    // Nodes that start together must not make an authority each.
+    let locked = fs::create_dir_all(dir).and_then(|()| fs::File::open(dir)).and_then(|dir| dir.lock().map(|()| dir));
+    let _lock = locked.map_err(|source| PkiError::File { path: dir.to_owned(), source })?;
+    // The certificate is written last, so a key without one was never used.
+    if !cert.exists() {
+        CertificateAuthority::generate(DEFAULT_VALIDITY)?.credentials().write(&cert, &key)?;
+    }
+    let authority = CertificateAuthority::load(&cert, &key)?;
+    let own = authority.issue_node(cluster, id, DEFAULT_VALIDITY)?;
+    Ok(TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?)
 }
 
 fn valid_for(mut params: CertificateParams, validity: Duration) -> CertificateParams {
