@@ -3,11 +3,12 @@
 //!
 //! # As a library
 //!
-//! Implement [`App`] for your state, and start a [`Replica`] in each process. Any of them takes typed commands, applies
-//! each once, and answers reads. [`testing::TestCluster`] runs several in one test.
+//! Implement [`App`] for state in memory or [`DiskApp`] for state in a database, and start a [`Replica`] in each process.
+//! Any of them takes typed commands, applies each once, and answers reads. [`testing::TestCluster`] runs
+//! several in one test.
 //!
 //! ```
-//! use raft_node::{App, NodeId, Replica, TlsIdentity, pki};
+//! use raft_node::{App, NodeId, Replica, pki};
 //!
 //! #[derive(Default, serde::Serialize, serde::Deserialize)]
 //! struct Counter(u64);
@@ -23,11 +24,9 @@
 //! }
 //!
 //! # tokio::runtime::Runtime::new()?.block_on(async {
-//! // The certificate names the node and its cluster. It is usually made once, with `raft-node cert`.
-//! let ca = pki::CertificateAuthority::generate(pki::DEFAULT_VALIDITY)?;
-//! let node = ca.issue_node("demo", NodeId(1), pki::DEFAULT_VALIDITY)?;
-//! let tls = TlsIdentity::from_pem(&ca.credentials().cert_pem, &node.cert_pem, &node.key_pem)?;
-//! let dir = tempfile::tempdir()?;
+//! // The certificate names the node and its cluster. Outside a trial, it is made once, with `raft-node cert`.
+//! let (certs, dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
+//! let tls = pki::local(certs.path(), "demo", NodeId(1))?;
 //!
 //! // A cluster of one. In a larger one, each node lists the addresses of all.
 //! let builder = Replica::builder(Counter::default()).tls(tls).data_dir(dir.path());
@@ -44,7 +43,7 @@
 //!
 //! # With a state machine of bytes
 //!
-//! This is the layer below, for state on a disk, many groups, or a storage or transport of your own.
+//! This is the layer below, for many groups, or a storage or transport of your own.
 //! Bring a [`StateMachine`]; [`Raft::builder`] takes a data directory, an address and certificates, and starts the node on a
 //! thread of its own. The [`Raft`] handle proposes commands and answers queries, from any thread and any runtime.
 //!
@@ -165,7 +164,12 @@ pub mod testing;
 
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{TlsIdentity, pki};
-pub use replica::{App, Replica, ReplicaBuilder, ReplicaError, View};
+#[doc(hidden)]
+pub use replica::checksum_request;
+pub use replica::{
+    App, AppError, DiskApp, OnDisk, Record, Replica, ReplicaBuilder, ReplicaError, Replicated, SnapshotWriter,
+    VerifyError, View, checksum,
+};
 // So that this crate is the only one to depend on.
 pub use {bytes, raft_core, raft_net, raft_storage};
 

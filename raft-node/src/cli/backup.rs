@@ -93,7 +93,7 @@ fn members(answers: BTreeMap<NodeId, Result<NodeStatus, client::Error>>) -> Vec<
 }
 
 pub(super) fn back_up(MakeBackupArgs { backup: args, stale }: &MakeBackupArgs) -> Result<Done> {
-    let config = offline::config(&args.node)?;
+    let config = offline::config(&args.node, "Replica::back_up")?;
     if !stale && let Some(why) = stale::lasting(&config.data_dir) {
         bail!(
             "no backup at node {}, whose data may be old: {why}. Take another node; --stale takes them all the same",
@@ -119,7 +119,7 @@ pub(super) fn back_up(MakeBackupArgs { backup: args, stale }: &MakeBackupArgs) -
 
 pub(super) fn restore(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
-    let mut config = offline::config(&args.node)?;
+    let mut config = offline::config(&args.node, "ReplicaBuilder::restore")?;
     config.engine = engine.map(Into::into).or(config.engine);
     let id = config.id;
     let store = offline::store(&config)?;

@@ -12,7 +12,7 @@ use raft_storage::{Engine, StorageError, StoreOptions};
 use rustix::fs::Mode;
 
 use super::{OfflineArgs, limits};
-use crate::daemon::remedy;
+use crate::daemon::{refuse_replica, remedy};
 
 /// For a command that opens the log and the store.
 pub(super) fn prepare(args: &OfflineArgs) -> Result<()> {
@@ -35,10 +35,13 @@ fn show_warnings(args: &OfflineArgs) {
     let _ = if args.json { log.json().try_init() } else { log.try_init() };
 }
 
-pub(super) fn config(args: &OfflineArgs) -> Result<NodeConfig> {
+/// `call` does for a `Replica` what the command does for the key-value store.
+pub(super) fn config(args: &OfflineArgs, call: &str) -> Result<NodeConfig> {
     // With `join`, the file need not name the nodes with which the cluster began: these commands do not need them.
     let overrides = Overrides { data_dir: args.data_dir.clone(), join: true, ..Overrides::default() };
-    Ok(NodeConfig::of_program(args.config.as_deref(), Variables::of_node(std::env::vars_os()), overrides)?)
+    let config = NodeConfig::of_program(args.config.as_deref(), Variables::of_node(std::env::vars_os()), overrides)?;
+    refuse_replica(&config, &format!("its own program calls `{call}`"))?;
+    Ok(config)
 }
 
 /// Opens the store of a node that is stopped.

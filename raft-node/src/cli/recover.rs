@@ -15,7 +15,7 @@ const UNKNOWN: &str = "it is not known whether that was written: look again";
 
 pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
-    let config = offline::config(&args.node)?;
+    let config = offline::config(&args.node, "ReplicaBuilder::survivor")?;
     let (id, dir) = (config.id, config.data_dir.display().to_string());
     if Engine::found_in(config.data_dir.join(layout::LOG)).is_none() {
         bail!("there is no log of a node in {dir}");

@@ -1,24 +1,24 @@
 //! `raft-node verify`: all members compute a checksum of their store at one index, and these are compared.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
-use raft_node::cluster::status::{checksum, compares_entries, differing_peers, has_begun_checksum};
+use raft_node::cluster::status::{app_version, checksum, compares_entries, computes_checksums, differing_peers};
+use raft_node::cluster::verify::{Checksums, OLDER_VERSION, against, await_checksum, groups, list};
 use raft_node::kv::Checksum;
 use serde_json::json;
 
 use super::arguments::parse_duration;
 use super::{ClientArgs, Done, commands, output, status};
 
-/// Time between two questions to a node.
-const INTERVAL: Duration = Duration::from_millis(100);
-const OLDER_VERSION: &str = "its version does not compare replicas";
+const NOT_ASKED: &str = "the nodes cannot be asked for their checksums";
 
 #[derive(Debug, Args)]
 pub(super) struct VerifyArgs {
@@ -29,20 +29,20 @@ pub(super) struct VerifyArgs {
     pub(super) client: ClientArgs,
 }
 
-/// The index and the checksum of each member, or why it has none.
-type Checksums = BTreeMap<NodeId, Result<(u64, u64), String>>;
-
 pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
     commands::with_client(&args.client, false, async |client| {
         let id = rand::random();
         // First, so that the nodes know of every change of the members that was made before.
-        client.write(Checksum::request(id)).await.context("the nodes cannot be asked for their checksums")?;
+        client.write(request(&client, id).await?).await.context(NOT_ASKED)?;
         let answers = client.status_of_all().await;
         let newest = answers.values().flatten().max_by_key(|status| (status.term, status.membership_index));
         let members = &newest.context("no node tells who the members are")?.members;
         let asked = members.iter().map(async |(&node, member)| match answers.get(&node) {
             Some(Err(error)) => (node, Err(status::reason(node, error))),
-            _ => (node, finished(&client, (node, member.identity), id, args.wait).await),
+            _ => {
+                let fetch = || async { client.status(node).await.map_err(|error| status::reason(node, &error)) };
+                (node, await_checksum(fetch, member.identity, id, args.wait).await)
+            }
         });
         let statuses: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
         let of = |status: &Result<_, String>| checksum(status.as_ref()?).ok_or_else(|| "it has no checksum".to_owned());
@@ -53,31 +53,24 @@ pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
     })
 }
 
-/// The status of a member once it has the checksum with this `id`, or why it will have none.
-async fn finished(
-    client: &Client,
-    (node, identity): (NodeId, u64),
-    id: u32,
-    wait: Duration,
-) -> Result<NodeStatus, String> {
-    let (begin, mut has_begun) = (Instant::now(), false);
-    loop {
-        let status = client.status(node).await.map_err(|error| status::reason(node, &error))?;
-        let is_at_it = has_begun_checksum(&status, id);
-        if is_at_it && checksum(&status).is_some() {
-            return Ok(status);
-        }
-        let obstacles = [
-            (!compares_entries(&status), OLDER_VERSION),
-            (identity != 0 && identity != status.identity, "another node answers in its place"),
-            (!is_at_it && has_begun, "it was restarted, cannot read its store, or another `verify` runs"),
-            (!is_at_it && begin.elapsed() >= wait, "it lags, has got a snapshot instead, or another `verify` runs"),
-        ];
-        if let Some((_, why)) = obstacles.into_iter().find(|(is_so, _)| *is_so) {
-            return Err(why.to_owned());
-        }
-        has_begun = is_at_it;
-        tokio::time::sleep(INTERVAL).await;
+/// The command that asks these nodes for their checksums. A state machine of the user's would take any for its own.
+async fn request(client: &Client, id: u32) -> Result<Bytes> {
+    let answers = client.status_of_all().await;
+    let statuses: Vec<_> = answers.values().flatten().cloned().collect();
+    if statuses.is_empty()
+        && let Some(Err(error)) = answers.into_values().next()
+    {
+        return Err(error).context(NOT_ASKED);
+    }
+    if statuses.iter().any(|status| app_version(status).is_some()) {
+        Ok(raft_node::checksum_request(id))
+    } else if statuses.iter().any(computes_checksums) {
+        Ok(Checksum::request(id))
+    } else {
+        bail!(
+            "no node computes checksums: they run an older version, or a state machine of their own. `Raft::checks` \
+             compares the entries of those. Nothing was written"
+        )
     }
 }
 
@@ -97,21 +90,13 @@ fn show(args: &ClientArgs, checksums: &Checksums) -> Result<()> {
 }
 
 fn judge(checksums: &Checksums) -> Result<()> {
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for (node, found) in checksums {
-        groups.entry(found.as_ref().ok()).or_default().push(*node);
+    let groups = groups(checksums);
+    if groups.len() > 1 {
+        bail!("the stores differ: {}", against(&groups));
     }
-    let uncompared = groups.remove(&None);
-    let mut groups: Vec<_> = groups.into_values().collect();
-    groups.sort_by_key(|nodes| (nodes.len(), nodes.first().copied()));
-    if let [smaller @ .., largest] = &groups[..]
-        && !smaller.is_empty()
-    {
-        let smaller: Vec<_> = smaller.iter().map(list).collect();
-        bail!("the stores differ: node {} against node {}", smaller.join(" against node "), list(largest));
-    }
-    if let Some(nodes) = uncompared {
-        bail!("node {} could not be compared", list(&nodes));
+    let uncompared: Vec<_> = checksums.iter().filter(|(_, found)| found.is_err()).map(|(node, _)| node).collect();
+    if !uncompared.is_empty() {
+        bail!("node {} could not be compared", list(uncompared));
     }
     Ok(())
 }
@@ -140,10 +125,6 @@ pub(super) fn not_compared<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -
     let (newer, older): (Vec<_>, Vec<_>) = statuses.partition(|status| compares_entries(status));
     let nodes = list(older.iter().map(|status| &status.node));
     (!newer.is_empty() && !older.is_empty()).then(|| format!("node {nodes} is not compared: {OLDER_VERSION}"))
-}
-
-fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
-    nodes.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]

@@ -10,4 +10,6 @@ mod miss;
 pub(crate) mod route;
 pub mod status;
 
+pub mod verify;
+
 pub use miss::Miss;

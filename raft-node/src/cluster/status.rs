@@ -15,6 +15,12 @@ pub const DIFFERS_FROM: &str = "digest.differs_from.";
 pub const CHECKSUM_ID: &str = "checksum.id";
 pub const CHECKSUM_INDEX: &str = "checksum.index";
 pub const CHECKSUM_VALUE: &str = "checksum.value";
+/// Stands in place of the value if the application of a `Replica` gives no checksum.
+pub const CHECKSUM_MISSING: &str = "checksum.missing";
+/// The version of the application. Only a `Replica` has this counter.
+pub const APP_VERSION: &str = "app.version";
+/// The version of the application that its state requires.
+pub const APP_REQUIRED_VERSION: &str = "app.required_version";
 
 /// Asks `node` once for its status.
 pub async fn fetch(forwarder: &Forwarder, node: NodeId, end: Instant) -> Result<NodeStatus, Miss> {
@@ -26,6 +32,16 @@ pub async fn fetch(forwarder: &Forwarder, node: NodeId, end: Instant) -> Result<
 /// Whether the node's version compares its entries with those of its peers.
 pub fn compares_entries(status: &NodeStatus) -> bool {
     status.metrics.contains_key(DIGEST_INDEX)
+}
+
+/// The version of the application, if the node says that it is a `Replica`.
+pub fn app_version(status: &NodeStatus) -> Option<u32> {
+    status.metrics.get(APP_VERSION).map(|version| u32::try_from(*version).unwrap_or(0))
+}
+
+/// Whether the node understands a request for a checksum of its state.
+pub fn computes_checksums(status: &NodeStatus) -> bool {
+    compares_entries(status) || app_version(status).is_some()
 }
 
 /// The peers that the node knows to have applied other entries.

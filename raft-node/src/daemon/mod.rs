@@ -21,5 +21,5 @@ mod services;
 mod node;
 
 pub(crate) use errors::told;
-pub(crate) use node::{check, run};
+pub(crate) use node::{check, refuse_replica, run};
 pub(crate) use repair::End;

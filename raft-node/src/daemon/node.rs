@@ -25,16 +25,31 @@ use super::services::{self, Services};
 use super::signals::Signals;
 use super::{damage, founding};
 
+const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
+
 /// Runs a node until it is told to stop, fails, or is to be repaired. `joins` is whether the command line says so.
 pub(crate) async fn run(config: NodeConfig, joins: bool, signals: Signals) -> Result<End> {
+    refuse_replica(&config, START_A_REPLICA)?;
     let serve = async |config, signals, repair| Box::pin(serve(config, joins, signals, repair)).await;
     repair::around(config, signals, serve).await
 }
 
 /// Reads the certificates that a start would read, and returns what it would warn of.
 pub(crate) fn check(config: &NodeConfig) -> Result<Vec<String>> {
+    refuse_replica(config, START_A_REPLICA)?;
     Certificates::load(config.tls.clone(), &config.cluster, config.id)?;
     services::check(config)
+}
+
+/// Fails, with this `advice`, if the data directory says that its state machine is not the key-value store.
+pub(crate) fn refuse_replica(config: &NodeConfig, advice: &str) -> Result<()> {
+    let file = config.data_dir.join(layout::REPLICA);
+    anyhow::ensure!(
+        !file.exists(),
+        "the data directory is that of a `Replica`, as {} says, and has no key-value store: {advice}",
+        file.display()
+    );
+    Ok(())
 }
 
 async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Signals, repair: Repair) -> Result<()> {
@@ -47,7 +62,6 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
         cluster: config.cluster.clone(),
         data_dir: data_dir.clone(),
         tls: tls.clone(),
-        priority: config.raft.priority,
         max_connections: config.limits.service.connections,
         repair: Some(repair.clone()),
         application: application.clone(),
@@ -59,7 +73,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
     }
     let starting = async {
         let store = open_store(&config).await?;
-        let monitor = Monitor::new(findings.clone());
+        let monitor = Monitor::new(findings.clone(), config.raft.priority);
         let watched = store.monitor();
         let parts = Parts { application, findings: findings.clone(), repair: repair.clone() };
         let raft = start(config, joins, store, tls.clone(), parts).await?;

@@ -31,7 +31,7 @@ use super::probes::{self, Probe};
 use super::status::counters;
 use crate::client::protocol::NodeStatus;
 use crate::client::{Service, ServiceLimits};
-use crate::cluster::status::DIGEST_INDEX;
+use crate::cluster::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX};
 use crate::{Durations, Raft};
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -68,7 +68,7 @@ const COUNTERS: [(&str, &str, &str); 18] = [
 ];
 
 /// The same for gauges.
-const GAUGES: [(&str, &str, &str); 7] = [
+const GAUGES: [(&str, &str, &str); 9] = [
     ("ready", "ready", "0 while the node knows why it cannot serve clients, otherwise 1"),
     ("disk.size_bytes", "disk_size_bytes", "Size of the file system with the data directory"),
     ("disk.free_bytes", "disk_free_bytes", "Free space of that file system"),
@@ -76,6 +76,8 @@ const GAUGES: [(&str, &str, &str); 7] = [
     ("net.peers_connected", "connected_peers", "Other nodes that are connected"),
     ("net.clients_connected", "connected_clients", "Connections of clients"),
     ("certificate.expires", "certificate_expiry_timestamp_seconds", "When the node's certificate expires"),
+    (APP_VERSION, "app_version", "Version of the application of a Replica"),
+    (APP_REQUIRED_VERSION, "app_required_version", "Version of that application which the state requires"),
 ];
 
 /// Counters of the checks and repairs. Unlike those above, one that the node does not have is exported as 0.

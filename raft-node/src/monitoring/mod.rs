@@ -4,7 +4,7 @@
 //! status by [`with_findings`], and to the probes of any other port by [`Health`]. What depends on the state machine
 //! comes from an [`Application`].
 //!
-//! It serves the program, and is no part of the library's interface.
+//! It serves the program and `Replica`, and is no part of the library's interface.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
 
 // Each module imports only those above it.

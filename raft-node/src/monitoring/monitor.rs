@@ -46,10 +46,11 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    pub fn new(findings: Arc<Findings>) -> Self {
+    /// `priority` is the node's configured one, as a leader.
+    pub fn new(findings: Arc<Findings>, priority: u8) -> Self {
         let stale = StaleFile::new(&findings.node.data_dir, Instant::now());
         Monitor {
-            priority: (findings.node.priority, false),
+            priority: (priority, false),
             findings,
             progress: Progress::default(),
             shortage: Shortage::default(),

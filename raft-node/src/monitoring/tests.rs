@@ -67,7 +67,6 @@ async fn any_state_machine_gets_health_the_page_and_the_metrics_of_the_alerts() 
         cluster: "demo".to_owned(),
         data_dir: dir.path().to_owned(),
         tls: watch::channel(tls.clone()).1,
-        priority: 1,
         max_connections: 8,
         repair: None,
         application: Arc::new(Plain),
@@ -79,7 +78,7 @@ async fn any_state_machine_gets_health_the_page_and_the_metrics_of_the_alerts() 
 
     let builder = Raft::builder(Empty::default()).identity(id, "demo").data_dir(dir.path()).tls(tls);
     let raft = builder.listen("127.0.0.1:0".parse().unwrap()).start().await.unwrap();
-    let mut monitor = Monitor::new(findings);
+    let mut monitor = Monitor::new(findings, 1);
     let asking = async {
         wait_for(address, "/health", &[" 200 ", "ready"]).await;
         wait_for(address, "/", &["Node 1 leads", "expires in"]).await;

@@ -8,31 +8,53 @@ use raft_node_api::sessions::command_of;
 use raft_node_runtime::Raft;
 use raft_node_runtime::server::Admission;
 
-use super::app::App;
-use super::format;
+use super::format::{self, Entry};
+use super::machine::check_version;
+use super::replicated::Application;
 
 /// Members may forward commands and changes of the membership. Clients may administer the cluster, but neither write nor
 /// read. Any certificate of the cluster gets the status, which is how a member finds the identity of a new node.
-pub(super) fn admission<A: App>(raft: &Raft) -> Admission {
+pub(super) fn admission<A: Application>(raft: &Raft) -> Admission {
     let (id, leader, members) = (raft.id(), raft.leader(), raft.addresses());
     Arc::new(move |name, request| {
         let why = match (ClientConnection::node_named(name), request) {
-            (None, Request::Write { .. } | Request::Read { .. }) => {
-                let why = "this node is a `Replica`: only its own program submits commands and reads";
-                return Err(Response::BadRequest(why.to_owned()));
-            }
-            (None, _) | (_, Request::Status { .. }) => return Ok(()),
+            (None, _) => return admit_client(request),
+            (_, Request::Status { .. }) => return Ok(()),
             (Some(node), _) if !members.borrow().contains_key(&node) => format!("node {node} is no member"),
-            // In the log, such a command would stop this node.
-            (_, Request::Write { command, .. }) => {
-                match command_of(command).map(|command| format::decode::<A::Command>(format::COMMAND, command)) {
-                    Some(Err(why)) => format!("the leader, node {id}, cannot decode the command: {why}"),
-                    _ => return Ok(()),
-                }
-            }
+            (_, Request::Write { command, .. }) => match check::<A>(command) {
+                Ok(()) => return Ok(()),
+                Err(why) => format!("the leader, node {id}, {why}"),
+            },
             _ => return Ok(()),
         };
         // Only the leader's refusal is final: another node may be behind.
         Err(if *leader.borrow() == Some(id) { Response::BadRequest(why) } else { Response::NotLeader { hint: None } })
     })
+}
+
+fn admit_client(request: &Request) -> Result<(), Response> {
+    let call = match request {
+        Request::Write { command, .. } if !matches!(Entry::of(command), Entry::Checksum(_)) => "submit",
+        // An empty query only asks whether the node is up to date.
+        Request::Read { query, .. } if !query.is_empty() => "read",
+        _ => return Ok(()),
+    };
+    Err(Response::BadRequest(format!(
+        "this node is a `Replica`, and has no key-value store: its own program calls `Replica::{call}`"
+    )))
+}
+
+/// Refuses a proposal that would stop this node if it were in the log.
+pub(super) fn check<A: Application>(proposal: &[u8]) -> Result<(), String> {
+    let Some(payload) = command_of(proposal) else { return Ok(()) };
+    match Entry::of(payload) {
+        Entry::Command | Entry::Other => match format::decode::<A::Command>(format::COMMAND, payload) {
+            Ok(_) => Ok(()),
+            Err(why) => Err(format!("cannot decode the command: {why}")),
+        },
+        Entry::RequireVersion(version) => {
+            check_version::<A>(version).map_err(|_| format!("has only version {} of the application", A::VERSION))
+        }
+        Entry::Checksum(_) => Ok(()),
+    }
 }

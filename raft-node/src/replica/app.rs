@@ -12,16 +12,76 @@ use super::format;
 ///
 /// # Formats
 ///
-/// Commands, replies and snapshots are stored as `MessagePack`, with the names of fields and variants. So you may reorder
-/// these, add variants, and add fields with `#[serde(default)]`. A node that meets a command or a snapshot with a name
-/// that it does not know stops, since it would otherwise differ from the others. Upgrade all nodes before you use one.
+/// Commands, replies and snapshots are stored as `MessagePack`, with the names of fields and variants, so you may reorder
+/// these. A node that meets a command or a snapshot with a name that it does not know stops, since it would otherwise
+/// differ from the others.
 ///
 /// As in JSON, `Some(None)` and `Some(())` come back as `None`. Use an enum for those.
+///
+/// # Upgrades
+///
+/// Nodes are upgraded one at a time, and may go back, so two versions run side by side. For that to work:
+///
+/// 1. Raise [`VERSION`](Self::VERSION), and return it from [`needs`](Self::needs) for each new kind of command.
+/// 2. Never change what an existing command does, or how it is encoded. Add a variant instead.
+/// 3. Give a new field of the state `#[serde(default, skip_serializing_if = "...")]`, and leave it at its default until a
+///    new command sets it. With `default` alone, even `None` is written, and stops the older nodes.
+///
+/// A new field of a command needs the same attributes, and `needs` must return the new version whenever it is set.
+///
+/// ```
+/// # use serde::{Deserialize, Serialize};
+/// #[derive(Serialize, Deserialize)]
+/// struct Counter {
+///     sum: u64,
+///     #[serde(default, skip_serializing_if = "Option::is_none")]
+///     limit: Option<u64>, // since version 1
+/// }
+///
+/// #[derive(Serialize, Deserialize)]
+/// enum Command {
+///     Add(u64),
+///     Limit(u64), // since version 1
+/// }
+///
+/// impl raft_node::App for Counter {
+///     type Command = Command;
+///     type Reply = u64;
+///     const VERSION: u32 = 1;
+///
+///     fn needs(command: &Command) -> u32 {
+///         match command {
+///             Command::Add(_) => 0,
+///             Command::Limit(_) => 1,
+///         }
+///     }
+///
+///     fn apply(&mut self, command: Command) -> u64 {
+///         match command {
+///             Command::Add(more) => self.sum = self.sum.saturating_add(more).min(self.limit.unwrap_or(u64::MAX)),
+///             Command::Limit(limit) => self.limit = Some(limit),
+///         }
+///         self.sum
+///     }
+/// }
+/// ```
 pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// A change of the state; usually an enum.
     type Command: Serialize + DeserializeOwned + Send;
     /// What the caller of [`submit`](crate::Replica::submit) gets. Make it a `Result` if commands can be rejected.
     type Reply: Serialize + DeserializeOwned + Send;
+
+    /// The version of this application. Raise it when you add a command: see [Upgrades](#upgrades).
+    const VERSION: u32 = 0;
+
+    /// The first version that can apply `command`.
+    ///
+    /// The command is [refused](crate::ReplicaError::Refused) until all members, learners too, run and have that version.
+    /// After it was accepted once, the cluster requires the version for good, and older programs do not start any more.
+    fn needs(command: &Self::Command) -> u32 {
+        let _ = command;
+        0
+    }
 
     /// Carries out a committed command, on every node.
     ///
@@ -29,6 +89,14 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// `HashMap`. After a restart the commands since the last snapshot are applied again, so do nothing outside the
     /// state. A panic stops the node.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
+
+    /// A checksum of the state, for [`verify`](crate::Replica::verify). With `None`, the default, states are not compared.
+    ///
+    /// Equal states must have the same checksum in every process and version. [`checksum(self)`](crate::checksum) does that
+    /// for a state without a `HashMap` or `HashSet`. Commands wait while this runs.
+    fn checksum(&self) -> Option<u64> {
+        None
+    }
 
     /// The present state, to be written as a snapshot on another thread. Commands wait while this runs.
     ///

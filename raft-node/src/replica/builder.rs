@@ -1,28 +1,36 @@
 //! Starting a replica.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::RwLock;
 use raft_core::{Config, NodeId};
 use raft_net::{Limits, PeerIdentity, TlsIdentity};
-use raft_node_api::sessions::Once;
 use raft_node_client::Forwarder;
 use raft_node_runtime::server::{Service, ServiceLimits};
-use raft_node_runtime::{Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor};
+use raft_node_runtime::{Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout, prepare_data_dir};
 use raft_storage::StoreOptions;
 use tokio::sync::watch;
 
 use super::admission::admission;
 use super::app::App;
-use super::handle::Replica;
-use super::machine::{Machine, State};
-use super::view::{self, View};
-use super::{members, route, sessions};
+use super::disk::{AppError, DiskApp, OnDisk};
+#[cfg(feature = "monitoring")]
+use super::exporter::{Exporter, Observer};
+use super::handle::{Node, Replica};
+use super::machine::{Failure, Machine, check_version};
+use super::marker::Marker;
+use super::replicated::{Replicated, State};
+use super::sessions::Pool;
+use super::shared::Shared;
+use super::versions::Gate;
+use super::{members, route};
 use crate::cluster::route::Router;
+#[cfg(feature = "monitoring")]
+use crate::monitoring;
 use crate::repair::{Cause, Repair};
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
@@ -30,13 +38,17 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Longer timeouts could overflow the clock.
 const LONGEST_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
+/// Makes the application of the node with this data directory.
+type Open<A> = Box<dyn FnOnce(&Path) -> Result<A, StartError> + Send>;
+
 /// Collects what a [`Replica`] needs: [`tls`](Self::tls), [`data_dir`](Self::data_dir), and either
 /// [`peers`](Self::peers) or [`join`](Self::join) and [`listen`](Self::listen).
 #[must_use = "a builder does nothing until it is started"]
 pub struct ReplicaBuilder<A> {
-    node: Builder<Once<Machine<A>>>,
+    node: Builder<Machine<A>>,
+    open: Open<A>,
     state: State<A>,
-    view: watch::Sender<View>,
+    shared: Arc<Shared>,
     tls: Option<TlsIdentity>,
     renewed_tls: Option<watch::Receiver<TlsIdentity>>,
     peers: BTreeMap<NodeId, String>,
@@ -44,26 +56,35 @@ pub struct ReplicaBuilder<A> {
     dir: Option<PathBuf>,
     join: bool,
     timeout: Duration,
+    #[cfg(feature = "monitoring")]
+    metrics: Option<SocketAddr>,
 }
 
 impl<A: App> Replica<A> {
     /// Begins to describe a node. `app` is the state before the first command: the same on all nodes and at each start.
     pub fn builder(app: A) -> ReplicaBuilder<A> {
-        let (state, view) = (Arc::new(RwLock::new(Some(app))), watch::Sender::new(View::blank()));
-        ReplicaBuilder {
-            node: Raft::builder(Once::new(Machine::new(state.clone(), view.clone()))),
-            state,
-            view,
-            tls: None,
-            renewed_tls: None,
-            peers: BTreeMap::new(),
-            listen: None,
-            dir: None,
-            join: false,
-            timeout: TIMEOUT,
-        }
+        ReplicaBuilder::new(Box::new(|_| Ok(app)))
     }
+}
 
+impl<D: DiskApp> Replica<OnDisk<D>> {
+    /// Begins to describe a node whose state is on a disk.
+    ///
+    /// `open` is called when the node starts, with the folder `state` in the data directory. It opens the database there,
+    /// or creates one with the state before the first command. Keep all files in that folder, which a
+    /// [repair](Self::start_with_repair) replaces together with the log.
+    pub fn on_disk(open: impl FnOnce(&Path) -> Result<D, AppError> + Send + 'static) -> ReplicaBuilder<OnDisk<D>> {
+        ReplicaBuilder::new(Box::new(|dir| {
+            prepare_data_dir(dir)?;
+            let folder = dir.join(layout::STATE);
+            let created = fs::create_dir_all(&folder).and_then(|()| File::open(dir)?.sync_all());
+            created.map_err(|source| StartError::data_dir(dir, source))?;
+            Ok(OnDisk::new(open(&folder).map_err(|error| Failure::of("open its database", &error))?))
+        }))
+    }
+}
+
+impl<A: Replicated> Replica<A> {
     /// Starts the node that `builder` describes. If its files are damaged and a majority works without it, sets them aside,
     /// and starts a new node in its place, which gets its vote once it has caught up. `builder` is called for each start.
     ///
@@ -92,7 +113,26 @@ impl<A: App> Replica<A> {
     }
 }
 
-impl<A: App> ReplicaBuilder<A> {
+impl<A: Replicated> ReplicaBuilder<A> {
+    fn new(open: Open<A>) -> Self {
+        let (state, shared) = (State::default(), Arc::new(Shared::new(A::VERSION)));
+        ReplicaBuilder {
+            node: Raft::builder(Machine::new(state.clone(), shared.clone())),
+            open,
+            state,
+            shared,
+            tls: None,
+            renewed_tls: None,
+            peers: BTreeMap::new(),
+            listen: None,
+            dir: None,
+            join: false,
+            timeout: TIMEOUT,
+            #[cfg(feature = "monitoring")]
+            metrics: None,
+        }
+    }
+
     /// This node's certificate, which also gives it its id and the name of its cluster.
     pub fn tls(self, tls: TlsIdentity) -> Self {
         ReplicaBuilder { tls: Some(tls), ..self }
@@ -125,6 +165,16 @@ impl<A: App> ReplicaBuilder<A> {
         ReplicaBuilder { timeout: timeout.min(LONGEST_TIMEOUT), ..self }
     }
 
+    /// Serves `/metrics`, `/health`, `/livez`, `/readyz` and the status page at this address, as the program does: over
+    /// plain HTTP, to anybody. Needs the feature `monitoring`.
+    ///
+    /// The node then also looks after itself. When its disk is nearly full it compacts its log, and it hands leadership
+    /// over when another node is in better health. For that it uses the default topic of [`Raft::reports`].
+    #[cfg(feature = "monitoring")]
+    pub fn metrics(self, address: SocketAddr) -> Self {
+        ReplicaBuilder { metrics: Some(address), ..self }
+    }
+
     /// See [`Builder::tune`].
     pub fn tune(self, tune: impl FnOnce(&mut Config) + Send + 'static) -> Self {
         ReplicaBuilder { node: self.node.tune(tune), ..self }
@@ -133,6 +183,11 @@ impl<A: App> ReplicaBuilder<A> {
     /// See [`Builder::snapshot_policy`].
     pub fn snapshot_policy(self, policy: SnapshotPolicy) -> Self {
         ReplicaBuilder { node: self.node.snapshot_policy(policy), ..self }
+    }
+
+    /// See [`Builder::scrub`]. It does not read the database of a [`DiskApp`].
+    pub fn scrub(self, bytes_per_second: u64, pause: Duration) -> Self {
+        ReplicaBuilder { node: self.node.scrub(bytes_per_second, pause), ..self }
     }
 
     /// See [`Builder::storage_options`].
@@ -159,7 +214,49 @@ impl<A: App> ReplicaBuilder<A> {
         self.start_with(None).await
     }
 
+    #[cfg(not(feature = "monitoring"))]
     async fn start_with(self, repair: Option<Repair>) -> Result<Replica<A>, StartError> {
+        let (node, state) = self.launch(repair, |service, _| service).await?;
+        Ok(Replica::new(node, state))
+    }
+
+    #[cfg(feature = "monitoring")]
+    async fn start_with(self, repair: Option<Repair>) -> Result<Replica<A>, StartError> {
+        let Some(address) = self.metrics else {
+            let (node, state) = self.launch(repair, |service, _| service).await?;
+            return Ok(Replica::new(node, state));
+        };
+        let (id, tls) = self.identity()?;
+        let described = monitoring::Node {
+            id,
+            cluster: tls.name().cluster.clone(),
+            data_dir: self.dir.clone().ok_or(StartError::Missing("data_dir"))?,
+            tls: self.certificates(tls),
+            max_connections: ServiceLimits::default().connections,
+            repair: repair.clone(),
+            application: Observer::new(self.shared.clone()),
+        };
+        let exporter = Exporter::start(address, described).await?;
+        let (findings, (tell, priority)) = (exporter.findings.clone(), watch::channel(0));
+        let builder = self.tune(move |config| _ = tell.send_replace(config.priority));
+        match builder.launch(repair, |service, raft| monitoring::with_findings(service, raft, findings)).await {
+            Ok((mut node, state)) => {
+                node.exporter = Some(exporter.attach(node.router.raft.clone(), *priority.borrow()));
+                Ok(Replica::new(node, state))
+            }
+            Err(error) => {
+                exporter.close().await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Starts the node and its tasks. `complete` may add to the service for clients and other members.
+    async fn launch(
+        self,
+        repair: Option<Repair>,
+        complete: impl FnOnce(Service, &Raft) -> Service + Send + 'static,
+    ) -> Result<(Node, State<A>), StartError> {
         let (id, tls) = self.identity()?;
         let own = self.peers.get(&id);
         if own.is_none() && !self.join {
@@ -169,26 +266,38 @@ impl<A: App> ReplicaBuilder<A> {
         }
         let listen = self.listen.or_else(|| own?.parse().ok()).ok_or(StartError::Missing("listen"))?;
         let forwarder = Forwarder::new(&tls).map_err(|error| StartError::Setting(error.to_string()))?;
-        let (state, view, timeout) = (self.state.clone(), self.view.clone(), self.timeout);
-        let renewed = self.renewed_tls.clone().unwrap_or_else(|| watch::channel(tls.clone()).1);
+        let dir = self.dir.clone().ok_or(StartError::Missing("data_dir"))?;
+        let (state, shared, timeout) = (self.state.clone(), self.shared.clone(), self.timeout);
+        let renewed = self.certificates(tls.clone());
         let (cluster, rules) = (tls.name().cluster.clone(), repair.clone());
-        let node = self.into_node()?.listen(listen).accept_forwarding().serve_clients(|raft, clients| {
+        let (node, marker) = self.into_node()?;
+        let view = shared.events.clone().start()?;
+        let counted = shared.clone();
+        let node = node.listen(listen).accept_forwarding().serve_clients(|raft, clients| {
             let mut admission = admission::<A>(&raft);
             if let Some(repair) = rules {
                 admission = repair.admission(&raft, admission);
             }
-            Service::new(raft, cluster, ServiceLimits::default()).admission(admission).run(clients)
+            let service = Service::new(raft.clone(), cluster, ServiceLimits::default()).admission(admission);
+            complete(service.metrics(Arc::new(move || counted.metrics())), &raft).run(clients)
         });
         let raft = node.start().await?;
+        // Only now is the directory known to be this node's.
+        marker.raise(0);
         if let Some(repair) = repair {
             tokio::spawn(repair.run(raft.clone(), renewed.clone(), false));
         }
-        let (router, events) =
-            (Arc::new(Router::new(raft.clone(), route::policy(timeout), forwarder, tls)), view.subscribe());
+        tokio::spawn(shared.events.clone().follow(raft.clone()));
+        let router = Arc::new(Router::new(raft, route::policy(timeout), forwarder, tls));
         let maintained = router.clone();
         tokio::spawn(async move { maintained.maintain(renewed).await });
-        tokio::spawn(view::follow(raft, view));
-        Ok(Replica::new(router, sessions::Pool::new(), state, events))
+        let node = Node { router, shared, sessions: Pool::new(), versions: Gate::default(), view, dir, exporter: None };
+        Ok((node, state))
+    }
+
+    /// This node's certificate as it is renewed, beginning with `first`.
+    fn certificates(&self, first: TlsIdentity) -> watch::Receiver<TlsIdentity> {
+        self.renewed_tls.clone().unwrap_or_else(|| watch::channel(first).1)
     }
 
     /// Prepares an empty directory to begin a cluster from a backup: see [`Builder::restore`].
@@ -196,7 +305,8 @@ impl<A: App> ReplicaBuilder<A> {
     /// # Errors
     /// As there.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
-        self.into_node()?.restore(backup)
+        let (node, marker) = self.into_node()?;
+        node.restore(backup).inspect(|_| marker.raise(0))
     }
 
     /// Opens a stopped node, to continue alone after a majority is lost: see [`Builder::survivor`].
@@ -204,7 +314,7 @@ impl<A: App> ReplicaBuilder<A> {
     /// # Errors
     /// As there.
     pub fn survivor(self) -> Result<Survivor, StartError> {
-        self.into_node()?.survivor()
+        self.into_node()?.0.survivor()
     }
 
     fn identity(&self) -> Result<(NodeId, TlsIdentity), StartError> {
@@ -217,10 +327,15 @@ impl<A: App> ReplicaBuilder<A> {
         }
     }
 
-    fn into_node(self) -> Result<Builder<Once<Machine<A>>>, StartError> {
+    /// Opens the application, unless it is too old for the data directory.
+    fn into_node(mut self) -> Result<(Builder<Machine<A>>, Arc<Marker>), StartError> {
         let (id, tls) = self.identity()?;
         let peers = self.peers.iter().map(|(id, address)| Ok((*id, members::checked(*id, address)?)));
         let peers = peers.collect::<Result<Vec<_>, String>>().map_err(StartError::Setting)?;
-        Ok(self.node.identity(id, &tls.name().cluster).tls(tls).peers(peers).join(self.join))
+        let dir = self.dir.ok_or(StartError::Missing("data_dir"))?;
+        let marker = Arc::new(Marker::read(&dir)?);
+        check_version::<A>(marker.required_version())?;
+        self.node.machine_mut().open((self.open)(&dir)?, Some(marker.clone()))?;
+        Ok((self.node.identity(id, &tls.name().cluster).tls(tls).peers(peers).join(self.join), marker))
     }
 }

@@ -2,29 +2,115 @@
 //!
 //! ```text
 //! command   COMMAND | value
-//! snapshot  STATE | value
+//! entry     REQUIRE_VERSION | version, u32 LE
+//!           CHECKSUM | id of the request, u32 LE
+//! snapshot  VERSION_HEAD | version, u32 LE (both only from version 1 on) | the sessions, as `Once` has them | state
+//! state     STATE | value, unless the application has a format of its own
 //! reply     index of the command, u64 LE | value, or nothing if it cannot be encoded
 //! ```
 //!
 //! A value is `MessagePack` with the names of fields and variants. Errors are texts that are safe to print.
 
 use std::fmt::Display;
-use std::io::Read;
+use std::io::{self, Read, Write};
 
+use bytes::Bytes;
 use raft_core::LogIndex;
 use raft_net::harmless;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// 0xf5 is never part of UTF-8, so no text is taken for a command.
-pub(super) const COMMAND: [u8; 4] = *b"\xf5ac1";
+pub(crate) const COMMAND: [u8; 4] = *b"\xf5ac1";
 pub(super) const STATE: [u8; 4] = *b"\xf5as1";
+const REQUIRE_VERSION: [u8; 4] = *b"\xf5av1";
+const CHECKSUM: [u8; 4] = *b"\xf5ak1";
+const VERSION_HEAD: [u8; 8] = *b"\xf5aversn1";
+
+/// What a command in the log is for. A library that knows only [`COMMAND`] passes over the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Entry {
+    /// It is the application's.
+    Command,
+    /// Later commands may need this version of the application. It is proposed only when all members have that, and so
+    /// know this entry.
+    RequireVersion(u32),
+    /// Each node computes a checksum of its state. That changes nothing.
+    Checksum(u32),
+    Other,
+}
+
+impl Entry {
+    pub(super) fn of(payload: &[u8]) -> Self {
+        let Some((tag, rest)) = payload.split_first_chunk() else { return Entry::Other };
+        match (*tag, rest.try_into().map(u32::from_le_bytes)) {
+            (COMMAND, _) => Entry::Command,
+            (REQUIRE_VERSION, Ok(version)) => Entry::RequireVersion(version),
+            (CHECKSUM, Ok(id)) => Entry::Checksum(id),
+            _ => Entry::Other,
+        }
+    }
+
+    pub(super) fn require_version(version: u32) -> Bytes {
+        [REQUIRE_VERSION, version.to_le_bytes()].concat().into()
+    }
+
+    pub(crate) fn checksum(id: u32) -> Bytes {
+        [CHECKSUM, id.to_le_bytes()].concat().into()
+    }
+}
+
+/// What a snapshot begins with. For version 0 that is nothing, so that libraries without versions read it.
+pub(super) fn version_head(version: u32) -> Vec<u8> {
+    if version == 0 { Vec::new() } else { [&VERSION_HEAD[..], &version.to_le_bytes()].concat() }
+}
+
+/// The version that a snapshot requires, and the rest of it.
+pub(super) fn read_version_head(data: &mut dyn Read) -> io::Result<(u32, impl Read)> {
+    let (mut head, mut version) = (Vec::new(), [0; 4]);
+    data.take(VERSION_HEAD.len() as u64).read_to_end(&mut head)?;
+    if head == VERSION_HEAD {
+        data.read_exact(&mut version)?;
+        head.clear();
+    }
+    Ok((u32::from_le_bytes(version), io::Cursor::new(head).chain(data)))
+}
+
+/// A checksum of `value` for [`App::checksum`](crate::App::checksum), the same in every process and every version of this
+/// library. `None` if the value cannot be serialized.
+///
+/// It covers the names and the order of fields and items. So it does not suit a `HashMap` or a `HashSet`, whose order is
+/// random: sort their items first.
+pub fn checksum(value: &impl Serialize) -> Option<u64> {
+    let mut hasher = io::BufWriter::new(Hasher::default());
+    rmp_serde::encode::write_named(&mut hasher, value).ok()?;
+    let Hasher { crc, bytes } = hasher.into_inner().ok()?;
+    Some(bytes << 32 | u64::from(crc))
+}
+
+#[derive(Default)]
+struct Hasher {
+    crc: u32,
+    bytes: u64,
+}
+
+impl Write for Hasher {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.crc = crc32c::crc32c_append(self.crc, bytes);
+        self.bytes += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 fn text(error: impl Display) -> String {
     harmless(&error.to_string())
 }
 
-pub(super) fn encode<T: Serialize, const N: usize>(head: [u8; N], value: &T) -> Result<Vec<u8>, String> {
+pub(crate) fn encode<T: Serialize, const N: usize>(head: [u8; N], value: &T) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(128);
     bytes.extend_from_slice(&head);
     rmp_serde::encode::write_named(&mut bytes, value).map_err(text)?;
@@ -89,6 +175,10 @@ mod tests {
         assert_eq!(encode(COMMAND, &Old::Add { n: 7 }).unwrap(), b"\xf5ac1\x81\xa3Add\x81\xa1n\x07");
         assert_eq!(encode(STATE, &[1, 2]).unwrap(), b"\xf5as1\x92\x01\x02");
         assert_eq!(encode_reply(LogIndex(3), &()), b"\x03\0\0\0\0\0\0\0\xc0");
+        assert_eq!(Entry::require_version(2), &b"\xf5av1\x02\0\0\0"[..]);
+        assert_eq!(Entry::checksum(7), &b"\xf5ak1\x07\0\0\0"[..]);
+        assert_eq!((version_head(0), version_head(2)), (Vec::new(), b"\xf5aversn1\x02\0\0\0".to_vec()));
+        assert_eq!(checksum(&[1, 2]), Some(3 << 32 | u64::from(crc32c::crc32c(b"\x92\x01\x02"))));
     }
 
     #[test]

@@ -1,19 +1,14 @@
 //! The fuzz target for the commands, snapshots and replies of the typed layer. [`crate::fuzzing`] lists it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use parking_lot::RwLock;
 use raft_core::{EntryKind, LogId, LogIndex, Membership, Segment, SnapshotMeta, Term};
-use raft_node_api::sessions::{Once, command_of};
 use raft_node_api::{Replies, StateMachine};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use super::app::App;
-use super::format;
 use super::machine::Machine;
-use super::view::View;
+use super::{admission, format, records};
 
 /// An application with many kinds of types.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -49,23 +44,23 @@ impl App for Notes {
     }
 }
 
-fn machine() -> Once<Machine<Notes>> {
-    Once::new(Machine::new(Arc::new(RwLock::new(Some(Notes::default()))), watch::Sender::new(View::blank())))
+fn machine() -> Machine<Notes> {
+    Machine::alone(Notes::default()).expect("it has no disk")
 }
 
-fn restore(machine: &mut Once<Machine<Notes>>, mut snapshot: &[u8]) -> bool {
+fn restore(machine: &mut Machine<Notes>, mut snapshot: &[u8]) -> bool {
     let meta = SnapshotMeta { last: LogId::new(Term(1), LogIndex(100)), membership: Membership::default() };
     machine.restore(&meta, &mut snapshot).is_ok()
 }
 
-fn cut(machine: &mut Once<Machine<Notes>>) -> Vec<u8> {
+fn cut(machine: &mut Machine<Notes>) -> Vec<u8> {
     let mut bytes = Vec::new();
     let cut = machine.cut().expect("it works").expect("it has snapshots");
     cut.write_to(&mut bytes).expect("memory can be written");
     bytes
 }
 
-/// The bytes are taken as a snapshot, as a reply and as a command. A refused snapshot must change nothing, a command that a
+/// The bytes are taken as a snapshot, as records, as a reply and as a command. A refused snapshot must change nothing, a command that a
 /// leader would admit must not stop the node, and every state must come back from its own snapshot.
 pub fn typed(data: &[u8]) -> bool {
     let mut node = machine();
@@ -78,18 +73,22 @@ pub fn typed(data: &[u8]) -> bool {
         assert_eq!(format::decode_reply(&format::encode_reply(*index, note)), reply);
     }
 
-    let command = command_of(data).map(|command| format::decode::<Command>(format::COMMAND, command));
+    let command = admission::check::<Notes>(data);
     let entries =
         Segment::pack(node.applied().next(), Term(1), EntryKind::Command, &[data, data]).expect("there are two");
     let applied = node.apply(&entries.into(), &mut Replies::new(true));
+    let has_stopped = applied.is_err();
     match &command {
-        Some(Err(why)) => assert!(!why.contains(char::is_control), "not safe to print: {why:?}"),
-        _ => applied.expect("a leader admits it"),
+        Err(why) => assert!(!why.contains(char::is_control), "not safe to print: {why:?}"),
+        Ok(()) => applied.expect("a leader admits it"),
     }
 
-    let snapshot = cut(&mut node);
-    let mut other = machine();
-    assert!(restore(&mut other, &snapshot), "its own snapshot is refused");
-    assert_eq!(cut(&mut other), snapshot);
-    is_snapshot || reply.is_ok() || !matches!(command, Some(Err(_)))
+    if !has_stopped {
+        let snapshot = cut(&mut node);
+        let mut other = machine();
+        assert!(restore(&mut other, &snapshot), "its own snapshot is refused");
+        assert_eq!(cut(&mut other), snapshot);
+    }
+    let is_record = records::load(vec![(0, data.to_vec()), (1, data.to_vec())]).is_ok();
+    is_snapshot || is_record || reply.is_ok() || command.is_ok()
 }

@@ -1,52 +1,76 @@
 //! The handle through which a program uses its replica.
 
 use std::fmt;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
-use raft_node_runtime::{Fatal, Raft};
+use raft_node_runtime::{Backup, Fatal, Raft, SnapshotError};
 use tokio::sync::watch;
 
-use super::app::App;
 use super::error::ReplicaError;
-use super::machine::State;
+use super::format::Entry;
+use super::members::Addition;
+use super::replicated::{Replicated, State};
 use super::sessions::Pool;
+use super::shared::Shared;
+use super::verify::{self, VerifyError};
+use super::versions::{self, Gate};
 use super::view::View;
 use super::{format, members, route};
 use crate::cluster::route::{Repeat, Router};
 
-/// A node that replicates an [`App`]. Every call works on any member, whichever leads.
+/// A node that replicates an [`App`](crate::App), or a [`DiskApp`](crate::DiskApp). Every call works on any member,
+/// whichever leads.
 ///
 /// Clones are handles to the same node. It runs until [`shutdown`](Self::shutdown) or a failure, whether handles are left
 /// or not. Calls wait through elections, and give up after the [timeout](crate::ReplicaBuilder::timeout).
 pub struct Replica<A> {
-    router: Arc<Router>,
-    sessions: Arc<Pool>,
+    node: Arc<Node>,
     state: State<A>,
-    view: watch::Receiver<View>,
+}
+
+/// The parts of a replica that do not depend on the type of its application.
+pub(super) struct Node {
+    pub(super) router: Arc<Router>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) sessions: Pool,
+    pub(super) versions: Gate,
+    /// What [`Replica::events`] hands out.
+    pub(super) view: watch::Receiver<View>,
+    pub(super) dir: PathBuf,
+    /// The address of the port for metrics, and a channel that closes with it.
+    pub(super) exporter: Option<(SocketAddr, watch::Receiver<()>)>,
 }
 
 impl<A> Clone for Replica<A> {
     fn clone(&self) -> Self {
-        let Replica { router, sessions, state, view } = self;
-        Replica { router: router.clone(), sessions: sessions.clone(), state: state.clone(), view: view.clone() }
+        Replica { node: self.node.clone(), state: self.state.clone() }
     }
 }
 
 impl<A> fmt::Debug for Replica<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replica").field("id", &self.router.raft.id()).finish_non_exhaustive()
+        f.debug_struct("Replica").field("id", &self.node.router.raft.id()).finish_non_exhaustive()
     }
 }
 
-impl<A: App> Replica<A> {
-    pub(super) fn new(router: Arc<Router>, sessions: Pool, state: State<A>, view: watch::Receiver<View>) -> Self {
-        Replica { router, sessions: Arc::new(sessions), state, view }
+/// The command with which a client has all nodes of a `Replica` compute a checksum. For `raft-node verify`.
+#[doc(hidden)]
+pub fn checksum_request(id: u32) -> Bytes {
+    Entry::checksum(id)
+}
+
+impl<A: Replicated> Replica<A> {
+    pub(super) fn new(node: Node, state: State<A>) -> Self {
+        Replica { node: Arc::new(node), state }
     }
 
     /// The id of this node.
     pub fn id(&self) -> NodeId {
-        self.router.raft.id()
+        self.node.router.raft.id()
     }
 
     /// Has a command applied on all nodes, and returns the reply. With `Ok` it is on the disks of a majority, and has
@@ -70,21 +94,29 @@ impl<A: App> Replica<A> {
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: A::Command) -> Result<(LogIndex, A::Reply), ReplicaError> {
         let refused = |what, why| ReplicaError::Refused(format!("the command cannot be {what}: {why}"));
+        let version = A::needs(&command);
         let command = format::encode(format::COMMAND, &command).map_err(|why| refused("encoded", why))?;
         // In the log, such a command would stop all nodes.
         format::decode::<A::Command>(format::COMMAND, &command[..]).map_err(|why| refused("decoded again", why))?;
-        let reply = self.sessions.submit(self.router.begin(Repeat::Recognised), &command).await?;
+        let (Node { shared, versions, sessions, .. }, attempts) =
+            (&*self.node, self.node.router.begin(Repeat::Recognised));
+        if version > 0 && version > shared.events.required_version() {
+            // Boxed: the future is large and rarely needed.
+            Box::pin(versions.require(attempts.aside(), shared, version)).await?;
+        }
+        let reply = sessions.submit(attempts, &command).await?;
         format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)
     }
 
     /// Runs `query` on this node's state, once that has every command that was acknowledged, on any node, before the
     /// call. So reads are linearizable.
     ///
-    /// Commands wait while `query` runs. It must be short, and must not call this replica.
+    /// Commands wait while `query` runs. It must be short, must change nothing, and must not call this replica. With
+    /// state on a disk, the calling thread waits for a transaction that is under way, and for other queries.
     ///
     /// # Errors
     /// [`ReplicaError::Unavailable`] or [`ReplicaError::Stopped`].
-    pub async fn read<T>(&self, query: impl FnOnce(&A) -> T) -> Result<T, ReplicaError> {
+    pub async fn read<T>(&self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
         self.ready().await?;
         self.read_stale(query)
     }
@@ -94,9 +126,8 @@ impl<A: App> Replica<A> {
     ///
     /// # Errors
     /// Only [`ReplicaError::Stopped`].
-    pub fn read_stale<T>(&self, query: impl FnOnce(&A) -> T) -> Result<T, ReplicaError> {
-        self.view.has_changed().map_err(|_| ReplicaError::Stopped)?;
-        self.state.read().as_ref().map(query).ok_or(ReplicaError::Stopped)
+    pub fn read_stale<T>(&self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
+        self.state.read().as_ref().map(|app| app.read(query)).ok_or(ReplicaError::Stopped)
     }
 
     /// Waits until a majority confirms a leader, and this node has applied all that was committed before the call.
@@ -105,7 +136,7 @@ impl<A: App> Replica<A> {
     /// # Errors
     /// [`ReplicaError::Unavailable`] says what is missing; or [`ReplicaError::Stopped`].
     pub async fn ready(&self) -> Result<NodeId, ReplicaError> {
-        route::catch_up(&mut self.router.begin(Repeat::Harmless)).await
+        route::catch_up(&mut self.node.router.begin(Repeat::Harmless)).await
     }
 
     /// Waits, without a timeout, until this node has applied the entry at `index`.
@@ -113,15 +144,67 @@ impl<A: App> Replica<A> {
     /// # Errors
     /// Only [`ReplicaError::Stopped`].
     pub async fn wait_applied(&self, index: LogIndex) -> Result<(), ReplicaError> {
-        self.events().wait_for(|view| view.applied >= index).await.map(drop).map_err(|_| ReplicaError::Stopped)
+        let mut view = self.node.shared.events.watch();
+        tokio::select! {
+            biased;
+            _ = view.wait_for(|view| view.applied >= index) => Ok(()),
+            _ = self.stopped() => Err(ReplicaError::Stopped),
+        }
     }
 
     /// The role, the leader, the members, the applied index and the restores, as they change. A slow receiver skips to
     /// the newest value. The channel closes when the node stops.
     ///
-    /// Commands wait while you borrow the value, so copy what you need.
+    /// While you borrow the value, the node goes on, but no receiver gets a newer one. So copy what you need.
     pub fn events(&self) -> watch::Receiver<View> {
-        self.view.clone()
+        self.node.shared.events.want();
+        self.node.view.clone()
+    }
+
+    /// Asks all members for their [version](crate::App::VERSION) of the application, and returns the lowest. A member that
+    /// states none, or does not answer, has version 0.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Unavailable`] or [`ReplicaError::Stopped`].
+    pub async fn oldest_version(&self) -> Result<u32, ReplicaError> {
+        versions::oldest(self.node.router.begin(Repeat::Harmless), &self.node.shared).await
+    }
+
+    /// Has all members compute a [checksum](crate::App::checksum) of their state at one index, and compares these.
+    /// Returns that index if all are equal. Commands may be in progress, but only one such call in the cluster.
+    ///
+    /// # Errors
+    /// [`VerifyError`] names the members that differ, or that were not compared.
+    pub async fn verify(&self) -> Result<LogIndex, VerifyError> {
+        verify::verify(&self.node.router, &self.node.shared).await
+    }
+
+    /// Writes a backup with every command that was acknowledged before the call into the new file `to`. Commands go on
+    /// meanwhile. [`ReplicaBuilder::restore`](crate::ReplicaBuilder::restore) begins a cluster from it.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Refused`] if the snapshot or its copy cannot be written; otherwise as for [`ready`](Self::ready).
+    pub async fn back_up(&self, to: impl AsRef<Path>) -> Result<Backup, ReplicaError> {
+        let (dir, to) = (self.node.dir.clone(), to.as_ref().to_owned());
+        self.ready().await?;
+        self.raft().snapshot().await.map_err(|error| match error {
+            SnapshotError::ShuttingDown => ReplicaError::Stopped,
+            error => ReplicaError::Refused(error.to_string()),
+        })?;
+        let copy = tokio::task::spawn_blocking(move || raft_node_runtime::back_up(&dir, &to));
+        match copy.await.map_err(|_| ReplicaError::Stopped)? {
+            Ok(backup) => backup.ok_or_else(|| ReplicaError::Refused("the snapshot is gone".to_owned())),
+            Err(error) => Err(ReplicaError::Refused(error.to_string())),
+        }
+    }
+
+    /// Like [`add_voter`](Self::add_voter), but the node stays a learner: it gets every command, serves all calls, and has
+    /// no vote. `add_voter` promotes it.
+    ///
+    /// # Errors
+    /// As for `add_voter`.
+    pub async fn add_learner(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
+        members::add(&self.node.router, &self.node.shared.events, id, address, Addition::Learner).await
     }
 
     /// Adds the node at `address` (`host:port`), which was started with [`join`](crate::ReplicaBuilder::join): reads its
@@ -131,7 +214,8 @@ impl<A: App> Replica<A> {
     /// # Errors
     /// See [`ReplicaError`]. The node may have become a learner. Repeating the call is safe, and does what is left.
     pub async fn add_voter(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
-        members::add_voter(&self.router, id, address, None).await
+        members::add(&self.node.router, &self.node.shared.events, id, address, Addition::Voter { in_place_of: None })
+            .await
     }
 
     /// Like [`add_voter`](Self::add_voter), and `old` leaves in the change that gives `new` its vote. If the ids are
@@ -140,7 +224,14 @@ impl<A: App> Replica<A> {
     /// # Errors
     /// As for `add_voter`. With equal ids, the old member may have been removed, whatever the error is.
     pub async fn replace_member(&self, old: NodeId, new: NodeId, address: &str) -> Result<(), ReplicaError> {
-        members::add_voter(&self.router, new, address, Some(old)).await
+        members::add(
+            &self.node.router,
+            &self.node.shared.events,
+            new,
+            address,
+            Addition::Voter { in_place_of: Some(old) },
+        )
+        .await
     }
 
     /// Removes a member, which may be the leader or this node. It can be stopped then. Succeeds if `id` is no member.
@@ -148,7 +239,7 @@ impl<A: App> Replica<A> {
     /// # Errors
     /// See [`ReplicaError`]. Repeating the call is safe, on a node that remains.
     pub async fn remove_member(&self, id: NodeId) -> Result<(), ReplicaError> {
-        members::remove(&self.router, id).await
+        members::remove(&self.node.router, id).await
     }
 
     /// Stops the node, and waits for its end. A leader hands over first.
@@ -156,7 +247,7 @@ impl<A: App> Replica<A> {
     /// # Errors
     /// As for [`stopped`](Self::stopped).
     pub async fn shutdown(&self) -> Result<(), Arc<Fatal>> {
-        self.router.raft.shutdown();
+        self.node.router.raft.shutdown();
         self.stopped().await
     }
 
@@ -165,17 +256,27 @@ impl<A: App> Replica<A> {
     /// # Errors
     /// The failure that made it stop, if it was not asked to.
     pub async fn stopped(&self) -> Result<(), Arc<Fatal>> {
-        self.router.raft.stopped().await
+        let end = self.node.router.raft.stopped().await;
+        if let Some((_, open)) = &self.node.exporter {
+            // So that the next node can have the port.
+            let _ = open.clone().changed().await;
+        }
+        end
+    }
+
+    /// Where the node serves its metrics, if it does.
+    pub fn metrics_address(&self) -> Option<SocketAddr> {
+        self.node.exporter.as_ref().map(|(address, _)| *address)
     }
 
     /// The node below, for its status, metrics, snapshots and transfers of leadership. Bytes that are proposed there do
-    /// not reach the [`App`].
+    /// not reach the application.
     pub fn raft(&self) -> &Raft {
-        &self.router.raft
+        &self.node.router.raft
     }
 
     /// The port from which requests are forwarded.
     pub(crate) fn forwarding_port(&self) -> Option<u16> {
-        self.router.forwarder().port()
+        self.node.router.forwarder().port()
     }
 }

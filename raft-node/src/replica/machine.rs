@@ -1,32 +1,38 @@
-//! An [`App`] as a [`StateMachine`].
+//! An application with sessions, as a [`StateMachine`].
 
-use std::io::Read;
+use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use parking_lot::RwLock;
-use raft_core::{Entries, EntryKind, EntryRef, LogIndex, SnapshotMeta};
+use parking_lot::RwLockWriteGuard;
+use raft_core::{ConfigError, Entries, EntryKind, LogIndex, SnapshotMeta};
 use raft_net::harmless;
+use raft_node_api::sessions::{SessionLimits, Sessions};
 use raft_node_api::{Cut, Replies, RestoreError, StateMachine};
-use tokio::sync::watch;
+use raft_node_runtime::StartError;
 
-use super::app::App;
-use super::format;
-use super::view::View;
+use super::disk::AppError;
+use super::format::{self, Entry};
+use super::marker::Marker;
+use super::records::{self, Keys, Progress, Unusable};
+use super::replicated::{Application, State};
+use super::shared::{Checksum, Outcome, Shared};
 
-/// The state, shared with readers. `None` after a panic in [`App::apply`], which may have left half a change.
-pub(super) type State<A> = Arc<RwLock<Option<A>>>;
-
-pub(super) struct Machine<A> {
+pub(crate) struct Machine<A> {
     state: State<A>,
-    applied: LogIndex,
-    view: watch::Sender<View>,
+    sessions: Sessions<Vec<u8>>,
+    progress: Progress,
+    /// For state on a disk: where its sessions are stored, and the last entry that survives a power failure.
+    keys: Keys,
+    durable: LogIndex,
+    shared: Arc<Shared>,
+    marker: Option<Arc<Marker>>,
 }
 
-/// Why a committed command cannot be applied. To skip it would make the nodes differ.
+/// Why the node cannot go on. To skip an entry would make the nodes differ.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     #[error(
         "the command at index {0} cannot be decoded: {1}. Nothing is lost: start this node with a version of the \
          program that knows the command"
@@ -37,48 +43,202 @@ pub(super) enum Failure {
          is lost: start this node with a version of the program whose `apply` handles the command"
     )]
     Panic(LogIndex, String),
+    #[error(
+        "the cluster requires version {required} of the application, but this program has version {own}. Nothing is \
+         lost: start this node with a newer program"
+    )]
+    TooOld { required: u32, own: u32 },
+    #[error(
+        "the application has failed to {action}: {why}. Nothing is lost: mend the cause and start the node again, and \
+         it goes on from the last commit"
+    )]
+    Application { action: String, why: String },
+    #[error("the application's `records` does not return what its `commit` was given")]
+    RecordsLost,
+    #[error("the records in the application's database are of a newer version of the library")]
+    NewerRecords,
+    #[error("the application has failed before")]
+    Gone,
 }
 
-impl<A: App> Machine<A> {
-    pub(super) fn new(state: State<A>, view: watch::Sender<View>) -> Self {
-        Machine { state, applied: LogIndex::ZERO, view }
+impl Failure {
+    pub(super) fn of(action: impl Into<String>, error: &AppError) -> Self {
+        Failure::Application { action: action.into(), why: harmless(&error.to_string()) }
+    }
+}
+
+impl From<Failure> for StartError {
+    fn from(failure: Failure) -> Self {
+        StartError::StateMachine(Box::new(failure))
+    }
+}
+
+/// Refuses what needs a later version of the application.
+pub(super) fn check_version<A: Application>(required: u32) -> Result<(), Failure> {
+    if required > A::VERSION { Err(Failure::TooOld { required, own: A::VERSION }) } else { Ok(()) }
+}
+
+/// Turns a panic into its message.
+fn caught<T>(call: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+        harmless(text.unwrap_or("no message"))
+    })
+}
+
+/// Calls the application, which is to do `action`.
+fn attempt<T>(action: &str, call: impl FnOnce() -> Result<T, AppError>) -> Result<T, Failure> {
+    let outcome = caught(call).unwrap_or_else(|text| Err(format!("it has panicked: {text}").into()));
+    outcome.map_err(|error| Failure::of(action, &error))
+}
+
+impl<A: Application> Machine<A> {
+    /// A machine that has yet to be [opened](Self::open).
+    pub(super) fn new(state: State<A>, shared: Arc<Shared>) -> Self {
+        Machine {
+            state,
+            sessions: Sessions::new(SessionLimits::default()),
+            progress: Progress::default(),
+            keys: Keys::default(),
+            durable: LogIndex::ZERO,
+            shared,
+            marker: None,
+        }
     }
 
-    fn carry_out(&self, entry: &EntryRef<'_>) -> Result<Vec<u8>, Failure> {
-        // Other bytes were proposed through the `Raft` handle. No version of the program takes them for a command.
-        if !entry.payload.starts_with(&format::COMMAND) {
-            return Ok(b"ignored: this is no command of a `Replica`".to_vec());
+    /// A machine that belongs to no node, for tests.
+    pub(crate) fn alone(app: A) -> Result<Self, StartError> {
+        let mut machine = Machine::new(Arc::default(), Arc::new(Shared::new(A::VERSION)));
+        machine.open(app, None).map(|()| machine)
+    }
+
+    pub(super) fn open(&mut self, mut app: A, marker: Option<Arc<Marker>>) -> Result<(), StartError> {
+        if A::IS_ON_DISK {
+            self.load(&mut app)?;
         }
-        let command = format::decode(format::COMMAND, entry.payload);
-        let command = command.map_err(|why| Failure::Unknown(entry.index, why))?;
-        let mut state = self.state.write();
-        let app = state.as_mut().ok_or_else(|| Failure::Panic(entry.index, "an earlier one has".to_owned()))?;
-        match catch_unwind(AssertUnwindSafe(|| app.apply(command))) {
-            Ok(reply) => Ok(format::encode_reply(entry.index, &reply)),
-            Err(panic) => {
-                *state = None;
-                let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-                Err(Failure::Panic(entry.index, harmless(text.unwrap_or("no message"))))
+        self.marker = marker;
+        *self.state.write() = Some(app);
+        self.publish(0);
+        Ok(())
+    }
+
+    fn load(&mut self, app: &mut A) -> Result<(), StartError> {
+        let mut found = attempt("read its records", || app.records())?;
+        if found.is_empty() {
+            // An application that loses its records would apply the whole log again at each start.
+            let first = self.keys.records(&self.progress, Vec::new());
+            attempt("commit", || app.begin().and_then(|()| app.commit(&first)))?;
+            found = attempt("read its records", || app.records())?;
+            if found != first {
+                return Err(Failure::RecordsLost.into());
             }
         }
+        (self.progress, self.sessions, self.keys) = records::load(found).map_err(|unusable| match unusable {
+            Unusable::NewerFormat => StartError::from(Failure::NewerRecords),
+            Unusable::Damaged => StartError::from(ConfigError::Recovered(
+                "the library's records in the application's database are damaged or incomplete. Replace this node as \
+                 one whose disk is lost",
+            )),
+        })?;
+        check_version::<A>(self.progress.required_version)?;
+        // After a crash of the process alone, the last commits can be read, but may not be on the disk yet.
+        attempt("sync", || app.sync())?;
+        self.durable = self.progress.applied;
+        Ok(())
+    }
+
+    /// One transaction. After a failure the caller must drop the application.
+    fn apply_to(
+        &mut self,
+        state: &mut RwLockWriteGuard<'_, Option<A>>,
+        entries: &Entries,
+        replies: &mut Replies,
+    ) -> Result<(), Failure> {
+        attempt("begin a transaction", || state.as_mut().map_or(Ok(()), A::begin))?;
+        for entry in entries.iter() {
+            if entry.kind == EntryKind::Command {
+                let app = state.as_mut().ok_or(Failure::Gone)?;
+                let Machine { sessions, progress, shared, .. } = self;
+                sessions.apply(&entry, replies, |payload| carry_out(app, entry.index, payload, progress, shared))?;
+            }
+            self.progress.applied = entry.index;
+            // Readers of a database must not see what is not committed.
+            if !A::IS_ON_DISK {
+                RwLockWriteGuard::bump(state);
+            }
+        }
+        if !A::IS_ON_DISK {
+            self.sessions.forget_changes();
+            return Ok(());
+        }
+        let records = self.keys.records(&self.progress, self.sessions.take_changed());
+        let app = state.as_mut().ok_or(Failure::Gone)?;
+        attempt("commit", || app.commit(&records))
+    }
+
+    fn publish(&self, restores: u64) {
+        let Progress { applied, required_version, .. } = self.progress;
+        if let Some(marker) = &self.marker
+            && required_version > self.shared.events.required_version()
+        {
+            marker.raise(required_version);
+        }
+        self.shared.events.update(|view| {
+            (view.applied, view.required_version) = (applied, required_version);
+            view.restores += restores;
+            true
+        });
     }
 }
 
-impl<A: App> StateMachine for Machine<A> {
+/// Returns the reply.
+fn carry_out<A: Application>(
+    app: &mut A,
+    index: LogIndex,
+    payload: &[u8],
+    progress: &mut Progress,
+    shared: &Shared,
+) -> Result<Vec<u8>, Failure> {
+    match Entry::of(payload) {
+        Entry::Command => {
+            let command = format::decode(format::COMMAND, payload).map_err(|why| Failure::Unknown(index, why))?;
+            let outcome = caught(|| app.apply(index, command)).map_err(|text| Failure::Panic(index, text))?;
+            let reply = outcome.map_err(|error| Failure::of(format!("apply the command at index {index}"), &error))?;
+            Ok(format::encode_reply(index, &reply))
+        }
+        Entry::RequireVersion(version) => {
+            check_version::<A>(version)?;
+            progress.required_version = progress.required_version.max(version);
+            Ok(Vec::new())
+        }
+        Entry::Checksum(id) => {
+            *shared.checksum.lock() = Some(Checksum { id, index, outcome: Outcome::Pending });
+            // It changes nothing, so its failure is no reason to stop, at this start and at each later one.
+            let value = caught(|| app.checksum().map_err(|error| harmless(&error.to_string()))).flatten();
+            let value =
+                value.inspect_err(|why| tracing::error!(%index, why, "the state has no checksum")).ok().flatten();
+            *shared.checksum.lock() =
+                Some(Checksum { id, index, outcome: value.map_or(Outcome::Missing, Outcome::Value) });
+            Ok(value.map(|value| value.to_le_bytes().to_vec()).unwrap_or_default())
+        }
+        // They were proposed through the `Raft` handle. No version of the program takes them for a command.
+        Entry::Other => Ok(b"ignored: this is no command of a `Replica`".to_vec()),
+    }
+}
+
+impl<A: Application> StateMachine for Machine<A> {
     type Error = Failure;
 
     fn applied(&self) -> LogIndex {
-        self.applied
+        self.progress.applied
     }
 
     fn apply(&mut self, entries: &Entries, replies: &mut Replies) -> Result<(), Failure> {
-        for entry in entries.iter() {
-            if entry.kind == EntryKind::Command {
-                replies.push(&self.carry_out(&entry)?);
-            }
-            self.applied = entry.index;
-        }
-        self.view.send_modify(|view| view.applied = self.applied);
+        let shared = self.state.clone();
+        let mut state = shared.write();
+        self.apply_to(&mut state, entries, replies).inspect_err(|_| *state = None)?;
+        drop(state);
+        self.publish(0);
         Ok(())
     }
 
@@ -91,16 +251,66 @@ impl<A: App> StateMachine for Machine<A> {
         Ok(true)
     }
 
+    fn durable(&mut self) -> Option<LogIndex> {
+        A::IS_ON_DISK.then_some(self.durable)
+    }
+
+    fn persist(&mut self) -> Result<(), Failure> {
+        if self.durable < self.progress.applied {
+            let mut state = self.state.write();
+            let app = state.as_mut().ok_or(Failure::Gone)?;
+            attempt("sync", || app.sync())?;
+            self.durable = self.progress.applied;
+        }
+        Ok(())
+    }
+
     fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, Failure> {
-        Ok(self.state.read().as_ref().map(A::snapshot))
+        let head = [format::version_head(self.progress.required_version), self.sessions.encode_table()].concat();
+        let state = self.state.read().as_ref().ok_or(Failure::Gone)?.snapshot();
+        Ok(Some(Box::new(Snapshot { head, state })))
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn Read) -> Result<(), RestoreError<Failure>> {
-        let new = A::restore(data)?;
-        // Freed after the lock is released.
-        let _old = self.state.write().replace(new);
-        self.applied = meta.last.index;
-        self.view.send_modify(|view| (view.applied, view.restores) = (self.applied, view.restores + 1));
+        let (required_version, mut data) = format::read_version_head(data)?;
+        check_version::<A>(required_version).map_err(RestoreError::Machine)?;
+        let (mut sessions, mut data) = Sessions::read_table(SessionLimits::default(), &mut data)?;
+        let progress = Progress { applied: meta.last.index, required_version, restored: Some(meta.clone()) };
+        let mut keys = Keys::default();
+        let records = if A::IS_ON_DISK { keys.records(&progress, sessions.take_changed()) } else { Vec::new() };
+        A::restore(&self.state, &mut data, &records).map_err(|error| match error.downcast::<io::Error>() {
+            Ok(error) => RestoreError::Data(*error),
+            Err(error) => RestoreError::Machine(Failure::of("restore a snapshot", &error)),
+        })?;
+        (self.sessions, self.keys, self.durable, self.progress) = (sessions, keys, progress.applied, progress);
+        self.publish(1);
         Ok(())
     }
+
+    fn restored(&self) -> Option<SnapshotMeta> {
+        self.progress.restored.clone().filter(|_| A::IS_ON_DISK)
+    }
 }
+
+/// Closes a database although handles to the node are left, so that another node can open it.
+impl<A> Drop for Machine<A> {
+    fn drop(&mut self) {
+        let _app = self.state.write().take();
+        self.shared.events.close();
+    }
+}
+
+struct Snapshot {
+    head: Vec<u8>,
+    state: Box<dyn Cut>,
+}
+
+impl Cut for Snapshot {
+    fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&self.head)?;
+        self.state.write_to(out)
+    }
+}
+
+#[cfg(test)]
+mod tests;

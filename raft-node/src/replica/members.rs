@@ -7,19 +7,32 @@ use raft_node_api::protocol::{MemberChange, NodeStatus, Request};
 use raft_node_client::Forwarder;
 
 use super::error::ReplicaError;
+use super::events::Events;
 use super::route::{catch_up, fail};
 use crate::cluster::members::{Known, Verdict, addition, judge};
 use crate::cluster::route::{Attempts, Repeat, Router};
 use crate::cluster::{Miss, status};
 use crate::config::flags::parse_peer_address;
 
-/// Makes `id` a voter, and removes `old` in the same change.
-pub(super) async fn add_voter(
+/// What a node is added as.
+#[derive(Clone, Copy)]
+pub(super) enum Addition {
+    Learner,
+    /// A voter. The other node is removed in the same change.
+    Voter {
+        in_place_of: Option<NodeId>,
+    },
+}
+
+/// Adds the node at `address`, which must have the version of the application that the `events` tell.
+pub(super) async fn add(
     router: &Router,
+    events: &Events,
     id: NodeId,
     address: &str,
-    old: Option<NodeId>,
+    role: Addition,
 ) -> Result<(), ReplicaError> {
+    let old = if let Addition::Voter { in_place_of } = role { in_place_of } else { None };
     let address = checked(id, address).map_err(ReplicaError::Refused)?;
     if old == Some(id) && id == router.raft.id() {
         // Once it is removed, it could not add its successor.
@@ -37,6 +50,12 @@ pub(super) async fn add_voter(
         judge(&found, Known { term: own.current_term, leader: own.leader, identity }).map_err(|obstacle| {
             ReplicaError::Refused(format!("node {id} {obstacle}: start it with an empty directory and `join(true)`"))
         })?;
+    let (version, required) = (status::app_version(&found).unwrap_or(0), events.required_version());
+    if version < required {
+        return Err(ReplicaError::Refused(format!(
+            "node {id} has version {version} of the application, but the cluster requires version {required}"
+        )));
+    }
     if verdict == Verdict::Successor {
         if old != Some(id) {
             return Err(ReplicaError::Refused(format!(
@@ -49,6 +68,10 @@ pub(super) async fn add_voter(
     if verdict != Verdict::Member {
         let learner = addition(id, found.identity, MemberInfo::at(&address));
         change(router, learner, |members| members.contains(id) && members.identity(id) == found.identity).await?;
+    }
+    if let Addition::Learner = role {
+        let votes = verdict == Verdict::Member && members.is_voter(id);
+        return if votes { Err(ReplicaError::Refused(format!("node {id} is a voter already"))) } else { Ok(()) };
     }
     let removed: Vec<NodeId> = old.filter(|old| *old != id && members.contains(*old)).into_iter().collect();
     let promotion = MemberChange { voters: vec![id], removed: removed.clone(), ..MemberChange::default() };
@@ -108,7 +131,7 @@ async fn change(
 }
 
 /// This node's status, once it is up to date and no change is under way.
-async fn settled(mut attempts: Attempts<'_>) -> Result<Status, ReplicaError> {
+pub(super) async fn settled(mut attempts: Attempts<'_>) -> Result<Status, ReplicaError> {
     loop {
         catch_up(&mut attempts).await?;
         let status = attempts.router.raft.status().await.map_err(|_| ReplicaError::Stopped)?;

@@ -1,13 +1,6 @@
 //! What a replica knows of itself and its cluster, as it changes.
 
-use std::time::Duration;
-
 use raft_core::{LogIndex, NodeId, Role, Status};
-use raft_node_runtime::Raft;
-use tokio::sync::watch;
-
-/// A change of the role or the members that comes without a change of the leader shows after this time at most.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// What a node knows of itself and its cluster. See [`Replica::events`](crate::Replica::events).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,12 +19,22 @@ pub struct View {
     pub applied: LogIndex,
     /// How often the state was replaced by a snapshot since the start. Then it skips the commands in between.
     pub restores: u64,
+    /// The [version](crate::App::VERSION) of the application that the state requires. No node can go back behind it.
+    pub required_version: u32,
 }
 
 impl View {
     pub(super) fn blank() -> Self {
         let (voters, learners) = (Vec::new(), Vec::new());
-        View { role: Role::Follower, leader: None, voters, learners, applied: LogIndex::ZERO, restores: 0 }
+        View {
+            role: Role::Follower,
+            leader: None,
+            voters,
+            learners,
+            applied: LogIndex::ZERO,
+            restores: 0,
+            required_version: 0,
+        }
     }
 
     /// Takes over all but what the state machine reports itself. Returns whether anything has changed.
@@ -39,16 +42,5 @@ impl View {
         let (voters, learners) = (status.membership.voters().to_vec(), status.membership.learners().to_vec());
         let new = View { role: status.role, leader: status.leader, voters, learners, ..*self };
         std::mem::replace(self, new) != *self
-    }
-}
-
-/// Keeps `view` up to date until the node stops.
-pub(super) async fn follow(raft: Raft, view: watch::Sender<View>) {
-    let mut leader = raft.leader();
-    while let Ok(status) = raft.status().await {
-        view.send_if_modified(|view| view.update(&status));
-        if let Ok(Err(_)) = tokio::time::timeout(LOOK_EVERY, leader.changed()).await {
-            break;
-        }
     }
 }

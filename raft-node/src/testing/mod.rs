@@ -1,4 +1,4 @@
-//! A cluster in one process, to test an [`App`].
+//! A cluster in one process, to test an [`App`] or a [`DiskApp`](crate::DiskApp).
 //!
 //! ```
 //! use raft_node::testing::TestCluster;
@@ -23,10 +23,12 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod conformance;
 mod network;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fmt, io};
 
@@ -37,8 +39,9 @@ use raft_node_runtime::{Fatal, StartError};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
+pub use self::conformance::check_disk_app;
 use self::network::Network;
-use crate::replica::{App, Replica, ReplicaBuilder, ReplicaError};
+use crate::replica::{App, Replica, ReplicaBuilder, ReplicaError, Replicated, VerifyError};
 
 const CLUSTER: &str = "test";
 
@@ -58,6 +61,9 @@ pub enum TestError {
     /// A state that was written to a snapshot and restored is another one.
     #[error("the state of node {0} is changed by a snapshot and a restore")]
     Snapshot(NodeId),
+    /// The checksums of the states differ, or a node has none.
+    #[error(transparent)]
+    Verify(#[from] VerifyError),
     /// A node has not started.
     #[error(transparent)]
     Start(#[from] StartError),
@@ -78,11 +84,13 @@ pub enum TestError {
 /// Real nodes with the ids 1, 2 and so on, with logs in a temporary directory and QUIC on the loopback interface.
 ///
 /// Dropping the cluster stops the nodes and deletes their data.
-pub struct TestCluster<A: App> {
+pub struct TestCluster<A: Replicated> {
     builder: Box<dyn Fn(NodeId) -> ReplicaBuilder<A> + Send + Sync>,
     authority: CertificateAuthority,
     /// The nodes up to this id are the initial voters. The others join.
     founders: u64,
+    /// The nodes that have lost their directory. They join, too.
+    wiped: BTreeSet<NodeId>,
     addresses: BTreeMap<NodeId, String>,
     running: BTreeMap<NodeId, Replica<A>>,
     network: Network,
@@ -101,6 +109,33 @@ impl<A: App> TestCluster<A> {
         Self::start_with(nodes, |_| Replica::builder(A::default())).await
     }
 
+    /// Checks that the members that are not isolated have equal states, and that a snapshot keeps the state. No command
+    /// may be in progress.
+    ///
+    /// # Errors
+    /// [`TestError::Differs`], [`TestError::Snapshot`], or a member does not catch up.
+    pub async fn compare(&self) -> Result<(), TestError>
+    where
+        A: PartialEq,
+    {
+        let leader = self.leader().await?;
+        let members = leader.raft().status().await.map_err(|_| ReplicaError::Stopped)?.membership;
+        let mut snapshot = Vec::new();
+        leader.read(A::snapshot).await?.write_to(&mut snapshot)?;
+        let copy = A::restore(&mut &snapshot[..])?;
+        if !leader.read_stale(|state| *state == copy)? {
+            return Err(TestError::Snapshot(leader.id()));
+        }
+        for node in self.connected().filter(|node| members.contains(node.id())) {
+            if !node.read(|state| *state == copy).await? {
+                return Err(TestError::Differs(leader.id(), node.id()));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<A: Replicated> TestCluster<A> {
     /// Like [`start`](Self::start), with your own state or settings. `builder` is called at each start of a node. The
     /// cluster adds the certificate, the directory and the addresses.
     ///
@@ -114,6 +149,7 @@ impl<A: App> TestCluster<A> {
             builder: Box::new(builder),
             authority: CertificateAuthority::generate(DEFAULT_VALIDITY)?,
             founders: nodes,
+            wiped: BTreeSet::new(),
             addresses: BTreeMap::new(),
             running: BTreeMap::new(),
             network: Network::new()?,
@@ -218,29 +254,43 @@ impl<A: App> TestCluster<A> {
         Ok((id, address))
     }
 
-    /// Checks that the members that are not isolated have equal states, and that a snapshot keeps the state. No command
-    /// may be in progress.
+    /// Crashes a node, deletes its directory, and starts an empty one in its place, which gets its vote or stays a learner.
+    /// It is sent a snapshot if the others have [compacted](crate::Raft::snapshot) their logs.
     ///
     /// # Errors
-    /// [`TestError::Differs`], [`TestError::Snapshot`], or a member does not catch up.
-    pub async fn compare(&self) -> Result<(), TestError>
-    where
-        A: PartialEq,
-    {
+    /// There is no such node, the others are no majority, or the new node does not catch up.
+    pub async fn wipe(&mut self, id: NodeId) -> Result<Replica<A>, TestError> {
+        let address = self.addresses.get(&id).cloned().ok_or(TestError::NotRunning(id))?;
+        if self.running.contains_key(&id) {
+            self.crash(id).await?;
+        }
         let leader = self.leader().await?;
         let members = leader.raft().status().await.map_err(|_| ReplicaError::Stopped)?.membership;
-        let mut snapshot = Vec::new();
-        leader.read(A::snapshot).await?.write_to(&mut snapshot)?;
-        let copy = A::restore(&mut &snapshot[..])?;
-        if !leader.read_stale(|state| *state == copy)? {
-            return Err(TestError::Snapshot(leader.id()));
+        std::fs::remove_dir_all(self.data_dir(id))?;
+        self.wiped.insert(id);
+        let node = self.launch(id).await?;
+        if members.is_voter(id) {
+            leader.replace_member(id, id, &address).await?;
+        } else {
+            leader.remove_member(id).await?;
+            leader.add_learner(id, &address).await?;
         }
-        for node in self.connected().filter(|node| members.contains(node.id())) {
-            if !node.read(|state| *state == copy).await? {
-                return Err(TestError::Differs(leader.id(), node.id()));
-            }
-        }
+        node.ready().await?;
+        Ok(node)
+    }
+
+    /// Checks that all members have the same [checksum](App::checksum) of their states, as [`Replica::verify`] does.
+    ///
+    /// # Errors
+    /// [`TestError::Verify`]; also if the application has no checksum, or a member is crashed or isolated.
+    pub async fn verify(&self) -> Result<(), TestError> {
+        self.leader().await?.verify().await?;
         Ok(())
+    }
+
+    /// The data directory of a node.
+    pub fn data_dir(&self, id: NodeId) -> PathBuf {
+        self.dir.path().join(format!("node-{id}"))
     }
 
     fn connected(&self) -> impl Iterator<Item = &Replica<A>> {
@@ -256,10 +306,10 @@ impl<A: App> TestCluster<A> {
         let peers = self.addresses.clone().into_iter().filter(|(peer, _)| peer.0 <= self.founders || *peer == id);
         let builder = (self.builder)(id)
             .tls(tls.map_err(PkiError::from)?)
-            .data_dir(self.dir.path().join(format!("node-{id}")))
+            .data_dir(self.data_dir(id))
             .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
             .peers(peers)
-            .join(id.0 > self.founders);
+            .join(id.0 > self.founders || self.wiped.contains(&id));
         let node = builder.start().await?;
         self.network.attach(id, node.raft().address(), node.forwarding_port());
         self.reconnect(id);
@@ -268,19 +318,19 @@ impl<A: App> TestCluster<A> {
     }
 }
 
-impl<A: App> fmt::Debug for TestCluster<A> {
+impl<A: Replicated> fmt::Debug for TestCluster<A> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("TestCluster").field("running", &self.running.keys()).finish_non_exhaustive()
     }
 }
 
 /// Waits for the nodes, so that none writes into the directory while it is deleted.
-impl<A: App> Drop for TestCluster<A> {
+impl<A: Replicated> Drop for TestCluster<A> {
     fn drop(&mut self) {
         self.running.values().for_each(|node| node.raft().shutdown());
         let wait = || {
             let Ok(runtime) = tokio::runtime::Builder::new_current_thread().build() else { return };
-            self.running.values().for_each(|node| drop(runtime.block_on(node.stopped())));
+            self.running.values().for_each(|node| drop(runtime.block_on(node.raft().stopped())));
         };
         // A thread of a runtime may not block on another runtime.
         std::thread::scope(|scope| drop(scope.spawn(wait)));

@@ -9,7 +9,9 @@ use raft_node::client::{Client, ClientConfig, Error};
 use raft_node::pki::{CertificateAuthority, Credentials, DEFAULT_VALIDITY};
 use raft_node::sessions::{Session, SessionLimits};
 use raft_node::testing::{TestCluster, TestError};
-use raft_node::{App, NodeId, Raft, Replica, ReplicaBuilder, ReplicaError, Role, SnapshotPolicy, TlsIdentity, View};
+use raft_node::{
+    App, NodeId, Raft, Replica, ReplicaBuilder, ReplicaError, Replicated, Role, SnapshotPolicy, TlsIdentity, View,
+};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use xtask_cluster::free_addresses;
@@ -68,14 +70,14 @@ impl App for OldSum {
 }
 
 /// For nodes that a `TestCluster` cannot start.
-struct Site {
+pub(crate) struct Site {
     authority: CertificateAuthority,
-    dir: TempDir,
-    addresses: BTreeMap<NodeId, String>,
+    pub(crate) dir: TempDir,
+    pub(crate) addresses: BTreeMap<NodeId, String>,
 }
 
 impl Site {
-    fn new(nodes: u64) -> Self {
+    pub(crate) fn new(nodes: u64) -> Self {
         let addresses = free_addresses(nodes).unwrap().into_iter().map(|(id, at)| (NodeId(id), at.to_string()));
         let authority = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
         Site { authority, dir: tempfile::tempdir().unwrap(), addresses: addresses.collect() }
@@ -85,21 +87,30 @@ impl Site {
         TlsIdentity::from_pem(&self.authority.credentials().cert_pem, &own.cert_pem, &own.key_pem).unwrap()
     }
 
-    fn node_tls(&self, id: u64) -> TlsIdentity {
+    pub(crate) fn node_tls(&self, id: u64) -> TlsIdentity {
         self.tls(&self.authority.issue_node("site", NodeId(id), DEFAULT_VALIDITY).unwrap())
     }
 
-    fn client_tls(&self) -> TlsIdentity {
+    pub(crate) fn client_tls(&self) -> TlsIdentity {
         self.tls(&self.authority.issue_client("site", "admin", DEFAULT_VALIDITY).unwrap())
     }
 
-    fn address(&self, id: u64) -> &str {
+    pub(crate) fn address(&self, id: u64) -> &str {
         &self.addresses[&NodeId(id)]
     }
 
     /// A node among the initial `voters`, or one that joins.
-    fn builder<A: App>(&self, app: A, id: u64, voters: &[u64]) -> ReplicaBuilder<A> {
-        Replica::builder(app)
+    pub(crate) fn builder<A: App>(&self, app: A, id: u64, voters: &[u64]) -> ReplicaBuilder<A> {
+        self.place(Replica::builder(app), id, voters)
+    }
+
+    pub(crate) fn place<A: Replicated>(
+        &self,
+        builder: ReplicaBuilder<A>,
+        id: u64,
+        voters: &[u64],
+    ) -> ReplicaBuilder<A> {
+        builder
             .tls(self.node_tls(id))
             .data_dir(self.dir.path().join(id.to_string()))
             .listen(self.address(id).parse().unwrap())
@@ -109,17 +120,17 @@ impl Site {
 }
 
 /// Keeps a node from standing for election.
-fn never_leads(config: &mut raft_core::Config) {
+pub(crate) fn never_leads(config: &mut raft_core::Config) {
     config.election_timeout = Duration::from_mins(10);
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, ReplicaError>, part: &str) {
+pub(crate) fn assert_refused<T: std::fmt::Debug>(outcome: Result<T, ReplicaError>, part: &str) {
     let error = outcome.unwrap_err();
     assert!(matches!(&error, ReplicaError::Refused(why) if why.contains(part)), "{error:?}");
 }
 
-async fn sees<A: App>(node: &Replica<A>, wanted: impl FnMut(&View) -> bool) {
+pub(crate) async fn sees<A: App>(node: &Replica<A>, wanted: impl FnMut(&View) -> bool) {
     let mut events = node.events();
     let is_seen =
         tokio::time::timeout(Duration::from_mins(1), events.wait_for(wanted)).await.is_ok_and(|seen| seen.is_ok());
@@ -159,6 +170,40 @@ async fn any_node_submits_reads_and_tells_what_it_knows() {
     assert_eq!(leader.wait_applied(raft_node::LogIndex(1000)).await, Err(ReplicaError::Stopped));
     cluster.restart(leader.id()).await.unwrap();
     cluster.compare().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_borrowed_view_holds_up_no_command() {
+    let cluster = TestCluster::<Sum>::start(1).await.unwrap();
+    let node = cluster.leader().await.unwrap();
+    let mut events = node.events();
+    let view = events.wait_for(|view| view.role == Role::Leader).await.unwrap();
+    let (mut index, before) = (view.applied, view.applied);
+    for _ in 0..3 {
+        index = node.submit_with_index(Command::Add(1)).await.unwrap().0;
+        node.wait_applied(index).await.unwrap();
+    }
+    assert_eq!(view.applied, before);
+    drop(view);
+    sees(&node, |view| view.applied == index).await;
+    node.shutdown().await.unwrap();
+    assert!(events.wait_for(|_| false).await.is_err(), "the channel closes");
+}
+
+#[tokio::test]
+async fn a_learner_serves_and_is_promoted_later() {
+    let mut cluster = TestCluster::<Sum>::start(1).await.unwrap();
+    let (first, (id, address)) = (cluster.leader().await.unwrap(), cluster.start_spare().await.unwrap());
+    for _ in 0..2 {
+        first.add_learner(id, &address).await.unwrap();
+    }
+    assert_eq!(cluster.node(id).unwrap().submit(Command::Add(2)).await, Ok(2));
+    let learner = cluster.wipe(id).await.unwrap();
+    sees(&learner, |view| view.learners == [id]).await;
+    assert_eq!(learner.read(|state| state.sum).await, Ok(2));
+    first.add_voter(id, &address).await.unwrap();
+    voters(&learner, &[1, 2]).await;
+    assert_refused(first.add_learner(id, &address).await, "is a voter already");
 }
 
 #[tokio::test]

@@ -1,6 +1,5 @@
 //! Sessions around a state machine that keeps nothing on a disk.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
 use bytes::BytesMut;
@@ -95,8 +94,7 @@ impl<M: StateMachine> StateMachine for Once<M> {
                 feed(machine, reply, &entry, entry.kind, entry.payload)?;
             }
         }
-        // Only machines that store their sessions one by one read this list.
-        sessions.changed.clear();
+        sessions.forget_changes();
         Ok(())
     }
 
@@ -136,23 +134,14 @@ impl<M: StateMachine> StateMachine for Once<M> {
 
     fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, M::Error> {
         let cut = self.machine.cut()?;
-        let (any, sessions) = (!self.sessions.open.is_empty(), encode(&self.sessions.open, Vec::new()));
+        let (any, sessions) = (!self.sessions.open.is_empty(), self.sessions.encode_table());
         Ok(cut.map(|machine| Box::new(OnceCut { any, sessions, machine }) as Box<dyn Cut>))
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn Read) -> Result<(), RestoreError<M::Error>> {
-        let (mut head, mut sessions) = (Vec::new(), BTreeMap::new());
-        data.take(MARK.len() as u64).read_to_end(&mut head)?;
-        if head == MARK {
-            let (mut length, mut bytes) = ([0; 8], Vec::new());
-            data.read_exact(&mut length)?;
-            data.take(u64::from_be_bytes(length)).read_to_end(&mut bytes)?;
-            sessions = postcard::from_bytes(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
-            head.clear();
-        }
-        self.machine.restore(meta, &mut head.chain(data))?;
-        self.sessions.clear();
-        self.sessions.open = sessions;
+        let (sessions, mut data) = Sessions::read_table(self.sessions.limits, data)?;
+        self.machine.restore(meta, &mut data)?;
+        self.sessions = sessions;
         Ok(())
     }
 
@@ -174,7 +163,7 @@ impl Cut for OnceCut {
     fn write_to(self: Box<Self>, out: &mut dyn Write) -> io::Result<()> {
         let OnceCut { any, sessions, machine } = *self;
         if any {
-            write_sessions(out, &sessions)?;
+            out.write_all(&sessions)?;
             return machine.write_to(out);
         }
         let mut plain = Plain { out, sessions, head: Some(Vec::new()) };
@@ -183,10 +172,36 @@ impl Cut for OnceCut {
     }
 }
 
-fn write_sessions(out: &mut dyn Write, sessions: &[u8]) -> io::Result<()> {
-    out.write_all(&MARK)?;
-    out.write_all(&(sessions.len() as u64).to_be_bytes())?;
-    out.write_all(sessions)
+/// The table of sessions at the head of a snapshot.
+#[doc(hidden)]
+impl Sessions<Vec<u8>> {
+    pub fn encode_table(&self) -> Vec<u8> {
+        let table = encode(&self.open, Vec::new());
+        [&MARK[..], &(table.len() as u64).to_be_bytes(), &table].concat()
+    }
+
+    /// Returns the sessions, all of which count as changed, and the rest of the snapshot.
+    ///
+    /// # Errors
+    /// The table cannot be read or decoded.
+    pub fn read_table(limits: SessionLimits, data: &mut dyn Read) -> io::Result<(Self, impl Read)> {
+        let (mut head, mut sessions) = (Vec::new(), Sessions::new(limits));
+        data.take(MARK.len() as u64).read_to_end(&mut head)?;
+        if head == MARK {
+            let (mut length, mut bytes) = ([0; 8], Vec::new());
+            data.read_exact(&mut length)?;
+            data.take(u64::from_be_bytes(length)).read_to_end(&mut bytes)?;
+            sessions.open = postcard::from_bytes(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
+            sessions.changed = sessions.open.keys().copied().collect();
+            head.clear();
+        }
+        Ok((sessions, io::Cursor::new(head).chain(data)))
+    }
+
+    /// In place of [`take_changed`](Self::take_changed), for a machine that does not store its sessions one by one.
+    pub fn forget_changes(&mut self) {
+        self.changed.clear();
+    }
 }
 
 /// Writes the machine's state into a snapshot without sessions.
@@ -207,7 +222,7 @@ impl Write for Plain<'_> {
         head.extend_from_slice(&bytes[..taken]);
         if let Some(head) = self.head.take_if(|head| head.len() == MARK.len()) {
             if head == MARK {
-                write_sessions(self.out, &self.sessions)?;
+                self.out.write_all(&self.sessions)?;
             }
             self.out.write_all(&head)?;
         }

@@ -35,6 +35,9 @@ pub enum StartError {
     /// The state machine cannot be restored from a snapshot.
     #[error("the state machine cannot be restored: {0}")]
     Restore(Box<dyn std::error::Error + Send + Sync>),
+    /// The application of a `Replica` cannot be opened, or is too old for the data directory.
+    #[error("{0}")]
+    StateMachine(Box<dyn std::error::Error + Send + Sync>),
     /// The log's directory cannot be opened, or what is in it must not be used.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -93,6 +96,11 @@ pub enum StartError {
 }
 
 impl StartError {
+    #[doc(hidden)]
+    pub fn data_dir(dir: &std::path::Path, source: io::Error) -> Self {
+        StartError::DataDir { dir: dir.to_owned(), source }
+    }
+
     /// Whether the node's files cannot be trusted, so that another start is no remedy.
     pub fn is_damage(&self) -> bool {
         match self {

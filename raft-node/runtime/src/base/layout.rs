@@ -4,6 +4,12 @@
 pub const LOG: &str = "log";
 /// The folder of the key-value store.
 pub const KV: &str = "kv";
+/// The folder of the database of a `DiskApp`.
+pub const STATE: &str = "state";
+/// Says that the state machine is that of a `Replica`, and which version of it the cluster requires.
+pub const REPLICA: &str = "replica";
+/// The same while it is written.
+pub const REPLICA_UNFINISHED: &str = "replica.tmp";
 /// The folder of the snapshots.
 pub const SNAPSHOTS: &str = "snapshots";
 /// The log's high-water mark. It is outside the log's folder, so that an older copy of that folder is noticed, too.
@@ -34,9 +40,10 @@ enum Kind {
 }
 
 /// All that a directory may hold which is the node's alone, in the order in which a repair sets it aside.
-const TABLE: [(&str, Kind); 14] = [
+const TABLE: [(&str, Kind); 17] = [
     (LOG, Kind::Folder),
     (KV, Kind::Folder),
+    (STATE, Kind::Folder),
     (SNAPSHOTS, Kind::Folder),
     (MARK, Kind::File),
     // `raft-storage` derives this name from that of the mark.
@@ -46,6 +53,8 @@ const TABLE: [(&str, Kind); 14] = [
     (NEW_CLUSTER, Kind::File),
     (DAMAGED, Kind::File),
     (DIVERGED, Kind::Kept),
+    (REPLICA, Kind::Kept),
+    (REPLICA_UNFINISHED, Kind::Kept),
     (MEMBER, Kind::Kept),
     (MEMBER_UNFINISHED, Kind::Kept),
     // `raft-net` names this file.

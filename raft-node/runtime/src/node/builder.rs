@@ -122,6 +122,12 @@ impl<M: StateMachine> Builder<M> {
         self
     }
 
+    /// The state machine, for a `Replica`, which opens it once the data directory is known.
+    #[doc(hidden)]
+    pub fn machine_mut(&mut self) -> &mut M {
+        &mut self.machine
+    }
+
     /// Lets other nodes connect to the [service](Self::serve_clients), with their own certificates. For `Replica` and the program.
     #[doc(hidden)]
     pub fn accept_forwarding(mut self) -> Self {

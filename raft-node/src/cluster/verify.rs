@@ -1,0 +1,69 @@
+//! Waits for the members' checksums of their states, and compares them. A log entry has asked for these.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use raft_core::NodeId;
+use raft_node_api::protocol::NodeStatus;
+
+use super::status::{CHECKSUM_MISSING, checksum, computes_checksums, has_begun_checksum};
+
+/// Time between two questions to a node.
+const INTERVAL: Duration = Duration::from_millis(100);
+pub const OLDER_VERSION: &str = "its version does not compare replicas";
+
+/// The index and the checksum of each member, or why it has none.
+pub type Checksums = BTreeMap<NodeId, Result<(u64, u64), String>>;
+
+/// The status of the member with this `identity` once it has the checksum with this `id`, or why it will have none.
+///
+/// A member that lags has the time `wait`. One that has reached the index gets the time to read its whole state.
+pub async fn await_checksum<F: Future<Output = Result<NodeStatus, String>>>(
+    fetch: impl Fn() -> F,
+    identity: u64,
+    id: u32,
+    wait: Duration,
+) -> Result<NodeStatus, String> {
+    let (begin, mut has_begun) = (Instant::now(), false);
+    loop {
+        let status = fetch().await?;
+        let is_at_it = has_begun_checksum(&status, id);
+        if is_at_it && checksum(&status).is_some() {
+            return Ok(status);
+        }
+        let obstacles = [
+            (!computes_checksums(&status), OLDER_VERSION),
+            (identity != 0 && identity != status.identity, "another node answers in its place"),
+            (is_at_it && status.metrics.contains_key(CHECKSUM_MISSING), "its application gives no `checksum`"),
+            (!is_at_it && has_begun, "it was restarted, cannot read its store, or another `verify` runs"),
+            (!is_at_it && begin.elapsed() >= wait, "it lags, has got a snapshot instead, or another `verify` runs"),
+        ];
+        if let Some((_, why)) = obstacles.into_iter().find(|(is_so, _)| *is_so) {
+            return Err(why.to_owned());
+        }
+        has_begun = is_at_it;
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// The members that have a checksum, in groups that agree. The largest comes last.
+pub fn groups(checksums: &Checksums) -> Vec<Vec<NodeId>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for (node, found) in checksums {
+        if let Ok(found) = found {
+            groups.entry(found).or_default().push(*node);
+        }
+    }
+    let mut groups: Vec<_> = groups.into_values().collect();
+    groups.sort_by_key(|nodes| (nodes.len(), nodes.first().copied()));
+    groups
+}
+
+/// `node 2 against node 1, 3`.
+pub fn against(groups: &[Vec<NodeId>]) -> String {
+    groups.iter().map(|nodes| format!("node {}", list(nodes))).collect::<Vec<_>>().join(" against ")
+}
+
+pub fn list<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> String {
+    nodes.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}

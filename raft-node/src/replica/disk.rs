@@ -1,0 +1,124 @@
+//! What an application implements whose state is on a disk.
+
+use std::io::{Read, Write};
+
+use parking_lot::Mutex;
+use raft_core::LogIndex;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Why a [`DiskApp`] cannot go on.
+pub type AppError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A key, and bytes that only the library understands. See [`DiskApp::commit`].
+pub type Record = (u32, Vec<u8>);
+
+/// Writes a [snapshot](DiskApp::snapshot), on another thread.
+pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> Result<(), AppError> + Send>;
+
+/// State that a [`Replica`](crate::Replica::on_disk) keeps in a database with transactions, equal on all nodes.
+///
+/// The library keeps a few [records](Record) in that database: how far the log is applied, and which replies were given.
+/// They are committed together with the changes that they describe, so each command takes effect once, whenever the node
+/// crashes. The calls come in this order:
+///
+/// ```text
+/// at a start     records, sync
+/// for commands   begin, apply, apply, ..., commit; now and then sync
+/// for a restore  begin, restore, commit, sync
+/// ```
+///
+/// After an error or a panic the value is dropped without a commit, and the node stops. Its next start goes on from the
+/// last commit. [`check_disk_app`](crate::testing::check_disk_app) tests an implementation.
+///
+/// Commands and replies have the [formats](crate::App#formats) of an `App`, and [upgrades](crate::App#upgrades) work in
+/// the same way.
+pub trait DiskApp: Send + 'static {
+    /// A change of the state; usually an enum.
+    type Command: Serialize + DeserializeOwned + Send;
+    /// What the caller of [`submit`](crate::Replica::submit) gets. Make it a `Result` if commands can be rejected.
+    type Reply: Serialize + DeserializeOwned + Send;
+
+    /// See [`App::VERSION`](crate::App::VERSION).
+    const VERSION: u32 = 0;
+
+    /// See [`App::needs`](crate::App::needs).
+    fn needs(command: &Self::Command) -> u32 {
+        let _ = command;
+        0
+    }
+
+    /// Begins a transaction. Nothing of it may survive a crash or a drop before [`commit`](Self::commit).
+    ///
+    /// # Errors
+    /// The node stops.
+    fn begin(&mut self) -> Result<(), AppError>;
+
+    /// Carries out the command at `index` of the log, within the transaction.
+    ///
+    /// The result must depend on the state and the command alone: no clock, no randomness, no rows in an order that the
+    /// database chooses.
+    ///
+    /// # Errors
+    /// The node stops. So return an error only for a fault of this node, such as a full disk. A command that all nodes
+    /// would reject, for example because it breaks a constraint, needs a reply that says so.
+    fn apply(&mut self, index: LogIndex, command: Self::Command) -> Result<Self::Reply, AppError>;
+
+    /// Stores `records`, each in place of the one with its key, and commits the transaction, as one atomic change. It need
+    /// not sync: a power failure may undo the newest commits, which the log repeats.
+    ///
+    /// There are at most 10 001 keys, and a record is little longer than a reply, of which 16 KiB are kept.
+    ///
+    /// # Errors
+    /// The node stops, whether the transaction is committed or not.
+    fn commit(&mut self, records: &[Record]) -> Result<(), AppError>;
+
+    /// All records that were committed, in any order. There are none in a new database.
+    ///
+    /// # Errors
+    /// The node does not start.
+    fn records(&self) -> Result<Vec<Record>, AppError>;
+
+    /// Makes all commits so far survive a power failure. The log is then free to forget their commands. If each commit
+    /// syncs, nothing is left to do.
+    ///
+    /// # Errors
+    /// The node stops.
+    fn sync(&mut self) -> Result<(), AppError>;
+
+    /// Fixes the state as of the last commit, and returns what writes it, for a backup or for a node that is far behind.
+    /// The records need not be part of it.
+    ///
+    /// Commands wait while this runs, but go on while the writer does, which must not see them. So open a read
+    /// transaction here, and read in the writer.
+    ///
+    /// # Errors
+    /// There is no snapshot this time. The node goes on.
+    fn snapshot(&self) -> Result<SnapshotWriter, AppError>;
+
+    /// Replaces the whole state, within the transaction, by what a [`snapshot`](Self::snapshot) has written in any version
+    /// of the program. Records may stay or go.
+    ///
+    /// # Errors
+    /// The node stops, or does not start.
+    fn restore(&mut self, data: &mut dyn Read) -> Result<(), AppError>;
+
+    /// See [`App::checksum`](crate::App::checksum). It is called within the transaction and must see its changes. It must
+    /// leave out the records, which differ from node to node.
+    ///
+    /// # Errors
+    /// This node is not compared. It goes on.
+    fn checksum(&self) -> Result<Option<u64>, AppError> {
+        Ok(None)
+    }
+}
+
+/// A [`DiskApp`] as the parameter of a [`Replica`](crate::Replica), as in `Replica<OnDisk<Bank>>`.
+#[derive(Debug)]
+pub struct OnDisk<D>(pub(super) Mutex<D>);
+
+impl<D> OnDisk<D> {
+    pub(crate) fn new(app: D) -> Self {
+        OnDisk(Mutex::new(app))
+    }
+}

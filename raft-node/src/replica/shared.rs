@@ -1,0 +1,60 @@
+//! What the state machine tells the rest of a replica.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raft_core::LogIndex;
+
+use super::events::Events;
+use crate::cluster::status::{
+    APP_REQUIRED_VERSION, APP_VERSION, CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_MISSING, CHECKSUM_VALUE,
+};
+
+/// The last request for a checksum that the node has applied.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Checksum {
+    pub(super) id: u32,
+    pub(super) index: LogIndex,
+    pub(super) outcome: Outcome,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Outcome {
+    Pending,
+    Value(u64),
+    /// The application gives no checksum, or has failed to.
+    Missing,
+}
+
+pub(super) struct Shared {
+    /// Of the application.
+    version: u32,
+    pub(super) events: Arc<Events>,
+    pub(super) checksum: Mutex<Option<Checksum>>,
+}
+
+impl Shared {
+    pub(super) fn new(version: u32) -> Self {
+        Shared { version, events: Events::new().into(), checksum: Mutex::default() }
+    }
+
+    /// For the node's status.
+    pub(super) fn metrics(&self) -> BTreeMap<String, u64> {
+        self.counters().into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+
+    pub(super) fn counters(&self) -> Vec<(&'static str, u64)> {
+        let mut counters =
+            vec![(APP_VERSION, self.version.into()), (APP_REQUIRED_VERSION, self.events.required_version().into())];
+        if let Some(Checksum { id, index, outcome }) = *self.checksum.lock() {
+            counters.extend([(CHECKSUM_ID, id.into()), (CHECKSUM_INDEX, index.0)]);
+            counters.extend(match outcome {
+                Outcome::Pending => None,
+                Outcome::Value(value) => Some((CHECKSUM_VALUE, value)),
+                Outcome::Missing => Some((CHECKSUM_MISSING, 1)),
+            });
+        }
+        counters
+    }
+}

@@ -1,0 +1,73 @@
+//! The conformance test for a [`DiskApp`].
+
+use std::convert::Infallible;
+use std::path::Path;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use parking_lot::Mutex;
+use raft_core::{EntryKind, LogIndex, Segment, Term};
+use raft_node_api::sessions::{Route, Session, SessionLimits, Sessions};
+use raft_node_api::{Replies, conformance};
+
+use crate::replica::format::{self, Entry};
+use crate::replica::machine::Machine;
+use crate::replica::{AppError, DiskApp, OnDisk};
+
+/// Checks that a [`DiskApp`] keeps its contract, without a cluster.
+///
+/// The commands must get the same replies, and lead to the same [checksum](DiskApp::checksum), however they are split into
+/// transactions, after a snapshot is restored, and when the database is closed and opened again. Without a checksum only
+/// the replies are compared. The test cannot see whether `sync` reaches the disk.
+///
+/// `open` is what [`Replica::on_disk`](crate::Replica::on_disk) gets. Use commands of all kinds, also ones that are rejected.
+///
+/// # Panics
+/// A check failed; the message says which.
+pub fn check_disk_app<D: DiskApp>(open: impl Fn(&Path) -> Result<D, AppError>, commands: &[D::Command]) {
+    let recorder = Recorder::default();
+    let mut session = at_once(Session::open(&recorder));
+    for command in commands {
+        let command = format::encode(format::COMMAND, command).expect("the command can be encoded");
+        at_once(session.propose(&recorder, &command));
+        // Its reply is the checksum.
+        recorder.log.lock().push(Entry::checksum(0));
+        at_once(session.retry(&recorder));
+    }
+    let open = |dir: &Path| {
+        let app = open(dir).unwrap_or_else(|error| panic!("the database cannot be opened: {error}"));
+        Machine::alone(OnDisk::new(app)).unwrap_or_else(|error| panic!("a node would not start: {error}"))
+    };
+    conformance::run_durable(open, &recorder.log.into_inner(), &[""]);
+}
+
+fn at_once<T, E: std::fmt::Debug>(call: impl Future<Output = Result<T, E>>) -> T {
+    call.now_or_never().expect("the recorder never waits").expect("the recorder never fails")
+}
+
+/// Collects what one session proposes.
+struct Recorder {
+    log: Mutex<Vec<Bytes>>,
+    sessions: Mutex<Sessions<Vec<u8>>>,
+}
+
+impl Default for Recorder {
+    fn default() -> Self {
+        Recorder { log: Mutex::default(), sessions: Mutex::new(Sessions::new(SessionLimits::default())) }
+    }
+}
+
+impl Route for Recorder {
+    type Error = Infallible;
+
+    async fn send(&self, command: Bytes) -> Result<Bytes, Infallible> {
+        // A session is named after the entry that opens it, and the first command of the conformance test is this one.
+        let segment = Segment::pack(LogIndex(2), Term(1), EntryKind::Command, &[&command]).expect("less than 4 GiB");
+        let mut replies = Replies::new(true);
+        for entry in segment.iter() {
+            self.sessions.lock().apply(&entry, &mut replies, |_| Ok::<_, Infallible>(Vec::new()))?;
+        }
+        self.log.lock().push(command);
+        Ok(Bytes::copy_from_slice(replies.get(0).unwrap_or_default()))
+    }
+}

@@ -1,0 +1,250 @@
+//! State on a disk: the bank of `docs/disk.md`, on real nodes in one process.
+
+#[path = "../../examples/bank.rs"]
+#[expect(dead_code, reason = "its `main` is not that of the tests")]
+mod bank;
+
+use std::fs;
+use std::io::Read;
+use std::panic::catch_unwind;
+use std::path::Path;
+
+use bank::{Bank, Outcome, Transfer};
+use raft_node::testing::{TestCluster, check_disk_app};
+use raft_node::{AppError, DiskApp, LogIndex, NodeId, OnDisk, Record, Replica, SnapshotPolicy, SnapshotWriter};
+use raft_node::{ReplicaBuilder, ReplicaError};
+use tokio::task::JoinSet;
+
+use crate::replica::Site;
+
+type Node = Replica<OnDisk<Bank>>;
+
+fn deposit(to: u32, amount: u32) -> Transfer {
+    Transfer { from: 0, to, amount }
+}
+
+async fn balance(node: &Node, account: u32) -> i64 {
+    node.read(|bank| bank.balance(account)).await.unwrap().unwrap()
+}
+
+/// A node that keeps no entries behind its snapshots, so that others get those.
+fn builder() -> ReplicaBuilder<OnDisk<Bank>> {
+    let policy = SnapshotPolicy { keep_entries: 0, lag_bytes: 0, ..SnapshotPolicy::default() };
+    Replica::on_disk(Bank::open).snapshot_policy(policy)
+}
+
+async fn compact(node: &Node) {
+    let index = node.raft().snapshot().await.unwrap();
+    let is_compacted = async || node.raft().status().await.ok().filter(|status| status.log_start.index >= index);
+    crate::groups::sleep::eventually("the log is compacted", is_compacted).await;
+}
+
+#[test]
+fn the_page_shows_the_example() {
+    let (page, program) = (include_str!("../../../docs/disk.md"), include_str!("../../examples/bank.rs"));
+    let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let blocks: Vec<_> = page.split("```rust\n").skip(1).map(|rest| rest.split("```").next().unwrap()).collect();
+    assert!(!blocks.is_empty());
+    for block in blocks {
+        assert!(words(program).contains(&words(block)), "{block}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_transfer_is_applied_once_across_crashes_a_wiped_node_and_a_fourth_voter() {
+    let mut cluster = TestCluster::start_with(3, |_| builder()).await.unwrap();
+    let (steady, mut tasks) = (cluster.follower().await.unwrap(), JoinSet::new());
+    let (stop, stops) = tokio::sync::watch::channel(false);
+    for account in 1..=8 {
+        let (node, stops) = (steady.clone(), stops.clone());
+        tasks.spawn(async move {
+            let mut sum = 0;
+            while sum == 0 || !*stops.borrow() {
+                assert_eq!(node.submit(deposit(account, 1)).await, Ok(Outcome::Done));
+                sum += 1;
+            }
+            (account, sum)
+        });
+    }
+    let others: Vec<_> = (1..=3).map(NodeId).filter(|id| *id != steady.id()).collect();
+    for id in &others {
+        cluster.restart(*id).await.unwrap().ready().await.unwrap();
+    }
+    stop.send_replace(true);
+    let sums = tasks.join_all().await;
+
+    for id in 1..=3 {
+        compact(&cluster.node(NodeId(id)).unwrap()).await;
+    }
+    let wiped = cluster.wipe(others[0]).await.unwrap();
+    assert_eq!(wiped.events().borrow().restores, 1);
+    let (fourth, address) = cluster.start_spare().await.unwrap();
+    wiped.add_voter(fourth, &address).await.unwrap();
+    for id in (1..=4).map(NodeId) {
+        cluster.restart(id).await.unwrap().ready().await.unwrap();
+    }
+    for id in (1..=4).map(NodeId) {
+        for (account, sum) in &sums {
+            assert_eq!(balance(&cluster.node(id).unwrap(), *account).await, *sum, "node {id}, account {account}");
+        }
+    }
+    cluster.verify().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_full_database_stops_the_node_and_loses_nothing() {
+    let site = Site::new(1);
+    let limited = |dir: &Path| {
+        let bank = Bank::open(dir)?;
+        bank.0.execute_batch("PRAGMA max_page_count = 4")?;
+        Ok(bank)
+    };
+    let node = site.place(Replica::on_disk(limited), 1, &[1]).start().await.unwrap();
+    let mut last = 1;
+    let error = loop {
+        match node.submit(deposit(last, u32::MAX)).await {
+            Ok(_) => last += 1,
+            Err(error) => break error,
+        }
+    };
+    assert!(error.may_have_effect(), "{error}");
+    let failure = node.stopped().await.unwrap_err().to_string();
+    assert!(failure.contains("disk is full") && failure.contains("start the node again"), "{failure}");
+    assert_eq!(node.read_stale(|_| ()), Err(ReplicaError::Stopped));
+
+    let node = site.place(builder(), 1, &[1]).start().await.unwrap();
+    assert_eq!(balance(&node, 0).await, -i64::from(last) * i64::from(u32::MAX));
+    node.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_database_or_a_log_that_is_lost_is_named() {
+    let site = Site::new(1);
+    let (dir, aside) = (site.dir.path().join("1"), site.dir.path().join("aside"));
+    let start = async || site.place(builder(), 1, &[1]).start().await;
+    let node = start().await.unwrap();
+    node.submit(deposit(1, 5)).await.unwrap();
+    node.shutdown().await.unwrap();
+
+    // The log is whole, and fills a new database.
+    fs::remove_dir_all(dir.join("state")).unwrap();
+    let node = start().await.unwrap();
+    assert_eq!(balance(&node, 1).await, 5);
+    compact(&node).await;
+    node.shutdown().await.unwrap();
+
+    fs::remove_dir_all(dir.join("snapshots")).unwrap();
+    fs::rename(dir.join("state"), &aside).unwrap();
+    let error = start().await.unwrap_err();
+    assert!(error.is_damage() && error.to_string().contains("its own files are lost"), "{error}");
+
+    // The database is back, and all the rest is gone.
+    fs::remove_dir_all(&dir).and_then(|()| fs::create_dir(&dir)).unwrap();
+    fs::rename(&aside, dir.join("state")).unwrap();
+    let error = start().await.unwrap_err();
+    assert!(error.is_damage() && error.to_string().contains("the log is lost"), "{error}");
+    assert_eq!(Bank::open(&dir.join("state")).unwrap().balance(1).unwrap(), 5);
+}
+
+#[tokio::test]
+async fn a_cluster_begins_again_from_a_backup_or_from_one_node() {
+    let site = Site::new(3);
+    let one = site.place(builder(), 1, &[1, 2]).start().await.unwrap();
+    let two = site.place(builder(), 2, &[1, 2]).start().await.unwrap();
+    one.submit(deposit(1, 5)).await.unwrap();
+    let file = site.dir.path().join("backup");
+    two.back_up(&file).await.unwrap();
+    crate::replica::assert_refused(two.back_up(&file).await, "exists");
+    two.submit(deposit(1, 2)).await.unwrap();
+    one.shutdown().await.unwrap();
+    two.shutdown().await.unwrap();
+
+    site.place(builder(), 3, &[3]).restore(&file).unwrap();
+    site.place(builder(), 1, &[1, 2]).survivor().unwrap().recover().unwrap();
+    for (id, expected) in [(3, 6), (1, 8)] {
+        let node = site.place(builder(), id, &[id]).start().await.unwrap();
+        node.submit(deposit(1, 1)).await.unwrap();
+        assert_eq!(balance(&node, 1).await, expected);
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    StoresNoRecords,
+    KeepsRecordsInMemory,
+    StoresOnlyTheFirstRecord,
+    RestoresOnTop,
+}
+
+struct Faulty {
+    bank: Bank,
+    fault: Fault,
+    in_memory: std::collections::BTreeMap<u32, Vec<u8>>,
+}
+
+impl DiskApp for Faulty {
+    type Command = Transfer;
+    type Reply = Outcome;
+
+    fn begin(&mut self) -> Result<(), AppError> {
+        self.bank.begin()
+    }
+
+    fn apply(&mut self, index: LogIndex, transfer: Transfer) -> Result<Outcome, AppError> {
+        self.bank.apply(index, transfer)
+    }
+
+    fn commit(&mut self, records: &[Record]) -> Result<(), AppError> {
+        self.in_memory.extend(records.iter().cloned());
+        self.bank.commit(match self.fault {
+            Fault::StoresNoRecords | Fault::KeepsRecordsInMemory => &[],
+            Fault::StoresOnlyTheFirstRecord => &records[..1],
+            Fault::RestoresOnTop => records,
+        })
+    }
+
+    fn records(&self) -> Result<Vec<Record>, AppError> {
+        match self.fault {
+            Fault::KeepsRecordsInMemory => Ok(self.in_memory.clone().into_iter().collect()),
+            _ => self.bank.records(),
+        }
+    }
+
+    fn sync(&mut self) -> Result<(), AppError> {
+        self.bank.sync()
+    }
+
+    fn snapshot(&self) -> Result<SnapshotWriter, AppError> {
+        self.bank.snapshot()
+    }
+
+    fn restore(&mut self, data: &mut dyn Read) -> Result<(), AppError> {
+        if self.fault == Fault::RestoresOnTop {
+            let mut old = Vec::new();
+            self.bank.snapshot()?(&mut old)?;
+            return self.bank.restore(&mut old.chain(data));
+        }
+        self.bank.restore(data)
+    }
+
+    fn checksum(&self) -> Result<Option<u64>, AppError> {
+        self.bank.checksum()
+    }
+}
+
+#[test]
+fn an_application_that_forgets_its_records_fails_the_conformance_test() {
+    for (fault, complaint) in [
+        (Fault::StoresNoRecords, "`records` does not return what its `commit` was given"),
+        (Fault::KeepsRecordsInMemory, "is it stored?"),
+        (Fault::StoresOnlyTheFirstRecord, "damaged or incomplete"),
+        (Fault::RestoresOnTop, "one that had a state"),
+    ] {
+        let open = move |dir: &Path| Ok(Faulty { bank: Bank::open(dir)?, fault, in_memory: [].into() });
+        let transfers = [deposit(1, 5), deposit(2, 3), deposit(1, 1), deposit(3, 4)];
+        let panic = catch_unwind(|| check_disk_app(open, &transfers)).expect_err("it is not right");
+        let message = panic.downcast_ref::<String>().cloned().unwrap_or_default();
+        assert!(message.contains(complaint), "{fault:?}: {message}");
+    }
+}
