@@ -6,6 +6,8 @@ use raft_core::{NodeId, Term};
 use raft_node_api::MemberInfo;
 use raft_node_api::protocol::{MemberChange, NodeStatus};
 
+use super::status::{app_version, required_version};
+
 /// What the cluster knows, as far as it bears on one node.
 #[derive(Clone, Copy, Debug)]
 pub struct Known {
@@ -13,13 +15,15 @@ pub struct Known {
     pub leader: Option<NodeId>,
     /// The identity of the member that has the node's id, if there is one.
     pub identity: Option<u64>,
+    /// The version of the application that the state of a `Replica` requires.
+    pub required_version: u32,
 }
 
 impl Known {
     /// What the node with this `status` knows of node `id`.
     pub fn from_status(status: &NodeStatus, id: NodeId) -> Self {
         let identity = status.members.get(&id).map(|member| member.identity);
-        Known { term: Term(status.term), leader: status.leader, identity }
+        Known { term: Term(status.term), leader: status.leader, identity, required_version: required_version(status) }
     }
 }
 
@@ -33,7 +37,7 @@ pub enum Verdict {
     Successor,
 }
 
-/// Why a node cannot be added before it has an empty directory, and waits to join.
+/// Why a node cannot be added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     /// It has founded a cluster of its own, whose log is no part of ours; or it was an initial voter, and has lost its
@@ -43,12 +47,18 @@ pub enum Obstacle {
     /// It may have committed entries where the survivor has others. As a voter it would never acknowledge anything.
     #[error("has a log from before the cluster was recovered")]
     OldLog,
+    /// It would stop at the entry that requires the version, perhaps after it has got a vote.
+    #[error("has version {version} of the application, but the cluster requires version {required}")]
+    TooOld { version: u32, required: u32 },
 }
 
 /// Judges the node that has answered with the status `found`.
 pub fn judge(found: &NodeStatus, known: Known) -> Result<Verdict, Obstacle> {
     let has_the_identity = known.identity == Some(found.identity);
-    if has_the_identity && (found.identity != 0 || takes_part(found, known)) {
+    let version = app_version(found).unwrap_or(0);
+    if version < known.required_version {
+        Err(Obstacle::TooOld { version, required: known.required_version })
+    } else if has_the_identity && (found.identity != 0 || takes_part(found, known)) {
         Ok(Verdict::Member)
     } else if found.last_index > 0 && Term(found.term).recoveries() < known.term.recoveries() {
         Err(Obstacle::OldLog)
@@ -86,9 +96,10 @@ mod tests {
     use raft_node_api::protocol::Member;
 
     use super::*;
+    use crate::cluster::status::{APP_REQUIRED_VERSION, APP_VERSION};
 
     fn known(identity: Option<u64>) -> Known {
-        Known { term: Term(3), leader: Some(NodeId(1)), identity }
+        Known { term: Term(3), leader: Some(NodeId(1)), identity, required_version: 0 }
     }
 
     /// Node 4, which knows these members.
@@ -114,6 +125,14 @@ mod tests {
         assert_eq!(judge(&NodeStatus { last_index: 5, ..node(0, &[1, 2, 4]) }, known(Some(0))), Ok(Verdict::Member));
         assert_eq!(judge(&node(0, &[1, 2, 4]), known(Some(0))), Err(Obstacle::NotJoining), "its disk is lost");
         assert_eq!(judge(&led(4, &[4]), known(Some(0))), Err(Obstacle::NotJoining), "it leads a cluster of its own");
+    }
+
+    #[test]
+    fn a_program_that_is_too_old_for_the_state_is_refused() {
+        let with = |name: &str, status| NodeStatus { metrics: [(name.to_owned(), 1)].into(), ..status };
+        let known = Known::from_status(&with(APP_REQUIRED_VERSION, NodeStatus::default()), NodeId(4));
+        assert_eq!(judge(&node(7, &[]), known), Err(Obstacle::TooOld { version: 0, required: 1 }));
+        assert_eq!(judge(&with(APP_VERSION, node(7, &[])), known), Ok(Verdict::New));
     }
 
     #[test]

@@ -4,12 +4,12 @@
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
 
 // Each module imports only those above it.
-pub mod members;
 mod miss;
 
 pub(crate) mod route;
 pub mod status;
 
+pub mod members;
 pub mod verify;
 
 pub use miss::Miss;

@@ -39,6 +39,11 @@ pub fn app_version(status: &NodeStatus) -> Option<u32> {
     status.metrics.get(APP_VERSION).map(|version| u32::try_from(*version).unwrap_or(0))
 }
 
+/// The version of the application that the node's state requires.
+pub fn required_version(status: &NodeStatus) -> u32 {
+    status.metrics.get(APP_REQUIRED_VERSION).map_or(0, |version| u32::try_from(*version).unwrap_or(u32::MAX))
+}
+
 /// Whether the node understands a request for a checksum of its state.
 pub fn computes_checksums(status: &NodeStatus) -> bool {
     compares_entries(status) || app_version(status).is_some()

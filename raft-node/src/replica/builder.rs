@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::admission::admission;
 use super::app::App;
-use super::disk::{AppError, DiskApp, OnDisk};
+use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
 #[cfg(feature = "monitoring")]
 use super::exporter::{Exporter, Observer};
 use super::handle::{Node, Replica};
@@ -72,14 +72,16 @@ impl<D: DiskApp> Replica<OnDisk<D>> {
     ///
     /// `open` is called when the node starts, with the folder `state` in the data directory. It opens the database there,
     /// or creates one with the state before the first command. Keep all files in that folder, which a
-    /// [repair](Self::start_with_repair) replaces together with the log.
+    /// [repair](Self::start_with_repair) replaces together with the log. The file `raft.lock` in there is the library's.
     pub fn on_disk(open: impl FnOnce(&Path) -> Result<D, AppError> + Send + 'static) -> ReplicaBuilder<OnDisk<D>> {
         ReplicaBuilder::new(Box::new(|dir| {
             prepare_data_dir(dir)?;
             let folder = dir.join(layout::STATE);
             let created = fs::create_dir_all(&folder).and_then(|()| File::open(dir)?.sync_all());
             created.map_err(|source| StartError::data_dir(dir, source))?;
-            Ok(OnDisk::new(open(&folder).map_err(|error| Failure::of("open its database", &error))?))
+            let lock = FolderLock::take(&folder)?;
+            let app = open(&folder).map_err(|error| Failure::of("open its database", &error))?;
+            Ok(OnDisk::new(app, Some(lock)))
         }))
     }
 }
@@ -305,16 +307,29 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// # Errors
     /// As there.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
+        let forget_repair = self.forget_repair()?;
         let (node, marker) = self.into_node()?;
-        node.restore(backup).inspect(|_| marker.raise(0))
+        let restored = node.restore(backup)?;
+        marker.raise(0);
+        forget_repair().map(|()| restored)
     }
 
-    /// Opens a stopped node, to continue alone after a majority is lost: see [`Builder::survivor`].
+    /// Opens a stopped node, to continue alone after a majority is lost: see [`Builder::survivor`]. A
+    /// [repair](Replica::start_with_repair) of this node that was under way is given up.
     ///
     /// # Errors
     /// As there.
     pub fn survivor(self) -> Result<Survivor, StartError> {
-        self.into_node()?.0.survivor()
+        let forget_repair = self.forget_repair()?;
+        let survivor = self.into_node()?.0.survivor()?;
+        forget_repair().map(|()| survivor)
+    }
+
+    /// What gives up a repair that was under way. The next start would set the files aside that the cluster begins from.
+    fn forget_repair(&self) -> Result<impl FnOnce() -> Result<(), StartError> + use<A>, StartError> {
+        let (id, tls) = self.identity()?;
+        let dir = self.dir.clone().ok_or(StartError::Missing("data_dir"))?;
+        Ok(move || Repair::forget(&dir, &tls.name().cluster, id).map_err(|source| StartError::data_dir(&dir, source)))
     }
 
     fn identity(&self) -> Result<(NodeId, TlsIdentity), StartError> {

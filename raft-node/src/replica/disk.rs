@@ -1,9 +1,13 @@
 //! What an application implements whose state is on a disk.
 
+use std::fs::{File, TryLockError};
 use std::io::{Read, Write};
+use std::path::Path;
 
 use parking_lot::Mutex;
 use raft_core::LogIndex;
+use raft_node_runtime::StartError;
+use raft_storage::StorageError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,7 +27,7 @@ pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> Result<(), AppError>
 /// crashes. The calls come in this order:
 ///
 /// ```text
-/// at a start     records, sync
+/// at a start     records, sync; in between for a new database: begin, commit, records
 /// for commands   begin, apply, apply, ..., commit; now and then sync
 /// for a restore  begin, restore, commit, sync
 /// ```
@@ -103,8 +107,8 @@ pub trait DiskApp: Send + 'static {
     /// The node stops, or does not start.
     fn restore(&mut self, data: &mut dyn Read) -> Result<(), AppError>;
 
-    /// See [`App::checksum`](crate::App::checksum). It is called within the transaction and must see its changes. It must
-    /// leave out the records, which differ from node to node.
+    /// See [`App::checksum`](crate::App::checksum). It is called between two transactions. It must leave out the records,
+    /// which differ from node to node.
     ///
     /// # Errors
     /// This node is not compared. It goes on.
@@ -115,10 +119,38 @@ pub trait DiskApp: Send + 'static {
 
 /// A [`DiskApp`] as the parameter of a [`Replica`](crate::Replica), as in `Replica<OnDisk<Bank>>`.
 #[derive(Debug)]
-pub struct OnDisk<D>(pub(super) Mutex<D>);
+pub struct OnDisk<D> {
+    pub(super) app: Mutex<D>,
+    /// Declared last, so that the database is closed first.
+    _lock: Option<FolderLock>,
+}
 
 impl<D> OnDisk<D> {
-    pub(crate) fn new(app: D) -> Self {
-        OnDisk(Mutex::new(app))
+    pub(crate) fn new(app: D, lock: Option<FolderLock>) -> Self {
+        OnDisk { app: Mutex::new(app), _lock: lock }
+    }
+}
+
+/// Keeps other nodes away from a database. The lock of the log comes too late for that: a node that had read the records
+/// while another one was still applying would apply those commands again.
+#[derive(Debug)]
+pub(crate) struct FolderLock(File);
+
+impl FolderLock {
+    pub(super) fn take(folder: &Path) -> Result<Self, StartError> {
+        let failed = |source| StartError::data_dir(folder, source);
+        let file = File::create(folder.join("raft.lock")).map_err(failed)?;
+        match file.try_lock() {
+            Ok(()) => Ok(FolderLock(file)),
+            Err(TryLockError::WouldBlock) => Err(StorageError::InUse { dir: folder.to_owned() }.into()),
+            Err(TryLockError::Error(error)) => Err(failed(error)),
+        }
+    }
+}
+
+/// To close the file is not enough while a child process that is being started has a copy of it.
+impl Drop for FolderLock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
     }
 }

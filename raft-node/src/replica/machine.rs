@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use parking_lot::RwLockWriteGuard;
 use raft_core::{ConfigError, Entries, EntryKind, LogIndex, SnapshotMeta};
 use raft_net::harmless;
-use raft_node_api::sessions::{SessionLimits, Sessions};
+use raft_node_api::sessions::{SessionLimits, Sessions, command_of};
 use raft_node_api::{Cut, Replies, RestoreError, StateMachine};
 use raft_node_runtime::StartError;
 
@@ -147,19 +147,28 @@ impl<A: Application> Machine<A> {
         Ok(())
     }
 
-    /// One transaction. After a failure the caller must drop the application.
+    /// One transaction, or one between each two checksums. After a failure the caller must drop the application.
     fn apply_to(
         &mut self,
         state: &mut RwLockWriteGuard<'_, Option<A>>,
         entries: &Entries,
         replies: &mut Replies,
     ) -> Result<(), Failure> {
-        attempt("begin a transaction", || state.as_mut().map_or(Ok(()), A::begin))?;
+        begin(state)?;
         for entry in entries.iter() {
             if entry.kind == EntryKind::Command {
+                // A checksum may fail without stopping the node. A database might undo the whole transaction with it.
+                let is_apart =
+                    A::IS_ON_DISK && matches!(command_of(entry.payload).map(Entry::of), Some(Entry::Checksum(_)));
+                if is_apart {
+                    self.commit(state)?;
+                }
                 let app = state.as_mut().ok_or(Failure::Gone)?;
                 let Machine { sessions, progress, shared, .. } = self;
                 sessions.apply(&entry, replies, |payload| carry_out(app, entry.index, payload, progress, shared))?;
+                if is_apart {
+                    begin(state)?;
+                }
             }
             self.progress.applied = entry.index;
             // Readers of a database must not see what is not committed.
@@ -167,6 +176,10 @@ impl<A: Application> Machine<A> {
                 RwLockWriteGuard::bump(state);
             }
         }
+        self.commit(state)
+    }
+
+    fn commit(&mut self, state: &mut Option<A>) -> Result<(), Failure> {
         if !A::IS_ON_DISK {
             self.sessions.forget_changes();
             return Ok(());
@@ -189,6 +202,11 @@ impl<A: Application> Machine<A> {
             true
         });
     }
+}
+
+fn begin<A: Application>(state: &mut Option<A>) -> Result<(), Failure> {
+    let app = state.as_mut().ok_or(Failure::Gone)?;
+    attempt("begin a transaction", || app.begin())
 }
 
 /// Returns the reply.

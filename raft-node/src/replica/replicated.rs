@@ -107,26 +107,26 @@ impl<D: DiskApp> Application for OnDisk<D> {
     }
 
     fn read<T>(&self, query: impl FnOnce(&D) -> T) -> T {
-        query(&self.0.lock())
+        query(&self.app.lock())
     }
 
     fn apply(&mut self, index: LogIndex, command: D::Command) -> Result<D::Reply, AppError> {
-        self.0.get_mut().apply(index, command)
+        self.app.get_mut().apply(index, command)
     }
 
     fn checksum(&self) -> Result<Option<u64>, AppError> {
-        self.0.lock().checksum()
+        self.app.lock().checksum()
     }
 
     fn snapshot(&self) -> Box<dyn Cut> {
-        Box::new(DiskCut(self.0.lock().snapshot()))
+        Box::new(DiskCut(self.app.lock().snapshot()))
     }
 
     fn restore(state: &RwLock<Option<Self>>, data: &mut dyn Read, records: &[Record]) -> Result<(), AppError> {
         let mut state = state.write();
         // Taken out, so that a failure drops it.
         let mut taken = state.take().ok_or("it has failed before")?;
-        let app = taken.0.get_mut();
+        let app = taken.app.get_mut();
         app.begin()?;
         app.restore(data)?;
         app.commit(records)?;
@@ -137,19 +137,19 @@ impl<D: DiskApp> Application for OnDisk<D> {
     }
 
     fn begin(&mut self) -> Result<(), AppError> {
-        self.0.get_mut().begin()
+        self.app.get_mut().begin()
     }
 
     fn commit(&mut self, records: &[Record]) -> Result<(), AppError> {
-        self.0.get_mut().commit(records)
+        self.app.get_mut().commit(records)
     }
 
     fn records(&self) -> Result<Vec<Record>, AppError> {
-        self.0.lock().records()
+        self.app.lock().records()
     }
 
     fn sync(&mut self) -> Result<(), AppError> {
-        self.0.get_mut().sync()
+        self.app.get_mut().sync()
     }
 }
 

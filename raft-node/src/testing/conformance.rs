@@ -36,7 +36,7 @@ pub fn check_disk_app<D: DiskApp>(open: impl Fn(&Path) -> Result<D, AppError>, c
     }
     let open = |dir: &Path| {
         let app = open(dir).unwrap_or_else(|error| panic!("the database cannot be opened: {error}"));
-        Machine::alone(OnDisk::new(app)).unwrap_or_else(|error| panic!("a node would not start: {error}"))
+        Machine::alone(OnDisk::new(app, None)).unwrap_or_else(|error| panic!("a node would not start: {error}"))
     };
     conformance::run_durable(open, &recorder.log.into_inner(), &[""]);
 }

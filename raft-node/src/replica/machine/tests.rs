@@ -29,6 +29,7 @@ struct Disk {
     /// Each call has two steps, before and after its effect.
     steps: usize,
     fails_at: Vec<usize>,
+    has_undone_a_transaction: bool,
 }
 
 impl Disk {
@@ -87,6 +88,12 @@ impl<const VERSION: u32> DiskApp for Journal<VERSION> {
         Ok(Box::new(move |out| Ok(out.write_all(&journal)?)))
     }
 
+    /// Fails, and takes a transaction that is under way with it.
+    fn checksum(&self) -> Result<Option<u64>, AppError> {
+        self.disk.lock().has_undone_a_transaction |= self.transaction.is_some();
+        Err("no space left for sorting".into())
+    }
+
     fn restore(&mut self, data: &mut dyn Read) -> Result<(), AppError> {
         let mut journal = Vec::new();
         data.read_to_end(&mut journal)?;
@@ -97,7 +104,7 @@ impl<const VERSION: u32> DiskApp for Journal<VERSION> {
 type Node<const VERSION: u32> = Machine<OnDisk<Journal<VERSION>>>;
 
 fn open<const VERSION: u32>(disk: &Arc<Mutex<Disk>>) -> Result<Node<VERSION>, StartError> {
-    Machine::alone(OnDisk::new(Journal { disk: disk.clone(), transaction: None }))
+    Machine::alone(OnDisk::new(Journal { disk: disk.clone(), transaction: None }, None))
 }
 
 /// Applies the entries of `log` after the machine's last one, up to the index `end`. Returns the replies.
@@ -144,13 +151,16 @@ fn done<T, E: std::fmt::Debug>(call: impl Future<Output = Result<T, E>>) -> T {
     call.now_or_never().unwrap().unwrap()
 }
 
-/// Sessions begin and end, and repeat their commands. Half way, version 1 becomes required.
+/// Sessions begin and end, and repeat their commands. Checksums are asked for. Half way, version 1 becomes required.
 fn history(random: &mut StdRng) -> History {
     let leader = Leader(Mutex::new((open(&Arc::default()).unwrap(), History::default())));
     let mut sessions = Vec::new();
     for command in 0..20 {
         if command == 10 {
             done(leader.send(Entry::require_version(1)));
+        }
+        if random.random_ratio(1, 6) {
+            done(leader.send(Entry::checksum(0)));
         }
         if sessions.is_empty() || random.random_ratio(1, 4) {
             sessions.push(done(Session::open(&leader)));
@@ -219,6 +229,7 @@ fn run(seed: u64, history: &History, fails_at: &[usize]) -> usize {
     }
     let disk = disk.lock();
     assert_eq!(disk.committed().journal, history.journal, "seed {seed}, failures at {fails_at:?}");
+    assert!(!disk.has_undone_a_transaction, "a checksum was computed within a transaction");
     disk.steps
 }
 
@@ -243,7 +254,7 @@ fn an_application_that_is_too_old_says_so_and_changes_nothing() {
     assert!(is_too_old(apply(&mut open::<0>(&disk).unwrap(), &history.log, end).unwrap_err().to_string()));
     let restored = open::<0>(&disk).unwrap().restore(&meta(end), &mut &history.snapshots[end - 1][..]);
     assert!(is_too_old(restored.unwrap_err().to_string()));
-    assert!(disk.lock().committed().journal.is_empty());
+    assert!(history.journal[..10].starts_with(&disk.lock().committed().journal), "it has passed the entry");
 
     apply(&mut open::<1>(&disk).unwrap(), &history.log, end).unwrap();
     assert!(open::<0>(&disk).is_err_and(|error| is_too_old(error.to_string())));
