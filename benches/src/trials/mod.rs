@@ -18,6 +18,7 @@ mod overload;
 mod processes;
 mod reads;
 mod restart;
+mod rival;
 mod running;
 mod space;
 mod stages;

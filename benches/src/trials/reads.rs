@@ -1,15 +1,16 @@
 //! Reads beside writes, in the same run: at the leader by a round of heartbeats (ReadIndex) and by its lease, at followers, stale ones, and reads mixed with writes.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::Result;
 use raft_node::Consistency;
 
 use super::grid::{Grid, Point};
 use super::outcome::Outcome;
+use super::rival::Rival;
 use super::{Arena, Stage};
 use crate::peers::etcd;
-use crate::report::{ETCD, OURS};
+use crate::report::ETCD;
 use crate::run::Bench;
 use crate::scenario::{Place, Settings, Traffic};
 use crate::suite::quiet;
@@ -63,24 +64,7 @@ pub(crate) struct Args {
     against: Option<Rival>,
 }
 
-/// Another cluster to compare with.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Rival {
-    Etcd,
-    Build { name: String, program: PathBuf },
-}
-
 impl Rival {
-    fn parse(text: &str) -> Result<Rival, String> {
-        match text.split_once('=') {
-            None if text == ETCD => Ok(Rival::Etcd),
-            Some((name, file)) if !["", OURS].contains(&name) && !file.is_empty() => {
-                Ok(Rival::Build { name: name.to_owned(), program: file.into() })
-            }
-            _ => Err("must be etcd, or NAME=FILE".to_owned()),
-        }
-    }
-
     /// Whether this kind of request is compared with it.
     fn takes(&self, traffic: Traffic) -> bool {
         matches!(traffic, Traffic::Reads { consistency, .. } if consistency != Consistency::Lease || *self != Rival::Etcd)
