@@ -22,6 +22,7 @@ mod lane;
 mod lines;
 mod machine;
 mod meter;
+mod network;
 mod pace;
 mod page;
 mod peers;
@@ -51,6 +52,7 @@ use raft_node::SnapshotPolicy;
 use crate::args::{Against, Args};
 use crate::cluster::Description;
 use crate::machine::Machine;
+use crate::network::Network;
 use crate::progress::Progress;
 use crate::report::{Other, Report};
 use crate::run::Bench;
@@ -148,9 +150,9 @@ fn benches(args: &Args, description: &Description, report: &mut Report) -> Resul
     }
     if let Some(dir) = &args.etcd_dir {
         let program = peers::etcd::program(args.etcd.as_deref())?;
-        let etcd = peers::etcd::Etcd::start(&program, dir, description.nodes.len())?;
+        let etcd = peers::etcd::Etcd::start(&program, dir, description.nodes.len(), Network::Loopback)?;
         let about = etcd.about();
-        add(Bench::of(target::Target::Etcd(Box::new(etcd))), report::ETCD, about);
+        add(Bench::of(target::Target::Etcd(etcd.into())), report::ETCD, about);
     }
     Bench::introduce(&mut benches);
     Ok(benches)

@@ -159,7 +159,8 @@ fn with_machine(mut text: String, machine: &str) -> Result<String> {
     };
     for trial in trials(&text) {
         let begin = format!("{BEGIN_OF_TRIAL}{trial} -->");
-        if let Some(figures) = marked(&text, &begin).filter(|figures| !figures.contains(OTHER_MACHINE)) {
+        let needs_note = |figures: &&str| !figures.is_empty() && !figures.contains(OTHER_MACHINE);
+        if let Some(figures) = marked(&text, &begin).filter(needs_note) {
             text = replace(&text, &begin, &format!("{figures}\n{OTHER_MACHINE}{former}"))?;
         }
     }
@@ -271,6 +272,21 @@ mod tests {
         assert!(dir.path().join("plots/run-latency.svg").exists());
         fs::write(&readme, "no marks").unwrap();
         assert!(format!("{:#}", run(&args).unwrap_err()).contains("README.md: it lacks"));
+    }
+
+    #[test]
+    fn a_run_over_a_delayed_link_changes_only_its_own_table() {
+        let dir = tempfile::tempdir().unwrap();
+        let args = args(dir.path(), PAGE, README);
+        let mut outcome = Outcome::new("delay-etcd", dir.path(), &["load", "ours"]);
+        outcome.row(vec!["a lone put".into(), "777".into()]);
+        outcome.save(dir.path()).unwrap();
+        run(&args).unwrap();
+        let [page, readme] = ["performance.md", "README.md"].map(|name| read(&dir.path().join(name)).unwrap());
+        let begin = format!("{BEGIN_OF_TRIAL}delay-etcd -->");
+        assert!(marked(&page, &begin).unwrap().contains("| a lone put | 777 |"), "{page}");
+        assert_eq!(replace(&page, &begin, "").unwrap(), replace(PAGE, &begin, "").unwrap());
+        assert_eq!(readme, README);
     }
 
     #[test]

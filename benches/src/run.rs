@@ -9,7 +9,7 @@ use raft_net::TlsIdentity;
 
 use crate::cluster::{Description, Leadership};
 use crate::lines::{Lanes, Line, Loop, PATIENCE, first_failure};
-use crate::meter::Meter;
+use crate::meter::{self, Latency, Meter};
 use crate::pace::{Excess, Schedule};
 use crate::probe::{Counters, Cpu, Memory};
 use crate::scenario::{Load, Place, Repetition, Settings, Traffic};
@@ -22,6 +22,23 @@ const LOOK: Duration = Duration::from_millis(5);
 const FILL_CLIENTS: u32 = 64;
 /// Pause after a repetition, in which the nodes finish remaining work.
 const REST: Duration = Duration::from_millis(200);
+
+/// How long the last writes of a fill or a burst may take. On a lossy link that is many seconds.
+const LAST_WRITES_WITHIN: Duration = Duration::from_secs(30);
+/// Keys that [`Bench::burst`] writes. They are few, since its values may be large.
+const BURST_KEYS: u64 = 64;
+/// Connections of a burst, at most.
+const BURST_CONNECTIONS: u32 = 4;
+
+/// The writes of a [`Bench::burst`].
+#[derive(Debug)]
+pub(crate) struct Burst {
+    pub(crate) done: u64,
+    pub(crate) refused: u64,
+    /// From the first request to the last answer.
+    pub(crate) took: Duration,
+    pub(crate) latency: Latency,
+}
 
 /// A cluster and what it takes to load it.
 pub(crate) struct Bench {
@@ -59,6 +76,11 @@ impl Bench {
     /// Waits for a leader.
     pub(crate) async fn leadership(&self) -> Result<Leadership> {
         self.target.leadership().await
+    }
+
+    /// All nodes but `leader`.
+    pub(crate) fn others(&self, leader: NodeId) -> Vec<NodeId> {
+        self.target.others(leader)
     }
 
     /// Ends all connections.
@@ -144,9 +166,42 @@ impl Bench {
             () = filled => {}
             failure = lanes.failure() => return Err(failure.context("while the cluster is filled")),
         }
-        let unanswered = lanes.drain(&meter).await;
+        let unanswered = lanes.drain_despite(LAST_WRITES_WITHIN, &meter).await;
         ensure!(unanswered == 0, "{unanswered} writes were not answered");
         Ok((meter.done(), begin.elapsed()))
+    }
+
+    /// Lets `clients` write in a closed loop for `duration`, each at least once, and waits for all answers.
+    ///
+    /// Unlike in a repetition, every write counts. So the figures hold even if a write takes longer than `duration`.
+    pub(crate) async fn burst(
+        &self,
+        leader: NodeId,
+        clients: u32,
+        value_size: usize,
+        duration: Duration,
+    ) -> Result<Burst> {
+        let meter = Rc::new(Meter::new()?);
+        meter.set_measuring(true);
+        let workload = |lane: u32| self.target.workload(BURST_KEYS, value_size, 1 + u64::from(lane));
+        let mut lanes = self.connect(leader, Loop::Closed, clients.min(BURST_CONNECTIONS), &meter, workload).await?;
+        let mut tasks = std::mem::take(&mut lanes.tasks);
+        let begin = Instant::now();
+        lanes.begin(clients);
+        let written = async {
+            // A gRPC request is in progress only after its task has run.
+            tokio::time::sleep(duration.max(Duration::from_millis(1))).await;
+            lanes.drain_despite(LAST_WRITES_WITHIN, &meter).await
+        };
+        let unanswered = tokio::select! {
+            biased;
+            failure = first_failure(&mut tasks) => return Err(failure),
+            unanswered = written => unanswered,
+        };
+        ensure!(unanswered == 0, "{unanswered} writes were not answered");
+        ensure!(meter.done() > 0, "not one write was done");
+        let refused = meter::refusals(&meter.errors());
+        Ok(Burst { done: meter.done(), refused, took: begin.elapsed(), latency: meter.latency() })
     }
 
     /// Gives so many keys a value. Followers may lack the last ones for a moment.

@@ -25,7 +25,7 @@ pub(crate) enum Target {
     /// Of this project, of this build or another.
     Raft(Box<RaftCluster>),
     /// Of etcd.
-    Etcd(Box<Etcd>),
+    Etcd(Rc<Etcd>),
 }
 
 /// State of a cluster at one moment.

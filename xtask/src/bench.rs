@@ -1,5 +1,6 @@
 //! `cargo xtask bench`: how fast a cluster of real processes is, and what its clients notice when something happens to it.
 
+mod delay;
 mod link;
 mod needs;
 mod rival;
@@ -13,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use self::delay::Delay;
 pub(crate) use self::needs::ensure_room;
 use self::rival::Rival;
 use self::steps::{Omission, Step};
@@ -25,6 +27,9 @@ use crate::{pgo, setup, signals, workspace};
 ///
 /// Builds everything (minutes the first time), starts the nodes in a fresh folder below target/bench, drives them with the load generator, prints a table and
 /// writes the figures as JSON below target/bench. About five minutes once built, one with --quick.
+///
+/// With --delay or --loss it measures what matters between distant nodes instead: a lone small put, many puts of 8 KiB, a
+/// lone put of 1 MB, and, without loss, a follower that catches up. That takes about three minutes beside etcd.
 ///
 /// Each of the subcommands measures something else, on a cluster of its own; `all` measures everything.
 #[derive(clap::Args)]
@@ -121,6 +126,8 @@ struct Load {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
+    #[command(flatten)]
+    delay: Delay,
     /// Keep the folder of the cluster with data and logs
     #[arg(long)]
     keep: bool,
@@ -250,6 +257,7 @@ fn fits(only: Option<Peer>, load: &Load) -> Result<()> {
         (!load.against.is_empty(), "--against"),
         (load.value_size.is_some(), "--value-size"),
         (load.nodes != 3, "--nodes"),
+        (load.delay.is_given(), "--delay or --loss"),
         (load.keep, "--keep"),
         (load.pgo, "--pgo"),
         (!load.rest.is_empty(), "what follows `--`"),
@@ -370,6 +378,8 @@ fn load(load: &Load) -> Result<()> {
         .map(|path| path.canonicalize().with_context(|| format!("no baseline {}", path.display())));
     let baseline = baseline.transpose()?;
 
+    fits_delay(load)?;
+    load.delay.prepare()?;
     if load.against.contains(&Rival::Etcd) {
         needs::ensure_etcd()?;
     }
@@ -383,6 +393,13 @@ fn load(load: &Load) -> Result<()> {
     let dir = output.join(format!("cluster-{}", std::process::id()));
     if dir.exists() {
         bail!("{} is there from an earlier run: what was kept is not touched. Try again", workspace::shorten(&dir));
+    }
+    if load.delay.is_given() {
+        // The load generator starts these clusters, inside its network, and removes their folder.
+        let mut command = delay_command(load, &dir, &output, baseline.as_deref());
+        let status = signals::supervise(&mut command)?;
+        ensure!(status.success(), "`{}` failed ({status})", workspace::show(&command));
+        return Ok(());
     }
     let measured = measure(load, &dir, &output, baseline.as_deref());
     if load.keep {
@@ -438,11 +455,52 @@ fn measure(load: &Load, dir: &Path, output: &Path, baseline: Option<&Path>) -> R
     outcome
 }
 
-/// The one place that knows the flags of `raft-load`. `clusters` are the folders of this build's cluster and of each rival's.
+/// The command for a run on loopback. `clusters` are the folders of this build's cluster and of each rival's.
 fn load_command(load: &Load, binaries: &Path, clusters: &[&Path], output: &Path, baseline: Option<&Path>) -> Command {
     let description = |at: usize| clusters.get(at).map(|dir| dir.join(cluster::DESCRIPTION)).unwrap_or_default();
     let mut command = Command::new(binaries.join("raft-load"));
     command.current_dir(workspace::root()).arg("measure").arg("--cluster").arg(description(0)).arg("--out").arg(output);
+    add_extent(&mut command, load, baseline);
+    for (at, name) in (1..).zip(load.against.iter().filter_map(Rival::name)) {
+        command.arg("--against").arg(format!("{name}={}", description(at).display()));
+    }
+    if load.against.contains(&Rival::Etcd) {
+        command.arg("--etcd-dir").arg(clusters.first().map(|dir| dir.join("etcd")).unwrap_or_default());
+    }
+    command.args(&load.rest);
+    command
+}
+
+/// Refuses what a run over a delayed link cannot do.
+fn fits_delay(load: &Load) -> Result<()> {
+    if !load.delay.is_given() {
+        return Ok(());
+    }
+    ensure!(load.nodes > 1, "--delay and --loss act between nodes: --nodes must be at least 2");
+    if let Some(engine) = load.against.iter().find(|rival| matches!(rival, Rival::Engine(_))) {
+        bail!("with --delay or --loss, --against takes etcd or a program; `-- --engine {engine}` measures that engine");
+    }
+    Ok(())
+}
+
+/// The command for a run over a delayed link, with its clusters in `dir`.
+fn delay_command(load: &Load, dir: &Path, output: &Path, baseline: Option<&Path>) -> Command {
+    let mut command = Command::new(workspace::target_dir().join("release").join("raft-load"));
+    command.current_dir(workspace::root()).arg("delay").arg("--program").arg(program(load.pgo));
+    command.arg("--dir").arg(dir).arg("--out").arg(output).arg("--nodes").arg(load.nodes.to_string());
+    for (flag, value) in load.delay.flags() {
+        command.arg(flag).arg(value);
+    }
+    add_extent(&mut command, load, baseline);
+    for rival in &load.against {
+        command.arg("--against").arg(rival.to_string());
+    }
+    command.args(load.keep.then_some("--keep")).args(&load.rest);
+    command
+}
+
+/// Adds the flags that both kinds of run have.
+fn add_extent(command: &mut Command, load: &Load, baseline: Option<&Path>) {
     if load.quick {
         command.arg("--quick");
     }
@@ -458,14 +516,6 @@ fn load_command(load: &Load, binaries: &Path, clusters: &[&Path], output: &Path,
     if let Some(baseline) = baseline {
         command.arg("--baseline").arg(baseline);
     }
-    for (at, name) in (1..).zip(load.against.iter().filter_map(Rival::name)) {
-        command.arg("--against").arg(format!("{name}={}", description(at).display()));
-    }
-    if load.against.contains(&Rival::Etcd) {
-        command.arg("--etcd-dir").arg(clusters.first().map(|dir| dir.join("etcd")).unwrap_or_default());
-    }
-    command.args(&load.rest);
-    command
 }
 
 /// Waits for the load generator, watching our own nodes meanwhile: figures of a cluster that lost a node mean nothing.
@@ -519,6 +569,27 @@ mod tests {
             workspace::show(&command),
             "/b/raft-load measure --cluster /c/cluster.json --out /o --quick --clients 1,16 --seconds 3 --baseline /old.json --rate 5"
         );
+    }
+
+    #[test]
+    fn flags_reach_a_run_over_a_delayed_link() {
+        let parse = |line: &str| Cli::try_parse_from(line.split(' ')).map(|cli| cli.load).map_err(|e| e.to_string());
+        let load = parse("bench --delay 40 --loss 1 --against etcd --quick --keep -- --repetitions 4").expect("valid");
+        fits_delay(&load).expect("it can be measured");
+        let line = workspace::show(&delay_command(&load, Path::new("/c"), Path::new("/o"), None));
+        let end = "--dir /c --out /o --nodes 3 --delay 40 --loss 1 --quick --against etcd --keep --repetitions 4";
+        assert!(line.contains("release/raft-load delay --program ") && line.ends_with(end), "{line}");
+        for (flags, why) in [
+            ("--delay -1", "from 0 to 2000"),
+            ("--loss 100", "below 100"),
+            ("--delay 40 --nodes 1", "at least 2"),
+            ("--loss 1 --against journal", "`-- --engine journal`"),
+        ] {
+            let checked =
+                parse(&format!("bench {flags}")).and_then(|load| fits_delay(&load).map_err(|e| e.to_string()));
+            let error = checked.expect_err(flags);
+            assert!(error.contains(why), "{error}");
+        }
     }
 
     /// The step was once "done" if the test had another name.

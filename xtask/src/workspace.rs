@@ -160,13 +160,10 @@ pub(crate) fn quote(argument: &str) -> String {
     }
 }
 
-/// Where Debian keeps programs such as `tc`, which an ordinary user may run, but does not have on the `PATH`.
-pub(crate) const SYSTEM_PROGRAMS: &str = "/usr/sbin:/sbin";
-
 /// Is there a program of this name on the `PATH`, or among the system's?
 pub(crate) fn on_path(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let mut dirs = std::env::split_paths(&path).chain(std::env::split_paths(SYSTEM_PROGRAMS));
+    let mut dirs = std::env::split_paths(&path).chain(std::env::split_paths(xtask_cluster::SYSTEM_PROGRAMS));
     dirs.any(|dir| dir.join(program).is_file())
 }
 

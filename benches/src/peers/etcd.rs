@@ -22,6 +22,7 @@ use super::messages;
 use crate::cluster::Leadership;
 use crate::lines::{Line, Loop};
 use crate::meter::Meter;
+use crate::network::Network;
 use crate::probe::{Counters, disk_bytes};
 use crate::target::Moment;
 use crate::workload::Workload;
@@ -45,9 +46,9 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     /// Starts `count` members with an empty state in `dir`.
-    pub(crate) fn start(program: &Path, dir: &Path, count: usize) -> Result<Self> {
+    pub(crate) fn start(program: &Path, dir: &Path, count: usize, network: Network) -> Result<Self> {
         let version = version(program)?;
-        let members = Members::start(program, dir, count, &[])?;
+        let members = Members::start(program, dir, count, network, &[])?;
         Ok(Etcd { clients: members.clients(), pids: members.pids(), members: members.into(), version })
     }
 
@@ -65,7 +66,31 @@ impl Etcd {
         (1..=self.clients.len() as u64).map(NodeId).collect()
     }
 
-    /// The processes of the members.
+    pub(crate) fn version(&self) -> &str {
+        &self.version
+    }
+
+    /// Kills a member.
+    pub(crate) fn kill(&self, node: NodeId) -> Result<()> {
+        self.members.borrow_mut().kill_member(node.0 as usize)
+    }
+
+    /// Starts a member that was killed.
+    pub(crate) fn spawn(&self, node: NodeId) -> Result<()> {
+        self.members.borrow_mut().start_member(node.0 as usize)
+    }
+
+    /// Index of the last entry that a member has applied.
+    pub(crate) async fn applied_index(&self, node: NodeId) -> Result<u64> {
+        Ok(status(self.client(node)?).await?.raft_applied_index)
+    }
+
+    fn client(&self, node: NodeId) -> Result<SocketAddr> {
+        let at = (node.0 as usize).checked_sub(1).and_then(|at| self.clients.get(at));
+        at.copied().context("there is no such member")
+    }
+
+    /// The processes with which the members began.
     pub(crate) fn pids(&self) -> &[u32] {
         &self.pids
     }
@@ -102,8 +127,7 @@ impl Etcd {
         workload: Workload,
         tasks: &mut JoinSet<Result<()>>,
     ) -> Result<Rc<dyn Line>> {
-        let at = (node.0 as usize).checked_sub(1).and_then(|at| self.clients.get(at));
-        let (channel, connection) = Channel::connect(*at.context("there is no such member")?).await?;
+        let (channel, connection) = Channel::connect(self.client(node)?).await?;
         let line = GrpcLine::new(channel, kind, meter, workload);
         tasks.spawn_local(line.clone().run(connection));
         Ok(line)
@@ -256,7 +280,7 @@ mod tests {
     fn only_etcd_is_etcd() {
         assert_eq!(version_of("etcd Version: 3.4.23\nGit SHA: x\n").unwrap(), "3.4.23");
         assert!(version_of("hello\n").is_err());
-        assert!(Etcd::start(Path::new("/there/is/none"), Path::new("/tmp/none"), 3).is_err());
+        assert!(Etcd::start(Path::new("/there/is/none"), Path::new("/tmp/none"), 3, Network::Loopback).is_err());
     }
 
     #[test]
@@ -277,9 +301,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
-            let etcd = Etcd::start(&program(None).unwrap(), &dir.path().join("etcd"), 3).unwrap();
+            let etcd = Etcd::start(&program(None).unwrap(), &dir.path().join("etcd"), 3, Network::Loopback).unwrap();
             assert!(etcd.about().starts_with("etcd 3."), "{}", etcd.about());
-            let bench = Bench::of(Target::Etcd(Box::new(etcd)));
+            let bench = Bench::of(Target::Etcd(etcd.into()));
             let settings = Settings {
                 seconds: 0.3,
                 warm_up_seconds: 0.1,
@@ -310,6 +334,30 @@ mod tests {
                 assert!(found.node_cpu.is_some() && found.resident.is_some_and(|bytes| bytes > 1 << 20), "{found:?}");
             }
             bench.close().await;
+        });
+    }
+
+    #[test]
+    fn a_member_that_was_killed_comes_back_with_what_it_missed() {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        tokio::task::LocalSet::new().block_on(&runtime, async {
+            let etcd = Rc::new(Etcd::start(&program(None).unwrap(), dir.path(), 3, Network::Loopback).unwrap());
+            let bench = Bench::of(Target::Etcd(etcd.clone()));
+            let leader = bench.leadership().await.unwrap().leader;
+            let follower = bench.others(leader)[0];
+            etcd.kill(follower).unwrap();
+            assert!(etcd.applied_index(follower).await.is_err());
+            let burst = bench.burst(leader, 8, 256, Duration::ZERO).await.unwrap();
+            assert!(burst.done >= 8 && burst.latency.p50 > 0.0, "{burst:?}");
+            let missed = etcd.applied_index(leader).await.unwrap();
+            etcd.spawn(follower).unwrap();
+            let caught_up = async {
+                while !etcd.applied_index(follower).await.is_ok_and(|index| index >= missed) {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+            };
+            tokio::time::timeout(Duration::from_mins(2), caught_up).await.unwrap();
         });
     }
 

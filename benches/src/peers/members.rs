@@ -8,6 +8,8 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use xtask_cluster::free_tcp_address;
 
+use crate::network::Network;
+
 /// Largest size of etcd's database in bytes, with all earlier versions of values. etcd's default of 2 GB only guards
 /// against accidents.
 pub(crate) const QUOTA: u64 = 64 << 30;
@@ -18,6 +20,7 @@ pub(crate) struct Members {
     dir: PathBuf,
     /// Where each member listens for the others, and for clients.
     addresses: Vec<(SocketAddr, SocketAddr)>,
+    network: Network,
     processes: Vec<Child>,
 }
 
@@ -25,11 +28,13 @@ impl Members {
     /// Starts `count` members with an empty state. Data and logs go into `dir`, which must be empty or absent.
     ///
     /// All settings but [`QUOTA`] and `more` are etcd's defaults: each write is synced by a majority.
-    pub(crate) fn start(program: &Path, dir: &Path, count: usize, more: &[&str]) -> Result<Self> {
+    pub(crate) fn start(program: &Path, dir: &Path, count: usize, network: Network, more: &[&str]) -> Result<Self> {
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         ensure!(fs::read_dir(dir)?.next().is_none(), "{} is not empty", dir.display());
-        let addresses = (0..count).map(|_| Ok((free_tcp_address()?, free_tcp_address()?))).collect::<Result<_>>()?;
-        let mut members = Members { program: program.into(), dir: dir.into(), addresses, processes: Vec::new() };
+        let pair = |_| Ok((network.listen(free_tcp_address()?), free_tcp_address()?));
+        let addresses = (0..count).map(pair).collect::<Result<_>>()?;
+        let mut members =
+            Members { program: program.into(), dir: dir.into(), addresses, network, processes: Vec::new() };
         members.restart(more)?;
         Ok(members)
     }
@@ -37,18 +42,44 @@ impl Members {
     /// Kills all members, and starts them with their data and with `more` flags.
     pub(crate) fn restart(&mut self, more: &[&str]) -> Result<()> {
         self.kill();
-        let numbered = || (1..).zip(&self.addresses);
-        let initial: Vec<String> = numbered().map(|(id, (peer, _))| format!("n{id}=http://{peer}")).collect();
-        for (id, &(peer, client)) in numbered() {
-            let mut command = xtask_cluster::leashed(&self.program);
-            command.args(flags(id, peer, client, &initial.join(","))).args(more);
-            command.arg("--data-dir").arg(self.dir.join(format!("member-{id}.data")));
-            let log = File::options().create(true).append(true).open(self.dir.join(format!("member-{id}.log")))?;
-            command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-            without_settings(&mut command);
-            self.processes.push(command.spawn().with_context(|| format!("cannot start {}", self.program.display()))?);
+        for id in 1..=self.addresses.len() {
+            self.processes.push(self.spawn(id, more)?);
         }
         Ok(())
+    }
+
+    /// Kills the member `id`, counted from 1. [`check`](Self::check) fails until it is started again.
+    pub(crate) fn kill_member(&mut self, id: usize) -> Result<()> {
+        let process = self.process(id)?;
+        process.kill()?;
+        process.wait()?;
+        Ok(())
+    }
+
+    /// Starts a member that was killed, with its data.
+    pub(crate) fn start_member(&mut self, id: usize) -> Result<()> {
+        *self.process(id)? = self.spawn(id, &[])?;
+        Ok(())
+    }
+
+    fn process(&mut self, id: usize) -> Result<&mut Child> {
+        id.checked_sub(1).and_then(|at| self.processes.get_mut(at)).context("there is no such member")
+    }
+
+    fn spawn(&self, id: usize, more: &[&str]) -> Result<Child> {
+        let numbered = || (1..).zip(&self.addresses);
+        let (_, &(peer, client)) = numbered().find(|(other, _)| *other == id).context("there is no such member")?;
+        let initial: Vec<String> =
+            numbered().map(|(id, (peer, _))| format!("n{id}=http://{}", self.network.advertised(*peer))).collect();
+        let mut command = xtask_cluster::leashed(&self.program);
+        command.args(flags(id, peer, self.network.advertised(peer), client, &initial.join(","))).args(more);
+        command.arg("--data-dir").arg(self.dir.join(format!("member-{id}.data")));
+        let log = File::options().create(true).append(true).open(self.dir.join(format!("member-{id}.log")))?;
+        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        without_settings(&mut command);
+        // Otherwise a member would use the environment's proxy for peers that are not on the loopback device.
+        command.env("NO_PROXY", "*");
+        command.spawn().with_context(|| format!("cannot start {}", self.program.display()))
     }
 
     /// Where the members listen for clients.
@@ -83,12 +114,12 @@ impl Drop for Members {
     }
 }
 
-fn flags(id: usize, peer: SocketAddr, client: SocketAddr, initial: &str) -> Vec<String> {
+fn flags(id: usize, peer: SocketAddr, advertised: SocketAddr, client: SocketAddr, initial: &str) -> Vec<String> {
     let url = |address: SocketAddr| format!("http://{address}");
     let flags = [
         ("name", format!("n{id}")),
         ("listen-peer-urls", url(peer)),
-        ("initial-advertise-peer-urls", url(peer)),
+        ("initial-advertise-peer-urls", url(advertised)),
         ("listen-client-urls", url(client)),
         ("advertise-client-urls", url(client)),
         ("initial-cluster", initial.to_owned()),

@@ -15,6 +15,7 @@ use super::outcome::Outcome;
 use super::{Arena, GIB, LAG, SETTLED_WITHIN, Stage, check_room};
 use crate::lines::{Lanes, Loop};
 use crate::meter::{self, Latency, Meter, latency};
+use crate::network::{Delay, Network};
 use crate::pace::{Excess, Schedule};
 use crate::run::Bench;
 use crate::table::short;
@@ -26,6 +27,8 @@ const FILL_VALUE: u32 = 4096;
 /// First key of the state. Keys that clients write during the trial are below it.
 const FILL_FROM: u64 = 1_000_000;
 const FILL_CLIENTS: u32 = 64;
+/// Bytes in flight while the state is written over a delayed link, which carries that much in a round trip at most.
+const FILL_IN_FLIGHT: u32 = 4 << 20;
 /// Connections of the clients that write throughout the trial, and keys that they write.
 const CONNECTIONS: u32 = 4;
 const KEYS: u64 = 10_000;
@@ -86,8 +89,10 @@ pub(crate) struct Args {
     max_bytes_per_second: Option<u64>,
     /// Description of the nodes' network, for the report; `cargo xtask bench catchup --link` makes one [default: the
     /// loopback device]
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["round_trip", "loss"])]
     link: Option<String>,
+    #[command(flatten)]
+    pub(super) delay: Delay,
     /// Folder on another disk, in which the follower has its data when it comes back, as on a machine of its own.
     /// `/dev/shm` stands in for a second disk [default: beside the others]
     #[arg(long, value_name = "DIR")]
@@ -115,7 +120,8 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
         ensure!(dir.is_dir(), "--follower-dir: {} is no folder", dir.display());
         check_room(dir, size * 3 + (1 << 30), "take another --follower-dir, or a smaller --gib")?;
     }
-    let (arena, before) = Arena::open(&args.stage, &args.stage.dir, NODES, &settings(args, size)).await?;
+    let (arena, before) =
+        Arena::open_on(args.delay.network(), &args.stage, &args.stage.dir, NODES, &settings(args, size)).await?;
     let (leader, bench, meter) = (before.leader, arena.bench()?, Rc::new(Meter::new()?));
     let follower = arena.nodes.ids().into_iter().find(|id| *id != leader).context("there is no follower")?;
     let operator = arena.nodes.client(|config| config.timeout = SETTLED_WITHIN)?;
@@ -152,7 +158,10 @@ fn headed(args: &Args) -> Outcome {
     outcome.setting("keys of the state", if args.scattered { "scattered" } else { "ascending" });
     outcome.setting(if args.reads { "reads a second" } else { "writes a second" }, args.rate);
     outcome.setting("value bytes", args.value_size);
-    outcome.setting("link", args.link.as_deref().unwrap_or("loopback"));
+    outcome.setting("link", args.link.clone().or(args.delay.description()).as_deref().unwrap_or("loopback"));
+    if args.delay.network() == Network::Delayed {
+        outcome.variant("delay");
+    }
     args.max_bytes_per_second.iter().for_each(|most| outcome.setting("most bytes a second", most));
     args.follower_dir.iter().for_each(|dir| outcome.setting("the follower's data", dir.display()));
     outcome
@@ -229,7 +238,14 @@ impl Trial<'_> {
         let step = u64::from(CONNECTIONS);
         let keys = if self.args.scattered { Workload::scattered } else { Workload::ascending };
         let workload = |lane: u32| keys(FILL_FROM + u64::from(lane), step, value as usize);
-        let (done, took) = self.bench.fill(self.leader, (CONNECTIONS, FILL_CLIENTS), count, workload).await?;
+        // A lossy link carries little, however many clients wait for it.
+        let clients = if self.args.delay.network() == Network::Delayed && !self.args.delay.is_lossy() {
+            (FILL_IN_FLIGHT / value).min(IN_FLIGHT as u32).min(u32::try_from(count / 16).unwrap_or(u32::MAX))
+        } else {
+            FILL_CLIENTS
+        };
+        let (done, took) =
+            self.bench.fill(self.leader, (CONNECTIONS, clients.max(FILL_CLIENTS)), count, workload).await?;
         let (gib, seconds) = (done as f64 * f64::from(value) / GIB, took.as_secs_f64());
         eprintln!("catchup: {gib:.2} GiB of state in {seconds:.0} s");
         tokio::time::sleep(Duration::from_secs_f64(self.args.settle)).await;
@@ -277,7 +293,7 @@ impl Trial<'_> {
     async fn catch_up(&self) -> Result<()> {
         let caught_up = async {
             if self.args.mode == Mode::Wiped {
-                add(&self.operator, &self.arena, self.follower).await?;
+                add(&self.operator, &self.arena, self.follower, self.args.delay.network()).await?;
             }
             let look = |id| tokio::time::timeout(LOOK_WITHIN, self.arena.observer.status_of(id));
             loop {
@@ -310,8 +326,8 @@ async fn phase(
 }
 
 /// As `raft-node member add` does it: a learner first, and a vote as soon as the leader agrees.
-async fn add(operator: &Client, arena: &Arena, id: NodeId) -> Result<()> {
-    let address = arena.nodes.address(id)?.to_string();
+async fn add(operator: &Client, arena: &Arena, id: NodeId, network: Network) -> Result<()> {
+    let address = network.advertised(arena.nodes.address(id)?).to_string();
     let begin = Instant::now();
     let identity = loop {
         match tokio::time::timeout(LOOK_WITHIN, arena.observer.status_of(id)).await {

@@ -5,6 +5,7 @@
 
 mod catchup;
 mod client;
+mod delay;
 pub(crate) mod etcd_api;
 mod failover;
 mod flame;
@@ -43,6 +44,7 @@ use self::processes::Nodes;
 use crate::cluster::{Leadership, Observer};
 use crate::lines::Lanes;
 use crate::meter::Meter;
+use crate::network::Network;
 use crate::run::Bench;
 use crate::scenario::{Load, Repetition, Settings, Traffic};
 use crate::steal::Steal;
@@ -70,6 +72,7 @@ pub(crate) enum Command {
     Failover(failover::Args),
     Flame(flame::Args),
     Catchup(catchup::Args),
+    Delay(delay::Args),
     Transfer(transfer::Args),
     Overload(overload::Args),
     Stall(stall::Args),
@@ -98,6 +101,7 @@ impl Command {
             Command::Failover(args) => &args.stage,
             Command::Flame(args) => &args.stage,
             Command::Catchup(args) => &args.stage,
+            Command::Delay(args) => &args.stage,
             Command::Transfer(args) => &args.stage,
             Command::Overload(args) => &args.stage,
             Command::Stall(args) => &args.stage,
@@ -165,6 +169,11 @@ pub(crate) fn run(command: &Command) -> Result<()> {
     let baseline = stage.baseline.as_deref().map(report::load::<Outcome>).transpose()?;
     // The folder must be empty: everything that is in it later may then be removed.
     ensure!(is_vacant(&stage.dir)?, "{} is not empty", stage.dir.display());
+    match command {
+        Command::Catchup(args) => args.delay.enter()?,
+        Command::Delay(args) => args.enter()?,
+        _ => {}
+    }
     let (began, ticks) = (machine::now(), probe::Ticks::read());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().context("no runtime")?;
     let end = tokio::task::LocalSet::new().block_on(&runtime, async {
@@ -173,6 +182,7 @@ pub(crate) fn run(command: &Command) -> Result<()> {
                 Command::Failover(args) => failover::run(args).await,
                 Command::Flame(args) => flame::run(args).await,
                 Command::Catchup(args) => catchup::run(args).await,
+                Command::Delay(args) => delay::run(args).await,
                 Command::Transfer(args) => transfer::run(args).await,
                 Command::Overload(args) => overload::run(args).await,
                 Command::Stall(args) => stall::run(args).await,
@@ -328,8 +338,19 @@ struct Arena {
 impl Arena {
     /// Starts `count` nodes in `dir`, and waits for a leader.
     async fn open(stage: &Stage, dir: &Path, count: u64, settings: &str) -> Result<(Arena, Leadership)> {
+        Arena::open_on(Network::Loopback, stage, dir, count, settings).await
+    }
+
+    /// Like [`open`](Self::open), on any network.
+    async fn open_on(
+        network: Network,
+        stage: &Stage,
+        dir: &Path,
+        count: u64,
+        settings: &str,
+    ) -> Result<(Arena, Leadership)> {
         let settings = with_engine(settings, stage.engine.as_deref());
-        let nodes = Nodes::start(dir, &stage.program, count, &settings)?;
+        let nodes = Nodes::start(dir, &stage.program, count, network, &settings)?;
         let observer = Observer::new(&nodes.description(), nodes.tls().clone())?;
         let mut arena = Arena { nodes, observer };
         let leadership = arena.settled().await?;

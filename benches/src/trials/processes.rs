@@ -12,9 +12,10 @@ use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_node::client::{Client, ClientConfig};
 use tempfile::TempDir;
-use xtask_cluster::{Cluster, Injection, Signal, Syncs, Tracer, free_addresses};
+use xtask_cluster::{Addresses, Cluster, Injection, Signal, Syncs, Tracer, free_addresses};
 
 use crate::cluster::Description;
+use crate::network::Network;
 
 /// How long a process may take to be gone.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
@@ -32,8 +33,8 @@ pub(crate) struct Nodes {
 impl Nodes {
     /// Starts nodes 1 to `count` in `dir`, which must be empty or absent. `settings` are further sections of every
     /// node's configuration file.
-    pub(crate) fn start(dir: &Path, program: &Path, count: u64, settings: &str) -> Result<Nodes> {
-        Nodes::start_each(dir, program, count, |_| settings.to_owned())
+    pub(crate) fn start(dir: &Path, program: &Path, count: u64, network: Network, settings: &str) -> Result<Nodes> {
+        Nodes::start_each(dir, program, count, network, |_| settings.to_owned())
     }
 
     /// Like [`start`](Self::start), with settings that depend on the node's address.
@@ -41,13 +42,17 @@ impl Nodes {
         dir: &Path,
         program: &Path,
         count: u64,
+        network: Network,
         settings: impl Fn(SocketAddr) -> String,
     ) -> Result<Nodes> {
         ensure!(!fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some()), "{} is not empty", dir.display());
-        let mut cluster = Cluster::create(dir, program, "bench", free_addresses(count)?)?;
+        let listen: Addresses =
+            free_addresses(count)?.into_iter().map(|(id, free)| (id, network.listen(free))).collect();
+        let peers: Addresses = listen.iter().map(|(id, listen)| (*id, network.advertised(*listen))).collect();
+        let mut cluster = Cluster::create(dir, program, "bench", listen)?;
         let tls = Description(cluster.describe()).tls()?;
         for (id, address) in cluster.addresses.clone() {
-            cluster.configure(id, &cluster.addresses, &settings(address))?;
+            cluster.configure(id, &peers, &settings(address))?;
             cluster.start(id, &[])?;
         }
         Ok(Nodes { cluster, tls, elsewhere: BTreeMap::new(), ended: Vec::new() })
@@ -187,7 +192,8 @@ mod tests {
     fn a_folder_with_something_in_it_is_left_alone() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("precious"), "x").unwrap();
-        let error = Nodes::start(dir.path(), Path::new("/bin/true"), 1, "").err().unwrap().to_string();
+        let error =
+            Nodes::start(dir.path(), Path::new("/bin/true"), 1, Network::Loopback, "").err().unwrap().to_string();
         assert!(error.contains("is not empty"), "{error}");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }

@@ -9,6 +9,7 @@ use super::grid::{Grid, Point};
 use super::outcome::Outcome;
 use super::rival::Rival;
 use super::{Arena, Stage};
+use crate::network::Network;
 use crate::peers::etcd;
 use crate::report::ETCD;
 use crate::run::Bench;
@@ -80,10 +81,10 @@ impl Rival {
                 Ok((Some(arena), bench, format!("{name}, the program {}", crate::shorten(program).display())))
             }
             Rival::Etcd => {
-                let etcd = etcd::Etcd::start(&etcd::program(None)?, &dir, NODES as usize)?;
+                let etcd = etcd::Etcd::start(&etcd::program(None)?, &dir, NODES as usize, Network::Loopback)?;
                 let about =
                     etcd.about() + "; gRPC costs the load generator more than our protocol, so compare CPU, too";
-                let bench = Bench::of(crate::target::Target::Etcd(Box::new(etcd)));
+                let bench = Bench::of(crate::target::Target::Etcd(etcd.into()));
                 bench.fill_keys(args.keys, args.value_size).await?;
                 Ok((None, bench, about))
             }

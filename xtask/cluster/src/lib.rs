@@ -19,6 +19,7 @@
 
 mod description;
 pub mod etcd;
+pub mod network;
 mod strace;
 #[cfg(all(test, unix))]
 mod tests;
@@ -40,6 +41,9 @@ pub use rustix::process::Signal;
 
 pub use self::description::{ClientFiles, Description, Node};
 pub use self::strace::{Injection, Syncs, Tracer};
+
+/// Where Debian keeps programs such as `tc`, which an ordinary user may run, but does not have on the `PATH`.
+pub const SYSTEM_PROGRAMS: &str = "/usr/sbin:/sbin";
 
 /// Addresses by node id.
 pub type Addresses = BTreeMap<u64, SocketAddr>;

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
+use xtask_cluster::network;
 
 use super::needs;
 use crate::workspace;
@@ -37,8 +38,9 @@ impl Link {
             return Ok(());
         }
         needs::ensure_iproute()?;
+        network::check_namespaces()?;
         let mut attempt = self.command(Path::new("true"));
-        workspace::read(attempt.stdin(Stdio::null())).map(drop).with_context(needs::no_network)
+        workspace::read(attempt.stdin(Stdio::null())).map(drop).context("cannot limit the rate of the loopback device")
     }
 
     /// Runs the program behind this link.
@@ -51,10 +53,10 @@ impl Link {
         // would wait for longer is lost.
         let link = format!(
             "PATH=$PATH:{} && ip link set lo mtu 1500 up && tc qdisc add dev lo root tbf rate {mbit}mbit burst {burst}kb latency 20ms && exec \"$@\"",
-            workspace::SYSTEM_PROGRAMS
+            xtask_cluster::SYSTEM_PROGRAMS
         );
-        let mut command = Command::new("unshare");
-        command.args(["--net", "--map-root-user", "--", "sh", "-c", &link, "sh"]).arg(program);
+        let mut command = network::unshare();
+        command.args(["sh", "-c", &link, "sh"]).arg(program);
         command
     }
 }

@@ -114,26 +114,6 @@ fn free_gib(_: &Path) -> Option<f64> {
     None
 }
 
-/// Settings of the kernel that can forbid ordinary users to make namespaces, and the values that allow it: Ubuntu's
-/// since 23.10, and an older one of Debian's.
-const NAMESPACES: [(&str, &str); 2] =
-    [("kernel.apparmor_restrict_unprivileged_userns", "0"), ("kernel.unprivileged_userns_clone", "1")];
-
-/// For messages: why a program could not have a network of its own, and what to do.
-pub(super) fn no_network() -> String {
-    let read = |name: &str| std::fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/"))).ok();
-    format!("this user may not make a network of its own (`unshare --net`); {}", namespaces(read))
-}
-
-/// What to do, by the values of the [`NAMESPACES`] settings that the kernel has.
-fn namespaces(value: impl Fn(&str) -> Option<String>) -> String {
-    let forbids = |(name, free): &&(&str, &str)| value(name).is_some_and(|value| value.trim() != *free);
-    match NAMESPACES.iter().find(forbids) {
-        Some((name, free)) => allowed_by(&format!("{name}={free}")),
-        None => "a container may forbid it".to_owned(),
-    }
-}
-
 /// Looks for `ip` and `tc`, with which a benchmark makes a network of its own, and installs them when they are missing.
 ///
 /// # Errors
@@ -163,13 +143,5 @@ mod tests {
         ensure_room(&absent, 0.0).expect("nothing is needed");
         let error = ensure_room(&absent, 1e9).expect_err("nobody has that much").to_string();
         assert!(error.starts_with("1000000000.0 GiB are needed"), "{error}");
-    }
-
-    #[test]
-    fn a_setting_that_forbids_namespaces_is_named() {
-        let all_are = |value: &str| namespaces(|_| Some(value.to_owned()));
-        assert!(all_are("1\n").contains("sysctl kernel.apparmor_restrict_unprivileged_userns=0"));
-        assert!(all_are("0\n").contains("sysctl kernel.unprivileged_userns_clone=1"));
-        assert!(!namespaces(|_| None).contains("sysctl"));
     }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Result, bail};
 
+use super::delay::Delay;
 use super::link::Link;
 use super::rival::Rival;
 use super::{needs, numbers, program};
@@ -264,6 +265,8 @@ pub(super) enum Trial {
         #[command(flatten)]
         link: Link,
         #[command(flatten)]
+        delay: Delay,
+        #[command(flatten)]
         common: Common,
     },
 }
@@ -298,6 +301,7 @@ impl Trial {
             mode: mode.to_owned(),
             rate,
             link,
+            delay: Delay::default(),
             common: Common::with(rest),
         };
         let mut all = vec![
@@ -421,8 +425,15 @@ impl Trial {
         if self.parts().1.pgo && (has_no_node || self.is_of_groups()) {
             bail!("--pgo means nothing for this trial: it measures the library, not the program raft-node");
         }
+        if let Trial::Catchup { link, delay, .. } = self
+            && link.description().is_some()
+            && delay.is_given()
+        {
+            bail!("--link cannot be combined with --delay or --loss: each makes a network of its own");
+        }
         needs::ensure_room(&workspace::target_dir(), self.room())?;
         match self {
+            Trial::Catchup { delay, .. } if delay.is_given() => delay.prepare(),
             Trial::Flame { .. } => needs::ensure_perf().and_then(|()| needs::ensure_inferno()),
             Trial::Stall { .. } => needs::ensure_strace(),
             _ if self.is_beside_etcd() => needs::ensure_etcd(),
@@ -521,11 +532,10 @@ impl Trial {
                 ("amplification", common, vec![("--minutes", minutes.to_string())])
             }
             Trial::Restart { logs, common } => ("restart", common, vec![("--logs", logs.clone())]),
-            Trial::Catchup { gib, mode, rate, common, .. } => (
-                "catchup",
-                common,
-                vec![("--gib", gib.to_string()), ("--mode", mode.clone()), ("--rate", rate.to_string())],
-            ),
+            Trial::Catchup { gib, mode, rate, delay, common, .. } => {
+                let flags = [("--gib", gib.to_string()), ("--mode", mode.clone()), ("--rate", rate.to_string())];
+                ("catchup", common, flags.into_iter().chain(delay.flags()).collect())
+            }
             Trial::Absence { gib, repetitions, common, .. } => {
                 let sizes = [("--gib", gib.to_string()), ("--repetitions", repetitions.to_string())];
                 ("absence", common, sizes.into_iter().chain([("--example", groups_program())]).collect())
@@ -640,6 +650,15 @@ mod tests {
         assert!(shown(&["reads", "--against", &old]).ends_with(&format!(" --against {old}")));
         assert!(Cli::try_parse_from(["bench", "reads", "--against", "rocksdb"]).is_err());
         assert!(shown(&["keys"]).ends_with(" --clients 256 --seconds 20 --repetitions 2"));
+    }
+
+    #[test]
+    fn a_follower_catches_up_over_a_delayed_link_or_a_narrow_one() {
+        let trial = |line: &str| Cli::try_parse_from(line.split(' ')).expect("valid flags").trial;
+        let line = workspace::show(&trial("bench catchup --delay 40 --loss 0.5").command());
+        assert!(!line.contains("unshare") && line.ends_with(" --rate 500 --delay 40 --loss 0.5"), "{line}");
+        let error = trial("bench catchup --loss 1 --link 200").prepare().expect_err("two networks").to_string();
+        assert!(error.starts_with("--link cannot be combined"), "{error}");
     }
 
     #[test]

@@ -10,6 +10,7 @@ use raft_core::NodeId;
 
 use super::client::{Client, Keys};
 use crate::cluster::Leadership;
+use crate::network::Network;
 use crate::peers::etcd::agreement;
 use crate::peers::members::Members;
 use crate::report::{ETCD, OURS};
@@ -42,14 +43,14 @@ impl Side {
         let settings = |address| {
             with_engine(&format!("[etcd]\nlisten = \"{address}\"\ninsecure = true\n"), stage.engine.as_deref())
         };
-        let nodes = Nodes::start_each(dir, &stage.program, NODES as u64, settings)?;
+        let nodes = Nodes::start_each(dir, &stage.program, NODES as u64, Network::Loopback, settings)?;
         let addresses = nodes.ids().into_iter().map(|id| nodes.address(id)).collect::<Result<_>>()?;
         Side { servers: Servers::Ours(Box::new(nodes)), addresses, keys: Keys::new(keys) }.filled().await
     }
 
     /// A cluster of etcd with `keys` keys.
     pub(super) async fn etcd(program: &Path, dir: &Path, keys: u32) -> Result<Side> {
-        let members = Members::start(program, dir, NODES, &[WHILE_FILLING])?;
+        let members = Members::start(program, dir, NODES, Network::Loopback, &[WHILE_FILLING])?;
         Side { addresses: members.clients(), servers: Servers::Etcd(members), keys: Keys::new(keys) }.filled().await
     }
 

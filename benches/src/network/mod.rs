@@ -1,0 +1,142 @@
+//! A delayed link between the nodes, which their clients do not cross.
+//!
+//! This program and all nodes share a network namespace with one tun device. Nodes listen at [`NEAR`], its address, so
+//! clients reach them directly. Peers know each other at [`FAR`], which is routed into the device. There the [`relay`]
+//! takes each packet, and later returns it as one from `FAR` to `NEAR`.
+
+mod relay;
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, Stdio};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+use std::{env, io, thread};
+
+use anyhow::{Context, Result, ensure};
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
+use tappers::Tun;
+use xtask_cluster::{SYSTEM_PROGRAMS, network};
+
+use self::relay::Link;
+
+/// Both are from the range that RFC 2544 reserves for benchmarks.
+const NEAR: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
+const FAR: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 2);
+/// Packets that may wait for the relay to read them. The kernel drops further ones, which would add to the loss.
+const QUEUE: u32 = 50_000;
+/// Environment variable with the id of the process that has entered its namespace.
+const ENTERED: &str = "RAFT_LOAD_IN_NAMESPACE";
+
+/// How the nodes reach each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Network {
+    Loopback,
+    /// Only after [`Delay::enter`].
+    Delayed,
+}
+
+impl Network {
+    /// Where a node listens, given a free address on the loopback device.
+    pub(crate) fn listen(self, free: SocketAddr) -> SocketAddr {
+        match self {
+            Network::Loopback => free,
+            Network::Delayed => SocketAddr::from((NEAR, free.port())),
+        }
+    }
+
+    /// Where its peers reach the node that listens at `listen`.
+    pub(crate) fn advertised(self, listen: SocketAddr) -> SocketAddr {
+        match self {
+            Network::Loopback => listen,
+            Network::Delayed => SocketAddr::from((FAR, listen.port())),
+        }
+    }
+}
+
+/// Flags that describe the link.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct Delay {
+    /// Round trip between any two nodes in milliseconds, half of it in each direction. Clients have no delay
+    #[arg(long = "delay", value_name = "MS", value_parser = network::round_trip, allow_negative_numbers = true)]
+    round_trip: Option<f64>,
+    /// Percentage of the packets between nodes that are lost, in each direction
+    #[arg(long, value_name = "PERCENT", value_parser = network::loss, allow_negative_numbers = true)]
+    loss: Option<f64>,
+}
+
+impl Delay {
+    pub(crate) fn network(self) -> Network {
+        if self.round_trip.is_some() || self.loss.is_some() { Network::Delayed } else { Network::Loopback }
+    }
+
+    pub(crate) fn is_lossy(self) -> bool {
+        self.loss.is_some_and(|percent| percent > 0.0)
+    }
+
+    /// What the link is, for a report; `None` on loopback.
+    pub(crate) fn description(self) -> Option<String> {
+        let (millis, percent) = (self.round_trip.unwrap_or(0.0), self.loss.unwrap_or(0.0));
+        let is_delayed = self.network() == Network::Delayed;
+        is_delayed.then(|| format!("{millis} ms round trip between nodes, {percent} % loss in each direction"))
+    }
+
+    /// Makes the link, if the flags ask for one. It lasts as long as this process.
+    ///
+    /// For that, the program starts anew in a namespace, with the same arguments, and the call returns only there.
+    pub(crate) fn enter(self) -> Result<()> {
+        if self.network() == Network::Loopback {
+            return Ok(());
+        }
+        // `exec` keeps the id of the process, so a value that is inherited from another process does not count.
+        let id = std::process::id().to_string();
+        if !env::var(ENTERED).is_ok_and(|entered| entered == id) {
+            network::check_namespaces()?;
+            network::check_tun()?;
+            let error =
+                network::unshare().arg(env::current_exe()?).args(env::args_os().skip(1)).env(ENTERED, id).exec();
+            return Err(error).context("cannot start `unshare`");
+        }
+        let device = Arc::new(device()?);
+        let link = Link {
+            one_way: Duration::from_secs_f64(self.round_trip.unwrap_or(0.0) / 2000.0),
+            loss: self.loss.unwrap_or(0.0) / 100.0,
+        };
+        let (queue, queued) = mpsc::channel();
+        let reader = Arc::clone(&device);
+        spawn("relay-in", move || link.accept(|buffer| reader.recv(buffer), &queue, SmallRng::seed_from_u64(1)))?;
+        spawn("relay-out", move || relay::deliver(&queued, |packet| device.send(packet).map(drop)))
+    }
+}
+
+/// Makes the tun device and the route into it.
+fn device() -> Result<Tun> {
+    let device = Tun::new().context("cannot make a tun device")?;
+    let name = device.name()?.name().to_string_lossy().into_owned();
+    ip("link set lo up")?;
+    ip(&format!("link set {name} mtu {} txqueuelen {QUEUE} up", relay::MTU))?;
+    ip(&format!("address add {NEAR}/32 dev {name}"))?;
+    // TCP gets the congestion control that most machines have, whatever the default of this one.
+    ip(&format!("route add {FAR}/32 dev {name} congctl cubic"))?;
+    Ok(device)
+}
+
+fn ip(arguments: &str) -> Result<()> {
+    let mut path = env::var_os("PATH").unwrap_or_default();
+    path.push(format!(":{SYSTEM_PROGRAMS}"));
+    let output = Command::new("ip").env("PATH", path).args(arguments.split(' ')).stdin(Stdio::null()).output();
+    let output = output.context("cannot start `ip`; it is in the package iproute2")?;
+    ensure!(output.status.success(), "`ip {arguments}` failed: {}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}
+
+/// Runs one half of the relay. If that fails, the nodes lose each other, and so the trial fails too.
+fn spawn(name: &str, half: impl FnOnce() -> io::Result<()> + Send + 'static) -> Result<()> {
+    let run = || {
+        if let Err(error) = half() {
+            eprintln!("the relay between the nodes has failed: {error}");
+        }
+    };
+    thread::Builder::new().name(name.to_owned()).spawn(run).map(drop).context("cannot start the relay")
+}
