@@ -215,6 +215,7 @@ fn refusal(id: NodeId, found: Option<&NodeStatus>, newest: &NodeStatus) -> Optio
              and start it with an empty directory and --join",
             member.role
         ),
+        (Some(Err(obstacle @ Obstacle::TooOld { .. })), _) => format!("node {id} {obstacle}"),
         (Some(Err(obstacle)), _) => format!("node {id} {obstacle}: start it again with an empty directory and --join"),
         (Some(Ok(_)) | None, _) => return None,
     })

@@ -9,7 +9,7 @@ use raft_node_client::Forwarder;
 use super::error::ReplicaError;
 use super::events::Events;
 use super::route::{catch_up, fail};
-use crate::cluster::members::{Known, Verdict, addition, judge};
+use crate::cluster::members::{Known, Obstacle, Verdict, addition, judge};
 use crate::cluster::route::{Attempts, Repeat, Router};
 use crate::cluster::{Miss, status};
 use crate::config::flags::parse_peer_address;
@@ -46,16 +46,14 @@ pub(super) async fn add(
         return Err(ReplicaError::Refused(format!("node {old} is no member")));
     }
     let identity = members.contains(id).then(|| members.identity(id));
-    let verdict =
-        judge(&found, Known { term: own.current_term, leader: own.leader, identity }).map_err(|obstacle| {
-            ReplicaError::Refused(format!("node {id} {obstacle}: start it with an empty directory and `join(true)`"))
-        })?;
-    let (version, required) = (status::app_version(&found).unwrap_or(0), events.required_version());
-    if version < required {
-        return Err(ReplicaError::Refused(format!(
-            "node {id} has version {version} of the application, but the cluster requires version {required}"
-        )));
-    }
+    let required_version = events.required_version();
+    let known = Known { term: own.current_term, leader: own.leader, identity, required_version };
+    let verdict = judge(&found, known).map_err(|obstacle| {
+        ReplicaError::Refused(match obstacle {
+            Obstacle::TooOld { .. } => format!("node {id} {obstacle}"),
+            _ => format!("node {id} {obstacle}: start it with an empty directory and `join(true)`"),
+        })
+    })?;
     if verdict == Verdict::Successor {
         if old != Some(id) {
             return Err(ReplicaError::Refused(format!(

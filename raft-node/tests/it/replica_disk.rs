@@ -117,6 +117,17 @@ async fn a_full_database_stops_the_node_and_loses_nothing() {
     node.shutdown().await.unwrap();
 }
 
+/// It would read records that the first node is about to outdate.
+#[tokio::test]
+async fn a_second_node_does_not_open_a_database_that_is_in_use() {
+    let site = Site::new(1);
+    let node = site.place(builder(), 1, &[1]).start().await.unwrap();
+    let refuse = |_: &Path| Err::<Bank, _>("it was opened".into());
+    let error = site.place(Replica::on_disk(refuse), 1, &[1]).start().await.unwrap_err().to_string();
+    assert!(error.contains("in use") && !error.contains("it was opened"), "{error}");
+    node.shutdown().await.unwrap();
+}
+
 #[tokio::test]
 async fn a_database_or_a_log_that_is_lost_is_named() {
     let site = Site::new(1);

@@ -7,7 +7,7 @@ use clap::Args;
 use raft_core::NodeId;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
 use raft_node::client::{Client, ClientConfig, Error};
-use raft_node::cluster::members::{Known, Verdict, judge};
+use raft_node::cluster::members::{Known, Obstacle, Verdict, judge};
 use raft_node::config::flags::parse_peer_address;
 
 use super::{AddArgs, Done, Operator, PAUSE, newest, parse_duration};
@@ -78,8 +78,12 @@ impl Operator<'_> {
         let found = status_after_contact(id, there).await.with_context(|| {
             format!("node {id} does not answer at {address}: start it first, with an empty data directory")
         })?;
+        let verdict = judge(&found, Known::from_status(cluster, id));
+        if let Err(obstacle @ Obstacle::TooOld { .. }) = verdict {
+            bail!("node {id} {obstacle}");
+        }
         let Some(old) = cluster.members.get(&id) else { return Ok(None) };
-        if judge(&found, Known::from_status(cluster, id)) == Ok(Verdict::Member) {
+        if verdict == Ok(Verdict::Member) {
             let vote = if old.is_learner() { "; `raft-node member promote` gives it a vote" } else { "" };
             bail!(
                 "node {id} is a member with the data directory that it has now, so there is nothing to replace{vote}; \
