@@ -95,7 +95,8 @@ mod transport;
 mod wire;
 
 pub use quic::client::ClientEndpoint;
-pub use quic::config::{Limits, NetConfig};
+pub use quic::config::{BindOptions, Limits, NetConfig};
+pub use quic::congestion::CongestionControl;
 pub use quic::endpoint::{Certificates, ClientConnection, QuicTransport};
 pub use quic::error::{DialError, NetError};
 pub use quic::metrics::{NetMetrics, NetStats, Reject, Traffic};

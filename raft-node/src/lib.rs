@@ -163,7 +163,7 @@ pub mod sessions;
 pub mod testing;
 
 pub use raft_core::{LogIndex, NodeId, Role};
-pub use raft_net::{TlsIdentity, pki};
+pub use raft_net::{CongestionControl, TlsIdentity, pki};
 #[doc(hidden)]
 pub use replica::checksum_request;
 pub use replica::{

@@ -57,6 +57,11 @@ impl Inflight {
         self.bytes
     }
 
+    /// Bytes of the appends that reach beyond `index`.
+    pub(crate) fn bytes_after(&self, index: LogIndex) -> usize {
+        self.appends.iter().filter(|sent| sent.last > index).map(|sent| sent.bytes).sum()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.appends.is_empty()
     }
@@ -129,7 +134,7 @@ impl Inflight {
     }
 }
 
-/// How far and how fast appends have arrived at a follower. Tells when one counts as lost.
+/// How far and how fast appends have arrived at a follower. Tells when one is overdue.
 #[derive(Clone, Copy, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
 pub(crate) struct Arrivals {
@@ -138,7 +143,7 @@ pub(crate) struct Arrivals {
     /// When `received` or `match_index` last grew; at first, when the leader began to track the follower.
     pub(crate) advanced_at: Instant,
     /// Retransmission timeout: an append that stays unreceived for longer than this, plus the transmission time of its
-    /// bytes, counts as lost. Doubles with each loss, up to a limit.
+    /// bytes, is overdue. Doubles each time, up to a limit.
     pub(crate) timeout: Duration,
     /// How long the last acknowledgement of new entries took, counted from the oldest append in flight.
     pub(crate) acked_after: Duration,

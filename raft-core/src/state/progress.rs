@@ -26,8 +26,8 @@ pub(crate) struct Progress {
     pub(crate) next_index: LogIndex,
     /// Whether the last common entry of the logs is unknown. Then one append is sent at a time, until one is accepted.
     pub(crate) probing: bool,
-    /// The last probe got no answer, so the next one carries no entries: it may be in vain as well. A follower answers
-    /// none while it takes over a snapshot. Only set while `probing`.
+    /// The last probe or append got no answer, so the next probe carries no entries: it may be in vain as well. A
+    /// follower answers none while it takes over a snapshot. Only set while `probing`.
     unheeded: bool,
     /// Highest commit index that the follower has been told; zero again when messages may have been lost.
     pub(crate) told_commit: LogIndex,
@@ -90,7 +90,10 @@ pub(crate) struct Deferral {
 /// How long a slow acknowledgement counts against a follower that has received nothing new since.
 const SLOWNESS_LAPSES_AFTER: Duration = Duration::from_mins(1);
 
-/// Transmission time of `bytes` on the slowest link that is expected, 1 MB/s.
+/// Overdue entries of up to this many bytes are sent again without a probe. They fit into one packet, as the probe would.
+const ONE_PACKET: usize = 1024;
+
+/// Transmission time of `bytes` on a slow link, 1 MB/s.
 fn time_to_send(bytes: usize) -> Duration {
     Duration::from_micros(bytes as u64)
 }
@@ -321,10 +324,12 @@ impl Progress {
 
     /// Notes how far the follower has received the log, durable or not, and detects lost appends.
     ///
-    /// An append counts as lost if it was sent long enough ago, is not received, and nothing new has arrived since
-    /// either. Then sending resumes from there. A large append, and those before it, take their time on a slow link:
-    /// repeating them too early would only make the link slower. Only the answer to a `round` that began after an append
-    /// can tell: over a distance, those to earlier ones come long after it was sent.
+    /// An append is overdue if it was sent long enough ago, is not received, and nothing new has arrived since either.
+    /// Only the answer to a `round` that began after an append can tell: over a distance, those to earlier ones come
+    /// long after it was sent.
+    ///
+    /// No timeout tells a lost append from one on a slow link, which copies would make slower still. So a probe without
+    /// entries follows the last append. The follower rejects it if something was lost, and only then is that sent again.
     ///
     /// `received` may go back: a follower that restarted has lost what was not durable.
     pub(crate) fn heard(&mut self, received: LogIndex, round: u64, now: Instant, max_timeout: Duration) {
@@ -341,9 +346,15 @@ impl Progress {
         if now.since(begun_at) >= self.arrivals.timeout.saturating_add(time_to_send(missing.bytes)) {
             self.arrivals.timeout = self.arrivals.timeout.saturating_mul(2).min(max_timeout);
             // A lost probe is repeated at the same place; otherwise, what was received is known to match.
-            let (probed, from) = (self.probing, if self.probing { missing.prev } else { self.arrivals.received });
+            let (from, only_asks) = if self.probing {
+                (missing.prev, true)
+            } else if self.inflight.bytes_after(received) > ONE_PACKET {
+                (self.next_index.prev(), true)
+            } else {
+                (self.arrivals.received, false)
+            };
             self.rewind(from, false);
-            self.unheeded = probed;
+            self.unheeded = only_asks;
         }
     }
 

@@ -209,25 +209,37 @@ fn an_index_received_beyond_the_log_does_not_stop_replication() {
     assert!(appends(&sent, 2).iter().chain(&appends(&again, 2)).any(|append| append.entries.len() == 1));
 }
 
-/// On a slow link a megabyte takes most of a second. Repeating the append every now and then would fill the link.
+/// On a slow link a megabyte takes seconds. Repeating the append every now and then would fill the link.
 #[test]
 fn an_append_is_not_repeated_while_it_may_be_on_its_way() {
     let (mut leader, sent) = Server::leading(3, &[]);
     leader.receive(2, 1, ack(&appends(&sent, 2)[0]));
     let (_, sent) = leader.propose(&["x".repeat(1_000_000).as_str()]);
     let append = appends(&sent, 2).remove(0);
-    let mut repeated = |round: std::ops::RangeInclusive<u64>, received: u64| {
-        round
+    let mut sent_during = |rounds: std::ops::RangeInclusive<u64>| -> Vec<_> {
+        rounds
             .flat_map(|round| {
                 let mut sent = leader.pass(100);
-                sent.extend(leader.receive(2, 1, answer(1, round, received)));
+                sent.extend(leader.receive(2, 1, answer(1, round, 0)));
                 appends(&sent, 2)
             })
-            .filter(|again| again.prev_log == append.prev_log && !again.entries.is_empty())
-            .count()
+            .collect()
     };
-    assert_eq!(repeated(1..=9, 0), 0, "it may still come");
-    assert_eq!(repeated(10..=12, 0), 1, "it is lost");
+    assert_eq!(sent_during(1..=9).len(), 0, "it is not overdue yet");
+    let probes = sent_during(10..=100);
+    let behind_it = append.prev_log.index.next();
+    assert!(probes.iter().all(|probe| probe.entries.is_empty() && probe.prev_log.index == behind_it), "{probes:?}");
+
+    let probe = probes.last().unwrap();
+    let reject = raft_core::AppendReject {
+        epoch: probe.epoch,
+        seq: probe.seq,
+        last_index: append.prev_log.index,
+        commit_index: LogIndex(0),
+        runs: Vec::new(),
+    };
+    let again = appends(&leader.receive(2, 1, Message::AppendReject(reject)), 2);
+    assert_eq!(again.iter().map(|again| &again.entries).collect::<Vec<_>>(), [&append.entries], "it was lost");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use raft_core::NodeId;
 use tokio::runtime::Handle;
 
 use crate::quic::config::Limits;
+use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{self, Dial};
 use crate::quic::endpoint::dialling;
 use crate::quic::error::{DialError, NetError};
@@ -15,7 +16,7 @@ use crate::quic::{mtu, socket};
 use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, TlsIdentity};
 use crate::wire::close::CloseCode;
 
-/// Flow control window of a stream with replies, in bytes.
+/// Smallest flow control window of a stream with replies, in bytes.
 const STREAM_WINDOW: usize = 1 << 20;
 
 /// Dials nodes of one cluster as a client. Cheap to clone; one serves any number of connections.
@@ -25,6 +26,7 @@ pub struct ClientEndpoint {
     config: ClientConfig,
     cluster: String,
     limits: Limits,
+    congestion_control: CongestionControl,
 }
 
 impl ClientEndpoint {
@@ -53,14 +55,21 @@ impl ClientEndpoint {
         // extended less often.
         let window = STREAM_WINDOW.max(limits.stream_receive_window as usize);
         let limits = limits.with_stream_window(window);
-        let config = dialling(tls, &limits, alpn)?;
+        let congestion_control = CongestionControl::default();
+        let config = dialling(tls, &limits, congestion_control, alpn)?;
         let endpoint_config = socket::endpoint_config(None, limits.max_udp_payload)?;
         // IPv6 and IPv4, if the machine has both.
         let everywhere = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
         let socket = socket::bind(everywhere, limits.socket_buffer, socket::Role::Client)
             .or_else(|_| socket::bind((Ipv4Addr::UNSPECIFIED, 0).into(), limits.socket_buffer, socket::Role::Client))?;
         let endpoint = socket::endpoint(endpoint_config, None, socket)?;
-        Ok(ClientEndpoint { endpoint, config, cluster: tls.name().cluster.clone(), limits })
+        Ok(ClientEndpoint { endpoint, config, cluster: tls.name().cluster.clone(), limits, congestion_control })
+    }
+
+    /// Sets the congestion control for what is sent on new connections. For replies, the node's setting counts.
+    #[must_use]
+    pub fn with_congestion_control(self, congestion_control: CongestionControl) -> Self {
+        ClientEndpoint { congestion_control, ..self }
     }
 
     /// The address of the socket.
@@ -105,7 +114,7 @@ impl ClientEndpoint {
     ) -> Result<Connection, DialError> {
         let payload = found.iter().copied().map(mtu::of_route).fold(self.limits.max_udp_payload, u16::min);
         let mut config = self.config.clone();
-        config.transport_config(Arc::new(self.limits.transport_of_client(payload)));
+        config.transport_config(Arc::new(self.limits.transport_of_client(payload, self.congestion_control)));
         config.initial_dst_cid_provider(Arc::new(move || mtu::tell(payload)));
         let dial = Dial {
             endpoint: self.endpoint.clone(),

@@ -7,13 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::congestion::CubicConfig;
-use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{AckFrequencyConfig, Connection, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use raft_core::NodeId;
 
+use crate::quic::congestion::{self, CongestionControl};
 use crate::quic::{mtu, reports};
 use crate::tls::identity::TlsIdentity;
 use crate::wire::incarnation::{OwnIncarnation, PeerCheck};
+
+/// Receive window of a connection that a node has accepted, in bytes, until it is [widened](Limits::widen_for_peer).
+const FIRST_RECEIVE_WINDOW: u32 = 256 << 10;
+/// Its send window.
+const FIRST_SEND_WINDOW: u32 = 1 << 20;
 
 /// Settings of one node. [`NetConfig::new`] gives the defaults; change the fields you care about.
 #[derive(Clone, Debug)]
@@ -65,6 +70,16 @@ impl NetConfig {
     }
 }
 
+/// Further settings of a node, for [`QuicTransport::bind_with`](crate::QuicTransport::bind_with).
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct BindOptions {
+    /// Whether nodes may [connect as clients do](crate::QuicTransport::bind_with_forwarding).
+    pub forwarding: bool,
+    /// For all that this node sends, to peers and to clients.
+    pub congestion_control: CongestionControl,
+}
+
 /// Sizes and times. The defaults are based on measurements.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
@@ -82,12 +97,17 @@ pub struct Limits {
     /// Bytes of all other messages, of all groups together, that may be queued for one peer. Messages beyond that are
     /// dropped and counted.
     pub control_queue_bytes: usize,
-    /// QUIC flow control window of one stream, in bytes. Larger does not speed up a LAN, it only queues: heartbeats
-    /// then wait behind bulk data.
+    /// QUIC flow control window of one stream, in bytes: the most that it carries in one round trip.
+    ///
+    /// On a short path less is in flight, so that heartbeats do not wait behind it: 256 KiB, and this much more for each
+    /// 64 ms of the shortest round trip.
+    ///
+    /// At a node, all streams of a client share 256 KiB for requests and 1 MiB for replies. Only nodes that forward, and
+    /// 16 distant clients at a time, get this window instead.
     pub stream_receive_window: u32,
-    /// QUIC flow control window of a connection, in bytes. Raised to what its streams can fill, if that is more.
+    /// QUIC flow control window of a connection with a peer, in bytes. Raised to what its streams can fill, if that is more.
     pub receive_window: u32,
-    /// Most unacknowledged bytes that a connection keeps. Raised to what its streams can fill, if that is more.
+    /// Most unacknowledged bytes that such a connection keeps. Raised to what its streams can fill, if that is more.
     pub send_window: u32,
     /// Send and receive buffer asked from the kernel for the socket, in bytes.
     pub socket_buffer: usize,
@@ -138,7 +158,7 @@ impl Default for Limits {
             max_control_frame: 256 << 10,
             append_queue_bytes: 32 << 20,
             control_queue_bytes: 1 << 20,
-            stream_receive_window: 256 << 10,
+            stream_receive_window: 8 << 20,
             receive_window: 8 << 20,
             send_window: 4 << 20,
             socket_buffer: 4 << 20,
@@ -162,8 +182,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Sets the flow control window of a stream, in bytes: the most that it carries in one round trip. More than the
-    /// default helps when peers are far away.
+    /// Sets the flow control window of a stream, in bytes: the most that it carries in one round trip.
     #[must_use]
     pub fn with_stream_window(mut self, bytes: usize) -> Self {
         self.stream_receive_window = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -184,6 +203,19 @@ impl Limits {
         // quinn announces more room to the other end only when an eighth of the window is free.
         let least = full.saturating_add(full / 7);
         (self.receive_window.max(least), self.send_window.max(least))
+    }
+
+    /// Gives a connection that this node has accepted the windows for a peer.
+    pub(crate) fn widen_for_peer(&self, connection: &Connection) {
+        let (receive, send) = self.connection_windows();
+        connection.set_receive_window(VarInt::from_u32(receive));
+        connection.set_send_window(u64::from(send));
+    }
+
+    /// Lets a client's connection carry a stream's window in each direction.
+    pub(crate) fn widen_for_client(&self, connection: &Connection) {
+        connection.set_receive_window(VarInt::from_u32(self.stream_receive_window.max(FIRST_RECEIVE_WINDOW)));
+        connection.set_send_window(u64::from(self.stream_receive_window.max(FIRST_SEND_WINDOW)));
     }
 
     /// Checks the settings. The error is the name of a setting that cannot work, and the reason.
@@ -215,26 +247,24 @@ impl Limits {
     }
 
     /// QUIC parameters for a client's end of a connection, on which packets with `payload` bytes are tried.
-    pub(crate) fn transport_of_client(&self, payload: u16) -> TransportConfig {
-        let mut transport = self.transport();
+    pub(crate) fn transport_of_client(&self, payload: u16, algorithm: CongestionControl) -> TransportConfig {
+        let mut transport = self.transport(algorithm);
         transport.mtu_discovery_config(Some(mtu::try_first(payload.min(self.max_udp_payload))));
         transport.datagram_receive_buffer_size(None);
         transport
     }
 
     /// The same for the node's end. It leaves keeping the connection alive to the client, as long as it can.
-    pub(crate) fn transport_to_client(&self, payload: u16) -> TransportConfig {
-        let mut transport = self.transport_of_client(payload);
+    pub(crate) fn transport_to_client(&self, payload: u16, algorithm: CongestionControl) -> TransportConfig {
+        let mut transport = with_first_windows(self.transport_of_client(payload, algorithm));
         transport.keep_alive_interval(Some(self.keep_alive.max(self.idle_timeout / 2)));
         transport
     }
 
     /// QUIC parameters for a connection between nodes, and the basis of the others. Bidirectional streams are allowed
     /// only later, when the client or the peer has been admitted.
-    pub(crate) fn transport(&self) -> TransportConfig {
-        let mut cubic = CubicConfig::default();
-        // On a LAN, begin with the window that slow start would reach after a few round trips.
-        cubic.initial_window(256 << 10);
+    pub(crate) fn transport(&self, algorithm: CongestionControl) -> TransportConfig {
+        let congestion = congestion::Factory { algorithm, stream_window: self.stream_receive_window };
         let mut ack = AckFrequencyConfig::default();
         // Brings the recovery of a lost last packet from 26 ms to about 4 ms, and saves acknowledgements.
         ack.ack_eliciting_threshold(VarInt::from_u32(10)).max_ack_delay(Some(Duration::from_millis(2)));
@@ -254,11 +284,17 @@ impl Limits {
             .send_window(u64::from(send_window))
             .datagram_receive_buffer_size(Some(reports::BUFFER))
             .datagram_send_buffer_size(reports::BUFFER)
-            .congestion_controller_factory(Arc::new(cubic))
+            .congestion_controller_factory(Arc::new(congestion))
             .ack_frequency_config(Some(ack))
             .mtu_discovery_config(Some(search));
         transport
     }
+}
+
+/// For the end that accepts. It does not know yet who dials, and a window that was granted cannot be taken back.
+pub(crate) fn with_first_windows(mut transport: TransportConfig) -> TransportConfig {
+    transport.receive_window(VarInt::from_u32(FIRST_RECEIVE_WINDOW)).send_window(u64::from(FIRST_SEND_WINDOW));
+    transport
 }
 
 #[cfg(test)]
@@ -271,7 +307,7 @@ mod tests {
     fn heartbeats_have_room_beside_streams_that_are_full() {
         let default = Limits::default();
         for limits in
-            [default.clone(), default.clone().with_stream_window(8 << 20), Limits { max_snapshots: 64, ..default }]
+            [default.clone(), default.clone().with_stream_window(256 << 10), Limits { max_snapshots: 64, ..default }]
         {
             let full = u64::from(limits.stream_receive_window) * (u64::from(limits.snapshot_streams()) + 1);
             let (receive, send) = limits.connection_windows();

@@ -378,7 +378,7 @@ mod tests {
         let node = NetConfig::new(NodeId(1), "test", SocketAddr::from(([127, 0, 0, 1], 0)), own);
         let client = identity(authority.issue_client("test", "alice", DEFAULT_VALIDITY).unwrap());
         let endpoint = Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
-        let config = dialling(&client, &Limits::default(), ALPN_CLIENT).unwrap();
+        let config = dialling(&client, &Limits::default(), crate::CongestionControl::Cubic, ALPN_CLIENT).unwrap();
         (node, Dial { endpoint, config, node: NodeId(1), cluster: "test".into(), addresses: Vec::new() })
     }
 

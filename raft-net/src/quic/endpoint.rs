@@ -16,7 +16,8 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::AbortHandle;
 
-use crate::quic::config::{Limits, NetConfig};
+use crate::quic::config::{BindOptions, Limits, NetConfig, with_first_windows};
+use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{Dial, keep_dialling, keep_knocking};
 use crate::quic::error::NetError;
 use crate::quic::link::Link;
@@ -35,6 +36,10 @@ use crate::wire::snapshot::{OutgoingSnapshot, SnapshotError, SnapshotReceiver};
 
 /// How long [`QuicTransport::close`] waits for peers to confirm.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Clients that have large windows at a time. The memory for those must not grow with the number of clients.
+const WIDE_CLIENTS: usize = 16;
+/// Round trip from which a client needs large windows.
+const DISTANT: Duration = Duration::from_millis(5);
 
 /// An authenticated client. The receiver serves it, and closes the connection when it is done.
 #[derive(Debug)]
@@ -68,8 +73,9 @@ pub(crate) struct Shared {
     pub(crate) inbound: mpsc::Sender<Inbound>,
     pub(crate) dialling: Mutex<ClientConfig>,
     accepting: Mutex<ServerConfig>,
-    /// Whether nodes may connect as clients do.
-    forwarding: bool,
+    options: BindOptions,
+    /// Permits for the [`WIDE_CLIENTS`].
+    wide_clients: Semaphore,
     /// Whether peers must speak [`ALPN_NEWEST`].
     pub(crate) requires_newest: AtomicBool,
     clients: mpsc::Sender<ClientConnection>,
@@ -201,8 +207,8 @@ impl Certificates {
     pub fn replace(&self, tls: &TlsIdentity) -> Result<(), NetError> {
         let Some(shared) = self.0.upgrade() else { return Ok(()) };
         tls.expect_node(&shared.cluster, shared.node)?;
-        let server = accepting(tls, &shared.limits, shared.forwarding)?;
-        let client = dialling(tls, &shared.limits, ALPN_NODE)?;
+        let server = accepting(tls, &shared.limits, shared.options)?;
+        let client = dialling(tls, &shared.limits, shared.options.congestion_control, ALPN_NODE)?;
         shared.endpoint.set_server_config(Some(server.clone()));
         *shared.accepting.lock() = server;
         *shared.dialling.lock() = client;
@@ -235,7 +241,7 @@ impl QuicTransport {
         inbound: mpsc::Sender<Inbound>,
         clients: mpsc::Sender<ClientConnection>,
     ) -> Result<Self, NetError> {
-        Self::open(config, inbound, clients, false)
+        Self::bind_with(config, BindOptions::default(), inbound, clients)
     }
 
     /// Like [`bind`](Self::bind), but nodes of the cluster may also connect as clients do, with their own certificates
@@ -249,14 +255,18 @@ impl QuicTransport {
         inbound: mpsc::Sender<Inbound>,
         clients: mpsc::Sender<ClientConnection>,
     ) -> Result<Self, NetError> {
-        Self::open(config, inbound, clients, true)
+        Self::bind_with(config, BindOptions { forwarding: true, ..BindOptions::default() }, inbound, clients)
     }
 
-    fn open(
+    /// Like [`bind`](Self::bind), with further settings.
+    ///
+    /// # Errors
+    /// As for `bind`.
+    pub fn bind_with(
         config: NetConfig,
+        options: BindOptions,
         inbound: mpsc::Sender<Inbound>,
         clients: mpsc::Sender<ClientConnection>,
-        forwarding: bool,
     ) -> Result<Self, NetError> {
         let NetConfig { node, cluster, listen, peers, tls, data_dir, incarnation, peer_check, limits, .. } = config;
         let NetConfig { elsewhere, about, .. } = config;
@@ -268,7 +278,7 @@ impl QuicTransport {
         let runtime = Handle::try_current().map_err(|_| NetError::NoRuntime)?;
         let endpoint_config = socket::endpoint_config(data_dir.as_deref(), limits.max_udp_payload)?;
         let socket = socket::bind(listen, limits.socket_buffer, socket::Role::Node)?;
-        let server = accepting(&tls, &limits, forwarding)?;
+        let server = accepting(&tls, &limits, options)?;
         let endpoint = socket::endpoint(endpoint_config, Some(server.clone()), socket)?;
         let shared = Arc::new(Shared {
             node,
@@ -277,9 +287,10 @@ impl QuicTransport {
             peer_check,
             about,
             elsewhere,
-            dialling: Mutex::new(dialling(&tls, &limits, ALPN_NODE)?),
+            dialling: Mutex::new(dialling(&tls, &limits, options.congestion_control, ALPN_NODE)?),
             accepting: Mutex::new(server),
-            forwarding,
+            options,
+            wide_clients: Semaphore::new(WIDE_CLIENTS),
             requires_newest: AtomicBool::new(false),
             sending: Semaphore::new(limits.max_snapshots),
             receiving: Semaphore::new(limits.max_snapshots),
@@ -404,16 +415,22 @@ impl Transport for QuicTransport {
     }
 }
 
-fn accepting(tls: &TlsIdentity, limits: &Limits, forwarding: bool) -> Result<ServerConfig, NetError> {
-    let mut config = ServerConfig::with_crypto(Arc::new(tls.server_config(forwarding)?));
+fn accepting(tls: &TlsIdentity, limits: &Limits, options: BindOptions) -> Result<ServerConfig, NetError> {
+    let mut config = ServerConfig::with_crypto(Arc::new(tls.server_config(options.forwarding)?));
+    let transport = with_first_windows(limits.transport(options.congestion_control));
     // Nodes do not roam: their address does not change in the middle of a connection.
-    config.migration(false).max_incoming(64).transport_config(Arc::new(limits.transport()));
+    config.migration(false).max_incoming(64).transport_config(Arc::new(transport));
     Ok(config)
 }
 
-pub(crate) fn dialling(tls: &TlsIdentity, limits: &Limits, alpn: &[u8]) -> Result<ClientConfig, NetError> {
+pub(crate) fn dialling(
+    tls: &TlsIdentity,
+    limits: &Limits,
+    algorithm: CongestionControl,
+    alpn: &[u8],
+) -> Result<ClientConfig, NetError> {
     let mut config = ClientConfig::new(Arc::new(tls.client_config(alpn)?));
-    config.transport_config(Arc::new(limits.transport()));
+    config.transport_config(Arc::new(limits.transport(algorithm)));
     Ok(config)
 }
 
@@ -507,6 +524,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
     drop(handshake);
     match admit(&shared, &connection) {
         Ok(Admitted::Peer(link)) => {
+            shared.limits.widen_for_peer(&connection);
             session::run(&shared, &link, connection).await;
         }
         Ok(Admitted::Stranger(id)) => introduce(&shared, &connection, id).await,
@@ -523,7 +541,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
 async fn shake_hands(shared: &Shared, incoming: Incoming) -> Result<Connection, ConnectionError> {
     let Some(payload) = mtu::told(&incoming.orig_dst_cid()) else { return incoming.await };
     let mut config = shared.accepting.lock().clone();
-    config.transport_config(Arc::new(shared.limits.transport_to_client(payload)));
+    config.transport_config(Arc::new(shared.limits.transport_to_client(payload, shared.options.congestion_control)));
     incoming.accept_with(Arc::new(config))?.await
 }
 
@@ -619,15 +637,36 @@ async fn serve_client(shared: &Shared, connection: Connection, name: String) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(shared.limits.max_client_streams));
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(0));
     tracing::debug!(name, address = %connection.remote_address(), "client connected");
+    let is_node = ClientConnection::node_named(&name).is_some();
     if shared.clients.send(ClientConnection { connection: connection.clone(), name }).await.is_err() {
         CloseCode::Shutdown.close(&connection, "no client service");
     }
     // It may have opened unidirectional streams, which are allowed until it is known to be a client. Nobody would read them, and their data would stay in memory.
-    while let Ok(mut stream) = connection.accept_uni().await {
-        // An error means that the stream has ended already.
-        let _ = stream.stop(VarInt::from_u32(0));
+    let stop_streams = async {
+        while let Ok(mut stream) = connection.accept_uni().await {
+            // An error means that the stream has ended already.
+            let _ = stream.stop(VarInt::from_u32(0));
+        }
+    };
+    tokio::select! {
+        () = stop_streams => {}
+        () = widen_if_distant(shared, &connection, is_node) => {}
     }
     shared.metrics.retire(&connection);
+}
+
+/// Gives a distant client large windows, as soon as it can be one of the [`WIDE_CLIENTS`]. A node that forwards need not
+/// wait, since nodes are few. Never returns.
+async fn widen_if_distant(shared: &Shared, connection: &Connection, is_node: bool) {
+    let mut _permit = None;
+    if connection.rtt() >= DISTANT {
+        if !is_node {
+            // The semaphore is never closed.
+            _permit = shared.wide_clients.acquire().await.ok();
+        }
+        shared.limits.widen_for_client(connection);
+    }
+    std::future::pending::<()>().await;
 }
 
 #[cfg(test)]

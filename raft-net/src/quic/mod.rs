@@ -5,6 +5,7 @@
 
 pub(crate) mod client;
 pub(crate) mod config;
+pub(crate) mod congestion;
 mod dial;
 pub(crate) mod endpoint;
 pub(crate) mod error;

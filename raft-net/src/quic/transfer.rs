@@ -13,6 +13,7 @@ use tokio::sync::SemaphorePermit;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use crate::quic::config::Limits;
 use crate::quic::endpoint::Shared;
 use crate::quic::link::Link;
 use crate::quic::metrics::Reject;
@@ -43,6 +44,9 @@ const LONGEST_SPREAD: Duration = Duration::from_millis(100);
 /// Lowest rate, in bytes a second, that is expected of a receiver that checks and processes a snapshot. It determines
 /// how long the sender waits for the last answer.
 const SLOWEST_CHECK: u64 = 4 << 20;
+/// A connection that carries fewer bytes than this during [`snapshot_stall`](crate::Limits::snapshot_stall) makes no
+/// progress with a snapshot. Heartbeats alone have fewer.
+const LEAST_PROGRESS: u64 = 32 << 10;
 
 /// Sends a snapshot over the connection that stands at present, and reports how it went.
 pub(crate) async fn send(shared: Arc<Shared>, link: Arc<Link>, mut outgoing: OutgoingSnapshot) {
@@ -181,6 +185,9 @@ impl Sending<'_> {
         // restart it also checks again what it had before.
         let check = Duration::from_secs(progress.get().1 / SLOWEST_CHECK);
         let patience = stall.saturating_mul(10).saturating_add(check);
+        // That time begins when the receiver has it all. An error shows again when the answer is read.
+        let drained = drain_until(&self.connection, &self.shared.limits, stream.stopped());
+        let _ = self.place.hold_during(drained).await;
         self.place.hold_during(read_verdict(answers, patience, None)).await
     }
 
@@ -215,7 +222,10 @@ impl Sending<'_> {
                 if begin.elapsed() < after {
                     tokio::time::sleep_until((begin + after).into()).await;
                 }
-                within(stall, stream.write_all(burst)).await?;
+                drain_until(&self.connection, &self.shared.limits, stream.write_all(burst))
+                    .await
+                    .ok_or(SnapshotError::Stalled)?
+                    .map_err(lost)?;
             }
             offset += read as u64;
             progress.reach(offset);
@@ -268,6 +278,27 @@ impl Reading {
         let (source, read) = read.await.map_err(io::Error::other).flatten().map_err(SnapshotError::Source)?;
         self.0 = Some(source);
         Ok(read)
+    }
+}
+
+/// Awaits `work`, which waits for what a stream has buffered to be sent. `None` if that has stalled.
+///
+/// A stream buffers a whole window, and gets more room only when an eighth of that has been read. On a slow link that
+/// takes longer than `snapshot_stall`. So the wait goes on while the connection sends, until a window has left.
+async fn drain_until<T>(connection: &Connection, limits: &Limits, work: impl Future<Output = T>) -> Option<T> {
+    let mut work = pin!(work);
+    let sent = || connection.stats().udp_tx.bytes;
+    let mut before = sent();
+    let drained_at = before + u64::from(limits.stream_receive_window);
+    loop {
+        if let Ok(done) = timeout(limits.snapshot_stall, &mut work).await {
+            return Some(done);
+        }
+        let now = sent();
+        if now < before + LEAST_PROGRESS || now > drained_at {
+            return None;
+        }
+        before = now;
     }
 }
 

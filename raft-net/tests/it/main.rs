@@ -5,6 +5,7 @@ mod client;
 mod cluster;
 #[path = "../../../raft-core/tests/it/corpus.rs"]
 mod corpus;
+mod distance;
 mod frugal;
 mod fuzz;
 mod golden;
@@ -12,6 +13,7 @@ mod hostile;
 mod introductions;
 mod moves;
 mod refusals;
+mod relay;
 mod reports;
 mod snapshots;
 mod support;

@@ -14,6 +14,7 @@ use raft_net::snapshot::{
 use raft_net::{ALPN_NODE, FrameSink, Incarnation, Limits, OwnIncarnation, Reject, Transport};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::relay::Relay;
 use crate::support::{CLUSTER, Node, Pki, cluster, connect, heartbeat, soon};
 
 fn header(id: u64, size: usize) -> SnapshotHeader {
@@ -178,6 +179,32 @@ async fn a_snapshot_arrives_whole_while_messages_go_ahead() {
     outcome(sent).await.unwrap();
     let (sent, _) = send(&mut nodes[1].transport, 9, header(2, 0), plain(&data));
     assert!(matches!(outcome(sent).await, Err(SnapshotError::Lost(_))));
+}
+
+/// The window grows by an eighth at a time, which here takes twice the time of a stall.
+#[tokio::test]
+async fn a_narrow_link_is_no_stall_and_is_sent_a_whole_window() {
+    let pki = Pki::new();
+    let [mut one, mut two] = [1, 2].map(|id| {
+        let mut config = pki.config(id);
+        config.limits.snapshot_stall = Duration::from_secs(2);
+        Node::start(config)
+    });
+    let _relay = Relay::between(&mut one, &mut two, Duration::ZERO, Duration::from_micros(4)).await;
+    let receiver = Receiver::default();
+    two.transport.receive_snapshots(Arc::new(receiver.clone()));
+    let data = bytes(10 << 20);
+    let (sent, progress) = send(&mut one.transport, 2, header(1, data.len()), plain(&data));
+    let passes_the_window = async {
+        while progress.get().0 < (8 << 20) + (512 << 10) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        ended = sent => panic!("{ended:?}"),
+        () = soon("more than a window is written", passes_the_window) => {}
+    }
+    assert!(receiver.parts.lock().unwrap()[&1].len() < 4 << 20, "it has waited for the receiver");
 }
 
 #[tokio::test]

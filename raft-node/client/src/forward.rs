@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{GroupId, NodeId};
-use raft_net::TlsIdentity;
+use raft_net::{CongestionControl, TlsIdentity};
 use raft_node_api::protocol::{Request, Response};
 use tokio::time::Instant;
 
@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The connections of a client, without its search for the leader: a node knows who leads. Clones share them.
 #[derive(Clone)]
-pub struct Forwarder(Client);
+pub struct Forwarder(Client, CongestionControl);
 
 /// Why a forwarded request has no response.
 #[derive(Debug)]
@@ -37,9 +37,26 @@ impl Forwarder {
     /// # Errors
     /// [`Error::Config`]: there is no socket to be had.
     pub fn new(tls: &TlsIdentity) -> Result<Self, Error> {
-        let nodes = Arc::new(Nodes::new([].into(), tls, PATIENCE, PATIENCE)?);
-        let inner = Inner::new(GroupId::FIRST, nodes, PATIENCE, PATIENCE, None, []);
-        Ok(Forwarder(Client { inner: Arc::new(inner) }))
+        Self::with_congestion_control(tls, CongestionControl::default())
+    }
+
+    /// Like [`new`](Self::new), with this congestion control for the requests.
+    ///
+    /// # Errors
+    /// As for `new`.
+    pub fn with_congestion_control(tls: &TlsIdentity, algorithm: CongestionControl) -> Result<Self, Error> {
+        let mut nodes = Nodes::new([].into(), tls, PATIENCE, PATIENCE)?;
+        nodes.set_congestion_control(algorithm);
+        let inner = Inner::new(GroupId::FIRST, Arc::new(nodes), PATIENCE, PATIENCE, None, []);
+        Ok(Forwarder(Client { inner: Arc::new(inner) }, algorithm))
+    }
+
+    /// A new forwarder with the same settings, and another certificate. It knows no node yet.
+    ///
+    /// # Errors
+    /// As for [`new`](Self::new).
+    pub fn renewed(&self, tls: &TlsIdentity) -> Result<Self, Error> {
+        Self::with_congestion_control(tls, self.1)
     }
 
     /// Says where a node is. A connection to another address is closed.

@@ -117,6 +117,10 @@ impl Nodes {
         })
     }
 
+    pub(crate) fn set_congestion_control(&mut self, algorithm: raft_net::CongestionControl) {
+        self.dialler.endpoint = self.dialler.endpoint.clone().with_congestion_control(algorithm);
+    }
+
     pub(crate) fn accept_responses_up_to(&mut self, bytes: usize) {
         self.dialler.max_response_bytes = bytes;
     }

@@ -118,7 +118,7 @@ impl Router {
     fn renew(&self, tls: TlsIdentity) {
         // The node warns of another one's certificate.
         if tls.name() == self.tls().name() {
-            match Forwarder::new(&tls) {
+            match self.forwarder().renewed(&tls) {
                 Ok(forwarder) => *self.forwarder.lock() = (forwarder, tls),
                 Err(error) => tracing::warn!(%error, "requests are still forwarded with the old certificate"),
             }

@@ -7,14 +7,14 @@
 //! A node's file must have these sections:
 //!
 //! - `[node]`: `id`, `cluster`, `data_dir`, `listen`, and `join = true` for a node that is added to a running cluster.
-//!   Optional: `name`; `advertise`, the address at which the others reach the node, if `[peers]` does not say so; and
-//!   `repair = false`, so that a damaged node is not rebuilt without a person;
+//!   Optional: `name`; `advertise`, the address at which the others reach the node, if `[peers]` does not say so;
+//!   `congestion_control` (`"cubic"` or `"bbr"`); and `repair = false`, so that a damaged node is not rebuilt without a person;
 //! - `[peers]`: `id = "host:port"` for every initial voter. A node that is added later lists the nodes that it is to
 //!   find, and need not list itself;
 //! - `[tls]`: `ca`, `cert`, `key`.
 //!
 //! The others are optional. Their defaults are those of [`raft_core::Config`] (but `max_append_bytes` 256 KiB,
-//! `max_inflight_bytes` 4 MiB, `catch_up_bytes_per_second` 16 000 000 and `thrift` `"auto"`) and
+//! `max_inflight_bytes` 8 MiB, `catch_up_bytes_per_second` 16 000 000 and `thrift` `"auto"`) and
 //! [`ServiceLimits`](crate::client::ServiceLimits):
 //!
 //! - `[raft]`: `election_timeout_ms`, `heartbeat_interval_ms`, `max_write_stall_ms` (how long a write to the leader's

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raft_core::{Lease, NodeId, Thrift};
+use raft_net::CongestionControl;
 use raft_node_runtime::layout;
 use raft_node_runtime::{INFLIGHT_BYTES, suited};
 use raft_storage::{Engine, JournalOptions};
@@ -46,6 +47,8 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// UDP address to listen at.
     pub listen: SocketAddr,
+    /// For all that this node sends over QUIC.
+    pub congestion_control: CongestionControl,
     /// Whether this node joins a running cluster.
     pub join: bool,
     /// Whether a damaged node is rebuilt from the others without a person.
@@ -200,6 +203,25 @@ struct NodeSection {
     join: bool,
     #[serde(default, deserialize_with = "switch")]
     repair: Option<bool>,
+    #[serde(default, deserialize_with = "word")]
+    congestion_control: CongestionName,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum CongestionName {
+    #[default]
+    Cubic,
+    Bbr,
+}
+
+impl From<CongestionName> for CongestionControl {
+    fn from(name: CongestionName) -> Self {
+        match name {
+            CongestionName::Cubic => CongestionControl::Cubic,
+            CongestionName::Bbr => CongestionControl::Bbr,
+        }
+    }
 }
 
 #[derive(Default, Deserialize)]
@@ -382,8 +404,6 @@ impl NodeConfig {
             ..raft_net::Limits::default()
         };
         let inflight = self.raft.max_inflight_bytes;
-        // Small windows are best for followers that are near. A higher limit for entries in flight means that some are
-        // far away.
         if inflight > INFLIGHT_BYTES { limits.with_stream_window(inflight) } else { limits }
     }
 
@@ -466,6 +486,7 @@ impl NodeConfig {
             name,
             data_dir,
             listen,
+            congestion_control: node.congestion_control.into(),
             join,
             repair: node.repair.unwrap_or(true),
             peers,

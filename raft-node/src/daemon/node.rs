@@ -168,6 +168,7 @@ async fn start(
         .data_dir(&data_dir)
         .listen(listen)
         .net_limits(net_limits)
+        .congestion_control(config.congestion_control)
         .peers(peers)
         .name(name)
         .join(join)

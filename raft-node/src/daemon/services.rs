@@ -75,8 +75,13 @@ impl Services {
             tracing::warn!("{warning}");
         }
         let (retention, election_timeout) = (config.history_retention, config.raft.election_timeout);
-        let duties =
-            Duties { url: None, founded: !config.join && !founding::has_log(config), retention, election_timeout };
+        let duties = Duties {
+            url: None,
+            founded: !config.join && !founding::has_log(config),
+            retention,
+            election_timeout,
+            congestion_control: config.congestion_control,
+        };
         #[cfg(feature = "etcd")]
         let port =
             config.etcd.as_ref().map(|etcd| etcd::Port::bind(etcd, certificates.as_ref().map(Certificates::current)));

@@ -35,6 +35,8 @@ pub struct Duties {
     /// Revisions that are older are compacted.
     pub retention: Option<Duration>,
     pub election_timeout: Duration,
+    /// For the requests that this node forwards.
+    pub congestion_control: raft_net::CongestionControl,
 }
 
 impl Duties {

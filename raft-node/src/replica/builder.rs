@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{Config, NodeId};
-use raft_net::{Limits, PeerIdentity, TlsIdentity};
+use raft_net::{CongestionControl, Limits, PeerIdentity, TlsIdentity};
 use raft_node_client::Forwarder;
 use raft_node_runtime::server::{Service, ServiceLimits};
 use raft_node_runtime::{Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout, prepare_data_dir};
@@ -52,6 +52,7 @@ pub struct ReplicaBuilder<A> {
     tls: Option<TlsIdentity>,
     renewed_tls: Option<watch::Receiver<TlsIdentity>>,
     peers: BTreeMap<NodeId, String>,
+    congestion_control: CongestionControl,
     listen: Option<SocketAddr>,
     dir: Option<PathBuf>,
     join: bool,
@@ -127,6 +128,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
             renewed_tls: None,
             peers: BTreeMap::new(),
             listen: None,
+            congestion_control: CongestionControl::default(),
             dir: None,
             join: false,
             timeout: TIMEOUT,
@@ -195,6 +197,11 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// See [`Builder::storage_options`].
     pub fn storage_options(self, options: StoreOptions) -> Self {
         ReplicaBuilder { node: self.node.storage_options(options), ..self }
+    }
+
+    /// See [`Builder::congestion_control`].
+    pub fn congestion_control(self, algorithm: CongestionControl) -> Self {
+        ReplicaBuilder { node: self.node.congestion_control(algorithm), congestion_control: algorithm, ..self }
     }
 
     /// See [`Builder::net_limits`].
@@ -267,7 +274,8 @@ impl<A: Replicated> ReplicaBuilder<A> {
             )));
         }
         let listen = self.listen.or_else(|| own?.parse().ok()).ok_or(StartError::Missing("listen"))?;
-        let forwarder = Forwarder::new(&tls).map_err(|error| StartError::Setting(error.to_string()))?;
+        let forwarder = Forwarder::with_congestion_control(&tls, self.congestion_control)
+            .map_err(|error| StartError::Setting(error.to_string()))?;
         let dir = self.dir.clone().ok_or(StartError::Missing("data_dir"))?;
         let (state, shared, timeout) = (self.state.clone(), self.shared.clone(), self.timeout);
         let renewed = self.certificates(tls.clone());

@@ -198,7 +198,10 @@ impl<W: Workload> World<'_, W> {
         }
         self.count_sent(i, to, &envelope);
         let greeting = self.greeting(i, envelope.to, !is_answer(&envelope.body));
-        let [first, second] = self.network.send(i, to, self.schedule.now(), &mut self.counts);
+        let [mut first, second] = self.network.send(i, to, self.schedule.now(), &mut self.counts);
+        if let Message::AppendEntries(append) = &envelope.body {
+            first = first.map(|at| self.network.queue_append(i, to, append.entries.byte_len(), at));
+        }
         self.checker.posted(&envelope, first.is_some());
         if first.is_none() {
             self.note(format_args!("n{} -> n{}  lost: t{} {:?}", i + 1, to + 1, envelope.term, envelope.body));

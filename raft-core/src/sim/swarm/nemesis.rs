@@ -227,7 +227,12 @@ impl<W: Workload> World<'_, W> {
         let Some((from, to)) = self.pair() else { return };
         self.counts.saw(Situation::SlowLink);
         let extra = self.dice.time(Duration::from_millis(5), Duration::from_millis(1500));
-        let slowdown = self.network.slow_down(from, to, extra);
+        // A third of the slow links are narrow instead: 10 KB take that long.
+        let slowdown = if extra.as_millis().is_multiple_of(3) {
+            self.network.narrow(from, to, extra / 10_000)
+        } else {
+            self.network.slow_down(from, to, extra)
+        };
         let duration = self.duration();
         self.later(duration, Undo::Hasten(from, to, slowdown));
     }

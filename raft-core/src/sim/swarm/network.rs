@@ -1,5 +1,5 @@
 //! A network of independent messages: each may be lost, delivered twice, held up and overtaken, and every directed link may be
-//! cut, slow or both.
+//! cut, slow or narrow.
 
 use std::time::Duration;
 
@@ -30,6 +30,10 @@ struct Link {
     slowdowns: u32,
     /// When the latest message arrives.
     latest: Instant,
+    /// How long each byte of entries takes while the link is narrow; zero otherwise.
+    per_byte: Duration,
+    /// When the latest append arrives that was sent while the link was narrow.
+    latest_append: Instant,
 }
 
 impl Network {
@@ -56,15 +60,34 @@ impl Network {
     pub(super) fn slow_down(&mut self, from: usize, to: usize, extra: Duration) -> u32 {
         let link = self.link(from, to);
         link.extra = extra;
+        link.per_byte = Duration::ZERO;
         link.slowdowns += 1;
         link.slowdowns
+    }
+
+    /// A slowdown in which appends queue, and take `per_byte` of their entries. Other messages overtake them.
+    pub(super) fn narrow(&mut self, from: usize, to: usize, per_byte: Duration) -> u32 {
+        let slowdown = self.slow_down(from, to, Duration::ZERO);
+        self.link(from, to).per_byte = per_byte;
+        slowdown
+    }
+
+    /// When an append with `bytes` of entries arrives, which on a wide link would arrive `at` this time.
+    pub(super) fn queue_append(&mut self, from: usize, to: usize, bytes: usize, at: Instant) -> Instant {
+        let link = self.link(from, to);
+        if link.per_byte.is_zero() {
+            return at;
+        }
+        // Later than the one before, even without entries.
+        link.latest_append = link.latest_append.max(at) + link.per_byte * (bytes as u32 + 1);
+        link.latest_append
     }
 
     /// Ends a slowdown of a link, unless a newer one has replaced it.
     pub(super) fn hasten(&mut self, from: usize, to: usize, slowdown: u32) {
         let link = self.link(from, to);
         if slowdown == link.slowdowns {
-            link.extra = Duration::ZERO;
+            (link.extra, link.per_byte) = (Duration::ZERO, Duration::ZERO);
         }
     }
 
@@ -86,7 +109,7 @@ impl Network {
     pub(super) fn heal(&mut self) {
         self.quality = Quality::GOOD;
         for link in &mut self.links {
-            (link.cuts, link.extra) = (0, Duration::ZERO);
+            (link.cuts, link.extra, link.per_byte) = (0, Duration::ZERO, Duration::ZERO);
         }
     }
 

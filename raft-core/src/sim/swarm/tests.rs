@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::client::{Answer, Ticket};
+use super::client::{Answer, Ask, Ticket};
 use super::greeting::Greeting;
 use super::mix::{Changes, Fault, Mix, Quality};
 use super::nemesis::Undo;
 use super::registers::Registers;
+use super::replica;
 use super::server::Item;
 use super::sometimes::Situation;
 use super::world::{Event, World};
@@ -106,6 +107,28 @@ fn the_others_hear_that_a_server_has_crashed_or_started() {
             assert!(world.servers[other].inbox.iter().any(is_reset), "n{} was not told", other + 1);
         }
     }
+}
+
+/// Copies of the first entry would hold up the second.
+#[test]
+fn a_narrow_link_carries_each_entry_once_and_causes_no_election() {
+    let mut world = calm(2, 0);
+    (0..2).for_each(|i| world.start(i));
+    let committed = |world: &Calm, i: usize| world.servers[i].core().map_or(0, |core| core.status().commit_index.0);
+    run_until(&mut world, |world| world.leader().is_some_and(|leader| committed(world, leader) > 0));
+    let leader = world.leader().unwrap();
+    let term = |world: &Calm| world.servers[leader].disk.live().hard_state().current_term;
+    let (first_term, begin) = (term(&world), world.now());
+    world.network.narrow(leader, 1 - leader, Duration::from_millis(1));
+    for number in 0..2 {
+        let before = committed(&world, leader);
+        let content = replica::ballast(number, 3000);
+        world.send_request(leader, Ticket { client: usize::MAX, attempt: 0 }, Ask::Propose(content));
+        run_until(&mut world, |world| committed(world, leader) > before);
+    }
+    let took = world.now().since(begin);
+    assert!((Duration::from_secs(6)..Duration::from_secs(7)).contains(&took), "{took:?}");
+    assert_eq!(term(&world), first_term);
 }
 
 /// Otherwise an overload would never go on under the next leader.

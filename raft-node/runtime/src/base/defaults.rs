@@ -14,9 +14,9 @@ const BATCH_DELAY: Duration = Duration::from_millis(1);
 
 /// Most bytes of entries in flight to one follower.
 ///
-/// A follower takes so many in the time of two syncs, which is long on a busy disk: with 1 MiB, clients that wrote large
-/// values made a fifth fewer writes. No more than the window of a stream, which is smaller, is in the network.
-pub const INFLIGHT_BYTES: usize = 4 << 20;
+/// A follower takes so many in a round trip and two syncs: 40 MB/s at 200 ms. The window of a stream is as large. On a
+/// short path, the transport lets less of it into the network.
+pub const INFLIGHT_BYTES: usize = 8 << 20;
 
 /// Most bytes of entries in one message to a follower.
 const APPEND_BYTES: usize = 256 << 10;

@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{Config, GroupId, HardState, LogIndex, NodeId};
-use raft_net::{Certificates, ClientConnection, Inbound, NetConfig, QuicTransport, TlsIdentity, Transport};
+use raft_net::{
+    BindOptions, Certificates, ClientConnection, Inbound, NetConfig, QuicTransport, TlsIdentity, Transport,
+};
 use raft_node_api::MemberInfo;
 use raft_storage::{Identity, Storage, StorageError, Store, StoreOptions};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -50,8 +52,7 @@ pub(crate) struct Start {
     pub(crate) storage: StoreOptions,
     pub(crate) applier_threads: usize,
     pub(crate) timings: bool,
-    /// Whether other nodes may connect as clients do.
-    pub(crate) forwarding: bool,
+    pub(crate) bind_options: BindOptions,
 }
 
 /// Setters that both builders have. They fill `self.start`.
@@ -108,6 +109,12 @@ macro_rules! node_settings {
             self
         }
 
+        /// The congestion control for all that this node sends. Cubic by default.
+        pub fn congestion_control(mut self, algorithm: raft_net::CongestionControl) -> Self {
+            self.start.bind_options.congestion_control = algorithm;
+            self
+        }
+
         /// Measures where the time of writes goes: see [`Timings`](crate::Timings), which are part of the [`Metrics`](crate::Metrics). Off by default.
         pub fn timings(mut self, measured: bool) -> Self {
             self.start.timings = measured;
@@ -157,7 +164,7 @@ impl Start {
     /// Prepares a node with a log on the disk, and QUIC.
     pub(crate) fn quic(self) -> Result<Prepared<Store, QuicTransport>, StartError> {
         let site = self.site()?;
-        let bind = if self.forwarding { QuicTransport::bind_with_forwarding } else { QuicTransport::bind };
+        let bind_options = self.bind_options;
         let Start { cluster, data_dir, listen, tls, renewed_tls, limits, storage: options, peers: elsewhere, .. } =
             self;
         let cluster = cluster.ok_or(StartError::Missing("identity"))?;
@@ -190,7 +197,7 @@ impl Start {
             (net.elsewhere, net.about) = (elsewhere, about);
             let room = Room { frame: limits.max_append_frame, queue: limits.append_queue_bytes };
             net.limits = limits;
-            let transport = bind(net, inbound, client_sender)?;
+            let transport = QuicTransport::bind_with(net, bind_options, inbound, client_sender)?;
             if let Some(renewed) = renewed_tls {
                 tokio::spawn(renew(transport.certificates(), renewed));
             }

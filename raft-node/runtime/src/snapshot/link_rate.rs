@@ -29,7 +29,7 @@ const SAMPLES: usize = 8;
 const APART: Duration = Duration::from_millis(4);
 /// If nothing is sent for this much longer than a round trip, any queue is gone, and earlier samples say nothing.
 const GAP: Duration = Duration::from_millis(10);
-/// Bytes in the queue of a full link, at least. An eighth of a stream's default window.
+/// Bytes in the queue of a full link, at least. An eighth of what is in flight on a short path.
 const QUEUE: f64 = 32_768.0;
 /// Least delay that is taken for a queue. The transport sends the bytes of this much time at once.
 const LEAST_DELAY: Duration = Duration::from_millis(1);

@@ -101,7 +101,16 @@ fn the_interval_of_progress_notifications_has_bounds() {
 fn who_lets_more_be_on_its_way_gets_windows_for_it() {
     let window = |more: &str| parse(&format!("{GOOD}[raft]\n{more}")).unwrap().net_limits().stream_receive_window;
     assert_eq!(window("max_inflight_bytes = 500_000"), raft_net::Limits::default().stream_receive_window);
-    assert_eq!(window("max_inflight_bytes = 8_000_000"), 8_000_000);
+    assert_eq!(window("max_inflight_bytes = 20_000_000"), 20_000_000);
+}
+
+#[test]
+fn congestion_control_is_cubic_unless_the_file_says_bbr() {
+    let with =
+        |line: &str| parse(&GOOD.replace("[peers]", &format!("{line}\n[peers]"))).map(|it| it.congestion_control);
+    assert_eq!(with(""), Ok(CongestionControl::Cubic));
+    assert_eq!(with("congestion_control = \"bbr\""), Ok(CongestionControl::Bbr));
+    assert!(with("congestion_control = \"reno\"").unwrap_err().contains("`bbr`"));
 }
 
 #[test]

@@ -1,0 +1,83 @@
+//! Long paths: who gets large windows, and which congestion control.
+
+use std::time::Duration;
+
+use quinn::Connection;
+use raft_core::NodeId;
+use raft_net::{BindOptions, ClientEndpoint, CongestionControl, Limits, QuicTransport};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use crate::relay::Relay;
+use crate::support::{Node, Pki, soon};
+
+const ONE_WAY: Duration = Duration::from_millis(10);
+
+/// Returns when the other end has granted a window for 1 MiB. It does not read any of that.
+async fn gets_a_large_window(connection: Connection) -> Connection {
+    let (mut stream, _replies) = connection.open_bi().await.unwrap();
+    stream.write_all(&vec![0; 1 << 20]).await.unwrap();
+    connection
+}
+
+#[tokio::test]
+async fn only_so_many_distant_clients_have_large_windows_at_a_time() {
+    let pki = Pki::new();
+    let mut node = Node::start(pki.config(1));
+    let identity = pki.identity(&pki.client("alice"));
+    let (mut kept, mut writers) = (Vec::new(), JoinSet::new());
+    for _ in 0..17 {
+        let relay = Relay::start(node.address, ONE_WAY, Duration::ZERO).await;
+        let endpoint = ClientEndpoint::new(&identity, Limits::default()).unwrap();
+        writers.spawn(gets_a_large_window(endpoint.connect(NodeId(1), &relay.address.to_string()).await.unwrap()));
+        kept.push((relay, endpoint, soon("client", node.clients.recv()).await.unwrap()));
+    }
+    let mut widened = Vec::new();
+    for _ in 0..16 {
+        widened.push(soon("a large window", writers.join_next()).await.unwrap().unwrap());
+    }
+    let last = tokio::time::timeout(Duration::from_millis(500), writers.join_next()).await;
+    assert!(last.is_err(), "memory grows with the number of clients");
+    widened[0].close(0u32.into(), b"");
+    soon("the window of the one that has left", writers.join_next()).await.unwrap().unwrap();
+}
+
+/// They would wait in the queue of a narrow link, and heartbeats behind them.
+#[tokio::test]
+async fn on_a_short_path_few_bytes_are_in_flight_however_large_the_windows() {
+    let pki = Pki::new();
+    let mut node = Node::start(pki.config(1));
+    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+    let dialled = endpoint.connect(NodeId(1), &node.address.to_string()).await.unwrap();
+    let accepted = soon("client", node.clients.recv()).await.unwrap().connection;
+    let replies = async {
+        let mut stream = accepted.open_uni().await.unwrap();
+        stream.write_all(&vec![0; 16 << 20]).await.unwrap();
+    };
+    let read = async { dialled.accept_uni().await.unwrap().read_to_end(usize::MAX).await.unwrap() };
+    soon("the replies", async { tokio::join!(replies, read) }).await;
+    // The shortest round trip is no longer than the usual one.
+    let path = accepted.stats().path;
+    let for_delay = f64::from(8 << 20) * path.rtt.div_duration_f64(Duration::from_millis(64));
+    assert!(path.cwnd <= (256 << 10) + for_delay as u64, "{path:?}");
+}
+
+#[tokio::test]
+async fn each_end_sends_with_its_own_congestion_control() {
+    use CongestionControl::{Bbr, Cubic};
+    // Only Cubic has a threshold for its slow start.
+    let used = |end: &Connection| if end.congestion_state().metrics().ssthresh.is_some() { Cubic } else { Bbr };
+    let pki = Pki::new();
+    for (of_node, of_client) in [(Bbr, Cubic), (Cubic, Bbr)] {
+        let mut options = BindOptions::default();
+        options.congestion_control = of_node;
+        let (inbound, _inbox) = mpsc::channel(16);
+        let (client_sender, mut clients) = mpsc::channel(16);
+        let node = QuicTransport::bind_with(pki.config(1), options, inbound, client_sender).unwrap();
+        let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+        let endpoint = endpoint.with_congestion_control(of_client);
+        let dialled = endpoint.connect(NodeId(1), &node.local_addr().unwrap().to_string()).await.unwrap();
+        let accepted = soon("client", clients.recv()).await.unwrap();
+        assert_eq!((used(&accepted.connection), used(&dialled)), (of_node, of_client));
+    }
+}

@@ -1,0 +1,74 @@
+//! A long or narrow path to a node.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft_net::Transport;
+use tokio::net::UdpSocket;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use crate::support::Node;
+
+/// Passes packets between a node and the one that dials it, until it is dropped. Its queue has no limit.
+pub(crate) struct Relay {
+    /// To be dialled in place of the node.
+    pub(crate) address: SocketAddr,
+    _tasks: JoinSet<()>,
+}
+
+impl Relay {
+    /// Each packet takes `one_way`. Those to the `node` also queue, and take `per_byte`.
+    pub(crate) async fn start(node: SocketAddr, one_way: Duration, per_byte: Duration) -> Relay {
+        let socket = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
+        let address = socket.local_addr().unwrap();
+        let mut tasks = JoinSet::new();
+        let [to_node, from_node] = [(); 2].map(|()| {
+            let (queue, queued) = mpsc::unbounded_channel();
+            tasks.spawn(deliver(socket.clone(), queued));
+            queue
+        });
+        tasks.spawn(async move {
+            let (mut buffer, mut dialler, mut free_at) = (vec![0; 1 << 16], None, Instant::now());
+            while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
+                let bytes = buffer[..length].to_vec();
+                if from != node {
+                    dialler = Some(from);
+                    free_at = free_at.max(Instant::now()) + per_byte * length as u32;
+                    let _ = to_node.send(Packet { due: free_at + one_way, to: node, bytes });
+                } else if let Some(to) = dialler {
+                    let _ = from_node.send(Packet { due: Instant::now() + one_way, to, bytes });
+                }
+            }
+        });
+        Relay { address, _tasks: tasks }
+    }
+
+    /// Connects two nodes through a relay. `one` must have the lower id, and so dials.
+    pub(crate) async fn between(one: &mut Node, two: &mut Node, one_way: Duration, per_byte: Duration) -> Relay {
+        let relay = Relay::start(two.address, one_way, per_byte).await;
+        two.transport.set_peers(&[(one.id, one.address.to_string())].into());
+        one.transport.set_peers(&[(two.id, relay.address.to_string())].into());
+        one.link_reset(two.id).await;
+        two.link_reset(one.id).await;
+        relay
+    }
+}
+
+struct Packet {
+    due: Instant,
+    to: SocketAddr,
+    bytes: Vec<u8>,
+}
+
+async fn deliver(socket: Arc<UdpSocket>, mut queued: mpsc::UnboundedReceiver<Packet>) {
+    while let Some(Packet { due, to, bytes }) = queued.recv().await {
+        if due > Instant::now() {
+            sleep_until(due).await;
+        }
+        // A packet that cannot be sent is lost.
+        let _ = socket.send_to(&bytes, to).await;
+    }
+}
