@@ -343,7 +343,7 @@ impl Raft {
         let exact = exact && !(self.last_to_send(from)..last).contains(&matched);
         let Some(progress) = self.progress_mut(from).filter(|progress| progress.epoch == reject.epoch) else { return };
         progress.contact.answered(now);
-        if !progress.inflight.is_current_rejection(reject.seq) {
+        if !progress.is_current_rejection(reject.seq) {
             return;
         }
         let has_lost = progress.contradicts_ack(reject.seq, reject.last_index);

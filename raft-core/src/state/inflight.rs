@@ -88,6 +88,11 @@ impl Inflight {
         seq >= self.rewound_at && self.appends.iter().any(|sent| sent.seq == seq)
     }
 
+    /// Whether append `seq` was sent since `next_index` was last reset.
+    pub(crate) fn is_since_rewind(&self, seq: u64) -> bool {
+        (self.rewound_at..self.seq).contains(&seq)
+    }
+
     pub(crate) fn push(&mut self, append: Append) {
         self.seq = append.seq + 1;
         self.bytes += append.bytes;
@@ -113,8 +118,14 @@ impl Inflight {
 
     /// Gives up all appends. Their rejections are stale from now on.
     pub(crate) fn rewind(&mut self) {
+        self.clear();
+        self.rewound_at = self.seq;
+    }
+
+    /// Gives up all appends.
+    pub(crate) fn clear(&mut self) {
         self.appends.clear();
-        (self.bytes, self.rewound_at) = (0, self.seq);
+        self.bytes = 0;
     }
 
     /// See [`Raft::forget_time`](crate::Raft::forget_time).

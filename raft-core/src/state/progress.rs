@@ -300,6 +300,12 @@ impl Progress {
             .any(|sent| sent.seq == seq && (sent.prev <= sent.matched || last_index < sent.matched))
     }
 
+    /// Whether a rejection of append `seq` is still relevant. Each copy of a probe counts: behind the entries of other
+    /// groups, all answers may take longer than the timeout.
+    pub(crate) fn is_current_rejection(&self, seq: u64) -> bool {
+        if self.probing { self.inflight.is_since_rewind(seq) } else { self.inflight.is_current_rejection(seq) }
+    }
+
     /// Handles a rejected append: resumes after `matched`, as [`rewind`](Self::rewind) does.
     ///
     /// Unless it was a probe, an append before it was lost or overtaken, and all that were sent since are wasted, too.
@@ -314,9 +320,13 @@ impl Progress {
     /// Resumes sending after `matched`: at full speed if the logs are known to match up to there (`exact`), otherwise
     /// with a probe.
     pub(crate) fn rewind(&mut self, matched: LogIndex, exact: bool) {
+        self.inflight.rewind();
+        self.resume_after(matched, exact);
+    }
+
+    fn resume_after(&mut self, matched: LogIndex, exact: bool) {
         self.next_index = matched.max(self.match_index).next();
         (self.probing, self.unheeded) = (!exact, false);
-        self.inflight.rewind();
         (self.catch_up.fetch, self.thrift.deferral, self.thrift.was_deferred) = (None, None, false);
         self.told_commit = LogIndex::ZERO;
         self.catch_up.throttle.lost();
@@ -353,7 +363,12 @@ impl Progress {
             } else {
                 (self.arrivals.received, false)
             };
-            self.rewind(from, false);
+            if self.probing {
+                self.inflight.clear();
+            } else {
+                self.inflight.rewind();
+            }
+            self.resume_after(from, false);
             self.unheeded = only_asks;
         }
     }

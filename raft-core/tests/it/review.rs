@@ -230,7 +230,9 @@ fn an_append_is_not_repeated_while_it_may_be_on_its_way() {
     let behind_it = append.prev_log.index.next();
     assert!(probes.iter().all(|probe| probe.entries.is_empty() && probe.prev_log.index == behind_it), "{probes:?}");
 
-    let probe = probes.last().unwrap();
+    // Its answer has taken longer than the timeout.
+    assert!(probes.len() > 1);
+    let probe = probes.first().unwrap();
     let reject = raft_core::AppendReject {
         epoch: probe.epoch,
         seq: probe.seq,

@@ -114,7 +114,7 @@ fn the_others_hear_that_a_server_has_crashed_or_started() {
 fn a_narrow_link_carries_each_entry_once_and_causes_no_election() {
     let mut world = calm(2, 0);
     (0..2).for_each(|i| world.start(i));
-    let committed = |world: &Calm, i: usize| world.servers[i].core().map_or(0, |core| core.status().commit_index.0);
+    let committed = |world: &Calm, i: usize| world.servers[i].raft().map_or(0, |core| core.status().commit_index.0);
     run_until(&mut world, |world| world.leader().is_some_and(|leader| committed(world, leader) > 0));
     let leader = world.leader().unwrap();
     let term = |world: &Calm| world.servers[leader].disk.live().hard_state().current_term;
