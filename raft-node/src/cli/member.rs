@@ -202,6 +202,7 @@ async fn list(args: &ClientArgs, client: &Client) -> Result<Done> {
 /// that of the cluster.
 fn refusal(id: NodeId, found: Option<&NodeStatus>, newest: &NodeStatus) -> Option<String> {
     let verdict = found.map(|found| judge(found, Known::from_status(newest, id)));
+    let is_led = found.is_some_and(|found| found.leader.is_some() && found.leader == newest.leader);
     Some(match (verdict, newest.members.get(&id)) {
         (Some(Ok(Verdict::Successor)), Some(member)) => format!(
             "the node that answers has another data directory than node {id}, which is a member ({}): \
@@ -215,6 +216,13 @@ fn refusal(id: NodeId, found: Option<&NodeStatus>, newest: &NodeStatus) -> Optio
              and start it with an empty directory and --join",
             member.role
         ),
+        // A script that waits for success must not take this for a voter that works.
+        (Some(Ok(Verdict::Member)), Some(member)) if !member.is_learner() && !is_led => {
+            format!(
+                "node {id} is a member already: {}. But it does not follow the leader: see `raft-node status`",
+                member.role
+            )
+        }
         (Some(Err(obstacle @ Obstacle::TooOld { .. })), _) => format!("node {id} {obstacle}"),
         (Some(Err(obstacle)), _) => format!("node {id} {obstacle}: start it again with an empty directory and --join"),
         (Some(Ok(_)) | None, _) => return None,

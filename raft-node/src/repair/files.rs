@@ -125,7 +125,7 @@ mod tests {
             fs::create_dir(dir.join(&folder)).unwrap();
             fs::rename(dir.join("log"), dir.join(&folder).join("log")).unwrap();
             set_aside(dir, &folder).unwrap();
-            assert_eq!(bytes(dir), repairs * 15);
+            assert_eq!(bytes(dir), repairs * 5 * layout::folders().count() as u64);
         }
         assert!(dir.join("node.toml").exists());
         fill(dir);

@@ -259,3 +259,13 @@ fn an_application_that_forgets_its_records_fails_the_conformance_test() {
         assert!(message.contains(complaint), "{fault:?}: {message}");
     }
 }
+
+/// It would read the records while the first node is still applying, and so apply those commands again.
+#[tokio::test]
+async fn a_second_node_in_the_same_directory_does_not_open_the_database() {
+    let site = Site::new(1);
+    let _first = site.place(builder(), 1, &[1]).start().await.unwrap();
+    let second = Replica::on_disk(|_: &Path| Err::<Bank, _>("it was opened".into()));
+    let error = site.place(second, 1, &[1]).start().await.map(drop).unwrap_err().to_string();
+    assert!(error.contains("in use"), "{error}");
+}

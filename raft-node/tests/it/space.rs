@@ -118,6 +118,7 @@ async fn puts_are_refused_in_time_and_return_when_keys_are_deleted() {
 async fn a_leader_with_room_does_not_fill_the_disks_of_a_majority() {
     let mut cluster = prepare();
     let client = start(&mut cluster, [2048, 48, 48]).await;
+    cluster.lead(&client, NodeId(1)).await;
     let (_, why) = fill(&client, 1_000_000).await;
     assert!(why.contains("nearly full at node"), "{why}");
     all_run(&client).await;
