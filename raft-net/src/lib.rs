@@ -104,9 +104,9 @@ pub use quic::reports::Reports;
 pub use text::harmless;
 pub use tls::explain::explain;
 pub use tls::identity::{ALPN_CLIENT, ALPN_NODE, TlsError, TlsIdentity};
-// For `raft-node --version`.
+// For the program `raft-node`.
 #[doc(hidden)]
-pub use tls::identity::{ALPN_FORWARD, ALPN_NEWEST};
+pub use tls::identity::{ALPN_FORWARD, Protocol};
 pub use tls::names::{CertifiedName, NameError, PeerIdentity};
 pub use tls::pki;
 #[doc(hidden)]

@@ -2,7 +2,8 @@
 //!
 //! Stream priorities do not help in the queue of a narrow link: a heartbeat waits there behind all that is in flight.
 //! Cubic fills such a queue until it overflows, and flow control windows that suit a long path do not prevent that on a
-//! short one. So the congestion window is limited in proportion to the path's shortest round trip.
+//! short one. So the congestion window is limited in proportion to the path's shortest round trip, and stops
+//! growing at a fixed delay in a queue.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -15,6 +16,8 @@ use quinn_proto::RttEstimator;
 const LAN_WINDOW: u64 = 256 << 10;
 /// Each such time in the shortest round trip raises the limit by a stream's window. By default that is 1 Gbit/s.
 const ROUND_TRIP_PER_WINDOW: Duration = Duration::from_millis(64);
+/// The window does not grow while packets wait for so long in a queue.
+const LONGEST_QUEUE: Duration = Duration::from_millis(50);
 /// Slow start goes on until the window is this many times the bytes in flight.
 ///
 /// quinn spreads a window over most of a round trip, so an entry that just fits would take nearly two. By itself it
@@ -69,11 +72,13 @@ struct Limited {
 impl Limited {
     /// Whether an acknowledgement must not widen the window. Beyond the limit it never does, or a loss would take
     /// nothing off the window that is in force.
-    fn is_wide_enough(&self, app_limited: bool) -> bool {
+    fn is_wide_enough(&self, app_limited: bool, rtt: &RttEstimator) -> bool {
+        // BBR has no slow start. It would take this for a reason to ignore what it measures.
+        let Some(threshold) = self.inner.metrics().ssthresh else { return app_limited };
         let window = self.inner.window();
-        let is_slow_start = self.inner.metrics().ssthresh.is_some_and(|threshold| window < threshold);
-        let lacks_headroom = is_slow_start && window < self.in_flight.saturating_mul(HEADROOM);
-        window >= self.limit || app_limited && !lacks_headroom
+        let lacks_headroom = window < threshold && window < self.in_flight.saturating_mul(HEADROOM);
+        let is_queued = window >= LAN_WINDOW && rtt.get().saturating_sub(rtt.min()) > LONGEST_QUEUE;
+        window >= self.limit || is_queued || app_limited && !lacks_headroom
     }
 }
 
@@ -85,7 +90,7 @@ impl Controller for Limited {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
         let for_delay = f64::from(self.stream_window) * rtt.min().div_duration_f64(ROUND_TRIP_PER_WINDOW);
         self.limit = LAN_WINDOW.saturating_add(for_delay as u64);
-        self.inner.on_ack(now, sent, bytes, self.is_wide_enough(app_limited), rtt);
+        self.inner.on_ack(now, sent, bytes, self.is_wide_enough(app_limited, rtt), rtt);
     }
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, largest_acked: Option<u64>) {

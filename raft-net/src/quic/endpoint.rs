@@ -26,7 +26,7 @@ use crate::quic::refusal::{Refusal, Seldom, TurnedAway};
 use crate::quic::reports::Reports;
 use crate::quic::{mtu, session, socket, transfer};
 use crate::tls::explain::explain;
-use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, ALPN_NEWEST, ALPN_NODE, TlsIdentity};
+use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, ALPN_NODE, Protocol, TlsIdentity};
 use crate::tls::names::{CertifiedName, PeerIdentity};
 use crate::transport::{Inbound, Transport};
 use crate::wire::close::CloseCode;
@@ -76,8 +76,8 @@ pub(crate) struct Shared {
     options: BindOptions,
     /// Permits for the [`WIDE_CLIENTS`].
     wide_clients: Semaphore,
-    /// Whether peers must speak [`ALPN_NEWEST`].
-    pub(crate) requires_newest: AtomicBool,
+    /// The oldest protocol that peers may speak.
+    pub(crate) least_protocol: Mutex<Protocol>,
     clients: mpsc::Sender<ClientConnection>,
     pub(crate) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     handshakes: AtomicUsize,
@@ -143,12 +143,15 @@ impl Shared {
         code.close(connection, detail);
     }
 
-    /// Refuses a peer that lacks the newest protocol, if that is required. Returns whether it has done so.
+    /// Refuses a peer whose protocol is too old. Returns whether it has done so.
     pub(crate) fn refuses_older(&self, peer: NodeId, connection: &Connection) -> bool {
-        let refuses = self.requires_newest.load(Ordering::Relaxed) && !speaks_newest(connection);
+        let least = *self.least_protocol.lock();
+        let refuses = !speaks(connection, least);
         if refuses {
-            let detail =
-                format!("node {peer} is too old for this cluster, which needs the protocol raft/9: upgrade it");
+            let detail = format!(
+                "node {peer} is too old for this cluster, which needs the protocol {}: upgrade it",
+                least.name()
+            );
             self.reject_node(connection, (&self.cluster, peer), Reject::WrongRole, CloseCode::WrongRole, &detail);
         }
         refuses
@@ -291,7 +294,7 @@ impl QuicTransport {
             accepting: Mutex::new(server),
             options,
             wide_clients: Semaphore::new(WIDE_CLIENTS),
-            requires_newest: AtomicBool::new(false),
+            least_protocol: Mutex::new(Protocol::Raft8),
             sending: Semaphore::new(limits.max_snapshots),
             receiving: Semaphore::new(limits.max_snapshots),
             receiver: Mutex::new(None),
@@ -569,8 +572,9 @@ fn protocol(connection: &Connection) -> Vec<u8> {
     data.and_then(|data| data.protocol).unwrap_or_default()
 }
 
-pub(crate) fn speaks_newest(connection: &Connection) -> bool {
-    protocol(connection) == ALPN_NEWEST
+/// Whether a peer speaks this protocol, or a newer one.
+pub(crate) fn speaks(connection: &Connection, least: Protocol) -> bool {
+    Protocol::named(&protocol(connection)) >= Some(least)
 }
 
 /// Decides who may use the connection, by certificate and protocol, before anything is read. The handshake has only proved that our CA signed the dialler's certificate.
@@ -582,7 +586,7 @@ fn admit(shared: &Shared, connection: &Connection) -> Result<Admitted, (Reject, 
         return Err((Reject::WrongCluster, CloseCode::WrongCluster, detail));
     }
     match (alpn.as_slice(), name.identity) {
-        (ALPN_NODE | ALPN_NEWEST, PeerIdentity::Node(id)) => match shared.links.lock().get(&id) {
+        (alpn, PeerIdentity::Node(id)) if Protocol::named(alpn).is_some() => match shared.links.lock().get(&id) {
             Some(link) if id < shared.node => {
                 link.see_at(origin(connection));
                 Ok(Admitted::Peer(link.clone()))
@@ -658,13 +662,19 @@ async fn serve_client(shared: &Shared, connection: Connection, name: String) {
 /// Gives a distant client large windows, as soon as it can be one of the [`WIDE_CLIENTS`]. A node that forwards need not
 /// wait, since nodes are few. Never returns.
 async fn widen_if_distant(shared: &Shared, connection: &Connection, is_node: bool) {
-    let mut _permit = None;
-    if connection.rtt() >= DISTANT {
-        if !is_node {
+    let mut permit = None;
+    if connection.min_rtt() >= DISTANT && !is_node {
+        // At a busy node, the handshake of a near client takes long, too. Later packets tell.
+        tokio::time::sleep(2 * connection.min_rtt()).await;
+        if connection.min_rtt() >= DISTANT {
             // The semaphore is never closed.
-            _permit = shared.wide_clients.acquire().await.ok();
+            permit = shared.wide_clients.acquire().await.ok();
         }
+    }
+    if connection.min_rtt() >= DISTANT {
         shared.limits.widen_for_client(connection);
+    } else {
+        drop(permit);
     }
     std::future::pending::<()>().await;
 }

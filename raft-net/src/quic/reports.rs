@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
@@ -14,7 +13,8 @@ use parking_lot::Mutex;
 use quinn::Connection;
 use raft_core::NodeId;
 
-use crate::quic::endpoint::{Shared, speaks_newest};
+use crate::quic::endpoint::{Shared, speaks};
+use crate::tls::identity::Protocol;
 
 /// Bytes of reports that a connection keeps in each direction. The oldest are dropped.
 pub(crate) const BUFFER: usize = 8 << 10;
@@ -69,15 +69,32 @@ impl Reports {
 
     /// The peers that are connected, and speak `raft/9`. Nodes of version 0.1.0 speak only `raft/8`.
     pub fn upgraded_peers(&self) -> BTreeSet<NodeId> {
+        self.peers_speaking(Protocol::Raft9)
+    }
+
+    /// The same for any protocol.
+    #[doc(hidden)]
+    pub fn peers_speaking(&self, protocol: Protocol) -> BTreeSet<NodeId> {
         let connected = self.shared.upgrade().map(|shared| connected(&shared)).unwrap_or_default();
-        connected.into_iter().filter(|(_, connection)| speaks_newest(connection)).map(|(peer, _)| peer).collect()
+        connected.into_iter().filter(|(_, connection)| speaks(connection, protocol)).map(|(peer, _)| peer).collect()
     }
 
     /// Refuses peers that do not speak `raft/9`, until the node stops, and cuts off those that are connected. For a
     /// state machine that is about to get commands which they would misunderstand.
     pub fn require_upgraded_peers(&self) {
+        self.require(Protocol::Raft9);
+    }
+
+    /// The same for any protocol.
+    #[doc(hidden)]
+    pub fn require(&self, protocol: Protocol) {
         let Some(shared) = self.shared.upgrade() else { return };
-        shared.requires_newest.store(true, Ordering::Relaxed);
+        let mut least = shared.least_protocol.lock();
+        if protocol <= *least {
+            return;
+        }
+        *least = protocol;
+        drop(least);
         for (peer, connection) in connected(&shared) {
             shared.refuses_older(peer, &connection);
         }

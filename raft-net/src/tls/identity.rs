@@ -27,9 +27,42 @@ use crate::tls::pem::Source;
 /// The number is the version of the wire format and of its meaning: nodes with the same number may run side by side,
 /// whatever else is new in one of them.
 pub const ALPN_NODE: &[u8] = b"raft/8";
-/// ALPN protocol between nodes that also know the commands of the key-value store's history. It has the format of
-/// [`ALPN_NODE`]. Nodes speak both, and prefer this one.
-pub const ALPN_NEWEST: &[u8] = b"raft/9";
+
+/// The protocols between nodes, the oldest first. All have the format of [`ALPN_NODE`], and tell which commands of the
+/// key-value store a build knows. Nodes speak all of them, and prefer the newest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Protocol {
+    /// [`ALPN_NODE`].
+    Raft8,
+    /// With those of history.
+    Raft9,
+    /// With those of the store's format 4. And an AppendEntries without entries stays behind those with entries.
+    Raft10,
+}
+
+impl Protocol {
+    /// In the order of preference.
+    pub const ALL: [Protocol; 3] = [Protocol::Raft10, Protocol::Raft9, Protocol::Raft8];
+
+    /// Its name in ALPN.
+    pub fn name(self) -> &'static str {
+        match self {
+            Protocol::Raft8 => "raft/8",
+            Protocol::Raft9 => "raft/9",
+            Protocol::Raft10 => "raft/10",
+        }
+    }
+
+    pub(crate) fn named(alpn: &[u8]) -> Option<Protocol> {
+        Protocol::ALL.into_iter().find(|protocol| protocol.name().as_bytes() == alpn)
+    }
+
+    fn offer() -> Vec<Vec<u8>> {
+        Protocol::ALL.map(|protocol| protocol.name().into()).into()
+    }
+}
+
 /// ALPN protocol between clients and nodes. The number is the version of its format.
 pub const ALPN_CLIENT: &[u8] = b"raft-client/2";
 /// ALPN protocol in which a node forwards requests to another. It has the format of [`ALPN_CLIENT`].
@@ -252,7 +285,8 @@ impl TlsIdentity {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(self.verifier()?)
             .with_single_cert(self.chain.clone(), self.key.clone_key())?;
-        config.alpn_protocols = vec![ALPN_NEWEST.to_vec(), ALPN_NODE.to_vec(), ALPN_CLIENT.to_vec()];
+        config.alpn_protocols = Protocol::offer();
+        config.alpn_protocols.push(ALPN_CLIENT.to_vec());
         config.alpn_protocols.extend(forwarding.then(|| ALPN_FORWARD.to_vec()));
         config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -265,8 +299,7 @@ impl TlsIdentity {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(self.roots.clone())
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())?;
-        config.alpn_protocols.extend((alpn == ALPN_NODE).then(|| ALPN_NEWEST.to_vec()));
-        config.alpn_protocols.push(alpn.to_vec());
+        config.alpn_protocols = if alpn == ALPN_NODE { Protocol::offer() } else { vec![alpn.to_vec()] };
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_early_data = false;
         config.try_into().map_err(|_| no_initial_suite())

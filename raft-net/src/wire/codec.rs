@@ -44,7 +44,7 @@ pub(crate) const MAX_ABOUT: usize = 448;
 pub enum Channel {
     /// Everything but entries: votes, heartbeats, all replies. Goes ahead of everything else.
     Control,
-    /// AppendEntries that carry entries.
+    /// AppendEntries that carry entries. Between nodes that speak `raft/10`, all of them.
     Append,
 }
 
@@ -55,6 +55,11 @@ impl Channel {
             Message::AppendEntries(append) if !append.entries.is_empty() => Channel::Append,
             _ => Channel::Control,
         }
+    }
+
+    /// Whether a message may travel on this channel. An AppendEntries without entries may take either.
+    pub(crate) fn carries(self, message: &Message) -> bool {
+        Channel::of(message) == self || self == Channel::Append && matches!(message, Message::AppendEntries(_))
     }
 
     /// A small number, for arrays.

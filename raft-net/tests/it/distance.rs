@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use quinn::Connection;
-use raft_core::NodeId;
+use raft_core::{Entries, Message, NodeId};
 use raft_net::{BindOptions, ClientEndpoint, CongestionControl, Limits, QuicTransport};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::relay::Relay;
-use crate::support::{Node, Pki, soon};
+use crate::support::{Node, Pki, append, cluster, soon};
 
 const ONE_WAY: Duration = Duration::from_millis(10);
 
@@ -80,4 +80,18 @@ async fn each_end_sends_with_its_own_congestion_control() {
         let accepted = soon("client", clients.recv()).await.unwrap();
         assert_eq!((used(&accepted.connection), used(&dialled)), (of_node, of_client));
     }
+}
+
+/// It would be rejected, and the leader would send the entries again.
+#[tokio::test]
+async fn a_probe_does_not_overtake_the_entries_before_it() {
+    let pki = Pki::new();
+    let mut nodes = cluster(&pki, 2).await;
+    let mut probe = append(1, 2, 2, 1);
+    if let Message::AppendEntries(append) = &mut probe.body {
+        append.entries = Entries::default();
+    }
+    let sent = [append(1, 2, 1, 1 << 20), probe];
+    sent.iter().for_each(|message| nodes[0].send(message.clone()));
+    assert!(nodes[1].messages(2).await == sent);
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{self, Client};
-use raft_node::kv::bump_snapshot;
-use raft_node::kv::history::Phase;
+use raft_node::kv::convert_snapshot;
+use raft_node::kv::history::{Phase, new_cluster_id};
 use raft_node::repair::Repair;
 use raft_node::{Backup, Consistency};
 use serde_json::json;
@@ -126,10 +126,10 @@ pub(super) fn restore(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) 
     let stored = store.monitor().progress();
     let node = offline::node(&config, store)?;
     let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
-    let restored = Progress::new(args.node.json).of_reading(&steps, || match bump.by {
-        // The node's first snapshot has the new revision. So no start, and no node that joins, sees the old one.
-        Some(by) => node.restore_with(&args.file, |data, out| bump_snapshot(data, out, by)),
-        None => node.restore(&args.file),
+    // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.
+    let cluster_id = new_cluster_id();
+    let restored = Progress::new(args.node.json).of_reading(&steps, || {
+        node.restore_with(&args.file, |data, out| convert_snapshot(data, out, cluster_id, bump.by))
     });
     let backup = restored.map_err(|error| offline::explain(id, error))?;
     Repair::forget(&config.data_dir, &config.cluster, id).context("cannot give up the repair that was under way")?;

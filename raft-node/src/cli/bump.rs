@@ -2,10 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use raft_core::EntryKind;
-use raft_node::Survivor;
-use raft_node::kv::history::{self, Command, Phase};
-use raft_storage::StorageError;
+use raft_node::kv::history::{self, Command};
 use serde_json::json;
 
 use super::{OfflineArgs, output};
@@ -39,19 +36,4 @@ pub(super) fn commands(mut by: i64) -> Vec<Bytes> {
         by -= i64::from(step);
     }
     commands
-}
-
-/// Whether history is on at the end of a survivor's log. Its store has come as far as `stored`.
-pub(super) fn has_history(stored: Phase, survivor: &Survivor) -> Result<bool, StorageError> {
-    if stored == Phase::On {
-        return Ok(true);
-    }
-    for entries in survivor.unapplied() {
-        let entries = entries?;
-        let mut commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
-        if commands.any(|entry| matches!(history::decode(entry.payload), Ok(Command::Enable { .. }))) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }

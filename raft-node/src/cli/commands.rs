@@ -44,7 +44,7 @@ pub(super) fn put(args: &PutArgs) -> Result<Done> {
 async fn put_with_lease(client: &Client, put: Put, ttl: i64) -> Result<u64> {
     let lease = new_lease_id();
     let put = Command::Put(Put { lease, ..put });
-    put.check()?;
+    put.check(raft_node::kv::history::MAX_OPERATIONS)?;
     history::write::<i64>(client, &Command::Grant { lease, ttl }).await?;
     Ok(history::write::<TxnReply>(client, &put).await?.0.cast_unsigned())
 }

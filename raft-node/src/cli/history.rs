@@ -17,7 +17,11 @@ use super::{ClientArgs, Done, commands, output};
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 /// How long the switch may take at least. It needs a few rounds through all members.
 const SWITCH_WITHIN: Duration = Duration::from_secs(30);
-const TOO_OLD: &str = "a node runs a version without history: upgrade all nodes";
+
+/// A node does not know a command or a query.
+#[derive(Debug, thiserror::Error)]
+#[error("a node runs a version without history: upgrade all nodes")]
+pub(super) struct TooOld;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum HistoryCommand {
@@ -98,12 +102,15 @@ async fn enable(client: &Client) -> Result<()> {
     if state(client).await?.phase == Phase::Off {
         write::<()>(client, &Command::Prepare).await?;
     }
-    // The leader does the rest.
+    wait_until_on(client, "history is switched on", async || Ok(state(client).await?.phase)).await
+}
+
+/// Waits while the leader does the rest of a switch. `what` will be so afterwards.
+pub(super) async fn wait_until_on(client: &Client, what: &str, phase: impl AsyncFn() -> Result<Phase>) -> Result<()> {
     let end = Instant::now() + client.timeout().max(SWITCH_WITHIN);
-    while state(client).await?.phase != Phase::On {
+    while phase().await? != Phase::On {
         if Instant::now() > end {
-            let why = "history is switched on as soon as all members are up to date; `raft-node status` shows them"
-                .to_owned();
+            let why = format!("{what} as soon as all members are up to date; `raft-node status` shows them");
             return Err(client::Error::OutcomeUnknown { why }.into());
         }
         tokio::time::sleep(PAUSE).await;
@@ -117,9 +124,9 @@ pub(super) async fn state(client: &Client) -> Result<State> {
 
 /// Returns the revision after the command, and its reply.
 pub(super) async fn write<T: DeserializeOwned>(client: &Client, command: &Command) -> Result<(i64, T)> {
-    command.check()?;
+    command.check(history::MAX_OPERATIONS)?;
     match client.write(history::encode(command)).await {
-        Err(client::Error::BadRequest(why)) if why == history::Failure::Malformed.to_string() => bail!(TOO_OLD),
+        Err(client::Error::BadRequest(why)) if why == history::Failure::Malformed.to_string() => bail!(TooOld),
         reply => decode(&reply?),
     }
 }
@@ -131,10 +138,13 @@ pub(super) async fn read<T: DeserializeOwned>(client: &Client, query: &Query) ->
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(i64, T)> {
     if !history::is_marked(bytes) {
-        bail!(TOO_OLD);
+        bail!(TooOld);
     }
     let response: Response<T> = history::decode(bytes)?;
-    Ok((response.revision, response.result?))
+    match response.result {
+        Err(history::Failure::Malformed) => bail!(TooOld),
+        result => Ok((response.revision, result?)),
+    }
 }
 
 /// Whether a command that waits should try again after this error: the cluster may be back in a moment.

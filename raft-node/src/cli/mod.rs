@@ -24,6 +24,7 @@ mod signals;
 mod stale;
 mod status;
 mod templates;
+mod upgrade;
 mod verify;
 mod watch;
 
@@ -36,7 +37,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use raft_net::{ALPN_CLIENT, ALPN_FORWARD, ALPN_NEWEST, ALPN_NODE};
+use raft_net::{ALPN_CLIENT, ALPN_FORWARD, Protocol};
 use raft_node::client;
 use raft_node::config::flags::parse_listen_address;
 use raft_node::config::{EngineName, LogFormat};
@@ -63,7 +64,8 @@ Exit codes:
 /// Version and protocols. Nodes with the same protocols understand each other, even if their versions differ: see the
 /// test `the_key_value_store_does_what_it_did`.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
-    let protocols = [ALPN_NEWEST, ALPN_NODE, ALPN_CLIENT, ALPN_FORWARD].map(String::from_utf8_lossy).join(", ");
+    let between_nodes = Protocol::ALL.map(Protocol::name).join(", ");
+    let protocols = [between_nodes.as_bytes(), ALPN_CLIENT, ALPN_FORWARD].map(String::from_utf8_lossy).join(", ");
     // Set by `cargo xtask pgo`.
     let build = option_env!("RAFT_NODE_BUILD").map(|kind| format!(", {kind}")).unwrap_or_default();
     format!("{} (protocols {protocols}){build}", env!("CARGO_PKG_VERSION"))
@@ -121,6 +123,9 @@ enum Command {
     /// Show, switch on or compact the history of the keys, which watches, locks and etcd's API need
     #[command(subcommand)]
     History(history::HistoryCommand),
+    /// Finish an upgrade from version 0.1.0
+    #[command(subcommand)]
+    Upgrade(upgrade::UpgradeCommand),
     /// Show what each node knows of itself
     Status(StatusArgs),
     /// Compare the stores of all members at one index; fails unless all agree
@@ -503,6 +508,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Watch(args) => watch::run(&args),
         Command::Lock(args) => lock::run(&args),
         Command::History(command) => history::run(&command),
+        Command::Upgrade(command) => upgrade::run(&command),
         #[cfg(feature = "etcd")]
         Command::Import(args) => import::run(&args),
         Command::Status(args) => status::run(&args.client, args.timings),
@@ -579,6 +585,7 @@ impl Command {
             | Command::Verify(verify::VerifyArgs { client, .. })
             | Command::Status(StatusArgs { client, .. }) => Some(client),
             Command::History(command) => Some(command.client()),
+            Command::Upgrade(command) => Some(command.client()),
             _ => None,
         }
     }
@@ -600,7 +607,8 @@ mod tests {
     fn the_version_names_all_protocols() {
         let printed = Cli::try_parse_from(["raft-node", "--version"]).unwrap_err().to_string();
         let version = env!("CARGO_PKG_VERSION");
-        let expected = format!("raft-node {version} (protocols raft/9, raft/8, raft-client/2, raft-forward/1)");
+        let expected =
+            format!("raft-node {version} (protocols raft/10, raft/9, raft/8, raft-client/2, raft-forward/1)");
         assert!(printed.starts_with(&expected), "{printed}");
     }
 

@@ -1,12 +1,14 @@
 //! `raft-node recover`: one node goes on alone when a majority of the others is lost for good.
 
 use anyhow::{Context as _, Result, bail};
-use raft_core::{LogIndex, NodeId, Status};
+use bytes::Bytes;
+use raft_core::{EntryKind, LogIndex, NodeId, Status};
 use raft_node::config::NodeConfig;
+use raft_node::kv::history::{self, Command, Phase, Progress};
 use raft_node::repair::Repair;
 use raft_node::{Replies, StateMachine as _, Survivor};
 use raft_node_runtime::layout;
-use raft_storage::Engine;
+use raft_storage::{Engine, StorageError};
 use serde_json::json;
 
 use super::{Done, RecoverArgs, bump, offline, output};
@@ -27,8 +29,9 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     if status.last_log.index == LogIndex::ZERO {
         bail!("node {id} remembers nothing in {dir}: there is nothing to begin with");
     }
-    let phase = stored.borrow().phase;
-    let has_history = bump::has_history(phase, &survivor).map_err(|error| offline::explain(id, error.into()))?;
+    let stored = *stored.borrow();
+    let Switches { has_history, is_upgraded } =
+        switches(&stored, &survivor).map_err(|error| offline::explain(id, error.into()))?;
     if args.bump.by.is_some() && !has_history {
         bail!("history is off at node {id}, so its revision cannot be raised: leave out --bump-revision");
     }
@@ -38,10 +41,15 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     if args.force {
         Repair::forget(&config.data_dir, &config.cluster, id)
             .context("cannot give up the repair that was under way")?;
-        match args.bump.by {
-            Some(by) => revision = Some(recover_and_bump(survivor, &config, by)?),
-            None if is_needed => survivor.recover().context(UNKNOWN)?,
-            None => {}
+        let mut commands = args.bump.by.map(bump::commands).unwrap_or_default();
+        if is_needed && is_upgraded {
+            commands.push(history::encode(&Command::SetClusterId { cluster_id: history::new_cluster_id() }));
+        }
+        if !commands.is_empty() {
+            let reached = recover_with(survivor, &config, &commands)?;
+            revision = args.bump.by.map(|_| reached);
+        } else if is_needed {
+            survivor.recover().context(UNKNOWN)?;
         }
     }
     if has_history && args.bump.by.is_none() {
@@ -66,11 +74,31 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     Ok(done)
 }
 
-/// Returns the new revision. The write that makes the node the only voter also logs the commands that raise it, so nodes
-/// that join apply them, too. They are applied here, because a node answers stale reads before it has applied its log.
-fn recover_and_bump(survivor: Survivor, config: &NodeConfig, by: i64) -> Result<i64> {
+/// What a store has switched on at the end of its node's log.
+struct Switches {
+    has_history: bool,
+    is_upgraded: bool,
+}
+
+fn switches(stored: &Progress, survivor: &Survivor) -> Result<Switches, StorageError> {
+    let mut found = Switches { has_history: stored.phase == Phase::On, is_upgraded: stored.upgrade == Phase::On };
+    for entries in survivor.unapplied() {
+        for entry in entries?.iter().filter(|entry| entry.kind == EntryKind::Command) {
+            match history::decode(entry.payload) {
+                Ok(Command::Enable { .. }) => found.has_history = true,
+                Ok(Command::Upgrade { .. }) => found.is_upgraded = true,
+                _ => {}
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the new revision. The write that makes the node the only voter also logs the `commands`, so nodes that join
+/// apply them, too. They are applied here, because a node answers stale reads before it has applied its log.
+fn recover_with(survivor: Survivor, config: &NodeConfig, commands: &[Bytes]) -> Result<i64> {
     let mut store = offline::store(config)?;
-    let unapplied = survivor.recover_with(&bump::commands(by)).context(UNKNOWN)?;
+    let unapplied = survivor.recover_with(commands).context(UNKNOWN)?;
     let apply = || {
         for entries in unapplied {
             store.apply(&entries?, &mut Replies::new(false))?;

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use super::address::{parse_listen_address, parse_peer_address};
 use super::value::{count, millis, size, switch};
 use super::{ConfigError, Source, TlsFiles};
+use crate::kv::history::{MAX_OPERATIONS, MAX_TOTAL};
 
 /// Most bytes of a request. Its command may be twice as long, and must fit into an entry.
 const MAX_REQUEST_BYTES: usize = 4 << 20;
@@ -25,6 +26,8 @@ pub struct EtcdConfig {
     pub tls: Option<TlsFiles>,
     /// Longest request, in bytes.
     pub max_request_bytes: usize,
+    /// Most comparisons of a transaction, and operations in one of its branches.
+    pub max_txn_ops: usize,
     /// Connections at a time.
     pub max_connections: usize,
     /// Bytes of large requests and replies in progress. One connection may have half of them.
@@ -45,6 +48,8 @@ pub(super) struct EtcdSection {
     insecure: bool,
     #[serde(default, deserialize_with = "size")]
     max_request_bytes: Option<usize>,
+    #[serde(default, deserialize_with = "count")]
+    max_txn_ops: Option<usize>,
     #[serde(default, deserialize_with = "count")]
     max_connections: Option<usize>,
     #[serde(default, deserialize_with = "size")]
@@ -108,6 +113,7 @@ impl EtcdSection {
             advertise: format!("{scheme}://{address}"),
             tls,
             max_request_bytes,
+            max_txn_ops: within("etcd.max_txn_ops", self.max_txn_ops, MAX_OPERATIONS, 1..=MAX_TOTAL)?,
             max_connections: within("etcd.max_connections", self.max_connections, 8192, 1..=1 << 20)?,
             max_buffered_bytes: within("etcd.max_buffered_bytes", self.max_buffered_bytes, 1 << 30, buffered)?,
             progress_interval,

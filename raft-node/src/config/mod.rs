@@ -38,7 +38,7 @@
 //!   default they do), and the memory for the state: `write_buffer_bytes`, `block_cache_bytes`, `value_cache_bytes`,
 //!   with the defaults of [`KvOptions`](crate::kv::KvOptions); and `history_retention_ms`, after which old revisions are
 //!   compacted where history is on (absent: only on request);
-//! - `[etcd]`: `listen`, `advertise`, `ca`, `cert`, `key` or else `insecure`, `max_request_bytes`, `max_connections`,
+//! - `[etcd]`: `listen`, `advertise`, `ca`, `cert`, `key` or else `insecure`, `max_request_bytes`, `max_txn_ops`, `max_connections`,
 //!   `max_buffered_bytes`, `progress_interval_ms` (etcd's v3 API: see [`EtcdConfig`]; without the section there is no
 //!   such port);
 //! - `[log]`: `level` (a level, or directives), `format` (`text` or `json`);

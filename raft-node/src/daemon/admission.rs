@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use raft_core::NodeId;
-use raft_net::ClientConnection;
+use raft_net::{ClientConnection, Protocol};
 use raft_node::Raft;
 use raft_node::client::protocol::{Request, Response};
 use raft_node::config::{Access, Right};
-use raft_node::history::{FreeSpace, Room};
+use raft_node::history::{FreeSpace, Room, member_without};
 use raft_node::kv::history::{self, Phase, Progress, Query};
 use raft_node::kv::{Command, KvMonitor, Refusal};
 use raft_node::monitoring::Disk;
@@ -49,7 +49,7 @@ impl Admission {
     fn admit_query(&self, query: &[u8]) -> Result<(), Response> {
         match history::decode(query) {
             // Only the node itself asks these.
-            Ok(Query::Sweep { .. } | Query::Cost { .. } | Query::LongTxn(_)) => {
+            Ok(Query::Sweep { .. } | Query::Cost { .. } | Query::LongTxn(_) | Query::ChangeSlice { .. }) => {
                 Err(Response::BadRequest(Refusal::Malformed.to_string()))
             }
             // Only the leader hears of all renewals.
@@ -85,29 +85,36 @@ impl Admission {
     }
 
     fn admit_to_history(&self, name: &str, command: &history::Command) -> Result<(), Response> {
-        use history::Command::{Alarm, Bump, Enable, Expire, Prepare, Publish};
-        if matches!(command, Prepare | Bump { .. }) {
-            self.access.require(name, Right::Administer)?;
+        use history::Command;
+        match command {
+            Command::Enable { .. }
+            | Command::Expire { .. }
+            | Command::Publish { .. }
+            | Command::Alarm { .. }
+            | Command::Upgrade { .. }
+            | Command::SetClusterId { .. } => Err(Response::BadRequest("only nodes propose this command".to_owned())),
+            Command::Prepare => self.admit_switch(name, Protocol::Raft9, "a version without history"),
+            Command::PrepareUpgrade => self.admit_switch(name, Protocol::Raft10, "version 0.1.0"),
+            Command::Bump { .. } => self.access.require(name, Right::Administer),
+            Command::Put(_) | Command::Txn(_) => match command.longest_value() {
+                Some(size) if size > self.max_value_bytes => {
+                    Err(Response::TooLarge { size: size as u64, limit: self.max_value_bytes as u64 })
+                }
+                _ => Ok(()),
+            },
+            Command::Compact { .. } | Command::Grant { .. } | Command::Revoke { .. } | Command::Renew { .. } => Ok(()),
         }
-        match (command, command.longest_value()) {
-            (Enable { .. } | Expire { .. } | Publish { .. } | Alarm { .. }, _) => {
-                Err(Response::BadRequest("only nodes propose this command".to_owned()))
-            }
-            (Prepare, _) if self.leads() => {
-                let upgraded = self.raft.reports().map(raft_net::Reports::upgraded_peers).unwrap_or_default();
-                let members = self.raft.addresses().borrow().clone();
-                let Some(node) = members.keys().find(|id| **id != self.raft.id() && !upgraded.contains(id)) else {
-                    return Ok(());
-                };
-                let why = format!(
-                    "node {node} is down, or runs a version without history: upgrade and start it, or remove it"
-                );
-                Err(Response::BadRequest(why))
-            }
-            (_, Some(size)) if size > self.max_value_bytes => {
-                Err(Response::TooLarge { size: size as u64, limit: self.max_value_bytes as u64 })
-            }
-            _ => Ok(()),
+    }
+
+    /// For the first entry of a switch that needs a `protocol` of all members. Others run what is `too_old`.
+    fn admit_switch(&self, name: &str, protocol: Protocol, too_old: &str) -> Result<(), Response> {
+        self.access.require(name, Right::Administer)?;
+        let members = self.raft.addresses().borrow().clone();
+        match member_without(&self.raft, members.into_keys(), protocol).filter(|_| self.leads()) {
+            Some(node) => Err(Response::BadRequest(format!(
+                "node {node} is down, or runs {too_old}: upgrade and start it, or remove it"
+            ))),
+            None => Ok(()),
         }
     }
 }

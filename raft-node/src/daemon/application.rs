@@ -20,6 +20,9 @@ use super::space::{Quota, needed_bytes};
 /// What clients and probes are told of the alarm.
 pub(super) const ALARM: &str = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it";
 
+/// A counter that a node has while its history lacks the newest format.
+pub(crate) const UNFINISHED_UPGRADE: &str = "history.unfinished_upgrade";
+
 /// What the monitor, the admission of requests and the services share. It exists before the store is open.
 #[derive(Default)]
 pub(super) struct KvApplication {
@@ -80,6 +83,9 @@ impl Application for KvApplication {
         if let Some(certificate) = &self.port_certificate {
             let expires = certificate.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH);
             counters.push(("etcd.certificate.expires", expires.unwrap_or_default().as_secs()));
+        }
+        if self.progress().is_some_and(|now| now.phase == Phase::On && now.upgrade != Phase::On) {
+            counters.push((UNFINISHED_UPGRADE, 1));
         }
         counters
     }

@@ -20,6 +20,7 @@ mod services;
 
 mod node;
 
+pub(crate) use application::UNFINISHED_UPGRADE;
 pub(crate) use errors::told;
 pub(crate) use node::{check, refuse_replica, run};
 pub(crate) use repair::End;

@@ -3,11 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use raft_net::TlsIdentity;
 use raft_node::client::Service;
 use raft_node::config::{Limits, NodeConfig};
+use raft_node::history::least_protocol;
 use raft_node::kv::history::Phase;
 use raft_node::kv::{KvIdentity, KvStore};
 use raft_node::monitoring::{self, Disk, Findings, Health, Monitor};
@@ -149,7 +151,8 @@ async fn start(
     parts: Parts,
 ) -> Result<Raft> {
     let net_limits = config.net_limits();
-    let NodeConfig { id, cluster, name, data_dir, listen, join, peers, raft: settings, limits, access, .. } = config;
+    let NodeConfig { id, cluster, name, data_dir, listen, join, peers, raft: mut settings, limits, access, .. } =
+        config;
     let (snapshot, timings) = (config.snapshot, config.timings);
     let mut storage = raft_storage::StoreOptions::default();
     storage.engine = config.engine;
@@ -160,6 +163,10 @@ async fn start(
 
     let (service_cluster, progress) = (cluster.clone(), store.monitor().progress());
     let disks = Disks { application: parts.application.clone(), store: store.monitor(), data_dir: data_dir.clone() };
+    if config.etcd.is_some() || progress.borrow().phase != Phase::Off {
+        // Watchers at the followers wait for this news.
+        settings.commit_notification_delay = Duration::ZERO;
+    }
     let scrub = store.scrub();
     let raft = Raft::builder(store)
         .scrub(config.scrub_bytes_per_second, config.scrub_pause)
@@ -187,8 +194,8 @@ async fn start(
         .accept_forwarding()
         .serve_clients(move |raft, clients| {
             // This runs before any peer is let in.
-            if let Some(reports) = raft.reports().filter(|_| progress.borrow().phase != Phase::Off) {
-                reports.require_upgraded_peers();
+            if let Some(reports) = raft.reports() {
+                reports.require(least_protocol(&progress.borrow()));
             }
             let (leader, max_value_bytes) = (raft.leader(), limits.max_value_bytes);
             let admission = Admission { raft, leader, access, max_value_bytes, disks, progress };

@@ -149,7 +149,10 @@ impl Services {
         // A node without history needs no socket for forwarding.
         let node = self.config.id;
         tokio::spawn(async move {
-            if progress.wait_for(|progress| progress.phase != Phase::Off).await.is_ok()
+            if progress
+                .wait_for(|progress| progress.phase != Phase::Off || progress.upgrade != Phase::Off)
+                .await
+                .is_ok()
                 && let Err(error) = start()
             {
                 tracing::error!(%node, error = told(&error), "leases will not expire while this node leads: restart it");

@@ -17,6 +17,7 @@ use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
 use crate::config::{Access, Right};
 use crate::history::{Done, Error, History};
+use crate::kv::history::{Phase, Progress};
 use crate::monitoring::Health;
 use crate::repair::Repair;
 
@@ -40,7 +41,9 @@ pub struct Node {
 /// What the connections share, from when the port opens until it closes.
 pub(super) struct Api {
     pub(super) node: Arc<Node>,
-    pub(super) cluster_id: u64,
+    /// The id of a cluster whose store has none.
+    pub(super) id_by_name: u64,
+    pub(super) max_txn_ops: usize,
     pub(super) max_request_bytes: usize,
     /// Time between two notifications of progress, for a watcher that wants them and has had no events.
     pub(super) progress_interval: Duration,
@@ -86,8 +89,10 @@ impl Client {
 
     #[expect(clippy::unnecessary_wraps, reason = "that is the type of the field in every response")]
     fn header_with(&self, revision: i64, raft_term: u64) -> Option<ResponseHeader> {
+        let Progress { cluster_id, phase, .. } = self.history().progress();
         Some(ResponseHeader {
-            cluster_id: self.api.cluster_id,
+            // Before history is on, the id may yet be chosen.
+            cluster_id: cluster_id.unwrap_or(if phase == Phase::On { self.api.id_by_name } else { 0 }),
             member_id: self.history().raft().id().0,
             revision,
             raft_term,

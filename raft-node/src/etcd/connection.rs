@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use raft_net::tcp::{NotAClient, client_name, explain_handshake};
 use socket2::{SockRef, TcpKeepalive};
@@ -17,6 +17,8 @@ use tokio_rustls::TlsAcceptor;
 
 use super::api::Client;
 use super::authority::AnyAuthority;
+use super::executor::Executor;
+use super::gather::gather;
 use super::routes;
 use crate::config::Access;
 
@@ -82,13 +84,20 @@ pub(super) async fn admit(mut client: Client, stream: TcpStream, tls: Option<Tls
 }
 
 async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+    let (stream, flusher) = gather(stream);
+    let executor = Executor::default();
+    // An error means that the client is gone.
+    let _ = flusher.run(executor.run(serve_http(client, stream, executor.clone()))).await;
+}
+
+async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, executor: Executor) {
     let client = Arc::new(client);
     let (api, buffered) = (client.api.clone(), client.buffered.clone());
     let service = service_fn(move |request| {
         let response = routes::respond(client.clone(), request);
         async move { Ok::<_, Infallible>(response.await) }
     });
-    let mut http = auto::Builder::new(TokioExecutor::new());
+    let mut http = auto::Builder::new(executor);
     // Clients cancel many calls at once, when they time out together.
     http.http2().max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
     http.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_etcd_proto::etcdserverpb::response_op::Response;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::api::{Client, SMALL_BYTES};
 use super::blocking::{self, LARGE_BYTES};
 use super::budget::Charge;
 use super::convert;
+use super::errors::status;
 use super::reply::{KEY_BYTES, List, Unsent, WithKeys, check_size};
 use crate::Consistency;
 use crate::config::Right;
@@ -181,13 +182,21 @@ pub(super) async fn txn(client: Arc<Client>, request: pb::TxnRequest) -> Result<
     let is_serializable = is_serializable(&request);
     let txn = convert::txn(request)?;
     let may_write = txn.may_write();
-    let done: Done<TxnReply> = if may_write {
+    if may_write {
         client.may(Right::Write)?;
-        client.history().write(&Command::Txn(txn)).await?
+    }
+    txn.check_limits(client.api.max_txn_ops)?;
+    let outcome = if may_write {
+        client.history().write::<TxnReply>(&Command::Txn(txn)).await
     } else {
-        txn.check()?;
-        client.history().read(&Query::Txn(txn), consistency(is_serializable)).await?
+        client.history().read(&Query::Txn(txn), consistency(is_serializable)).await
     };
+    let done = outcome.map_err(|error| match error {
+        Error::Refused(failure @ Failure::TooManyOperations) => {
+            status(Code::InvalidArgument, format!("{failure}: `etcd.max_txn_ops` needs `raft-node upgrade finish`"))
+        }
+        error => error.into(),
+    })?;
     let keys = count_keys(&done.value);
     let message = convert::txn_response(client.header_of(&done), done.value);
     Ok(WithKeys { message, keys, is_read_only: !may_write })

@@ -65,7 +65,7 @@ async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool
         *has_waited = true;
         let mut subscription = client.subscription();
         for key in [before, place.0.key.clone()] {
-            subscription.add(&KeyRange::one(key), seen.revision + 1)?;
+            subscription.add(&KeyRange::one(key), seen.revision + 1, false)?;
         }
         subscription.next().await?;
     }
@@ -171,7 +171,7 @@ impl Observer {
                 (None, _) => {
                     let now = first(&self.client, &self.name, 0, Linearizable).await?;
                     let subscription = self.subscription.insert(self.client.subscription());
-                    subscription.add(&queue::keys(&self.name), now.revision + 1)?;
+                    subscription.add(&queue::keys(&self.name), now.revision + 1, false)?;
                     self.changes.clear();
                     (now.revision, now.value)
                 }
@@ -190,7 +190,7 @@ impl Observer {
                                 changes.iter().map(|change| (change.current.mod_revision, change.current.key.clone())),
                             );
                         }
-                        Delivery::Compacted(_) | Delivery::Mark(_) => self.subscription = None,
+                        Delivery::Compacted(_) | Delivery::TooLarge(..) | Delivery::Mark(_) => self.subscription = None,
                     }
                     continue;
                 }

@@ -40,6 +40,9 @@ mod call;
 mod routes;
 
 mod availability;
+mod executor;
+mod gather;
+
 mod connection;
 mod farewell;
 
@@ -49,5 +52,6 @@ mod server;
 pub(crate) mod fuzzing;
 
 pub use api::Node;
+pub use gather::{Gathered, gather};
 pub use metrics::Metrics;
 pub use server::{Port, Server, StartError};

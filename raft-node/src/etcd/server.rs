@@ -195,7 +195,8 @@ impl Listener {
         let open = watch::Sender::new(());
         let name = digest(&SHA256, self.node.cluster.as_bytes());
         let api = Arc::new(Api {
-            cluster_id: name.as_ref().first_chunk().map_or(1, |first| u64::from_be_bytes(*first)),
+            max_txn_ops: self.config.max_txn_ops,
+            id_by_name: name.as_ref().first_chunk().map_or(1, |first| u64::from_be_bytes(*first)),
             node: self.node.clone(),
             max_request_bytes: self.config.max_request_bytes,
             progress_interval: self.config.progress_interval,

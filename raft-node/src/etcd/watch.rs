@@ -103,6 +103,11 @@ impl Watch {
                             self.send_compacted(id);
                         }
                     }
+                    Delivery::TooLarge(token, revision) => {
+                        if let Some(id) = self.forget(token) {
+                            self.send_too_large(id, revision);
+                        }
+                    }
                     Delivery::Mark(mark) => self.send_progress(mark),
                 },
                 () = timer, if !self.is_marked => self.mark(),
@@ -152,7 +157,10 @@ impl Watch {
             _ => {
                 // -1 is not below the mark of a cluster that was never compacted.
                 let from = if from < 0 { progress.revision + 1 } else { from };
-                self.subscription.add(&keys, from).map(Some).map_err(|error| format!("etcdserver: {error}"))
+                self.subscription
+                    .add(&keys, from, request.prev_kv)
+                    .map(Some)
+                    .map_err(|error| format!("etcdserver: {error}"))
             }
         };
         let token = match added {
@@ -206,6 +214,17 @@ impl Watch {
         // No revision, behind which a client might resume.
         let header = self.client.header_at(0);
         self.ready.push_back(WatchResponse { header, canceled: true, compact_revision, ..self.response(id) });
+    }
+
+    /// Clients know what to do after a compaction: they read the keys anew, and watch from a later revision.
+    fn send_too_large(&mut self, id: i64, revision: i64) {
+        self.ready.push_back(WatchResponse {
+            header: self.client.header_at(0),
+            canceled: true,
+            compact_revision: revision + 1,
+            cancel_reason: format!("etcdserver: the events of revision {revision} are too large for one response"),
+            ..self.response(id)
+        });
     }
 
     fn send_events(&mut self, token: Token, changes: &[Arc<Change>]) {

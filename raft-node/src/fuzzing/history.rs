@@ -20,7 +20,8 @@ pub fn history(data: &[u8]) -> bool {
     let mut store = KvStore::open(dir.path(), &identity, &KvOptions::default()).expect("the store can be opened");
     let put = |key: &'static str, lease| encode(&Command::Put(Put { lease, ..Put::new(key, "value") }));
     let (enable, grant) = (encode(&Command::Enable { is_new: true }), encode(&Command::Grant { lease: 1, ttl: 9 }));
-    let commands = [enable, grant, put("a", 1), put("k", 0), message.clone(), put("k", 0), message.clone()];
+    let upgrade = encode(&Command::Upgrade { cluster_id: 1 });
+    let commands = [enable, grant, put("a", 1), put("k", 0), message.clone(), upgrade, put("k", 0), message.clone()];
     let entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &commands).expect("there are some");
     store.apply(&entries.into(), &mut Replies::new(true)).expect("the store works");
     for query in [message, encode(&Query::Changes { keys: KeyRange::ALL, from: 1 })] {

@@ -5,17 +5,21 @@
 //! 1. [`Command::Prepare`] is proposed when all members speak `raft/9`. A node that applies it gives its directory a
 //!    format that 0.1.0 refuses, and from then on refuses peers that do not speak that.
 //! 2. [`Command::Enable`] follows when all members say that they are prepared.
+//!
+//! A new cluster [switches to format 4](upgrade) before that.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use raft_core::{GroupId, NodeId, Role, Status};
-use raft_node_api::protocol::{self, Request};
-use tokio::time::{Instant, sleep, timeout};
+use raft_core::Status;
+use raft_net::Protocol;
+use tokio::time::{Instant, sleep};
 
+use super::leading::{ask_member, leading, propose};
 use super::leases::{self, Expiry};
+use super::upgrade::{self, least_protocol, member_without};
 use super::{History, until_answered};
-use crate::kv::history::{self, Alarm, Command, Phase, Query, Response, State};
+use crate::kv::history::{Alarm, Command, Phase, Query, State};
 use crate::{Consistency, kv};
 
 /// Time between two looks. A lease outlives its time to live by about as much.
@@ -41,9 +45,13 @@ pub struct Duties {
 
 impl Duties {
     pub(super) async fn run(&self, history: &History) {
+        tokio::join!(self.serve(history), finish_upgrade(history));
+    }
+
+    async fn serve(&self, history: &History) {
         while history.progress().phase != Phase::On {
             self.switch(history).await;
-            sleep(INTERVAL / 2).await;
+            sleep(INTERVAL / 4).await;
         }
         require_upgraded_peers(history);
         // From then on the node answers stale reads, also without a majority.
@@ -61,10 +69,22 @@ impl Duties {
             is_wanted.then_some(())?;
         }
         let status = leading(history).await?;
+        let members = status.membership.members();
+        // A founder in its first process. A node that has joined with an empty directory has an identity.
+        let is_new = self.founded && status.identity == 0;
+        if is_new && member_without(history.raft(), members.clone(), Protocol::Raft10).is_none() {
+            // With history, clients would know the cluster's id already.
+            while history.progress().upgrade != Phase::On {
+                upgrade::advance(history).await.then_some(())?;
+                require_upgraded_peers(history);
+            }
+        }
+        if member_without(history.raft(), members.clone(), Protocol::Raft9).is_some() {
+            return None;
+        }
         let mut least = history.progress().phase;
-        for member in status.membership.members().into_iter().filter(|id| *id != status.id) {
-            history.raft().reports()?.upgraded_peers().contains(&member).then_some(())?;
-            least = least.min(phase_of(history, member).await?);
+        for member in members.into_iter().filter(|id| *id != status.id) {
+            least = least.min(ask_member::<State>(history, member, &Query::State).await?.phase);
         }
         // A member may have passed over the first `Prepare`, while it ran the older version once more.
         let enable = Command::Enable { is_new: history.progress().is_untouched };
@@ -116,33 +136,27 @@ impl Duties {
 }
 
 fn require_upgraded_peers(history: &History) {
-    history.raft().reports().inspect(|reports| reports.require_upgraded_peers());
+    history.raft().reports().inspect(|reports| reports.require(least_protocol(&history.progress())));
+}
+
+/// Takes the switch to format 4 to its end, once somebody has begun it.
+async fn finish_upgrade(history: &History) {
+    loop {
+        let phase = history.progress().upgrade;
+        require_upgraded_peers(history);
+        match phase {
+            Phase::Off => {}
+            Phase::Prepared => _ = upgrade::advance(history).await,
+            Phase::On => return,
+        }
+        sleep(INTERVAL / 2).await;
+    }
 }
 
 async fn has_no_keys(history: &History) -> Option<bool> {
     let scan = kv::Query::Scan { start: b"", end: None, limit: 0 }.encode();
     let answer = history.raft().read(scan, Consistency::Linearizable).await.ok()?;
     Some(matches!(kv::Answer::decode(&answer), Ok(kv::Answer::Items { more: false, .. })))
-}
-
-async fn phase_of(history: &History, member: NodeId) -> Option<Phase> {
-    let (consistency, query) = (Consistency::Stale, history::encode(&Query::State));
-    let (request, end) =
-        (Request::Read { group: GroupId::FIRST, consistency, query }, Instant::now() + history.router.policy.timeout);
-    let Ok(protocol::Response::Done(answer)) = history.router.forwarder().ask(member, &request, end).await else {
-        return None;
-    };
-    Some(history::decode::<Response<State>>(&answer).ok()?.result.ok()?.phase)
-}
-
-/// This node's status, if it leads.
-async fn leading(history: &History) -> Option<Status> {
-    history.raft().status().await.ok().filter(|status| status.role == Role::Leader)
-}
-
-/// Never forwards: what a leader has decided does not hold for the next one.
-async fn propose(history: &History, command: &Command) -> Option<()> {
-    timeout(history.router.policy.timeout, history.raft().propose(history::encode(command))).await.ok()?.ok().map(drop)
 }
 
 async fn expire(history: &History) {

@@ -5,10 +5,12 @@
 
 mod duties;
 mod leader;
+mod leading;
 mod leases;
 mod peers;
 pub mod queue;
 mod space;
+mod upgrade;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -26,13 +28,14 @@ use tokio::time::{sleep, timeout_at};
 use crate::cluster::Miss;
 use crate::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use crate::kv::KvMonitor;
-use crate::kv::history::{self, BRIEF_WORK, Command, Failure, Phase, Progress, Query, State};
+use crate::kv::history::{self, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, State};
 use crate::{Consistency, Raft};
 pub use duties::Duties;
 use leader::Leader;
 use peers::Peers;
 pub use peers::Room;
 pub use space::FreeSpace;
+pub use upgrade::{least_protocol, member_without};
 
 /// How long a request may take, besides two election timeouts. It waits out an election, because some clients repeat a
 /// write that has failed.
@@ -178,7 +181,7 @@ impl History {
 
     /// Has the leader carry out a command. It is repeated only where that cannot make it count twice.
     pub async fn write<T: DeserializeOwned>(&self, command: &Command) -> Result<Done<T>, Error> {
-        command.check()?;
+        command.check(MAX_TOTAL)?;
         let repeat = if matches!(command, Command::Renew { .. }) { Repeat::Harmless } else { Repeat::Never };
         let mut attempts = self.router.begin(repeat);
         if self.wait_until_on(&attempts).await?.has_alarm && command.longest_value().is_some() {

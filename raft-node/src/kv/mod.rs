@@ -33,6 +33,8 @@ mod simulated;
 mod store;
 
 pub use base::error::KvError;
+#[cfg(feature = "etcd")]
+pub(crate) use base::feed::Detail;
 pub use base::identity::KvIdentity;
 #[doc(hidden)]
 pub use base::monitor::Checksum;
@@ -44,6 +46,6 @@ pub use raft_node_api::kv::{
 };
 pub use store::KvStore;
 #[doc(hidden)]
-pub use store::bump::bump_snapshot;
+pub use store::convert::convert_snapshot;
 #[doc(hidden)]
 pub use store::import::Import;

@@ -145,7 +145,8 @@ async fn a_burst_of_keep_alives_is_answered_in_order() {
 
 #[tokio::test]
 async fn a_lease_takes_no_more_than_can_end_in_one_revision() {
-    let nodes = Nodes::start(1).await;
+    // With format 4 the values would not count.
+    let nodes = Nodes::before_the_upgrade(1, "").await;
     let api = nodes.api(1);
     api.grant(1, 600).await;
     api.grant(2, 600).await;
@@ -164,5 +165,5 @@ async fn a_lease_takes_no_more_than_can_end_in_one_revision() {
     let _ = api.lease().lease_revoke(LeaseRevokeRequest { id: 1 }).await;
     eventually("the lease ends", async || remaining(&api, 1).await.filter(|ttl| *ttl < 0)).await;
     let (revision, keys) = api.contents().await;
-    assert_eq!((revision, keys.len()), (before + 1, 1));
+    assert_eq!((revision, keys.len()), (before + 1, 2), "a native key, and that of the other lease");
 }

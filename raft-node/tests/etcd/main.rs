@@ -21,4 +21,5 @@ mod probes;
 mod requests;
 mod space;
 mod tls;
+mod upgrade;
 mod watches;

@@ -8,17 +8,19 @@ use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, 
 use raft_node_etcd_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
 use tonic::{Code, Status};
 
-use crate::client::{Api, one, put};
+use crate::client::{Api, one, put, watch_all};
 use crate::cluster::{Nodes, eventually};
 
-/// One node on a disk of 128 MiB, which only it sees.
-pub(crate) async fn on_a_small_disk() -> (Nodes, Api) {
-    let mut nodes = Nodes::new(1);
+/// One node on a disk of 128 MiB, which only it sees. Its store has format 4 if it `is_upgraded`, and otherwise 3.
+pub(crate) async fn on_a_small_disk(is_upgraded: bool) -> (Nodes, Api) {
+    let mut nodes = if is_upgraded { Nodes::new(1) } else { Nodes::before_the_upgrade(1, "").await };
+    nodes.cluster.kill(1).unwrap();
     let dir = nodes.cluster.file(1, "data");
-    std::fs::create_dir(&dir).unwrap();
+    std::fs::create_dir_all(&dir).unwrap();
     let small_disk = || {
         let mut command = Command::new("unshare");
-        let script = "mount -t tmpfs -o size=128m none \"$0\" && exec \"$@\"";
+        // The working directory is still the one that the new disk hides.
+        let script = r#"cd "$0" && mount -t tmpfs -o size=128m none "$0" && cp -a . "$0" && cd / && exec "$@""#;
         command.args(["--map-root-user", "--mount", "sh", "-c", script]).arg(&dir);
         command
     };
@@ -83,8 +85,9 @@ async fn puts_return_after_a_compaction(api: &Api) {
 
 #[tokio::test]
 async fn leases_that_fill_the_disk_end_without_a_compaction() {
-    for leases in [1, 6] {
-        let (_nodes, api) = on_a_small_disk().await;
+    for (leases, is_upgraded) in [(1, false), (6, false), (6, true)] {
+        let (_nodes, api) = on_a_small_disk(is_upgraded).await;
+        api.kv().delete_range(DeleteRangeRequest { key: "native".into(), ..Default::default() }).await.unwrap();
         join_all((1..=leases).map(|id| api.grant(id, 600))).await;
         fill(&api, |key| key % leases + 1).await;
         let revoke = async |id| api.lease().lease_revoke(LeaseRevokeRequest { id }).await;
@@ -98,7 +101,23 @@ async fn leases_that_fill_the_disk_end_without_a_compaction() {
 
 #[tokio::test]
 async fn requests_are_admitted_by_what_they_write_and_not_by_their_length() {
-    let (_nodes, api) = on_a_small_disk().await;
+    for is_upgraded in [false, true] {
+        let (nodes, api) = on_a_small_disk(is_upgraded).await;
+        copy_many_values(&api).await;
+        fill(&api, |_| 0).await;
+        // Values from before the switch are still copied when they are deleted.
+        nodes.folder.says("upgrade finish --timeout 60s", 0, "format 4");
+        let mut watch = api.watch(WatchCreateRequest { prev_kv: true, ..watch_all(0) }).await;
+        let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        let deleted = api.kv().delete_range(all).await.map(|response| response.into_inner().deleted);
+        assert_eq!((deleted.is_ok(), api.get("0").await.is_none()), (is_upgraded, is_upgraded), "{deleted:?}");
+        if let Ok(deleted) = deleted {
+            assert_eq!(watch.next().await.events.len(), deleted as usize);
+        }
+    }
+}
+
+async fn copy_many_values(api: &Api) {
     let keys = || (0..30).map(|key| key.to_string());
     for key in keys() {
         eventually("there is space", async || api.put(&key, noise()).await.ok()).await;
@@ -111,12 +130,7 @@ async fn requests_are_admitted_by_what_they_write_and_not_by_their_length() {
     copies.into_iter().for_each(assert_done_or_refused);
     let singles = keys().cycle().take(600).map(async |key| api.kv().put(copy(key)).await);
     join_all(singles).await.into_iter().for_each(assert_done_or_refused);
-    puts_return_after_a_compaction(&api).await;
-
-    fill(&api, |_| 0).await;
-    let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
-    assert!(api.kv().delete_range(all).await.is_err());
-    assert!(api.get("0").await.is_some());
+    puts_return_after_a_compaction(api).await;
 }
 
 /// Without turns, the copies would all be in the log before the other client's put.

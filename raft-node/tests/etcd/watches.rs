@@ -50,15 +50,16 @@ async fn a_watch_waits_for_a_cluster_that_starts_slowly() {
 
 #[tokio::test]
 async fn a_revision_that_exhausts_the_memory_of_a_connection_is_sent_all_the_same() {
-    let nodes = Nodes::start_with(1, "max_buffered_bytes = \"64MiB\"\n").await;
+    // The timer for progress has the stream look at its memory while the revision is being read.
+    let nodes = Nodes::start_with(1, "max_buffered_bytes = \"16MiB\"\nprogress_interval_ms = 100\n").await;
     let api = nodes.api(1);
-    for key in 0..20 {
+    for key in 0..60 {
         api.put(&format!("b/{key}"), vec![7; 1 << 20]).await.unwrap();
     }
     let endpoint = Endpoint::from_shared(format!("http://{}", nodes.address(1))).unwrap();
     let slow = Api::at(&endpoint.initial_stream_window_size(1 << 16));
     let mut watch = slow.watch(WatchCreateRequest { key: "t".into(), ..Default::default() }).await;
-    let large = WatchCreateRequest { key: "b/".into(), range_end: "b0".into(), ..Default::default() };
+    let large = WatchCreateRequest { key: "b/".into(), range_end: "b0".into(), prev_kv: true, ..Default::default() };
     watch.send(RequestUnion::CreateRequest(large));
     assert!(watch.next().await.created);
     for number in 0..90 {
@@ -69,7 +70,7 @@ async fn a_revision_that_exhausts_the_memory_of_a_connection_is_sent_all_the_sam
         }
     }
     let mut events = 0;
-    while events < 90 + 20 {
+    while events < 90 + 60 {
         events += watch.next().await.events.len();
         sleep(Duration::from_millis(50)).await;
     }

@@ -3,10 +3,10 @@
 use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 
 use super::Backend;
-use super::record::Record;
+use super::record::{Record, Value};
 use crate::kv::base::error::KvError;
 use crate::kv::buffer::records::Change;
-use crate::kv::db::layout::{DATA, data_key, group_key};
+use crate::kv::db::layout::{DATA, data_key};
 
 /// Where a key is looked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,11 +26,42 @@ pub(super) fn at_hand() -> ReadOptions {
     options
 }
 
-fn is_out_of_reach(error: &rocksdb::Error) -> bool {
+pub(super) fn is_out_of_reach(error: &rocksdb::Error) -> bool {
     error.kind() == ErrorKind::Incomplete
 }
 
+fn joined((first, rest): (u64, &[u8])) -> Vec<u8> {
+    [&first.to_be_bytes(), rest].concat()
+}
+
 impl Backend {
+    /// [`look_up`](Self::look_up) for a client that reads the key. `found` gets a record with its value inline.
+    pub(crate) fn read<T>(
+        &mut self,
+        key: &[u8],
+        reach: Reach,
+        mut found: impl FnMut(Option<Record<'_>>) -> T,
+    ) -> Result<Option<T>, KvError> {
+        let outcome = self.look_up_record(key, reach, true, |record| match record {
+            Some(Record {
+                value: Value::Separate { number, length },
+                mod_revision,
+                create_revision,
+                version,
+                lease,
+            }) => {
+                Err(Record { value: Value::Separate { number, length }, mod_revision, create_revision, version, lease })
+            }
+            _ => Ok(found(record)),
+        })?;
+        let record = match outcome.transpose() {
+            Ok(done) => return Ok(done),
+            Err(record) => record,
+        };
+        let value = self.read_value(record, reach)?;
+        Ok(value.map(|value| found(Some(Record { value: Value::Inline(&value), ..record }))))
+    }
+
     /// [`look_up`](Self::look_up), with the record decoded.
     pub(crate) fn look_up_record<T>(
         &mut self,
@@ -88,34 +119,47 @@ impl Backend {
 
     /// Whether a key can be found without a look at the disk.
     pub(crate) fn is_key_at_hand(&self, key: &[u8]) -> bool {
-        self.cached_length(key).is_some()
+        self.cached(key, |_| true)
     }
 
-    /// Whether history can copy a key's record in microseconds.
-    pub(crate) fn is_short_and_cached(&self, key: &[u8]) -> bool {
-        self.cached_length(key).is_some_and(|length| length <= SHORT_RECORD)
+    /// Whether history can copy a key's record in microseconds, and `with_value` also a value that is separate.
+    pub(crate) fn is_short_and_cached(&self, key: &[u8], with_value: bool) -> bool {
+        self.cached(key, |record| match record.value {
+            Value::Separate { .. } if !with_value => true,
+            _ if record.value_len() > SHORT_RECORD => false,
+            Value::Separate { .. } => self.value_within(record, Reach::Memory).is_ok_and(|value| value.is_some()),
+            Value::Inline(_) => true,
+        })
     }
 
-    /// The length of a key's record, or 0 if there is none. `None`: only the disk can tell.
-    fn cached_length(&self, key: &[u8]) -> Option<usize> {
+    /// Whether it is known without the disk that there is no such key, or that its record `suits`.
+    fn cached(&self, key: &[u8], suits: impl FnOnce(Record<'_>) -> bool) -> bool {
         if let Some(change) = self.changed(key) {
-            return Some(change.map_or(0, <[u8]>::len));
+            return change.and_then(Record::decode).is_none_or(suits);
         }
         if let Some(known) = self.recent.get(key) {
-            return Some(known.value().map_or(0, |(_, rest)| rest.len()));
+            return known.value().and_then(|(first, rest)| Record::of_parts(first, rest)).is_none_or(suits);
         }
-        let mut name = Vec::new();
-        data_key(self.space, key, &mut name);
-        match self.db.get_pinned_opt(&name, &self.at_hand) {
-            Err(error) if is_out_of_reach(&error) => None,
-            found => Some(found.ok().flatten().map_or(0, |stored| stored.len())),
+        match self.db.get_pinned_opt(self.stored_key(DATA, key), &self.at_hand) {
+            Err(error) if is_out_of_reach(&error) => false,
+            found => found.ok().flatten().as_deref().and_then(Record::decode).is_none_or(suits),
         }
     }
 
     /// A copy of a key's present record.
-    pub(crate) fn stored(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        let copy = |found: Option<(u64, &[u8])>| found.map(|(first, rest)| [&first.to_be_bytes(), rest].concat());
-        Ok(self.look_up(key, Reach::Disk, false, copy)?.flatten())
+    pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        if let Some(change) = self.changed(key) {
+            return Ok(change.map(<[u8]>::to_vec));
+        }
+        match self.recent.get(key) {
+            Some(known) => Ok(known.value().map(joined)),
+            None => self.flushed_record(key),
+        }
+    }
+
+    /// The same for a key that is likely to be needed again.
+    pub(crate) fn remembered(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        Ok(self.look_up(key, Reach::Disk, true, |found| found.map(joined))?.flatten())
     }
 
     /// Decodes a record, if there is one.
@@ -125,12 +169,8 @@ impl Backend {
 
     /// The record of a user's key as it was last written out, whatever the buffers have.
     pub(crate) fn flushed_record(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        self.in_database(DATA, key)
-    }
-
-    /// The value of a key under any tag, whatever the buffers have.
-    pub(super) fn in_database(&self, tag: u8, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
-        self.db.get([&group_key(self.space, tag), key].concat()).map_err(|e| self.database("reading a key", e))
+        let stored = self.db.get_pinned(self.stored_key(DATA, key)).map_err(|e| self.database("reading a key", e))?;
+        Ok(stored.as_deref().map(<[u8]>::to_vec))
     }
 
     fn split<'v>(&self, stored: &'v [u8]) -> Result<(u64, &'v [u8]), KvError> {

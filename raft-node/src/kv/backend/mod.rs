@@ -13,6 +13,7 @@ mod staging;
 mod tag;
 #[cfg(test)]
 mod testing;
+mod values;
 mod walk;
 
 use std::path::{Path, PathBuf};
@@ -21,6 +22,7 @@ use std::sync::Arc;
 use raft_core::{GroupId, LogId, LogIndex, SnapshotMeta, Term};
 use raft_storage::{Pace, head_start};
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions};
+use smallvec::SmallVec;
 
 use crate::kv::base::error::KvError;
 use crate::kv::base::identity::KvIdentity;
@@ -31,14 +33,14 @@ use crate::kv::db::backpressure::Throttle;
 use crate::kv::db::collector::{Collector, Usage};
 use crate::kv::db::files;
 use crate::kv::db::flush::Flusher;
-use crate::kv::db::layout::{APPLIED, PREFIX, SESSION, group_key};
+use crate::kv::db::layout::{APPLIED, DATA, PREFIX, SESSION, group_key};
 use crate::kv::db::open::{self, KvOptions};
 use crate::kv::db::scrub::scrub;
 pub(super) use gaps::KnownGaps;
 pub(super) use lookup::Reach;
-pub(super) use record::Record;
+pub(super) use record::{Record, Value};
 pub(super) use staging::{Content, Staging, Validators};
-pub(super) use tag::{STATE_KEY, Tag};
+pub(super) use tag::{CLUSTER_ID_KEY, STATE_KEY, Tag};
 pub(super) use walk::{Bounds, Visited, deleted_keys_passed};
 
 /// The buffers and the database as one.
@@ -64,6 +66,8 @@ pub(super) struct Backend {
     /// Is dropped after `flusher`, which could not flush without it.
     collector: Collector,
     recent: Recent,
+    /// Separate values by their changes. These never change, so a flush does not empty it.
+    recent_values: Recent,
     /// A snapshot is to be cut as soon as no buffer is being written: see `can_cut`.
     cut_is_wanted: bool,
     /// Bytes of log entries that a crash would have to replay, `flushing` not counted.
@@ -103,6 +107,7 @@ impl Backend {
             flusher,
             collector,
             recent: Recent::new(options.value_cache_bytes),
+            recent_values: Recent::new(options.value_cache_bytes),
             cut_is_wanted: false,
             replay_bytes: 0,
             ahead: head_start(identity.node, GroupId::FIRST),
@@ -150,7 +155,10 @@ impl Backend {
 
     #[inline]
     pub(super) fn put_record(&mut self, key: &[u8], record: Record<'_>) {
-        let first = record.to_parts(&mut self.key);
+        let (first, numbers, value) = record.to_parts();
+        self.key.clear();
+        self.key.extend_from_slice(&numbers);
+        self.key.extend_from_slice(value);
         self.active.put(key, first, &self.key);
     }
 
@@ -159,14 +167,25 @@ impl Backend {
         self.active.delete(key);
     }
 
-    /// Whether the directory has a format that versions without history refuse.
-    pub(super) fn allows_history(&self) -> Result<bool, KvError> {
-        open::allows_history(&self.db).map_err(|e| self.database("reading its format", e))
+    /// The [format](crate::kv::base::identity::FORMAT) of the directory.
+    pub(super) fn format(&self) -> Result<u32, KvError> {
+        open::format(&self.db).map_err(|e| self.database("reading its format", e))
     }
 
-    /// Gives it that format, durably.
-    pub(super) fn allow_history(&self) -> Result<(), KvError> {
-        open::allow_history(&self.db, &self.identity).map_err(|e| self.database("raising its format", e))
+    /// Gives it at least this format, durably.
+    pub(super) fn raise_format(&self, least: u32) -> Result<(), KvError> {
+        open::raise_format(&self.db, &self.identity, least).map_err(|e| self.database("raising its format", e))
+    }
+
+    /// Has the files of the user's keys from `first` to `last` rewritten in the background, without the deleted ones.
+    pub(super) fn clear_deleted_keys(&self, first: &[u8], last: &[u8]) {
+        self.collector.clear_deleted_keys(self.stored_key(DATA, first).to_vec(), self.stored_key(DATA, last).to_vec());
+    }
+
+    /// The bytes that the user's keys from `first` to `last` take in the files, roughly.
+    pub(super) fn size_of_keys(&self, first: &[u8], last: &[u8]) -> u64 {
+        let (first, last) = (self.stored_key(DATA, first), self.stored_key(DATA, last));
+        self.db.get_approximate_sizes(&[Range::new(&first, &last)]).first().copied().unwrap_or(0)
     }
 
     /// Has the files rewritten in the background, so that what was deleted and written out frees its space.
@@ -194,6 +213,13 @@ impl Backend {
     /// Fails the store, because what it holds makes no sense.
     pub(super) fn damaged(&self, what: &str) -> KvError {
         self.monitor.fail(KvError::Damaged { dir: self.dir.clone(), what: what.to_owned() })
+    }
+
+    /// The database's key for one under a tag.
+    fn stored_key(&self, tag: u8, key: &[u8]) -> SmallVec<[u8; 128]> {
+        let mut stored = SmallVec::from_slice(&group_key(self.space, tag));
+        stored.extend_from_slice(key);
+        stored
     }
 
     fn database(&self, doing: &'static str, source: rocksdb::Error) -> KvError {

@@ -3,11 +3,12 @@
 use raft_core::{GroupId, LogId, LogIndex, Membership, SnapshotMeta, Term};
 use rocksdb::{DB, WriteBatch};
 
-use super::{Backend, Content, STATE_KEY};
+use super::{Backend, CLUSTER_ID_KEY, Content, STATE_KEY};
 use crate::kv::base::error::KvError;
+use crate::kv::base::identity::{HISTORY, RESTORED, SEPARATE_VALUES};
 use crate::kv::buffer::Buffer;
 use crate::kv::db::layout::{META, PREFIX, applied_entry, group_key, write_options};
-use crate::kv::db::open::{allows_history, encode_identity, identity_key};
+use crate::kv::db::open::{encode_identity, identity_key};
 
 /// Key of the record that says which space counts, and which snapshot the state came from.
 const RESTORED_KEY: [u8; PREFIX] = [0, 0, 0, 0, 0, 0, 0, 0, b'r'];
@@ -28,6 +29,7 @@ impl Backend {
         self.active = Buffer::default();
         self.note_buffered();
         self.recent.expire();
+        self.recent_values.expire();
         self.replay_bytes = 0;
         self.cut_is_wanted = false;
         self.space = space;
@@ -69,11 +71,13 @@ impl Backend {
         batch.put(key, value);
         batch.put(RESTORED_KEY, encode_restored(space, meta));
         let failed = |e| self.database("switching to what was restored", e);
-        let has_history = self.db.get_pinned([&group_key(space, META), STATE_KEY].concat()).map_err(failed)?.is_some();
-        batch.put(
-            identity_key(),
-            encode_identity(&self.identity, has_history || allows_history(&self.db).map_err(failed)?),
-        );
+        let mut format = self.format()?.max(RESTORED);
+        for (key, needed) in [(STATE_KEY, HISTORY), (CLUSTER_ID_KEY, SEPARATE_VALUES)] {
+            if self.db.get_pinned([&group_key(space, META), key].concat()).map_err(failed)?.is_some() {
+                format = format.max(needed);
+            }
+        }
+        batch.put(identity_key(), encode_identity(&self.identity, format));
         self.db.write_opt(batch, &write_options()).map_err(failed)?;
         self.db.flush().map_err(failed)
     }

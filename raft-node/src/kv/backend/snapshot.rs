@@ -6,7 +6,8 @@
 //! ```
 //!
 //! Keys and values are those of the database, without the space; tags ascend, and keys within a tag. Numbers are
-//! big-endian. Changes below the compaction mark are left out. Versions without history refuse its tags.
+//! big-endian. Changes below the compaction mark are left out, with the values that they have replaced. Older versions
+//! refuse the items that they do not know.
 
 use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
@@ -34,8 +35,8 @@ pub(crate) const END: u8 = 0;
 /// replies it may keep.
 const MAX_STORED: usize = MAX_VALUE_BYTES + (1 << 20);
 
-/// Says whether a key under a tag belongs into a snapshot.
-pub(crate) type Filter = Box<dyn Fn(Tag, &[u8]) -> bool + Send>;
+/// Says whether a key under a tag, with its value, belongs into a snapshot. It sees all of them, in order.
+pub(crate) type Filter = Box<dyn FnMut(Tag, &[u8], &[u8]) -> bool + Send>;
 
 impl Backend {
     /// The state as of the last flush that was begun, whether that is done or not. Without a `filter`, all tags are left
@@ -155,16 +156,19 @@ impl Stream {
         view: View<'_>,
         space: GroupId,
         buffer: Option<&Buffer>,
-        filter: Option<Filter>,
+        mut filter: Option<Filter>,
     ) -> io::Result<()> {
-        self.write_tag(DATA, view.data, space, buffer.into_iter().flat_map(Buffer::in_order), |_| true)?;
-        if let Some(keeps) = filter {
-            for (tag, stored) in Tag::ALL.into_iter().zip(view.history) {
-                let changes = buffer.into_iter().flat_map(|buffer| buffer.tagged.range(tag.byte(), &[], None));
-                self.write_tag(tag.byte(), stored, space, changes, |key| keeps(tag, key))?;
+        self.write_tag(DATA, view.data, space, buffer.into_iter().flat_map(Buffer::in_order), |_, _| true)?;
+        let mut sessions = Some(view.sessions);
+        for (tag, stored) in Tag::ALL.into_iter().zip(view.history) {
+            if let Some(sessions) = sessions.take_if(|_| tag.byte() > SESSION) {
+                self.write_sessions(sessions, space, buffer)?;
+            }
+            if let Some(keeps) = &mut filter {
+                let changes = buffer.into_iter().flat_map(|buffer| buffer.tagged.in_order(tag.byte()));
+                self.write_tag(tag.byte(), stored, space, changes, |key, value| keeps(tag, key, value))?;
             }
         }
-        self.write_sessions(view.sessions, space, buffer)?;
         add_end(&mut self.batch, self.items);
         self.flush()?;
         // An empty piece says that this was all.
@@ -177,11 +181,11 @@ impl Stream {
         mut stored: DBRawIterator<'_>,
         space: GroupId,
         changes: impl Iterator<Item = Changed<'a>>,
-        keeps: impl Fn(&[u8]) -> bool,
+        mut keeps: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> io::Result<()> {
         stored.seek(group_key(space, tag));
         let failed = walk(changes, &mut stored, |key, value| {
-            if keeps(key)
+            if keeps(key, value)
                 && let Err(error) = self.item(tag, key, value)
             {
                 return ControlFlow::Break(error);

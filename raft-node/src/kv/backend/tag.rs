@@ -1,8 +1,9 @@
 //! The keys that history keeps beside the user's.
 
-use super::Backend;
+use super::lookup::is_out_of_reach;
+use super::{Backend, Reach};
 use crate::kv::base::error::KvError;
-use crate::kv::db::layout::{BY_KEY, CHANGE, LEASED, META};
+use crate::kv::db::layout::{BY_KEY, CHANGE, LEASED, META, VALUE};
 
 /// A sorted map of its own, which is flushed, cut and restored together with the user's keys. The
 /// [layout](crate::kv::db::layout) says what each holds.
@@ -13,14 +14,17 @@ pub(crate) enum Tag {
     Leased = LEASED,
     Meta = META,
     ByKey = BY_KEY,
+    Value = VALUE,
 }
 
 /// The key of history's state under [`Tag::Meta`]. A snapshot that has it needs a directory that allows history.
 pub(crate) const STATE_KEY: &[u8] = b"s";
+/// The key of the cluster id under [`Tag::Meta`]. A snapshot that has it needs a directory that allows separate values.
+pub(crate) const CLUSTER_ID_KEY: &[u8] = b"c";
 
 impl Tag {
-    /// In order. They lie between the user's keys and the sessions.
-    pub(super) const ALL: [Tag; 4] = [Tag::Change, Tag::Leased, Tag::Meta, Tag::ByKey];
+    /// In order. The sessions lie before the last.
+    pub(super) const ALL: [Tag; 5] = [Tag::Change, Tag::Leased, Tag::Meta, Tag::ByKey, Tag::Value];
 
     /// Stands for the tag in the database and in snapshots.
     pub(crate) fn byte(self) -> u8 {
@@ -35,10 +39,30 @@ impl Tag {
 impl Backend {
     /// The value of a key under a tag.
     pub(crate) fn tagged(&self, tag: Tag, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        Ok(self.find_tagged(tag, key, Reach::Disk, |value| value.map(<[u8]>::to_vec))?.flatten())
+    }
+
+    /// Returns what `found` makes of that value. `None`: it is beyond `reach`.
+    pub(super) fn find_tagged<T>(
+        &self,
+        tag: Tag,
+        key: &[u8],
+        reach: Reach,
+        found: impl FnOnce(Option<&[u8]>) -> T,
+    ) -> Result<Option<T>, KvError> {
         let tag = tag.byte();
-        match self.active.tagged.get(tag, key).or_else(|| self.flushing.as_ref()?.tagged.get(tag, key)) {
-            Some(change) => Ok(change.map(<[u8]>::to_vec)),
-            None => self.in_database(tag, key),
+        if let Some(change) = self.active.tagged.get(tag, key).or_else(|| self.flushing.as_ref()?.tagged.get(tag, key))
+        {
+            return Ok(Some(found(change)));
+        }
+        let stored = match reach {
+            Reach::Disk => self.db.get_pinned(self.stored_key(tag, key)),
+            Reach::Memory => self.db.get_pinned_opt(self.stored_key(tag, key), &self.at_hand),
+        };
+        match stored {
+            Ok(stored) => Ok(Some(found(stored.as_deref()))),
+            Err(error) if reach == Reach::Memory && is_out_of_reach(&error) => Ok(None),
+            Err(error) => Err(self.database("reading a key", error)),
         }
     }
 
@@ -48,15 +72,10 @@ impl Backend {
         self.active.tagged.set(tag.byte(), key, value);
     }
 
-    /// Deletes a key that is only ever set once. If that has not been written out, the database never hears of it.
-    pub(crate) fn erase_tagged(&mut self, tag: Tag, key: &[u8]) {
-        self.active.tagged.erase(tag.byte(), key);
-    }
-
-    /// The lengths of the values that were set under a tag since the last flush began, from the key `start` on. A
-    /// deletion has length 0.
-    pub(crate) fn buffered_lengths(&self, tag: Tag, start: &[u8]) -> impl Iterator<Item = usize> {
-        self.active.tagged.range(tag.byte(), start, None).map(|(_, value)| value.map_or(0, <[u8]>::len))
+    /// Sets a key under a tag that has never had a value. That is much cheaper. The value comes in parts.
+    #[inline]
+    pub(crate) fn append_tagged(&mut self, tag: Tag, key: &[u8], value: &[&[u8]]) {
+        self.active.tagged.append(tag.byte(), key, value);
     }
 
     /// Whether a deletion of the first keys under a tag has yet to reach the database.

@@ -9,7 +9,7 @@ use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::{Backend, Reach, Tag};
 use crate::kv::base::error::KvError;
-use crate::kv::buffer::Changed;
+use crate::kv::buffer::{Changed, newest};
 use crate::kv::db::layout::{DATA, PREFIX, group_key};
 
 thread_local! {
@@ -47,21 +47,6 @@ impl Cursor for DBRawIterator<'_> {
     fn advance(&mut self) {
         self.next();
     }
-}
-
-/// Merges the changes of two buffers, both in the order of their keys. Of a key that is in both, the `newer` one counts.
-fn newest<'a>(
-    newer: impl Iterator<Item = Changed<'a>>,
-    older: impl Iterator<Item = Changed<'a>>,
-) -> impl Iterator<Item = Changed<'a>> {
-    let (mut newer, mut older) = (newer.peekable(), older.peekable());
-    std::iter::from_fn(move || {
-        let Some(&(key, _)) = newer.peek() else { return older.next() };
-        older.next_if(|(old, _)| *old < key).or_else(|| {
-            older.next_if(|(old, _)| *old == key);
-            newer.next()
-        })
-    })
 }
 
 /// Shows `visit` each key and its stored value, in order and without a copy, until it breaks off; returns what it said

@@ -10,6 +10,7 @@ use raft_storage::background::numbered_files;
 use tokio::sync::watch;
 
 use super::error::KvError;
+use super::feed::Feed;
 use crate::Damage;
 use crate::kv::history::{Leases, Progress};
 
@@ -35,6 +36,7 @@ struct Shared {
     progress: AssertUnwindSafe<watch::Sender<Progress>>,
     checksum: AssertUnwindSafe<watch::Sender<Option<Checksum>>>,
     leases: AssertUnwindSafe<Mutex<Leases>>,
+    feed: AssertUnwindSafe<Mutex<Feed>>,
 }
 
 /// A checksum of a store's replicated content.
@@ -109,6 +111,10 @@ impl KvMonitor {
     /// Nobody holds the lock while waiting for the disk.
     pub(crate) fn leases(&self) -> MutexGuard<'_, Leases> {
         self.0.leases.lock()
+    }
+
+    pub(crate) fn feed(&self) -> MutexGuard<'_, Feed> {
+        self.0.feed.lock()
     }
 
     /// The checksum that was requested last since the store was opened, unless it could not be computed.

@@ -6,6 +6,7 @@
 
 mod cache_lines;
 mod key;
+mod list;
 pub(super) mod recent;
 pub(super) mod records;
 mod tagged;
@@ -43,6 +44,21 @@ thread_local! {
 
 /// A key of a buffer, and its newest change there.
 pub(super) type Changed<'a> = (&'a [u8], Change<'a>);
+
+/// Merges the changes of two sources, both in the order of their keys. Of a key that is in both, the `newer` one counts.
+pub(super) fn newest<'a>(
+    newer: impl Iterator<Item = Changed<'a>>,
+    older: impl Iterator<Item = Changed<'a>>,
+) -> impl Iterator<Item = Changed<'a>> {
+    let (mut newer, mut older) = (newer.peekable(), older.peekable());
+    std::iter::from_fn(move || {
+        let Some(&(key, _)) = newer.peek() else { return older.next() };
+        older.next_if(|(old, _)| *old < key).or_else(|| {
+            older.next_if(|(old, _)| *old == key);
+            newer.next()
+        })
+    })
+}
 
 /// What the table knows of a key. It is small, so that the table stays in the processor's cache.
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +112,7 @@ impl Buffer {
         let heads = Vec::with_capacity(slots.capacity());
         // If it is going to be sorted anyway, then key by key, and not all at once while writes wait.
         let order = if self.scans.load(Relaxed) > UNSORTED_SCANS { BTreeSet::new().into() } else { OnceLock::new() };
-        Buffer { slots, heads, order, ..Buffer::default() }
+        Buffer { slots, heads, order, tagged: self.tagged.next(), ..Buffer::default() }
     }
 
     /// Sets a key.

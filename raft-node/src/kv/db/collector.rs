@@ -8,7 +8,8 @@
 //! - Its own collection rewrites the oldest files in every compaction, also if they have no garbage at all. So it is off,
 //!   except while this module has the keys compacted because there is much garbage: a *relocation*.
 //!
-//! A state that a restore has replaced is swept, too, even if it has no large values.
+//! A state that a restore has replaced is swept, too, even if it has no large values. And a range in which many keys
+//! were deleted is rewritten on request, so that reads need not pass over these.
 //!
 //! No job changes what the database holds, so a crash at any moment is harmless.
 
@@ -203,6 +204,22 @@ fn compact(db: &DB, before: Option<GroupId>, last_level: BottommostLevelCompacti
     if errors_now > errors { Err(Failure::Compaction) } else { Ok(version_now != version) }
 }
 
+/// Rewrites the files of a range, whose deleted keys then leave no trace. That is left to RocksDB if there is no room.
+fn clear_deleted_keys(db: &DB, first: &[u8], last: &[u8], room_for_tables: u64) -> Result<(), Failure> {
+    if Reserve::fair(db.path())?.room(db.path())? >= Usage::of(db)?.tables.min(room_for_tables) {
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        db.compact_range_opt(Some(first), Some(last), &options);
+    }
+    Ok(())
+}
+
+/// What the store asks of the collector.
+enum Request {
+    SweepBefore(GroupId),
+    ClearDeletedKeys { first: Vec<u8>, last: Vec<u8> },
+}
+
 /// Decides what to do next.
 #[derive(Debug)]
 struct Schedule {
@@ -323,7 +340,7 @@ impl Schedule {
 pub(crate) struct Collector {
     db: Arc<DB>,
     /// `None` once it is being stopped.
-    restored: Option<Sender<GroupId>>,
+    requests: Option<Sender<Request>>,
     stopping: Arc<AtomicBool>,
     holds: Arc<()>,
     thread: Option<JoinHandle<()>>,
@@ -331,7 +348,7 @@ pub(crate) struct Collector {
 
 impl Collector {
     pub(crate) fn start(db: Arc<DB>, options: &KvOptions, monitor: KvMonitor) -> io::Result<Self> {
-        let ((restored, news), stopping) = (channel(), Arc::new(AtomicBool::new(false)));
+        let ((requests, news), stopping) = (channel(), Arc::new(AtomicBool::new(false)));
         let (shared, is_stopping) = (db.clone(), stopping.clone());
         let mut schedule = Schedule::new(options, Instant::now());
         let holds = schedule.holds.clone();
@@ -340,7 +357,12 @@ impl Collector {
             loop {
                 Usage::tell(&shared, &monitor, schedule.room_for_tables);
                 match news.recv_timeout(pause) {
-                    Ok(space) => schedule.restored = Some(space),
+                    Ok(Request::SweepBefore(space)) => schedule.restored = Some(space),
+                    Ok(Request::ClearDeletedKeys { first, last }) => {
+                        if let Err(error) = clear_deleted_keys(&shared, &first, &last, schedule.room_for_tables) {
+                            tracing::warn!(%error, "deleted keys stay in the files for now");
+                        }
+                    }
                     Err(RecvTimeoutError::Timeout) => {}
                     Err(RecvTimeoutError::Disconnected) => return,
                 }
@@ -354,7 +376,7 @@ impl Collector {
                 };
             }
         })?;
-        Ok(Collector { db, restored: Some(restored), stopping, holds, thread: Some(thread) })
+        Ok(Collector { db, requests: Some(requests), stopping, holds, thread: Some(thread) })
     }
 
     /// For a cut that is about to be made. A job that has begun is not affected.
@@ -364,8 +386,17 @@ impl Collector {
 
     /// The state in `space` has replaced others, which are deleted. Their room is needed soon: for the next snapshot.
     pub(crate) fn sweep_before(&self, space: GroupId) {
+        self.send(Request::SweepBefore(space));
+    }
+
+    /// Many of the database's keys from `first` to `last` are deleted.
+    pub(crate) fn clear_deleted_keys(&self, first: Vec<u8>, last: Vec<u8>) {
+        self.send(Request::ClearDeletedKeys { first, last });
+    }
+
+    fn send(&self, request: Request) {
         // If the thread has panicked, that has been printed.
-        let _ = self.restored.as_ref().map(|restored| restored.send(space));
+        let _ = self.requests.as_ref().map(|requests| requests.send(request));
     }
 }
 
@@ -378,7 +409,7 @@ impl Collector {
 
     /// Ends the thread, as if the node had stopped.
     pub(crate) fn stop(&mut self) {
-        self.restored = None;
+        self.requests = None;
     }
 
     /// Relocates all values, on this thread.
@@ -389,7 +420,7 @@ impl Collector {
 
 impl Drop for Collector {
     fn drop(&mut self) {
-        self.restored = None;
+        self.requests = None;
         self.stopping.store(true, Ordering::Release);
         // A job may take minutes, and there is no other way to end it.
         self.db.cancel_all_background_work(false);

@@ -46,6 +46,13 @@ impl Files {
         path
     }
 
+    /// Reads the files once. RocksDB has dropped them from the page cache while it wrote them.
+    pub(crate) fn load_into_page_cache(&self) -> io::Result<()> {
+        self.paths.iter().try_for_each(|path| {
+            io::copy(&mut io::BufReader::with_capacity(256 << 10, File::open(path)?), &mut io::sink()).map(drop)
+        })
+    }
+
     /// Makes the files a part of the database, durably. After a crash or an error, the next start finds all of them in
     /// it, or none. Only where files [can be linked](can_be_linked).
     pub(crate) fn ingest(self, db: &DB) -> Result<(), TableError> {

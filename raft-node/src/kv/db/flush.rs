@@ -12,7 +12,7 @@ use raft_storage::background::yield_to_others;
 use rocksdb::{DB, ErrorKind, WriteBatch};
 
 use super::collector::{Usage, room_for_tables};
-use super::layout::{applied_entry, data_key, session_key, tagged_key, write_options};
+use super::layout::{BEFORE_SESSIONS, VALUE, applied_entry, data_key, session_key, tagged_key, write_options};
 use super::open::KvOptions;
 use super::tables::TableError;
 use super::{files, ingestion};
@@ -229,12 +229,19 @@ fn write_batch(db: &DB, full: &Full) -> Result<(), rocksdb::Error> {
             None => batch.delete(&key),
         }
     }
-    let history = full.buffer.tagged.all().map(|(key, value)| (tagged_key(full.space, key), value));
-    let sessions = full.buffer.sessions().iter().map(|(id, state)| (session_key(full.space, *id), state.as_deref()));
-    for (key, state) in history.chain(sessions) {
+    for tag in BEFORE_SESSIONS.into_iter().chain([VALUE]) {
+        for (name, change) in full.buffer.tagged.in_order(tag) {
+            tagged_key(full.space, tag, name, &mut key);
+            match change {
+                Some(stored) => batch.put(&key, stored),
+                None => batch.delete(&key),
+            }
+        }
+    }
+    for (id, state) in full.buffer.sessions() {
         match state {
-            Some(bytes) => batch.put(key, bytes),
-            None => batch.delete(key),
+            Some(bytes) => batch.put(session_key(full.space, *id), bytes),
+            None => batch.delete(session_key(full.space, *id)),
         }
     }
     let (key, value) = applied_entry(full.space, full.applied);

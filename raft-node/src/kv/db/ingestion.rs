@@ -6,7 +6,8 @@
 //!
 //! RocksDB puts an ingested file into the lowest level where nothing is in its way. The applied index and the sessions
 //! always are. So a *tail*, the keys behind all that the database has, gets a file of its own, which no compaction need
-//! touch. That is for keys that ascend, such as times and sequence numbers.
+//! touch. That is for keys that ascend, such as times and sequence numbers, and for history's values, which lie
+//! under their revisions.
 //!
 //! The files are written at a fixed rate, so that syncs of the log find the disk free most of the time. The limit ends
 //! when the flush becomes urgent: the next buffer is half full, or somebody waits.
@@ -20,7 +21,8 @@ use rocksdb::{DB, ReadOptions};
 
 use super::files::Files;
 use super::flush::Full;
-use super::layout::{DATA, PREFIX, SESSION, applied_entry, data_key, group_key, session_key};
+use super::layout::{BEFORE_SESSIONS, DATA, PREFIX, SESSION, VALUE};
+use super::layout::{applied_entry, data_key, group_key, session_key, tagged_key};
 use super::open::KvOptions;
 use super::tables::{TableError, Tables};
 use super::tuning::{Index, file_options};
@@ -49,12 +51,8 @@ const OBSTACLES: [&str; 3] =
     ["rocksdb.actual-delayed-write-rate", "rocksdb.is-write-stopped", "rocksdb.num-entries-active-mem-table"];
 
 /// Whether a buffer is better ingested than written as a batch.
-///
-/// Never with history. Each put then reads the key's old record, and RocksDB drops a file for ingestion from the page cache.
 pub(super) fn suits(db: &DB, full: &Full) -> bool {
-    full.buffer.tagged.is_empty()
-        && !full.buffer.had_large_values()
-        && OBSTACLES.iter().all(|name| db.property_int_value(*name) == Ok(Some(0)))
+    !full.buffer.had_large_values() && OBSTACLES.iter().all(|name| db.property_int_value(*name) == Ok(Some(0)))
 }
 
 /// Keeps a flush to [`BYTES_PER_SECOND`] until it is urgent. Time that was lost is not made up for.
@@ -84,6 +82,7 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
     let Full { space, buffer, applied } = full;
     let tail = tail_of(db, full);
     let is_whole = tail.is_none() && buffer.bytes() <= MOST_WITH_WHOLE_INDEX;
+    let for_values = file_options(options, Index::Unfiltered)?;
     let options = file_options(options, if is_whole { Index::Whole } else { Index::Partitioned })?;
     let mut tables = Tables::create(&options, db.path(), u64::MAX)?;
     let mut limiter = RateLimiter { is_urgent, since: Instant::now(), bytes: 0 };
@@ -101,6 +100,12 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
         data_key(*space, name, &mut key);
         write(&mut tables, &key, change)?;
     }
+    for tag in BEFORE_SESSIONS {
+        for (name, change) in buffer.tagged.in_order(tag) {
+            tagged_key(*space, tag, name, &mut key);
+            write(&mut tables, &key, change)?;
+        }
+    }
     if tail.is_some() && !buffer.sessions().is_empty() {
         tables.next_file()?;
         // This is no key, and comes before all sessions. Without it new sessions would be a tail, too, in a tiny file.
@@ -109,15 +114,30 @@ pub(super) fn files_of(db: &DB, options: &KvOptions, full: &Full, is_urgent: &At
     for (session, state) in buffer.sessions() {
         write(&mut tables, &session_key(*space, *session), state.as_deref())?;
     }
-    tables.finish()
+    // Deletions of older values come before it.
+    let value_tail =
+        buffer.tagged.appended(VALUE).filter(|(_, bytes)| *bytes >= LEAST_WITH_TAIL).map(|(first, _)| first);
+    for (name, change) in buffer.tagged.in_order(VALUE) {
+        if value_tail == Some(name) {
+            tables.next_file_with(&for_values)?;
+        }
+        tagged_key(*space, VALUE, name, &mut key);
+        write(&mut tables, &key, change)?;
+    }
+    let files = tables.finish()?;
+    // With history, each put looks up its key.
+    if !buffer.tagged.is_empty() {
+        files.load_into_page_cache()?;
+    }
+    Ok(files)
 }
 
 /// The number of keys that come before the tail of a buffer, if that is worth a file. Only costs depend on this.
 ///
 /// Not where keys are deleted, as in a queue. A key and its tombstone would meet only in the last level, and scans would
-/// have to skip both until then.
+/// have to skip both until then. Nor with history, whose changes come behind the keys.
 fn tail_of(db: &DB, Full { space, buffer, .. }: &Full) -> Option<usize> {
-    if buffer.had_deletes() || buffer.record_bytes() < LEAST_WITH_TAIL {
+    if buffer.had_deletes() || !buffer.tagged.is_empty() || buffer.record_bytes() < LEAST_WITH_TAIL {
         return None;
     }
     buffer.keys_up_to(&last_key(db, *space)?, buffer.len() / ALL_BUT_ONE_IN)

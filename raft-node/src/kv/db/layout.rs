@@ -23,6 +23,15 @@
 //! space | 'p' | escaped key | revision      the number under 'h'
 //! ```
 //!
+//! Format 4 keeps each new value apart from its key, so that it is written once, and read only by who wants it. If the
+//! second bit of a revision under 'd' is set, the record ends with a change's number and the value's length, u32 each,
+//! instead of the value. Records with their value inside stay valid.
+//!
+//! ```text
+//! space | 'm' | 'c'                         cluster id, or 0 for the one that follows from the name. Marks the format.
+//! space | 'v' | revision | number u32       the record that this change has put, with its value inside
+//! ```
+//!
 //! The *space* is the group's number, until the store is first restored from a snapshot. A restore fills another space.
 //! Then one batch switches to it: it has the applied index, and the value under 'r', which says which space counts and
 //! what it came from. Every other space is garbage.
@@ -37,6 +46,9 @@ pub(crate) const CHANGE: u8 = b'h';
 pub(crate) const LEASED: u8 = b'k';
 pub(crate) const META: u8 = b'm';
 pub(crate) const BY_KEY: u8 = b'p';
+pub(crate) const VALUE: u8 = b'v';
+/// The tags of history between [`DATA`] and [`SESSION`], in order. [`VALUE`] comes last of all.
+pub(crate) const BEFORE_SESSIONS: [u8; 4] = [CHANGE, LEASED, META, BY_KEY];
 pub(crate) const PREFIX: usize = 9;
 
 /// No write-ahead log, hence nothing to sync.
@@ -54,14 +66,14 @@ pub(crate) fn group_key(group: GroupId, tag: u8) -> [u8; PREFIX] {
 
 /// The database's key for a user's key.
 pub(crate) fn data_key(group: GroupId, name: &[u8], key: &mut Vec<u8>) {
-    key.clear();
-    key.extend_from_slice(&group_key(group, DATA));
-    key.extend_from_slice(name);
+    tagged_key(group, DATA, name, key);
 }
 
-/// The database's key for one that begins with its tag.
-pub(super) fn tagged_key(group: GroupId, tagged: &[u8]) -> Vec<u8> {
-    [&group.0.to_be_bytes(), tagged].concat()
+/// The database's key for one under any tag.
+pub(super) fn tagged_key(group: GroupId, tag: u8, name: &[u8], key: &mut Vec<u8>) {
+    key.clear();
+    key.extend_from_slice(&group_key(group, tag));
+    key.extend_from_slice(name);
 }
 
 /// The database's key for a session.

@@ -15,7 +15,7 @@ use super::layout::{PREFIX, group_key, write_options};
 use super::tuning::database_options;
 use crate::Damage;
 use crate::kv::base::error::KvError;
-use crate::kv::base::identity::{FORMAT, KvIdentity, NEW, RESTORED};
+use crate::kv::base::identity::{FORMAT, KvIdentity, NEW};
 
 /// Settings of the store's RocksDB.
 #[derive(Clone, Debug)]
@@ -34,7 +34,8 @@ pub struct KvOptions {
     /// Size of the cache of uncompressed blocks, in bytes.
     pub block_cache_bytes: usize,
     /// Size of the cache of single values that were read lately, in bytes, roughly: with values of very different sizes
-    /// it can be twice as much. Values that are only written are not in it.
+    /// it can be twice as much. Values that are only written are not in it. With format 4, keys and values have a cache
+    /// of this size each.
     pub value_cache_bytes: usize,
 }
 
@@ -181,7 +182,7 @@ fn check_identity(db: &DB, dir: &Path, expected: &KvIdentity) -> Result<(), KvEr
             });
         }
         let mut batch = WriteBatch::default();
-        batch.put(key, encode(NEW, expected));
+        batch.put(key, encode_identity(expected, NEW));
         db.write_opt(batch, &write_options()).map_err(database("writing the identity"))?;
         // Without a write-ahead log, only a flush makes it durable.
         return db.flush().map_err(database("flushing the identity"));
@@ -205,22 +206,21 @@ pub(crate) fn identity_key() -> [u8; PREFIX] {
     group_key(GroupId(0), b'i')
 }
 
-/// The identity of a store that was restored.
-pub(crate) fn encode_identity(identity: &KvIdentity, allows_history: bool) -> Vec<u8> {
-    encode(if allows_history { FORMAT } else { RESTORED }, identity)
+/// The format of the directory.
+pub(crate) fn format(db: &DB) -> Result<u32, rocksdb::Error> {
+    let identity = db.get_pinned(identity_key())?;
+    Ok(identity.as_deref().and_then(<[u8]>::first_chunk).map_or(NEW, |format| u32::from_be_bytes(*format)))
 }
 
-/// Whether the directory has a format that versions without history refuse.
-pub(crate) fn allows_history(db: &DB) -> Result<bool, rocksdb::Error> {
-    Ok(db.get_pinned(identity_key())?.is_some_and(|value| value.starts_with(&FORMAT.to_be_bytes())))
+/// Gives the directory at least this format, durably.
+pub(crate) fn raise_format(db: &DB, identity: &KvIdentity, least: u32) -> Result<(), rocksdb::Error> {
+    if format(db)? < least {
+        db.put_opt(identity_key(), encode_identity(identity, least), &write_options())?;
+        db.flush()?;
+    }
+    Ok(())
 }
 
-/// Gives it that format, durably.
-pub(crate) fn allow_history(db: &DB, identity: &KvIdentity) -> Result<(), rocksdb::Error> {
-    db.put_opt(identity_key(), encode(FORMAT, identity), &write_options())?;
-    db.flush()
-}
-
-fn encode(format: u32, identity: &KvIdentity) -> Vec<u8> {
+pub(crate) fn encode_identity(identity: &KvIdentity, format: u32) -> Vec<u8> {
     [&format.to_be_bytes()[..], &identity.node.0.to_be_bytes(), identity.cluster.as_bytes()].concat()
 }

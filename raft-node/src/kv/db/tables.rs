@@ -85,6 +85,12 @@ impl<'a> Tables<'a> {
         Ok(self.writer.take().map_or(Ok(()), |mut writer| writer.finish())?)
     }
 
+    /// The same, and the further files get these options.
+    pub(super) fn next_file_with(&mut self, options: &'a Options) -> Result<(), TableError> {
+        self.options = options;
+        self.next_file()
+    }
+
     /// Finishes the last file. All items are durable then.
     pub(crate) fn finish(mut self) -> Result<Files, TableError> {
         self.next_file()?;

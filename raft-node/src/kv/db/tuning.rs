@@ -87,7 +87,7 @@ fn separate_large_values(db: &mut Options, cache: &Cache) {
     db.set_advise_random_on_open(false);
 }
 
-/// How a file holds its index and its filter. The database reads files of either kind.
+/// How a file holds its index and its filter. The database reads files of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Index {
     /// One block each, which is the quickest to search. For most [ingested](super::ingestion) buffers: in level 0 they are
@@ -96,16 +96,20 @@ pub(crate) enum Index {
     /// In parts of a few KiB, so that a lookup reads only one of each. Those of a large state do not fit into the
     /// cache, and no block of more than a sixty-fourth of the default cache does: whole, they would be read for each key.
     Partitioned,
+    /// Partitioned, and without a filter. For history's values, which are looked for only where they are.
+    Unfiltered,
 }
 
 fn table_options(cache: &Cache, index: Index) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
-    // Compare-and-swap and get of absent keys need not touch the files.
-    blocks.set_bloom_filter(10.0, false);
+    if index != Index::Unfiltered {
+        // Compare-and-swap and get of absent keys need not touch the files.
+        blocks.set_bloom_filter(10.0, false);
+    }
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    if index == Index::Partitioned {
+    if index != Index::Whole {
         blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         blocks.set_partition_filters(true);
         // Or memory would grow with the state, whatever the size of the cache.

@@ -27,7 +27,7 @@ pub fn change_bytes(key: usize, value: usize) -> u64 {
 /// What a command takes at most, whichever branches it takes. In bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cost {
-    /// New values, and the old ones that history keeps.
+    /// New values, and the old ones that history copies.
     pub written: u64,
     /// What it adds to leases.
     pub leased: u64,
@@ -36,13 +36,6 @@ pub struct Cost {
 }
 
 impl Cost {
-    /// Adds a put that replaces a value of `replaced` bytes. Returns what the key then counts for in a lease.
-    pub(crate) fn add_put(&mut self, put: &Put, replaced: usize) -> u64 {
-        let value = if put.keeps_value { replaced } else { put.value.len() };
-        self.written += change_bytes(put.key.len(), replaced + value);
-        change_bytes(put.key.len(), value)
-    }
-
     /// The cost if each key has the longest value, and each lease is as large as the `largest_lease`. `None` if only
     /// the store can tell, because the command has ranges or many keys. The end of a lease counts as nothing.
     pub fn worst(command: &Command, largest_lease: u64) -> Option<Cost> {
@@ -68,9 +61,10 @@ impl Cost {
     }
 
     fn add_worst_put(&mut self, put: &Put) {
-        let bytes = self.add_put(put, MAX_VALUE_BYTES);
+        let value = if put.keeps_value { MAX_VALUE_BYTES } else { put.value.len() };
+        self.written += change_bytes(put.key.len(), MAX_VALUE_BYTES + value);
         if put.lease != 0 || put.keeps_lease {
-            self.leased += bytes;
+            self.leased += change_bytes(put.key.len(), value);
         }
     }
 }

@@ -7,7 +7,9 @@
 //! The encoding is [`MARK`] and then postcard. Variants are only ever appended: these bytes lie in logs on disk.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
 
+mod changes;
 mod cost;
+mod key_set;
 mod leases;
 mod range;
 mod txn;
@@ -18,10 +20,12 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use changes::{Change, ChangeId, ChangeSlice, Changes};
 pub use cost::{BRIEF_WORK, Cost, KEY_WORK, MAX_LEASE_BYTES, MAX_WORK, SEARCH_WORK, change_bytes};
+pub(crate) use key_set::KeySet;
 pub(crate) use leases::{Expired, Leases};
 pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
-pub use txn::{Compare, MAX_DEPTH, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};
+pub use txn::{Compare, MAX_DEPTH, MAX_OPERATIONS, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};
 
 /// The first byte of every message here. No native command, query, reply or answer begins with it.
 const MARK: u8 = 0x40;
@@ -62,6 +66,13 @@ pub enum Command {
     Publish { node: u64, url: String },
     /// Raises or clears a node's alarm for lack of space. Whether it had one before, as `bool`.
     Alarm { node: u64, alarm: Option<Alarm> },
+    /// Raises the format of the directory, so that versions without format 4 refuse it. Changes no data.
+    PrepareUpgrade,
+    /// Switches to format 4, whether history is on or not. New values are separate from their keys then, and a transaction
+    /// may have up to [`MAX_TOTAL`] operations. The id counts only if history is off: otherwise clients know another.
+    Upgrade { cluster_id: u64 },
+    /// Gives a cluster with format 4 another id.
+    SetClusterId { cluster_id: u64 },
 }
 
 /// A question to the store. Each variant names the type of its answer.
@@ -74,7 +85,8 @@ pub enum Query {
     Slice { range: Range, continues: bool },
     /// [`TxnReply`], for a transaction that cannot write. It fails beyond [`BRIEF_WORK`].
     Txn(Txn),
-    /// [`Changes`] of these keys, from a revision on. That may be below the compaction mark, too.
+    /// [`Changes`] of these keys, without what they have replaced, from a revision on. That may be below the compaction
+    /// mark, too.
     Changes { keys: KeyRange, from: i64 },
     /// `Option<`[`Lease`]`>`.
     Lease { lease: i64, with_keys: bool },
@@ -88,6 +100,10 @@ pub enum Query {
     Sweep { below: i64, frees_space: bool },
     /// Like [`Txn`](Self::Txn), but it fails only beyond [`MAX_WORK`].
     LongTxn(Txn),
+    /// The [`Phase`] of the switch to format 4. It is also answered while history is off.
+    Upgrade,
+    /// The first [`ChangeSlice`] of the keys in any of these ranges, from a change on.
+    ChangeSlice { ranges: Vec<KeyRange>, from: ChangeId, with_previous: bool },
 }
 
 /// What a command or a query gets.
@@ -150,7 +166,7 @@ pub enum Failure {
     TooManyRenewals,
 }
 
-/// How far a store has come with switching history on.
+/// How far a store has come with switching on history, or format 4.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Phase {
     #[default]
@@ -182,6 +198,10 @@ pub struct State {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     pub phase: Phase,
+    /// Of the switch to format 4.
+    pub upgrade: Phase,
+    /// `None`: it follows from the cluster's name.
+    pub cluster_id: Option<u64>,
     pub index: u64,
     pub term: u64,
     pub revision: i64,
@@ -197,33 +217,6 @@ pub struct Progress {
     pub is_untouched: bool,
 }
 
-/// One change of one key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Change {
-    /// The key afterwards. Of a deleted one, only `key` and `mod_revision` are set.
-    pub current: KeyValue,
-    pub previous: Option<KeyValue>,
-}
-
-impl Change {
-    pub fn is_delete(&self) -> bool {
-        self.current.version == 0
-    }
-
-    /// Memory that it takes, roughly.
-    pub fn bytes(&self) -> usize {
-        self.current.bytes() + self.previous.as_ref().map_or(0, KeyValue::bytes)
-    }
-}
-
-/// The changes of some whole revisions, in order.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changes {
-    pub changes: Vec<Change>,
-    /// The first revision that is not covered.
-    pub next: i64,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     /// Seconds that were granted, and that are left by the clock of the node that answers.
@@ -233,11 +226,11 @@ pub struct Lease {
 }
 
 impl Command {
-    /// Checks what can be checked without the store.
-    pub fn check(&self) -> Result<(), Failure> {
+    /// Checks what can be checked without the store. A transaction may have so many [operations](Txn::check).
+    pub fn check(&self, max_operations: usize) -> Result<(), Failure> {
         match self {
             Command::Put(put) => put.check(),
-            Command::Txn(txn) => txn.check(),
+            Command::Txn(txn) => txn.check(max_operations),
             Command::Grant { lease: 0, .. } => Err(Failure::Malformed),
             Command::Grant { ttl, .. } if *ttl > MAX_TTL => Err(Failure::TtlTooLarge),
             _ => Ok(()),
@@ -258,6 +251,11 @@ impl Command {
 /// A random id for a lease. It is not small: some clients take the low 32 bits for a time to live.
 pub fn new_lease_id() -> i64 {
     rand::random_range(1 << 32..i64::MAX) | 1 << 30
+}
+
+/// A random id for a cluster.
+pub fn new_cluster_id() -> u64 {
+    rand::random_range(1..=u64::MAX)
 }
 
 /// Whether these bytes are meant to be a message of this module.
@@ -297,7 +295,7 @@ mod tests {
         let compare = Compare::new(KeyRange::one("k"), Field::ModRevision, Relation::Less, 2);
         let delete = Op::Delete { keys: KeyRange::prefix(b"k"), with_previous: false };
         let txn = Txn { compare: vec![compare], success: vec![delete], failure: vec![Op::Txn(Txn::default())] };
-        let commands: [(Command, &[u8]); 13] = [
+        let commands: [(Command, &[u8]); 16] = [
             (Command::Prepare, b"\x00"),
             (Command::Enable { is_new: true }, b"\x01\x01"),
             (Command::Put(put), b"\x02\x01k\x01v\x02\x01\x00\x00"),
@@ -314,6 +312,9 @@ mod tests {
             (Command::Expire { leases: vec![(1, 9)] }, b"\x09\x01\x02\x09"),
             (Command::Publish { node: 1, url: "u".into() }, b"\x0a\x01\x01u"),
             (Command::Alarm { node: 1, alarm: Some(Alarm::Manual) }, b"\x0b\x01\x01\x01"),
+            (Command::PrepareUpgrade, b"\x0c"),
+            (Command::Upgrade { cluster_id: 7 }, b"\x0d\x07"),
+            (Command::SetClusterId { cluster_id: 7 }, b"\x0e\x07"),
         ];
         for (command, expected) in commands {
             let bytes = encode(&command);

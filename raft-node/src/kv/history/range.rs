@@ -42,6 +42,9 @@ pub struct KeyRange {
     pub end: Bytes,
 }
 
+/// With a higher limit it is cheaper to read all values than to ask for each by itself.
+const MAX_DEFERRED: u64 = 1024;
+
 const ZERO: Bytes = Bytes::from_static(&[0]);
 
 impl KeyRange {
@@ -140,6 +143,22 @@ impl Range {
         [self.mod_revisions, self.create_revisions] != [[0; 2]; 2]
     }
 
+    /// Whether the reply has values, or depends on them.
+    pub(crate) fn needs_values(&self) -> bool {
+        !self.count_only && (!self.keys_only || self.sort_by == Field::Value)
+    }
+
+    /// Whether a [`Reading`] first finds out which keys the limit leaves, and then reads their values one by one.
+    pub(crate) fn defers_values(&self) -> bool {
+        let is_sorted_otherwise = !self.is_in_key_order() && self.sort_by != Field::Value;
+        self.needs_values() && is_sorted_otherwise && (1..=MAX_DEFERRED).contains(&self.limit)
+    }
+
+    /// The order of the reply. A stable sort by it keeps keys that sort alike in their own order.
+    pub(crate) fn compare(&self, a: &KeyValue, b: &KeyValue) -> Ordering {
+        if self.descending { self.sort_by.compare(b, a) } else { self.sort_by.compare(a, b) }
+    }
+
     pub(crate) fn admits(&self, create_revision: i64, mod_revision: i64) -> bool {
         let is_within =
             |revision, [least, most]: [i64; 2]| (least == 0 || revision >= least) && (most == 0 || revision <= most);
@@ -154,7 +173,7 @@ impl Range {
 pub struct Slice {
     /// The revision that was read.
     pub revision: i64,
-    /// The keys that pass the filter, in their own order.
+    /// The keys that pass the filter, in their own order. Those that the limit is going to cut off may lack their values.
     pub items: Vec<KeyValue>,
     /// The keys in the slice, whatever the filter.
     pub count: u64,
@@ -180,20 +199,44 @@ pub struct Reading {
     is_done: bool,
     reply: RangeReply,
     bytes: usize,
+    /// The keys from this one on were read without their values.
+    deferred_from: Option<Bytes>,
+    /// After the last slice: the positions of the items that lack their values, and the read for each.
+    lacking: Vec<(usize, Range)>,
 }
 
 impl Reading {
     pub fn new(range: Range) -> Self {
         let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        Reading { limit, rest: range, is_done: false, reply: RangeReply::default(), bytes: 0 }
+        let reply = RangeReply::default();
+        Reading { limit, rest: range, is_done: false, reply, bytes: 0, deferred_from: None, lacking: Vec::new() }
     }
 
     /// What to ask for next; `None` at the end.
     pub fn rest(&self) -> Option<&Range> {
-        (!self.is_done).then_some(&self.rest)
+        if self.is_done { self.lacking.last().map(|(_, read)| read) } else { Some(&self.rest) }
     }
 
-    pub fn add(&mut self, Slice { revision, items, count, next }: Slice) {
+    pub fn add(&mut self, slice: Slice) {
+        if let Some((at, _)) = self.lacking.pop() {
+            let value = slice.items.into_iter().next().unwrap_or_default().value;
+            self.bytes += value.len();
+            self.reply.items[at].value = value;
+            return;
+        }
+        self.add_keys(slice);
+        if !self.is_done && self.rest.defers_values() {
+            self.rest.keys_only = true;
+            self.deferred_from = Some(self.rest.keys.start.clone());
+        } else if let Some(first) = self.deferred_from.take_if(|_| self.is_done) {
+            self.rest.keys_only = false;
+            let read = |key: &Bytes| Range { revision: self.rest.revision, ..Range::of(KeyRange::one(key.clone())) };
+            let lacking = self.reply.items.iter().enumerate().filter(|(_, item)| item.key >= first);
+            self.lacking = lacking.map(|(at, item)| (at, read(&item.key))).collect();
+        }
+    }
+
+    fn add_keys(&mut self, Slice { revision, items, count, next }: Slice) {
         let Reading { limit, rest, reply, bytes, .. } = self;
         *bytes += items.iter().map(KeyValue::bytes).sum::<usize>();
         reply.count += count;
@@ -234,9 +277,7 @@ impl Reading {
 }
 
 fn sort(range: &Range, items: &mut [KeyValue]) {
-    if range.descending {
-        items.sort_by(|a, b| range.sort_by.compare(b, a));
-    } else if range.sort_by != Field::Key {
-        items.sort_by(|a, b| range.sort_by.compare(a, b));
+    if !range.is_in_key_order() {
+        items.sort_by(|a, b| range.compare(a, b));
     }
 }

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use super::{Failure, Field, KeyRange, KeyValue, Range, RangeReply};
+use super::{Failure, Field, KeyRange, KeySet, KeyValue, Range, RangeReply};
 use crate::kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
-/// Most comparisons, or operations of one branch. A nested transaction gets what those around it have left.
-const MAX_OPERATIONS: usize = 128;
+/// Most comparisons, or operations of one branch, before format 4 and by default.
+pub const MAX_OPERATIONS: usize = 128;
 /// Most comparisons and operations in all branches together.
 pub const MAX_TOTAL: usize = 16_384;
 /// Most transactions within each other.
@@ -189,10 +189,17 @@ impl Txn {
         self.ops().filter_map(longest).max()
     }
 
-    /// Checks the limits, and that no choice of branches changes a key twice.
-    pub fn check(&self) -> Result<(), Failure> {
-        self.check_shape(MAX_OPERATIONS, MAX_DEPTH, &mut 0)?;
-        Writes::of_txn(self).map(drop)
+    /// Checks the [limits](Self::check_limits), and that no choice of branches changes a key twice.
+    pub fn check(&self, max_operations: usize) -> Result<(), Failure> {
+        self.check_limits(max_operations)?;
+        let is_lone = |ops: &[Op]| matches!(ops, [] | [Op::Range(_) | Op::Put(_) | Op::Delete { .. }]);
+        if is_lone(&self.success) && is_lone(&self.failure) { Ok(()) } else { Writes::of_txn(self).map(drop) }
+    }
+
+    /// There may be so many comparisons, or operations in one branch. A nested transaction gets what those around it have
+    /// left.
+    pub fn check_limits(&self, max_operations: usize) -> Result<(), Failure> {
+        self.check_shape(max_operations, MAX_DEPTH, &mut 0)
     }
 
     fn check_shape(&self, most: usize, depth: usize, total: &mut usize) -> Result<(), Failure> {
@@ -228,7 +235,7 @@ impl<'a> Writes<'a> {
     }
 
     fn of_branch(ops: &'a [Op]) -> Result<Self, Failure> {
-        let mut all = Writes::default();
+        let (mut all, mut deleted) = (Writes::default(), KeySet::default());
         for op in ops {
             let next = match op {
                 Op::Range(_) => continue,
@@ -236,9 +243,12 @@ impl<'a> Writes<'a> {
                 Op::Delete { keys, .. } => Writes { puts: BTreeSet::new(), deletes: vec![keys] },
                 Op::Txn(txn) => Self::of_txn(txn)?,
             };
-            if !all.puts.is_disjoint(&next.puts) || all.deletes_any(&next.puts) || next.deletes_any(&all.puts) {
+            if next.puts.iter().any(|key| all.puts.contains(key) || deleted.contains(key))
+                || next.deletes_any(&all.puts)
+            {
                 return Err(Failure::DuplicateKey);
             }
+            next.deletes.iter().for_each(|keys| deleted.insert(keys));
             all.extend(next);
         }
         Ok(all)
@@ -280,7 +290,11 @@ mod tests {
             (vec![either(put("x"), put("a")), either(delete("a", ""), put("y"))], false),
         ] {
             let txn = all(ops);
-            assert_eq!(txn.check(), if is_allowed { Ok(()) } else { Err(Failure::DuplicateKey) }, "{txn:?}");
+            assert_eq!(
+                txn.check(MAX_OPERATIONS),
+                if is_allowed { Ok(()) } else { Err(Failure::DuplicateKey) },
+                "{txn:?}"
+            );
         }
     }
 
@@ -291,11 +305,11 @@ mod tests {
         let wide = |inner| all(vec![Op::Txn(all(vec![read(); inner])); 100]);
         let cube = all(vec![Op::Txn(all(vec![Op::Txn(all(vec![read(); 30])); 30])); 30]);
         for txn in [all(vec![read(); 128]), wide(28), deep(MAX_DEPTH)] {
-            assert_eq!(txn.check(), Ok(()));
+            assert_eq!(txn.check(MAX_OPERATIONS), Ok(()));
             assert!(decode::<Txn>(&encode(&txn)).is_ok());
         }
         for txn in [all(vec![read(); 129]), wide(29), deep(MAX_DEPTH + 1), cube] {
-            assert_eq!(txn.check(), Err(Failure::TooManyOperations));
+            assert_eq!(txn.check(MAX_OPERATIONS), Err(Failure::TooManyOperations));
         }
         let bottomless = [&b"\x40\x03"[..], &b"\x00\x01\x03".repeat(1_000_000)].concat();
         assert_eq!(decode::<Command>(&bottomless), Err(Failure::Malformed));

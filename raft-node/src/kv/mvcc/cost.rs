@@ -2,13 +2,12 @@
 //! branches it takes, so all of them count.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow::Continue;
 
 use super::txn::MAX_TOUCHED;
 use super::work::Work;
 use super::{Mvcc, Stop};
 use crate::kv::backend::Backend;
-use crate::kv::history::{Cost, Failure, Op, Put, Range, Reading, SEARCH_WORK, Txn, change_bytes};
+use crate::kv::history::{Cost, Failure, Field, Op, Put, Range, Reading, SEARCH_WORK, Txn, change_bytes};
 
 struct Estimate {
     /// Without the deletes.
@@ -32,7 +31,7 @@ fn is_too_large<T>(outcome: Result<T, Stop>) -> Result<bool, Stop> {
 
 impl Mvcc {
     pub(super) fn cost(&self, backend: &mut Backend, txn: &Txn, most_work: u64) -> Result<Cost, Stop> {
-        txn.check()?;
+        txn.check(self.max_operations())?;
         let work = Work::up_to(most_work);
         let mut estimate =
             Estimate { cost: Cost::default(), deleted: 0, deletes_too_much: false, growth: BTreeMap::new(), work };
@@ -59,11 +58,10 @@ impl Mvcc {
         for op in txn.ops() {
             match op {
                 Op::Range(range) => self.estimate_read(backend, range, &mut estimate.work)?,
-                Op::Put(put) => estimate_put(backend, put, estimate)?,
+                Op::Put(put) => self.estimate_put(backend, put, estimate)?,
                 Op::Delete { keys, .. } => {
                     let Estimate { deleted, deletes_too_much, work, .. } = estimate;
-                    *deletes_too_much |=
-                        is_too_large(self.each_key(backend, keys, deleted, work, |_, _| Continue(())))?;
+                    *deletes_too_much |= is_too_large(self.touch(backend, keys, false, deleted, work))?;
                 }
                 Op::Txn(nested) => self.estimate(backend, nested, estimate)?,
             }
@@ -71,30 +69,44 @@ impl Mvcc {
         Ok(())
     }
 
-    fn estimate_read(&self, backend: &mut Backend, range: &Range, work: &mut Work) -> Result<(), Stop> {
+    fn estimate_read(&self, backend: &Backend, range: &Range, work: &mut Work) -> Result<(), Stop> {
         // Then the whole transaction is refused.
         if range.revision != 0 && self.check_revision(range.revision, self.state.compacted).is_err() {
             return Ok(());
         }
-        let mut reading = Reading::new(Range { count_only: true, ..range.clone() });
+        // The limit on a reply bounds the bytes of its values. But the only way to know those of others is to read them.
+        let drops_values = range.limit > 0 && !range.is_in_key_order() && !range.defers_values();
+        let reads_values = range.needs_values() && (drops_values || range.sort_by == Field::Value);
+        let probe =
+            Range { count_only: !reads_values, keys_only: true, sort_by: Field::Value, limit: 1, ..range.clone() };
+        let mut reading = Reading::new(probe);
         while let Some(rest) = reading.rest() {
             reading.add(self.slice(backend, rest, work)?);
             work.left()?;
         }
+        if self.is_upgraded() && range.needs_values() && !reads_values {
+            let count = reading.finish().count;
+            work.add(SEARCH_WORK * if range.limit > 0 { count.min(range.limit) } else { count });
+            work.left()?;
+        }
         Ok(())
     }
-}
 
-fn estimate_put(backend: &mut Backend, put: &Put, estimate: &mut Estimate) -> Result<(), Stop> {
-    let stored = backend.stored(&put.key)?;
-    let old = backend.decode(stored.as_deref())?.unwrap_or_default();
-    estimate.work.add(SEARCH_WORK + old.value.len() as u64);
-    estimate.work.left()?;
-    let bytes = estimate.cost.add_put(put, old.value.len());
-    let lease = if put.keeps_lease { old.lease } else { put.lease };
-    let before = if old.lease == lease { change_bytes(put.key.len(), old.value.len()) } else { 0 };
-    if lease != 0 && bytes > before {
-        *estimate.growth.entry(lease).or_default() += bytes - before;
+    fn estimate_put(&self, backend: &Backend, put: &Put, estimate: &mut Estimate) -> Result<(), Stop> {
+        let stored = backend.stored(&put.key)?;
+        let old = backend.decode(stored.as_deref())?.unwrap_or_default();
+        let copied = old.inline_value().len();
+        let read = if put.keeps_value || put.with_previous { old.value_len() } else { copied };
+        estimate.work.add(SEARCH_WORK + read as u64);
+        estimate.work.left()?;
+        let length = if put.keeps_value { old.value_len() } else { put.value.len() };
+        estimate.cost.written += change_bytes(put.key.len(), copied + length);
+        let lease = if put.keeps_lease { old.lease } else { put.lease };
+        let before = if old.lease == lease { change_bytes(put.key.len(), copied) } else { 0 };
+        let after = self.bytes_in_lease(&put.key, length);
+        if lease != 0 && after > before {
+            *estimate.growth.entry(lease).or_default() += after - before;
+        }
+        Ok(())
     }
-    Ok(())
 }

@@ -1,30 +1,5 @@
 //! The bytes of what history keeps about a change: see the [layout](crate::kv::db::layout).
 
-/// Names a change: its revision, and its position there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ChangeId {
-    pub(crate) revision: i64,
-    pub(crate) number: u32,
-}
-
-impl ChangeId {
-    pub(crate) fn first_of(revision: i64) -> Self {
-        ChangeId { revision: revision.max(0), number: 0 }
-    }
-
-    pub(crate) fn encode(self) -> [u8; 12] {
-        let mut bytes = [0; 12];
-        bytes[..8].copy_from_slice(&self.revision.to_be_bytes());
-        bytes[8..].copy_from_slice(&self.number.to_be_bytes());
-        bytes
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (revision, number) = bytes.split_first_chunk()?;
-        Some(ChangeId { revision: i64::from_be_bytes(*revision), number: u32::from_be_bytes(number.try_into().ok()?) })
-    }
-}
-
 /// What is stored for a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Undo<'a> {
@@ -35,9 +10,10 @@ pub(crate) struct Undo<'a> {
 }
 
 impl<'a> Undo<'a> {
-    pub(crate) fn encode(self) -> Vec<u8> {
-        let length = (self.key.len() as u16).to_be_bytes();
-        [&[u8::from(self.is_delete)][..], &length, self.key, self.replaced.unwrap_or_default()].concat()
+    /// The bytes before the key and the replaced record.
+    pub(crate) fn header(self) -> [u8; 3] {
+        let [high, low] = (self.key.len() as u16).to_be_bytes();
+        [self.is_delete.into(), high, low]
     }
 
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
@@ -55,9 +31,9 @@ pub(crate) mod by_key {
     /// Comes before the changes of `key`, and after those of all keys before it.
     pub(crate) fn before(key: &[u8]) -> Vec<u8> {
         let mut escaped = Vec::with_capacity(key.len() + 10);
-        for byte in key {
-            escaped.push(*byte);
-            escaped.extend((*byte == 0).then_some(u8::MAX));
+        for part in key.split_inclusive(|byte| *byte == 0) {
+            escaped.extend_from_slice(part);
+            escaped.extend(part.ends_with(&[0]).then_some(u8::MAX));
         }
         escaped
     }

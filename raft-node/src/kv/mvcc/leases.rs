@@ -96,7 +96,7 @@ pub(super) fn load_lease_sizes(backend: &Backend, leases: &mut Leases) -> Result
         if let Some((id, key)) = name.split_first_chunk()
             && let Some(record) = backend.decode(backend.flushed_record(key)?.as_deref())?
         {
-            leases.attach(i64::from_be_bytes(*id), change_bytes(key.len(), record.value.len()));
+            leases.attach(i64::from_be_bytes(*id), change_bytes(key.len(), record.inline_value().len()));
         }
         Ok(Continue(()))
     })?;

@@ -1,7 +1,7 @@
 //! The store's [history](crate::kv::history): its state, and what its commands and queries do.
 //!
 //! A change stores the record that it has replaced. So a key at revision R is what its first change after R has replaced,
-//! or else its present record, and reading the present costs what it does without history.
+//! or else its present record. In format 4 a new record only points to its value, so a change reads and copies no value.
 //!
 //! What a command does depends only on the compaction mark, never on what this node has removed.
 
@@ -10,6 +10,7 @@ mod cost;
 mod layout;
 mod leases;
 mod range;
+mod sweep;
 mod txn;
 mod work;
 
@@ -22,31 +23,38 @@ use serde::Serialize;
 
 use crate::Replies;
 use crate::kv::backend::snapshot::Filter;
-use crate::kv::backend::{Backend, Reach, Record, STATE_KEY, Tag};
+use crate::kv::backend::{Backend, CLUSTER_ID_KEY, Reach, Record, STATE_KEY, Tag, Value};
 use crate::kv::base::error::KvError;
+use crate::kv::base::feed::{Batch, Detail};
+use crate::kv::base::identity::{HISTORY, SEPARATE_VALUES};
 use crate::kv::base::monitor::KvMonitor;
 use crate::kv::history::{self, Command, Failure, MAX_LEASES, MIN_TTL, Op, Phase, Progress, Query, Response, State};
-use crate::kv::history::{BRIEF_WORK, Leases, MAX_WORK, change_bytes};
+use crate::kv::history::{BRIEF_WORK, ChangeId, Leases, MAX_OPERATIONS, MAX_TOTAL, MAX_WORK, Put, change_bytes};
 use crate::kv::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply};
-use layout::{ChangeId, Undo, by_key};
+use layout::{Undo, by_key};
 pub(super) use leases::encode_lease;
 use leases::{LEASE_KEY, load_lease, load_lease_sizes};
+use sweep::Sweeping;
+pub(super) use sweep::compacted_filter;
 use work::Work;
 
 /// What a store has in memory of its history. All else is in the [`Backend`] that the methods are given.
 #[derive(Debug)]
 pub(super) struct Mvcc {
     state: State,
+    /// Of the switch to format 4. Only whether that is on is replicated.
+    upgrade: Phase,
+    /// 0: it follows from the cluster's name.
+    cluster_id: u64,
     /// Holds the leases, which the program reads too, and is told the progress.
     monitor: KvMonitor,
     /// Changes in the revision that is being made.
     changes: u32,
     /// From this revision on, this node has removed nothing. At most the compaction mark.
     whole_from: i64,
-    /// Before this change, it has removed everything.
-    swept_to: Option<ChangeId>,
-    /// Bytes of changes that were removed since the files were last rewritten.
-    removed: u64,
+    sweeping: Sweeping,
+    /// The changes of the entries that are being applied, while somebody watches and they are not too many.
+    batch: Option<Batch>,
     /// See [`Progress::written`].
     written: u64,
     /// The revision when the last flush began, and when the one before it did.
@@ -67,31 +75,29 @@ pub(super) enum Queried {
     WantsFlush,
 }
 
-/// Takes in a key under [`Tag::Meta`]. Returns `false` if it cannot be decoded.
-fn load_meta(state: &mut State, leases: &mut Leases, key: &[u8], value: &[u8]) -> bool {
-    if let Some(id) = key.strip_prefix(&[LEASE_KEY]) {
-        return load_lease(leases, id, value);
-    }
-    let loaded = history::decode::<State>(value).ok().filter(|_| key == STATE_KEY);
-    // Far from an overflow.
-    let is_sane = |state: &State| (-1..=state.revision).contains(&state.compacted) && state.revision < 1 << 62;
-    loaded.filter(is_sane).map(|loaded| *state = loaded).is_some()
+/// What is stored under [`Tag::Meta`].
+#[derive(Default)]
+struct Meta {
+    state: State,
+    leases: Leases,
+    /// There with format 4.
+    cluster_id: Option<u64>,
 }
 
-/// Whether a command of history can be carried out in microseconds.
-pub(super) fn is_at_hand(backend: &Backend, command: &[u8]) -> bool {
-    match history::decode(command) {
-        Ok(Command::Put(put)) => backend.is_short_and_cached(&put.key),
-        Ok(Command::Txn(txn)) => {
-            txn.is_short()
-                && txn.compare.iter().all(|compare| backend.is_short_and_cached(&compare.keys.start))
-                && txn.ops().all(|op| match op {
-                    Op::Range(range) => range.revision == 0 && backend.is_short_and_cached(&range.keys.start),
-                    Op::Put(put) => backend.is_short_and_cached(&put.key),
-                    Op::Delete { .. } | Op::Txn(_) => false,
-                })
+impl Meta {
+    /// Takes in a key. Returns `false` if it cannot be decoded.
+    fn load(&mut self, key: &[u8], value: &[u8]) -> bool {
+        if let Some(id) = key.strip_prefix(&[LEASE_KEY]) {
+            return load_lease(&mut self.leases, id, value);
         }
-        _ => false,
+        if key == CLUSTER_ID_KEY {
+            self.cluster_id = value.try_into().ok().map(u64::from_be_bytes);
+            return self.cluster_id.is_some();
+        }
+        let loaded = history::decode::<State>(value).ok().filter(|_| key == STATE_KEY);
+        // Far from an overflow, and from the flags of a record.
+        let is_sane = |state: &State| (-1..=state.revision).contains(&state.compacted) && state.revision < 3 << 60;
+        loaded.filter(is_sane).map(|loaded| self.state = loaded).is_some()
     }
 }
 
@@ -103,7 +109,10 @@ pub(super) fn is_valid(tag: Tag, key: &[u8], value: &[u8]) -> bool {
         Tag::Change => ChangeId::decode(key).is_some() && Undo::decode(value).is_some_and(is_undo),
         Tag::ByKey => by_key::key(key).is_some() && value.len() == size_of::<u32>(),
         Tag::Leased => (9..=8 + MAX_KEY_BYTES).contains(&key.len()),
-        Tag::Meta => load_meta(&mut State::default(), &mut Leases::default(), key, value),
+        Tag::Meta => Meta::default().load(key, value),
+        Tag::Value => {
+            ChangeId::decode(key).is_some() && Record::decode(value).is_some_and(|it| it.value_id().is_none())
+        }
     }
 }
 
@@ -130,11 +139,13 @@ impl Mvcc {
     pub(super) fn new(monitor: KvMonitor) -> Self {
         Mvcc {
             state: State::default(),
+            upgrade: Phase::Off,
+            cluster_id: 0,
             monitor,
             changes: 0,
             whole_from: 0,
-            swept_to: None,
-            removed: 0,
+            sweeping: Sweeping::default(),
+            batch: None,
             written: 0,
             saved_revision: 0,
             saved_before: 0,
@@ -145,20 +156,27 @@ impl Mvcc {
 
     /// Reads the state and the leases of a store that was opened or restored. Each lease gets its whole time to live.
     pub(super) fn load(&mut self, backend: &Backend, applied: LogId) -> Result<(), KvError> {
-        let mut state = State::default();
-        let mut leases = Leases::default();
+        let mut meta = Meta::default();
         backend.walk_tag::<()>(Tag::Meta, (&[], None), Reach::Disk, |key, value| {
-            if !load_meta(&mut state, &mut leases, key, value) {
+            if !meta.load(key, value) {
                 return Err(backend.damaged("the state of its history cannot be decoded"));
             }
             Ok(ControlFlow::Continue(()))
         })?;
+        let Meta { mut state, mut leases, cluster_id } = meta;
         load_lease_sizes(backend, &mut leases)?;
         std::mem::swap(&mut *self.monitor.leases(), &mut leases);
-        if state.phase == Phase::Off && backend.allows_history()? {
+        let format = backend.format()?;
+        if state.phase == Phase::Off && format == HISTORY {
             state.phase = Phase::Prepared;
         }
         *self = Mvcc {
+            upgrade: match cluster_id {
+                Some(_) => Phase::On,
+                None if format >= SEPARATE_VALUES => Phase::Prepared,
+                None => Phase::Off,
+            },
+            cluster_id: cluster_id.unwrap_or(0),
             whole_from: state.compacted,
             written: self.written,
             saved_revision: state.revision,
@@ -187,20 +205,47 @@ impl Mvcc {
 
     /// Leaves the changes below the present compaction mark out of a snapshot.
     pub(super) fn snapshot_filter(&self) -> Filter {
-        let compacted = self.state.compacted;
-        Box::new(move |tag, key| {
-            let revision = match tag {
-                Tag::Change => ChangeId::decode(key).map(|change| change.revision),
-                Tag::ByKey => by_key::revision(key),
-                Tag::Leased | Tag::Meta => None,
-            };
-            revision.is_none_or(|revision| revision >= compacted)
-        })
+        compacted_filter(self.state.compacted)
     }
 
     #[inline]
     pub(super) fn is_on(&self) -> bool {
         self.state.phase == Phase::On
+    }
+
+    /// Whether the store has switched to format 4.
+    fn is_upgraded(&self) -> bool {
+        self.upgrade == Phase::On
+    }
+
+    /// For a transaction. The nodes have lower limits for what they propose.
+    fn max_operations(&self) -> usize {
+        if self.is_upgraded() { MAX_TOTAL } else { MAX_OPERATIONS }
+    }
+
+    /// Whether a command of history can be carried out in microseconds.
+    pub(super) fn is_at_hand(&self, backend: &Backend, command: &[u8]) -> bool {
+        let can_put = |put: &Put| {
+            backend.is_short_and_cached(&put.key, put.with_previous || put.keeps_value || self.feeds_previous())
+        };
+        match history::decode(command) {
+            Ok(Command::Put(put)) => can_put(&put),
+            Ok(Command::Txn(txn)) => {
+                txn.is_short()
+                    && txn.compare.iter().all(|compare| backend.is_short_and_cached(&compare.keys.start, true))
+                    && txn.ops().all(|op| match op {
+                        Op::Range(range) => range.revision == 0 && backend.is_short_and_cached(&range.keys.start, true),
+                        Op::Put(put) => can_put(put),
+                        Op::Delete { .. } | Op::Txn(_) => false,
+                    })
+            }
+            _ => false,
+        }
+    }
+
+    /// Whether each change reads the value that it replaces, for a watcher.
+    pub(super) fn feeds_previous(&self) -> bool {
+        self.monitor.feed().wanted() == Some(Detail::WithPrevious)
     }
 
     /// Whether the leader has found that the disks are full.
@@ -220,6 +265,7 @@ impl Mvcc {
     pub(super) fn end_batch(&mut self, applied: LogId) {
         if self.state.phase != Phase::Off {
             self.reply_bytes = 0;
+            self.feed_batch();
             self.publish_progress(applied);
         }
     }
@@ -232,6 +278,8 @@ impl Mvcc {
         drop(leases);
         self.monitor.set_progress(Progress {
             phase: state.phase,
+            upgrade: self.upgrade,
+            cluster_id: Some(self.cluster_id).filter(|id| *id != 0),
             index: applied.index.0,
             term: applied.term.0,
             revision: state.revision,
@@ -262,10 +310,18 @@ impl Mvcc {
             }};
         }
         self.changes = 0;
-        match history::decode(command).and_then(|command: Command| command.check().map(|()| command)) {
+        match history::decode(command)
+            .and_then(|command: Command| command.check(self.max_operations()).map(|()| command))
+        {
             Err(failure) => reply!(Err::<(), _>(failure.into())),
             Ok(Command::Prepare) => reply!(self.prepare(backend)),
             Ok(Command::Enable { is_new }) => reply!(self.enable(backend, at, is_new)),
+            Ok(Command::PrepareUpgrade) => reply!(self.prepare_upgrade(backend, at)),
+            Ok(Command::Upgrade { cluster_id }) => reply!(self.upgrade(backend, at, cluster_id)),
+            Ok(Command::SetClusterId { cluster_id }) => {
+                self.set_cluster_id(backend, at, cluster_id);
+                reply!(Ok(()));
+            }
             Ok(_) if !self.is_on() => reply!(Err::<(), _>(Failure::Off.into())),
             Ok(Command::Put(put)) => reply!(self.lone_put(backend, put, is_wanted)),
             Ok(Command::Txn(txn)) => reply!(self.txn(backend, &txn, is_wanted, Work::unlimited())),
@@ -309,13 +365,11 @@ impl Mvcc {
         match history::decode(query) {
             Err(failure) => answer!(Err::<(), _>(failure.into())),
             Ok(Query::State) => answer!(Ok(&self.state)),
+            Ok(Query::Upgrade) => answer!(Ok(self.upgrade)),
             Ok(_) if !self.is_on() => answer!(Err::<(), _>(Failure::Off.into())),
             Ok(Query::Slice { range, .. }) if range.keys.is_one() && range.revision <= 0 => {
                 let Some(slice) = self.present_key(backend, &range, reach)? else { return Ok(Queried::OutOfReach) };
                 answer!(Ok(slice));
-            }
-            Ok(Query::Changes { keys, from }) if reach == Reach::Disk || self.is_recent(backend, from) => {
-                answer!(self.changes(backend, &keys, from));
             }
             Ok(_) if reach == Reach::Memory => return Ok(Queried::OutOfReach),
             Ok(Query::Slice { range, continues }) => answer!(self.checked_slice(backend, &range, continues)),
@@ -324,7 +378,10 @@ impl Mvcc {
             Ok(Query::Cost { txn, is_brief }) => {
                 answer!(self.cost(backend, &txn, if is_brief { BRIEF_WORK } else { MAX_WORK }));
             }
-            Ok(Query::Changes { .. }) => answer!(Err::<(), _>(Failure::Malformed.into())),
+            Ok(Query::Changes { keys, from }) => answer!(self.changes(backend, &keys, from)),
+            Ok(Query::ChangeSlice { ranges, from, with_previous }) => {
+                answer!(self.change_slice(backend, &ranges.iter().collect(), from, with_previous));
+            }
             Ok(Query::Lease { lease, with_keys }) => answer!(self.lease(backend, lease, with_keys)),
             Ok(Query::Leases) => answer!(Ok(self.monitor.leases().ids())),
             Ok(Query::Sweep { below, frees_space }) => {
@@ -349,7 +406,7 @@ impl Mvcc {
 
     fn prepare(&mut self, backend: &Backend) -> Result<(), Stop> {
         if self.state.phase == Phase::Off {
-            backend.allow_history()?;
+            backend.raise_format(HISTORY)?;
             self.state.phase = Phase::Prepared;
         }
         Ok(())
@@ -367,6 +424,40 @@ impl Mvcc {
             self.whole_from = compacted;
         }
         Ok(())
+    }
+
+    fn prepare_upgrade(&mut self, backend: &Backend, at: LogId) -> Result<(), Stop> {
+        if self.upgrade == Phase::Off {
+            backend.raise_format(SEPARATE_VALUES)?;
+            self.upgrade = Phase::Prepared;
+            self.publish_without_history(at);
+        }
+        Ok(())
+    }
+
+    /// Does not depend on [`prepare_upgrade`](Self::prepare_upgrade), for the same reason as [`enable`](Self::enable).
+    fn upgrade(&mut self, backend: &mut Backend, at: LogId, cluster_id: u64) -> Result<(), Stop> {
+        self.prepare_upgrade(backend, at)?;
+        if !self.is_upgraded() {
+            self.upgrade = Phase::On;
+            self.set_cluster_id(backend, at, if self.is_on() { 0 } else { cluster_id });
+        }
+        Ok(())
+    }
+
+    fn set_cluster_id(&mut self, backend: &mut Backend, at: LogId, cluster_id: u64) {
+        if self.is_upgraded() {
+            self.cluster_id = cluster_id;
+            backend.set_tagged(Tag::Meta, CLUSTER_ID_KEY, Some(cluster_id.to_be_bytes().into()));
+            self.publish_without_history(at);
+        }
+    }
+
+    /// With history, the end of the batch publishes the progress.
+    fn publish_without_history(&self, at: LogId) {
+        if self.state.phase == Phase::Off {
+            self.publish_progress(at);
+        }
     }
 
     fn compact(&mut self, revision: i64) -> Result<(), Stop> {
@@ -392,6 +483,8 @@ impl Mvcc {
             return Err(Failure::TooLarge.into());
         }
         (self.state.revision, self.whole_from) = (revision, revision);
+        // A gap in the feed, so that the watchers notice.
+        self.batch = None;
         self.compact(revision)
     }
 
@@ -435,15 +528,16 @@ impl Mvcc {
         put: Option<(&[u8], i64)>,
     ) -> Result<(), KvError> {
         let old = backend.decode(replaced)?;
-        let old_length = old.map_or(0, |old| old.value.len());
+        // Inline values are copied into history now, or when their key changes next.
+        let copied = old.map_or(0, |old| old.inline_value().len());
         let length = put.map_or(0, |(value, _)| value.len());
-        let Mvcc { state, changes, written, .. } = self;
-        *written += change_bytes(key.len(), old_length + length);
-        state.revision += i64::from(*changes == 0);
-        let id = ChangeId { revision: state.revision, number: *changes };
-        *changes += 1;
-        backend.set_tagged(Tag::Change, &id.encode(), Some(Undo { is_delete: put.is_none(), key, replaced }.encode()));
-        backend.set_tagged(Tag::ByKey, &by_key::at(key, id.revision), Some(id.number.to_be_bytes().into()));
+        self.written += change_bytes(key.len(), copied + length);
+        self.state.revision += i64::from(self.changes == 0);
+        let id = ChangeId { revision: self.state.revision, number: self.changes };
+        self.changes += 1;
+        let header = Undo { is_delete: put.is_none(), key, replaced }.header();
+        backend.append_tagged(Tag::Change, &id.encode(), &[&header, key, replaced.unwrap_or_default()]);
+        backend.append_tagged(Tag::ByKey, &by_key::at(key, id.revision), &[&id.number.to_be_bytes()]);
         let (before, after) = (old.map_or(0, |old| old.lease), put.map_or(0, |(_, lease)| lease));
         for (lease, entry) in [(before, None), (after, Some(Vec::new()))] {
             if lease != 0 && before != after {
@@ -451,20 +545,27 @@ impl Mvcc {
             }
         }
         if before != 0 {
-            self.monitor.leases().detach(before, change_bytes(key.len(), old_length));
+            self.monitor.leases().detach(before, change_bytes(key.len(), copied));
         }
         if after != 0 {
-            self.monitor.leases().attach(after, change_bytes(key.len(), length));
+            self.monitor.leases().attach(after, self.bytes_in_lease(key, length));
         }
-        match put {
-            Some((value, lease)) => {
-                let (create_revision, version) = old.map_or((id.revision, 0), |old| (old.create_revision, old.version));
-                let version = version.saturating_add(1);
-                let record = Record { mod_revision: id.revision, create_revision, version, lease, value };
-                backend.put_record(key, record);
-            }
+        let new = put.map(|(value, lease)| {
+            let (create_revision, version) = old.map_or((id.revision, 0), |old| (old.create_revision, old.version));
+            let version = version.saturating_add(1);
+            Record { mod_revision: id.revision, create_revision, version, lease, value: Value::Inline(value) }
+        });
+        self.collect(backend, key, old, new)?;
+        match new {
+            Some(record) if self.is_upgraded() => backend.put_separately(key, record, id.number),
+            Some(record) => backend.put_record(key, record),
             None => backend.delete(key),
         }
         Ok(())
+    }
+
+    /// What the end of a lease will write for a key that now gets a value of this length.
+    fn bytes_in_lease(&self, key: &[u8], length: usize) -> u64 {
+        change_bytes(key.len(), if self.is_upgraded() { 0 } else { length })
     }
 }

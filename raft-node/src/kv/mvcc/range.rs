@@ -2,16 +2,20 @@
 
 use std::ops::ControlFlow::{Break, Continue};
 
-use super::layout::{ChangeId, Undo, by_key};
+use bytes::Bytes;
+
+use super::layout::{Undo, by_key};
 use super::work::Work;
 use super::{Mvcc, Stop};
-use crate::kv::backend::{Backend, Bounds, Reach, Record, Tag};
+use crate::kv::backend::{Backend, Bounds, Reach, Record, Tag, Value};
 use crate::kv::base::error::KvError;
-use crate::kv::history::{Failure, Field, KEY_WORK, Range, SEARCH_WORK, Slice};
+use crate::kv::history::{ChangeId, Failure, Field, KEY_WORK, KeyValue, Range, SEARCH_WORK, Slice};
 
 /// Keys and bytes that one slice looks at, at most: the work of a millisecond or two. Tests cross many slices.
 pub(super) const SLICE_KEYS: usize = if cfg!(test) { 8 } else { 2048 };
 pub(super) const SLICE_BYTES: usize = 2 << 20;
+/// The same for records that it only passes.
+pub(super) const SLICE_RECORDS: usize = if cfg!(test) { 12 } else { 8192 };
 /// Changes of one key that are stepped over, before a seek is cheaper.
 const STEPS_PER_SEEK: usize = if cfg!(test) { 2 } else { 32 };
 
@@ -22,11 +26,73 @@ struct Past {
     end: Option<Vec<u8>>,
 }
 
-fn add(slice: &mut Slice, range: &Range, key: &[u8], record: Record<'_>) {
-    slice.count += 1;
-    if range.admits(record.create_revision, record.mod_revision) {
-        let value = if range.keys_only && range.sort_by != Field::Value { &[] } else { record.value };
-        slice.items.push(Record { value, ..record }.with_key(key));
+/// The keys of a slice, whose separate values are read at the end: only those that the limit leaves.
+struct Found<'a> {
+    range: &'a Range,
+    count: u64,
+    items: Vec<KeyValue>,
+    /// The position of each item that lacks its value, and where that is.
+    separate: Vec<(usize, Value<'static>)>,
+    /// Of the records that were passed.
+    bytes: usize,
+    /// Of all separate values, and of the longest.
+    separate_bytes: usize,
+    longest: usize,
+}
+
+impl<'a> Found<'a> {
+    fn new(range: &'a Range) -> Self {
+        Found { range, count: 0, items: Vec::new(), separate: Vec::new(), bytes: 0, separate_bytes: 0, longest: 0 }
+    }
+
+    fn add(&mut self, key: &[u8], record: Record<'_>) {
+        self.count += 1;
+        self.bytes += key.len() + record.inline_value().len();
+        if !self.range.admits(record.create_revision, record.mod_revision) {
+            return;
+        }
+        let value = match record.value {
+            _ if !self.range.needs_values() => Bytes::new(),
+            Value::Inline(value) => Bytes::copy_from_slice(value),
+            Value::Separate { number, length } => {
+                self.separate.push((self.items.len(), Value::Separate { number, length }));
+                self.separate_bytes += record.value_len();
+                self.longest = self.longest.max(record.value_len());
+                Bytes::new()
+            }
+        };
+        self.items.push(record.to_key_value(key, value));
+    }
+
+    /// The most values that have to be read, however many items there are.
+    fn most_values(&self) -> usize {
+        let limit = usize::try_from(self.range.limit).ok();
+        limit.filter(|limit| *limit > 0 && self.range.sort_by != Field::Value).unwrap_or(usize::MAX)
+    }
+
+    fn is_full(&self) -> bool {
+        let Found { range, count, items, .. } = self;
+        // One key beyond the limit shows that there are more.
+        let is_enough = range.limit > 0 && range.is_in_key_order() && items.len() as u64 > range.limit;
+        let bytes = self.bytes + self.separate_bytes.min(self.longest.saturating_mul(self.most_values()));
+        is_enough || *count >= SLICE_RECORDS as u64 || items.len() >= SLICE_KEYS || bytes >= SLICE_BYTES
+    }
+
+    fn finish(mut self, backend: &Backend, revision: i64, work: &mut Work) -> Result<Slice, KvError> {
+        if !self.separate.is_empty() && self.items.len() > self.most_values() {
+            let mut kept: Vec<_> = (0..self.items.len()).collect();
+            kept.sort_by(|a, b| self.range.compare(&self.items[*a], &self.items[*b]));
+            kept.truncate(self.most_values());
+            kept.sort_unstable();
+            self.separate.retain(|(at, _)| kept.binary_search(at).is_ok());
+        }
+        for (at, value) in self.separate {
+            let item = &mut self.items[at];
+            item.value = backend.value(Record { mod_revision: item.mod_revision, value, ..Record::default() })?;
+            work.add(SEARCH_WORK + item.value.len() as u64);
+        }
+        work.add(self.bytes as u64 + KEY_WORK * self.count);
+        Ok(Slice { revision, items: self.items, count: self.count, next: None })
     }
 }
 
@@ -38,14 +104,18 @@ impl Mvcc {
         range: &Range,
         reach: Reach,
     ) -> Result<Option<Slice>, KvError> {
-        let mut slice = Slice { revision: self.state.revision, ..Slice::default() };
-        let key = &range.keys.start;
-        let read = backend
-            .look_up_record(key, reach, true, |found| found.map(|record| add(&mut slice, range, key, record)))?;
-        Ok(read.map(|_| slice))
+        let (key, mut found) = (&range.keys.start, Found::new(range));
+        let add = |record: Option<Record<'_>>| record.into_iter().for_each(|record| found.add(key, record));
+        let read = if range.needs_values() {
+            backend.read(key, reach, add)?
+        } else {
+            backend.look_up_record(key, reach, true, add)?
+        };
+        let Found { count, items, .. } = found;
+        Ok(read.map(|()| Slice { revision: self.state.revision, items, count, next: None }))
     }
 
-    pub(super) fn checked_slice(&self, backend: &mut Backend, range: &Range, continues: bool) -> Result<Slice, Stop> {
+    pub(super) fn checked_slice(&self, backend: &Backend, range: &Range, continues: bool) -> Result<Slice, Stop> {
         let oldest = if continues { self.whole_from } else { self.state.compacted };
         if range.revision > 0 {
             self.check_revision(range.revision, oldest)?;
@@ -62,31 +132,26 @@ impl Mvcc {
     }
 
     /// Reads the beginning of a range whose revision has been checked.
-    pub(super) fn slice(&self, backend: &mut Backend, range: &Range, work: &mut Work) -> Result<Slice, KvError> {
+    pub(super) fn slice(&self, backend: &Backend, range: &Range, work: &mut Work) -> Result<Slice, KvError> {
         let (keys, current) = (&range.keys, self.state.revision);
         let revision = if range.revision > 0 { range.revision } else { current };
-        let mut slice = Slice { revision, ..Slice::default() };
+        let mut found = Found::new(range);
         if keys.is_one() {
             let stored = self.stored_at(backend, &keys.start, revision)?;
-            backend.decode(stored.as_deref())?.inspect(|record| add(&mut slice, range, &keys.start, *record));
+            backend.decode(stored.as_deref())?.inspect(|record| found.add(&keys.start, *record));
             // An old record is found through the present one, which may be far longer.
             let present = if revision < current { backend.stored(&keys.start)? } else { None };
-            work.add(SEARCH_WORK + stored.iter().chain(&present).map(Vec::len).sum::<usize>() as u64);
-            return Ok(slice);
+            work.add(SEARCH_WORK + present.map_or(0, |present| present.len()) as u64);
+            return found.finish(backend, revision, work);
         }
         if keys.is_empty() {
-            return Ok(slice);
+            return found.finish(backend, revision, work);
         }
-        let mut bytes = 0;
-        let is_limited = range.limit > 0 && range.is_in_key_order();
         let visit = |key: &[u8], stored: &[u8]| {
-            // One key beyond the limit shows that there are more.
-            let is_enough = is_limited && slice.items.len() as u64 > range.limit;
-            if is_enough || slice.count >= SLICE_KEYS as u64 || bytes >= SLICE_BYTES {
+            if found.is_full() {
                 return Ok(Break(key.to_vec()));
             }
-            bytes += key.len() + stored.len();
-            add(&mut slice, range, key, backend.record(stored)?);
+            found.add(key, backend.record(stored)?);
             Ok(Continue(()))
         };
         let next = if revision < current {
@@ -95,18 +160,11 @@ impl Mvcc {
         } else {
             work.walk(backend, (&keys.start, keys.bound()), visit)?
         };
-        work.add(bytes as u64 + KEY_WORK * slice.count);
-        slice.next = next.map(Into::into);
-        Ok(slice)
+        Ok(Slice { next: next.map(Into::into), ..found.finish(backend, revision, work)? })
     }
 
     /// A key's record at a revision that this node has not removed.
-    pub(super) fn stored_at(
-        &self,
-        backend: &mut Backend,
-        key: &[u8],
-        revision: i64,
-    ) -> Result<Option<Vec<u8>>, KvError> {
+    pub(super) fn stored_at(&self, backend: &Backend, key: &[u8], revision: i64) -> Result<Option<Vec<u8>>, KvError> {
         let stored = backend.stored(key)?;
         let is_unchanged = backend.decode(stored.as_deref())?.is_some_and(|record| record.mod_revision <= revision);
         if is_unchanged || revision >= self.state.revision {

@@ -3,17 +3,17 @@
 //! The verdict is the same on every node. Reads serve only the reply, so a node where nobody waits leaves them out.
 
 use std::cmp::Ordering;
-use std::ops::ControlFlow::{self, Break, Continue};
+use std::ops::ControlFlow::{Break, Continue};
 
 use super::work::Work;
 use super::{Mvcc, Stop};
-use crate::kv::backend::{Backend, Record};
+use crate::kv::backend::{Backend, Record, Visited};
 use crate::kv::base::error::KvError;
 use crate::kv::history::{Compare, Failure, Field, KeyRange, KeyValue, Op, OpReply, Put, Range, RangeReply, Reading};
 use crate::kv::history::{KEY_WORK, MAX_WORK, Relation, SEARCH_WORK, Txn, TxnReply, change_bytes};
 
-/// Most bytes of keys that a transaction compares, replaces and deletes. Every node keeps the old values in memory for a
-/// while, and writes them once more: so it is less while the disks are full.
+/// Most bytes of keys that a transaction compares, replaces and deletes. A separate value counts only if it is read. Every
+/// node keeps the others in memory for a while, and writes them once more: so it is less while the disks are full.
 pub(super) const MAX_TOUCHED: u64 = 256 << 20;
 const MAX_TOUCHED_WHEN_FULL: u64 = 16 << 20;
 /// So many puts cannot replace too much, which spares them a lookup.
@@ -50,21 +50,21 @@ impl Reply {
     }
 }
 
-fn holds(compare: &Compare, key: &[u8], record: Record<'_>) -> bool {
+fn holds(backend: &Backend, compare: &Compare, key: &[u8], record: Record<'_>) -> Result<bool, KvError> {
     let order = match compare.field {
         Field::Key => key.cmp(&compare.bytes),
-        Field::Value => record.value.cmp(&compare.bytes),
+        Field::Value => backend.value(record)?.cmp(&compare.bytes),
         Field::Version => record.version.cmp(&compare.number),
         Field::CreateRevision => record.create_revision.cmp(&compare.number),
         Field::ModRevision => record.mod_revision.cmp(&compare.number),
         Field::Lease => record.lease.cmp(&compare.number),
     };
-    match compare.relation {
+    Ok(match compare.relation {
         Relation::Equal => order == Ordering::Equal,
         Relation::Greater => order == Ordering::Greater,
         Relation::Less => order == Ordering::Less,
         Relation::NotEqual => order != Ordering::Equal,
-    }
+    })
 }
 
 impl Mvcc {
@@ -79,7 +79,7 @@ impl Mvcc {
         if txn.may_write() {
             return Err(Failure::Malformed.into());
         }
-        txn.check()?;
+        txn.check(self.max_operations())?;
         self.txn(backend, txn, true, Work::up_to(most_work))
     }
 
@@ -102,18 +102,11 @@ impl Mvcc {
                 Op::Put(put) => {
                     self.check_lease(put.lease)?;
                     if plan.ops.len() > FEW_PUTS {
-                        self.each_key(
-                            backend,
-                            &KeyRange::one(put.key.clone()),
-                            &mut plan.touched,
-                            &mut work,
-                            |_, _| Continue(()),
-                        )?;
+                        let keys = KeyRange::one(put.key.clone());
+                        self.touch(backend, &keys, put.keeps_value, &mut plan.touched, &mut work)?;
                     }
                 }
-                Op::Delete { keys, .. } => {
-                    self.each_key(backend, keys, &mut plan.touched, &mut work, |_, _| Continue(()))?;
-                }
+                Op::Delete { keys, .. } => self.touch(backend, keys, false, &mut plan.touched, &mut work)?,
                 Op::Range(_) | Op::Txn(_) => {}
             }
         }
@@ -164,37 +157,54 @@ impl Mvcc {
         work: &mut Work,
     ) -> Result<bool, Stop> {
         let mut is_empty = true;
-        let fails = self.each_key(backend, &compare.keys, touched, work, |key, record| {
+        let reads_values = compare.field == Field::Value;
+        let fails = self.each_key(backend, &compare.keys, reads_values, touched, work, |backend, key, record| {
             is_empty = false;
-            if holds(compare, key, record) { Continue(()) } else { Break(()) }
+            Ok(if holds(backend, compare, key, record)? { Continue(()) } else { Break(()) })
         })?;
-        Ok(if is_empty { compare.field != Field::Value && holds(compare, &[], Record::default()) } else { !fails })
+        Ok(if is_empty { !reads_values && holds(backend, compare, &[], Record::default())? } else { !fails })
     }
 
-    /// Shows `visit` the present keys of a range, and adds their bytes to `touched`. Returns whether it broke off.
-    pub(super) fn each_key(
+    /// Adds the bytes of the present keys of a range to `touched`.
+    pub(super) fn touch(
         &self,
         backend: &mut Backend,
         keys: &KeyRange,
+        reads_values: bool,
         touched: &mut u64,
         work: &mut Work,
-        mut visit: impl FnMut(&[u8], Record<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Stop> {
+        self.each_key(backend, keys, reads_values, touched, work, |_, _, _| Ok(Continue(()))).map(drop)
+    }
+
+    /// The same, and it shows these keys to `visit`. Returns whether that broke off.
+    fn each_key(
+        &self,
+        backend: &mut Backend,
+        keys: &KeyRange,
+        reads_values: bool,
+        touched: &mut u64,
+        work: &mut Work,
+        mut visit: impl FnMut(&Backend, &[u8], Record<'_>) -> Visited<()>,
     ) -> Result<bool, Stop> {
         let most = if self.is_full() { MAX_TOUCHED_WHEN_FULL } else { MAX_TOUCHED };
         let most_seen = work.left()?;
         let mut seen = 0;
-        let mut count = |key: &[u8], record: Record<'_>| {
-            *touched += change_bytes(key.len(), record.value.len());
-            seen += KEY_WORK + (key.len() + record.value.len()) as u64;
-            if *touched > most || seen > most_seen { Break(()) } else { visit(key, record) }
+        let mut count = |backend: &Backend, key: &[u8], stored: &[u8]| {
+            let record = backend.record(stored)?;
+            let searches = reads_values && record.value_id().is_some();
+            let length = if searches { record.value_len() } else { record.inline_value().len() };
+            *touched += change_bytes(key.len(), length);
+            seen += KEY_WORK + (key.len() + length) as u64 + if searches { SEARCH_WORK } else { 0 };
+            if *touched > most || seen > most_seen { Ok(Break(())) } else { visit(backend, key, record) }
         };
         let broke_off = if keys.is_one() {
             work.add(SEARCH_WORK);
-            let stored = backend.stored(&keys.start)?;
-            backend.decode(stored.as_deref())?.is_some_and(|record| count(&keys.start, record).is_break())
+            // The transaction is likely to change it.
+            let stored = backend.remembered(&keys.start)?;
+            stored.map(|stored| count(backend, &keys.start, &stored)).transpose()?.is_some_and(|flow| flow.is_break())
         } else {
-            work.walk(backend, (&keys.start, keys.bound()), |key, stored| Ok(count(key, backend.record(stored)?)))?
-                .is_some()
+            work.walk(backend, (&keys.start, keys.bound()), |key, stored| count(backend, key, stored))?.is_some()
         };
         work.add(seen);
         work.left()?;
@@ -226,7 +236,7 @@ impl Mvcc {
 
     fn read(
         &self,
-        backend: &mut Backend,
+        backend: &Backend,
         range: &Range,
         reply: &mut Reply,
         work: &mut Work,
@@ -254,11 +264,12 @@ impl Mvcc {
     ) -> Result<OpReply, KvError> {
         let stored = backend.stored(&put.key)?;
         let old = backend.decode(stored.as_deref())?;
-        let value = old.filter(|_| put.keeps_value).map_or(&put.value[..], |old| old.value);
+        let kept = old.filter(|_| put.keeps_value).map(|old| backend.value(old)).transpose()?;
+        let value = kept.as_ref().unwrap_or(&put.value);
         let lease = old.filter(|_| put.keeps_lease).map_or(put.lease, |old| old.lease);
         self.change(backend, &put.key, stored.as_deref(), Some((value, lease)))?;
         work.has_put(&put.key);
-        Ok(OpReply::Put { previous: previous(&put.key, old.filter(|_| put.with_previous), reply) })
+        Ok(OpReply::Put { previous: previous(backend, &put.key, old.filter(|_| put.with_previous), reply)? })
     }
 
     fn delete(
@@ -281,14 +292,22 @@ impl Mvcc {
         let (deleted, mut all) = (found.len() as u64, Vec::new());
         for (key, stored) in found {
             self.change(backend, &key, Some(&stored), None)?;
-            all.extend(previous(&key, Some(backend.record(&stored)?).filter(|_| with_previous), reply));
+            let old = Some(backend.record(&stored)?).filter(|_| with_previous);
+            all.extend(previous(backend, &key, old, reply)?);
         }
         Ok(OpReply::Delete { deleted, previous: all })
     }
 }
 
-fn previous(key: &[u8], record: Option<Record<'_>>, reply: &mut Reply) -> Option<KeyValue> {
-    record
-        .filter(|record| reply.add(key.len() + record.value.len() + KeyValue::OVERHEAD))
-        .map(|record| record.with_key(key))
+/// Adds a key's old record to the reply, if there is still one.
+fn previous(
+    backend: &Backend,
+    key: &[u8],
+    record: Option<Record<'_>>,
+    reply: &mut Reply,
+) -> Result<Option<KeyValue>, KvError> {
+    let Some(record) = record.filter(|record| reply.add(key.len() + record.value_len() + KeyValue::OVERHEAD)) else {
+        return Ok(None);
+    };
+    backend.key_value(key, record).map(Some)
 }

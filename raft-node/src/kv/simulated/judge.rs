@@ -28,7 +28,7 @@ pub(super) struct Counts {
     /// Stores that were opened again with what they had on disk, and that were restored from a snapshot.
     pub(super) reopened: u64,
     pub(super) restored: u64,
-    /// Times that a store with history has removed what was compacted.
+    /// Times that a store with history and format 4 has removed what was compacted.
     pub(super) swept: u64,
 }
 

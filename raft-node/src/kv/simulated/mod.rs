@@ -78,7 +78,11 @@ async fn script(sim: Sim, stores: Stores, seed: u64) -> Result<Counts, Failure> 
                 0 => history::Command::Enable { is_new: false },
                 revision => history::Command::Compact { revision: revision - 5 },
             };
-            sim.with(|cluster| (0..SERVERS).for_each(|i| _ = cluster.propose(i, &history::encode(&command))));
+            // Later the store switches to format 4, unless the trouble loses these commands.
+            let upgrade = (16..20).contains(&round).then_some(history::Command::Upgrade { cluster_id: 1 });
+            for command in upgrade.iter().chain([&command]) {
+                sim.with(|cluster| (0..SERVERS).for_each(|i| _ = cluster.propose(i, &history::encode(command))));
+            }
         }
     }
     sim.with(|cluster| {

@@ -162,7 +162,7 @@ impl Applier for Stores {
         if progress.phase == history::Phase::On && inner.dice.chance(1, 10) {
             let sweep = history::encode(&history::Query::Sweep { below: progress.compacted, frees_space: false });
             machine.store.query(&sweep, &mut BytesMut::new()).map_err(|error| error.to_string())?;
-            inner.judge.counts.swept += 1;
+            inner.judge.counts.swept += u64::from(progress.upgrade == history::Phase::On);
         }
         if inner.dice.chance(1, 60) {
             machine.store.flush().map_err(|error| error.to_string())?;

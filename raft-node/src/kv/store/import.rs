@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
 use crate::kv::backend::snapshot::{add_end, add_item};
-use crate::kv::backend::{Record, STATE_KEY};
+use crate::kv::backend::{CLUSTER_ID_KEY, Record, STATE_KEY, Value};
 use crate::kv::db::layout::{DATA, LEASED, META};
 use crate::kv::history::{self, KeyValue, MAX_TTL, MIN_TTL, Phase, State};
 use crate::kv::mvcc::encode_lease;
@@ -26,10 +26,10 @@ impl<'a> Import<'a> {
     /// Keys must ascend.
     pub fn add(&mut self, item: &KeyValue) -> io::Result<()> {
         let KeyValue { ref key, ref value, create_revision, mod_revision, version, lease } = *item;
-        let mut rest = Vec::new();
-        let first = Record { mod_revision, create_revision, version, lease, value }.to_parts(&mut rest);
+        let record = Record { mod_revision, create_revision, version, lease, value: Value::Inline(value) };
+        let (first, numbers, value) = record.to_parts();
         self.leased.extend((lease != 0).then(|| (lease.to_be_bytes(), key.to_vec())));
-        self.item(DATA, key, &[&first.to_be_bytes()[..], &rest].concat())
+        self.item(DATA, key, &[&first.to_be_bytes()[..], &numbers, value].concat())
     }
 
     /// Ends the state, at a revision without history. `leases` has the time to live of each. A lease that only keys
@@ -40,6 +40,8 @@ impl<'a> Import<'a> {
             leases.entry(id).or_insert(MIN_TTL);
             self.item(LEASED, &[&id[..], &key].concat(), &[])?;
         }
+        // The restore chooses the id.
+        self.item(META, CLUSTER_ID_KEY, &0u64.to_be_bytes())?;
         for (id, ttl) in &leases {
             let (key, value) = encode_lease(i64::from_be_bytes(*id), (*ttl).clamp(MIN_TTL, MAX_TTL), 0);
             self.item(META, &key, &value)?;

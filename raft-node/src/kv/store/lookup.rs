@@ -4,7 +4,7 @@ use raft_node_api::kv::{check_key, key_of_usual_put};
 
 use super::KvStore;
 use crate::kv::history::is_marked;
-use crate::kv::{Command, Query, mvcc};
+use crate::kv::{Command, Query};
 
 /// The key that an encoded command concerns, in a session or not. A malformed one may have a key, too.
 pub(super) fn key_of_command(command: &[u8]) -> Option<&[u8]> {
@@ -42,11 +42,11 @@ impl KvStore {
             return true;
         }
         match without_session(command) {
-            None if is_marked(command) => mvcc::is_at_hand(&self.backend, command),
+            None if is_marked(command) => self.mvcc.is_at_hand(&self.backend, command),
             Some(Command::Put { key, .. } | Command::Delete { key } | Command::Cas { key, .. })
                 if self.mvcc.is_on() =>
             {
-                self.backend.is_short_and_cached(key)
+                self.backend.is_short_and_cached(key, self.mvcc.feeds_previous())
             }
             Some(Command::Delete { key } | Command::Cas { key, .. }) => self.backend.is_key_at_hand(key),
             // When the table is full, all sessions are sorted now and then, to find the least recently used ones.

@@ -1,8 +1,8 @@
 //! The store as a state machine: it decodes commands and queries, keeps the sessions, and passes the rest on to the
 //! [`Backend`], or with history to [`Mvcc`].
 
-pub(super) mod bump;
 mod checksum;
+pub(super) mod convert;
 pub(super) mod import;
 mod lookup;
 mod scan;
@@ -18,7 +18,7 @@ use raft_core::{Entries, EntryKind, EntryRef, LogId, LogIndex, SnapshotMeta};
 use raft_node_api::kv::check_key;
 use raft_storage::Pace;
 
-use crate::kv::backend::{Backend, Content, Reach, Record, Staging, Validators};
+use crate::kv::backend::{Backend, Content, Reach, Staging, Validators};
 use crate::kv::base::error::KvError;
 use crate::kv::base::identity::KvIdentity;
 use crate::kv::base::monitor::KvMonitor;
@@ -29,6 +29,10 @@ use crate::kv::mvcc::{self, Mvcc, Queried};
 use crate::kv::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
 use crate::sessions::{SessionLimits, Sessions, Ticket};
 use crate::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
+
+/// Most entries of a batch that is applied on the node's loop while history is on. To find out whether they can be, each key
+/// is looked up once more.
+const PROMPT_WITH_HISTORY: usize = 4;
 
 /// The key-value store as a [`StateMachine`].
 ///
@@ -217,10 +221,11 @@ impl KvStore {
 
     /// Answers with the value of a key. Returns `false`, without an answer, if that is beyond `reach`.
     fn get(&mut self, key: &[u8], reach: Reach, answer: &mut BytesMut) -> Result<bool, KvError> {
-        let answered = self.backend.look_up_record(key, reach, true, |found| match found {
+        let answered = self.backend.read(key, reach, |found| match found {
             None => Answer::Absent.encode_to(answer),
-            Some(Record { mod_revision, value, .. }) => {
-                Answer::Value { revision: mod_revision.cast_unsigned(), value }.encode_to(answer);
+            Some(record) => {
+                let revision = record.mod_revision.cast_unsigned();
+                Answer::Value { revision, value: record.inline_value() }.encode_to(answer);
             }
         });
         Ok(answered?.is_some())
@@ -245,6 +250,7 @@ impl StateMachine for KvStore {
         self.backend.wait_for_turn(entries.byte_len());
         let mut before = self.backend.fill();
         self.torn = true;
+        self.mvcc.begin_batch();
         let commands = || entries.iter().filter(|entry| entry.kind == EntryKind::Command);
         let mut ahead = commands();
         for (number, entry) in commands().enumerate() {
@@ -264,7 +270,7 @@ impl StateMachine for KvStore {
                     before = self.backend.fill();
                 }
             }
-            // A change keeps the value that it replaces, so a short batch can fill many buffers.
+            // A change may copy a value, so a short batch can fill many buffers.
             if self.mvcc.is_on() && self.backend.is_overfull() {
                 self.backend.finish_flush()?;
                 (self.applied, self.torn) = (entry.id(), false);
@@ -292,7 +298,8 @@ impl StateMachine for KvStore {
         match work {
             Work::Apply(entries) => {
                 let mut commands = entries.iter().filter(|entry| entry.kind == EntryKind::Command);
-                !self.backend.may_delay(entries.len(), entries.byte_len())
+                (entries.len() <= PROMPT_WITH_HISTORY || !self.mvcc.is_on())
+                    && !self.backend.may_delay(entries.len(), entries.byte_len())
                     && commands.all(|entry| self.is_at_hand(entry.payload))
             }
             Work::Query(_) => false,

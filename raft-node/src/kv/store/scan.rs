@@ -1,42 +1,41 @@
 //! Answering a scan with one page of keys.
 
-use std::ops::ControlFlow;
+use std::ops::ControlFlow::{Break, Continue};
 
 use bytes::BytesMut;
 
 use super::KvStore;
-use crate::kv::backend::Record;
+use crate::kv::backend::Value;
 use crate::kv::base::error::KvError;
 use crate::kv::{Answer, Item, MAX_SCAN_BYTES, MAX_SCAN_ITEMS};
 
 /// What a scan has found so far.
 #[derive(Default)]
 struct Page {
-    /// Key, revision and value of each item.
+    /// Key and value of each item.
     bytes: Vec<u8>,
-    /// For each item: the lengths of its key, and of its revision and value.
-    lengths: Vec<(usize, usize)>,
+    /// For each item: the length of its key, its revision, and the length of its value.
+    items: Vec<(usize, u64, usize)>,
 }
 
 impl Page {
-    /// Breaks off, without adding it, if the page has `limit` items or enough bytes.
-    fn add(&mut self, key: &[u8], stored: &[u8], limit: usize) -> ControlFlow<()> {
-        if self.lengths.len() == limit || self.bytes.len() >= MAX_SCAN_BYTES {
-            return ControlFlow::Break(());
-        }
-        self.bytes.extend_from_slice(key);
-        self.bytes.extend_from_slice(stored);
-        self.lengths.push((key.len(), stored.len()));
-        ControlFlow::Continue(())
+    fn is_full(&self, limit: usize) -> bool {
+        self.items.len() == limit || self.bytes.len() + self.items.len() * size_of::<u64>() >= MAX_SCAN_BYTES
     }
 
-    /// The keys, and their values as the database stores them.
-    fn items(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    fn add(&mut self, key: &[u8], revision: i64, value: &[u8]) {
+        self.bytes.extend_from_slice(key);
+        self.bytes.extend_from_slice(value);
+        self.items.push((key.len(), revision.cast_unsigned(), value.len()));
+    }
+
+    fn items(&self) -> impl Iterator<Item = Item<'_>> {
         let mut rest = &self.bytes[..];
-        self.lengths.iter().map(move |&(key, stored)| {
+        self.items.iter().map(move |&(key_length, revision, value_length)| {
             let item;
-            (item, rest) = rest.split_at(key + stored);
-            item.split_at(key)
+            (item, rest) = rest.split_at(key_length + value_length);
+            let (key, value) = item.split_at(key_length);
+            Item { key, revision, value }
         })
     }
 }
@@ -51,13 +50,18 @@ impl KvStore {
         answer: &mut BytesMut,
     ) -> Result<(), KvError> {
         let (mut page, limit) = (Page::default(), limit.min(MAX_SCAN_ITEMS) as usize);
-        let more = self.backend.walk_keys((start, end), &[], |key, value| Ok(page.add(key, value, limit)))?.is_some();
-        let mut items = Vec::with_capacity(page.lengths.len());
-        for (key, stored) in page.items() {
-            let Record { mod_revision, value, .. } = self.backend.record(stored)?;
-            items.push(Item { key, revision: mod_revision.cast_unsigned(), value });
-        }
-        Answer::Items { more, items }.encode_to(answer);
+        let more = self.backend.walk_keys((start, end), &[], |key, stored| {
+            if page.is_full(limit) {
+                return Ok(Break(()));
+            }
+            let record = self.backend.record(stored)?;
+            match record.value {
+                Value::Inline(value) => page.add(key, record.mod_revision, value),
+                Value::Separate { .. } => page.add(key, record.mod_revision, &self.backend.value(record)?),
+            }
+            Ok(Continue(()))
+        })?;
+        Answer::Items { more: more.is_some(), items: page.items().collect() }.encode_to(answer);
         Ok(())
     }
 }

@@ -12,8 +12,10 @@ use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 
 use crate::kv::backend::{Reach, Tag, deleted_keys_passed};
+use crate::kv::base::feed::Detail;
+use crate::kv::base::identity::{HISTORY, NEW};
 use crate::kv::db::testing::wait_until;
-use crate::kv::history::{Alarm, Cost, change_bytes, decode, encode};
+use crate::kv::history::{Alarm, ChangeId, ChangeSlice, Cost, MAX_OPERATIONS, change_bytes, decode, encode};
 use crate::kv::history::{Change, Changes, Command, Compare, Failure, Field, KeyRange, KeyValue, Lease, Op, OpReply};
 use crate::kv::history::{Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn, TxnReply};
 use crate::kv::store::testing::open;
@@ -21,25 +23,25 @@ use crate::kv::{Answer, Command as NativeCommand, Import, KvStore, Query as Nati
 use crate::{Replies, StateMachine as _, Work};
 
 /// A store with its log.
-struct Node {
-    store: KvStore,
+pub(super) struct Node {
+    pub(super) store: KvStore,
     dir: TempDir,
-    log: Vec<Bytes>,
+    pub(super) log: Vec<Bytes>,
 }
 
 impl Node {
-    fn new() -> Node {
+    pub(super) fn new() -> Node {
         let dir = tempfile::tempdir().unwrap();
         Node { store: open(dir.path()), dir, log: Vec::new() }
     }
 
-    fn with_history() -> Node {
+    pub(super) fn with_history() -> Node {
         let mut node = Node::new();
         node.write::<()>(&Command::Enable { is_new: true }).unwrap();
         node
     }
 
-    fn replay(&mut self, is_wanted: bool) -> Bytes {
+    pub(super) fn replay(&mut self, is_wanted: bool) -> Bytes {
         let (first, mut replies) = (self.store.applied().next(), Replies::new(is_wanted));
         if let Some(entries) = Segment::pack(first, Term(1), EntryKind::Command, &self.log[first.0 as usize - 1..]) {
             self.store.apply(&entries.into(), &mut replies).unwrap();
@@ -47,21 +49,21 @@ impl Node {
         Bytes::copy_from_slice(replies.get(0).unwrap_or_default())
     }
 
-    fn apply(&mut self, command: Bytes) -> Bytes {
+    pub(super) fn apply(&mut self, command: Bytes) -> Bytes {
         self.log.push(command);
         self.replay(true)
     }
 
-    fn write<T: DeserializeOwned>(&mut self, command: &Command) -> Result<T, Failure> {
+    pub(super) fn write<T: DeserializeOwned>(&mut self, command: &Command) -> Result<T, Failure> {
         decode::<Response<T>>(&self.apply(encode(command))).unwrap().result
     }
 
-    fn put(&mut self, key: &'static str, lease: i64) {
+    pub(super) fn put(&mut self, key: &'static str, lease: i64) {
         self.write::<TxnReply>(&Command::Put(Put { lease, ..Put::new(key, "value") })).unwrap();
     }
 
     /// As the node asks: first on its loop, and then on the applier's thread.
-    fn ask<T: DeserializeOwned>(&mut self, query: &Query) -> Result<T, Failure> {
+    pub(super) fn ask<T: DeserializeOwned>(&mut self, query: &Query) -> Result<T, Failure> {
         let (query, mut answer) = (encode(query), BytesMut::new());
         if !self.store.query_promptly(&query, &mut answer).unwrap() {
             self.store.query(&query, &mut answer).unwrap();
@@ -69,23 +71,23 @@ impl Node {
         decode::<Response<T>>(&answer).unwrap().result
     }
 
-    fn cost(&mut self, txn: &Txn) -> Result<Cost, Failure> {
+    pub(super) fn cost(&mut self, txn: &Txn) -> Result<Cost, Failure> {
         self.ask(&Query::Cost { txn: txn.clone(), is_brief: false })
     }
 
     /// Puts the keys `prefix` and a number, a hundred at a time.
-    fn fill(&mut self, prefix: u8, count: u16, value: &[u8]) {
+    pub(super) fn fill(&mut self, prefix: u8, count: u16, value: &[u8]) {
         for numbers in (0..count).collect::<Vec<_>>().chunks(100) {
             let put = |number: &u16| Op::Put(Put::new(numbered(prefix, *number), value.to_vec()));
             self.write::<TxnReply>(&Command::Txn(all(numbers.iter().map(put).collect()))).unwrap();
         }
     }
 
-    fn state(&mut self) -> State {
+    pub(super) fn state(&mut self) -> State {
         self.ask(&Query::State).unwrap()
     }
 
-    fn read(&mut self, range: &Range) -> Result<RangeReply, Failure> {
+    pub(super) fn read(&mut self, range: &Range) -> Result<RangeReply, Failure> {
         let (mut reading, mut continues) = (Reading::new(range.clone()), false);
         while let Some(range) = reading.rest().cloned() {
             reading.add(self.ask(&Query::Slice { range, continues })?);
@@ -94,27 +96,44 @@ impl Node {
         Ok(reading.finish())
     }
 
-    fn keys(&mut self) -> Vec<Bytes> {
+    pub(super) fn keys(&mut self) -> Vec<Bytes> {
         self.read(&Range::of(KeyRange::ALL)).unwrap().items.into_iter().map(|item| item.key).collect()
     }
 
-    fn changes(&mut self, keys: &KeyRange, mut from: i64) -> Result<Vec<Change>, Failure> {
-        let mut all = Vec::new();
-        while from <= self.state().revision {
-            let Changes { changes, next } = self.ask(&Query::Changes { keys: keys.clone(), from })?;
-            assert!(next > from && changes.iter().all(|change| (from..next).contains(&change.current.mod_revision)));
+    pub(super) fn changes(&mut self, keys: &KeyRange, from: i64) -> Result<Vec<Change>, Failure> {
+        let (mut all, mut from) = (Vec::new(), ChangeId::first_of(from));
+        while from.revision <= self.state().revision {
+            let query = Query::ChangeSlice { ranges: vec![keys.clone()], from, with_previous: true };
+            let ChangeSlice { changes, next } = self.ask(&query)?;
+            assert!(next > from && (next.number == 0 || next.revision == from.revision), "{from:?} to {next:?}");
             all.extend(changes);
             from = next;
         }
         Ok(all)
     }
 
-    fn sweep(&mut self, frees_space: bool) {
+    /// As clients of the native port read them.
+    pub(super) fn whole_revisions(&mut self, keys: &KeyRange, mut from: i64) -> Vec<KeyValue> {
+        let mut all = Vec::new();
+        while from <= self.state().revision {
+            let Changes { changes, next } = self.ask(&Query::Changes { keys: keys.clone(), from }).unwrap();
+            assert!(next > from && changes.iter().all(|change| (from..next).contains(&change.current.mod_revision)));
+            all.extend(changes.into_iter().map(|change| change.current));
+            from = next;
+        }
+        all
+    }
+
+    pub(super) fn upgrade(&mut self) {
+        self.write::<()>(&Command::Upgrade { cluster_id: 7 }).unwrap();
+    }
+
+    pub(super) fn sweep(&mut self, frees_space: bool) {
         while self.ask(&Query::Sweep { below: i64::MAX, frees_space }).unwrap() {}
     }
 
     /// Loses what is not flushed, and replays it without replies.
-    fn crash(mut self) -> Node {
+    pub(super) fn crash(mut self) -> Node {
         self.store.forget_buffer();
         let Node { store, dir, log } = self;
         drop(store);
@@ -123,13 +142,13 @@ impl Node {
         node
     }
 
-    fn snapshot(&mut self) -> Vec<u8> {
+    pub(super) fn snapshot(&mut self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.store.cut().unwrap().unwrap().write_to(&mut bytes).unwrap();
         bytes
     }
 
-    fn restored(log: Vec<Bytes>, snapshot: &[u8]) -> Node {
+    pub(super) fn restored(log: Vec<Bytes>, snapshot: &[u8]) -> Node {
         let mut node = Node { log, ..Node::new() };
         let last = raft_core::LogId::new(Term(1), LogIndex(node.log.len() as u64));
         let meta = SnapshotMeta { last, membership: Membership::of_voters([NodeId(1)]) };
@@ -138,15 +157,15 @@ impl Node {
     }
 }
 
-fn numbered(prefix: u8, number: u16) -> Bytes {
+pub(super) fn numbered(prefix: u8, number: u16) -> Bytes {
     [&[prefix][..], &number.to_be_bytes()].concat().into()
 }
 
-fn all(success: Vec<Op>) -> Txn {
+pub(super) fn all(success: Vec<Op>) -> Txn {
     Txn { success, ..Txn::default() }
 }
 
-fn delete(keys: KeyRange) -> Op {
+pub(super) fn delete(keys: KeyRange) -> Op {
     Op::Delete { keys, with_previous: false }
 }
 
@@ -377,7 +396,7 @@ fn write_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
         _ => {
             let txn = Txn::of(dice.op(0));
             // Which of several faults is named, the comparison with etcd shows.
-            let expected = txn.check().and_then(|()| model.txn(&txn)).ok();
+            let expected = txn.check(MAX_OPERATIONS).and_then(|()| model.txn(&txn)).ok();
             let (cost, before) = (node.cost(&txn), node.store.monitor().last_progress().written);
             assert_eq!(node.write(&Command::Txn(txn.clone())).ok(), expected, "{txn:?}");
             let written = node.store.monitor().last_progress().written - before;
@@ -387,17 +406,29 @@ fn write_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
 }
 
 #[test]
-fn the_store_does_what_the_model_does_through_flushes_crashes_sweeps_and_snapshots() {
+fn the_store_does_what_the_model_does_through_flushes_crashes_sweeps_snapshots_and_the_upgrade() {
     let seeds = std::env::var("RAFT_TEST_SEEDS").map_or(3, |seeds| seeds.parse().unwrap());
     for seed in 0..seeds {
         println!("seed {seed}");
         let (mut node, mut dice) = (Node::with_history(), Dice(SmallRng::seed_from_u64(seed), 1));
         let mut model =
             Model { revisions: vec![Keys::new(); 2], changes: Vec::new(), leases: Vec::new(), compacted: -1 };
-        for _ in 0..700 {
+        // The first seed has format 4 from the start.
+        let upgraded_at = 150 * (seed % 4).cast_signed();
+        let mut last_inline = 0;
+        for step in 0..700 {
+            if step == upgraded_at {
+                node.upgrade();
+            }
+            node.store.monitor().feed().set_wanted(Some(Detail::WithPrevious));
+            let (next, known) = (model.revision() + 1, model.changes.len());
             write_something(&mut node, &mut model, &mut dice);
+            let fed = node.store.monitor().feed().take(next, Detail::WithPrevious);
+            assert_eq!(fed.unwrap_or_default().changes, model.changes[known..]);
             dice.1 = model.revision();
-            match dice.0.random_range(0..200) {
+            // Soon before and after the switch, each of these happens.
+            let near = [0, 1, 2, 5].into_iter().zip(1..).find(|(_, at)| (step - upgraded_at).abs() == 3 * at);
+            match near.map_or_else(|| dice.0.random_range(0..200), |(event, _)| event) {
                 0 => node = node.crash(),
                 1 => node = Node::restored(node.log.clone(), &node.snapshot()),
                 2..5 => node.store.persist().unwrap(),
@@ -408,10 +439,15 @@ fn the_store_does_what_the_model_does_through_flushes_crashes_sweeps_and_snapsho
             assert_eq!(node.read(&range), model.at(range.revision).map(|keys| read(keys, &range)), "{range:?}");
             let expected =
                 model.changes.iter().filter(|it| it.current.mod_revision >= from && keys.contains(&it.current.key));
-            assert_eq!(node.changes(&keys, from), Ok(expected.cloned().collect()), "{keys:?} from {from}");
+            assert_eq!(node.changes(&keys, from), Ok(expected.clone().cloned().collect()), "{keys:?} from {from}");
+            assert!(node.whole_revisions(&keys, from).iter().eq(expected.map(|change| &change.current)));
+            if step < upgraded_at {
+                last_inline = model.revision();
+            }
             for &lease in &model.leases {
                 let items = model.at(0).unwrap().values().filter(|item| item.lease == lease);
-                let bytes = items.map(|item| change_bytes(item.key.len(), item.value.len())).sum();
+                let copied = |item: &KeyValue| if item.mod_revision <= last_inline { item.value.len() } else { 0 };
+                let bytes = items.map(|item| change_bytes(item.key.len(), copied(item))).sum();
                 assert_eq!(node.store.monitor().leases().bytes(lease), Some(bytes));
             }
         }
@@ -428,12 +464,12 @@ fn keys_from_before_the_switch_stay_and_revisions_go_on_above_them() {
     let mut node = Node::new();
     node.apply(NativeCommand::Put { key: b"old", value: b"value" }.encode());
     assert_eq!(node.write::<TxnReply>(&Command::Put(Put::new("new", ""))), Err(Failure::Off));
-    assert!(!node.store.backend.allows_history().unwrap());
+    assert_eq!(node.store.backend.format().unwrap(), NEW);
     node.write::<()>(&Command::Prepare).unwrap();
     // The format counts even if the entry has not been replayed yet.
     node.log.pop();
     let mut node = node.crash();
-    assert!(node.store.backend.allows_history().unwrap() && node.state().phase == Phase::Prepared);
+    assert!(node.store.backend.format().unwrap() == HISTORY && node.state().phase == Phase::Prepared);
     for is_new in [true, false] {
         node.write::<()>(&Command::Enable { is_new }).unwrap();
         assert_eq!(node.state(), State { phase: Phase::On, revision: 3, compacted: 3, ..State::default() });
@@ -447,7 +483,7 @@ fn keys_from_before_the_switch_stay_and_revisions_go_on_above_them() {
     let mut answer = BytesMut::new();
     node.store.query(&NativeQuery::Get { key: b"old" }.encode(), &mut answer).unwrap();
     assert_eq!(Answer::decode(&answer), Ok(Answer::Value { revision: 4, value: b"2" }));
-    assert!(Node::restored(node.log.clone(), &node.snapshot()).store.backend.allows_history().unwrap());
+    assert_eq!(Node::restored(node.log.clone(), &node.snapshot()).store.backend.format().unwrap(), HISTORY);
 }
 
 #[test]
@@ -667,8 +703,11 @@ fn a_short_command_on_a_long_value_is_not_applied_on_the_loop() {
 fn the_space_of_compacted_history_comes_back_by_itself() {
     let mut value = vec![0; 100_000];
     rand::fill(&mut value[..]);
-    for is_deleted in [false, true] {
+    for (is_deleted, is_upgraded) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut node = Node::with_history();
+        if is_upgraded {
+            node.upgrade();
+        }
         if is_deleted {
             node.fill(b'k', 30, &value);
             node.store.flush().unwrap();

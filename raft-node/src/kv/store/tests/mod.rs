@@ -1,6 +1,7 @@
 mod backpressure;
 mod history;
 mod large_values;
+mod separate_values;
 mod snapshot;
 
 use std::path::PathBuf;

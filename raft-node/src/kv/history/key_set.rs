@@ -1,0 +1,87 @@
+//! The union of some ranges of keys.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+
+use bytes::Bytes;
+
+use super::KeyRange;
+
+/// The key before which a range ends.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    Before(Bytes),
+    Never,
+}
+
+impl End {
+    fn is_after(&self, key: &[u8]) -> bool {
+        match self {
+            End::Before(end) => key < &end[..],
+            End::Never => true,
+        }
+    }
+}
+
+/// The end of each range by its start. The ranges do not overlap.
+#[derive(Debug, Default)]
+pub(crate) struct KeySet(BTreeMap<Bytes, End>);
+
+impl KeySet {
+    pub(crate) fn insert(&mut self, keys: &KeyRange) {
+        if keys.is_empty() {
+            return;
+        }
+        let mut end = match keys.bound() {
+            _ if keys.is_one() => End::Before(keys.after(&keys.start).start),
+            Some(_) => End::Before(keys.end.clone()),
+            None => End::Never,
+        };
+        let start = self.start_of(&keys.start).unwrap_or(&keys.start).clone();
+        while let Some(covered) = self.0.range(start.clone()..).next().map(|(next, _)| next.clone())
+            && end.is_after(&covered)
+            && let Some(other) = self.0.remove(&covered)
+        {
+            end = end.max(other);
+        }
+        self.0.insert(start, end);
+    }
+
+    /// The start of the range that has this key.
+    fn start_of(&self, key: &[u8]) -> Option<&Bytes> {
+        let (start, end) = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
+        end.is_after(key).then_some(start)
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.start_of(key).is_some()
+    }
+}
+
+impl<'a> FromIterator<&'a KeyRange> for KeySet {
+    fn from_iter<I: IntoIterator<Item = &'a KeyRange>>(ranges: I) -> Self {
+        let mut set = KeySet::default();
+        ranges.into_iter().for_each(|keys| set.insert(keys));
+        set
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key() -> impl Strategy<Value = Bytes> {
+        prop::collection::vec(0..4u8, 0..3).prop_map(Bytes::from)
+    }
+
+    proptest! {
+        #[test]
+        fn it_has_the_keys_of_its_ranges(ranges in prop::collection::vec((key(), key()), 0..6), key in key()) {
+            let ranges: Vec<_> = ranges.into_iter().map(|(start, end)| KeyRange { start, end }).collect();
+            let set: KeySet = ranges.iter().collect();
+            prop_assert_eq!(set.contains(&key), ranges.iter().any(|keys| keys.contains(&key)));
+        }
+    }
+}
