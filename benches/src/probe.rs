@@ -133,6 +133,11 @@ pub(crate) fn disk_bytes(pids: &[u32]) -> Option<u64> {
     pids.iter().map(|pid| Some(process(*pid)?.io().ok()?.write_bytes)).sum()
 }
 
+/// Bytes that the processes `pids` caused to be read from disks: what the page cache did not have.
+pub(crate) fn disk_bytes_read(pids: &[u32]) -> Option<u64> {
+    pids.iter().map(|pid| Some(process(*pid)?.io().ok()?.read_bytes)).sum()
+}
+
 /// Counters of all nodes together; `None` when a node does not have one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Counters {

@@ -151,6 +151,8 @@ pub(crate) struct Repetition {
     pub(crate) log_bytes: Option<f64>,
     /// Bytes written to disks for an operation, all nodes and all files.
     pub(crate) disk_bytes: Option<f64>,
+    /// Bytes that the nodes have read from disks, for each operation.
+    pub(crate) disk_bytes_read: Option<f64>,
     /// UDP payload between nodes for an operation, in bytes.
     pub(crate) peer_bytes: Option<f64>,
     /// UDP payload between clients and the leader, both ways, for an operation, in bytes.

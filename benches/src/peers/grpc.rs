@@ -11,11 +11,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use bytes::{Bytes, BytesMut};
-use h2::client::{Builder, Connection, ResponseFuture, SendRequest};
+use h2::client::{Builder, ResponseFuture, SendRequest};
 use h2::{RecvStream, SendStream};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use prost::Message;
+use raft_node::etcd::gather;
 use raft_node_etcd_proto::etcdserverpb::RangeResponse;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -67,13 +68,15 @@ pub(crate) struct Channel {
 }
 
 impl Channel {
-    /// Connects; the second part carries bytes to and fro and must be polled.
-    pub(crate) async fn connect(address: SocketAddr) -> Result<(Channel, Connection<TcpStream, Bytes>)> {
+    /// Connects; the second part carries bytes to and fro and must be polled. It gathers its writes, as gRPC's clients do.
+    pub(crate) async fn connect(address: SocketAddr) -> Result<(Channel, impl Future<Output = Result<()>> + use<>)> {
         let stream = TcpStream::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
         stream.set_nodelay(true)?;
+        let (stream, flusher) = gather(stream);
         let mut builder = Builder::new();
         builder.initial_connection_window_size(CONNECTION_WINDOW).initial_window_size(STREAM_WINDOW).enable_push(false);
         let (sender, connection) = builder.handshake(stream).await.context("the peer does not speak HTTP/2")?;
+        let connection = async move { Ok(flusher.run(connection).await??) };
         Ok((Channel { sender, authority: Authority::try_from(address.to_string())? }, connection))
     }
 
@@ -226,7 +229,7 @@ impl GrpcLine {
     }
 
     /// Carries bytes to and fro until the connection breaks or a call fails: never returns `Ok`.
-    pub(super) async fn run(self: Rc<Self>, connection: Connection<TcpStream, Bytes>) -> Result<()> {
+    pub(super) async fn run(self: Rc<Self>, connection: impl Future<Output = Result<()>>) -> Result<()> {
         tokio::select! {
             outcome = connection => {
                 outcome.context("the connection to the member broke")?;

@@ -109,6 +109,10 @@ impl Client {
         Client::connect(self.addresses.clone(), self.keys.clone(), 0).await
     }
 
+    pub(super) fn connections(&self) -> usize {
+        self.channels.len()
+    }
+
     /// The connection whose turn it is.
     pub(super) fn channel(&self) -> &Channel {
         &self.channels[self.turn.replace(self.turn.get() + 1) % self.channels.len()]

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use tokio::task::JoinSet;
 
 use crate::meter::Meter;
-use crate::probe::{Cpu, Memory};
+use crate::probe::{Cpu, Memory, disk_bytes_read};
 use crate::scenario::Repetition;
 
 /// Time under load before the measured part.
@@ -34,6 +34,7 @@ impl Plan {
     /// Measures until `part` has ended. The errors are left out, since there may be more afterwards.
     pub(super) async fn measure(&self, meter: &Meter, part: impl Future<Output = ()>) -> Repetition {
         let read = || Cpu::read(&self.own).with_waiting(&self.waiting);
+        let read_before = disk_bytes_read(&self.own);
         let (before, done, begin) = (read(), meter.done(), Instant::now());
         meter.set_measuring(true);
         part.await;
@@ -50,6 +51,7 @@ impl Plan {
             node_cpu: each(cpu.nodes),
             loader_cpu: each(cpu.loader),
             foreign_cpu: cpu.others().map(|micros| micros / (seconds * 1e6 * cores)),
+            disk_bytes_read: each(disk_bytes_read(&self.own).zip(read_before).map(|(now, then)| (now - then) as f64)),
             resident: memory.resident,
             anonymous: memory.anonymous,
             ..Repetition::default()

@@ -36,6 +36,8 @@ pub(super) enum Load {
     Put,
     /// Kubernetes' compare-and-put of 2 KiB, 256 clients
     Cas,
+    /// The same, while a watcher at each node takes all events with their previous values
+    WatchedCas,
 }
 
 impl Load {
@@ -48,6 +50,7 @@ impl Load {
             Load::Watch => "events, 1000 watchers",
             Load::Put => "put, 256 clients",
             Load::Cas => "compare-and-put, 256 clients",
+            Load::WatchedCas => "compare-and-put, watched",
         }
     }
 
@@ -55,6 +58,10 @@ impl Load {
     pub(super) async fn measure(self, client: &Rc<Client>, plan: &Plan) -> Result<Repetition> {
         let keys = client.keys.count();
         let put = async move |client: &Client, _| client.put(client.below(keys), client.value(VALUE)).await.map(drop);
+        // No two clients share a key, so each comparison must hold.
+        let update = async move |client: &Client, number| {
+            client.compare_and_put(client.below(keys / CLIENTS) * CLIENTS + number, client.value(OBJECT)).await
+        };
         match self {
             Load::List => lists(client, plan).await,
             Load::Get => {
@@ -63,13 +70,8 @@ impl Load {
             Load::LonePut => closed(client, plan, 1, put).await,
             Load::Watch => watch::measure(client, plan, VALUE).await,
             Load::Put => closed(client, plan, CLIENTS, put).await,
-            Load::Cas => {
-                // No two clients share a key, so each comparison must hold.
-                let update = async move |client: &Client, number| {
-                    client.compare_and_put(client.below(keys / CLIENTS) * CLIENTS + number, client.value(OBJECT)).await
-                };
-                closed(client, plan, CLIENTS, update).await
-            }
+            Load::Cas => closed(client, plan, CLIENTS, update).await,
+            Load::WatchedCas => watch::beside(client, closed(client, plan, CLIENTS, update)).await,
         }
     }
 }

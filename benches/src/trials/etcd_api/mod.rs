@@ -6,6 +6,7 @@
 mod client;
 mod gauge;
 mod loads;
+mod page_cache;
 pub(crate) mod report;
 mod side;
 mod watch;
@@ -60,6 +61,9 @@ pub(crate) struct Args {
     /// Send all requests to the leader, instead of to all nodes in turn
     #[arg(long)]
     at_leader: bool,
+    /// Drop a cluster's files from the page cache before each round, instead of reading them
+    #[arg(long)]
+    cold: bool,
     /// The etcd program [default: 3.5, which is installed if need be]
     #[arg(long, value_name = "FILE")]
     etcd: Option<PathBuf>,
@@ -150,6 +154,7 @@ async fn measure(
     let plan = Plan { time, round, list_keys: args.list_keys, rate: args.rate, own, waiting };
     for _ in 0..=ATTEMPTS {
         quiet_processes(pids, 2, QUIET_WITHIN.0).await;
+        page_cache::prepare(side.dir(), args.cold)?;
         let before = side.leadership().await?;
         let client = side.client(args.at_leader.then_some(before.leader), round).await?;
         let found = load.measure(&client, &plan).await;

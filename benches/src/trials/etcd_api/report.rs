@@ -14,7 +14,7 @@ use crate::steal::DISTURBED;
 use crate::table::{ratio, shown};
 use crate::trials::outcome::Outcome;
 
-pub(super) const HEADER: [&str; 16] = [
+pub(super) const HEADER: [&str; 17] = [
     "load",
     "keys",
     "cluster",
@@ -24,6 +24,7 @@ pub(super) const HEADER: [&str; 16] = [
     "p99 us",
     "CPU us/op",
     "generator us/op",
+    "disk read B/op",
     "RSS MB",
     "without files",
     "refused",
@@ -71,6 +72,7 @@ impl Row {
             median(P99, 0),
             median(|one| one.node_cpu, 1),
             median(|one| one.loader_cpu, 1),
+            median(|one| one.disk_bytes_read, 0),
             median(RESIDENT, 0),
             median(ANONYMOUS, 0),
             all.iter().map(Repetition::refusals).sum::<u64>().to_string(),
@@ -91,6 +93,7 @@ pub(super) fn write(args: &Args, version: &str, rows: &[Row], outcome: &mut Outc
     }
     outcome.setting("rounds", format!("{} of {} s", args.rounds(), args.seconds));
     outcome.setting("requests go to", if args.at_leader { "the leader" } else { "all nodes in turn" });
+    outcome.setting("files before a round", if args.cold { "dropped from the page cache" } else { "read" });
     outcome.setting("keys of a list", format!("up to {}", args.list_keys));
     outcome.setting("puts a second for the watchers", args.rate);
     outcome.note(format!(

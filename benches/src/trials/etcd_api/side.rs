@@ -1,7 +1,7 @@
 //! The two clusters: started, filled with keys, and started again.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -35,6 +35,8 @@ pub(super) struct Side {
     /// Where the nodes serve the API, in the order of their numbers.
     addresses: Vec<SocketAddr>,
     keys: Rc<Keys>,
+    /// Has the files of all nodes.
+    dir: PathBuf,
 }
 
 impl Side {
@@ -45,13 +47,22 @@ impl Side {
         };
         let nodes = Nodes::start_each(dir, &stage.program, NODES as u64, Network::Loopback, settings)?;
         let addresses = nodes.ids().into_iter().map(|id| nodes.address(id)).collect::<Result<_>>()?;
-        Side { servers: Servers::Ours(Box::new(nodes)), addresses, keys: Keys::new(keys) }.filled().await
+        Side { servers: Servers::Ours(Box::new(nodes)), addresses, keys: Keys::new(keys), dir: dir.to_owned() }
+            .filled()
+            .await
     }
 
     /// A cluster of etcd with `keys` keys.
     pub(super) async fn etcd(program: &Path, dir: &Path, keys: u32) -> Result<Side> {
         let members = Members::start(program, dir, NODES, Network::Loopback, &[WHILE_FILLING])?;
-        Side { addresses: members.clients(), servers: Servers::Etcd(members), keys: Keys::new(keys) }.filled().await
+        Side {
+            addresses: members.clients(),
+            servers: Servers::Etcd(members),
+            keys: Keys::new(keys),
+            dir: dir.to_owned(),
+        }
+        .filled()
+        .await
     }
 
     async fn filled(mut self) -> Result<Side> {
@@ -101,6 +112,10 @@ impl Side {
             Servers::Ours(_) => OURS,
             Servers::Etcd(_) => ETCD,
         }
+    }
+
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {

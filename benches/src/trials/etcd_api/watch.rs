@@ -1,6 +1,6 @@
-//! Watchers, and puts at a fixed rate: the time from when a put was due until a watcher has its event.
+//! Watchers: the time from when a put was due until they have its event, and what they cost other loads.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
@@ -94,13 +94,60 @@ async fn open(client: &Client) -> Result<Vec<Answers>> {
         let keys = keys_of(client, watcher % RANGES);
         let (key, range_end) = (key(keys.start), key(keys.end));
         let create = WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let mut stream = client.channel().open(grpc::WATCH, &request).await?;
-        let answer: WatchResponse = stream.next().await?;
-        ensure!(answer.created && !answer.canceled, "a watch is refused: {:?}", answer.cancel_reason);
-        streams.push(stream);
+        streams.push(open_one(client, create).await?);
     }
     Ok(streams)
+}
+
+async fn open_one(client: &Client, create: WatchCreateRequest) -> Result<Answers> {
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut stream = client.channel().open(grpc::WATCH, &request).await?;
+    let answer: WatchResponse = stream.next().await?;
+    ensure!(answer.created && !answer.canceled, "a watch is refused: {:?}", answer.cancel_reason);
+    Ok(stream)
+}
+
+/// Makes a round of a `load` that replaces one key with each write, while each connection has a watcher of all keys.
+pub(super) async fn beside(client: &Rc<Client>, load: impl Future<Output = Result<Repetition>>) -> Result<Repetition> {
+    let (watching, start) = (client.another().await?, client.revision().await?);
+    let (mut watchers, mut reached) = (JoinSet::new(), Vec::new());
+    for _ in 0..watching.connections() {
+        let (key, range_end) = (key(0), key(client.keys.count()));
+        let create =
+            WatchCreateRequest { key, range_end, start_revision: start + 1, prev_kv: true, ..Default::default() };
+        let stream =
+            timeout(ANSWERED_WITHIN, open_one(&watching, create)).await.context("a watch is not created")??;
+        let (client, revision) = (client.clone(), Rc::new(Cell::new(start)));
+        reached.push(revision.clone());
+        watchers.spawn_local(async move {
+            let Err(error) = follow(stream, &revision).await;
+            client.fail(WRONG, &error);
+        });
+    }
+    let found = load.await?;
+    let (end, begin) = (client.revision().await?, Instant::now());
+    while reached.iter().any(|revision| revision.get() < end) {
+        ensure!(begin.elapsed() < ANSWERED_WITHIN, "a watcher does not reach revision {end}");
+        sleep(Duration::from_millis(10)).await;
+    }
+    Ok(found)
+}
+
+/// Takes an event for each revision after the one that was `reached`, until the stream fails.
+async fn follow(mut stream: Answers, reached: &Cell<i64>) -> Result<std::convert::Infallible> {
+    loop {
+        let answer: WatchResponse = stream.next().await?;
+        ensure!(!answer.canceled, "a watch is cancelled: {:?}", answer.cancel_reason);
+        for event in answer.events {
+            let (revision, expected) = (event.kv.context("an event has no key")?.mod_revision, reached.get() + 1);
+            ensure!(revision == expected, "an event has revision {revision} instead of {expected}");
+            ensure!(
+                event.prev_kv.is_some_and(|previous| !previous.value.is_empty()),
+                "an event lacks its previous value"
+            );
+            reached.set(revision);
+        }
+    }
 }
 
 impl Round {
