@@ -88,12 +88,13 @@ impl Figures {
             _ => vec![unpadded(&outcome.table())],
         };
         let steal = outcome.stolen_percent.filter(|steal| steal.disturbs());
+        let other_warning = || outcome.notes().into_iter().find(|note| note.starts_with("warning: "));
         Figures {
             begin: format!("{BEGIN_OF_TRIAL}{trial} -->"),
             machine: outcome.machine.clone(),
             tables,
             notes: outcome.notes(),
-            caveat: steal.map(|steal| format!("warning: {steal}")).unwrap_or_default(),
+            caveat: steal.map(|steal| format!("warning: {steal}")).or_else(other_warning).unwrap_or_default(),
         }
     }
 
