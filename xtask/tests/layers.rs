@@ -52,7 +52,7 @@ fn node_imports_point_one_way() {
 
 #[test]
 fn kv_imports_point_one_way() {
-    let layers = ["history", "base", "buffer", "db", "backend", "mvcc", "store", "golden", "simulated"];
+    let layers = ["history", "auth", "base", "buffer", "db", "backend", "mvcc", "store", "golden", "simulated"];
     let found = violations(&sources("raft-node"), Scope::Folder("kv"), &layers);
     assert_none(&format!("raft-node/src/kv has the layers {layers:?}"), found);
 }

@@ -47,6 +47,18 @@ impl ServerIdentity {
     /// # Errors
     /// [`TlsError`] names the file and what is wrong with it.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
+        Self::load_with(ca, cert, key, true)
+    }
+
+    /// Like [`load`](Self::load), but a client may also show no certificate. One that it shows is verified.
+    ///
+    /// # Errors
+    /// [`TlsError`] names the file and what is wrong with it.
+    pub fn load_for_any_client(ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
+        Self::load_with(ca, cert, key, false)
+    }
+
+    fn load_with(ca: &Path, cert: &Path, key: &Path, demands_certificate: bool) -> Result<Self, TlsError> {
         let (ca, cert, key) = (read(ca)?, read(cert)?, read(key)?);
         let (authorities, roots) = authorities(&ca)?;
         let mut chain = cert.certificates("certificate")?;
@@ -62,7 +74,8 @@ impl ServerIdentity {
         let (not_before, not_after) = validity(&chain, &authorities);
 
         let provider = Arc::new(provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build()?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
+        let verifier = if demands_certificate { verifier } else { verifier.allow_unauthenticated() }.build()?;
         // `with_single_cert` would refuse certificates that many clients take, such as those of X.509 version 1.
         let shown = CertifiedKey::new(chain, provider.key_provider.load_private_key(private_key)?);
         let mut config = ServerConfig::builder_with_provider(provider)

@@ -15,7 +15,7 @@ macro_rules! packages {
     )*};
 }
 
-packages!(mvccpb, etcdserverpb, v3lockpb, v3electionpb);
+packages!(authpb, mvccpb, etcdserverpb, v3lockpb, v3electionpb);
 
 /// The package `grpc.health.v1`.
 pub mod health {

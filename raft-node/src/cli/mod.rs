@@ -222,6 +222,9 @@ struct RecoverArgs {
     force: bool,
     #[command(flatten)]
     bump: bump::RevisionArgs,
+    /// Switch authentication off, as after the password of root was lost. Users and roles stay
+    #[arg(long)]
+    disable_auth: bool,
 }
 
 #[derive(Debug, Args)]

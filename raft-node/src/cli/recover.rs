@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use raft_core::{EntryKind, LogIndex, NodeId, Status};
 use raft_node::config::NodeConfig;
+use raft_node::kv::auth::{self, Caller, Change};
 use raft_node::kv::history::{self, Command, Phase, Progress};
 use raft_node::repair::Repair;
 use raft_node::{Replies, StateMachine as _, Survivor};
@@ -35,8 +36,11 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     if args.bump.by.is_some() && !has_history {
         bail!("history is off at node {id}, so its revision cannot be raised: leave out --bump-revision");
     }
+    if args.disable_auth && !(has_history && is_upgraded) {
+        bail!("node {id} has no users, and authentication is off: leave out --disable-auth");
+    }
     let is_alone = survivor.is_alone();
-    let is_needed = !is_alone || args.bump.by.is_some();
+    let is_needed = !is_alone || args.bump.by.is_some() || args.disable_auth;
     let mut revision = None;
     if args.force {
         Repair::forget(&config.data_dir, &config.cluster, id)
@@ -44,6 +48,12 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         let mut commands = args.bump.by.map(bump::commands).unwrap_or_default();
         if is_needed && is_upgraded {
             commands.push(history::encode(&Command::SetClusterId { cluster_id: history::new_cluster_id() }));
+        }
+        if args.disable_auth {
+            commands.push(auth::Command::Change(Change::Disable).encode());
+        }
+        if is_upgraded {
+            commands = commands.iter().map(|command| auth::wrap(&Caller::Node, command)).collect();
         }
         if !commands.is_empty() {
             let reached = recover_with(survivor, &config, &commands)?;
@@ -70,7 +80,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         (true, false) => format!("{}\nNothing was changed. With --force it is done.", outlook(&status)),
     };
     let revision = revision.map(|revision| format!("The revision is {revision} now.\n")).unwrap_or_default();
-    output::text(&format!("{}\n{revision}{outcome}", describe(&status, &dir)))?;
+    let auth = if args.disable_auth && args.force { "Authentication is off now.\n" } else { "" };
+    output::text(&format!("{}\n{revision}{auth}{outcome}", describe(&status, &dir)))?;
     Ok(done)
 }
 
@@ -84,7 +95,7 @@ fn switches(stored: &Progress, survivor: &Survivor) -> Result<Switches, StorageE
     let mut found = Switches { has_history: stored.phase == Phase::On, is_upgraded: stored.upgrade == Phase::On };
     for entries in survivor.unapplied() {
         for entry in entries?.iter().filter(|entry| entry.kind == EntryKind::Command) {
-            match history::decode(entry.payload) {
+            match history::decode(auth::unwrap(entry.payload).1) {
                 Ok(Command::Enable { .. }) => found.has_history = true,
                 Ok(Command::Upgrade { .. }) => found.is_upgraded = true,
                 _ => {}

@@ -22,8 +22,12 @@ pub struct EtcdConfig {
     pub listen: SocketAddr,
     /// The URL at which clients reach the port.
     pub advertise: String,
-    /// The port's certificate, and the authority of its clients. `None`: plain TCP, where everybody may do everything.
+    /// The port's certificate, and the authority of its clients. `None`: plain TCP.
     pub tls: Option<TlsFiles>,
+    /// Whether a client may connect with TLS and no certificate, and then log in with a password.
+    pub client_cert_optional: bool,
+    /// Time without use after which a token ends.
+    pub token_ttl: Duration,
     /// Longest request, in bytes.
     pub max_request_bytes: usize,
     /// Most comparisons of a transaction, and operations in one of its branches.
@@ -46,6 +50,10 @@ pub(super) struct EtcdSection {
     key: Option<PathBuf>,
     #[serde(default, deserialize_with = "switch")]
     insecure: bool,
+    #[serde(default, deserialize_with = "switch")]
+    client_cert_optional: bool,
+    #[serde(default, deserialize_with = "millis")]
+    token_ttl_ms: Option<u64>,
     #[serde(default, deserialize_with = "size")]
     max_request_bytes: Option<usize>,
     #[serde(default, deserialize_with = "count")]
@@ -108,7 +116,18 @@ impl EtcdSection {
             let problem = "must be from 100 ms to 24 h; write its unit, like \"5s\"";
             return Err(source.invalid("etcd.progress_interval_ms", problem));
         }
+        if self.client_cert_optional && self.insecure {
+            return Err(
+                source.invalid("etcd.client_cert_optional", "contradicts `etcd.insecure`, which means plain TCP")
+            );
+        }
+        let token_ttl = Duration::from_millis(self.token_ttl_ms.unwrap_or(300_000));
+        if token_ttl < Duration::from_secs(1) {
+            return Err(source.invalid("etcd.token_ttl_ms", "must be at least 1 s; write its unit, like \"300s\""));
+        }
         Ok(EtcdConfig {
+            client_cert_optional: self.client_cert_optional,
+            token_ttl,
             listen,
             advertise: format!("{scheme}://{address}"),
             tls,

@@ -38,9 +38,9 @@
 //!   default they do), and the memory for the state: `write_buffer_bytes`, `block_cache_bytes`, `value_cache_bytes`,
 //!   with the defaults of [`KvOptions`](crate::kv::KvOptions); and `history_retention_ms`, after which old revisions are
 //!   compacted where history is on (absent: only on request);
-//! - `[etcd]`: `listen`, `advertise`, `ca`, `cert`, `key` or else `insecure`, `max_request_bytes`, `max_txn_ops`, `max_connections`,
-//!   `max_buffered_bytes`, `progress_interval_ms` (etcd's v3 API: see [`EtcdConfig`]; without the section there is no
-//!   such port);
+//! - `[etcd]`: `listen`, `advertise`, `ca`, `cert`, `key` or else `insecure`, `client_cert_optional`, `token_ttl_ms`,
+//!   `max_request_bytes`, `max_txn_ops`, `max_connections`, `max_buffered_bytes`, `progress_interval_ms` (etcd's v3 API:
+//!   see [`EtcdConfig`]; without the section there is no such port);
 //! - `[log]`: `level` (a level, or directives), `format` (`text` or `json`);
 //! - `[metrics]`: `listen` (address at which Prometheus reads the node's metrics; absent: none), `timings` (whether to
 //!   measure where the time of writes goes, for `raft-node status --timings`; by default not).

@@ -3,20 +3,20 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use futures_util::future::BoxFuture;
 use raft_core::NodeId;
 use raft_net::{ClientConnection, Protocol};
 use raft_node::Raft;
 use raft_node::client::protocol::{Request, Response};
 use raft_node::config::{Access, Right};
 use raft_node::history::{FreeSpace, Room, member_without};
-use raft_node::kv::history::{self, Phase, Progress, Query};
-use raft_node::kv::{Command, KvMonitor, Refusal};
+use raft_node::kv::history::{self, Progress, Query};
+use raft_node::kv::{Command, KvMonitor, Refusal, auth};
 use raft_node::monitoring::Disk;
 use tokio::sync::watch;
 
 use super::application::{ALARM, KvApplication};
 use super::space::stores_a_value;
+use super::users;
 
 pub(super) struct Admission {
     pub(super) raft: Raft,
@@ -37,7 +37,7 @@ impl Admission {
         }
         let command = match request {
             Request::Write { command, .. } => command,
-            Request::Read { query, .. } if history::is_marked(query) => return self.admit_query(query),
+            Request::Read { query, .. } => return self.admit_query(auth::unwrap(query).1),
             _ => return Ok(()),
         };
         if self.progress.borrow().has_alarm && stores_a_value(command) && !self.disks.is_full() {
@@ -47,14 +47,24 @@ impl Admission {
     }
 
     fn admit_query(&self, query: &[u8]) -> Result<(), Response> {
-        match history::decode(query) {
+        let malformed = || Err(Response::BadRequest(Refusal::Malformed.to_string()));
+        if auth::is_marked(query) {
+            return malformed();
+        }
+        // The store tells a client that its query is malformed.
+        let Some(Ok(query)) = history::is_marked(query).then(|| history::decode(query)) else { return Ok(()) };
+        match query {
             // Only the node itself asks these.
-            Ok(Query::Sweep { .. } | Query::Cost { .. } | Query::LongTxn(_) | Query::ChangeSlice { .. }) => {
-                Err(Response::BadRequest(Refusal::Malformed.to_string()))
-            }
+            Query::Sweep { .. } | Query::Cost { .. } | Query::LongTxn(_) | Query::ChangeSlice { .. } => malformed(),
             // Only the leader hears of all renewals.
-            Ok(Query::Lease { .. }) if !self.leads() => Err(Response::NotLeader { hint: None }),
-            _ => Ok(()),
+            Query::Lease { .. } if !self.leads() => Err(Response::NotLeader { hint: None }),
+            Query::Lease { .. }
+            | Query::Leases
+            | Query::State
+            | Query::Upgrade
+            | Query::Slice { .. }
+            | Query::Txn(_)
+            | Query::Changes { .. } => Ok(()),
         }
     }
 
@@ -74,7 +84,14 @@ impl Admission {
 
     fn admit_client(&self, name: &str, request: &Request) -> Result<(), Response> {
         self.access.admit(name, request)?;
+        users::admit(&self.disks.store, name, request)?;
         match request {
+            // A wrapper could name any user.
+            Request::Write { command: message, .. } | Request::Read { query: message, .. }
+                if auth::is_marked(message) =>
+            {
+                Err(Response::BadRequest(Refusal::Malformed.to_string()))
+            }
             Request::Write { command, .. } if history::is_marked(command) => {
                 let refusal = |failure: history::Failure| Response::BadRequest(failure.to_string());
                 self.admit_to_history(name, &history::decode(command).map_err(refusal)?)
@@ -117,14 +134,6 @@ impl Admission {
             None => Ok(()),
         }
     }
-}
-
-/// While history is on, it carries out the writes of the native port, too.
-pub(super) fn through_history(application: &KvApplication, request: &Request) -> Option<BoxFuture<'static, Response>> {
-    let Request::Write { command, .. } = request else { return None };
-    let history = application.history.get()?.upgrade().filter(|history| history.progress().phase == Phase::On)?;
-    let command = command.clone();
-    Some(Box::pin(async move { history.carry_out(command).await }))
 }
 
 /// Refuses a command that the store would refuse, before it is replicated.

@@ -82,8 +82,9 @@ impl Certificates<TlsIdentity> {
 
 impl Certificates<ServerIdentity> {
     /// Loads those of `[etcd]`.
-    pub(super) fn load_for_port(files: TlsFiles) -> Result<Self, TlsError> {
-        Self::new(files, Box::new(|files| ServerIdentity::load(&files.ca, &files.cert, &files.key)))
+    pub(super) fn load_for_port(files: TlsFiles, client_cert_optional: bool) -> Result<Self, TlsError> {
+        let load = if client_cert_optional { ServerIdentity::load_for_any_client } else { ServerIdentity::load };
+        Self::new(files, Box::new(move |files| load(&files.ca, &files.cert, &files.key)))
     }
 }
 

@@ -8,6 +8,7 @@ mod errors;
 pub(crate) mod founding;
 pub(crate) mod signals;
 mod space;
+mod users;
 
 mod application;
 pub(crate) mod remedy;

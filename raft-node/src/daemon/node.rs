@@ -19,12 +19,13 @@ use raft_node_runtime::layout;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
-use super::admission::{Admission, Disks, through_history};
+use super::admission::{Admission, Disks};
 use super::application::KvApplication;
 use super::certificates::Certificates;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
+use super::users::through_history;
 use super::{damage, founding};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
@@ -223,6 +224,6 @@ fn service(admission: Admission, cluster: String, limits: Limits, parts: Parts) 
     let admission = repair.admission(&raft, Arc::new(move |name, request| admission.admit(name, request)));
     let service = Service::new(raft.clone(), cluster, limits.service)
         .admission(admission)
-        .handler(move |request| through_history(&application, request));
+        .handler(move |name, request| through_history(&application, name, request));
     monitoring::with_findings(service, &raft, findings)
 }

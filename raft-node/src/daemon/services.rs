@@ -49,7 +49,8 @@ fn port_certificates(config: &NodeConfig) -> Result<Option<Certificates<ServerId
         "`[etcd]` cannot listen at {}: this build lacks the feature `etcd`",
         etcd.listen
     );
-    etcd.tls.clone().map(Certificates::load_for_port).transpose().context("the certificates of `[etcd]` cannot be used")
+    let load = |files| Certificates::load_for_port(files, etcd.client_cert_optional);
+    etcd.tls.clone().map(load).transpose().context("the certificates of `[etcd]` cannot be used")
 }
 
 /// Settings for the port that can be meant, but are more likely mistakes.

@@ -1,5 +1,6 @@
 //! What the services share, and what they know of a client.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -8,16 +9,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tonic::Status;
 
 use super::budget::{Budget, Charge};
-use super::errors::denied;
 use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
+use super::passwords::Passwords;
+use crate::Consistency;
 use crate::config::{Access, Right};
 use crate::history::{Done, Error, History};
-use crate::kv::history::{Phase, Progress};
+use crate::kv::auth::{self, Caller, Need};
+use crate::kv::history::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
 use crate::monitoring::Health;
 use crate::repair::Repair;
 
@@ -47,6 +51,8 @@ pub(super) struct Api {
     pub(super) max_request_bytes: usize,
     /// Time between two notifications of progress, for a watcher that wants them and has had no events.
     pub(super) progress_interval: Duration,
+    pub(super) token_ttl: Duration,
+    pub(super) passwords: Arc<Passwords>,
     pub(super) hub: Arc<Hub>,
     pub(super) metrics: Arc<Metrics>,
     /// Counts the requests and streams in progress.
@@ -60,11 +66,17 @@ pub(super) struct Api {
     pub(super) open: watch::Receiver<()>,
 }
 
-/// One connection.
+/// One connection, or one call on it that has a token.
+#[derive(Clone)]
 pub(super) struct Client {
     pub(super) api: Arc<Api>,
-    /// The name in its certificate. A client without one is let in only where `[access]` does not apply, and may do all.
+    /// The name in its certificate. A client without one is let in only where `[access]` does not apply.
     pub(super) name: Option<String>,
+    /// The user of its token, or else that name.
+    pub(super) caller: Option<Caller>,
+    /// Then it has no caller.
+    pub(super) has_bad_token: bool,
+    pub(super) from: SocketAddr,
     pub(super) buffered: Arc<Budget>,
 }
 
@@ -79,7 +91,51 @@ impl Client {
 
     pub(super) fn may(&self, needed: Right) -> Result<(), Status> {
         let right = self.name.as_deref().map_or(Right::Administer, |name| self.api.node.access.right(name));
-        if right >= needed { Ok(()) } else { Err(denied()) }
+        if right >= needed { Ok(()) } else { Err(AuthFailure::Denied.into()) }
+    }
+
+    /// Checks a need that does not come before the store, or does so only later.
+    pub(super) async fn authorize(&self, need: Need) -> Result<(), Error> {
+        if self.has_bad_token && self.history().auth().is_enabled() {
+            return Err(AuthFailure::InvalidToken.into());
+        }
+        self.history().authorize(self.caller.as_ref(), &[need]).await
+    }
+
+    /// Checks a route's need again after a wait. The node may have been behind before, or have had no leader.
+    pub(super) fn confirm(&self, need: Need) -> Result<(), AuthFailure> {
+        self.history().auth().check(self.caller.as_ref(), &[need])
+    }
+
+    /// Returns when the client may not read these keys.
+    pub(super) async fn loses(&self, keys: KeyRange) -> AuthFailure {
+        let (mut changes, needs) = (self.history().store().auth_changes(), [Need::Keys(auth::Access::Read, keys)]);
+        loop {
+            if let Err(failure) = changes.borrow_and_update().check(self.caller.as_ref(), &needs) {
+                return failure;
+            }
+            // The sender lives as long as `self`.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// [`History::write`] as this client.
+    pub(super) fn write<T: DeserializeOwned>(&self, command: &Command) -> impl Future<Output = Result<Done<T>, Error>> {
+        self.history().write(self.caller.as_ref(), command)
+    }
+
+    /// [`History::read`] as this client.
+    pub(super) fn read<T: DeserializeOwned>(
+        &self,
+        query: &Query,
+        consistency: Consistency,
+    ) -> impl Future<Output = Result<Done<T>, Error>> {
+        self.history().read(self.caller.as_ref(), query, consistency)
+    }
+
+    /// [`History::peek`] as this client.
+    pub(super) fn peek<T: DeserializeOwned>(&self, query: &Query) -> impl Future<Output = Result<Done<T>, Error>> {
+        self.history().peek(self.caller.as_ref(), query)
     }
 
     /// Counts a message as buffered, or refuses it.

@@ -1,4 +1,4 @@
-//! The services Cluster and Auth.
+//! The service Cluster.
 
 use std::sync::Arc;
 
@@ -11,12 +11,13 @@ use super::api::Client;
 use super::errors::status;
 use crate::MemberInfo;
 use crate::history::Error;
+use crate::kv::auth::Need;
 use crate::kv::history::{Query, State};
 
 async fn members(client: &Client, is_linearizable: bool) -> Result<Vec<pb::Member>, Error> {
     let history = client.history();
     let State { urls, .. } =
-        if is_linearizable { history.state().await } else { history.peek(&Query::State).await }?.value;
+        if is_linearizable { history.state().await } else { history.peek(None, &Query::State).await }?.value;
     let membership = history.raft().status().await.map_err(|_| Error::Stopped)?.membership;
     let member = |id: NodeId| {
         let MemberInfo { address, name } = MemberInfo::decode(&membership.info(id)).unwrap_or_default();
@@ -35,6 +36,7 @@ async fn members(client: &Client, is_linearizable: bool) -> Result<Vec<pb::Membe
 /// The members, and the position of one of them.
 async fn members_with(client: &Client, id: u64) -> Result<(Vec<pb::Member>, usize), Status> {
     let members = members(client, true).await?;
+    client.confirm(Need::Root)?;
     let at =
         members.iter().position(|member| member.id == id).ok_or_else(|| status(Code::NotFound, "member not found"))?;
     Ok((members, at))
@@ -45,6 +47,7 @@ pub(super) async fn list(
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, Status> {
     let members = members(&client, request.linearizable).await?;
+    client.confirm(Need::User)?;
     Ok(pb::MemberListResponse { header: client.header(), members })
 }
 
@@ -74,19 +77,4 @@ pub(super) async fn promote(
         .change_members(MemberChange { voters: vec![NodeId(request.id)], ..MemberChange::default() })
         .await?;
     Ok(pb::MemberPromoteResponse { header: client.header(), members })
-}
-
-pub(super) async fn auth_status(
-    client: Arc<Client>,
-    _: pb::AuthStatusRequest,
-) -> Result<pb::AuthStatusResponse, Status> {
-    Ok(pb::AuthStatusResponse { header: client.header(), enabled: false, auth_revision: 1 })
-}
-
-/// A client that has a password then goes on without a token.
-pub(super) async fn authenticate(
-    _: Arc<Client>,
-    _: pb::AuthenticateRequest,
-) -> Result<pb::AuthenticateResponse, Status> {
-    Err(status(Code::FailedPrecondition, "authentication is not enabled"))
 }

@@ -21,6 +21,7 @@ use super::executor::Executor;
 use super::gather::gather;
 use super::routes;
 use crate::config::Access;
+use crate::kv::auth::Caller;
 
 /// Most requests and streams in progress.
 const MAX_STREAMS: u32 = 1 << 14;
@@ -57,6 +58,8 @@ pub(super) enum Refusal {
          or `raft-node cert client --name NAME`), or leave `[access]` empty"
     )]
     Unnamed,
+    #[error("it has no certificate, so `[access]` cannot tell its rights: give it one, or leave `[access]` empty")]
+    NoCertificate,
 }
 
 /// Finds out who the client is, and serves it.
@@ -73,12 +76,13 @@ pub(super) async fn admit(mut client: Client, stream: TcpStream, tls: Option<Tls
         () = client.api.stopping() => return Ok(()),
     };
     let stream = stream.map_err(|error| explain_handshake(&error).map_or(Refusal::Gone, Refusal::Handshake))?;
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).ok_or(Refusal::Gone)?;
-    client.name = client_name(certificate, &client.api.node.cluster)?;
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    client.name = certificate.map_or(Ok(None), |certificate| client_name(certificate, &client.api.node.cluster))?;
     // It may be meant as a reader.
     if client.name.is_none() && client.api.node.access != Access::default() {
-        return Err(Refusal::Unnamed);
+        return Err(if certificate.is_some() { Refusal::Unnamed } else { Refusal::NoCertificate });
     }
+    client.caller = client.name.clone().map(Caller::Certificate);
     serve(client, stream).await;
     Ok(())
 }

@@ -3,19 +3,41 @@
 use tonic::{Code, Status};
 
 use crate::history::Error;
-use crate::kv::history::Failure;
+use crate::kv::history::{AuthFailure, Failure};
 
 pub(super) fn status(code: Code, text: impl std::fmt::Display) -> Status {
     Status::new(code, format!("etcdserver: {text}"))
 }
 
-pub(super) fn denied() -> Status {
-    status(Code::PermissionDenied, "permission denied")
+impl From<AuthFailure> for Status {
+    fn from(failure: AuthFailure) -> Status {
+        let code = match failure {
+            AuthFailure::EmptyUser
+            | AuthFailure::WrongPassword
+            | AuthFailure::InvalidManagement
+            | AuthFailure::EmptyRole
+            | AuthFailure::TooLarge => Code::InvalidArgument,
+            AuthFailure::InvalidToken => Code::Unauthenticated,
+            AuthFailure::Denied => Code::PermissionDenied,
+            AuthFailure::NotUpgraded
+            | AuthFailure::NotEnabled
+            | AuthFailure::UserExists
+            | AuthFailure::UserNotFound
+            | AuthFailure::RoleExists
+            | AuthFailure::RoleNotFound
+            | AuthFailure::NoRootUser
+            | AuthFailure::NoRootRole
+            | AuthFailure::RoleNotGranted
+            | AuthFailure::PermissionNotGranted => Code::FailedPrecondition,
+        };
+        status(code, failure)
+    }
 }
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Status {
         let code = match failure {
+            Failure::Auth(failure) => return failure.into(),
             Failure::Malformed => Code::Internal,
             Failure::EmptyKey
             | Failure::KeyTooLong

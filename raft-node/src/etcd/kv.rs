@@ -17,6 +17,7 @@ use super::reply::{KEY_BYTES, List, Unsent, WithKeys, check_size};
 use crate::Consistency;
 use crate::config::Right;
 use crate::history::{Done, Error};
+use crate::kv::auth::Caller;
 use crate::kv::history::{Command, Failure, KeyRange, KeyValue, OpReply, Query, Range, RangeReply, Reading, Slice};
 use crate::kv::history::{Txn, TxnReply};
 
@@ -95,7 +96,7 @@ impl CountedReading {
 
 async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> Result<Counted, Unsent> {
     let first = Query::Slice { range: range.clone(), continues: false };
-    let Done { revision, term, value: slice } = client.history().read::<Slice>(&first, consistency).await?;
+    let Done { revision, term, value: slice } = client.read::<Slice>(&first, consistency).await?;
     let (counts, at) = (&client.api.counts, slice.revision);
     let is_page =
         range.limit > 0 && range.is_in_key_order() && !range.has_filter() && range.keys.end.len() <= SMALL_BYTES;
@@ -105,7 +106,7 @@ async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> 
         if is_page && list.reading.rest().is_some() { known_count(client, &range.keys, at).await? } else { None };
     while let Some(rest) = list.reading.rest().filter(|_| known.is_none() || !list.reading.is_full()) {
         let next = Query::Slice { range: rest.clone(), continues: true };
-        list.add(client, client.history().peek(&next).await?.value)?;
+        list.add(client, client.peek(&next).await?.value)?;
     }
     let CountedReading { reading, charge, .. } = list;
     let sorts_much = !range.is_in_key_order() && reading.bytes() > LARGE_BYTES;
@@ -119,14 +120,14 @@ async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> 
 }
 
 /// The number of keys in a range, if this node has served an earlier page of the list. Other nodes may have served those
-/// in between.
+/// in between. These may be another user's, so the node counts them on its own behalf.
 async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Result<Option<u64>, Error> {
     let known = client.api.counts.get(&(revision, keys.end.clone()));
     let Some((start, count)) = known.filter(|(start, _)| *start <= keys.start) else { return Ok(None) };
     let between = KeyRange { start, end: keys.start.clone() };
     let mut reading = Reading::new(Range { revision, count_only: true, ..Range::of(between) });
     while let Some(range) = reading.rest().filter(|rest| !rest.keys.is_empty()).cloned() {
-        reading.add(client.history().peek(&Query::Slice { range, continues: true }).await?.value);
+        reading.add(client.history().peek(Some(&Caller::Node), &Query::Slice { range, continues: true }).await?.value);
     }
     Ok(Some(count - reading.finish().count))
 }
@@ -136,7 +137,7 @@ async fn write_one(
     client: &Client,
     command: &Command,
 ) -> Result<(Option<pb::ResponseHeader>, Option<Response>), Status> {
-    let done = client.history().write::<TxnReply>(command).await?;
+    let done = client.write::<TxnReply>(command).await?;
     Ok((client.header_of(&done), convert::txn_response(None, done.value).responses.pop().and_then(|op| op.response)))
 }
 
@@ -187,9 +188,9 @@ pub(super) async fn txn(client: Arc<Client>, request: pb::TxnRequest) -> Result<
     }
     txn.check_limits(client.api.max_txn_ops)?;
     let outcome = if may_write {
-        client.history().write::<TxnReply>(&Command::Txn(txn)).await
+        client.write::<TxnReply>(&Command::Txn(txn)).await
     } else {
-        client.history().read(&Query::Txn(txn), consistency(is_serializable)).await
+        client.read(&Query::Txn(txn), consistency(is_serializable)).await
     };
     let done = outcome.map_err(|error| match error {
         Error::Refused(failure @ Failure::TooManyOperations) => {
@@ -207,7 +208,7 @@ pub(super) async fn compact(
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, Status> {
     let pb::CompactionRequest { revision, physical } = request;
-    let done = client.history().write::<()>(&Command::Compact { revision }).await?;
+    let done = client.write::<()>(&Command::Compact { revision }).await?;
     if physical {
         sweep(&client, false).await?;
     }

@@ -25,7 +25,7 @@ pub(super) async fn grant(
     request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, Status> {
     let id = if request.id == 0 { new_lease_id() } else { request.id };
-    let done = client.history().write(&Command::Grant { lease: id, ttl: request.ttl }).await?;
+    let done = client.write(&Command::Grant { lease: id, ttl: request.ttl }).await?;
     Ok(pb::LeaseGrantResponse { header: client.header_of(&done), id, ttl: done.value, error: String::new() })
 }
 
@@ -33,7 +33,7 @@ pub(super) async fn revoke(
     client: Arc<Client>,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, Status> {
-    let done = client.history().write::<()>(&Command::Revoke { lease: request.id }).await?;
+    let done = client.write::<()>(&Command::Revoke { lease: request.id }).await?;
     Ok(pb::LeaseRevokeResponse { header: client.header_of(&done) })
 }
 
@@ -116,7 +116,7 @@ impl KeepAlive {
 
 async fn renew(client: Arc<Client>, leases: Vec<i64>) -> Result<Vec<pb::LeaseKeepAliveResponse>, Error> {
     let command = Command::Renew { leases: leases.clone() };
-    let done = client.history().write::<Vec<i64>>(&command).await?;
+    let done = client.write::<Vec<i64>>(&command).await?;
     let header = client.header_of(&done);
     Ok(leases.into_iter().zip(done.value).map(|(id, ttl)| pb::LeaseKeepAliveResponse { header, id, ttl }).collect())
 }
@@ -126,14 +126,14 @@ pub(super) async fn time_to_live(
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
     let query = Query::Lease { lease: request.id, with_keys: request.keys };
-    let done = client.history().read_at_leader::<Option<Lease>>(&query).await?;
+    let done = client.history().read_at_leader::<Option<Lease>>(client.caller.as_ref(), &query).await?;
     let header = client.header_of(&done);
     let Lease { ttl, remaining, keys } = done.value.unwrap_or(Lease { ttl: 0, remaining: -1, keys: Vec::new() });
     Ok(pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: remaining, granted_ttl: ttl, keys })
 }
 
 pub(super) async fn list(client: Arc<Client>, _: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse, Status> {
-    let done = client.history().read::<Vec<i64>>(&Query::Leases, Linearizable).await?;
+    let done = client.read::<Vec<i64>>(&Query::Leases, Linearizable).await?;
     let header = client.header_of(&done);
     Ok(pb::LeaseLeasesResponse { header, leases: done.value.into_iter().map(|id| pb::LeaseStatus { id }).collect() })
 }

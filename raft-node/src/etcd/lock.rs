@@ -28,12 +28,12 @@ type Won = (Option<ResponseHeader>, KeyValue);
 async fn take_turn(client: Arc<Client>, name: Bytes, mut lease: i64, value: Bytes) -> Result<Won, Status> {
     if lease == 0 {
         lease = new_lease_id();
-        client.history().write::<i64>(&Command::Grant { lease, ttl: DEFAULT_TTL }).await?;
+        client.write::<i64>(&Command::Grant { lease, ttl: DEFAULT_TTL }).await?;
     }
     let (mut told, outcome) = oneshot::channel();
     // In a task of its own, since this future is dropped with the call.
     tokio::spawn(async move {
-        let joined = client.history().write::<TxnReply>(&Command::Txn(queue::join(&name, lease, value))).await;
+        let joined = client.write::<TxnReply>(&Command::Txn(queue::join(&name, lease, value))).await;
         let place = match joined.and_then(|joined| Ok(Place::of(&joined.value).ok_or(Failure::Malformed)?)) {
             Ok(place) => place,
             Err(error) => return drop(told.send(Err(error.into()))),
@@ -48,7 +48,7 @@ async fn take_turn(client: Arc<Client>, name: Bytes, mut lease: i64, value: Byte
         let has_won = won.is_ok();
         if !(told.send(won).is_ok() && has_won) && may_leave {
             // If this fails, the key ends with its lease.
-            let _ = client.history().write::<TxnReply>(&Command::Txn(place.leave())).await;
+            let _ = client.write::<TxnReply>(&Command::Txn(place.leave())).await;
         }
     });
     outcome.await.map_err(|_| Error::Stopped)?
@@ -56,7 +56,7 @@ async fn take_turn(client: Arc<Client>, name: Bytes, mut lease: i64, value: Byte
 
 async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool) -> Result<Won, Status> {
     loop {
-        let seen = client.history().read::<TxnReply>(&Query::Txn(place.look(name)), Linearizable).await?;
+        let seen = client.read::<TxnReply>(&Query::Txn(place.look(name)), Linearizable).await?;
         let before = match Place::turn(&seen.value) {
             Turn::First => return Ok((client.header_of(&seen), place.0.clone())),
             Turn::Lost => return Err(Status::unknown("mutex: session is expired")),
@@ -67,7 +67,10 @@ async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool
         for key in [before, place.0.key.clone()] {
             subscription.add(&KeyRange::one(key), seen.revision + 1, false)?;
         }
-        subscription.next().await?;
+        tokio::select! {
+            delivery = subscription.next() => drop(delivery?),
+            failure = client.loses(queue::keys(name)) => return Err(failure.into()),
+        }
     }
 }
 
@@ -78,7 +81,7 @@ pub(super) async fn lock(client: Arc<Client>, request: lock::LockRequest) -> Res
 
 pub(super) async fn unlock(client: Arc<Client>, request: lock::UnlockRequest) -> Result<lock::UnlockResponse, Status> {
     let delete = Txn::of(Op::Delete { keys: KeyRange::one(request.key), with_previous: false });
-    let done = client.history().write::<TxnReply>(&Command::Txn(delete)).await?;
+    let done = client.write::<TxnReply>(&Command::Txn(delete)).await?;
     Ok(lock::UnlockResponse { header: client.header_of(&done) })
 }
 
@@ -104,7 +107,7 @@ async fn as_leader(
     let compare =
         |relation, revision| Compare::new(KeyRange::one(leader.key.clone()), Field::CreateRevision, relation, revision);
     let compare = vec![compare(Relation::Equal, leader.rev), compare(Relation::Greater, 0)];
-    Ok(client.history().write(&Command::Txn(Txn { compare, ..Txn::of(op(leader.key, leader.lease)) })).await?)
+    Ok(client.write(&Command::Txn(Txn { compare, ..Txn::of(op(leader.key, leader.lease)) })).await?)
 }
 
 pub(super) async fn proclaim(
@@ -184,7 +187,11 @@ impl Observer {
                     then => (revision, then?.value),
                 },
                 (Some(subscription), None) => {
-                    match subscription.next().await? {
+                    let delivery = tokio::select! {
+                        delivery = subscription.next() => delivery?,
+                        failure = self.client.loses(queue::keys(&self.name)) => return Err(failure.into()),
+                    };
+                    match delivery {
                         Delivery::Changes(_, changes, _) => {
                             self.changes.extend(
                                 changes.iter().map(|change| (change.current.mod_revision, change.current.key.clone())),

@@ -18,6 +18,7 @@ use super::errors::status;
 use crate::Consistency::Linearizable;
 use crate::config::Right;
 use crate::history::{Done, Error, History};
+use crate::kv::auth::Need;
 use crate::kv::history::{Alarm, Command, KeyRange, Query, Range, Slice, State};
 
 /// The version of etcd whose behaviour clients may count on. They read it as three numbers.
@@ -30,7 +31,7 @@ const BLOCK: u64 = 512;
 pub(super) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
     let history = client.history();
     let node = history.raft().status().await.map_err(|_| Error::Stopped)?;
-    let State { alarms, .. } = history.peek(&Query::State).await?.value;
+    let State { alarms, .. } = history.peek(None, &Query::State).await?.value;
     let alarms = alarms.into_keys().map(|node| format!("memberID:{node} alarm:NOSPACE "));
     let no_leader = node.leader.is_none().then(|| format!("etcdserver: {}", Error::NoLeader));
     let size = history.store().size().cast_signed();
@@ -49,12 +50,17 @@ pub(super) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Re
 }
 
 pub(super) async fn alarm(client: Arc<Client>, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Status> {
+    if request.action != i32::from(AlarmAction::Get) {
+        client.authorize(Need::Root).await?;
+    }
     let invalid = |_| status(Code::InvalidArgument, "invalid alarm option");
     let (action, kind) = (request.action.try_into().map_err(invalid)?, request.alarm.try_into().map_err(invalid)?);
     let node = request.member_id;
     let nodes = match (action, kind) {
         (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => {
-            client.history().state().await?.value.alarms.into_keys().collect()
+            let state = client.history().state().await?;
+            client.confirm(Need::User)?;
+            state.value.alarms.into_keys().collect()
         }
         (AlarmAction::Activate, AlarmType::Corrupt) => {
             return Err(Status::unimplemented("there is no alarm CORRUPT: a node that finds damage stops serving"));
@@ -62,7 +68,7 @@ pub(super) async fn alarm(client: Arc<Client>, request: pb::AlarmRequest) -> Res
         (AlarmAction::Activate | AlarmAction::Deactivate, AlarmType::Nospace) => {
             client.may(Right::Administer)?;
             let alarm = (action == AlarmAction::Activate).then_some(Alarm::Manual);
-            let had_one: bool = client.history().write(&Command::Alarm { node, alarm }).await?.value;
+            let had_one: bool = client.write(&Command::Alarm { node, alarm }).await?.value;
             Vec::from_iter((had_one || alarm.is_some()).then_some(node))
         }
         _ => Vec::new(),
@@ -77,6 +83,8 @@ pub(super) async fn defragment(
     client: Arc<Client>,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Status> {
+    client.history().catch_up().await?;
+    client.confirm(Need::Root)?;
     super::kv::sweep(&client, true).await?;
     Ok(pb::DefragmentResponse { header: client.header() })
 }
@@ -90,7 +98,7 @@ pub(super) async fn hash(client: Arc<Client>, _: pb::HashRequest) -> Result<pb::
 pub(super) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
     let history = client.history();
     let mut range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
-    let first = history.read::<Slice>(&Query::Slice { range: range.clone(), continues: false }, Linearizable).await?;
+    let first = client.read::<Slice>(&Query::Slice { range: range.clone(), continues: false }, Linearizable).await?;
     let (header, compact_revision) = (client.header_of(&first), history.progress().compacted);
     let (mut slice, mut hash) = (first.value, 0);
     loop {
@@ -99,7 +107,7 @@ pub(super) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> 
             return Ok(pb::HashKvResponse { header, hash, compact_revision, hash_revision: slice.revision });
         };
         (range.keys.start, range.revision) = (next, slice.revision);
-        slice = history.peek(&Query::Slice { range: range.clone(), continues: true }).await?.value;
+        slice = client.peek(&Query::Slice { range: range.clone(), continues: true }).await?.value;
     }
 }
 
@@ -127,6 +135,7 @@ pub(super) async fn move_leader(
 pub(super) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<pb::SnapshotResponse> {
     let begin = async move {
         let header = client.header_of(&state_to_back_up(client.history()).await?);
+        client.confirm(Need::Root)?;
         client.history().raft().snapshot().await.map_err(|error| status(Code::Unavailable, error))?;
         let ((pieces, mut received), data_dir) = (mpsc::channel(2), client.api.node.data_dir.clone());
         tokio::task::spawn_blocking(move || {
@@ -171,7 +180,7 @@ async fn state_to_back_up(history: &History) -> Result<Done<State>, Status> {
         return Err(status(Code::FailedPrecondition, why));
     }
     tracing::warn!("sending a backup without a leader: it lacks what the other nodes may have written since");
-    Ok(history.peek(&Query::State).await?)
+    Ok(history.peek(None, &Query::State).await?)
 }
 
 /// Calls `send` with each piece, and the bytes that are left after it, the hash not counted.

@@ -19,6 +19,8 @@ mod format;
 mod request;
 
 mod metrics;
+mod passwords;
+mod token;
 
 mod hub;
 
@@ -26,6 +28,7 @@ mod api;
 
 mod reply;
 
+mod auth;
 mod cluster;
 mod health;
 mod kv;

@@ -20,9 +20,10 @@ use super::format::{Format, Message, Response, document};
 use super::maintenance::VERSION;
 use super::reply::{Reply, Unsent};
 use super::request::Compression;
-use super::{cluster, health, kv, lease, lock, maintenance, watch};
+use super::{auth, cluster, health, kv, lease, lock, maintenance, token, watch};
 use crate::config::Right;
 use crate::history::Error;
+use crate::kv::auth::Need;
 use crate::monitoring::Cause;
 use crate::monitoring::probes::{self, Probe};
 
@@ -31,59 +32,87 @@ const DISCARD_WITHIN: Duration = Duration::from_secs(1);
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
+/// Who may call a route while authentication is on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Callers {
+    Anybody,
+    /// Anybody may open the stream. Each watch on it is checked.
+    Watcher,
+    User,
+    Root,
+}
+
 struct Route {
     grpc: &'static str,
     /// Paths in the gateway, behind the version.
     json: &'static [&'static str],
+    /// What `[access]` must grant.
     right: Right,
+    callers: Callers,
     handler: fn(Call, Incoming) -> BoxFuture<'static, Result<Response, Status>>,
 }
 
 macro_rules! routes {
-    ($($grpc:literal $json:tt $right:ident $kind:ident $handler:path;)*) => {
+    ($($grpc:literal $json:tt $right:ident $callers:ident $kind:ident $handler:path;)*) => {
         &[$(Route {
             grpc: $grpc,
             json: &$json,
             right: Right::$right,
+            callers: Callers::$callers,
             handler: |call, body| Box::pin($kind(call, body, $handler)),
         }),*]
     };
 }
 
-/// A transaction and an alarm may need more than the right here, depending on the request.
+/// A call may need more than what stands here, depending on its request.
 const ROUTES: &[Route] = routes! {
-    "/etcdserverpb.KV/Range" ["kv/range"] Read read kv::range;
-    "/etcdserverpb.KV/Put" ["kv/put"] Write write kv::put;
-    "/etcdserverpb.KV/Txn" ["kv/txn"] Read write kv::txn;
-    "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] Write write kv::delete;
-    "/etcdserverpb.KV/Compact" ["kv/compaction"] Write write kv::compact;
-    "/etcdserverpb.Watch/Watch" ["watch"] Read both_streams watch::watch;
-    "/etcdserverpb.Lease/LeaseGrant" ["lease/grant"] Write write lease::grant;
-    "/etcdserverpb.Lease/LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] Write write lease::revoke;
-    "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] Write both_streams lease::keep_alive;
-    "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] Read read lease::time_to_live;
-    "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] Read read lease::list;
-    "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] Read read cluster::list;
-    "/etcdserverpb.Cluster/MemberRemove" ["cluster/member/remove"] Administer write cluster::remove;
-    "/etcdserverpb.Cluster/MemberPromote" ["cluster/member/promote"] Administer write cluster::promote;
-    "/etcdserverpb.Maintenance/Status" ["maintenance/status"] Read read maintenance::node_status;
-    "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] Read write maintenance::alarm;
-    "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] Administer write maintenance::defragment;
-    "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] Read read maintenance::hash;
-    "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] Read read maintenance::hash_kv;
-    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] Administer stream maintenance::snapshot;
-    "/etcdserverpb.Maintenance/MoveLeader" ["maintenance/transfer-leadership"] Administer write maintenance::move_leader;
-    "/etcdserverpb.Auth/AuthStatus" ["auth/status"] Read read cluster::auth_status;
-    "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] Read read cluster::authenticate;
-    "/v3lockpb.Lock/Lock" ["lock/lock"] Write write lock::lock;
-    "/v3lockpb.Lock/Unlock" ["lock/unlock"] Write write lock::unlock;
-    "/v3electionpb.Election/Campaign" ["election/campaign"] Write write lock::campaign;
-    "/v3electionpb.Election/Proclaim" ["election/proclaim"] Write write lock::proclaim;
-    "/v3electionpb.Election/Leader" ["election/leader"] Read read lock::leader;
-    "/v3electionpb.Election/Observe" ["election/observe"] Read stream lock::observe;
-    "/v3electionpb.Election/Resign" ["election/resign"] Write write lock::resign;
-    "/grpc.health.v1.Health/Check" [] Read read health::check;
-    "/grpc.health.v1.Health/Watch" [] Read stream health::watch;
+    "/etcdserverpb.KV/Range" ["kv/range"] Read User read kv::range;
+    "/etcdserverpb.KV/Put" ["kv/put"] Write User write kv::put;
+    "/etcdserverpb.KV/Txn" ["kv/txn"] Read User write kv::txn;
+    "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] Write User write kv::delete;
+    "/etcdserverpb.KV/Compact" ["kv/compaction"] Write Root write kv::compact;
+    "/etcdserverpb.Watch/Watch" ["watch"] Read Watcher both_streams watch::watch;
+    "/etcdserverpb.Lease/LeaseGrant" ["lease/grant"] Write User write lease::grant;
+    "/etcdserverpb.Lease/LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] Write User write lease::revoke;
+    "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] Write User both_streams lease::keep_alive;
+    "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] Read User read lease::time_to_live;
+    "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] Read User read lease::list;
+    "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] Read User read cluster::list;
+    "/etcdserverpb.Cluster/MemberRemove" ["cluster/member/remove"] Administer Root write cluster::remove;
+    "/etcdserverpb.Cluster/MemberPromote" ["cluster/member/promote"] Administer Root write cluster::promote;
+    "/etcdserverpb.Maintenance/Status" ["maintenance/status"] Read User read maintenance::node_status;
+    "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] Read User write maintenance::alarm;
+    "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] Administer Root write maintenance::defragment;
+    "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] Read Root read maintenance::hash;
+    "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] Read Root read maintenance::hash_kv;
+    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] Administer Root stream maintenance::snapshot;
+    "/etcdserverpb.Maintenance/MoveLeader" ["maintenance/transfer-leadership"] Administer Root write maintenance::move_leader;
+    "/etcdserverpb.Auth/AuthStatus" ["auth/status"] Read Anybody read auth::status_of;
+    "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] Read Anybody secret auth::authenticate;
+    "/etcdserverpb.Auth/AuthEnable" ["auth/enable"] Administer Root write auth::enable;
+    "/etcdserverpb.Auth/AuthDisable" ["auth/disable"] Administer Root write auth::disable;
+    "/etcdserverpb.Auth/UserAdd" ["auth/user/add"] Administer Root secret auth::add_user;
+    "/etcdserverpb.Auth/UserGet" ["auth/user/get"] Read User read auth::get_user;
+    "/etcdserverpb.Auth/UserList" ["auth/user/list"] Read Root read auth::list_users;
+    "/etcdserverpb.Auth/UserDelete" ["auth/user/delete"] Administer Root write auth::delete_user;
+    "/etcdserverpb.Auth/UserChangePassword" ["auth/user/changepw"] Administer Root secret auth::change_password;
+    "/etcdserverpb.Auth/UserGrantRole" ["auth/user/grant"] Administer Root write auth::grant_role;
+    "/etcdserverpb.Auth/UserRevokeRole" ["auth/user/revoke"] Administer Root write auth::revoke_role;
+    "/etcdserverpb.Auth/RoleAdd" ["auth/role/add"] Administer Root write auth::add_role;
+    "/etcdserverpb.Auth/RoleGet" ["auth/role/get"] Read User read auth::get_role;
+    "/etcdserverpb.Auth/RoleList" ["auth/role/list"] Read Root read auth::list_roles;
+    "/etcdserverpb.Auth/RoleDelete" ["auth/role/delete"] Administer Root write auth::delete_role;
+    "/etcdserverpb.Auth/RoleGrantPermission" ["auth/role/grant"] Administer Root write auth::grant_permission;
+    "/etcdserverpb.Auth/RoleRevokePermission" ["auth/role/revoke"] Administer Root write auth::revoke_permission;
+    "/v3lockpb.Lock/Lock" ["lock/lock"] Write User write lock::lock;
+    "/v3lockpb.Lock/Unlock" ["lock/unlock"] Write User write lock::unlock;
+    "/v3electionpb.Election/Campaign" ["election/campaign"] Write User write lock::campaign;
+    "/v3electionpb.Election/Proclaim" ["election/proclaim"] Write User write lock::proclaim;
+    "/v3electionpb.Election/Leader" ["election/leader"] Read User read lock::leader;
+    "/v3electionpb.Election/Observe" ["election/observe"] Read User stream lock::observe;
+    "/v3electionpb.Election/Resign" ["election/resign"] Write User write lock::resign;
+    "/grpc.health.v1.Health/Check" [] Read Anybody read health::check;
+    "/grpc.health.v1.Health/Watch" [] Read Anybody stream health::watch;
 };
 
 impl Route {
@@ -98,7 +127,7 @@ impl Route {
 }
 
 /// The beginnings of paths that etcd has and we do not, in gRPC and in the gateway, and what to do instead.
-const UNSUPPORTED: [(&str, &str, &str); 5] = [
+const UNSUPPORTED: [(&str, &str, &str); 4] = [
     (
         "/etcdserverpb.Cluster/MemberAdd",
         "cluster/member/add",
@@ -113,11 +142,6 @@ const UNSUPPORTED: [(&str, &str, &str); 5] = [
         "/etcdserverpb.Maintenance/Downgrade",
         "maintenance/downgrade",
         "a cluster with history cannot return to a version without it",
-    ),
-    (
-        "/etcdserverpb.Auth/",
-        "auth/",
-        "there are no users or roles; client certificates and `[access]` in the node's file decide",
     ),
     ("/etcdserverpb.KV/RangeStream", "kv/rangestream", "use Range, in pages"),
 ];
@@ -148,6 +172,23 @@ where
     let reply = handler(call.client.clone(), request).await?;
     let refusal = if reply.is_read_only() { Status::from } else { Unsent::after_write };
     call.response(reply).await.map_err(refusal)
+}
+
+/// For a request with a password. Why that cannot be decoded is not told, since the reason may quote it.
+async fn secret<Q: Message, R: Reply, F>(
+    call: Call,
+    body: Incoming,
+    handler: fn(Arc<Client>, Q) -> F,
+) -> Result<Response, Status>
+where
+    F: Future<Output = Result<R, Status>>,
+{
+    let (request, _charge) = call.request(body).await.map_err(|status| match status.code() {
+        Code::InvalidArgument | Code::Internal => Status::new(status.code(), "the request is malformed or too large"),
+        _ => status,
+    })?;
+    let reply = handler(call.client.clone(), request).await?;
+    call.response(reply).await.map_err(Unsent::after_write)
 }
 
 async fn stream<Q: Message, R: Message>(
@@ -200,7 +241,11 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         let compression = Compression::of(&head.headers);
         Ok(Call { client, format, compression, needs_leader, _place: place })
     };
-    let outcome = match admit() {
+    let admitted = match admit() {
+        Ok(call) => authorized(call, route.callers, &head.headers).await,
+        refused => refused,
+    };
+    let outcome = match admitted {
         Ok(call) => (route.handler)(call, body).await,
         Err(refusal) => {
             Box::pin(discard(body, format)).await;
@@ -209,6 +254,23 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     };
     api.metrics.count(route.method(), outcome.as_ref().map_or_else(Status::code, |_| Code::Ok), began.elapsed());
     outcome.unwrap_or_else(|status| format.failure(&status))
+}
+
+/// Gives a call its caller, unless that may not make it.
+async fn authorized(mut call: Call, callers: Callers, headers: &HeaderMap) -> Result<Call, Status> {
+    // The waits are boxed, since most clusters have no users.
+    if callers != Callers::Anybody && token::find(headers).is_some() {
+        call.client = Box::pin(auth::identify(call.client, headers)).await?;
+    }
+    let need = match callers {
+        Callers::Anybody | Callers::Watcher => return Ok(call),
+        Callers::User => Need::User,
+        Callers::Root => Need::Root,
+    };
+    if call.client.history().auth().is_used() {
+        Box::pin(call.client.authorize(need)).await?;
+    }
+    Ok(call)
 }
 
 fn needs_leader(headers: &HeaderMap, format: Format) -> bool {

@@ -24,6 +24,7 @@ use super::connection::{self, Refusal};
 use super::farewell;
 use super::hub::Hub;
 use super::metrics::Metrics;
+use super::passwords::Passwords;
 use crate::config::EtcdConfig;
 
 /// Most requests and streams in progress.
@@ -41,6 +42,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Time before a warning is repeated, and the most different ones in that time.
 const WARN_AGAIN_AFTER: Duration = Duration::from_secs(10);
 const MAX_WARNINGS: usize = 16;
+
+const OPEN_TO_ALL: &str = "whoever reaches this port may read, write and administer";
 
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -122,7 +125,12 @@ impl Port {
         let node = Arc::new(node);
         let (hub, calls) = (Hub::new(node.history.clone(), metrics.clone()), Budget::new(MAX_CALLS));
         if tls.is_none() && !config.listen.ip().is_loopback() {
-            tracing::warn!(address = %config.listen, "`etcd.insecure`: whoever reaches this port may read, write and administer");
+            let what = if node.history.auth().is_enabled() {
+                "passwords and tokens are sent in the clear"
+            } else {
+                OPEN_TO_ALL
+            };
+            tracing::warn!(address = %config.listen, "`etcd.insecure`: {what}");
         }
         let (verdicts, verdict) = watch::channel(Some(Unavailable::Starting));
         runtime.spawn(availability::follow(node.clone(), verdicts));
@@ -135,6 +143,7 @@ impl Port {
             hub: hub.clone(),
             metrics,
             calls: calls.clone(),
+            passwords: Passwords::new(),
             warnings: Arc::default(),
         };
         runtime.spawn(async move { hub.run().await });
@@ -164,6 +173,7 @@ struct Listener {
     hub: Arc<Hub>,
     metrics: Arc<Metrics>,
     calls: Arc<Budget>,
+    passwords: Arc<Passwords>,
     warnings: Arc<Warnings>,
 }
 
@@ -200,6 +210,8 @@ impl Listener {
             node: self.node.clone(),
             max_request_bytes: self.config.max_request_bytes,
             progress_interval: self.config.progress_interval,
+            token_ttl: self.config.token_ttl,
+            passwords: self.passwords.clone(),
             hub: self.hub.clone(),
             metrics: self.metrics.clone(),
             calls: self.calls.clone(),
@@ -212,6 +224,7 @@ impl Listener {
         tokio::select! {
             changed = verdict.changed() => changed?,
             () = self.accept(&listener, &api) => {}
+            () = self.warn_while_open_to_all(), if self.config.client_cert_optional => {}
         }
         drop(open);
         self.metrics.is_open.set(0);
@@ -219,6 +232,17 @@ impl Listener {
             farewell::close(listener, self.acceptor(), BACKLOG).await;
         }
         Ok(())
+    }
+
+    /// Warns whenever authentication is off. Never returns.
+    async fn warn_while_open_to_all(&self) {
+        // The sender lives as long as `self`.
+        let mut auth = self.node.history.store().auth_changes();
+        loop {
+            drop(auth.wait_for(|auth| !auth.is_enabled()).await);
+            tracing::warn!(address = %self.config.listen, "`etcd.client_cert_optional`, and authentication is off: {OPEN_TO_ALL}");
+            drop(auth.wait_for(|auth| auth.is_enabled()).await);
+        }
     }
 
     fn acceptor(&self) -> Option<TlsAcceptor> {
@@ -248,7 +272,7 @@ impl Listener {
             let is_beyond = metrics.connections.inc() as usize >= self.config.max_connections;
             // One client cannot take all.
             let buffered = metrics.buffered.part(self.config.max_buffered_bytes / 2);
-            let client = Client { api: api.clone(), name: None, buffered };
+            let client = Client { api: api.clone(), name: None, caller: None, has_bad_token: false, from, buffered };
             tokio::spawn(async move {
                 let served =
                     if is_beyond { Err(Refusal::TooMany) } else { connection::admit(client, stream, tls).await };

@@ -11,6 +11,7 @@ use raft_node_etcd_proto::etcdserverpb::watch_create_request::FilterType;
 use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use raft_node_etcd_proto::mvccpb::{Event, event::EventType};
+use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
 
@@ -18,9 +19,10 @@ use super::api::{Client, Messages};
 use super::budget::Charge;
 use super::convert::key_value;
 use super::hub::{Delivery, Mark, Subscription, Token};
-use crate::history::until_answered;
+use crate::history::{Error, until_answered};
 use crate::kv::MAX_KEY_BYTES;
-use crate::kv::history::{Change, Failure, KeyRange};
+use crate::kv::auth::{Access, Auth, Need};
+use crate::kv::history::{AuthFailure, Change, Failure, KeyRange};
 
 /// Stands for no watcher, or for all of a stream.
 const NO_ID: i64 = -1;
@@ -30,6 +32,8 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
 struct Watcher {
     id: i64,
+    /// To read its keys.
+    need: Need,
     with_previous: bool,
     /// Whether it wants puts, and deletes.
     wants: [bool; 2],
@@ -46,6 +50,8 @@ struct Watch {
     subscription: Subscription,
     watchers: HashMap<Token, Watcher>,
     tokens: HashMap<i64, Token>,
+    /// Has changed if the watchers must be checked again.
+    auth: Receiver<Arc<Auth>>,
     next_id: i64,
     ready: VecDeque<WatchResponse>,
     /// Counts the events in `ready`.
@@ -62,6 +68,7 @@ pub(super) fn watch(client: Arc<Client>, requests: Messages<WatchRequest>) -> Me
     let interval = client.api.progress_interval;
     let watch = Watch {
         subscription: client.subscription(),
+        auth: client.history().store().auth_changes(),
         client,
         requests: Some(requests),
         watchers: HashMap::new(),
@@ -78,6 +85,12 @@ pub(super) fn watch(client: Arc<Client>, requests: Messages<WatchRequest>) -> Me
     stream::try_unfold(Box::new(watch), |mut watch| async move { Ok(Some((watch.next().await?, watch))) }).boxed()
 }
 
+/// As Go prints a status. etcd's client compares the whole text, and then logs in again.
+fn cancel_reason(failure: AuthFailure) -> String {
+    let status = Status::from(failure);
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+}
+
 impl Watch {
     async fn next(&mut self) -> Result<WatchResponse, Status> {
         loop {
@@ -86,7 +99,7 @@ impl Watch {
                 return Ok(response);
             }
             self.charge = None;
-            let Watch { requests, subscription, timer, .. } = self;
+            let Watch { requests, subscription, timer, auth, .. } = self;
             let has_requests = requests.is_some();
             tokio::select! {
                 request = async { requests.as_mut()?.next().await }, if has_requests => match request {
@@ -96,6 +109,9 @@ impl Watch {
                 delivery = subscription.next() => match delivery? {
                     Delivery::Changes(token, changes, charge) => {
                         self.charge = Some(charge);
+                        if self.auth.has_changed().unwrap_or(true) {
+                            self.check_rights();
+                        }
                         self.send_events(token, &changes);
                     }
                     Delivery::Compacted(token) => {
@@ -110,6 +126,7 @@ impl Watch {
                     }
                     Delivery::Mark(mark) => self.send_progress(mark),
                 },
+                Ok(()) = auth.changed() => self.check_rights(),
                 () = timer, if !self.is_marked => self.mark(),
             }
         }
@@ -145,7 +162,15 @@ impl Watch {
         let start = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key };
         let keys = KeyRange { start, end: request.range_end };
         let from = if request.start_revision == 0 { progress.revision + 1 } else { request.start_revision };
+        // A copy, since the request may be part of a larger buffer.
+        let [start, end] = [&keys.start, &keys.end].map(|key| Bytes::copy_from_slice(key));
+        let need = Need::Keys(Access::Read, KeyRange { start, end });
+        let refusal = match until_answered(|| self.client.authorize(need.clone())).await {
+            Err(Error::Refused(Failure::Auth(failure))) => Some(cancel_reason(failure)),
+            outcome => outcome.map(|()| None)?,
+        };
         let added = match request.watch_id {
+            _ if refusal.is_some() => Err(refusal.unwrap_or_default()),
             _ if keys.is_empty() => Err("mvcc: watcher range is empty".to_owned()),
             _ if keys.start.len().max(keys.end.len()) > MAX_KEY_BYTES + 1 => {
                 Err(format!("etcdserver: {}", Failure::KeyTooLong))
@@ -184,9 +209,24 @@ impl Watch {
             ..
         } = request;
         self.watchers
-            .insert(token, Watcher { id, with_previous, wants, takes_fragments, wants_progress, is_quiet: true });
+            .insert(token, Watcher { id, need, with_previous, wants, takes_fragments, wants_progress, is_quiet: true });
         self.tokens.insert(id, token);
         Ok(())
+    }
+
+    /// Cancels the watchers whose client has lost the right to them.
+    fn check_rights(&mut self) {
+        let (auth, caller) = (self.auth.borrow_and_update().clone(), self.client.caller.as_ref());
+        let failure = |watcher: &Watcher| auth.check(caller, std::slice::from_ref(&watcher.need)).err();
+        let lost: Vec<_> =
+            self.watchers.iter().filter_map(|(token, watcher)| Some((*token, failure(watcher)?))).collect();
+        for (token, failure) in lost {
+            if let Some(id) = self.forget(token) {
+                // No revision, behind which a client might resume.
+                let (header, cancel_reason) = (self.client.header_at(0), cancel_reason(failure));
+                self.ready.push_back(WatchResponse { header, canceled: true, cancel_reason, ..self.response(id) });
+            }
+        }
     }
 
     fn new_id(&mut self) -> i64 {

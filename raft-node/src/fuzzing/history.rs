@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use raft_core::{EntryKind, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
 
+use crate::kv::auth::{self, Caller};
 use crate::kv::history::{Command, KeyRange, Put, Query, decode, encode};
 use crate::kv::{KvIdentity, KvOptions, KvStore};
 use crate::{Replies, StateMachine};
@@ -11,7 +12,11 @@ use crate::{Replies, StateMachine};
 /// must restore to the same state.
 pub fn history(data: &[u8]) -> bool {
     let message = Bytes::from([&encode(&()), data].concat());
-    let is_valid = decode::<Command>(&message).is_ok() || decode::<Query>(&message).is_ok();
+    // A command for users and roles begins like a dry run.
+    let for_users = auth::dry_run(data);
+    let is_valid = decode::<Command>(&message).is_ok()
+        || decode::<Query>(&message).is_ok()
+        || auth::Command::decode(&for_users).is_some();
     if !is_valid {
         return false;
     }
@@ -22,9 +27,21 @@ pub fn history(data: &[u8]) -> bool {
     let (enable, grant) = (encode(&Command::Enable { is_new: true }), encode(&Command::Grant { lease: 1, ttl: 9 }));
     let upgrade = encode(&Command::Upgrade { cluster_id: 1 });
     let commands = [enable, grant, put("a", 1), put("k", 0), message.clone(), upgrade, put("k", 0), message.clone()];
+    let user = str::to_owned;
+    let changes = [
+        auth::Change::AddUser { user: user("a"), hash: None },
+        auth::Change::AddUser { user: user(auth::ROOT), hash: None },
+        auth::Change::GrantRole { user: user(auth::ROOT), role: auth::ROOT.to_owned() },
+        auth::Change::Enable,
+    ];
+    let limited = auth::wrap(&Caller::Certificate(user("a")), &message);
+    let with_users = [auth::wrap(&Caller::Node, &for_users), limited.clone()];
+    let changes = changes.map(|change| auth::Command::Change(change).encode());
+    let commands = [&commands[..], &changes, &with_users].concat();
     let entries = Segment::pack(LogIndex(1), Term(1), EntryKind::Command, &commands).expect("there are some");
     store.apply(&entries.into(), &mut Replies::new(true)).expect("the store works");
-    for query in [message, encode(&Query::Changes { keys: KeyRange::ALL, from: 1 })] {
+    let queries = [message, encode(&Query::Changes { keys: KeyRange::ALL, from: 1 })];
+    for query in queries.map(|query| auth::wrap(&Caller::Node, &query)).into_iter().chain([limited]) {
         store.query(&query, &mut BytesMut::new()).expect("the store works");
     }
     let (before, last) = (super::states::cut(&mut store), store.applied_id());

@@ -99,9 +99,9 @@ impl Duties {
     async fn keep_state(&self, history: &History) {
         let (node, url) = (history.raft().id().0, self.url.clone().unwrap_or_default());
         loop {
-            if let Ok(state) = history.peek::<State>(&Query::State).await.map(|state| state.value) {
+            if let Ok(state) = history.peek::<State>(None, &Query::State).await.map(|state| state.value) {
                 if state.urls.get(&node).map_or("", String::as_str) != url {
-                    let _ = history.write::<()>(&Command::Publish { node, url: url.clone() }).await;
+                    let _ = history.write::<()>(None, &Command::Publish { node, url: url.clone() }).await;
                 }
                 let is_full = history.room.is_full();
                 if (is_full || !state.alarms.is_empty()) && leading(history).await.is_some() {

@@ -29,7 +29,7 @@ const UNMEASURED_READS: usize = 2048;
 /// Bytes that a command may copy with `keeps_value` without waiting for its turn.
 const SHORT_COPY: u64 = 64 << 10;
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(50);
-const BUSY: Response = Response::Busy { retry_after: RETRY_AFTER };
+pub(super) const BUSY: Response = Response::Busy { retry_after: RETRY_AFTER };
 
 pub(super) struct Leader {
     pub(super) raft: Raft,
@@ -71,6 +71,7 @@ impl<F: Future<Output: Send> + Send + 'static> Drop for Uncancelled<F> {
 
 /// A command of history, or one that costs as much as this native one. `None`: it changes no key.
 pub(super) fn decode(command: &Bytes) -> Option<Command> {
+    let command = &command.slice_ref(kv::auth::unwrap(command).1);
     if history::is_marked(command) {
         return history::decode(command).ok();
     }

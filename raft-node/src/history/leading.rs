@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use super::History;
 use crate::Consistency;
+use crate::kv::auth::Caller;
 use crate::kv::history::{self, Command, Query, Response};
 
 /// What another member answers to a query, as far as it has applied the log.
@@ -27,5 +28,6 @@ pub(super) async fn leading(history: &History) -> Option<Status> {
 
 /// Never forwards: what a leader has decided does not hold for the next one.
 pub(super) async fn propose(history: &History, command: &Command) -> Option<()> {
-    timeout(history.router.policy.timeout, history.raft().propose(history::encode(command))).await.ok()?.ok().map(drop)
+    let command = history.wrap(Some(&Caller::Node), history::encode(command));
+    timeout(history.router.policy.timeout, history.raft().propose(command)).await.ok()?.ok().map(drop)
 }

@@ -18,7 +18,7 @@ const EXPIRED_AT_ONCE: usize = 256;
 const EXPIRED_BYTES: u64 = 16 << 20;
 /// A renewal gets an entry after all if a majority has not confirmed the leader by then. That waits behind other queries,
 /// which entries overtake.
-const CONFIRMED_WITHIN: Duration = Duration::from_millis(700);
+pub(super) const CONFIRMED_WITHIN: Duration = Duration::from_millis(700);
 /// How long a revocation waits for space on the disks.
 const SPACE_WITHIN: Duration = Duration::from_secs(3);
 

@@ -3,6 +3,7 @@
 //! It serves the program, uses only the node's public handle, and is no part of the library's interface.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
 
+mod auth;
 mod duties;
 mod leader;
 mod leading;
@@ -28,7 +29,8 @@ use tokio::time::{sleep, timeout_at};
 use crate::cluster::Miss;
 use crate::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use crate::kv::KvMonitor;
-use crate::kv::history::{self, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, State};
+use crate::kv::auth::Caller;
+use crate::kv::history::{self, AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, State};
 use crate::{Consistency, Raft};
 pub use duties::Duties;
 use leader::Leader;
@@ -65,6 +67,12 @@ pub enum Error {
     /// By the leader, for this reason.
     #[error("{0}")]
     Rejected(String),
+}
+
+impl From<AuthFailure> for Error {
+    fn from(failure: AuthFailure) -> Self {
+        Error::Refused(failure.into())
+    }
 }
 
 impl Error {
@@ -180,14 +188,22 @@ impl History {
     }
 
     /// Has the leader carry out a command. It is repeated only where that cannot make it count twice.
-    pub async fn write<T: DeserializeOwned>(&self, command: &Command) -> Result<Done<T>, Error> {
+    pub async fn write<T: DeserializeOwned>(
+        &self,
+        caller: Option<&Caller>,
+        command: &Command,
+    ) -> Result<Done<T>, Error> {
         command.check(MAX_TOTAL)?;
         let repeat = if matches!(command, Command::Renew { .. }) { Repeat::Harmless } else { Repeat::Never };
-        let mut attempts = self.router.begin(repeat);
+        let attempts = self.router.begin(repeat);
         if self.wait_until_on(&attempts).await?.has_alarm && command.longest_value().is_some() {
             return Err(Error::NoSpace);
         }
-        let request = Request::Write { group: GroupId::FIRST, command: history::encode(command) };
+        self.submit(attempts, self.wrap(caller, history::encode(command))).await
+    }
+
+    async fn submit<T: DeserializeOwned>(&self, mut attempts: Attempts<'_>, command: Bytes) -> Result<Done<T>, Error> {
+        let request = Request::Write { group: GroupId::FIRST, command };
         let reply = attempts.at_leader(&request, self).await.map_err(|given_up| Error::of(given_up.miss))?;
         let response: history::Response<T> = history::decode(&reply)?;
         self.answered.fetch_max(response.index, Relaxed);
@@ -195,7 +211,12 @@ impl History {
     }
 
     /// Answers a query at this node. Even a stale read sees the writes that were answered through it.
-    pub async fn read<T: DeserializeOwned>(&self, query: &Query, consistency: Consistency) -> Result<Done<T>, Error> {
+    pub async fn read<T: DeserializeOwned>(
+        &self,
+        caller: Option<&Caller>,
+        query: &Query,
+        consistency: Consistency,
+    ) -> Result<Done<T>, Error> {
         let attempts = self.begin_read();
         if consistency == Consistency::Stale {
             self.catch_up().await?;
@@ -206,20 +227,24 @@ impl History {
             Query::Txn(_) | Query::Leases => Some(self.leader.brief_turn().await.ok_or(Error::Busy)?),
             _ => None,
         };
-        let outcome = self.ask_here(query, consistency, &attempts).await;
+        let outcome = self.ask_here(caller, query, consistency, &attempts).await;
         drop(brief_turn);
         match (outcome, query) {
             (Err(Error::Refused(Failure::TooMuchWork)), Query::Txn(txn)) => {
                 let _turn = self.leader.turn().await.ok_or(Error::Busy)?;
                 // The first attempt has brought this node up to date.
-                self.ask_here(&Query::LongTxn(txn.clone()), Consistency::Stale, &attempts).await
+                self.ask_here(caller, &Query::LongTxn(txn.clone()), Consistency::Stale, &attempts).await
             }
             (outcome, _) => outcome,
         }
     }
 
     /// A linearizable read at the leader, for an answer that depends on its clock.
-    pub async fn read_at_leader<T: DeserializeOwned>(&self, query: &Query) -> Result<Done<T>, Error> {
+    pub async fn read_at_leader<T: DeserializeOwned>(
+        &self,
+        caller: Option<&Caller>,
+        query: &Query,
+    ) -> Result<Done<T>, Error> {
         let mut attempts = self.begin_read();
         self.wait_until_on(&attempts).await?;
         let is_long = |lease| self.store().leases().bytes(lease) > Some(BRIEF_WORK);
@@ -231,19 +256,20 @@ impl History {
             _ => None,
         };
         let consistency = Consistency::Linearizable;
-        let request = Request::Read { group: GroupId::FIRST, consistency, query: history::encode(query) };
+        let request =
+            Request::Read { group: GroupId::FIRST, consistency, query: self.wrap(caller, history::encode(query)) };
         let answer = attempts.at_leader(&request, self).await.map_err(|given_up| Error::of(given_up.miss))?;
         done(history::decode(&answer)?)
     }
 
     /// Like a stale [`read`](Self::read), but whatever this node has applied will do, and history may be off.
-    pub async fn peek<T: DeserializeOwned>(&self, query: &Query) -> Result<Done<T>, Error> {
-        self.ask_here(query, Consistency::Stale, &self.begin_read()).await
+    pub async fn peek<T: DeserializeOwned>(&self, caller: Option<&Caller>, query: &Query) -> Result<Done<T>, Error> {
+        self.ask_here(caller, query, Consistency::Stale, &self.begin_read()).await
     }
 
     /// The state as of now, also while history is off.
     pub async fn state(&self) -> Result<Done<State>, Error> {
-        self.ask_here(&Query::State, Consistency::Linearizable, &self.begin_read()).await
+        self.ask_here(None, &Query::State, Consistency::Linearizable, &self.begin_read()).await
     }
 
     /// Waits until this node has applied the writes that were answered through it, unless it has no leader to tell it of
@@ -275,7 +301,13 @@ impl History {
 
     /// Carries out a write as the leader. It has been [admitted](Room::admit).
     pub async fn carry_out(&self, encoded: Bytes) -> protocol::Response {
-        let outcome = match leader::decode(&encoded) {
+        let command = leader::decode(&encoded);
+        if self.auth().is_enabled()
+            && let Err(refusal) = Box::pin(self.refuse_early(&encoded, command.as_ref())).await
+        {
+            return refusal;
+        }
+        let outcome = match command {
             // Boxed, since puts are more frequent and need less.
             Some(Command::Renew { leases }) => {
                 Box::pin(leases::renew(&self.leader, &leases, encoded, !self.peers.all_report())).await
@@ -285,6 +317,14 @@ impl History {
             None => Ok(self.leader.propose(encoded, None).await),
         };
         outcome.unwrap_or_else(|refusal| refusal)
+    }
+
+    /// Answers an encoded query at this node.
+    pub async fn answer(&self, query: Bytes, consistency: Consistency) -> protocol::Response {
+        self.raft()
+            .read(query, consistency)
+            .await
+            .map_or_else(|error| self.leader.failed(&error), protocol::Response::Done)
     }
 
     /// Has the leader change the membership.
@@ -299,7 +339,7 @@ impl History {
 
     /// Has this node remove what is compacted, and returns when it has.
     pub async fn sweep(&self, below: i64, frees_space: bool) -> Result<(), Error> {
-        while self.peek::<bool>(&Query::Sweep { below, frees_space }).await?.value {
+        while self.peek::<bool>(None, &Query::Sweep { below, frees_space }).await?.value {
             sleep(Duration::from_millis(1)).await;
         }
         Ok(())
@@ -321,7 +361,8 @@ impl History {
     /// This node may be behind, or the switch under way.
     async fn wait_for_switch(&self, mut attempts: Attempts<'_>) -> Result<Progress, Error> {
         loop {
-            let phase = self.ask_here::<State>(&Query::State, Consistency::Linearizable, &attempts).await?.value.phase;
+            let phase =
+                self.ask_here::<State>(None, &Query::State, Consistency::Linearizable, &attempts).await?.value.phase;
             if phase == Phase::On {
                 return Ok(self.progress());
             }
@@ -334,11 +375,12 @@ impl History {
 
     async fn ask_here<T: DeserializeOwned>(
         &self,
+        caller: Option<&Caller>,
         query: &Query,
         consistency: Consistency,
         attempts: &Attempts<'_>,
     ) -> Result<Done<T>, Error> {
-        let answer = attempts.aside().read(history::encode(query), consistency).await;
+        let answer = attempts.aside().read(self.wrap(caller, history::encode(query)), consistency).await;
         let answer = answer.map_err(|given_up| Error::of(given_up.miss))?;
         if consistency == Consistency::Linearizable && !self.has_caught_up.load(Relaxed) {
             self.has_caught_up.store(true, Relaxed);

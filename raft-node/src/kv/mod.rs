@@ -17,8 +17,10 @@
 //! Limits on keys, values and sessions are constants of the format, because every node must come to the same verdict on the same
 //! command. A node may refuse more at its edge (see [`Command::check`]), before a command gets into the log.
 
-// Each folder imports only those before it: `history`, `base`, `buffer`, `db`, `backend`, `mvcc`, `store`. `mvcc` names
-// neither `buffer` nor `db`.
+// Each folder imports only those before it: `history`, `auth`, `base`, `buffer`, `db`, `backend`, `mvcc`, `store`.
+// `mvcc` names neither `buffer` nor `db`.
+#[doc(hidden)]
+pub mod auth;
 mod backend;
 mod base;
 mod buffer;

@@ -51,7 +51,8 @@ async fn a_burst_of_keep_alives_does_not_end_the_connection() {
 async fn the_body_of_a_refused_request_is_read_so_that_its_stream_is_not_reset() {
     let nodes = Nodes::start(1).await;
     let api = nodes.api(1);
-    for (path, kind) in [("/v3/auth/enable", "application/json"), ("/etcdserverpb.Auth/AuthEnable", "application/grpc")]
+    for (path, kind) in
+        [("/v3/cluster/member/add", "application/json"), ("/etcdserverpb.Cluster/MemberAdd", "application/grpc")]
     {
         // More than a stream's window, so that it is only sent if it is read.
         eventually("the whole body is sent", async || {

@@ -116,8 +116,6 @@ async fn what_is_not_supported_says_what_to_do_instead() {
         ("Cluster/MemberAdd", "cluster/member/add", "raft-node member add"),
         ("Cluster/MemberUpdate", "cluster/member/update", "node.advertise"),
         ("Maintenance/Downgrade", "maintenance/downgrade", "cannot return"),
-        ("Auth/AuthEnable", "auth/enable", "[access]"),
-        ("Auth/UserAdd", "auth/user/add", "[access]"),
         ("KV/RangeStream", "kv/rangestream", "use Range"),
     ] {
         let status = nodes.api(1).raw(&format!("/etcdserverpb.{grpc}"), vec![0; 5]).await.unwrap_err();

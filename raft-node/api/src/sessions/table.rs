@@ -223,6 +223,11 @@ impl<R: Serialize + DeserializeOwned> Sessions<R> {
         self.oldest.pop().map(|(_, id)| id)
     }
 
+    /// Whether there is a session with this id.
+    pub fn is_open(&self, session: u64) -> bool {
+        self.open.contains_key(&session)
+    }
+
     /// Ends the session with this id, if there is one.
     pub fn end(&mut self, session: u64) {
         if self.open.remove(&session).is_some() {

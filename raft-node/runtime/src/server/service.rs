@@ -74,7 +74,7 @@ pub type Admission = Arc<dyn Fn(&str, &Request) -> Result<(), Response> + Send +
 pub type Metrics = Arc<dyn Fn() -> BTreeMap<String, u64> + Send + Sync>;
 /// The response to a request that a program carries out by itself.
 type Handled = Pin<Box<dyn Future<Output = Response> + Send>>;
-type Handler = Box<dyn Fn(&Request) -> Option<Handled> + Send + Sync>;
+type Handler = Box<dyn Fn(&str, &Request) -> Option<Handled> + Send + Sync>;
 
 /// Serves clients; see [`run`](Self::run).
 pub struct Service {
@@ -107,7 +107,7 @@ impl Service {
             cluster,
             limits,
             admission: Arc::new(|_, _| Ok(())),
-            handler: Box::new(|_| None),
+            handler: Box::new(|_, _| None),
             metrics: Arc::new(BTreeMap::new),
             not_ready: Box::new(|| None),
             connections: AtomicUsize::new(0),
@@ -122,10 +122,11 @@ impl Service {
         self
     }
 
-    /// Sets what may carry out a request that was admitted, in the node's place. Each such request gets a task.
+    /// Sets what may carry out a request that was admitted, in the node's place. It is told the client's name.
+    /// Each such request gets a task.
     #[doc(hidden)]
     #[must_use]
-    pub fn handler(mut self, handler: impl Fn(&Request) -> Option<Handled> + Send + Sync + 'static) -> Self {
+    pub fn handler(mut self, handler: impl Fn(&str, &Request) -> Option<Handled> + Send + Sync + 'static) -> Self {
         self.handler = Box::new(handler);
         self
     }
@@ -275,7 +276,7 @@ impl Service {
                 answered = true;
                 continue;
             }
-            if let Some(response) = (self.handler)(&request) {
+            if let Some(response) = (self.handler)(client, &request) {
                 tokio::spawn(respond_later(response, id, sink.clone()));
                 continue;
             }

@@ -88,6 +88,7 @@ pub(super) fn run(args: &ImportArgs) -> Result<Done> {
     } else {
         output::text(&format!(
             "{}: {bytes} bytes, {keys} keys and {leases} leases, verified; the revision is {revision}\n\
+             etcd's users and roles stay behind: authentication is off in the new cluster\n\
              a node with an empty data directory can begin a cluster with it: `raft-node restore`",
             args.file.display()
         ))?;

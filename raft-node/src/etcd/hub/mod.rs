@@ -98,7 +98,7 @@ impl Hub {
     async fn read_gap(&self, from: i64, detail: Detail) -> Option<Changes> {
         let (from, with_previous) = (ChangeId::first_of(from), detail == Detail::WithPrevious);
         let query = Query::ChangeSlice { ranges: vec![KeyRange::ALL], from, with_previous };
-        let slice = self.history.peek::<ChangeSlice>(&query).await.ok()?.value;
+        let slice = self.history.peek::<ChangeSlice>(None, &query).await.ok()?.value;
         (!slice.is_partial()).then_some(Changes { changes: slice.changes, next: slice.next.revision })
     }
 
@@ -125,7 +125,7 @@ impl Hub {
                 }
                 continue;
             };
-            let outcome = until_answered(|| self.history.peek::<ChangeSlice>(&read.query)).await;
+            let outcome = until_answered(|| self.history.peek::<ChangeSlice>(None, &read.query)).await;
             self.unsynced.lock().dispatch(&read, outcome);
         }
     }

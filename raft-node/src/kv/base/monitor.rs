@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::error::KvError;
 use super::feed::Feed;
 use crate::Damage;
+use crate::kv::auth::{Auth, Tokens};
 use crate::kv::history::{Leases, Progress};
 
 /// Watches a [`KvStore`](crate::kv::KvStore) from another thread. Made by [`KvStore::monitor`](crate::kv::KvStore::monitor).
@@ -37,6 +38,8 @@ struct Shared {
     checksum: AssertUnwindSafe<watch::Sender<Option<Checksum>>>,
     leases: AssertUnwindSafe<Mutex<Leases>>,
     feed: AssertUnwindSafe<Mutex<Feed>>,
+    auth: AssertUnwindSafe<watch::Sender<Arc<Auth>>>,
+    tokens: AssertUnwindSafe<Tokens>,
 }
 
 /// A checksum of a store's replicated content.
@@ -115,6 +118,27 @@ impl KvMonitor {
 
     pub(crate) fn feed(&self) -> MutexGuard<'_, Feed> {
         self.0.feed.lock()
+    }
+
+    /// The users and roles that the store has applied.
+    #[doc(hidden)]
+    pub fn auth(&self) -> Arc<Auth> {
+        self.0.auth.borrow().clone()
+    }
+
+    /// The same, as they change.
+    #[doc(hidden)]
+    pub fn auth_changes(&self) -> watch::Receiver<Arc<Auth>> {
+        self.0.auth.subscribe()
+    }
+
+    pub(crate) fn set_auth(&self, auth: Arc<Auth>) {
+        self.0.auth.send_replace(auth);
+    }
+
+    #[doc(hidden)]
+    pub fn tokens(&self) -> &Tokens {
+        &self.0.tokens
     }
 
     /// The checksum that was requested last since the store was opened, unless it could not be computed.

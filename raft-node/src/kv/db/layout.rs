@@ -29,6 +29,8 @@
 //!
 //! ```text
 //! space | 'm' | 'c'                         cluster id, or 0 for the one that follows from the name. Marks the format.
+//! space | 'm' | 'a'                         all users and roles, once there has been one (`auth::Auth`)
+//! space | 'm' | 'o' | session               the name of the user who has opened it
 //! space | 'v' | revision | number u32       the record that this change has put, with its value inside
 //! ```
 //!

@@ -9,7 +9,7 @@ use super::KeyRange;
 
 /// The key before which a range ends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+pub(crate) enum End {
     Before(Bytes),
     Never,
 }
@@ -51,6 +51,12 @@ impl KeySet {
     fn start_of(&self, key: &[u8]) -> Option<&Bytes> {
         let (start, end) = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
         end.is_after(key).then_some(start)
+    }
+
+    /// The end of the range that has this key.
+    pub(crate) fn end_of(&self, key: &[u8]) -> Option<&End> {
+        let (_, end) = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
+        end.is_after(key).then_some(end)
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {

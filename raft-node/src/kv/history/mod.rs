@@ -7,6 +7,7 @@
 //! The encoding is [`MARK`] and then postcard. Variants are only ever appended: these bytes lie in logs on disk.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
 
+mod auth_failure;
 mod changes;
 mod cost;
 mod key_set;
@@ -20,9 +21,10 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+pub use auth_failure::AuthFailure;
 pub use changes::{Change, ChangeId, ChangeSlice, Changes};
 pub use cost::{BRIEF_WORK, Cost, KEY_WORK, MAX_LEASE_BYTES, MAX_WORK, SEARCH_WORK, change_bytes};
-pub(crate) use key_set::KeySet;
+pub(crate) use key_set::{End, KeySet};
 pub(crate) use leases::{Expired, Leases};
 pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
 pub use txn::{Compare, MAX_DEPTH, MAX_OPERATIONS, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};
@@ -37,6 +39,9 @@ pub const MAX_TTL: i64 = 9_000_000_000;
 pub const MAX_LEASES: usize = 1_000_000;
 /// Most leases that a leader renews for one request.
 pub const MAX_RENEWALS: usize = 4096;
+
+/// To end a session from this one on requests a [checksum](crate::kv::Checksum). A real one would need an index of nearly 2^50.
+pub(crate) const FIRST_CHECKSUM_SESSION: u64 = u64::MAX << 32;
 
 /// A change of the store. Each variant names the type of its reply, unless that is `()`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -164,6 +169,8 @@ pub enum Failure {
     LeaseTooLarge,
     #[error("at most 4096 leases can be renewed at once")]
     TooManyRenewals,
+    #[error(transparent)]
+    Auth(#[from] AuthFailure),
 }
 
 /// How far a store has come with switching on history, or format 4.

@@ -154,11 +154,17 @@ impl Mvcc {
         }
     }
 
-    /// Reads the state and the leases of a store that was opened or restored. Each lease gets its whole time to live.
-    pub(super) fn load(&mut self, backend: &Backend, applied: LogId) -> Result<(), KvError> {
+    /// Reads the state and the leases of a store that was opened or restored. Each lease gets its whole time to live. Of
+    /// the keys under [`Tag::Meta`] it leaves out those that are `foreign`.
+    pub(super) fn load(
+        &mut self,
+        backend: &Backend,
+        applied: LogId,
+        foreign: fn(&[u8]) -> bool,
+    ) -> Result<(), KvError> {
         let mut meta = Meta::default();
         backend.walk_tag::<()>(Tag::Meta, (&[], None), Reach::Disk, |key, value| {
-            if !meta.load(key, value) {
+            if !foreign(key) && !meta.load(key, value) {
                 return Err(backend.damaged("the state of its history cannot be decoded"));
             }
             Ok(ControlFlow::Continue(()))
@@ -214,8 +220,13 @@ impl Mvcc {
     }
 
     /// Whether the store has switched to format 4.
-    fn is_upgraded(&self) -> bool {
+    #[inline]
+    pub(super) fn is_upgraded(&self) -> bool {
         self.upgrade == Phase::On
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        self.state.revision
     }
 
     /// For a transaction. The nodes have lower limits for what they propose.
@@ -223,10 +234,11 @@ impl Mvcc {
         if self.is_upgraded() { MAX_TOTAL } else { MAX_OPERATIONS }
     }
 
-    /// Whether a command of history can be carried out in microseconds.
-    pub(super) fn is_at_hand(&self, backend: &Backend, command: &[u8]) -> bool {
+    /// Whether a command of history can be carried out in microseconds. A put with a lease cannot if that `checks_leases`.
+    pub(super) fn is_at_hand(&self, backend: &Backend, command: &[u8], checks_leases: bool) -> bool {
         let can_put = |put: &Put| {
-            backend.is_short_and_cached(&put.key, put.with_previous || put.keeps_value || self.feeds_previous())
+            (put.lease == 0 || !checks_leases)
+                && backend.is_short_and_cached(&put.key, put.with_previous || put.keeps_value || self.feeds_previous())
         };
         match history::decode(command) {
             Ok(Command::Put(put)) => can_put(&put),

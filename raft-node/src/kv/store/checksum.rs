@@ -16,21 +16,19 @@ use super::KvStore;
 use crate::kv::Command;
 use crate::kv::base::error::KvError;
 use crate::kv::base::monitor::Checksum;
-
-/// The id of a request is added to this. A session would need an index of nearly 2^50 to have such an id.
-const FIRST_SESSION: u64 = u64::MAX << 32;
+use crate::kv::history::FIRST_CHECKSUM_SESSION;
 
 impl Checksum {
     /// The command that has each replica compute a checksum. The `id` tells it from other requests.
     pub fn request(id: u32) -> Bytes {
-        Command::EndSession { session: FIRST_SESSION + u64::from(id) }.encode()
+        Command::EndSession { session: FIRST_CHECKSUM_SESSION + u64::from(id) }.encode()
     }
 }
 
 /// The id, if this command is a [request](Checksum::request).
 pub(super) fn requested(command: Command<'_>) -> Option<u32> {
     let Command::EndSession { session } = command else { return None };
-    session.checked_sub(FIRST_SESSION).map(|id| id as u32)
+    session.checked_sub(FIRST_CHECKSUM_SESSION).map(|id| id as u32)
 }
 
 /// The thread that computes a checksum. It holds the database, so dropping this ends it, and waits for that.

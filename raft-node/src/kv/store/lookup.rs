@@ -4,7 +4,7 @@ use raft_node_api::kv::{check_key, key_of_usual_put};
 
 use super::KvStore;
 use crate::kv::history::is_marked;
-use crate::kv::{Command, Query};
+use crate::kv::{Command, Query, auth};
 
 /// The key that an encoded command concerns, in a session or not. A malformed one may have a key, too.
 pub(super) fn key_of_command(command: &[u8]) -> Option<&[u8]> {
@@ -41,8 +41,10 @@ impl KvStore {
         if key_of_usual_put(command).is_some() && !self.mvcc.is_on() {
             return true;
         }
+        let command = self.unwrap(command).1;
         match without_session(command) {
-            None if is_marked(command) => self.mvcc.is_at_hand(&self.backend, command),
+            None if is_marked(command) => self.mvcc.is_at_hand(&self.backend, command, self.users.are_checked()),
+            None if auth::is_marked(command) => false,
             Some(Command::Put { key, .. } | Command::Delete { key } | Command::Cas { key, .. })
                 if self.mvcc.is_on() =>
             {

@@ -8,6 +8,7 @@ mod lookup;
 mod scan;
 #[cfg(test)]
 mod testing;
+mod users;
 
 use std::io::{self, Read};
 use std::path::Path;
@@ -18,7 +19,8 @@ use raft_core::{Entries, EntryKind, EntryRef, LogId, LogIndex, SnapshotMeta};
 use raft_node_api::kv::check_key;
 use raft_storage::Pace;
 
-use crate::kv::backend::{Backend, Content, Reach, Staging, Validators};
+use crate::kv::auth::{self, Caller};
+use crate::kv::backend::{Backend, Content, Reach, Staging, Tag, Validators};
 use crate::kv::base::error::KvError;
 use crate::kv::base::identity::KvIdentity;
 use crate::kv::base::monitor::KvMonitor;
@@ -29,6 +31,7 @@ use crate::kv::mvcc::{self, Mvcc, Queried};
 use crate::kv::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
 use crate::sessions::{SessionLimits, Sessions, Ticket};
 use crate::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
+use users::{Users, Verdict};
 
 /// Most entries of a batch that is applied on the node's loop while history is on. To find out whether they can be, each key
 /// is looked up once more.
@@ -41,6 +44,7 @@ pub struct KvStore {
     backend: Backend,
     mvcc: Mvcc,
     sessions: Sessions<Reply>,
+    users: Users,
     /// Covers the backend's buffers, too. The applied index in the database covers only what is in the database.
     applied: LogId,
     /// The backend holds only a part of a batch. If applying the rest failed, nothing may be written any more.
@@ -58,11 +62,12 @@ impl KvStore {
     pub fn open(dir: impl AsRef<Path>, identity: &KvIdentity, options: &KvOptions) -> Result<Self, KvError> {
         let (backend, applied) = Backend::open(dir.as_ref(), identity, options)?;
         let mut store = KvStore {
-            staging: Arc::new(backend.staging(Validators { session: is_valid_session, tagged: mvcc::is_valid })),
+            staging: Arc::new(backend.staging(Validators { session: is_valid_session, tagged: is_valid_tagged })),
             mvcc: Mvcc::new(backend.monitor().clone()),
             backend,
             applied,
             checksum: None,
+            users: Users::default(),
             sessions: Sessions::new(SessionLimits {
                 sessions: MAX_SESSIONS,
                 replies: MAX_SESSION_REPLIES,
@@ -130,10 +135,11 @@ impl KvStore {
         self.backend.clear_after_restore()
     }
 
-    /// Reads the sessions and history's state from a backend that was opened or restored.
+    /// Reads the sessions, the users and history's state from a backend that was opened or restored.
     fn load(&mut self) -> Result<(), KvError> {
         self.backend.read_sessions(|id, value| load_session(&mut self.sessions, id, value))?;
-        self.mvcc.load(&self.backend, self.applied)
+        self.load_users()?;
+        self.mvcc.load(&self.backend, self.applied, Users::has_key)
     }
 
     /// Answers a query of history. Returns `false`, without an answer, if that is beyond `reach`.
@@ -145,21 +151,79 @@ impl KvStore {
         Ok(outcome != Queried::OutOfReach)
     }
 
-    fn apply_command(&mut self, entry: &EntryRef<'_>) -> Result<Reply, KvError> {
-        let Ok(command) = Command::decode(entry.payload) else {
+    /// Answers any query that its caller may ask. Returns `false`, without an answer, if that is beyond `reach`.
+    fn answer(&mut self, query: &[u8], reach: Reach, answer: &mut BytesMut) -> Result<bool, KvError> {
+        let dry_run = auth::in_dry_run(query);
+        let (caller, query) = self.unwrap(dry_run.unwrap_or(query));
+        let needs = || if dry_run.is_some() { auth::needs_of_command(query) } else { auth::needs_of_query(query) };
+        match self.check(caller.as_ref(), needs, reach)? {
+            Verdict::OutOfReach => return Ok(false),
+            Verdict::Refused(failure) => self.respond(self.applied, Err::<(), _>(failure), answer),
+            Verdict::Allowed if dry_run.is_some() => self.respond(self.applied, Ok(()), answer),
+            Verdict::Allowed => return self.answer_allowed(query, reach, answer),
+        }
+        Ok(true)
+    }
+
+    fn answer_allowed(&mut self, query: &[u8], reach: Reach, answer: &mut BytesMut) -> Result<bool, KvError> {
+        if let Some(key) = lookup::key_of_query(query) {
+            return self.get(key, reach, answer);
+        }
+        match Query::decode(query) {
+            Ok(Query::Get { key }) => match check_key(key) {
+                Ok(()) => return self.get(key, reach, answer),
+                Err(refusal) => Answer::Refused(refusal).encode_to(answer),
+            },
+            Ok(Query::Scan { .. }) if reach == Reach::Memory => return Ok(false),
+            Ok(Query::Scan { start, end, limit }) => self.scan(start, end.map(|end| &**end), limit, answer)?,
+            Err(_) if is_marked(query) => return self.query_history(query, reach, answer),
+            Err(_) => Answer::Refused(Refusal::Malformed).encode_to(answer),
+        }
+        Ok(true)
+    }
+
+    /// Carries out an entry if its caller may, and pushes its reply. Returns the id of the checksum that it requests.
+    #[inline]
+    fn apply_entry(&mut self, entry: &EntryRef<'_>, replies: &mut Replies) -> Result<Option<u32>, KvError> {
+        let (at, (caller, command)) = (entry.id(), self.unwrap(entry.payload));
+        if let Verdict::Refused(failure) =
+            self.check(caller.as_ref(), || auth::needs_of_command(command), Reach::Disk)?
+        {
+            replies.push_with(|buf| self.respond(at, Err::<(), _>(failure), buf));
+        } else if is_marked(command) {
+            self.mvcc.apply(&mut self.backend, at, command, replies)?;
+        } else if auth::is_marked(command) {
+            self.apply_auth(at, command, replies);
+        } else {
+            let reply = self.apply_command(at, caller.as_ref(), command)?;
+            replies.push_with(|buf| reply.encode_to(buf));
+            if matches!(reply, Reply::Ended) {
+                return Ok(Command::decode(command).ok().and_then(checksum::requested));
+            }
+        }
+        Ok(None)
+    }
+
+    fn apply_command(&mut self, at: LogId, caller: Option<&Caller>, command: &[u8]) -> Result<Reply, KvError> {
+        let Ok(command) = Command::decode(command) else {
             return Ok(Reply::Refused(Refusal::Malformed));
         };
         match command {
-            Command::Register => Ok(Reply::Registered { session: self.sessions.register(entry.id()) }),
+            Command::Register => {
+                let session = self.sessions.register(at);
+                self.set_owner(session, caller);
+                Ok(Reply::Registered { session })
+            }
             Command::EndSession { session } => {
                 self.sessions.end(session);
                 Ok(Reply::Ended)
             }
             Command::InSession { session, serial, first_unanswered, command } => {
-                self.apply_once(Ticket { session, serial, first_unanswered }, entry.id(), command)
+                self.set_owner(session, caller);
+                self.apply_once(Ticket { session, serial, first_unanswered }, at, command)
             }
             data => match data.check(MAX_VALUE_BYTES) {
-                Ok(()) => self.apply_data(data, entry.index.0),
+                Ok(()) => self.apply_data(data, at.index.0),
                 Err(refusal) => Ok(Reply::Refused(refusal)),
             },
         }
@@ -258,17 +322,9 @@ impl StateMachine for KvStore {
                 let next = ahead.by_ref().take(AT_ONCE);
                 self.backend.prefetch_for_writes(next.filter_map(|entry| lookup::key_of_command(entry.payload)));
             }
-            if is_marked(entry.payload) {
-                self.mvcc.apply(&mut self.backend, entry.id(), entry.payload, replies)?;
-            } else {
-                let reply = self.apply_command(&entry)?;
-                replies.push_with(|buf| reply.encode_to(buf));
-                if matches!(reply, Reply::Ended)
-                    && let Some(id) = Command::decode(entry.payload).ok().and_then(checksum::requested)
-                {
-                    self.begin_checksum(id, entry.id())?;
-                    before = self.backend.fill();
-                }
+            if let Some(id) = self.apply_entry(&entry, replies)? {
+                self.begin_checksum(id, entry.id())?;
+                before = self.backend.fill();
             }
             // A change may copy a value, so a short batch can fill many buffers.
             if self.mvcc.is_on() && self.backend.is_overfull() {
@@ -307,12 +363,7 @@ impl StateMachine for KvStore {
     }
 
     fn query_promptly(&mut self, query: &[u8], answer: &mut BytesMut) -> Result<bool, KvError> {
-        match lookup::key_of_query(query) {
-            Some(key) => self.get(key, Reach::Memory, answer),
-            None if is_marked(query) => self.query_history(query, Reach::Memory, answer),
-            None if matches!(Query::decode(query), Ok(Query::Scan { .. })) => Ok(false),
-            None => self.query(query, answer).map(|()| true),
-        }
+        self.answer(query, Reach::Memory, answer)
     }
 
     fn prefetch(&self, queries: &[&[u8]]) {
@@ -371,16 +422,16 @@ impl StateMachine for KvStore {
     }
 
     fn query(&mut self, query: &[u8], answer: &mut BytesMut) -> Result<(), KvError> {
-        match Query::decode(query) {
-            Ok(Query::Get { key }) => match check_key(key) {
-                Ok(()) => drop(self.get(key, Reach::Disk, answer)?),
-                Err(refusal) => Answer::Refused(refusal).encode_to(answer),
-            },
-            Ok(Query::Scan { start, end, limit }) => self.scan(start, end.map(|end| &**end), limit, answer)?,
-            Err(_) if is_marked(query) => drop(self.query_history(query, Reach::Disk, answer)?),
-            Err(_) => Answer::Refused(Refusal::Malformed).encode_to(answer),
-        }
-        Ok(())
+        self.answer(query, Reach::Disk, answer).map(drop)
+    }
+}
+
+/// Whether a snapshot's item under a tag can be decoded.
+fn is_valid_tagged(tag: Tag, key: &[u8], value: &[u8]) -> bool {
+    if tag == Tag::Meta && Users::has_key(key) {
+        Users::default().load(key, value)
+    } else {
+        mvcc::is_valid(tag, key, value)
     }
 }
 

@@ -3,6 +3,7 @@ mod history;
 mod large_values;
 mod separate_values;
 mod snapshot;
+mod users;
 
 use std::path::PathBuf;
 
