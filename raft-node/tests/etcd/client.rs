@@ -215,11 +215,21 @@ pub(crate) struct Http {
 impl Http {
     /// `line` has the method and the path.
     pub(crate) async fn send(address: SocketAddr, line: &str, body: impl Into<Bytes>) -> Http {
+        Http::send_with(address, line, &[], body).await
+    }
+
+    pub(crate) async fn send_with(
+        address: SocketAddr,
+        line: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Bytes>,
+    ) -> Http {
         let stream = TokioIo::new(TcpStream::connect(address).await.unwrap());
         let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
         tokio::spawn(connection);
         let (method, path) = line.split_once(' ').unwrap();
         let request = hyper::Request::builder().method(method).uri(path).header("host", address.to_string());
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let response = sender.send_request(request.body(Full::new(body.into())).unwrap());
         let response = timeout(PATIENCE, response).await.expect("no response").unwrap();
         Http { status: response.status().as_u16(), body: response.into_body(), unread: Vec::new() }

@@ -22,4 +22,5 @@ mod requests;
 mod space;
 mod tls;
 mod upgrade;
+mod users;
 mod watches;

@@ -277,3 +277,43 @@ fn only_certificates_on_the_way_to_the_authority_limit_the_validity() {
     assert_eq!(end(&["node.pem", "intermediate.pem"]), end(&["node.pem"]));
     assert_eq!(end(&["by-expired.pem", "ca-expired.pem"]), end(&["by-expired.pem"]));
 }
+
+#[tokio::test]
+async fn a_password_will_do_if_the_certificate_is_optional() {
+    let secured = Secured::start("client_cert_optional = true\n").await;
+    secured.node.prints("authentication is off").await;
+    let etcdctl = format!("etcdctl --endpoints https://{} --cacert out/client/ca.pem", secured.address);
+    let says = |line: &str, code, text| secured.folder.says(&format!("{etcdctl} {line}"), code, text);
+    eventually("the format is 4", async || {
+        (secured.folder.run(&format!("{etcdctl} user add root:secret")).0 == Some(0)).then_some(())
+    })
+    .await;
+    for line in
+        ["user grant-role root root", "user add --no-password admin", "user grant-role admin root", "auth enable"]
+    {
+        says(line, 0, "");
+    }
+    says("--user root:secret put a 1", 0, "OK");
+    says("put a 1", 1, "user name is empty");
+
+    // A certificate's name is the user, in JSON too. Never is the port's own that user, as in etcd's #10366.
+    secured.admin().put("a", "2").await.unwrap();
+    assert_fails(secured.client("other").put("a", "3").await, Code::PermissionDenied, "permission denied");
+    for (api, expected) in [(secured.admin(), 200), (secured.client("guest"), 403), (secured.api("out/ca", None), 400)]
+    {
+        let body = tonic::body::Body::new(http_body_util::Full::new(bytes::Bytes::from(r#"{"key": "YQ=="}"#)));
+        let request = hyper::Request::post("/v3/kv/range").body(body).unwrap();
+        assert_eq!(tower::ServiceExt::oneshot(api.0, request).await.unwrap().status(), expected);
+    }
+    // One that is shown is still verified.
+    secured.folder.says("cert ca --cluster prod --out other", 0, "");
+    secured.folder.says("cert client --ca other --name admin --out other", 0, "");
+    assert!(secured.api("out/ca", Some("other/client-admin")).put("a", "4").await.is_err());
+}
+
+#[tokio::test]
+async fn with_access_set_a_client_without_a_certificate_is_refused() {
+    let secured = Secured::start("client_cert_optional = true\n[access]\nreaders = [\"dashboard\"]\n").await;
+    assert!(secured.api("out/ca", None).range(one("a")).await.is_err());
+    secured.node.prints("it has no certificate").await;
+}

@@ -1,0 +1,118 @@
+//! Changes of rights while nodes fail.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use raft_node_etcd_proto::etcdserverpb::auth_client::AuthClient;
+use raft_node_etcd_proto::etcdserverpb::{AuthenticateRequest, StatusRequest};
+use rustix::process::Signal;
+use serde_json::json;
+use tonic::Code;
+
+use super::{NO_USER, User, password, secured, serves, with_token};
+use crate::client::{Api, one, put};
+use crate::cluster::{Nodes, STEADY, eventually};
+
+/// So that a node which was down needs a snapshot.
+const SHORT_LOG: &str = "[snapshot]\nentries = 20\nkeep_entries = 1\nlag_bytes = 1\n";
+
+#[derive(Default)]
+struct Counts {
+    /// 1 once the revocation is acknowledged, and 2 at the end.
+    phase: AtomicU64,
+    allowed_before: AtomicU64,
+    allowed_after: AtomicU64,
+    /// For each node.
+    denied: [AtomicU64; 3],
+}
+
+/// Writes and reads as `app` at one node, and logs in again whenever the node does not know the token.
+async fn work(api: Api, node: usize, counts: Arc<Counts>) {
+    let login = AuthenticateRequest { name: "app".into(), password: password("app") };
+    let mut token = "none".to_owned();
+    for writes in [true, false].into_iter().cycle() {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        let allowed = match counts.phase.load(SeqCst) {
+            0 => &counts.allowed_before,
+            1 => &counts.allowed_after,
+            _ => return,
+        };
+        let outcome = if writes {
+            api.kv().put(with_token(put("app/a", "v"), &token)).await.map(drop)
+        } else {
+            api.kv().range(with_token(one("app/a"), &token)).await.map(drop)
+        };
+        match outcome.map_err(|status| status.code()) {
+            Ok(()) => drop(allowed.fetch_add(1, SeqCst)),
+            Err(Code::PermissionDenied) => drop(counts.denied[node].fetch_add(1, SeqCst)),
+            Err(Code::Unauthenticated) => {
+                let reply = AuthClient::new(api.0.clone()).authenticate(login.clone()).await;
+                token = reply.map_or(token, |reply| reply.into_inner().token);
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_succeeds_that_began_after_a_revocation() {
+    let (mut nodes, root) = secured(3, SHORT_LOG).await;
+    let leader: u64 = root.ok("maintenance/status", json!({})).await["leader"].as_str().unwrap().parse().unwrap();
+    let (root, behind) = (root.at(nodes.address(leader)), leader % 3 + 1);
+    let counts = Arc::new(Counts::default());
+    let workers = [0, 1, 2].map(|node| tokio::spawn(work(nodes.api(node as u64 + 1), node, counts.clone())));
+    let reaches = async |count: &AtomicU64, least| {
+        eventually("enough requests", async || (count.load(SeqCst) >= least).then_some(())).await
+    };
+    reaches(&counts.allowed_before, 30).await;
+
+    nodes.cluster.kill(behind).unwrap();
+    root.revoke_app().await.unwrap();
+    counts.phase.store(1, SeqCst);
+    for _ in 0..100 {
+        root.put("filler").await.unwrap();
+    }
+    for id in (1..=3).filter(|id| *id != behind) {
+        nodes.folder.says(&format!("snapshot --node {id} --timeout 60s"), 0, "");
+    }
+    nodes.cluster.kill(leader).unwrap();
+    for id in [behind, leader] {
+        nodes.serve(id, &format!("{SHORT_LOG}{STEADY}"));
+        serves(&nodes, id).await;
+    }
+    for denied in &counts.denied {
+        reaches(denied, denied.load(SeqCst) + 20).await;
+    }
+    counts.phase.store(2, SeqCst);
+    for worker in workers {
+        worker.await.unwrap();
+    }
+    assert_eq!(counts.allowed_after.load(SeqCst), 0);
+    assert!(nodes.cluster.log(behind).unwrap().contains("a snapshot has arrived"));
+    User::log_in(nodes.address(behind), "root").await.put("a").await.unwrap();
+    nodes.folder.says("verify --timeout 60s", 0, "");
+}
+
+#[tokio::test]
+async fn a_node_that_has_not_heard_of_users_gives_no_backup_once_it_has_caught_up() {
+    let mut nodes = Nodes::start_with(3, STEADY).await;
+    let behind = nodes.leader(1).await % 3 + 1;
+    let others = [behind % 3 + 1, (behind + 1) % 3 + 1];
+    nodes.folder.says("upgrade finish --timeout 60s", 0, "");
+    nodes.cluster.kill(behind).unwrap();
+    User::secure(nodes.address(others[0])).await;
+    others.iter().for_each(|id| nodes.cluster.signal(*id, Signal::STOP).unwrap());
+    nodes.serve(behind, STEADY);
+    let api = nodes.api(behind);
+    eventually("the port is open", async || api.maintenance().status(StatusRequest {}).await.ok()).await;
+    let resume = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        others.iter().for_each(|id| nodes.cluster.signal(*id, Signal::CONT).unwrap());
+    };
+    let refused = eventually("it is refused", async || {
+        let refusal = api.raw("/etcdserverpb.Maintenance/Snapshot", vec![0; 5]).await.expect_err("no backup");
+        (refusal.message() == NO_USER).then_some(())
+    });
+    tokio::join!(refused, resume);
+}

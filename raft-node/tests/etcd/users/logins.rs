@@ -1,0 +1,107 @@
+//! Passwords and tokens.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::{BAD_TOKEN, User, key, password, secured, serves};
+use crate::client::Http;
+use crate::cluster::{Nodes, eventually};
+
+fn contents(path: &Path) -> Vec<u8> {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flat_map(|entry| contents(&entry.unwrap().path())).collect(),
+        Err(_) => fs::read(path).unwrap_or_default(),
+    }
+}
+
+/// etcd's CVE-2021-28235, #11943 and #20942.
+#[tokio::test]
+async fn no_password_or_token_is_in_a_file_a_log_line_or_an_error() {
+    let (mut nodes, root) = secured(1, "[log]\nlevel = \"trace\"\n").await;
+    let mut told = Vec::new();
+    for request in [
+        json!({ "name": "app", "password": password("wrong") }),
+        json!({ "name": "app", "password": 271_828_182_845u64 }),
+    ] {
+        told.push(root.call("auth/authenticate", request).await.unwrap_err());
+    }
+    let long = json!({ "name": "long", "password": password(&"x".repeat(72)) });
+    told.push(root.call("auth/user/add", long).await.unwrap_err());
+    assert!(told[2].contains("72 bytes"));
+    let etcdctl = format!("etcdctl --endpoints {} --user app:{}", root.address, password("app"));
+    nodes.folder.says(&format!("{etcdctl} put app/a 1"), 0, "OK");
+    let token = root.token.as_deref().unwrap();
+    nodes.api(1).raw_with("/etcdserverpb.Auth/UserList", &[("token", token)], vec![0; 5]).await.unwrap();
+    nodes.cluster.kill(1).unwrap();
+
+    let (said, secret) = (told.concat() + &nodes.cluster.logs(), token.split_once('.').unwrap().0);
+    let stored = String::from_utf8_lossy(&contents(&nodes.cluster.file(1, "data"))).into_owned();
+    assert!(stored.contains("$2a$10$"), "the files are searched");
+    for text in ["-passphrase", "271828182845", secret] {
+        assert!(!said.contains(text) && !stored.contains(text), "{text}");
+    }
+    assert!(!said.contains("$2a$"));
+}
+
+#[tokio::test]
+async fn a_token_works_at_once_at_every_node_and_ends_without_use_but_not_its_stream() {
+    let (nodes, _) = secured(3, "token_ttl_ms = \"4s\"\n").await;
+    let app = User::log_in(nodes.address(1), "app").await;
+    for id in [2, 3] {
+        let bearer =
+            User { address: nodes.address(id), token: Some(format!("Bearer {}", app.token.as_ref().unwrap())) };
+        bearer.put("app/a").await.unwrap();
+    }
+    let mut stream = app.open("watch", &json!({ "create_request": { "key": key("app/b") } })).await;
+    assert_eq!(stream.json().await["result"]["created"], true);
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_eq!(app.put("app/b").await.unwrap_err(), BAD_TOKEN);
+    User::log_in(nodes.address(2), "app").await.put("app/b").await.unwrap();
+    assert!(stream.json().await["result"]["events"].is_array());
+}
+
+#[tokio::test]
+async fn a_flood_of_wrong_passwords_is_refused_and_takes_no_entries() {
+    let (_nodes, root) = secured(1, "").await;
+    let index =
+        async || root.ok("maintenance/status", json!({})).await["raftIndex"].as_str().unwrap().parse::<u64>().unwrap();
+    let before = index().await;
+    let guesses = (0..200).map(|_| root.call("auth/authenticate", json!({ "name": "nobody", "password": "guess" })));
+    let (refusals, served) = tokio::join!(join_all(guesses), root.put("a"));
+    let refusals: Vec<_> = refusals.into_iter().map(Result::unwrap_err).collect();
+    assert!(served.is_ok() && refusals.contains(&"etcdserver: too many logins at once".to_owned()));
+    assert!(refusals.contains(&"etcdserver: authentication failed, invalid user ID or password".to_owned()));
+    assert_eq!(index().await, before + 1);
+}
+
+#[tokio::test]
+async fn a_lost_password_of_root_is_replaced_after_a_recovery() {
+    let (mut nodes, root) = secured(1, "").await;
+    root.put("kept").await.unwrap();
+    nodes.serve(1, "");
+    serves(&nodes, 1).await;
+    nodes.cluster.kill(1).unwrap();
+    nodes.folder.says(
+        "recover --config node-1.toml --force --disable-auth --bump-revision 100",
+        0,
+        "Authentication is off",
+    );
+    nodes.serve(1, "");
+    let (revision, keys) = nodes.api(1).ready().await.contents().await;
+    assert_eq!((revision, keys.len()), (102, 1));
+    // An old token is ignored now.
+    assert_eq!(root.ok("auth/user/list", json!({})).await["users"], json!(["admin", "app", "guest", "root"]));
+}
+
+#[tokio::test]
+async fn users_wait_for_the_end_of_the_upgrade() {
+    let nodes = Nodes::before_the_upgrade(1, "").await;
+    let add = async || Http::send(nodes.address(1), "POST /v3/auth/role/add", r#"{"name": "app"}"#).await.json().await;
+    assert!(add().await["message"].as_str().unwrap().contains("raft-node upgrade finish"));
+    nodes.folder.says("upgrade finish --timeout 60s", 0, "");
+    eventually("a role is added", async || add().await["header"].is_object().then_some(())).await;
+}
