@@ -15,6 +15,7 @@ const TAKEN_BYTES: usize = 256 << 10;
 /// What the watchers want to know of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Detail {
+    #[cfg_attr(not(feature = "etcd"), allow(dead_code, reason = "only that port has watchers"))]
     Current,
     WithPrevious,
 }

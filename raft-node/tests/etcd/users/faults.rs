@@ -63,7 +63,7 @@ async fn no_request_succeeds_that_began_after_a_revocation() {
     let counts = Arc::new(Counts::default());
     let workers = [0, 1, 2].map(|node| tokio::spawn(work(nodes.api(node as u64 + 1), node, counts.clone())));
     let reaches = async |count: &AtomicU64, least| {
-        eventually("enough requests", async || (count.load(SeqCst) >= least).then_some(())).await
+        eventually("enough requests", async || (count.load(SeqCst) >= least).then_some(())).await;
     };
     reaches(&counts.allowed_before, 30).await;
 
