@@ -81,6 +81,16 @@ impl Repair {
         self.0.restart.notified().await;
     }
 
+    /// Brings the record up to date before an orderly stop. Otherwise it may miss the last change of the members, and
+    /// forbid a repair because there were too few.
+    pub(crate) async fn before_stop(&self, raft: &Raft) {
+        let Ok(status) = raft.status().await else { return };
+        follow(&mut self.0.record.lock(), &status, raft);
+        if let Err(error) = self.update(|_| {}).await {
+            tracing::warn!(error, "the node may not be able to repair itself");
+        }
+    }
+
     async fn keep_record(&self, raft: &Raft) {
         let (mut measured, mut has_failed) = (Instant::now(), false);
         while let Ok(status) = raft.status().await {

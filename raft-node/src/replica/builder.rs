@@ -294,14 +294,23 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let raft = node.start().await?;
         // Only now is the directory known to be this node's.
         marker.raise(0);
-        if let Some(repair) = repair {
+        if let Some(repair) = repair.clone() {
             tokio::spawn(repair.run(raft.clone(), renewed.clone(), false));
         }
         tokio::spawn(shared.events.clone().follow(raft.clone()));
         let router = Arc::new(Router::new(raft, route::policy(timeout), forwarder, tls));
         let maintained = router.clone();
         tokio::spawn(async move { maintained.maintain(renewed).await });
-        let node = Node { router, shared, sessions: Pool::new(), versions: Gate::default(), view, dir, exporter: None };
+        let node = Node {
+            router,
+            shared,
+            sessions: Pool::new(),
+            versions: Gate::default(),
+            view,
+            dir,
+            repair,
+            exporter: None,
+        };
         Ok((node, state))
     }
 

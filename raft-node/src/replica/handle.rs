@@ -21,6 +21,7 @@ use super::versions::{self, Gate};
 use super::view::View;
 use super::{format, members, route};
 use crate::cluster::route::{Repeat, Router};
+use crate::repair::Repair;
 
 /// A node that replicates an [`App`](crate::App), or a [`DiskApp`](crate::DiskApp). Every call works on any member,
 /// whichever leads.
@@ -41,6 +42,7 @@ pub(super) struct Node {
     /// What [`Replica::events`] hands out.
     pub(super) view: watch::Receiver<View>,
     pub(super) dir: PathBuf,
+    pub(super) repair: Option<Repair>,
     /// The address of the port for metrics, and a channel that closes with it.
     pub(super) exporter: Option<(SocketAddr, watch::Receiver<()>)>,
 }
@@ -247,7 +249,11 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for [`stopped`](Self::stopped).
     pub async fn shutdown(&self) -> Result<(), Arc<Fatal>> {
-        self.node.router.raft.shutdown();
+        let raft = &self.node.router.raft;
+        if let Some(repair) = &self.node.repair {
+            repair.before_stop(raft).await;
+        }
+        raft.shutdown();
         self.stopped().await
     }
 

@@ -282,6 +282,30 @@ async fn a_node_that_has_lost_its_disk_is_replaced_and_one_with_a_log_of_its_own
 }
 
 #[tokio::test]
+async fn a_replica_that_stops_just_after_a_third_voter_has_come_can_be_repaired() {
+    let site = Site::new(3);
+    let builder = |id| site.builder(Sum::default(), id, &[1, 2, 3]);
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(Replica::start_with_repair(|| builder(id)).await.unwrap());
+    }
+    nodes[0].remove_member(NodeId(3)).await.unwrap();
+    nodes[2].shutdown().await.unwrap();
+    std::fs::remove_dir_all(site.dir.path().join("3")).unwrap();
+    nodes[2] = Replica::start_with_repair(|| builder(3).join(true)).await.unwrap();
+    // Node 2 takes note that it is needed.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    nodes[0].add_voter(NodeId(3), site.address(3)).await.unwrap();
+    nodes[1].read(|_| ()).await.unwrap();
+    nodes[1].shutdown().await.unwrap();
+    raft_node::Damage::record(&site.dir.path().join("2"), "a bad block");
+    nodes[1] = Replica::start_with_repair(|| builder(2)).await.unwrap();
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_damaged_replica_is_rebuilt_if_its_program_wants_that() {
     let site = Site::new(3);
     let builder = |id| site.builder(Sum::default(), id, &[1, 2, 3]);
