@@ -31,7 +31,7 @@ const FORGOTTEN_AT_A_TIME: usize = 256;
 ///    run may begin later than its term did: nothing depends on the first index of a committed term.
 /// 3. `cache` is contiguous, ends at `last` when it is not empty, and holds every entry that is not yet durable.
 ///
-/// `durable` is not in here but in [`Durability`](crate::log::Durability), which owns the writes.
+/// `durable` is not in here but in [`Durability`], which owns the writes.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
 pub(crate) struct Log {

@@ -1,7 +1,7 @@
 //! Runs the calls of a connection within that connection's task.
 //!
 //! A batch of replies from the node then wakes one task. All its calls go on together, so their next requests reach the
-//! node together, and their responses leave in [one write](super::gather).
+//! node together, and their responses leave in one write.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};

@@ -18,7 +18,7 @@ const MOST: usize = 64 << 10;
 /// Most memory that an idle connection keeps for them.
 const KEPT: usize = 4 << 10;
 
-/// A stream whose writes are sent by its [`Flusher`].
+/// A stream whose writes are sent by its `Flusher`.
 pub struct Gathered<S>(Arc<Mutex<Shared<S>>>);
 
 pub struct Flusher<S>(Arc<Mutex<Shared<S>>>);

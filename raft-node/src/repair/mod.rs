@@ -1,11 +1,11 @@
 //! Repair without a person: a damaged node is rebuilt from the others, under a new identity.
 //!
-//! 1. It has the others [keep its place](place), and asks the leader to remove it. Its files stay as they are.
+//! 1. It has the others keep its place, and asks the leader to remove it. Its files stay as they are.
 //! 2. The removal is committed. So a majority works without it, and has every acknowledged write.
-//! 3. Its next start [sets the files aside](files), and begins with an empty log.
+//! 3. Its next start sets the files aside, and begins with an empty log.
 //! 4. It adds itself as a learner, and asks for its vote, which the leader grants once it has caught up.
 //!
-//! These are the changes that an operator would make, so safety rests on the core alone. The [record] lets a node go on
+//! These are the changes that an operator would make, so safety rests on the core alone. The record lets a node go on
 //! after a crash at any step.
 
 mod cause;

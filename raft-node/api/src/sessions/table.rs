@@ -153,7 +153,7 @@ pub enum Refused {
 
 /// Maps a log position to a number that grows with the position and is never used twice.
 ///
-/// It is the index, until the cluster begins again from [one node](crate::Survivor). After that, new entries may have
+/// It is the index, until the cluster begins again from one surviving node. After that, new entries may have
 /// the same indices as entries that were lost with the other nodes, and clients may still know sessions that were named
 /// after those. But the new beginning has raised the term by a large step, so its upper bits tell them apart.
 fn place(at: LogId) -> u64 {

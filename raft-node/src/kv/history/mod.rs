@@ -4,7 +4,7 @@
 //! History is off until [`Command::Enable`]. From then on the revision is a counter, which grows by one with each command
 //! that changes a key, and each change keeps the record that it has replaced, until [`Command::Compact`].
 //!
-//! The encoding is [`MARK`] and then postcard. Variants are only ever appended: these bytes lie in logs on disk.
+//! The encoding is `MARK` and then postcard. Variants are only ever appended: these bytes lie in logs on disk.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
 
 mod auth_failure;

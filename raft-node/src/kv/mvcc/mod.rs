@@ -1,4 +1,4 @@
-//! The store's [history](crate::kv::history): its state, and what its commands and queries do.
+//! The store's [history]: its state, and what its commands and queries do.
 //!
 //! A change stores the record that it has replaced. So a key at revision R is what its first change after R has replaced,
 //! or else its present record. In format 4 a new record only points to its value, so a change reads and copies no value.
