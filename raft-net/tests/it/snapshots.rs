@@ -448,9 +448,9 @@ async fn chunks_are_spread_over_the_time_that_their_source_asks_for() {
 
 #[tokio::test]
 async fn the_source_is_told_the_present_round_trip_with_each_chunk() {
-    let mut nodes = cluster(&Pki::new(), 2).await;
+    let mut nodes = limited(2, |_, limits| limits.stream_receive_window = 2 * SNAPSHOT_CHUNK as u32).await;
     nodes[1].transport.receive_snapshots(Arc::new(Receiver::default()));
-    // More than a window, so that acknowledgements come in between.
+    // Many windows, so that acknowledgements must come in between.
     let data = bytes(32 * SNAPSHOT_CHUNK);
     let source = plain(&data);
     let told = source.round_trips.clone();
