@@ -100,13 +100,17 @@ pub use quic::congestion::CongestionControl;
 pub use quic::endpoint::{Certificates, ClientConnection, QuicTransport};
 pub use quic::error::{DialError, NetError};
 pub use quic::metrics::{NetMetrics, NetStats, Reject, Traffic};
+#[doc(hidden)]
+pub use quic::reports::PeerTraffic;
 pub use quic::reports::Reports;
 pub use text::harmless;
 pub use tls::explain::explain;
+#[doc(hidden)]
+pub use tls::hosts;
 pub use tls::identity::{ALPN_CLIENT, ALPN_NODE, TlsError, TlsIdentity};
 // For the program `raft-node`.
 #[doc(hidden)]
-pub use tls::identity::{ALPN_FORWARD, Protocol};
+pub use tls::identity::{ALPN_FORWARD, ALPN_HOST, ALPN_HOST_FORWARD, Protocol};
 pub use tls::names::{CertifiedName, NameError, PeerIdentity};
 pub use tls::pki;
 #[doc(hidden)]

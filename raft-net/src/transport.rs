@@ -64,6 +64,13 @@ pub enum Inbound {
         /// Source address of the connection. The node listens there, too: nodes dial from their listening socket.
         address: SocketAddr,
     },
+    /// Like [`Introduced`](Self::Introduced), between nodes whose certificates name hosts. Only the program has those.
+    IntroducedByHost {
+        /// Id of the node, as it states it.
+        peer: NodeId,
+        /// Its address (`host:port`), whose host its certificate names.
+        address: String,
+    },
     /// The transport can neither send nor receive any more, and will not recover: stop the node, and start it again.
     SocketLost,
 }

@@ -147,6 +147,9 @@ pub mod config;
 #[cfg(feature = "etcd")]
 #[doc(hidden)]
 pub mod etcd;
+#[cfg(feature = "etcd")]
+#[doc(hidden)]
+pub mod etcd_files;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

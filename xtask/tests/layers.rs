@@ -42,6 +42,7 @@ fn node_imports_point_one_way() {
         "replica",
         "testing",
         "history",
+        "etcd_files",
         "etcd",
         "fuzzing",
         "daemon",

@@ -9,10 +9,12 @@ use tokio::runtime::Handle;
 
 use crate::quic::config::Limits;
 use crate::quic::congestion::CongestionControl;
-use crate::quic::dial::{self, Dial};
+use crate::quic::dial::{self, ANY_NODE, Dial};
 use crate::quic::endpoint::dialling;
 use crate::quic::error::{DialError, NetError};
-use crate::quic::{mtu, socket};
+use crate::quic::{mtu, socket, statement};
+use crate::tls::explain::explain;
+use crate::tls::hosts::Statement;
 use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, TlsIdentity};
 use crate::wire::close::CloseCode;
 
@@ -24,7 +26,7 @@ const STREAM_WINDOW: usize = 1 << 20;
 pub struct ClientEndpoint {
     endpoint: Endpoint,
     config: ClientConfig,
-    cluster: String,
+    tls: TlsIdentity,
     limits: Limits,
     congestion_control: CongestionControl,
 }
@@ -60,10 +62,13 @@ impl ClientEndpoint {
         let endpoint_config = socket::endpoint_config(None, limits.max_udp_payload)?;
         // IPv6 and IPv4, if the machine has both.
         let everywhere = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-        let socket = socket::bind(everywhere, limits.socket_buffer, socket::Role::Client)
-            .or_else(|_| socket::bind((Ipv4Addr::UNSPECIFIED, 0).into(), limits.socket_buffer, socket::Role::Client))?;
+        let bind = |address| socket::bind(address, limits.socket_buffer, socket::Role::Client);
+        let socket = match tls.hosts().and_then(|hosts| hosts.holder.source) {
+            Some(source) => bind((source, 0).into())?,
+            None => bind(everywhere).or_else(|_| bind((Ipv4Addr::UNSPECIFIED, 0).into()))?,
+        };
         let endpoint = socket::endpoint(endpoint_config, None, socket)?;
-        Ok(ClientEndpoint { endpoint, config, cluster: tls.name().cluster.clone(), limits, congestion_control })
+        Ok(ClientEndpoint { endpoint, config, tls: tls.clone(), limits, congestion_control })
     }
 
     /// Sets the congestion control for what is sent on new connections. For replies, the node's setting counts.
@@ -120,11 +125,31 @@ impl ClientEndpoint {
             endpoint: self.endpoint.clone(),
             config,
             node,
-            cluster: self.cluster.clone(),
+            tls: self.tls.clone(),
+            home: address.to_owned(),
             addresses: vec![address.to_owned()],
         };
         let connected = dial.race(found, self.limits.handshake_timeout).await;
         connected.unwrap_or_else(|| Err(DialError::NoAddress(address.to_owned())))
+    }
+
+    /// Asks who is at `address`, between nodes whose certificates name hosts. This node's cluster does not matter.
+    ///
+    /// # Errors
+    /// Why there is no answer, in words.
+    #[doc(hidden)]
+    pub async fn ask_statement(&self, address: &str) -> Result<Statement, String> {
+        let connection = self.connect(ANY_NODE, address).await.map_err(|error| match error {
+            DialError::Timeout { .. } => "it does not answer (is it running, and is UDP let through?)".to_owned(),
+            DialError::Handshake { source, .. } => explain(&source),
+            DialError::Untrusted { reason, .. } => reason,
+            error => error.to_string(),
+        })?;
+        let answer = tokio::time::timeout(self.limits.handshake_timeout, statement::receive(&connection)).await;
+        answer
+            .ok()
+            .flatten()
+            .ok_or_else(|| connection.close_reason().map_or("it says nothing".into(), |it| explain(&it)))
     }
 
     /// Closes all connections and waits until the other ends know.

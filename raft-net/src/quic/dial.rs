@@ -16,7 +16,9 @@ use crate::quic::link::Link;
 use crate::quic::metrics::bump;
 use crate::quic::refusal::Refusal;
 use crate::quic::session::{self, Outcome};
+use crate::quic::statement;
 use crate::text::{excerpt, harmless};
+use crate::tls::identity::TlsIdentity;
 use crate::tls::names::CertifiedName;
 
 /// Timeout of the first handshake; doubles with each failure.
@@ -36,13 +38,19 @@ const RESOLVED_WITHIN: Duration = Duration::from_secs(30);
 /// Repeated knocks of a peer from the same address restart the dialling only this often.
 const KNOCKS_IN_VAIN: Duration = Duration::from_secs(5);
 
+/// Is dialled in order to ask who is at an address.
+pub(crate) const ANY_NODE: NodeId = NodeId(0);
+
 /// What is needed to connect to a node.
 #[derive(Clone)]
 pub(crate) struct Dial {
     pub(crate) endpoint: Endpoint,
     pub(crate) config: ClientConfig,
     pub(crate) node: NodeId,
-    pub(crate) cluster: String,
+    /// The identity that `config` was made of.
+    pub(crate) tls: TlsIdentity,
+    /// The node's configured address. Where certificates name hosts, its own must name this one, wherever it is found.
+    pub(crate) home: String,
     /// Possible addresses of the node, `host:port` each; at least one.
     pub(crate) addresses: Vec<String>,
 }
@@ -100,7 +108,7 @@ impl Dial {
             });
         }
         loop {
-            let has_answered = matches!(failure, Some(Err(DialError::Handshake { .. })));
+            let has_answered = matches!(failure, Some(Err(DialError::Handshake { .. } | DialError::Untrusted { .. })));
             // Otherwise each attempt ends by its own timeout, with its own error.
             let next = tokio::select! {
                 biased;
@@ -118,9 +126,24 @@ impl Dial {
     }
 
     async fn reach(self, address: SocketAddr, timeout: Duration) -> Result<Connection, DialError> {
-        let Dial { endpoint, config, node, cluster, .. } = self;
+        let (node, connection) = (self.node, self.shake_hands(address, timeout).await?);
+        if let Some(hosts) = self.tls.hosts() {
+            let checked = self.tls.check_host(hosts, &statement::chain(&connection), &self.home);
+            checked.map_err(|reason| DialError::Untrusted { node, address, reason })?;
+            let own = hosts.statement(Some(node).filter(|node| *node != ANY_NODE));
+            let sent = tokio::time::timeout(timeout, statement::send(&connection, &own)).await;
+            sent.map_err(|_| DialError::Timeout { node, address })?;
+        }
+        Ok(connection)
+    }
+
+    async fn shake_hands(&self, address: SocketAddr, timeout: Duration) -> Result<Connection, DialError> {
+        let (node, endpoint, config) = (self.node, &self.endpoint, self.config.clone());
         // Only the holder of this name's certificate can complete the handshake.
-        let server_name = CertifiedName::node(cluster, node).dns_name()?;
+        let server_name = match self.tls.hosts() {
+            Some(hosts) => hosts.name_for(&self.home).to_owned(),
+            None => CertifiedName::node(&self.tls.name().cluster, node).dns_name()?,
+        };
         let connecting = endpoint.connect_with(config, address, &server_name).map_err(|source| DialError::Connect {
             node,
             address,
@@ -179,6 +202,7 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
             Ok(connection) => serve(&shared, &link, connection).await,
             Err(error) => {
                 bump(&shared.metrics.dial_failures, 1);
+                warn_if_lasting(&link, &error);
                 let error = harmless(&error.to_string());
                 // Only the first of several failures is worth an info message.
                 if failures == 0 {
@@ -223,6 +247,13 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
                 }
             }
         }
+    }
+}
+
+/// Warns of a peer that cannot be reached, once that has lasted. Either end may be the only one that tries.
+fn warn_if_lasting(link: &Link, error: &DialError) {
+    if link.outage.lock().is_worth_a_warning(std::mem::discriminant(error)) {
+        tracing::warn!(peer = %link.peer, error = harmless(&error.to_string()), "a peer cannot be reached over UDP");
     }
 }
 
@@ -302,7 +333,8 @@ async fn knock_again_and_again(shared: &Shared, link: &Link, mut wait: Duration)
 /// Dials the peer and waits until it closes the connection. Returns its refusal, if it refuses this node's identity.
 async fn knock(shared: &Shared, link: &Link, attempt: usize) -> Option<Refusal> {
     let timeout = shared.limits.handshake_timeout;
-    let connection = shared.dial(link).connect(attempt, timeout).await.ok()?;
+    let connected = shared.dial(link).connect(attempt, timeout).await;
+    let connection = connected.inspect_err(|error| warn_if_lasting(link, error)).ok()?;
     let refusal = Refusal::of(&tokio::time::timeout(timeout, connection.closed()).await.ok()?);
     if refusal.is_none() {
         link.see_at(origin(&connection));
@@ -379,7 +411,7 @@ mod tests {
         let client = identity(authority.issue_client("test", "alice", DEFAULT_VALIDITY).unwrap());
         let endpoint = Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
         let config = dialling(&client, &Limits::default(), crate::CongestionControl::Cubic, ALPN_CLIENT).unwrap();
-        (node, Dial { endpoint, config, node: NodeId(1), cluster: "test".into(), addresses: Vec::new() })
+        (node, Dial { endpoint, config, node: NodeId(1), tls: client, home: String::new(), addresses: Vec::new() })
     }
 
     /// Looking up its name may take half a minute, in vain.

@@ -11,9 +11,8 @@ use parking_lot::Mutex;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, Incoming, ServerConfig, TransportErrorCode, VarInt};
 use raft_core::{Envelope, GroupId, NodeId};
-use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::AbortHandle;
 
 use crate::quic::config::{BindOptions, Limits, NetConfig, with_first_windows};
@@ -24,9 +23,11 @@ use crate::quic::link::Link;
 use crate::quic::metrics::{NetMetrics, Reject, bump};
 use crate::quic::refusal::{Refusal, Seldom, TurnedAway};
 use crate::quic::reports::Reports;
+use crate::quic::statement::{self, Misdirected};
 use crate::quic::{mtu, session, socket, transfer};
 use crate::tls::explain::explain;
-use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, ALPN_NODE, Protocol, TlsIdentity};
+use crate::tls::hosts::{Excluded, Hosts, Statement};
+use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, ALPN_HOST_FORWARD, ALPN_NODE, Protocol, TlsIdentity};
 use crate::tls::names::{CertifiedName, PeerIdentity};
 use crate::transport::{Inbound, Transport};
 use crate::wire::close::CloseCode;
@@ -71,6 +72,8 @@ pub(crate) struct Shared {
     pub(crate) metrics: Arc<NetMetrics>,
     pub(crate) endpoint: Endpoint,
     pub(crate) inbound: mpsc::Sender<Inbound>,
+    /// The identity in use. Its receivers are also notified when the peers change.
+    pub(crate) tls: watch::Sender<TlsIdentity>,
     pub(crate) dialling: Mutex<ClientConfig>,
     accepting: Mutex<ServerConfig>,
     options: BindOptions,
@@ -108,7 +111,8 @@ impl Shared {
             endpoint: self.endpoint.clone(),
             config: self.dialling.lock().clone(),
             node: link.peer,
-            cluster: self.cluster.clone(),
+            tls: self.tls.borrow().clone(),
+            home: link.address(),
             addresses,
         }
     }
@@ -123,6 +127,16 @@ impl Shared {
         self.metrics.reject(reason);
         tracing::warn!(address = %connection.remote_address(), ?reason, detail, "connection refused");
         code.close(connection, detail);
+    }
+
+    /// Ends a connection whose other end has a certificate that is revoked now.
+    pub(crate) fn cut_off_revoked(&self, connection: &Connection) {
+        self.reject(connection, Reject::Unnamed, CloseCode::Unnamed, &Excluded::Revoked.to_string());
+    }
+
+    /// The configured address of a peer.
+    fn address_of(&self, peer: NodeId) -> Option<String> {
+        self.links.lock().get(&peer).map(|link| link.address())
     }
 
     /// [`reject`](Self::reject) for a node, of this cluster or another. It soon tries again, so a repetition is logged at debug level only.
@@ -215,6 +229,7 @@ impl Certificates {
         shared.endpoint.set_server_config(Some(server.clone()));
         *shared.accepting.lock() = server;
         *shared.dialling.lock() = client;
+        shared.tls.send_replace(tls.clone());
         Ok(())
     }
 }
@@ -292,6 +307,7 @@ impl QuicTransport {
             elsewhere,
             dialling: Mutex::new(dialling(&tls, &limits, options.congestion_control, ALPN_NODE)?),
             accepting: Mutex::new(server),
+            tls: watch::Sender::new(tls),
             options,
             wide_clients: Semaphore::new(WIDE_CLIENTS),
             least_protocol: Mutex::new(Protocol::Raft8),
@@ -400,6 +416,7 @@ impl Transport for QuicTransport {
             }
         }
         self.shared.links.lock().clone_from(&self.links);
+        self.shared.tls.send_modify(|_| {});
     }
 
     fn take_introductions(&mut self, taken: bool) {
@@ -524,21 +541,87 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
             return shared.metrics.reject(Reject::Handshake);
         }
     };
+    let caller = identify(&shared, &connection).await;
     drop(handshake);
-    match admit(&shared, &connection) {
+    let Caller { name, stated_address } = match caller {
+        Ok(Some(caller)) => caller,
+        Ok(None) => return,
+        Err((reason, code, detail)) => return shared.reject_client(&connection, reason, code, &detail),
+    };
+    match admit(&shared, &connection, name.clone()) {
         Ok(Admitted::Peer(link)) => {
             shared.limits.widen_for_peer(&connection);
             session::run(&shared, &link, connection).await;
         }
-        Ok(Admitted::Stranger(id)) => introduce(&shared, &connection, id).await,
+        Ok(Admitted::Stranger(id)) => introduce(&shared, &connection, id, stated_address).await,
         Ok(Admitted::Client(name)) => serve_client(&shared, connection, name).await,
-        Err((reason, code, detail)) => match certified_name(&connection) {
-            Ok(CertifiedName { cluster, identity: PeerIdentity::Node(id) }) => {
+        Err((reason, code, detail)) => match name {
+            CertifiedName { cluster, identity: PeerIdentity::Node(id) } => {
                 shared.reject_node(&connection, (&cluster, id), reason, code, &detail);
             }
             _ => shared.reject_client(&connection, reason, code, &detail),
         },
     }
+}
+
+/// How a refusal is counted, its code, and its explanation.
+type Rejection = (Reject, CloseCode, String);
+
+/// Who has dialled.
+struct Caller {
+    name: CertifiedName,
+    /// Where certificates name hosts.
+    stated_address: Option<String>,
+}
+
+/// `None` if the connection has been dealt with.
+async fn identify(shared: &Shared, connection: &Connection) -> Result<Option<Caller>, Rejection> {
+    let unnamed = |why| (Reject::Unnamed, CloseCode::Unnamed, why);
+    let tls = shared.tls.borrow().clone();
+    let Some(hosts) = tls.hosts() else {
+        return Ok(Some(Caller { name: certified_name(connection).map_err(unnamed)?, stated_address: None }));
+    };
+    let identified = identify_by_host(shared, &tls, hosts, connection);
+    let late =
+        |_| Err((Reject::Busy, CloseCode::CannotTell, "no statement, or no address of its host, in time".into()));
+    tokio::time::timeout(shared.limits.handshake_timeout, identified).await.unwrap_or_else(late)
+}
+
+/// Believes the caller's statement if it passes the [rules](crate::tls::hosts).
+async fn identify_by_host(
+    shared: &Shared,
+    tls: &TlsIdentity,
+    hosts: &Hosts,
+    connection: &Connection,
+) -> Result<Option<Caller>, Rejection> {
+    let Some(caller) = statement::receive(connection).await else {
+        return Err((Reject::Malformed, CloseCode::Malformed, "it does not say which node it is".to_owned()));
+    };
+    let refuse = |reason, code, detail: &str| {
+        shared.reject_node(connection, (&caller.cluster, caller.node), reason, code, detail);
+        Ok(None)
+    };
+    let known = shared.address_of(caller.node).filter(|_| caller.cluster == shared.cluster);
+    let address = known.unwrap_or_else(|| caller.address.clone());
+    if let Err(why) = statement::check_caller(tls, hosts, connection, &address).await {
+        return refuse(Reject::Unnamed, CloseCode::Unnamed, &format!("the caller cannot be {address}: {why}"));
+    }
+    let Some(to) = caller.to else {
+        statement::send(connection, &hosts.statement(None)).await;
+        connection.closed().await;
+        return Ok(None);
+    };
+    match statement::check_addressee(hosts, &caller, to) {
+        Err(Misdirected::Cluster(why)) => return refuse(Reject::WrongCluster, CloseCode::WrongCluster, &why),
+        Err(Misdirected::Node(why)) => return refuse(Reject::WrongNode, CloseCode::WrongNode, &why),
+        Ok(()) => {}
+    }
+    // It may have become a peer while its host was looked up.
+    if shared.address_of(caller.node).is_some_and(|now| now != address) {
+        return refuse(Reject::Busy, CloseCode::CannotTell, "its address has changed just now");
+    }
+    let Statement { cluster, node, .. } = caller;
+    Ok(Some(Caller { name: CertifiedName::node(cluster, node), stated_address: Some(address) }))
 }
 
 async fn shake_hands(shared: &Shared, incoming: Incoming) -> Result<Connection, ConnectionError> {
@@ -577,10 +660,9 @@ pub(crate) fn speaks(connection: &Connection, least: Protocol) -> bool {
     Protocol::named(&protocol(connection)) >= Some(least)
 }
 
-/// Decides who may use the connection, by certificate and protocol, before anything is read. The handshake has only proved that our CA signed the dialler's certificate.
-fn admit(shared: &Shared, connection: &Connection) -> Result<Admitted, (Reject, CloseCode, String)> {
+/// Decides who may use the connection, by the caller's `name` and the protocol, before any message is read.
+fn admit(shared: &Shared, connection: &Connection, name: CertifiedName) -> Result<Admitted, Rejection> {
     let alpn = protocol(connection);
-    let name = certified_name(connection).map_err(|what| (Reject::Unnamed, CloseCode::Unnamed, what))?;
     if name.cluster != shared.cluster {
         let detail = format!("this is not your cluster, {name}: it is `{}`", shared.cluster);
         return Err((Reject::WrongCluster, CloseCode::WrongCluster, detail));
@@ -600,17 +682,21 @@ fn admit(shared: &Shared, connection: &Connection) -> Result<Admitted, (Reject, 
             None => Err((Reject::WrongNode, CloseCode::WrongNode, format!("node {id} is not a peer"))),
         },
         (ALPN_CLIENT, PeerIdentity::Client { name }) => Ok(Admitted::Client(name)),
-        (ALPN_FORWARD, PeerIdentity::Node(id)) => Ok(Admitted::Client(format!("node {id}"))),
+        (ALPN_FORWARD | ALPN_HOST_FORWARD, PeerIdentity::Node(id)) => Ok(Admitted::Client(format!("node {id}"))),
         (_, identity) => Err((Reject::WrongRole, CloseCode::WrongRole, format!("not a protocol for {identity}"))),
     }
 }
 
 /// Reports a node that is not a peer yet, and closes the connection without refusing the node. Its certificate proves its id, and the handshake that it can be reached at its
 /// source address, where it also listens. The receiver of the event decides whether it becomes a peer.
-async fn introduce(shared: &Shared, connection: &Connection, peer: NodeId) {
+async fn introduce(shared: &Shared, connection: &Connection, peer: NodeId, stated_address: Option<String>) {
     let address = origin(connection);
     tracing::info!(%peer, %address, "a node of the cluster introduces itself");
-    let _ = shared.inbound.send(Inbound::Introduced { peer, address }).await;
+    let event = match stated_address {
+        Some(address) => Inbound::IntroducedByHost { peer, address },
+        None => Inbound::Introduced { peer, address },
+    };
+    let _ = shared.inbound.send(event).await;
     // A node with a lower id dials again in a moment; one with a higher id waits to be dialled.
     let code = if peer < shared.node { CloseCode::CannotTell } else { CloseCode::WrongDirection };
     code.close(connection, "not known here until now");
@@ -625,10 +711,7 @@ pub(crate) fn origin(connection: &Connection) -> SocketAddr {
 
 /// The name in the other end's certificate.
 fn certified_name(connection: &Connection) -> Result<CertifiedName, String> {
-    let chain = connection
-        .peer_identity()
-        .and_then(|identity| identity.downcast::<Vec<CertificateDer<'static>>>().ok())
-        .unwrap_or_default();
+    let chain = statement::chain(connection);
     let own = chain.first().ok_or("no certificate")?;
     CertifiedName::from_certificate(own).map_err(|error| error.to_string())
 }
@@ -641,7 +724,7 @@ async fn serve_client(shared: &Shared, connection: Connection, name: String) {
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(shared.limits.max_client_streams));
     connection.set_max_concurrent_uni_streams(VarInt::from_u32(0));
     tracing::debug!(name, address = %connection.remote_address(), "client connected");
-    let is_node = ClientConnection::node_named(&name).is_some();
+    let node = ClientConnection::node_named(&name);
     if shared.clients.send(ClientConnection { connection: connection.clone(), name }).await.is_err() {
         CloseCode::Shutdown.close(&connection, "no client service");
     }
@@ -654,9 +737,24 @@ async fn serve_client(shared: &Shared, connection: Connection, name: String) {
     };
     tokio::select! {
         () = stop_streams => {}
-        () = widen_if_distant(shared, &connection, is_node) => {}
+        () = widen_if_distant(shared, &connection, node.is_some()) => {}
+        () = statement::revoked(shared.tls.subscribe(), &connection) => shared.cut_off_revoked(&connection),
+        () = is_another_host(shared, &connection, node) => {
+            shared.reject(&connection, Reject::Unnamed, CloseCode::Unnamed, "its id is that of another host now");
+        }
     }
     shared.metrics.retire(&connection);
+}
+
+/// Returns when the id that a forwarding `node` has stated belongs to a peer whose host its certificate does not name.
+async fn is_another_host(shared: &Shared, connection: &Connection, node: Option<NodeId>) {
+    let (mut changes, chain) = (shared.tls.subscribe(), statement::chain(connection));
+    let tls = changes.borrow_and_update().clone();
+    let (Some(hosts), Some(node)) = (tls.hosts(), node) else { return std::future::pending().await };
+    while shared.address_of(node).is_none_or(|address| hosts.is_for(&chain, &address)) {
+        // The sender lives as long as `shared`.
+        let _ = changes.changed().await;
+    }
 }
 
 /// Gives a distant client large windows, as soon as it can be one of the [`WIDE_CLIENTS`]. A node that forwards need not

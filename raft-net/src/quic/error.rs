@@ -83,6 +83,16 @@ pub enum DialError {
         /// Why.
         source: quinn::ConnectionError,
     },
+    /// The node has a certificate of the authority, but not one that a peer may have.
+    #[error("node {node} at {address} is refused: {reason}")]
+    Untrusted {
+        /// The node that was dialled.
+        node: NodeId,
+        /// The address that was dialled.
+        address: SocketAddr,
+        /// Why.
+        reason: String,
+    },
     /// No answer in time.
     #[error("node {node} at {address} does not answer (is it running, and is UDP let through?)")]
     Timeout {

@@ -3,7 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 use crate::quic::config::Limits;
 use crate::quic::endpoint::{Shared, speaks};
 use crate::quic::metrics::{NetMetrics, bump};
-use crate::quic::refusal::Seldom;
+use crate::quic::refusal::{Outage, Seldom};
 use crate::tls::identity::Protocol;
 use crate::wire::close::CloseCode;
 use crate::wire::codec::{self, Channel, Preface};
@@ -41,6 +41,11 @@ pub(crate) struct Link {
     pub(crate) offers: Semaphore,
     /// Limits how often it is logged that the peer does not accept this node's certificate.
     pub(crate) alerts: Seldom,
+    pub(crate) outage: Mutex<Outage>,
+    /// Bytes of the messages to the peer and from it, and the messages that could not be queued.
+    pub(crate) sent_bytes: AtomicU64,
+    pub(crate) received_bytes: AtomicU64,
+    pub(crate) dropped: AtomicU64,
 }
 
 impl Link {
@@ -57,13 +62,22 @@ impl Link {
             moved: Notify::new(),
             offers: Semaphore::new(limits.snapshot_streams() as usize),
             alerts: Seldom::default(),
+            outage: Mutex::default(),
+            sent_bytes: 0.into(),
+            received_bytes: 0.into(),
+            dropped: 0.into(),
         }
+    }
+
+    /// The configured address.
+    pub(crate) fn address(&self) -> String {
+        self.address.lock().clone()
     }
 
     /// Addresses to dial, the likeliest first: where the peer was last seen, then the configured one.
     pub(crate) fn addresses(&self) -> Vec<String> {
         let seen_at = self.seen_at.lock().map(|address| address.to_string());
-        seen_at.into_iter().chain([self.address.lock().clone()]).collect()
+        seen_at.into_iter().chain([self.address()]).collect()
     }
 
     /// Whether `ip` is a known address of the peer. Host names are not resolved.
@@ -95,9 +109,15 @@ impl Link {
 
     /// Queues a message, or drops and counts it. Never blocks.
     pub(crate) fn post(&self, group: GroupId, envelope: &Envelope, limits: &Limits, metrics: &NetMetrics) {
-        match &*self.session.lock() {
+        let is_queued = match &*self.session.lock() {
             Some(session) => session.lane(session.channel_for(&envelope.body)).post(group, envelope, limits, metrics),
-            None => bump(&metrics.dropped_unconnected, 1),
+            None => {
+                bump(&metrics.dropped_unconnected, 1);
+                false
+            }
+        };
+        if !is_queued {
+            bump(&self.dropped, 1);
         }
     }
 
@@ -313,7 +333,8 @@ impl Lane {
         Lane { channel: preface.channel, queue: Mutex::new(queue), wake: Notify::new() }
     }
 
-    fn post(&self, group: GroupId, envelope: &Envelope, limits: &Limits, metrics: &NetMetrics) {
+    /// Returns whether the message is queued.
+    fn post(&self, group: GroupId, envelope: &Envelope, limits: &Limits, metrics: &NetMetrics) -> bool {
         let (owner, max_frame, max_waiting) = match self.channel {
             Channel::Control => (None, limits.max_control_frame, limits.control_queue_bytes),
             Channel::Append => (Some(group), limits.max_append_frame, limits.append_queue_bytes),
@@ -327,12 +348,12 @@ impl Lane {
         // What is larger than the queue passes when the queue is (almost) empty: otherwise it would never pass.
         if waiting.saturating_add(size) > max_waiting && waiting > ALMOST_NOTHING {
             bump(&metrics.dropped_full, 1);
-            return;
+            return false;
         }
         let was_empty = queue.sink.is_empty();
         let Some(written) = codec::encode(envelope, group, max_frame, &mut queue.sink) else {
             bump(&metrics.dropped_oversized, 1);
-            return;
+            return false;
         };
         queue.frames += 1;
         queue.add(owner, written);
@@ -340,6 +361,7 @@ impl Lane {
         if was_empty {
             self.wake.notify_one();
         }
+        true
     }
 
     /// Waits until there is something, moves all of it into the empty `batch`, and returns the number of messages.

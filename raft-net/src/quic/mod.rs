@@ -17,4 +17,5 @@ pub(crate) mod reports;
 mod reset;
 mod session;
 mod socket;
+mod statement;
 mod transfer;

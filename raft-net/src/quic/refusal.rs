@@ -1,12 +1,14 @@
 //! Refusals, by peers and by this node: what they mean, and how often they are logged.
 
 use std::collections::BTreeMap;
+use std::mem::Discriminant;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quinn::ConnectionError;
 use raft_core::NodeId;
 
+use crate::quic::error::DialError;
 use crate::text::excerpt;
 use crate::wire::close::CloseCode;
 
@@ -49,6 +51,28 @@ impl Seldom {
         }
         *told_at = Some(Instant::now());
         Some(std::mem::take(untold))
+    }
+}
+
+/// How long a peer must be unreachable before that is a warning. A restart takes less.
+const LASTING: Duration = Duration::from_secs(5);
+
+/// The time since a peer was last connected, in which it cannot be reached.
+#[derive(Debug, Default)]
+pub(crate) struct Outage {
+    since: Option<Instant>,
+    /// The kinds of error that have been warned of.
+    told: Vec<Discriminant<DialError>>,
+}
+
+impl Outage {
+    /// Notes a failure. Each kind is worth one warning.
+    pub(crate) fn is_worth_a_warning(&mut self, kind: Discriminant<DialError>) -> bool {
+        let is_due = self.since.get_or_insert_with(Instant::now).elapsed() >= LASTING && !self.told.contains(&kind);
+        if is_due {
+            self.told.push(kind);
+        }
+        is_due
     }
 }
 

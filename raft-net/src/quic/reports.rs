@@ -5,8 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -14,6 +16,7 @@ use quinn::Connection;
 use raft_core::NodeId;
 
 use crate::quic::endpoint::{Shared, speaks};
+use crate::quic::link::Link;
 use crate::tls::identity::Protocol;
 
 /// Bytes of reports that a connection keeps in each direction. The oldest are dropped.
@@ -36,7 +39,34 @@ pub struct Reports {
     last: Arc<Mutex<Last>>,
 }
 
+/// What has passed between this node and one peer, since that became a peer. Snapshots do not count.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct PeerTraffic {
+    /// Of the messages to it.
+    pub sent_bytes: u64,
+    /// Of the messages from it.
+    pub received_bytes: u64,
+    /// Messages for it that were dropped: there was no connection, or no room in its queue.
+    pub dropped: u64,
+    /// As QUIC measures it, while there is a connection.
+    pub round_trip: Option<Duration>,
+}
+
 impl Reports {
+    /// The traffic with each peer.
+    #[doc(hidden)]
+    pub fn traffic(&self) -> BTreeMap<NodeId, PeerTraffic> {
+        let links = self.shared.upgrade().map(|shared| shared.links.lock().clone()).unwrap_or_default();
+        let traffic = |link: Arc<Link>| PeerTraffic {
+            sent_bytes: link.sent_bytes.load(Relaxed),
+            received_bytes: link.received_bytes.load(Relaxed),
+            dropped: link.dropped.load(Relaxed),
+            round_trip: link.connection().map(|connection| connection.rtt()),
+        };
+        links.into_iter().map(|(peer, link)| (peer, traffic(link))).collect()
+    }
+
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
         Reports { shared: Arc::downgrade(shared), topic: DEFAULT_TOPIC, last: Arc::default() }
     }

@@ -10,8 +10,8 @@ use tokio::task::JoinSet;
 use crate::quic::endpoint::Shared;
 use crate::quic::link::{Link, Session, Stopped};
 use crate::quic::metrics::{Reject, bump};
-use crate::quic::refusal::Refusal;
-use crate::quic::transfer;
+use crate::quic::refusal::{Outage, Refusal};
+use crate::quic::{statement, transfer};
 use crate::tls::explain::explain;
 use crate::transport::Inbound;
 use crate::wire::close::CloseCode;
@@ -46,11 +46,16 @@ pub(crate) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, connection: Conn
     metrics.add_peer(&connection);
     let mut tasks = JoinSet::new();
     for channel in [Channel::Control, Channel::Append] {
-        tasks.spawn(write(shared.clone(), session.clone(), channel));
+        tasks.spawn(write(shared.clone(), link.clone(), session.clone(), channel));
     }
     let mut patience = pin!(tokio::time::sleep(shared.limits.handshake_timeout));
+    let mut revoked = pin!(statement::revoked(shared.tls.subscribe(), &connection));
     let reason = loop {
         tokio::select! {
+            () = &mut revoked => {
+                shared.cut_off_revoked(&connection);
+                break ConnectionError::LocallyClosed;
+            }
             // Until this session is the current one, `Link::stop` does not close it.
             () = link.stopped(), if !session.is_proven() => {
                 CloseCode::CannotTell.close(&connection, "no longer a peer, or shutting down");
@@ -133,6 +138,7 @@ async fn put_in_use(shared: &Shared, link: &Link, session: &Arc<Session>, data_d
             None => bump(&metrics.peers_connected, 1),
         }
         bump(&metrics.connects, 1);
+        *link.outage.lock() = Outage::default();
         if link.is_refused() {
             tracing::debug!(peer = %link.peer, address = %connection.remote_address(), "connected");
         } else {
@@ -152,7 +158,7 @@ async fn put_in_use(shared: &Shared, link: &Link, session: &Arc<Session>, data_d
 /// Writes the queue of `channel` to its stream, until the connection ends.
 ///
 /// The append stream is opened only once the peer has been admitted: so it tells the peer that it was.
-async fn write(shared: Arc<Shared>, session: Arc<Session>, channel: Channel) {
+async fn write(shared: Arc<Shared>, link: Arc<Link>, session: Arc<Session>, channel: Channel) {
     let lane = session.lane(channel);
     if channel == Channel::Append {
         session.let_in().await;
@@ -168,6 +174,7 @@ async fn write(shared: Arc<Shared>, session: Arc<Session>, channel: Channel) {
         let frames = lane.take(&mut batch).await;
         let bytes: usize = batch.iter().map(Bytes::len).sum();
         shared.metrics.flow_out(channel).add(frames, bytes as u64);
+        bump(&link.sent_bytes, bytes as u64);
         let mut rest = &mut batch[..];
         while !rest.is_empty() {
             match stream.write_chunks(rest).await {
@@ -261,6 +268,7 @@ async fn read(shared: &Shared, link: &Link, session: &Arc<Session>, mut stream: 
         }
         if let Some(channel) = reader.channel() {
             shared.metrics.flow_in(channel).add(batches.frames, batches.bytes);
+            bump(&link.received_bytes, batches.bytes);
         }
         for (group, messages) in batches.groups {
             // When the core does not keep up we wait here, QUIC's windows fill, and the sender waits in turn.

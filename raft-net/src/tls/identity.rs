@@ -12,13 +12,14 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, RootCertStore};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::text::harmless;
 use crate::tls::explain::{malformed, out_of_date};
+use crate::tls::hosts::Hosts;
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity, valid_until};
 use crate::tls::pem::Source;
 
@@ -55,6 +56,9 @@ impl Protocol {
     }
 
     pub(crate) fn named(alpn: &[u8]) -> Option<Protocol> {
+        if alpn == ALPN_HOST {
+            return Some(Protocol::Raft10);
+        }
         Protocol::ALL.into_iter().find(|protocol| protocol.name().as_bytes() == alpn)
     }
 
@@ -67,6 +71,10 @@ impl Protocol {
 pub const ALPN_CLIENT: &[u8] = b"raft-client/2";
 /// ALPN protocol in which a node forwards requests to another. It has the format of [`ALPN_CLIENT`].
 pub const ALPN_FORWARD: &[u8] = b"raft-forward/1";
+/// ALPN protocol between nodes whose certificates name [hosts](crate::hosts): a statement, and then `raft/10`.
+pub const ALPN_HOST: &[u8] = b"raft-host/1";
+/// The same with [`ALPN_FORWARD`] after the statement.
+pub const ALPN_HOST_FORWARD: &[u8] = b"raft-host-forward/1";
 
 /// Why certificates and keys cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -146,6 +154,8 @@ pub struct TlsIdentity {
     roots: Arc<RootCertStore>,
     chain: Vec<CertificateDer<'static>>,
     key: Arc<PrivateKeyDer<'static>>,
+    /// There if the certificate names hosts. Then `name` is what this node states.
+    hosts: Option<Arc<Hosts>>,
 }
 
 impl fmt::Debug for TlsIdentity {
@@ -164,8 +174,7 @@ impl TlsIdentity {
     /// # Errors
     /// [`TlsError`] says which file and what is wrong with it.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
-        let read = |path| Source::read(path).map_err(|(path, source)| TlsError::Read { path, source });
-        Self::new(&read(ca)?, &read(cert)?, &read(key)?)
+        Self::new(&read(ca)?, &read(cert)?, &read(key)?, None)
     }
 
     /// The same from PEM texts in memory.
@@ -173,16 +182,24 @@ impl TlsIdentity {
     /// # Errors
     /// [`TlsError`] says which one and what is wrong with it.
     pub fn from_pem(ca: &str, cert: &str, key: &str) -> Result<Self, TlsError> {
-        Self::new(&Source::in_memory(ca), &Source::in_memory(cert), &Source::in_memory(key))
+        Self::new(&Source::in_memory(ca), &Source::in_memory(cert), &Source::in_memory(key), None)
     }
 
-    fn new(ca: &Source, cert: &Source, key: &Source) -> Result<Self, TlsError> {
+    pub(super) fn new(
+        ca: &Source,
+        cert: &Source,
+        key: &Source,
+        stated: Option<(CertifiedName, Hosts)>,
+    ) -> Result<Self, TlsError> {
         let (authorities, roots) = authorities(ca)?;
         let (origin, mut chain) = (cert.origin.clone(), cert.certificates("certificate")?);
         let (private_key, own) = key.key(&chain)?;
         chain[..=own.unwrap_or(0)].rotate_right(1);
         let unnamed = |source| TlsError::Name { cert: origin.clone(), source };
-        let name = CertifiedName::from_certificate(&chain[0]).map_err(unnamed)?;
+        let (name, hosts) = match stated {
+            Some((name, hosts)) => (name, Some(Arc::new(hosts))),
+            None => (CertifiedName::from_certificate(&chain[0]).map_err(unnamed)?, None),
+        };
         if own.is_none() {
             return Err(TlsError::KeyMismatch { cert: origin, key: key.origin.clone() });
         }
@@ -190,7 +207,7 @@ impl TlsIdentity {
         let counted = chain[1..].iter().filter(|certificate| !authorities.contains(certificate)).chain(&chain[..1]);
         let valid_until = valid_until(counted.map(|certificate| &**certificate)).map_err(unnamed)?;
         let (roots, key) = (Arc::new(roots), Arc::new(private_key));
-        let identity = TlsIdentity { name, origin, valid_until, roots, chain, key };
+        let identity = TlsIdentity { name, origin, valid_until, roots, chain, key, hosts };
         identity.check_at(SystemTime::now())?;
         Ok(identity)
     }
@@ -203,6 +220,9 @@ impl TlsIdentity {
     /// the identity is loaded.
     pub fn check_at(&self, now: SystemTime) -> Result<(), TlsError> {
         let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
+        if self.hosts.is_some() {
+            return self.verify_both_uses(&self.chain, now).map_err(|error| self.refused(error));
+        }
         let (own, intermediates) = (&self.chain[0], &self.chain[1..]);
         self.verifier()?.verify_client_cert(own, intermediates, now).map_err(|error| self.refused(error))?;
         if let PeerIdentity::Node(_) = self.name.identity {
@@ -214,6 +234,23 @@ impl TlsIdentity {
                 .map_err(|error| self.refused(error))?;
         }
         Ok(())
+    }
+
+    /// Verifies that our CA has signed `chain` for clients and for servers, whatever their names.
+    pub(super) fn verify_both_uses(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), rustls::Error> {
+        let (own, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        let for_clients = self.verifier().map_err(|error| rustls::Error::General(error.to_string()))?;
+        for_clients.verify_client_cert(own, intermediates, now)?;
+        let (own, algorithms) = (ParsedCertificate::try_from(own)?, provider().signature_verification_algorithms);
+        rustls::client::verify_server_cert_signed_by_trust_anchor(&own, &self.roots, intermediates, now, algorithms.all)
+    }
+
+    pub(crate) fn hosts(&self) -> Option<&Hosts> {
+        self.hosts.as_deref()
+    }
+
+    pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.chain
     }
 
     /// Puts the verdict of a verifier into words.
@@ -285,12 +322,25 @@ impl TlsIdentity {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_client_cert_verifier(self.verifier()?)
             .with_single_cert(self.chain.clone(), self.key.clone_key())?;
-        config.alpn_protocols = Protocol::offer();
-        config.alpn_protocols.push(ALPN_CLIENT.to_vec());
-        config.alpn_protocols.extend(forwarding.then(|| ALPN_FORWARD.to_vec()));
+        config.alpn_protocols = self.offer(ALPN_NODE);
+        config.alpn_protocols.extend(self.offer(ALPN_CLIENT));
+        if forwarding {
+            config.alpn_protocols.extend(self.offer(ALPN_FORWARD));
+        }
         config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config.try_into().map_err(|_| no_initial_suite())
+    }
+
+    /// The protocols that this kind of identity speaks for the purpose of `alpn`.
+    fn offer(&self, alpn: &[u8]) -> Vec<Vec<u8>> {
+        match (alpn, &self.hosts) {
+            (ALPN_NODE, None) => Protocol::offer(),
+            (_, None) => vec![alpn.to_vec()],
+            (ALPN_NODE, Some(_)) => vec![ALPN_HOST.to_vec()],
+            (ALPN_FORWARD, Some(_)) => vec![ALPN_HOST_FORWARD.to_vec()],
+            (_, Some(_)) => Vec::new(),
+        }
     }
 
     /// For dialling with the protocol `alpn`.
@@ -299,11 +349,15 @@ impl TlsIdentity {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(self.roots.clone())
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())?;
-        config.alpn_protocols = if alpn == ALPN_NODE { Protocol::offer() } else { vec![alpn.to_vec()] };
+        config.alpn_protocols = self.offer(alpn);
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_early_data = false;
         config.try_into().map_err(|_| no_initial_suite())
     }
+}
+
+pub(super) fn read(path: &Path) -> Result<Source, TlsError> {
+    Source::read(path).map_err(|(path, source)| TlsError::Read { path, source })
 }
 
 /// The certificates of the authorities in a file, and a store that trusts them.

@@ -1,6 +1,9 @@
 //! Certificates and keys: the names in them, and how they are made, read and checked.
 
 pub(crate) mod explain;
+mod filter;
+#[doc(hidden)]
+pub mod hosts;
 pub(crate) mod identity;
 pub(crate) mod names;
 mod pem;

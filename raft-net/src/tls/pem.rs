@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use data_encoding::{BASE64, BASE64_NOPAD};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::der_parser::parse_der;
-use x509_parser::prelude::{FromDer, X509Certificate, X509CertificationRequest};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate, X509CertificationRequest};
 
 use crate::tls::explain::{contains, unsupported};
 use crate::tls::identity::{TlsError, provider};
@@ -20,6 +20,7 @@ const MAX_FILE: u64 = 16 << 20;
 const BEGIN: &str = "-----BEGIN";
 const CERTIFICATE: &str = "a certificate";
 const KEY: &str = "a private key";
+const REVOCATIONS: &str = "a revocation list";
 const ENCRYPTED: &str =
     "an encrypted key, and there is no way to enter a passphrase: decrypt it with `openssl pkey -in FILE -out NEW`";
 const REQUEST: &str = "a certificate signing request (CSR), which the authority has yet to sign";
@@ -73,6 +74,11 @@ impl Source {
             return Err(self.unusable(what, "it holds a damaged certificate: has a line been lost or changed?"));
         }
         Ok(found.into_iter().map(CertificateDer::from).collect())
+    }
+
+    /// All revocation lists, in DER; at least one.
+    pub(crate) fn revocation_lists(&self, what: &'static str) -> Result<Vec<Vec<u8>>, TlsError> {
+        self.all(what, REVOCATIONS)
     }
 
     /// The first private key, if the TLS library can sign with it, and the first of `certificates` that it belongs to.
@@ -179,6 +185,7 @@ fn section(text: &str) -> Option<Item> {
         "PUBLICKEY" | "RSAPUBLICKEY" => "only a public key",
         "TRUSTEDCERTIFICATE" => "a certificate with OpenSSL's trust settings: remove them with `openssl x509 -in FILE`",
         "PKCS7" | "CMS" => PKCS7,
+        "X509CRL" => REVOCATIONS,
         _ => return None,
     };
     Some(Item { kind, der: rest.split_once(&format!("-----END{label}-----")).and_then(|(body, _)| base64(body)) })
@@ -198,6 +205,8 @@ fn der_items(mut bytes: &[u8]) -> Vec<Item> {
             CERTIFICATE
         } else if X509CertificationRequest::from_der(der).is_ok() {
             REQUEST
+        } else if CertificateRevocationList::from_der(der).is_ok() {
+            REVOCATIONS
         } else if version == Some(3) {
             "a PKCS#12 archive (.p12, .pfx): convert it with `openssl pkcs12 -in FILE -nodes -out NEW`"
         } else if version.is_some() {

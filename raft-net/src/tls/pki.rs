@@ -119,13 +119,16 @@ impl CertificateAuthority {
     /// # Errors
     /// Key generation failed.
     pub fn generate(validity: Duration) -> Result<Self, PkiError> {
-        let key = KeyPair::generate()?;
+        Self::with_key(&KeyPair::generate()?, validity)
+    }
+
+    fn with_key(key: &KeyPair, validity: Duration) -> Result<Self, PkiError> {
         let mut params = valid_for(CertificateParams::default(), validity);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, "raft certificate authority");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        Self::from_credentials(Credentials { cert_pem: params.self_signed(&key)?.pem(), key_pem: key.serialize_pem() })
+        Self::from_credentials(Credentials { cert_pem: params.self_signed(key)?.pem(), key_pem: key.serialize_pem() })
     }
 
     /// Loads an authority from its PEM texts.
@@ -209,17 +212,26 @@ impl CertificateAuthority {
     }
 
     fn issue(&self, holder: &CertifiedName, validity: Duration) -> Result<Credentials, PkiError> {
-        let dns_name = holder.dns_name()?;
+        let uses = match holder.identity {
+            PeerIdentity::Node(_) => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+            PeerIdentity::Client { .. } => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        };
+        self.issue_for(holder.dns_name()?, uses, validity)
+    }
+
+    fn issue_for(
+        &self,
+        dns_name: String,
+        uses: Vec<ExtendedKeyUsagePurpose>,
+        validity: Duration,
+    ) -> Result<Credentials, PkiError> {
         let key = KeyPair::generate()?;
         let mut params = valid_for(CertificateParams::default(), validity);
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(DnType::CommonName, dns_name.as_str());
         params.subject_alt_names = vec![SanType::DnsName(Ia5String::try_from(dns_name)?)];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = match holder.identity {
-            PeerIdentity::Node(_) => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-            PeerIdentity::Client { .. } => vec![ExtendedKeyUsagePurpose::ClientAuth],
-        };
+        params.extended_key_usages = uses;
         params.use_authority_key_identifier_extension = true;
         let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(Credentials { cert_pem: certificate.pem(), key_pem: key.serialize_pem() })
@@ -247,6 +259,17 @@ pub fn local(dir: impl AsRef<Path>, cluster: &str, id: NodeId) -> Result<TlsIden
     let authority = CertificateAuthority::load(&cert, &key)?;
     let own = authority.issue_node(cluster, id, DEFAULT_VALIDITY)?;
     Ok(TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?)
+}
+
+/// The certificate of the authority whose Ed25519 key has this `seed` of 32 bytes, and new credentials for `name` from it,
+/// for server and client use.
+pub(super) fn derive(seed: &[u8], name: &str) -> Result<(String, Credentials), PkiError> {
+    /// What comes before the seed in PKCS #8 (RFC 8410, section 7).
+    const PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+    let authority = CertificateAuthority::with_key(&KeyPair::try_from([PREFIX, seed].concat())?, MAX_VALIDITY)?;
+    let uses = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+    let own = authority.issue_for(name.to_owned(), uses, MAX_VALIDITY)?;
+    Ok((authority.credentials.cert_pem, own))
 }
 
 fn valid_for(mut params: CertificateParams, validity: Duration) -> CertificateParams {

@@ -1,31 +1,61 @@
 //! TLS for a TCP port whose clients check host names, and whose certificates may come from any tool.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::pki_types::CertificateDer;
+use rustls::server::WebPkiClientVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, ServerConfig};
-use x509_parser::der_parser::asn1_rs::Tag;
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use rustls::{AlertDescription, CertificateError, CipherSuite, Error, InvalidMessage, ServerConfig};
+use x509_parser::prelude::X509Certificate;
 
 use crate::tls::explain::{malformed, out_of_date};
-use crate::tls::identity::{TlsError, authorities, provider};
+use crate::tls::filter::{Excluded, Filter, Restrictions, common_name, names, parse};
+use crate::tls::identity::{TlsError, authorities, provider, read};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
-use crate::tls::pem::Source;
 
 const CLOCK: &str = "this machine's clock";
 /// How to make a certificate that the port takes from a client.
 const REMEDY: &str = "Make one with `raft-node cert client`, or with `openssl x509 -req -sha256 -extfile FILE`, where \
                       FILE has the line `extendedKeyUsage=clientAuth`";
 
+/// The files of a port, and what it demands of its clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ServerSettings {
+    /// The authority of the clients. Without one, they are not asked for certificates.
+    pub ca: Option<PathBuf>,
+    /// The port's certificate.
+    pub cert: PathBuf,
+    /// Its key.
+    pub key: PathBuf,
+    /// Whether a client may also show no certificate. One that it shows is verified.
+    pub is_client_cert_optional: bool,
+    /// For the certificates of clients.
+    pub restrictions: Restrictions,
+    /// The numbers of the cipher suites that TLS 1.2 may use. `None`: all that are supported.
+    pub tls12_suites: Option<Vec<u16>>,
+}
+
+impl ServerSettings {
+    /// Without restrictions.
+    pub fn new(ca: Option<PathBuf>, cert: PathBuf, key: PathBuf) -> Self {
+        let restrictions = Restrictions::default();
+        ServerSettings { ca, cert, key, is_client_cert_optional: false, restrictions, tls12_suites: None }
+    }
+
+    fn allows_for_tls12(&self, suite: CipherSuite) -> bool {
+        self.tls12_suites.as_ref().is_none_or(|allowed| allowed.contains(&suite.into()))
+    }
+}
+
 /// The certificate of a port, and the authorities of its clients.
 #[derive(Clone)]
 pub struct ServerIdentity {
     config: Arc<ServerConfig>,
+    filter: Arc<Filter>,
     certificate: CertificateDer<'static>,
     /// Where the certificate came from.
     origin: String,
@@ -47,20 +77,17 @@ impl ServerIdentity {
     /// # Errors
     /// [`TlsError`] names the file and what is wrong with it.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
-        Self::load_with(ca, cert, key, true)
+        Self::load_with(&ServerSettings::new(Some(ca.into()), cert.into(), key.into()))
     }
 
-    /// Like [`load`](Self::load), but a client may also show no certificate. One that it shows is verified.
+    /// Like [`load`](Self::load), with further settings.
     ///
     /// # Errors
     /// [`TlsError`] names the file and what is wrong with it.
-    pub fn load_for_any_client(ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
-        Self::load_with(ca, cert, key, false)
-    }
-
-    fn load_with(ca: &Path, cert: &Path, key: &Path, demands_certificate: bool) -> Result<Self, TlsError> {
-        let (ca, cert, key) = (read(ca)?, read(cert)?, read(key)?);
-        let (authorities, roots) = authorities(&ca)?;
+    pub fn load_with(settings: &ServerSettings) -> Result<Self, TlsError> {
+        let (ca, cert, key) =
+            (settings.ca.as_deref().map(read).transpose()?, read(&settings.cert)?, read(&settings.key)?);
+        let (authorities, roots) = ca.as_ref().map(authorities).transpose()?.unzip();
         let mut chain = cert.certificates("certificate")?;
         let (private_key, own) = key.key(&chain)?;
         let origin = cert.origin;
@@ -71,11 +98,16 @@ impl ServerIdentity {
             let reason = "its extended key usage lacks serverAuth: issue it with that, as `raft-node cert etcd` does";
             return Err(TlsError::Untrusted { cert: origin, reason: reason.to_owned() });
         }
-        let (not_before, not_after) = validity(&chain, &authorities);
-
-        let provider = Arc::new(provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone());
-        let verifier = if demands_certificate { verifier } else { verifier.allow_unauthenticated() }.build()?;
+        let (not_before, not_after) = validity(&chain, &authorities.unwrap_or_default());
+        let mut provider = provider();
+        provider.cipher_suites.retain(|suite| suite.tls13().is_some() || settings.allows_for_tls12(suite.suite()));
+        let provider = Arc::new(provider);
+        let verifier =
+            match roots.map(|roots| WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())) {
+                Some(verifier) if settings.is_client_cert_optional => verifier.allow_unauthenticated().build()?,
+                Some(verifier) => verifier.build()?,
+                None => WebPkiClientVerifier::no_client_auth(),
+            };
         // `with_single_cert` would refuse certificates that many clients take, such as those of X.509 version 1.
         let shown = CertifiedKey::new(chain, provider.key_provider.load_private_key(private_key)?);
         let mut config = ServerConfig::builder_with_provider(provider)
@@ -83,12 +115,21 @@ impl ServerIdentity {
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(shown)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let identity = ServerIdentity { config: Arc::new(config), certificate, origin, not_before, not_after };
+        let filter = Arc::new(Filter::load(&settings.restrictions)?);
+        let identity = ServerIdentity { config: Arc::new(config), filter, certificate, origin, not_before, not_after };
         identity.check_at(SystemTime::now())?;
         Ok(identity)
     }
 
-    /// For accepting connections.
+    /// Checks the restrictions, for the certificates that a client has shown in its handshake.
+    ///
+    /// # Errors
+    /// The connection must be closed.
+    pub fn admits(&self, chain: &[CertificateDer<'_>]) -> Result<(), Excluded> {
+        self.filter.check(chain)
+    }
+
+    /// For handshakes. After one, ask whether it [admits](Self::admits) the client.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.config.clone()
     }
@@ -117,19 +158,8 @@ impl ServerIdentity {
 
     /// Whether the certificate has this host name or IP address among its subject alternative names.
     pub fn names(&self, host: &str) -> bool {
-        let (Ok(own), Ok(host)) = (ParsedCertificate::try_from(&self.certificate), ServerName::try_from(host)) else {
-            return false;
-        };
-        rustls::client::verify_server_name(&own, &host).is_ok()
+        names(&self.certificate, host)
     }
-}
-
-fn read(path: &Path) -> Result<Source, TlsError> {
-    Source::read(path).map_err(|(path, source)| TlsError::Read { path, source })
-}
-
-fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
-    X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate)
 }
 
 /// A certificate that names no usage is for any.
@@ -205,21 +235,6 @@ pub fn client_name(der: &CertificateDer<'_>, cluster: &str) -> Result<Option<Str
     }
 }
 
-fn common_name(der: &CertificateDer<'_>) -> Option<String> {
-    let certificate = parse(der)?;
-    let value = certificate.subject().iter_common_name().next()?.attr_value();
-    // Older tools use these two encodings for a name with a character such as `_`.
-    let name = match value.tag() {
-        Tag::T61String => value.data.iter().copied().map(char::from).collect(),
-        Tag::BmpString => {
-            let units: Vec<_> = value.data.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
-            String::from_utf16(&units).ok()?
-        }
-        _ => String::from_utf8(value.data.to_vec()).ok()?,
-    };
-    Some(name).filter(|name| !name.is_empty())
-}
-
 /// Why the handshake with a client has failed, in words and with a remedy. "It" is the client. `None` if it has just
 /// gone away, as a probe of the port does.
 pub fn explain_handshake(error: &io::Error) -> Option<String> {
@@ -274,6 +289,7 @@ fn fault(error: &CertificateError) -> String {
 
 #[cfg(test)]
 mod tests {
+    use crate::tls::pem::Source;
     use raft_core::NodeId;
 
     use super::*;

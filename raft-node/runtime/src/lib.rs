@@ -50,7 +50,7 @@ pub use snapshot::policy::SnapshotPolicy;
 pub use workers::data_dir::prepare_data_dir;
 
 #[doc(hidden)]
-pub use node::backup::{NewBackup, open_newest_snapshot};
+pub use node::backup::{NewBackup, open_newest_snapshot, read_state};
 // For the key-value store and the configuration file of `raft-node`.
 #[doc(hidden)]
 pub use base::{defaults::INFLIGHT_BYTES, defaults::suited, layout, reserve::Reserve};

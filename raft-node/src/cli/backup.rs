@@ -2,23 +2,27 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{self, Client};
+use raft_node::config::NodeConfig;
 use raft_node::kv::convert_snapshot;
-use raft_node::kv::history::{Phase, new_cluster_id};
+use raft_node::kv::history::{self, Phase, new_cluster_id};
 use raft_node::repair::Repair;
 use raft_node::{Backup, Consistency};
 use serde_json::json;
 
-use super::progress::Progress;
-use super::{BackupArgs, Done, MakeBackupArgs, RestoreArgs, SnapshotArgs, bump, commands, offline, output, stale};
-
-/// How the names of a node's snapshots begin.
-const SNAPSHOT: &[u8] = b"snapshot-";
+#[cfg(feature = "etcd")]
+use super::etcd_snapshot;
+use super::progress::{Progress, SNAPSHOT};
+use super::{
+    BackupArgs, BackupFormat, Done, MakeBackupArgs, RestoreArgs, SnapshotArgs, bump, commands, offline, output, stale,
+};
+use crate::daemon::refuse_etcd_data;
 
 pub(super) fn snapshot(args: &SnapshotArgs) -> Result<Done> {
     commands::with_client(&args.client, false, async |client| {
@@ -92,7 +96,7 @@ fn members(answers: BTreeMap<NodeId, Result<NodeStatus, client::Error>>) -> Vec<
     }
 }
 
-pub(super) fn back_up(MakeBackupArgs { backup: args, stale }: &MakeBackupArgs) -> Result<Done> {
+pub(super) fn back_up(MakeBackupArgs { backup: args, stale, format }: &MakeBackupArgs) -> Result<Done> {
     let config = offline::config(&args.node, "Replica::back_up")?;
     if !stale && let Some(why) = stale::lasting(&config.data_dir) {
         bail!(
@@ -100,8 +104,22 @@ pub(super) fn back_up(MakeBackupArgs { backup: args, stale }: &MakeBackupArgs) -
             config.id
         );
     }
-    let steps = [(SNAPSHOT, "copying the snapshot"), (name(args), "verifying the backup")];
-    let made = Progress::new(args.node.json).of_reading(&steps, || raft_node::back_up(&config.data_dir, &args.file));
+    let progress = Progress::new(args.node.json);
+    let (made, next) = match format {
+        BackupFormat::Native => {
+            let steps = [(SNAPSHOT, "copying the snapshot"), (name(args), "verifying the backup")];
+            let made = progress.of_reading(&steps, || raft_node::back_up(&config.data_dir, &args.file));
+            (
+                made.map_err(anyhow::Error::new),
+                "a node with an empty data directory can begin a cluster with it: `raft-node restore`",
+            )
+        }
+        #[cfg(feature = "etcd")]
+        BackupFormat::Etcd => (
+            etcd_snapshot::write(&config.data_dir, &args.file, progress),
+            "`etcdutl snapshot restore` and `raft-node restore` take it; old revisions and sessions are not in it",
+        ),
+    };
     let Some(backup) = made? else {
         bail!(
             "node {id} has no snapshot: `raft-node snapshot --node {id}` makes one, which stays until the log is compacted beyond it",
@@ -114,7 +132,7 @@ pub(super) fn back_up(MakeBackupArgs { backup: args, stale }: &MakeBackupArgs) -
             config.id
         ));
     }
-    told(args, &backup, None, "a node with an empty data directory can begin a cluster with it: `raft-node restore`")
+    told(args, &backup, None, next)
 }
 
 pub(super) fn restore(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> Result<Done> {
@@ -122,18 +140,16 @@ pub(super) fn restore(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) 
     let mut config = offline::config(&args.node, "ReplicaBuilder::restore")?;
     config.engine = engine.map(Into::into).or(config.engine);
     let id = config.id;
-    let store = offline::store(&config)?;
-    let stored = store.monitor().progress();
-    let node = offline::node(&config, store)?;
+    refuse_etcd_data(&config)?;
     let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
-    // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.
-    let cluster_id = new_cluster_id();
-    let restored = Progress::new(args.node.json).of_reading(&steps, || {
-        node.restore_with(&args.file, |data, out| convert_snapshot(data, out, cluster_id, bump.by))
-    });
-    let backup = restored.map_err(|error| offline::explain(id, error))?;
+    let (backup, stored) = Progress::new(args.node.json).of_reading(&steps, || {
+        #[cfg(feature = "etcd")]
+        if raft_node::etcd_files::Database::is_snapshot(&args.file) {
+            return etcd_snapshot::restore(&config, &args.file, bump.by);
+        }
+        restore_native(&config, &args.file, bump.by)
+    })?;
     Repair::forget(&config.data_dir, &config.cluster, id).context("cannot give up the repair that was under way")?;
-    let stored = *stored.borrow();
     let revision = (stored.phase == Phase::On).then_some(stored.revision);
     if revision.is_some() && bump.by.is_none() {
         bump::advise(&args.node);
@@ -141,6 +157,18 @@ pub(super) fn restore(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) 
     let next =
         format!("node {id} is the only voter now: start it, and add others, which begin with `raft-node serve --join`");
     told(args, &backup, revision, &next)
+}
+
+/// Also returns what the store has then.
+fn restore_native(config: &NodeConfig, file: &Path, bump: Option<i64>) -> Result<(Backup, history::Progress)> {
+    let store = offline::store(config)?;
+    let stored = store.monitor().progress();
+    // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.
+    let cluster_id = new_cluster_id();
+    let restored =
+        offline::node(config, store)?.restore_with(file, |data, out| convert_snapshot(data, out, cluster_id, bump));
+    let backup = restored.map_err(|error| offline::explain(config, error))?;
+    Ok((backup, *stored.borrow()))
 }
 
 /// The name of the backup's file, without its folder.

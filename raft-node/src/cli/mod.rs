@@ -1,11 +1,17 @@
 //! The command line.
 
 mod arguments;
+#[cfg(feature = "etcd")]
+mod as_etcd;
 mod backup;
 mod bump;
 mod cert;
 mod commands;
 mod dev;
+#[cfg(feature = "etcd")]
+mod etcd_flags;
+#[cfg(feature = "etcd")]
+mod etcd_snapshot;
 mod history;
 #[cfg(feature = "etcd")]
 mod import;
@@ -96,6 +102,16 @@ enum Command {
     /// Each key of the file can come from a variable instead: `RAFT_NODE_ID` for `node.id`, `RAFT_NODE_LOG_LEVEL` for
     /// `log.level`, `RAFT_NODE_PEERS=1=HOST:PORT,2=HOST:PORT` for `[peers]`. Flags override both.
     Serve(ServeArgs),
+    /// Run a node in place of etcd, with etcd's flags, variables and data; `raft-node etcd --help` lists the flags
+    ///
+    /// The program does the same when it is called by a link with the name `etcd`.
+    #[cfg(feature = "etcd")]
+    #[command(disable_help_flag = true)]
+    Etcd {
+        /// The flags of etcd
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        flags: Vec<OsString>,
+    },
     /// Make a private certificate authority and certificates
     #[command(subcommand)]
     Cert(CertCommand),
@@ -146,7 +162,7 @@ enum Command {
     ///
     /// `raft-node snapshot` makes a new one before.
     Backup(MakeBackupArgs),
-    /// Begin a cluster with the state in a backup: this node, whose data directory must be empty, becomes its only voter
+    /// Begin a cluster with the state in a backup, or in a snapshot of etcd: this node, whose data directory must be empty, becomes its only voter
     Restore(RestoreArgs),
     /// Copy the keys and leases of a running etcd into a backup, for `raft-node restore`
     ///
@@ -243,6 +259,19 @@ struct MakeBackupArgs {
     /// Also if the node is removed, cut off or damaged, so that its data may be old
     #[arg(long)]
     stale: bool,
+    /// The format of the file
+    #[arg(long, value_enum, default_value_t)]
+    format: BackupFormat,
+}
+
+#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+enum BackupFormat {
+    /// The whole state
+    #[default]
+    Native,
+    /// A snapshot that etcd restores: keys, leases and users. Its disk needs room for twice the keys
+    #[cfg(feature = "etcd")]
+    Etcd,
 }
 
 #[derive(Debug, Args)]
@@ -491,6 +520,10 @@ pub(crate) fn main() -> ExitCode {
             Err(error) => arguments::report(&error),
         };
     }
+    #[cfg(feature = "etcd")]
+    if let Some(flags) = as_etcd::flags(&line) {
+        return as_etcd::main(flags);
+    }
     arguments::parse(&line).map_or_else(|error| arguments::report(&error), run)
 }
 
@@ -502,6 +535,8 @@ fn run(cli: Cli) -> ExitCode {
         Command::Dev(args) => dev::run(&args),
         Command::Init(args) => init::run(&args),
         Command::Serve(args) => serve::run(args),
+        #[cfg(feature = "etcd")]
+        Command::Etcd { flags } => return as_etcd::main(&flags),
         Command::Cert(command) => cert::run(command),
         Command::Put(args) => commands::put(&args),
         Command::Get(args) => commands::get(&args),

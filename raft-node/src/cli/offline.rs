@@ -47,11 +47,13 @@ pub(super) fn config(args: &OfflineArgs, call: &str) -> Result<NodeConfig> {
 /// Opens the store of a node that is stopped.
 pub(super) fn store(config: &NodeConfig) -> Result<KvStore> {
     let id = config.id;
-    raft_node::prepare_data_dir(&config.data_dir).map_err(|error| explain(id, error))?;
+    raft_node::prepare_data_dir(&config.data_dir).map_err(|error| explain(config, error))?;
     let identity = KvIdentity { cluster: config.cluster.clone(), node: id };
     KvStore::open(config.data_dir.join(layout::KV), &identity, &config.kv).map_err(|error| match error {
         KvError::InUse { .. } => running(id, error.into()),
-        error => remedy::add(id, anyhow::Error::new(error).context(format!("the state of node {id} cannot be read"))),
+        error => {
+            remedy::add(config, anyhow::Error::new(error).context(format!("the state of node {id} cannot be read")))
+        }
     })
 }
 
@@ -67,12 +69,12 @@ pub(super) fn node(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStor
 }
 
 /// Adds to the error what has to be done, if the node runs or its data are damaged.
-pub(super) fn explain(id: NodeId, error: StartError) -> anyhow::Error {
+pub(super) fn explain(config: &NodeConfig, error: StartError) -> anyhow::Error {
     match error {
-        StartError::Storage(StorageError::InUse { .. }) => running(id, error.into()),
+        StartError::Storage(StorageError::InUse { .. }) => running(config.id, error.into()),
         // That may be the backup.
         StartError::Snapshot(_) => error.into(),
-        error => remedy::add(id, error.into()),
+        error => remedy::add(config, error.into()),
     }
 }
 

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
+/// How the names of a node's snapshots begin.
+pub(super) const SNAPSHOT: &[u8] = b"snapshot-";
 /// Time between two looks at the open files.
 const INTERVAL: Duration = Duration::from_millis(100);
 

@@ -25,14 +25,14 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     }
     let store = offline::store(&config)?;
     let stored = store.monitor().progress();
-    let survivor = offline::node(&config, store)?.survivor().map_err(|error| offline::explain(id, error))?;
+    let survivor = offline::node(&config, store)?.survivor().map_err(|error| offline::explain(&config, error))?;
     let status = survivor.status().clone();
     if status.last_log.index == LogIndex::ZERO {
         bail!("node {id} remembers nothing in {dir}: there is nothing to begin with");
     }
     let stored = *stored.borrow();
     let Switches { has_history, is_upgraded } =
-        switches(&stored, &survivor).map_err(|error| offline::explain(id, error.into()))?;
+        switches(&stored, &survivor).map_err(|error| offline::explain(&config, error.into()))?;
     if args.bump.by.is_some() && !has_history {
         bail!("history is off at node {id}, so its revision cannot be raised: leave out --bump-revision");
     }
@@ -83,6 +83,23 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let auth = if args.disable_auth && args.force { "Authentication is off now.\n" } else { "" };
     output::text(&format!("{}\n{revision}{auth}{outcome}", describe(&status, &dir)))?;
     Ok(done)
+}
+
+/// `--force-new-cluster`, for a node in place of etcd. Returns whether there were other members.
+#[cfg(feature = "etcd")]
+pub(super) fn force(config: &NodeConfig) -> Result<bool> {
+    let survivor = offline::node(config, offline::store(config)?)?.survivor();
+    let survivor = survivor.map_err(|error| offline::explain(config, error))?;
+    if survivor.status().last_log.index == LogIndex::ZERO {
+        bail!("--force-new-cluster: this member remembers nothing, so there is nothing to begin with");
+    }
+    Repair::forget(&config.data_dir, &config.cluster, config.id)
+        .context("cannot give up the repair that was under way")?;
+    if survivor.is_alone() && survivor.status().membership.learners().is_empty() {
+        return Ok(false);
+    }
+    let new_id = history::encode(&Command::SetClusterId { cluster_id: history::new_cluster_id() });
+    recover_with(survivor, config, &[new_id]).map(|_| true)
 }
 
 /// What a store has switched on at the end of its node's log.

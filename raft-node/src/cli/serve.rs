@@ -1,6 +1,6 @@
 //! `raft-node serve`: reads the settings, sets up the process and its log, and runs the [daemon].
 
-use std::io::IsTerminal as _;
+use std::io::{IsTerminal as _, Write};
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 use std::time::Duration;
@@ -19,6 +19,8 @@ use super::settings::Settings;
 use super::{Done, ServeArgs, dev, limits, offline, output};
 use crate::daemon::{self, End, founding, signals};
 
+/// The variable that a process sets when it starts itself again.
+const RESTARTED: &str = "RAFT_REPAIR_RESTART";
 /// Most lines of the log that wait to be written. Memory for the whole queue is allocated at the start.
 const LOG_QUEUE: usize = 8192;
 /// How long a process that ends at once waits until its last line of the log is written.
@@ -40,20 +42,36 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
     if check {
         return report(&config);
     }
+    launch(config, &settings, join, None, async |config| Ok(config))
+}
+
+/// Sets up the process, has `prepare` complete the settings, and runs the node. Without an `output`, the log goes to
+/// standard error.
+pub(super) fn launch(
+    config: NodeConfig,
+    settings: &Settings,
+    joins: bool,
+    output: Option<Box<dyn Write + Send>>,
+    prepare: impl AsyncFnOnce(NodeConfig) -> Result<NodeConfig>,
+) -> Result<Done> {
     limits::check_threads()?;
     // Writes the last lines of the log when it is dropped.
-    let logging = init_logging(&config.log)?;
+    let logging = init_logging(&config.log, output)?;
     limits::raise_for_files();
     offline::keep_files_private();
     // Before the node is started: otherwise a signal during a long recovery would kill the process.
     let log = config.log.clone();
-    let signals = signals::catch(move |signal| last_words(log, signal))?;
+    let mut signals = signals::catch(move |signal| last_words(log, signal))?;
     let runtime = runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
-    match runtime.block_on(daemon::run(config, join, signals))? {
+    let run = async {
+        let Some(config) = signals.unless_stopped(prepare(config)).await else { return Ok(End::Stopped) };
+        daemon::run(config?, joins, signals).await
+    };
+    match runtime.block_on(run)? {
         End::Stopped => Ok(Done::Ok),
         End::Restart => {
             drop(logging);
-            Err(restart(&settings))
+            Err(restart(settings))
         }
     }
 }
@@ -85,10 +103,16 @@ fn report(config: &NodeConfig) -> Result<Done> {
 /// Logs the second signal directly: the thread that writes the log would come too late.
 fn last_words(log: LogSettings, signal: &'static str) {
     let _ = output::say_within(LAST_WORDS, move || {
-        if let Ok(logger) = logger(&log, std::io::stderr) {
+        if let Ok(logger) = logger(&log, std::io::stderr, std::io::stderr().is_terminal()) {
             dispatcher::with_default(&logger, || tracing::warn!("{signal}: ending at once, like in a crash"));
         }
     });
+}
+
+/// Whether this process has started itself again, for a repair.
+#[cfg(feature = "etcd")]
+pub(super) fn is_restart() -> bool {
+    std::env::var_os(RESTARTED).is_some()
 }
 
 /// Replaces the process by a new start of the program, with the same process id. So no thread of the former node is left
@@ -98,7 +122,7 @@ fn restart(settings: &Settings) -> anyhow::Error {
     let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     let mut words = std::env::args_os();
     let mut program = Command::new(program);
-    program.arg0(words.next().unwrap_or_default()).args(words);
+    program.arg0(words.next().unwrap_or_default()).args(words).env(RESTARTED, "1");
     let error = match settings.hand_over(&mut program) {
         Ok(_open) => program.exec(),
         Err(error) => error,
@@ -106,16 +130,18 @@ fn restart(settings: &Settings) -> anyhow::Error {
     anyhow::Error::new(error).context("cannot start the program again; its next start goes on with the repair")
 }
 
-/// Sets up the log, which a thread of its own writes to standard error.
+/// Sets up the log, which a thread of its own writes.
 ///
 /// If the reader of the log stalls, the node goes on. Lines that do not fit into the queue are lost.
-fn init_logging(settings: &LogSettings) -> Result<WorkerGuard> {
-    let (writer, log) = NonBlockingBuilder::default().buffered_lines_limit(LOG_QUEUE).finish(std::io::stderr());
-    logger(settings, writer)?.try_init().context("cannot set up logging")?;
+fn init_logging(settings: &LogSettings, output: Option<Box<dyn Write + Send>>) -> Result<WorkerGuard> {
+    let has_colours = output.is_none() && std::io::stderr().is_terminal();
+    let output = output.unwrap_or_else(|| Box::new(std::io::stderr()));
+    let (writer, log) = NonBlockingBuilder::default().buffered_lines_limit(LOG_QUEUE).finish(output);
+    logger(settings, writer, has_colours)?.try_init().context("cannot set up logging")?;
     Ok(log)
 }
 
-fn logger<W>(settings: &LogSettings, writer: W) -> Result<Dispatch>
+fn logger<W>(settings: &LogSettings, writer: W, has_colours: bool) -> Result<Dispatch>
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
@@ -124,7 +150,7 @@ where
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
     Ok(match settings.format {
         LogFormat::Json => builder.json().flatten_event(true).finish().into(),
-        LogFormat::Text => builder.with_ansi(std::io::stderr().is_terminal()).finish().into(),
+        LogFormat::Text => builder.with_ansi(has_colours).finish().into(),
     })
 }
 

@@ -31,6 +31,11 @@ impl Settings {
         Ok(Settings { file: Some(file.to_owned()), text })
     }
 
+    #[cfg(feature = "etcd")]
+    pub(super) fn text(&self) -> &str {
+        &self.text
+    }
+
     /// The settings of the file, the variables and the flags together.
     pub(super) fn config(&self, overrides: Overrides) -> Result<NodeConfig> {
         let variables = Variables::of_node(std::env::vars_os());

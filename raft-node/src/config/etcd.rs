@@ -4,15 +4,17 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use raft_net::tcp::ServerSettings;
 use serde::Deserialize;
 
 use super::address::{parse_listen_address, parse_peer_address};
+use super::drop_in::PortOptions;
 use super::value::{count, millis, size, switch};
 use super::{ConfigError, Source, TlsFiles};
 use crate::kv::history::{MAX_OPERATIONS, MAX_TOTAL};
 
 /// Most bytes of a request. Its command may be twice as long, and must fit into an entry.
-const MAX_REQUEST_BYTES: usize = 4 << 20;
+pub const MAX_REQUEST_BYTES: usize = 4 << 20;
 
 /// Where and how a node serves etcd's v3 API.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +40,9 @@ pub struct EtcdConfig {
     pub max_buffered_bytes: usize,
     /// Time between two notifications of progress, for a watcher that wants them and has had no events.
     pub progress_interval: Duration,
+    /// What the port goes by. It includes `listen`, `tls` and `client_cert_optional`.
+    #[doc(hidden)]
+    pub options: PortOptions,
 }
 
 #[derive(Deserialize)]
@@ -125,7 +130,13 @@ impl EtcdSection {
         if token_ttl < Duration::from_secs(1) {
             return Err(source.invalid("etcd.token_ttl_ms", "must be at least 1 s; write its unit, like \"300s\""));
         }
+        let settings = tls.clone().map(|TlsFiles { ca, cert, key }| {
+            let mut settings = ServerSettings::new(Some(ca), cert, key);
+            settings.is_client_cert_optional = self.client_cert_optional;
+            settings
+        });
         Ok(EtcdConfig {
+            options: PortOptions::new(listen, settings),
             client_cert_optional: self.client_cert_optional,
             token_ttl,
             listen,

@@ -50,6 +50,8 @@
 mod access;
 mod address;
 mod client;
+#[doc(hidden)]
+pub mod drop_in;
 mod etcd;
 mod node;
 mod path;
@@ -80,9 +82,10 @@ pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides
 #[doc(hidden)]
 pub mod flags {
     pub use super::address::{is_same as is_same_address, parse_listen_address, parse_peer_address};
+    pub use super::etcd::MAX_REQUEST_BYTES;
     pub use super::node::NEW_CLUSTER;
     pub use super::path::{check_path, is_descriptor, is_stream};
-    pub use super::text::{is_key_material, read as read_text};
+    pub use super::text::{is_key_material, read as read_text, visible};
     pub use super::value::parse_time;
     pub use super::variables::Variables;
 }

@@ -14,6 +14,7 @@ use raft_storage::{Engine, JournalOptions};
 use serde::Deserialize;
 
 use super::address::{is_same, parse_listen_address, parse_peer_address};
+use super::drop_in::DropIn;
 use super::etcd::{EtcdConfig, EtcdSection};
 use super::value::{Id, count, millis, optional_word, rate, size, switch, word};
 use super::{Access, ConfigError, Content, Naming, Source, TlsFiles, Variables};
@@ -88,6 +89,9 @@ pub struct NodeConfig {
     pub etcd: Option<EtcdConfig>,
     /// Where history is on, the age from which revisions are compacted; absent: only on request.
     pub history_retention: Option<Duration>,
+    /// There if the node is started in place of etcd. Then `tls` is not used.
+    #[doc(hidden)]
+    pub drop_in: Option<DropIn>,
 }
 
 /// Limits for clients.
@@ -480,6 +484,7 @@ impl NodeConfig {
         access.validate(source, &cluster, has_other_authority)?;
         Ok(NodeConfig {
             etcd,
+            drop_in: None,
             history_retention: storage.history_retention_ms.map(Duration::from_millis),
             id,
             cluster,

@@ -266,6 +266,6 @@ fn is_invisible(c: char) -> bool {
 }
 
 /// `message` with escapes for what could not be seen in it.
-pub(super) fn visible(message: &str) -> String {
+pub fn visible(message: &str) -> String {
     message.chars().map(|c| if is_invisible(c) { c.escape_default().to_string() } else { c.to_string() }).collect()
 }

@@ -55,7 +55,11 @@ impl Admission {
         let Some(Ok(query)) = history::is_marked(query).then(|| history::decode(query)) else { return Ok(()) };
         match query {
             // Only the node itself asks these.
-            Query::Sweep { .. } | Query::Cost { .. } | Query::LongTxn(_) | Query::ChangeSlice { .. } => malformed(),
+            Query::Sweep { .. }
+            | Query::Cost { .. }
+            | Query::LongTxn(_)
+            | Query::ChangeSlice { .. }
+            | Query::Members => malformed(),
             // Only the leader hears of all renewals.
             Query::Lease { .. } if !self.leads() => Err(Response::NotLeader { hint: None }),
             Query::Lease { .. }
@@ -109,6 +113,7 @@ impl Admission {
             | Command::Publish { .. }
             | Command::Alarm { .. }
             | Command::Upgrade { .. }
+            | Command::Member { .. }
             | Command::SetClusterId { .. } => Err(Response::BadRequest("only nodes propose this command".to_owned())),
             Command::Prepare => self.admit_switch(name, Protocol::Raft9, "a version without history"),
             Command::PrepareUpgrade => self.admit_switch(name, Protocol::Raft10, "version 0.1.0"),

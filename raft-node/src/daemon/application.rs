@@ -31,6 +31,8 @@ pub(super) struct KvApplication {
     pub(super) port_certificate: Option<watch::Receiver<ServerIdentity>>,
     #[cfg(feature = "etcd")]
     pub(super) port_metrics: Option<std::sync::Arc<raft_node::etcd::Metrics>>,
+    #[cfg(feature = "etcd")]
+    pub(super) is_drop_in: bool,
     /// There once the node runs.
     pub(super) store: OnceLock<KvMonitor>,
     pub(super) history: OnceLock<Weak<History>>,
@@ -88,6 +90,26 @@ impl Application for KvApplication {
             counters.push((UNFINISHED_UPGRADE, 1));
         }
         counters
+    }
+
+    /// Tools list the members as soon as a node in place of etcd is ready.
+    #[cfg(feature = "etcd")]
+    fn lacks(&self) -> Option<String> {
+        let is_open = self.port_metrics.as_ref().is_some_and(|port| port.is_open());
+        let is_listed = self.history.get().and_then(Weak::upgrade).is_some_and(|history| history.is_announced());
+        (self.is_drop_in && !(is_open && is_listed)).then(|| "it does not serve clients yet".to_owned())
+    }
+
+    #[cfg(feature = "etcd")]
+    fn register_unprefixed(
+        &self,
+        registry: &mut Registry,
+        status: &Status,
+        counters: &std::collections::BTreeMap<String, u64>,
+    ) {
+        if let Some((port, history)) = self.port_metrics.as_ref().zip(self.history.get().and_then(Weak::upgrade)) {
+            port.register_as_etcd(registry, &history, status, counters.get("disk.free_bytes").copied());
+        }
     }
 
     fn register(&self, registry: &mut Registry) {

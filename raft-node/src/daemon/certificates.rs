@@ -2,13 +2,17 @@
 //! before a certificate expires.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use anyhow::Result;
 use raft_core::NodeId;
-use raft_net::tcp::ServerIdentity;
-use raft_net::{TlsError, TlsIdentity};
-use raft_node::config::TlsFiles;
+use raft_net::TlsIdentity;
+use raft_net::hosts::{HostFiles, OtherCluster};
+use raft_net::tcp::{ServerIdentity, ServerSettings};
+use raft_node::config::drop_in::PeerTrust;
+use raft_node::config::{NodeConfig, TlsFiles};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -20,8 +24,8 @@ const EXPIRES_SOON: Duration = Duration::from_hours(14 * 24);
 /// Time between two such warnings.
 const TOLD_EVERY: Duration = Duration::from_hours(24);
 
-/// Contents of the files (authority, certificate, key); `None` for one that cannot be read.
-type Contents = [Option<Vec<u8>>; 3];
+/// Contents of the files; `None` for one that cannot be read.
+type Contents = Vec<Option<Vec<u8>>>;
 
 /// A certificate that is loaded: that of the node, or that of its port for etcd's API.
 pub(super) trait Identity {
@@ -52,11 +56,12 @@ impl Identity for ServerIdentity {
 }
 
 /// Loads the files, and checks them.
-type Load<T> = Box<dyn Fn(&TlsFiles) -> Result<T, TlsError> + Send + Sync>;
+type Load<T> = Box<dyn Fn() -> Result<T> + Send + Sync>;
 
 /// The files of a certificate.
 pub(super) struct Certificates<T> {
-    files: TlsFiles,
+    /// The certificate comes first.
+    files: Vec<PathBuf>,
     load: Load<T>,
     /// The files that are in use.
     used: Contents,
@@ -68,32 +73,50 @@ pub(super) struct Certificates<T> {
 }
 
 impl Certificates<TlsIdentity> {
-    /// Loads those of a node.
-    pub(super) fn load(files: TlsFiles, cluster: &str, id: NodeId) -> Result<Self, TlsError> {
-        let cluster = cluster.to_owned();
-        let load = move |files: &TlsFiles| {
+    /// Loads those of a node. `other_cluster` is for one in place of etcd.
+    pub(super) fn load(config: &NodeConfig, other_cluster: Option<OtherCluster>) -> Result<Self> {
+        let (cluster, id) = (config.cluster.clone(), config.id);
+        let Some(drop_in) = &config.drop_in else { return Self::of_node(config.tls.clone(), cluster, id) };
+        let (trust, mut holder) = (drop_in.peer_trust.clone(), drop_in.holder(&cluster, id, config.listen));
+        holder.other_cluster = other_cluster;
+        let files = match trust.clone() {
+            PeerTrust::Certificates(HostFiles { ca, cert, key, restrictions, .. }) => {
+                [cert, key, ca].into_iter().chain(restrictions.revocation_list).collect()
+            }
+            PeerTrust::Secret(_) | PeerTrust::Nobody => Vec::new(),
+        };
+        Self::new(files, move || Ok(trust.identity(holder.clone())?))
+    }
+
+    fn of_node(files: TlsFiles, cluster: String, id: NodeId) -> Result<Self> {
+        Self::new(vec![files.cert.clone(), files.key.clone(), files.ca.clone()], move || {
             let tls = files.load()?;
             tls.expect_node(&cluster, id)?;
             Ok(tls)
-        };
-        Self::new(files, Box::new(load))
+        })
     }
 }
 
 impl Certificates<ServerIdentity> {
-    /// Loads those of `[etcd]`.
-    pub(super) fn load_for_port(files: TlsFiles, client_cert_optional: bool) -> Result<Self, TlsError> {
-        let load = if client_cert_optional { ServerIdentity::load_for_any_client } else { ServerIdentity::load };
-        Self::new(files, Box::new(move |files| load(&files.ca, &files.cert, &files.key)))
+    /// Loads those of etcd's API.
+    pub(super) fn load_for_port(settings: ServerSettings) -> Result<Self> {
+        let ServerSettings { ca, cert, key, restrictions, .. } = settings.clone();
+        let files = [cert, key].into_iter().chain(ca).chain(restrictions.revocation_list).collect();
+        Self::new(files, move || Ok(ServerIdentity::load_with(&settings)?))
     }
 }
 
 impl<T: Identity> Certificates<T> {
-    fn new(files: TlsFiles, load: Load<T>) -> Result<Self, TlsError> {
+    fn new(files: Vec<PathBuf>, load: impl Fn() -> Result<T> + Send + Sync + 'static) -> Result<Self> {
         // Read before they are loaded, so that a change in between is noticed at the next check.
         let used = contents(&files);
-        let current = watch::Sender::new(load(&files)?);
-        Ok(Certificates { files, load, seen: used.clone(), used, is_told: false, current })
+        let current = watch::Sender::new(load()?);
+        Ok(Certificates { files, load: Box::new(load), seen: used.clone(), used, is_told: false, current })
+    }
+
+    /// Empty for a certificate that comes from a secret.
+    fn cert(&self) -> &Path {
+        self.files.first().map_or(Path::new(""), |file| file)
     }
 
     /// The certificate in use, as it changes.
@@ -111,7 +134,7 @@ impl<T: Identity> Certificates<T> {
             let left = self.current.borrow().expires().duration_since(SystemTime::now()).unwrap_or_default();
             if left < EXPIRES_SOON && told_at.is_none_or(|told| told.elapsed() >= TOLD_EVERY) {
                 told_at = Some(Instant::now());
-                let (cert, days) = (self.files.cert.display(), left.as_secs() / (24 * 3600));
+                let (cert, days) = (self.cert().display(), left.as_secs() / (24 * 3600));
                 let what = if left.is_zero() { "has expired" } else { "expires soon" };
                 tracing::warn!(%cert, days, "{} {what}: replace its files; no restart is needed", T::NAME);
             }
@@ -132,9 +155,9 @@ impl<T: Identity> Certificates<T> {
         if self.seen == self.used {
             return false;
         }
-        match (self.load)(&self.files) {
+        match (self.load)() {
             Ok(tls) => {
-                tracing::info!(cert = %self.files.cert.display(), "{} was replaced", T::NAME);
+                tracing::info!(cert = %self.cert().display(), "{} was replaced", T::NAME);
                 self.used.clone_from(&self.seen);
                 self.current.send_replace(tls);
                 true
@@ -151,8 +174,8 @@ impl<T: Identity> Certificates<T> {
     }
 }
 
-fn contents(files: &TlsFiles) -> Contents {
-    [&files.ca, &files.cert, &files.key].map(|file| fs::read(file).ok())
+fn contents(files: &[PathBuf]) -> Contents {
+    files.iter().map(|file| fs::read(file).ok()).collect()
 }
 
 #[cfg(test)]
@@ -176,7 +199,7 @@ mod tests {
         let [first, second, other] = [issue(1, 1), issue(1, 2), issue(2, 3)];
         put_cert(&first);
         put_key(&first);
-        let mut certificates = Certificates::load(files.clone(), "c", NodeId(1)).unwrap();
+        let mut certificates = Certificates::of_node(files.clone(), "c".into(), NodeId(1)).unwrap();
         let current = certificates.current();
         let expires_in = || current.borrow().valid_until().duration_since(SystemTime::now()).unwrap().as_secs() / 3600;
         assert_eq!((certificates.look(), expires_in()), (false, 23), "nothing has changed");

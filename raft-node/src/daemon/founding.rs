@@ -24,6 +24,13 @@ pub(crate) fn mark(data_dir: &Path) -> std::io::Result<()> {
     fs::write(data_dir.join(NEW_CLUSTER), text)
 }
 
+/// Takes that back, from a directory in which no node has started.
+#[cfg(feature = "etcd")]
+pub(crate) fn unmark(data_dir: &Path) -> std::io::Result<()> {
+    let file = data_dir.join(NEW_CLUSTER);
+    if file.exists() { fs::remove_file(file) } else { Ok(()) }
+}
+
 /// Whether a node has been started in its data directory.
 pub(crate) fn has_log(config: &NodeConfig) -> bool {
     Engine::found_in(config.data_dir.join(layout::LOG)).is_some()

@@ -15,6 +15,7 @@ pub(crate) mod remedy;
 
 mod admission;
 mod damage;
+mod drop_in;
 mod repair;
 
 mod services;
@@ -22,6 +23,10 @@ mod services;
 mod node;
 
 pub(crate) use application::UNFINISHED_UPGRADE;
+#[cfg(feature = "etcd")]
+pub(crate) use drop_in::status_as_member;
 pub(crate) use errors::told;
-pub(crate) use node::{check, refuse_replica, run};
+#[cfg(feature = "etcd")]
+pub(crate) use node::check_certificates;
+pub(crate) use node::{check, refuse_etcd_data, refuse_replica, run};
 pub(crate) use repair::End;

@@ -12,7 +12,7 @@ use raft_node::config::{Limits, NodeConfig};
 use raft_node::history::least_protocol;
 use raft_node::kv::history::Phase;
 use raft_node::kv::{KvIdentity, KvStore};
-use raft_node::monitoring::{self, Disk, Findings, Health, Monitor};
+use raft_node::monitoring::{self, Disk, Findings, Monitor};
 use raft_node::repair::Repair;
 use raft_node::{Damage, Fatal, Raft};
 use raft_node_runtime::layout;
@@ -22,6 +22,7 @@ use tokio::sync::{oneshot, watch};
 use super::admission::{Admission, Disks};
 use super::application::KvApplication;
 use super::certificates::Certificates;
+use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
@@ -33,6 +34,7 @@ const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
 /// Runs a node until it is told to stop, fails, or is to be repaired. `joins` is whether the command line says so.
 pub(crate) async fn run(config: NodeConfig, joins: bool, signals: Signals) -> Result<End> {
     refuse_replica(&config, START_A_REPLICA)?;
+    refuse_etcd_data(&config)?;
     let serve = async |config, signals, repair| Box::pin(serve(config, joins, signals, repair)).await;
     repair::around(config, signals, serve).await
 }
@@ -40,8 +42,26 @@ pub(crate) async fn run(config: NodeConfig, joins: bool, signals: Signals) -> Re
 /// Reads the certificates that a start would read, and returns what it would warn of.
 pub(crate) fn check(config: &NodeConfig) -> Result<Vec<String>> {
     refuse_replica(config, START_A_REPLICA)?;
-    Certificates::load(config.tls.clone(), &config.cluster, config.id)?;
+    refuse_etcd_data(config)?;
+    check_certificates(config)
+}
+
+/// The part of [`check`] that does not look at the data directory.
+pub(crate) fn check_certificates(config: &NodeConfig) -> Result<Vec<String>> {
+    Certificates::load(config, None)?;
     services::check(config)
+}
+
+/// Fails if the data directory is etcd's, whose folder has the name of a node's file. A node would begin empty there.
+pub(crate) fn refuse_etcd_data(config: &NodeConfig) -> Result<()> {
+    let folder = config.data_dir.join(layout::MEMBER);
+    anyhow::ensure!(
+        !["snap", "wal"].iter().any(|name| folder.join(name).is_dir()),
+        "{} holds the data of etcd: `raft-node etcd` converts them. Or give `raft-node restore` a snapshot of etcd, and \
+         another data directory",
+        folder.display()
+    );
+    Ok(())
 }
 
 /// Fails, with this `advice`, if the data directory says that its state machine is not the key-value store.
@@ -56,7 +76,8 @@ pub(crate) fn refuse_replica(config: &NodeConfig, advice: &str) -> Result<()> {
 }
 
 async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Signals, repair: Repair) -> Result<()> {
-    let certificates = Certificates::load(config.tls.clone(), &config.cluster, config.id)?;
+    let in_place = InPlaceOfEtcd::new(&config)?;
+    let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
     let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
     let mut services = Services::prepare(&config)?;
     let application = services.application.clone();
@@ -74,13 +95,14 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
         let listener = listener.with_context(|| format!("cannot listen at `metrics.listen`, {address}"))?;
         tokio::spawn(monitoring::serve(listener, findings.clone()));
     }
+    services.serve_probes(&findings).await?;
     let starting = async {
         let store = open_store(&config).await?;
         let monitor = Monitor::new(findings.clone(), config.raft.priority);
         let watched = store.monitor();
-        let parts = Parts { application, findings: findings.clone(), repair: repair.clone() };
+        let parts = Parts { application: application.clone(), findings: findings.clone(), repair: repair.clone() };
         let raft = start(config, joins, store, tls.clone(), parts).await?;
-        services.start(&raft, watched.clone(), tls, Health::new(raft.clone(), findings), repair.clone())?;
+        services.start(&raft, watched.clone(), tls, findings, repair.clone())?;
         anyhow::Ok((raft, watched, monitor))
     };
     let (raft, store, mut monitor) = tokio::select! {
@@ -92,7 +114,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
             return Ok(());
         }
     };
-    tokio::spawn(repair.run(raft.clone(), certificates.current(), true));
+    tokio::spawn(repair.clone().run(raft.clone(), certificates.current(), true));
     services.keep_certificates(certificates, reload);
     let failure = tokio::select! {
         biased;
@@ -101,6 +123,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
             tracing::error!(error = %failure, "the node stops");
             Some(failure)
         }
+        ended = in_place.watch(&raft, &application, &repair) => ended.err(),
         never = monitor.run(&raft) => match never {},
         _ = stop => None,
     };
@@ -160,6 +183,11 @@ async fn start(
     storage.journal.direct_io = config.direct_io;
     let first = tls.borrow().clone();
     let told = peers.get(&id).and_then(|address| address.parse::<SocketAddr>().ok());
+    if !first.names_own_host() {
+        tracing::warn!(
+            "the certificate for peers does not name the host of this member's peer URL, so they will refuse it"
+        );
+    }
     Disk::of(&data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
 
     let (service_cluster, progress) = (cluster.clone(), store.monitor().progress());

@@ -3,11 +3,16 @@
 use std::sync::Arc;
 
 use raft_core::NodeId;
+use raft_node::config::NodeConfig;
 use raft_node::kv::KvError;
 use raft_node::repair::Cause;
 use raft_node::{Fatal, StartError};
 
 use super::errors::told;
+
+const IN_PLACE_OF_ETCD: &str = "Move its data directory aside, and replace the member: `etcdctl member remove`, `etcdctl \
+    member add`, and a start with the flags that this prints. Without a majority of sound members: --force-new-cluster at \
+    one of them, or `etcdutl snapshot restore` (docs/in-place-of-etcd.md)";
 
 /// Damage of which there is only a description.
 #[derive(Debug, thiserror::Error)]
@@ -22,8 +27,16 @@ pub(crate) struct NeedsRepair {
     remedy: String,
 }
 
-/// If the error of node `id` is about damaged data, adds what has to be done.
-pub(crate) fn add(id: NodeId, error: anyhow::Error) -> anyhow::Error {
+/// If a node's error is about damaged data, adds what has to be done.
+pub(crate) fn add(config: &NodeConfig, error: anyhow::Error) -> anyhow::Error {
+    match add_native(config.id, error).downcast::<NeedsRepair>() {
+        Ok(found) if config.drop_in.is_some() => NeedsRepair { remedy: IN_PLACE_OF_ETCD.to_owned(), ..found }.into(),
+        Ok(found) => found.into(),
+        Err(error) => error,
+    }
+}
+
+fn add_native(id: NodeId, error: anyhow::Error) -> anyhow::Error {
     if error.chain().any(is_divergence) {
         let remedy = format!(
             "Keep its files, and choose. For the history of the others: `raft-node member remove {id}`, move its data \
@@ -77,7 +90,7 @@ mod tests {
         let log = || StorageError::Damaged { place: "log".into(), what: "a bit".into() };
         let store = || KvError::Damaged { dir: "kv".into(), what: "a bit".into() };
         let running = |fatal: Fatal| anyhow::Error::new(Arc::new(fatal)).context("the node has stopped");
-        let has_remedy = |error| add(NodeId(3), error).to_string().contains("`raft-node member remove 3`");
+        let has_remedy = |error| add_native(NodeId(3), error).to_string().contains("`raft-node member remove 3`");
         assert!(has_remedy(StartError::Storage(log()).into()) && has_remedy(store().into()));
         assert!(has_remedy(running(Fatal::Storage(log()))) && has_remedy(running(Fatal::StateMachine(store().into()))));
         let full = StorageError::engine("write", std::io::Error::from(std::io::ErrorKind::StorageFull));
@@ -90,7 +103,7 @@ mod tests {
         let cause_with = |record: &str, text: &str| {
             std::fs::write(dir.path().join(record), text).unwrap();
             let error = raft_node::prepare_data_dir(dir.path()).unwrap_err();
-            add(NodeId(3), error.into()).downcast::<NeedsRepair>().unwrap().cause
+            add_native(NodeId(3), error.into()).downcast::<NeedsRepair>().unwrap().cause
         };
         assert!(matches!(cause_with("DAMAGED", "a bit"), Cause::Damage(_)));
         assert!(matches!(cause_with("DIVERGED", "a bit"), Cause::Divergence(_)));

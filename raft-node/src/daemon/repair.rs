@@ -7,6 +7,7 @@ use raft_node::config::NodeConfig;
 use raft_node::repair::Repair;
 use tokio::sync::oneshot;
 
+use super::certificates::Certificates;
 use super::errors::told;
 use super::remedy::{self, NeedsRepair};
 use super::signals::Signals;
@@ -25,13 +26,13 @@ pub(super) async fn around(
     Signals { mut stop, reload }: Signals,
     serve: impl AsyncFnOnce(NodeConfig, Signals, Repair) -> Result<()>,
 ) -> Result<End> {
-    let (id, tls) = (config.id, config.tls.clone());
+    let (id, settings) = (config.id, config.clone());
     let repair = Repair::open(&config.data_dir, &config.cluster, id, config.repair)?;
     config.join |= repair.joins();
     let (end, ends) = oneshot::channel();
     let mut serving = pin!(async {
         let served = serve(config, Signals { stop: ends, reload }, repair.clone()).await;
-        served.map_err(|error| remedy::add(id, error))
+        served.map_err(|error| remedy::add(&settings, error))
     });
     let found: NeedsRepair = tokio::select! {
         served = &mut serving => match served {
@@ -51,7 +52,10 @@ pub(super) async fn around(
             return Ok(if stop.try_recv().is_ok() { End::Stopped } else { End::Restart });
         }
     };
-    let prepared = async { repair.prepare(&tls.load().map_err(|error| error.to_string())?, found.cause()).await };
+    let prepared = async {
+        let tls = Certificates::load(&settings, None).map_err(|error| told(&error))?.current().borrow().clone();
+        repair.prepare(&tls, found.cause()).await
+    };
     let prepared = tokio::select! {
         biased;
         _ = stop => Err("it was asked to stop".to_owned()),

@@ -7,14 +7,15 @@ use raft_net::TlsIdentity;
 use raft_net::tcp::ServerIdentity;
 use raft_node::Raft;
 use raft_node::config::NodeConfig;
+use raft_node::config::drop_in::DropIn;
 #[cfg(feature = "etcd")]
 use raft_node::etcd;
-use raft_node::history::{Duties, History};
+use raft_node::history::{Announcement, Duties, History};
 use raft_node::kv::KvMonitor;
 #[cfg(feature = "etcd")]
 use raft_node::kv::history::Failure;
 use raft_node::kv::history::Phase;
-use raft_node::monitoring::Health;
+use raft_node::monitoring::Findings;
 use raft_node::repair::Repair;
 use tokio::sync::{Notify, watch};
 
@@ -49,13 +50,16 @@ fn port_certificates(config: &NodeConfig) -> Result<Option<Certificates<ServerId
         "`[etcd]` cannot listen at {}: this build lacks the feature `etcd`",
         etcd.listen
     );
-    let load = |files| Certificates::load_for_port(files, etcd.client_cert_optional);
-    etcd.tls.clone().map(load).transpose().context("the certificates of `[etcd]` cannot be used")
+    let whose = if config.drop_in.is_some() { "for clients" } else { "of `[etcd]`" };
+    let loaded = etcd.options.tls.clone().map(Certificates::load_for_port).transpose();
+    loaded.with_context(|| format!("the certificates {whose} cannot be used"))
 }
 
 /// Settings for the port that can be meant, but are more likely mistakes.
 fn warnings(config: &NodeConfig, certificates: Option<&Certificates<ServerIdentity>>) -> Vec<String> {
-    let (Some(etcd), Some(certificates)) = (&config.etcd, certificates) else { return Vec::new() };
+    let (Some(etcd), Some(certificates), None) = (&config.etcd, certificates, &config.drop_in) else {
+        return Vec::new();
+    };
     let mut warnings = config.access.warnings(&config.cluster);
     let address = etcd.advertise.trim_start_matches("https://");
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
@@ -69,6 +73,14 @@ fn warnings(config: &NodeConfig, certificates: Option<&Certificates<ServerIdenti
     warnings
 }
 
+fn announcement(config: &NodeConfig) -> Announcement {
+    match config.drop_in.clone() {
+        Some(DropIn { name, client_urls, peer_urls, .. }) => Announcement { name, client_urls, peer_urls },
+        // Its name and its URL are listed from elsewhere. This only says that it has started.
+        None => Announcement { name: format!("node-{}", config.id), ..Announcement::default() },
+    }
+}
+
 impl Services {
     pub(super) fn prepare(config: &NodeConfig) -> Result<Self> {
         let certificates = port_certificates(config)?;
@@ -80,6 +92,9 @@ impl Services {
             url: None,
             founded: !config.join && !founding::has_log(config),
             retention,
+            kept_revisions: config.drop_in.as_ref().and_then(|drop_in| drop_in.kept_revisions),
+            has_only_new_peers: config.drop_in.is_some(),
+            announcement: announcement(config),
             election_timeout,
             congestion_control: config.congestion_control,
         };
@@ -95,6 +110,8 @@ impl Services {
             port_certificate: certificates.as_ref().map(Certificates::current),
             #[cfg(feature = "etcd")]
             port_metrics: port.as_ref().map(etcd::Port::metrics),
+            #[cfg(feature = "etcd")]
+            is_drop_in: config.drop_in.is_some(),
             ..KvApplication::default()
         };
         Ok(Services {
@@ -109,6 +126,19 @@ impl Services {
         })
     }
 
+    /// Listens at `--listen-metrics-urls`.
+    #[cfg_attr(not(feature = "etcd"), expect(unused_variables, clippy::unused_async))]
+    pub(super) async fn serve_probes(&self, findings: &Arc<Findings>) -> Result<()> {
+        #[cfg(feature = "etcd")]
+        for listen in self.config.drop_in.iter().flat_map(|drop_in| &drop_in.metrics) {
+            let listener = tokio::net::TcpListener::bind(listen.address).await;
+            let listener = listener.with_context(|| format!("cannot listen for metrics at {}", listen.address))?;
+            let tls = self.application.port_certificate.clone().filter(|_| listen.has_tls);
+            tokio::spawn(etcd::serve_probes(listener, findings.clone(), tls));
+        }
+        Ok(())
+    }
+
     #[cfg_attr(
         not(feature = "etcd"),
         expect(unused_variables, clippy::needless_pass_by_value, clippy::unnecessary_wraps)
@@ -118,13 +148,15 @@ impl Services {
         raft: &Raft,
         store: KvMonitor,
         tls: watch::Receiver<TlsIdentity>,
-        health: Health,
+        findings: Arc<Findings>,
         repair: Repair,
     ) -> Result<()> {
         let application = self.application.clone();
         let mut progress = application.store.get_or_init(|| store.clone()).progress();
         let disks =
             Disks { application: application.clone(), store: store.clone(), data_dir: self.config.data_dir.clone() };
+        #[cfg(feature = "etcd")]
+        let health = raft_node::monitoring::Health::new(raft.clone(), findings.clone());
         let (raft, room, duties) = (raft.clone(), Arc::new(disks), self.duties.clone());
         let start = move || {
             let history =
@@ -134,7 +166,7 @@ impl Services {
         };
         #[cfg(feature = "etcd")]
         if let Some(port) = self.port.take() {
-            let NodeConfig { cluster, data_dir, access, raft, .. } = self.config.clone();
+            let NodeConfig { cluster, data_dir, access, raft, drop_in, .. } = self.config.clone();
             let lacks_history = move || (progress.borrow().phase != Phase::On).then(|| Failure::Off.to_string());
             self.server = Some(port.serve(etcd::Node {
                 history: start()?,
@@ -143,7 +175,9 @@ impl Services {
                 access,
                 election_timeout: raft.election_timeout,
                 health: health.with_condition(lacks_history),
+                findings,
                 repair: Some(repair),
+                drop_in,
             }));
             return Ok(());
         }

@@ -21,6 +21,17 @@ pub(crate) struct Signals {
     pub(super) reload: Arc<Notify>,
 }
 
+impl Signals {
+    /// Runs `work`, unless an orderly end is asked for first.
+    pub(crate) async fn unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            _ = &mut self.stop => None,
+        }
+    }
+}
+
 /// Handles signals from now on. The first SIGTERM, SIGINT or SIGQUIT asks for an orderly end. The second one ends the
 /// process at once, after `last_words`, unless it is an [`ECHO`]. SIGHUP asks for a reload, and those that tools for log
 /// rotation send are ignored.

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use serde::de::DeserializeOwned;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 
 use super::budget::{Budget, Charge};
@@ -18,11 +18,12 @@ use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
 use super::passwords::Passwords;
 use crate::Consistency;
+use crate::config::drop_in::{DropIn, PortOptions};
 use crate::config::{Access, Right};
 use crate::history::{Done, Error, History};
 use crate::kv::auth::{self, Caller, Need};
 use crate::kv::history::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
-use crate::monitoring::Health;
+use crate::monitoring::{Findings, Health};
 use crate::repair::Repair;
 
 /// Messages up to this size do not count as buffered. The number of requests in progress limits them.
@@ -39,7 +40,10 @@ pub struct Node {
     pub access: Access,
     pub election_timeout: Duration,
     pub health: Health,
+    pub findings: Arc<Findings>,
     pub repair: Option<Repair>,
+    /// There if it is started in place of etcd.
+    pub drop_in: Option<DropIn>,
 }
 
 /// What the connections share, from when the port opens until it closes.
@@ -52,6 +56,9 @@ pub(super) struct Api {
     /// Time between two notifications of progress, for a watcher that wants them and has had no events.
     pub(super) progress_interval: Duration,
     pub(super) token_ttl: Duration,
+    pub(super) options: PortOptions,
+    /// Permits for snapshots in etcd's format, each of which takes memory and a temporary file.
+    pub(super) exports: Arc<Semaphore>,
     pub(super) passwords: Arc<Passwords>,
     pub(super) hub: Arc<Hub>,
     pub(super) metrics: Arc<Metrics>,

@@ -26,7 +26,11 @@ pub(super) async fn identify(connection: Arc<Client>, headers: &HeaderMap) -> Re
     }
     let find = |auth: &Auth| {
         let digest = token.as_ref()?.0.digest();
-        history.store().tokens().present(&digest, auth, connection.api.token_ttl, Tokens::now())
+        let (tokens, now) = (history.store().tokens(), Tokens::now());
+        if connection.api.options.token_lifetime.is_some_and(|lifetime| tokens.is_older(&digest, lifetime, now)) {
+            return None;
+        }
+        tokens.present(&digest, auth, connection.api.token_ttl, now)
     };
     let mut caller = find(&auth);
     if caller.is_none() && auth.is_used() {

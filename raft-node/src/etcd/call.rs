@@ -13,6 +13,7 @@ use super::api::{Client, Messages, SMALL_BYTES};
 use super::blocking;
 use super::budget::Charge;
 use super::format::{Format, Message, Response};
+use super::grpc_metrics::Started;
 use super::reply::{self, Reply, Unsent};
 use super::request::{Compression, Reader};
 use crate::history::Error;
@@ -34,6 +35,8 @@ pub(super) struct Call {
     pub(super) needs_leader: bool,
     /// Counts the call as in progress.
     pub(super) _place: Charge,
+    /// For a stream, which counts as ended when it is over, and not with its first response.
+    pub(super) started: Option<Arc<Started>>,
 }
 
 /// Hands the next data of a body to the reader. Returns `false` at its end.
@@ -141,7 +144,10 @@ impl Call {
             };
             match encoded {
                 Ok(bytes) => Some((Frame::data(bytes), Some((call, messages, ended)))),
-                Err(status) => Some((format.end(&status)?, None)),
+                Err(status) => {
+                    call.started.inspect(|started| started.end_with(status.code()));
+                    Some((format.end(&status)?, None))
+                }
             }
         });
         format.respond(frames)

@@ -8,18 +8,19 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use raft_net::tcp::{NotAClient, client_name, explain_handshake};
+use raft_net::tcp::{NotAClient, client_name};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 
 use super::api::Client;
 use super::authority::AnyAuthority;
 use super::executor::Executor;
 use super::gather::gather;
 use super::routes;
+use super::tls::{Tls, TlsRefusal};
 use crate::config::Access;
 use crate::kv::auth::Caller;
 
@@ -45,12 +46,8 @@ const LEAVE_WITHIN: Duration = Duration::from_secs(8);
 pub(super) enum Refusal {
     #[error("there are too many: see `etcd.max_connections`")]
     TooMany,
-    #[error("it has gone away during the TLS handshake")]
-    Gone,
-    #[error("no TLS handshake in time")]
-    TooSlow,
-    #[error("{0}")]
-    Handshake(String),
+    #[error(transparent)]
+    Tls(#[from] TlsRefusal),
     #[error(transparent)]
     NotAClient(#[from] NotAClient),
     #[error(
@@ -63,7 +60,7 @@ pub(super) enum Refusal {
 }
 
 /// Finds out who the client is, and serves it.
-pub(super) async fn admit(mut client: Client, stream: TcpStream, tls: Option<TlsAcceptor>) -> Result<(), Refusal> {
+pub(super) async fn admit(client: Client, stream: TcpStream, tls: Option<Tls>) -> Result<(), Refusal> {
     // A connection that is gone already fails below.
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
@@ -71,13 +68,14 @@ pub(super) async fn admit(mut client: Client, stream: TcpStream, tls: Option<Tls
         serve(client, stream).await;
         return Ok(());
     };
-    let stream = tokio::select! {
-        stream = timeout(HANDSHAKE_WITHIN, tls.accept(stream)) => stream.map_err(|_| Refusal::TooSlow)?,
-        () = client.api.stopping() => return Ok(()),
-    };
-    let stream = stream.map_err(|error| explain_handshake(&error).map_or(Refusal::Gone, Refusal::Handshake))?;
+    tls.serve(stream, HANDSHAKE_WITHIN, |stream| identify(client, stream)).await?
+}
+
+async fn identify(mut client: Client, stream: TlsStream<TcpStream>) -> Result<(), Refusal> {
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    client.name = certificate.map_or(Ok(None), |certificate| client_name(certificate, &client.api.node.cluster))?;
+    if let Some(certificate) = certificate.filter(|_| client.api.options.certificates_name_users) {
+        client.name = client_name(certificate, &client.api.node.cluster)?;
+    }
     // It may be meant as a reader.
     if client.name.is_none() && client.api.node.access != Access::default() {
         return Err(if certificate.is_some() { Refusal::Unnamed } else { Refusal::NoCertificate });
@@ -88,7 +86,7 @@ pub(super) async fn admit(mut client: Client, stream: TcpStream, tls: Option<Tls
 }
 
 async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-    let (stream, flusher) = gather(stream);
+    let (stream, flusher) = gather(client.api.metrics.grpc.count_bytes(stream));
     let executor = Executor::default();
     // An error means that the client is gone.
     let _ = flusher.run(executor.run(serve_http(client, stream, executor.clone()))).await;

@@ -66,7 +66,7 @@ impl From<Error> for Status {
             Error::Refused(failure) => return failure.into(),
             Error::NoLeader | Error::TimedOut | Error::Stopped => Code::Unavailable,
             Error::Busy | Error::NoSpace => Code::ResourceExhausted,
-            Error::Rejected(_) => Code::FailedPrecondition,
+            Error::Rejected(_) | Error::NotYet(_) => Code::FailedPrecondition,
         };
         status(code, error)
     }

@@ -16,10 +16,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
 
 use super::authority::AnyAuthority;
 use super::routes;
+use super::tls::Tls;
 
 /// How long the clients get to resume at other nodes, and then to send their watches here.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -29,7 +29,7 @@ const ACCEPT_WITHIN: Duration = Duration::from_millis(10);
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Lets connections wait, takes them (no more than `most`), and closes the port.
-pub(super) async fn close(listener: TcpListener, tls: Option<TlsAcceptor>, most: u32) {
+pub(super) async fn close(listener: TcpListener, tls: Option<Tls>, most: u32) {
     sleep(PAUSE).await;
     for _ in 0..most {
         let Ok(Ok((stream, _))) = timeout(ACCEPT_WITHIN, listener.accept()).await else { return };
@@ -37,11 +37,10 @@ pub(super) async fn close(listener: TcpListener, tls: Option<TlsAcceptor>, most:
     }
 }
 
-async fn admit(stream: TcpStream, tls: Option<TlsAcceptor>) {
+async fn admit(stream: TcpStream, tls: Option<Tls>) {
     let Some(tls) = tls else { return refuse(stream).await };
-    if let Ok(stream) = tls.accept(stream).await {
-        refuse(stream).await;
-    }
+    // A client that is refused has no watches here.
+    let _ = tls.serve(stream, CLOSE_WITHIN, refuse).await;
 }
 
 /// Any other request ends the connection. Its stream is refused, so that gRPC sends it to another node.

@@ -1,15 +1,15 @@
 //! The service Maintenance.
 
-use std::fs::File;
-use std::io::{self, Read as _};
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use raft_core::NodeId;
 use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
-use raft_node_runtime::open_newest_snapshot;
-use ring::digest::{Context, SHA256};
+use raft_node_runtime::{open_newest_snapshot, read_state};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
@@ -17,16 +17,15 @@ use super::api::{Client, Messages};
 use super::errors::status;
 use crate::Consistency::Linearizable;
 use crate::config::Right;
+use crate::etcd_files::{Export, Hashed};
 use crate::history::{Done, Error, History};
 use crate::kv::auth::Need;
 use crate::kv::history::{Alarm, Command, KeyRange, Query, Range, Slice, State};
 
 /// The version of etcd whose behaviour clients may count on. They read it as three numbers.
-pub(super) const VERSION: &str = "3.6.0";
+pub const VERSION: &str = "3.6.0";
 /// Bytes of a backup in one message.
-const PIECE: u64 = 256 << 10;
-/// `etcdctl` takes a backup only if it is a multiple of so many bytes, with their SHA-256 behind.
-const BLOCK: u64 = 512;
+const PIECE: usize = 256 << 10;
 
 pub(super) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
     let history = client.history();
@@ -131,29 +130,64 @@ pub(super) async fn move_leader(
     Ok(pb::MoveLeaderResponse { header: client.header() })
 }
 
-/// Makes a snapshot, and sends it as a backup for `raft-node restore`.
+/// Makes a snapshot, and sends it: in etcd's format if the node is started as etcd, and otherwise as a backup.
 pub(super) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<pb::SnapshotResponse> {
     let begin = async move {
         let header = client.header_of(&state_to_back_up(client.history()).await?);
         client.confirm(Need::Root)?;
+        let node = client.api.node.clone();
+        let permit = node.drop_in.as_ref().map(|_| client.api.exports.clone().try_acquire_owned());
+        let permit = permit.transpose().map_err(|_| Error::Busy)?;
         client.history().raft().snapshot().await.map_err(|error| status(Code::Unavailable, error))?;
-        let ((pieces, mut received), data_dir) = (mpsc::channel(2), client.api.node.data_dir.clone());
+        let ((messages, mut received), data_dir) = (mpsc::channel(2), node.data_dir.clone());
         tokio::task::spawn_blocking(move || {
-            let send = |remaining_bytes, blob: Vec<u8>| {
-                let piece =
-                    pb::SnapshotResponse { header, remaining_bytes, blob: blob.into(), version: VERSION.to_owned() };
-                pieces.blocking_send(Ok(piece)).map_err(|_| io::Error::other("the client is gone"))
-            };
-            let file = open_newest_snapshot(&data_dir).map_err(io::Error::other);
-            let file =
-                file.and_then(|file| file.ok_or_else(|| io::Error::other("the snapshot has been removed; try again")));
-            if let Err(error) = file.and_then(|file| send_padded(file, send)) {
-                let _ = pieces.blocking_send(Err(status(Code::Unavailable, error)));
+            if let Err(error) =
+                send_newest(&data_dir, permit.is_some(), &Pieces { messages: &messages, header, left: 0 })
+            {
+                let _ = messages.blocking_send(Err(status(Code::Unavailable, error)));
             }
         });
         Ok::<_, Status>(stream::poll_fn(move |context| received.poll_recv(context)))
     };
     stream::once(begin).try_flatten().boxed()
+}
+
+fn send_newest(data_dir: &Path, as_etcd: bool, pieces: &Pieces<'_>) -> io::Result<()> {
+    let file = open_newest_snapshot(data_dir).map_err(io::Error::other)?;
+    let mut file = file.ok_or_else(|| io::Error::other("the snapshot has been removed; try again"))?;
+    let of_size = |left| BufWriter::with_capacity(PIECE, Pieces { left, ..*pieces });
+    if as_etcd {
+        let export = Export::prepare(&mut read_state(file, data_dir).map_err(io::Error::other)?.1, data_dir)?;
+        return export.write(&mut of_size(export.size()));
+    }
+    // `etcdctl` takes a backup only with a hash.
+    let mut hashed = Hashed::new(of_size(Hashed::size(file.metadata()?.len())));
+    io::copy(&mut file, &mut hashed)?;
+    hashed.finish()
+}
+
+/// Makes messages of what is written.
+struct Pieces<'a> {
+    messages: &'a mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
+    header: Option<pb::ResponseHeader>,
+    /// Bytes that are still to come.
+    left: u64,
+}
+
+impl Write for Pieces<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let blob = Bytes::copy_from_slice(&bytes[..bytes.len().min(PIECE)]);
+        let length = blob.len();
+        self.left = self.left.saturating_sub(length as u64);
+        let piece =
+            pb::SnapshotResponse { header: self.header, remaining_bytes: self.left, blob, version: VERSION.to_owned() };
+        self.messages.blocking_send(Ok(piece)).map_err(|_| io::Error::other("the client is gone"))?;
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Waits until the node has applied every write that has been acknowledged.
@@ -181,19 +215,4 @@ async fn state_to_back_up(history: &History) -> Result<Done<State>, Status> {
     }
     tracing::warn!("sending a backup without a leader: it lacks what the other nodes may have written since");
     Ok(history.peek(None, &Query::State).await?)
-}
-
-/// Calls `send` with each piece, and the bytes that are left after it, the hash not counted.
-fn send_padded(file: File, send: impl Fn(u64, Vec<u8>) -> io::Result<()>) -> io::Result<()> {
-    let size = file.metadata()?.len();
-    let (mut left, mut hash) = (size.next_multiple_of(BLOCK), Context::new(&SHA256));
-    let mut padded = file.take(size).chain(io::repeat(0).take(left - size));
-    while left > 0 {
-        let mut piece = vec![0; left.min(PIECE) as usize];
-        padded.read_exact(&mut piece)?;
-        hash.update(&piece);
-        left -= piece.len() as u64;
-        send(left, piece)?;
-    }
-    send(0, hash.finish().as_ref().to_vec())
 }

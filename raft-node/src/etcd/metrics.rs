@@ -7,34 +7,17 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
+use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
 use tokio::sync::watch;
 use tonic::Code;
 
 use super::budget::Budget;
+use super::grpc_metrics::{CODES, GrpcMetrics};
+use super::server_metrics::ServerMetrics;
+use crate::history::History;
 
 type Labels<const N: usize> = [(&'static str, &'static str); N];
-
-/// gRPC's names of its codes, by their numbers.
-const CODES: [&str; 17] = [
-    "OK",
-    "Canceled",
-    "Unknown",
-    "InvalidArgument",
-    "DeadlineExceeded",
-    "NotFound",
-    "AlreadyExists",
-    "PermissionDenied",
-    "ResourceExhausted",
-    "FailedPrecondition",
-    "Aborted",
-    "OutOfRange",
-    "Unimplemented",
-    "Internal",
-    "Unavailable",
-    "DataLoss",
-    "Unauthenticated",
-];
 
 #[derive(Debug)]
 pub struct Metrics {
@@ -48,10 +31,12 @@ pub struct Metrics {
     pub(super) is_open: Gauge,
     certificate: Option<watch::Receiver<ServerIdentity>>,
     pub(super) buffered: std::sync::Arc<Budget>,
+    pub(super) grpc: GrpcMetrics,
+    pub(super) server: ServerMetrics,
 }
 
 impl Metrics {
-    pub(super) fn new(buffered: std::sync::Arc<Budget>) -> Self {
+    pub(super) fn new(buffered: std::sync::Arc<Budget>, grpc: GrpcMetrics) -> Self {
         Metrics {
             requests: Family::default(),
             seconds: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16))),
@@ -63,6 +48,8 @@ impl Metrics {
             is_open: Gauge::default(),
             certificate: None,
             buffered,
+            grpc,
+            server: ServerMetrics::new(),
         }
     }
 
@@ -74,6 +61,24 @@ impl Metrics {
     pub(super) fn count(&self, method: &'static str, code: Code, took: Duration) {
         self.requests.get_or_create(&[("method", method), ("code", CODES[code as usize])]).inc();
         self.seconds.get_or_create(&[("method", method)]).observe(took.as_secs_f64());
+    }
+
+    /// Whether the port takes connections.
+    pub fn is_open(&self) -> bool {
+        self.is_open.get() == 1
+    }
+
+    /// Adds the metrics that have etcd's names. `free_bytes` is of the data directory's disk.
+    pub fn register_as_etcd(
+        &self,
+        registry: &mut Registry,
+        history: &History,
+        status: &Status,
+        free_bytes: Option<u64>,
+    ) {
+        self.server.register(registry, history, status, free_bytes);
+        self.grpc.register(registry);
+        registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.watchers.clone());
     }
 
     pub fn register(&self, registry: &mut Registry) {

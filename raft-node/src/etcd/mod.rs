@@ -18,9 +18,18 @@ mod format;
 
 mod request;
 
+mod grpc_metrics;
+mod server_metrics;
+
 mod metrics;
 mod passwords;
 mod token;
+
+mod tls;
+
+mod probes;
+
+pub mod url;
 
 mod hub;
 
@@ -56,5 +65,7 @@ pub(crate) mod fuzzing;
 
 pub use api::Node;
 pub use gather::{Gathered, gather};
+pub use maintenance::VERSION;
 pub use metrics::Metrics;
+pub use probes::serve_probes;
 pub use server::{Port, Server, StartError};

@@ -11,8 +11,6 @@ use super::errors::status;
 use crate::history::Error;
 use crate::kv::auth::PasswordHash;
 
-/// That of etcd.
-const COST: u32 = 10;
 /// bcrypt looks at no more.
 const MAX_BYTES: usize = 72;
 /// Most passwords in the queue: in all, from one IP address, and from one connection. So one client cannot fill it.
@@ -22,6 +20,7 @@ pub(super) struct Passwords {
     /// Who waits, or is being served.
     queue: Mutex<Vec<SocketAddr>>,
     threads: Arc<Semaphore>,
+    cost: u32,
 }
 
 /// A place in the queue.
@@ -31,9 +30,9 @@ pub(super) struct Place {
 }
 
 impl Passwords {
-    pub(super) fn new() -> Arc<Self> {
+    pub(super) fn new(cost: u32) -> Arc<Self> {
         let threads = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 4).max(1));
-        Arc::new(Passwords { queue: Mutex::default(), threads: Arc::new(Semaphore::new(threads)) })
+        Arc::new(Passwords { queue: Mutex::default(), threads: Arc::new(Semaphore::new(threads)), cost })
     }
 
     pub(super) fn enter(self: &Arc<Self>, from: SocketAddr) -> Result<Place, Status> {
@@ -54,17 +53,19 @@ impl Place {
         if password.len() > MAX_BYTES {
             return Err(status(Code::InvalidArgument, format!("a password may have at most {MAX_BYTES} bytes")));
         }
-        let parts = self.run(move || bcrypt::hash_with_salt(password, COST, rand::random())).await?;
+        let cost = self.passwords.cost;
+        let parts = self.run(move || bcrypt::hash_with_salt(password, cost, rand::random())).await?;
         let parts = parts.map_err(|_| status(Code::Internal, "the password cannot be hashed"))?;
         Ok(PasswordHash(parts.format_for_version(bcrypt::Version::TwoA)))
     }
 
     /// It takes as long without a hash, so the time does not tell which users exist.
     pub(super) async fn matches(self, password: String, hash: Option<PasswordHash>) -> Result<bool, Error> {
+        let cost = self.passwords.cost;
         self.run(move || {
             let matches = hash.and_then(|hash| bcrypt::verify(&password, &hash.0).ok());
             matches.unwrap_or_else(|| {
-                let _ = std::hint::black_box(bcrypt::hash_with_salt(&password, COST, [0; 16]));
+                let _ = std::hint::black_box(bcrypt::hash_with_salt(&password, cost, [0; 16]));
                 false
             })
         })
@@ -97,7 +98,7 @@ mod tests {
 
     #[test]
     fn no_connection_and_no_address_fills_the_queue() {
-        let passwords = Passwords::new();
+        let passwords = Passwords::new(10);
         let flood = |host, port| -> Vec<_> {
             (0..100).filter_map(|_| passwords.enter(([10, 0, 0, host], port).into()).ok()).collect()
         };

@@ -17,19 +17,22 @@ use tonic::{Code, Status};
 use super::api::{Client, Messages};
 use super::call::Call;
 use super::format::{Format, Message, Response, document};
+use super::grpc_metrics::UNARY;
 use super::maintenance::VERSION;
+use super::probes::health_document;
 use super::reply::{Reply, Unsent};
 use super::request::Compression;
 use super::{auth, cluster, health, kv, lease, lock, maintenance, token, watch};
 use crate::config::Right;
 use crate::history::Error;
 use crate::kv::auth::Need;
-use crate::monitoring::Cause;
 use crate::monitoring::probes::{self, Probe};
+use crate::monitoring::{self, OPEN_METRICS};
 
 /// How long the body of a request is read that is answered without it.
 const DISCARD_WITHIN: Duration = Duration::from_secs(1);
 
+const PLAIN: &str = "text/plain; charset=utf-8";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Who may call a route while authentication is on.
@@ -49,7 +52,21 @@ struct Route {
     /// What `[access]` must grant.
     right: Right,
     callers: Callers,
+    /// Its `grpc_type` in the metrics.
+    kind: &'static str,
     handler: fn(Call, Incoming) -> BoxFuture<'static, Result<Response, Status>>,
+}
+
+macro_rules! kind {
+    (stream) => {
+        "server_stream"
+    };
+    (both_streams) => {
+        "bidi_stream"
+    };
+    ($other:ident) => {
+        UNARY
+    };
 }
 
 macro_rules! routes {
@@ -59,6 +76,7 @@ macro_rules! routes {
             json: &$json,
             right: Right::$right,
             callers: Callers::$callers,
+            kind: kind!($kind),
             handler: |call, body| Box::pin($kind(call, body, $handler)),
         }),*]
     };
@@ -78,6 +96,8 @@ const ROUTES: &[Route] = routes! {
     "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] Read User read lease::time_to_live;
     "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] Read User read lease::list;
     "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] Read User read cluster::list;
+    "/etcdserverpb.Cluster/MemberAdd" ["cluster/member/add"] Administer Root write cluster::add;
+    "/etcdserverpb.Cluster/MemberUpdate" ["cluster/member/update"] Administer Root write cluster::update;
     "/etcdserverpb.Cluster/MemberRemove" ["cluster/member/remove"] Administer Root write cluster::remove;
     "/etcdserverpb.Cluster/MemberPromote" ["cluster/member/promote"] Administer Root write cluster::promote;
     "/etcdserverpb.Maintenance/Status" ["maintenance/status"] Read User read maintenance::node_status;
@@ -115,6 +135,11 @@ const ROUTES: &[Route] = routes! {
     "/grpc.health.v1.Health/Watch" [] Read Anybody stream health::watch;
 };
 
+/// The path and the type of each method, by its position.
+pub(super) fn methods() -> impl Iterator<Item = (&'static str, &'static str)> {
+    ROUTES.iter().map(|route| (route.grpc, route.kind))
+}
+
 impl Route {
     /// Its label in the metrics.
     fn method(&self) -> &'static str {
@@ -127,17 +152,7 @@ impl Route {
 }
 
 /// The beginnings of paths that etcd has and we do not, in gRPC and in the gateway, and what to do instead.
-const UNSUPPORTED: [(&str, &str, &str); 4] = [
-    (
-        "/etcdserverpb.Cluster/MemberAdd",
-        "cluster/member/add",
-        "start the node with `raft-node serve --join`, then run `raft-node member add`",
-    ),
-    (
-        "/etcdserverpb.Cluster/MemberUpdate",
-        "cluster/member/update",
-        "set `node.advertise` in the node's file, and restart it",
-    ),
+const UNSUPPORTED: [(&str, &str, &str); 2] = [
     (
         "/etcdserverpb.Maintenance/Downgrade",
         "maintenance/downgrade",
@@ -214,13 +229,16 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     let (head, body) = request.into_parts();
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let (format, path) = (if is_grpc { Format::Grpc } else { Format::Json }, head.uri.path());
-    let in_gateway = ["/v3/", "/v3beta/"].iter().find_map(|version| path.strip_prefix(version)).filter(|_| !is_grpc);
-    let is_meant = |route: &&Route| in_gateway.map_or(is_grpc && route.grpc == path, |path| route.json.contains(&path));
-    let Some(route) = ROUTES.iter().find(is_meant) else {
+    let in_gateway = ["/v3/", "/v3beta/"].iter().find_map(|version| path.strip_prefix(version));
+    let in_gateway = in_gateway.filter(|_| !is_grpc && client.api.options.serves_gateway);
+    let is_meant = |route: &Route| in_gateway.map_or(is_grpc && route.grpc == path, |path| route.json.contains(&path));
+    let Some(position) = ROUTES.iter().position(is_meant) else {
         Box::pin(discard(body, format)).await;
         return Box::pin(respond_otherwise(&client, format, &head.uri, in_gateway)).await;
     };
-    let (api, began) = (client.api.clone(), Instant::now());
+    let (route, api, began) = (&ROUTES[position], client.api.clone(), Instant::now());
+    let started = Arc::new(api.metrics.grpc.start(position));
+    let is_stream = route.kind != UNARY;
     let admit = || {
         if head.method != Method::POST {
             return Err(Status::unimplemented("Method Not Allowed"));
@@ -239,7 +257,14 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         }
         let place = api.calls.charge(1).ok_or(Error::Busy)?;
         let compression = Compression::of(&head.headers);
-        Ok(Call { client, format, compression, needs_leader, _place: place })
+        Ok(Call {
+            client,
+            format,
+            compression,
+            needs_leader,
+            _place: place,
+            started: is_stream.then(|| started.clone()),
+        })
     };
     let admitted = match admit() {
         Ok(call) => authorized(call, route.callers, &head.headers).await,
@@ -252,7 +277,11 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             Err(refusal)
         }
     };
-    api.metrics.count(route.method(), outcome.as_ref().map_or_else(Status::code, |_| Code::Ok), began.elapsed());
+    let code = outcome.as_ref().map_or_else(Status::code, |_| Code::Ok);
+    api.metrics.count(route.method(), code, began.elapsed());
+    if !is_stream || outcome.is_err() {
+        started.end_with(code);
+    }
     outcome.unwrap_or_else(|status| format.failure(&status))
 }
 
@@ -309,22 +338,24 @@ async fn respond_otherwise(client: &Client, format: Format, uri: &Uri, in_gatewa
         (Format::Grpc, ..) => format.failure(&Status::unimplemented("unknown service or method")),
         (_, "/version", _) => document(StatusCode::OK, text(json!({ "etcdserver": VERSION, "etcdcluster": VERSION }))),
         (_, "/health", _) => {
-            let Err(unhealthy) = probes::health(health, uri.query()).await else {
-                return document(StatusCode::OK, text(json!({ "health": "true", "reason": "" })));
-            };
-            let reason = match unhealthy.cause {
-                Cause::Alarm => "ALARM NOSPACE",
-                Cause::NoLeader => "RAFT NO LEADER",
-                Cause::Other => &unhealthy.why,
-            };
-            document(StatusCode::SERVICE_UNAVAILABLE, text(json!({ "health": "false", "reason": reason })))
+            let found = probes::health(health, uri.query()).await;
+            let code = if found.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+            document(code, health_document(&found).into())
         }
+        (_, "/metrics", _) => match monitoring::metrics(&client.api.node.findings).await {
+            Ok(metrics) => page(StatusCode::OK, OPEN_METRICS, metrics),
+            Err(why) => page(StatusCode::SERVICE_UNAVAILABLE, PLAIN, why),
+        },
         _ => {
             let Some(probe) = Probe::of(uri) else { return format.failure(&Status::not_found("Not Found")) };
             let (code, lines) = probe.answer(health).await;
-            let mut response = document(code, lines.into());
-            response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-            response
+            page(code, PLAIN, lines)
         }
     }
+}
+
+fn page(code: StatusCode, kind: &'static str, text: String) -> Response {
+    let mut response = document(code, text.into());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
 }

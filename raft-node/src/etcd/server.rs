@@ -7,28 +7,33 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_net::tcp::ServerIdentity;
-use ring::digest::{SHA256, digest};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{self, Runtime};
+use tokio::sync::Semaphore;
 use tokio::sync::watch::{self, error::RecvError};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
-use tokio_rustls::TlsAcceptor;
 
 use super::api::{Api, Client, Node};
 use super::availability::{self, Unavailable};
 use super::budget::Budget;
 use super::connection::{self, Refusal};
-use super::farewell;
+use super::grpc_metrics::GrpcMetrics;
 use super::hub::Hub;
 use super::metrics::Metrics;
 use super::passwords::Passwords;
+use super::tls::{Tls, TlsRefusal};
+use super::{farewell, routes, url};
 use crate::config::EtcdConfig;
+use crate::config::drop_in::Listen;
 
 /// Most requests and streams in progress.
 const MAX_CALLS: usize = 1 << 16;
+/// Most snapshots in etcd's format at a time.
+const MAX_EXPORTS: usize = 4;
 /// Most threads. More would only wait for the node's loop.
 const MAX_THREADS: usize = 8;
 /// Connections that wait to be accepted.
@@ -48,7 +53,7 @@ const OPEN_TO_ALL: &str = "whoever reaches this port may read, write and adminis
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    #[error("cannot listen at `etcd.listen`, {0}")]
+    #[error("cannot listen for clients of etcd's API (`etcd.listen`, or --listen-client-urls) at {0}")]
     Listen(SocketAddr, #[source] io::Error),
     #[error("cannot start the threads of the etcd API")]
     Threads(#[source] io::Error),
@@ -66,7 +71,8 @@ impl Drop for Threads {
 /// A port that is bound. It refuses connections until it [serves](Self::serve), so clients turn to another node.
 pub struct Port {
     config: EtcdConfig,
-    socket: TcpSocket,
+    /// One for each of the listeners in `config`.
+    sockets: Vec<TcpSocket>,
     tls: Option<watch::Receiver<ServerIdentity>>,
     metrics: Arc<Metrics>,
     runtime: runtime::Handle,
@@ -90,8 +96,10 @@ fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
 impl Port {
     /// `tls` has what the files in `config` hold, as that changes.
     pub fn bind(config: &EtcdConfig, tls: Option<watch::Receiver<ServerIdentity>>) -> Result<Port, StartError> {
-        let metrics = Arc::new(Metrics::new(Budget::new(config.max_buffered_bytes)).with_certificate(tls.clone()));
-        let socket = bind(config.listen).map_err(|error| StartError::Listen(config.listen, error))?;
+        let metrics = Metrics::new(Budget::new(config.max_buffered_bytes), GrpcMetrics::new(routes::methods()));
+        let metrics = Arc::new(metrics.with_certificate(tls.clone()));
+        let bind = |listen: &Listen| bind(listen.address).map_err(|error| StartError::Listen(listen.address, error));
+        let sockets = config.options.listeners.iter().map(bind).collect::<Result<_, _>>()?;
         // TLS, HTTP/2 and protobuf must not hold up the node's loop, which needs a processor, too.
         let count = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, MAX_THREADS));
         let threads =
@@ -99,7 +107,7 @@ impl Port {
         let threads = threads.map_err(StartError::Threads)?;
         Ok(Port {
             config: config.clone(),
-            socket,
+            sockets,
             tls,
             metrics,
             runtime: threads.handle().clone(),
@@ -113,37 +121,41 @@ impl Port {
 
     /// The URL that the other nodes and the clients are told.
     pub fn url(&self) -> String {
-        let port = self.socket.local_addr().map_or(0, |address| address.port());
+        let port = self.sockets.first().and_then(|socket| socket.local_addr().ok()).map_or(0, |address| address.port());
         let url = &self.config.advertise;
         url.strip_suffix(":0").map_or_else(|| url.clone(), |host| format!("{host}:{port}"))
     }
 
     pub fn serve(self, node: Node) -> Server {
         let url = self.url();
-        let Port { config, socket, tls, metrics, runtime, threads } = self;
+        let Port { config, sockets, tls, metrics, runtime, threads } = self;
         let _inside = runtime.enter();
         let node = Arc::new(node);
         let (hub, calls) = (Hub::new(node.history.clone(), metrics.clone()), Budget::new(MAX_CALLS));
-        if tls.is_none() && !config.listen.ip().is_loopback() {
+        for listen in config.options.listeners.iter().filter(|it| !it.has_tls && !it.address.ip().is_loopback()) {
             let what = if node.history.auth().is_enabled() {
                 "passwords and tokens are sent in the clear"
             } else {
                 OPEN_TO_ALL
             };
-            tracing::warn!(address = %config.listen, "`etcd.insecure`: {what}");
+            let setting = if node.drop_in.is_some() { "a client URL has http://" } else { "`etcd.insecure`" };
+            tracing::warn!(address = %listen.address, "{setting}: {what}");
         }
+        let (followed, raft) = (metrics.clone(), node.history.raft().clone());
+        runtime.spawn(async move { followed.server.follow(&raft).await });
         let (verdicts, verdict) = watch::channel(Some(Unavailable::Starting));
         runtime.spawn(availability::follow(node.clone(), verdicts));
         let listener = Listener {
+            passwords: Passwords::new(config.options.bcrypt_cost),
+            exports: Arc::new(Semaphore::new(MAX_EXPORTS)),
             config,
             url,
-            reserved: socket,
+            reserved: sockets,
             tls,
             node,
             hub: hub.clone(),
             metrics,
             calls: calls.clone(),
-            passwords: Passwords::new(),
             warnings: Arc::default(),
         };
         runtime.spawn(async move { hub.run().await });
@@ -166,14 +178,15 @@ impl Server {
 struct Listener {
     config: EtcdConfig,
     url: String,
-    /// Never listens. It keeps the system from giving the address away while the port is closed.
-    reserved: TcpSocket,
+    /// They never listen. They keep the system from giving the addresses away while the port is closed.
+    reserved: Vec<TcpSocket>,
     tls: Option<watch::Receiver<ServerIdentity>>,
     node: Arc<Node>,
     hub: Arc<Hub>,
     metrics: Arc<Metrics>,
     calls: Arc<Budget>,
     passwords: Arc<Passwords>,
+    exports: Arc<Semaphore>,
     warnings: Arc<Warnings>,
 }
 
@@ -198,19 +211,22 @@ impl Listener {
     /// Serves until the `verdict` changes, or this is dropped. Then the streams end, and each connection closes once
     /// its requests are answered.
     async fn open(&self, verdict: &mut watch::Receiver<Option<Unavailable>>) -> Result<(), RecvError> {
-        let listener = tokio::select! {
-            listener = self.listen() => listener,
+        let listeners = self.reserved.iter().zip(&self.config.options.listeners);
+        let listeners: Vec<_> = listeners.map(|(reserved, listen)| self.listen(reserved, listen.has_tls)).collect();
+        let listeners = tokio::select! {
+            listeners = join_all(listeners) => listeners,
             changed = verdict.changed() => return changed,
         };
         let open = watch::Sender::new(());
-        let name = digest(&SHA256, self.node.cluster.as_bytes());
         let api = Arc::new(Api {
             max_txn_ops: self.config.max_txn_ops,
-            id_by_name: name.as_ref().first_chunk().map_or(1, |first| u64::from_be_bytes(*first)),
+            id_by_name: url::hash(&self.node.cluster),
             node: self.node.clone(),
             max_request_bytes: self.config.max_request_bytes,
             progress_interval: self.config.progress_interval,
             token_ttl: self.config.token_ttl,
+            options: self.config.options.clone(),
+            exports: self.exports.clone(),
             passwords: self.passwords.clone(),
             hub: self.hub.clone(),
             metrics: self.metrics.clone(),
@@ -221,15 +237,21 @@ impl Listener {
         });
         self.metrics.is_open.set(1);
         tracing::info!(url = self.url, "etcd's API is served");
+        let takes_any_client =
+            self.config.options.tls.as_ref().is_some_and(|tls| tls.is_client_cert_optional || tls.ca.is_none());
+        let accepting: Vec<_> =
+            listeners.iter().map(|(listener, tls)| self.accept(listener, tls.as_ref(), &api)).collect();
         tokio::select! {
             changed = verdict.changed() => changed?,
-            () = self.accept(&listener, &api) => {}
-            () = self.warn_while_open_to_all(), if self.config.client_cert_optional => {}
+            _ = join_all(accepting) => {}
+            () = self.warn_while_open_to_all(), if takes_any_client => {}
         }
         drop(open);
         self.metrics.is_open.set(0);
         if api.has_leader_watches.load(Ordering::Relaxed) {
-            farewell::close(listener, self.acceptor(), BACKLOG).await;
+            let closing: Vec<_> =
+                listeners.into_iter().map(|(listener, tls)| farewell::close(listener, tls, BACKLOG)).collect();
+            join_all(closing).await;
         }
         Ok(())
     }
@@ -240,25 +262,23 @@ impl Listener {
         let mut auth = self.node.history.store().auth_changes();
         loop {
             drop(auth.wait_for(|auth| !auth.is_enabled()).await);
-            tracing::warn!(address = %self.config.listen, "`etcd.client_cert_optional`, and authentication is off: {OPEN_TO_ALL}");
+            let setting =
+                if self.node.drop_in.is_some() { "no --trusted-ca-file" } else { "`etcd.client_cert_optional`" };
+            tracing::warn!(address = %self.config.listen, "{setting}, and authentication is off: {OPEN_TO_ALL}");
             drop(auth.wait_for(|auth| auth.is_enabled()).await);
         }
     }
 
-    fn acceptor(&self) -> Option<TlsAcceptor> {
-        self.tls.as_ref().map(|tls| tls.borrow().config().into())
-    }
-
-    async fn listen(&self) -> TcpListener {
+    async fn listen(&self, reserved: &TcpSocket, has_tls: bool) -> (TcpListener, Option<Tls>) {
         loop {
-            match self.reserved.local_addr().and_then(bind).and_then(|socket| socket.listen(BACKLOG)) {
-                Ok(listener) => return listener,
+            match reserved.local_addr().and_then(bind).and_then(|socket| socket.listen(BACKLOG)) {
+                Ok(listener) => return (listener, self.tls.clone().filter(|_| has_tls).map(Tls)),
                 Err(error) => self.pause_after("cannot listen at `etcd.listen`", &error).await,
             }
         }
     }
 
-    async fn accept(&self, listener: &TcpListener, api: &Arc<Api>) {
+    async fn accept(&self, listener: &TcpListener, tls: Option<&Tls>, api: &Arc<Api>) {
         loop {
             let (stream, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -267,7 +287,7 @@ impl Listener {
                     continue;
                 }
             };
-            let tls = self.acceptor();
+            let tls = tls.cloned();
             let (metrics, warnings) = (self.metrics.clone(), self.warnings.clone());
             let is_beyond = metrics.connections.inc() as usize >= self.config.max_connections;
             // One client cannot take all.
@@ -280,7 +300,7 @@ impl Listener {
                     metrics.refused_connections.inc();
                     let why = raft_net::harmless(&refusal.to_string());
                     // Load balancers probe the port by connecting.
-                    if refusal != Refusal::Gone && warnings.is_due(&why) {
+                    if refusal != Refusal::Tls(TlsRefusal::Gone) && warnings.is_due(&why) {
                         tracing::warn!(why = format!("{from}: {why}"), "a connection to the etcd API is refused");
                     }
                 }

@@ -11,6 +11,8 @@ mod states;
 
 #[cfg(feature = "etcd")]
 pub use crate::etcd::fuzzing::{authority, gateway, grpc};
+#[cfg(feature = "etcd")]
+pub use crate::etcd_files::fuzzing::etcd_files;
 pub use crate::repair::fuzzing::member;
 pub use crate::replica::fuzzing::typed;
 pub use commands::commands;
@@ -28,6 +30,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "commands", run: commands },
     Target { name: "config", run: config },
     Target { name: "digest", run: digest },
+    #[cfg(feature = "etcd")]
+    Target { name: "etcd_files", run: etcd_files },
     #[cfg(feature = "etcd")]
     Target { name: "gateway", run: gateway },
     #[cfg(feature = "etcd")]

@@ -6,24 +6,27 @@
 //!    format that 0.1.0 refuses, and from then on refuses peers that do not speak that.
 //! 2. [`Command::Enable`] follows when all members say that they are prepared.
 //!
-//! A new cluster [switches to format 4](upgrade) before that.
+//! A new cluster [switches to format 4](upgrade) before that. One whose peers cannot be released builds makes both
+//! switches at once, with a majority.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_core::Status;
 use raft_net::Protocol;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::leading::{ask_member, leading, propose};
+use super::leading::{INTERVAL, ask_member, leading, propose};
 use super::leases::{self, Expiry};
+use super::members::{self, Announcement};
 use super::upgrade::{self, least_protocol, member_without};
 use super::{History, until_answered};
-use crate::kv::history::{Alarm, Command, Phase, Query, State};
+use crate::kv::history::{Alarm, Command, Phase, Query, State, new_cluster_id};
 use crate::{Consistency, kv};
 
-/// Time between two looks. A lease outlives its time to live by about as much.
-const INTERVAL: Duration = Duration::from_millis(200);
+/// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.
+const FIRST_COMPACTION: Duration = Duration::from_secs(5);
+const COMPACT_EVERY: Duration = Duration::from_mins(5);
 /// Compacted history stays for so long, for watches and reads that are under way.
 const SWEEP_AFTER: Duration = Duration::from_secs(1);
 const WARN_EVERY: Duration = Duration::from_mins(1);
@@ -38,6 +41,11 @@ pub struct Duties {
     pub founded: bool,
     /// Revisions that are older are compacted.
     pub retention: Option<Duration>,
+    /// All but so many revisions are compacted.
+    pub kept_revisions: Option<i64>,
+    /// Whether its peers speak a protocol that no released build has.
+    pub has_only_new_peers: bool,
+    pub announcement: Announcement,
     pub election_timeout: Duration,
     /// For the requests that this node forwards.
     pub congestion_control: raft_net::CongestionControl,
@@ -50,13 +58,27 @@ impl Duties {
 
     async fn serve(&self, history: &History) {
         while history.progress().phase != Phase::On {
-            self.switch(history).await;
-            sleep(INTERVAL / 4).await;
+            if self.has_only_new_peers {
+                switch_at_once(history).await;
+            } else {
+                self.switch(history).await;
+            }
+            let mut progress = history.progress.clone();
+            let _ = timeout(INTERVAL / 4, progress.wait_for(|progress| progress.phase == Phase::On)).await;
         }
         require_upgraded_peers(history);
         // From then on the node answers stale reads, also without a majority.
         let catch_up = async { drop(until_answered(|| history.state()).await) };
-        tokio::join!(catch_up, expire(history), sweep(history), self.keep_state(history), self.retain(history));
+        tokio::join!(
+            catch_up,
+            expire(history),
+            sweep(history),
+            self.keep_state(history),
+            self.retain(history),
+            self.keep_revisions(history),
+            members::announce(history, &self.announcement),
+            members::promote(history)
+        );
     }
 
     async fn switch(&self, history: &History) -> Option<()> {
@@ -133,6 +155,25 @@ impl Duties {
             }
         }
     }
+
+    async fn keep_revisions(&self, history: &History) {
+        let Some(kept) = self.kept_revisions else { return };
+        sleep(FIRST_COMPACTION).await;
+        loop {
+            let revision = history.progress().revision.saturating_sub(kept);
+            if revision > history.progress().compacted.max(0) && leading(history).await.is_some() {
+                propose(history, &Command::Compact { revision }).await;
+            }
+            sleep(COMPACT_EVERY).await;
+        }
+    }
+}
+
+/// For a cluster that takes no native clients, and so has no keys yet.
+async fn switch_at_once(history: &History) -> Option<()> {
+    leading(history).await?;
+    propose(history, &Command::Upgrade { cluster_id: new_cluster_id() }).await?;
+    propose(history, &Command::Enable { is_new: true }).await
 }
 
 fn require_upgraded_peers(history: &History) {

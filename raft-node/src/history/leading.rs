@@ -1,5 +1,7 @@
 //! What the duties of a leader share. A step that fails is tried again at the next look.
 
+use std::time::Duration;
+
 use raft_core::{GroupId, NodeId, Role, Status};
 use raft_node_api::protocol::{self, Request};
 use serde::de::DeserializeOwned;
@@ -9,6 +11,9 @@ use super::History;
 use crate::Consistency;
 use crate::kv::auth::Caller;
 use crate::kv::history::{self, Command, Query, Response};
+
+/// Time between two checks of a duty. A lease outlives its time to live by about as much.
+pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 
 /// What another member answers to a query, as far as it has applied the log.
 pub(super) async fn ask_member<T: DeserializeOwned>(history: &History, member: NodeId, query: &Query) -> Option<T> {

@@ -8,6 +8,7 @@ mod duties;
 mod leader;
 mod leading;
 mod leases;
+mod members;
 mod peers;
 pub mod queue;
 mod space;
@@ -24,7 +25,7 @@ use raft_node_api::protocol::{self, Request};
 use raft_node_client::Forwarder;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::cluster::Miss;
 use crate::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
@@ -34,6 +35,7 @@ use crate::kv::history::{self, AuthFailure, BRIEF_WORK, Command, Failure, MAX_TO
 use crate::{Consistency, Raft};
 pub use duties::Duties;
 use leader::Leader;
+pub use members::Announcement;
 use peers::Peers;
 pub use peers::Room;
 pub use space::FreeSpace;
@@ -48,6 +50,8 @@ const LEAST_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 const OWN_WRITES_WITHIN: Duration = Duration::from_secs(3);
 /// How long a node that has ceased to lead may take to say what became of a request.
 const LAST_ANSWER: Duration = Duration::from_secs(1);
+/// How long a change of the membership is tried that the leader refuses for now.
+const CHANGE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Why a request has failed. Only after [`TimedOut`](Self::TimedOut) may it still take effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,6 +71,9 @@ pub enum Error {
     /// By the leader, for this reason.
     #[error("{0}")]
     Rejected(String),
+    /// Likewise, but the same change of the membership may be made later.
+    #[error("{0}")]
+    NotYet(String),
 }
 
 impl From<AuthFailure> for Error {
@@ -128,6 +135,27 @@ pub struct History {
     has_caught_up: AtomicBool,
     /// Whether this node would switch history on by itself.
     is_switching: watch::Sender<bool>,
+    /// Whether the list of members has had this node's [`Announcement`].
+    is_announced: AtomicBool,
+    pub proposals: Proposals,
+}
+
+/// Counts the writes through this node.
+#[derive(Debug, Default)]
+pub struct Proposals {
+    /// Those that wait for the leader's answer.
+    pub pending: AtomicU64,
+    /// Those that have got none. A refusal by the store is an answer.
+    pub failed: AtomicU64,
+}
+
+/// A write counts as pending until this is dropped.
+struct Pending<'a>(&'a AtomicU64);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
 }
 
 impl History {
@@ -156,6 +184,8 @@ impl History {
             answered,
             has_caught_up: false.into(),
             is_switching,
+            is_announced: false.into(),
+            proposals: Proposals::default(),
         });
         let own = history.clone();
         // The first two end with the node.
@@ -182,6 +212,11 @@ impl History {
         &self.leader.store
     }
 
+    /// Whether this node has been listed with its name and URLs.
+    pub fn is_announced(&self) -> bool {
+        self.is_announced.load(Relaxed)
+    }
+
     /// What this node has applied.
     pub fn progress(&self) -> Progress {
         *self.progress.borrow()
@@ -204,7 +239,12 @@ impl History {
 
     async fn submit<T: DeserializeOwned>(&self, mut attempts: Attempts<'_>, command: Bytes) -> Result<Done<T>, Error> {
         let request = Request::Write { group: GroupId::FIRST, command };
-        let reply = attempts.at_leader(&request, self).await.map_err(|given_up| Error::of(given_up.miss))?;
+        self.proposals.pending.fetch_add(1, Relaxed);
+        let _pending = Pending(&self.proposals.pending);
+        let reply = attempts.at_leader(&request, self).await.map_err(|given_up| {
+            self.proposals.failed.fetch_add(1, Relaxed);
+            Error::of(given_up.miss)
+        })?;
         let response: history::Response<T> = history::decode(&reply)?;
         self.answered.fetch_max(response.index, Relaxed);
         done(response)
@@ -327,13 +367,18 @@ impl History {
             .map_or_else(|error| self.leader.failed(&error), protocol::Response::Done)
     }
 
-    /// Has the leader change the membership.
+    /// Has the leader change the membership. Nodes make changes of their own, so one that is under way is waited for.
     pub async fn change_members(&self, change: protocol::MemberChange) -> Result<(), Error> {
         let request = Request::Member { group: GroupId::FIRST, change: Box::new(change) };
-        match self.router.begin(Repeat::Never).at_leader(&request, self).await.map_err(|given_up| given_up.miss) {
-            Ok(_) => Ok(()),
-            Err(Miss::RefusedForNow(why) | Miss::BadRequest(why)) => Err(Error::Rejected(why)),
-            Err(miss) => Err(Error::of(miss)),
+        let end = Instant::now() + CHANGE_WITHIN;
+        loop {
+            match self.router.begin(Repeat::Never).at_leader(&request, self).await.map_err(|given_up| given_up.miss) {
+                Ok(_) => return Ok(()),
+                Err(Miss::RefusedForNow(_)) if Instant::now() < end => sleep(LONGEST_PAUSE).await,
+                Err(Miss::RefusedForNow(why)) => return Err(Error::NotYet(why)),
+                Err(Miss::BadRequest(why)) => return Err(Error::Rejected(why)),
+                Err(miss) => return Err(Error::of(miss)),
+            }
         }
     }
 

@@ -51,3 +51,5 @@ pub use store::KvStore;
 pub use store::convert::convert_snapshot;
 #[doc(hidden)]
 pub use store::import::Import;
+#[cfg(feature = "etcd")]
+pub(crate) use store::{export, foreign};

@@ -1,5 +1,6 @@
 //! What monitoring asks of the application that runs on a node, and what it tells it.
 
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use prometheus_client::registry::Registry;
@@ -57,4 +58,12 @@ pub trait Application: Send + Sync {
 
     /// Adds its metrics to those of the node.
     fn register(&self, _registry: &mut Registry) {}
+
+    /// Adds those whose names do not begin with `raft_`, given the node's status and counters.
+    fn register_unprefixed(&self, _registry: &mut Registry, _status: &Status, _counters: &BTreeMap<String, u64>) {}
+
+    /// What its clients still wait for at a node that is up to date.
+    fn lacks(&self) -> Option<String> {
+        None
+    }
 }

@@ -15,17 +15,19 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, NoLabelSet, text};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use raft_core::Status;
-use tokio::net::TcpListener;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
+use super::application::Application;
 use super::findings::Findings;
-use super::health::{ANSWER_WITHIN, Health, in_time};
+use super::health::{ANSWER_WITHIN, Cause, Health, Unhealthy, in_time};
 use super::page::{self, Page};
 use super::probes::{self, Probe};
 use super::status::counters;
@@ -34,8 +36,9 @@ use crate::client::{Service, ServiceLimits};
 use crate::cluster::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX};
 use crate::{Durations, Raft};
 
-const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
+const JSON: &str = "application/json";
 const PLAIN: &str = "text/plain; charset=utf-8";
 /// Most connections at a time.
 const CONNECTIONS: usize = 16;
@@ -114,35 +117,44 @@ fn waits(raft: &Raft) -> Waits {
     ]
 }
 
+/// Makes JSON of the result of `/health`.
+pub type HealthDocument = fn(&Result<(), Unhealthy>) -> String;
+
 /// The node that is reported on.
 struct Node {
     findings: Arc<Findings>,
     page: Page,
+    health_document: Option<HealthDocument>,
+}
+
+fn running(findings: &Findings) -> Result<Raft, String> {
+    findings.raft.get().cloned().ok_or_else(|| STARTING.to_owned())
+}
+
+/// The text of `/metrics`, or why there is none.
+pub async fn metrics(findings: &Findings) -> Result<String, String> {
+    let raft = running(findings)?;
+    let status = status_in_time(&raft).await?;
+    let NodeStatus { mut metrics, not_ready, .. } = describe(findings, &raft, &status);
+    metrics.insert("ready".to_owned(), u64::from(not_ready.is_empty()));
+    Ok(render(status, metrics, waits(&raft), &*findings.node.application))
+}
+
+/// What `raft-node status` would be told. It takes no connection, so it works with an expired certificate, too.
+fn describe(findings: &Findings, raft: &Raft, status: &Status) -> NodeStatus {
+    let (counters, problem) = (counters(raft.metrics(), findings), findings.problems().first);
+    let service = Service::new(raft.clone(), &findings.node.cluster, ServiceLimits::default());
+    service.metrics(Arc::new(move || counters.clone())).not_ready(move || problem.clone()).describe(raft, status)
 }
 
 impl Node {
     fn running(&self) -> Result<Raft, String> {
-        self.findings.raft.get().cloned().ok_or_else(|| STARTING.to_owned())
-    }
-
-    async fn metrics(&self) -> Result<String, String> {
-        let raft = self.running()?;
-        let status = status_in_time(&raft).await?;
-        let NodeStatus { mut metrics, not_ready, .. } = self.describe(&raft, &status);
-        metrics.insert("ready".to_owned(), u64::from(not_ready.is_empty()));
-        Ok(render(status, metrics, waits(&raft), &|registry| self.findings.node.application.register(registry)))
+        running(&self.findings)
     }
 
     async fn status(&self) -> Result<NodeStatus, String> {
         let raft = self.running()?;
-        Ok(self.describe(&raft, &status_in_time(&raft).await?))
-    }
-
-    /// What `raft-node status` would be told. It takes no connection, so it works with an expired certificate, too.
-    fn describe(&self, raft: &Raft, status: &Status) -> NodeStatus {
-        let (counters, problem) = (counters(raft.metrics(), &self.findings), self.findings.problems().first);
-        let service = Service::new(raft.clone(), &self.findings.node.cluster, ServiceLimits::default());
-        service.metrics(Arc::new(move || counters.clone())).not_ready(move || problem.clone()).describe(raft, status)
+        Ok(describe(&self.findings, &raft, &status_in_time(&raft).await?))
     }
 
     fn health(&self) -> Result<Health, String> {
@@ -150,9 +162,8 @@ impl Node {
     }
 
     /// Fails with the reason why a client could not use the node now.
-    async fn ready(&self, query: Option<&str>) -> Result<String, String> {
-        probes::health(&self.health()?, query).await.map_err(|unhealthy| unhealthy.why)?;
-        Ok("ready\n".to_owned())
+    async fn ready(&self, query: Option<&str>) -> Result<(), Unhealthy> {
+        probes::health(&self.health().map_err(|why| Unhealthy { cause: Cause::Other, why })?, query).await
     }
 
     async fn probe(&self, probe: Probe) -> (StatusCode, String) {
@@ -169,29 +180,51 @@ async fn status_in_time(raft: &Raft) -> Result<Status, String> {
 
 /// Answers requests until it is dropped. Until the monitor runs, they are told that the node is starting.
 pub async fn serve(listener: TcpListener, findings: Arc<Findings>) {
-    let node = Node { page: Page::new(&findings.node), findings };
-    let (places, node) = (Arc::new(Semaphore::new(CONNECTIONS)), Arc::new(node));
-    tokio::spawn(record(Arc::downgrade(&node)));
-    loop {
+    Exporter::new(findings, None).accept(listener, Exporter::answer).await;
+}
+
+/// The parts of [`serve`], for a port with TLS or with another form of `/health`.
+#[derive(Clone)]
+pub struct Exporter(Arc<Node>);
+
+impl Exporter {
+    pub fn new(findings: Arc<Findings>, health_document: Option<HealthDocument>) -> Self {
+        let node = Arc::new(Node { page: Page::new(&findings.node), findings, health_document });
+        tokio::spawn(record(Arc::downgrade(&node)));
+        Exporter(node)
+    }
+
+    /// Has `serve` deal with each connection, in a task of its own.
+    pub async fn accept<F>(self, listener: TcpListener, serve: impl Fn(Self, TcpStream) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let places = Arc::new(Semaphore::new(CONNECTIONS));
         // The semaphore is never closed.
-        let Ok(place) = places.clone().acquire_owned().await else { return };
-        let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
-            Err(error) => {
-                tracing::warn!(%error, "cannot take a connection for metrics");
-                tokio::time::sleep(PAUSE).await;
-                continue;
+        while let Ok(place) = places.clone().acquire_owned().await {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let served = serve(self.clone(), stream);
+                    tokio::spawn(async move {
+                        served.await;
+                        drop(place);
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot take a connection for metrics");
+                    tokio::time::sleep(PAUSE).await;
+                }
             }
-        };
-        let node = node.clone();
-        tokio::spawn(async move {
-            let answer = service_fn(|request| respond(request, &node));
-            let mut http = http1::Builder::new();
-            let http = http.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
-            // Errors are the client's: it is gone, too slow, or does not speak HTTP.
-            let _ = http.serve_connection(TokioIo::new(stream), answer).await;
-            drop(place);
-        });
+        }
+    }
+
+    /// Answers the requests on one connection.
+    pub async fn answer(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+        let answer = service_fn(|request| respond(request, &self.0));
+        let mut http = http1::Builder::new();
+        let http = http.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
+        // Errors are the client's: it is gone, too slow, or does not speak HTTP.
+        let _ = http.serve_connection(TokioIo::new(stream), answer).await;
     }
 }
 
@@ -213,8 +246,12 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Ful
     };
     let (code, kind, text) = match request.uri().path() {
         "/" => (StatusCode::OK, HTML, node.page.render(node.status().await, request.uri().query()).await),
-        "/metrics" => answer(OPEN_METRICS, node.metrics().await),
-        "/health" => answer(PLAIN, node.ready(request.uri().query()).await),
+        "/metrics" => answer(OPEN_METRICS, metrics(&node.findings).await),
+        "/health" => match (node.ready(request.uri().query()).await, node.health_document) {
+            (found @ Ok(()), Some(document)) => (StatusCode::OK, JSON, document(&found)),
+            (found @ Err(_), Some(document)) => (StatusCode::SERVICE_UNAVAILABLE, JSON, document(&found)),
+            (found, None) => answer(PLAIN, found.map(|()| "ready\n".to_owned()).map_err(|unhealthy| unhealthy.why)),
+        },
         _ => match Probe::of(request.uri()) {
             Some(probe) => {
                 let (code, text) = node.probe(probe).await;
@@ -232,14 +269,35 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Ful
     Ok(response)
 }
 
-fn render(status: Status, counters: BTreeMap<String, u64>, waits: Waits, more: &dyn Fn(&mut Registry)) -> String {
-    let mut registry = Registry::with_prefix("raft");
-    more(&mut registry);
-    registry.register_collector(Box::new(Figures { status, counters, waits }));
+fn render(status: Status, counters: BTreeMap<String, u64>, waits: Waits, application: &dyn Application) -> String {
+    let mut registry = Registry::default();
+    application.register_unprefixed(&mut registry, &status, &counters);
+    let own = registry.sub_registry_with_prefix("raft");
+    application.register(own);
+    own.register_collector(Box::new(Figures { status, counters, waits }));
     let mut text = String::new();
     // Writing to a string does not fail.
     let _ = text::encode(&mut text, &registry);
     text
+}
+
+/// Durations as a histogram of seconds.
+#[derive(Debug)]
+pub struct DurationHistogram(pub Arc<Durations>);
+
+impl EncodeMetric for DurationHistogram {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let in_seconds = |(end, count): (Duration, u64)| {
+            (if end == Duration::MAX { f64::INFINITY } else { end.as_secs_f64() }, count)
+        };
+        let buckets: Vec<_> = self.0.buckets().map(in_seconds).collect();
+        let (sum, count) = (self.0.sum().as_secs_f64(), buckets.iter().map(|(_, count)| count).sum());
+        encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
 }
 
 /// The node's state and counters at one moment.
@@ -280,13 +338,8 @@ impl Collector for Figures {
             ConstCounter::new(value).encode(metric)?;
         }
         for (name, help, durations) in waits {
-            let in_seconds = |(end, count): (Duration, u64)| {
-                (if end == Duration::MAX { f64::INFINITY } else { end.as_secs_f64() }, count)
-            };
-            let buckets: Vec<_> = durations.buckets().map(in_seconds).collect();
-            let (sum, count) = (durations.sum().as_secs_f64(), buckets.iter().map(|(_, count)| count).sum());
-            let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-            metric.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)?;
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+            DurationHistogram(durations.clone()).encode(metric)?;
         }
         if !status.followers.is_empty() {
             let help = "Entries of the leader's log that a follower lacks";
@@ -312,6 +365,10 @@ mod tests {
 
     use super::*;
 
+    struct Nothing;
+
+    impl Application for Nothing {}
+
     #[test]
     fn figures_have_names_that_prometheus_understands() {
         let founders = Membership::of_voters([NodeId(1), NodeId(2)]);
@@ -319,7 +376,7 @@ mod tests {
         let counters = [("log.syncs", 7), ("net.peers_connected", 1), ("scrub.bytes", 9), ("unknown", 1)];
         let counters = counters.map(|(key, value)| (key.to_owned(), value));
         let waits = [("log_sync_seconds", "", Arc::default()), ("commit_seconds", "", Arc::default())];
-        let text = render(core.status(), counters.into(), waits, &|_| {});
+        let text = render(core.status(), counters.into(), waits, &Nothing);
         for line in [
             "raft_voters 2",
             "raft_has_leader 0",

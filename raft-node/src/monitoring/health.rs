@@ -97,7 +97,8 @@ impl Health {
         // Whatever the node believes: this takes a leader with a majority, all committed entries, and the state machine.
         let read = self.raft.read(Bytes::new(), Consistency::Linearizable);
         in_time(read, ANSWER_WITHIN, "it cannot serve a linearizable read").await?;
-        self.condition.as_ref().and_then(|lacks| lacks()).map_or(Ok(()), Err)
+        let lacks = self.condition.as_ref().and_then(|lacks| lacks());
+        lacks.or_else(|| self.findings.node.application.lacks()).map_or(Ok(()), Err)
     }
 
     async fn is_alive(&self) -> Result<(), String> {

@@ -31,7 +31,7 @@ mod tests;
 
 pub use application::{Application, UsedUp};
 pub use disk::Disk;
-pub use exporter::serve;
+pub use exporter::{DurationHistogram, Exporter, HealthDocument, OPEN_METRICS, metrics, serve};
 pub use findings::{Findings, Node};
 pub use health::{Cause, Health, Unhealthy};
 pub use leaders::separate_leaders;

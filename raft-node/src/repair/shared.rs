@@ -69,6 +69,14 @@ impl Repair {
         if record.phase == Phase::Sound { Ok(()) } else { Record { phase: Phase::Sound, ..record }.write(dir) }
     }
 
+    /// Writes the record of a node that has yet to start in `dir`, unless there is one.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn create_record(dir: &Path, cluster: &str, id: NodeId) -> io::Result<()> {
+        Record::read(dir, cluster, id).write(dir)
+    }
+
     /// Whether the node must be started to join, whatever its settings say.
     pub fn joins(&self) -> bool {
         matches!(self.0.record.lock().phase, Phase::Joining(_))

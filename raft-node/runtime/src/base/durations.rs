@@ -18,7 +18,9 @@ pub struct Durations {
 }
 
 impl Durations {
-    pub(crate) fn add(&self, took: Duration) {
+    /// Counts one duration.
+    #[doc(hidden)]
+    pub fn add(&self, took: Duration) {
         let bucket = ENDS.partition_point(|end| Duration::from_micros(*end) < took);
         self.counts[bucket].fetch_add(1, Ordering::Relaxed);
         self.nanos.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);

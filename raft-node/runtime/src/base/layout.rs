@@ -28,6 +28,16 @@ pub const DIVERGED: &str = "DIVERGED";
 pub const MEMBER: &str = "member";
 /// The same while it is written.
 pub const MEMBER_UNFINISHED: &str = "member.tmp";
+/// The id and the cluster of a node that is started in place of etcd.
+pub const IDENTITY: &str = "identity";
+/// The same while it is written.
+pub const IDENTITY_UNFINISHED: &str = "identity.tmp";
+/// Says that the node's state is still being made of etcd's.
+pub const CONVERTING: &str = "CONVERTING";
+/// etcd's folder `member`, once it has been converted.
+pub const KEPT_FOR_ETCD: &str = "member.etcd";
+/// Says that the node has begun a cluster although another one has it as a member.
+pub const OTHER_CLUSTER: &str = "OTHER_CLUSTER";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -40,7 +50,7 @@ enum Kind {
 }
 
 /// All that a directory may hold which is the node's alone, in the order in which a repair sets it aside.
-const TABLE: [(&str, Kind); 17] = [
+const TABLE: [(&str, Kind); 22] = [
     (LOG, Kind::Folder),
     (KV, Kind::Folder),
     (STATE, Kind::Folder),
@@ -57,6 +67,11 @@ const TABLE: [(&str, Kind); 17] = [
     (REPLICA_UNFINISHED, Kind::Kept),
     (MEMBER, Kind::Kept),
     (MEMBER_UNFINISHED, Kind::Kept),
+    (IDENTITY, Kind::Kept),
+    (IDENTITY_UNFINISHED, Kind::Kept),
+    (CONVERTING, Kind::Kept),
+    (KEPT_FOR_ETCD, Kind::Kept),
+    (OTHER_CLUSTER, Kind::Kept),
     // `raft-net` names this file.
     ("quic.keys", Kind::Kept),
     // The directory may be the root of a file system.

@@ -57,7 +57,7 @@ impl Reserve {
     /// # Errors
     /// [`StorageFull`](io::ErrorKind::StorageFull) if they would take from the reserve, or an error of the operating
     /// system.
-    pub(crate) fn check(self, path: &Path, bytes: u64) -> io::Result<()> {
+    pub fn check(self, path: &Path, bytes: u64) -> io::Result<()> {
         let (Reserve(reserve), free) = (self, free_bytes(path)?);
         if free >= bytes.saturating_add(reserve) {
             return Ok(());

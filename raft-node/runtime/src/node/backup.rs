@@ -1,5 +1,6 @@
 //! Backups: copies of a node's newest snapshot, and new clusters that start from one.
 
+use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -7,15 +8,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term};
+use raft_core::{
+    Entries, GroupId, HardState, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term, Write, WriteSeq,
+};
 use raft_node_api::StateMachine;
-use raft_storage::{Identity, RecoveredLog, Storage};
+use raft_storage::{Identity, RecoveredLog, Storage, Store};
 
 use super::builder::Builder;
 use crate::base::background::PIECE;
+use crate::base::cancel::CallOff;
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::reserve::Reserve;
-use crate::event_loop::open;
+use crate::event_loop::open::{self, Wanted};
 use crate::peers::member;
 use crate::snapshot::file::{self, FileHeader, FileReader};
 use crate::snapshot::names::sync_dir;
@@ -24,6 +28,8 @@ use crate::workers::data_dir;
 
 /// Attempts to copy the newest snapshot. The node may remove it meanwhile, when there is a newer one.
 const TRIES: u32 = 5;
+/// The entry that stands for a state which comes from elsewhere.
+const FIRST_ENTRY: LogId = LogId { term: Term(1), index: LogIndex(1) };
 
 /// What is in a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +79,16 @@ pub fn open_newest_snapshot(data_dir: &Path) -> Result<Option<File>, SnapshotFil
     let file =
         File::open(&path).and_then(locked).map_err(|source| SnapshotFileError::Io { path: path.clone(), source })?;
     file::check(&path).map(|_| Some(file))
+}
+
+/// The state in a snapshot that was [opened](open_newest_snapshot) in `data_dir`, and its last entry.
+///
+/// # Errors
+/// Its header cannot be read.
+#[doc(hidden)]
+pub fn read_state(snapshot: File, data_dir: &Path) -> Result<(LogId, impl io::Read + use<>), SnapshotFileError> {
+    let state = FileReader::read(snapshot, &open::folder(data_dir, GroupId::FIRST))?;
+    Ok((state.header.meta.last, state))
 }
 
 /// A backup of a state that comes from elsewhere, while it is written to `<to>.part`. That is removed when this is
@@ -128,8 +144,16 @@ impl NewBackup {
     /// # Errors
     /// Those of the disk; or the name has been taken meanwhile.
     pub fn finish(self) -> io::Result<u64> {
+        self.finish_with(|file| file.write_all(&Self::header().encode()))
+    }
+
+    /// Like [`finish`](Self::finish), for a file in another format. `write` writes it from its beginning.
+    ///
+    /// # Errors
+    /// Also those of `write`.
+    pub fn finish_with(self, write: impl FnOnce(&mut File) -> io::Result<()>) -> io::Result<u64> {
         let mut file = File::options().write(true).open(&self.part)?;
-        file.write_all(&Self::header().encode())?;
+        write(&mut file)?;
         file.sync_all()?;
         check_unused(&self.to)?;
         std::fs::rename(&self.part, &self.to)?;
@@ -139,7 +163,7 @@ impl NewBackup {
 
     /// [`Builder::restore`] replaces the id and the membership.
     fn header() -> FileHeader {
-        let (last, membership) = (LogId::new(Term(1), LogIndex(1)), Membership::of_voters([NodeId(1)]));
+        let (last, membership) = (FIRST_ENTRY, Membership::of_voters([NodeId(1)]));
         FileHeader { group: GroupId::FIRST, id: 1, meta: SnapshotMeta { last, membership } }
     }
 }
@@ -299,43 +323,94 @@ impl<M: StateMachine> Builder<M> {
         backup: &Path,
         convert: impl Fn(&mut dyn io::Read, &mut dyn io::Write) -> io::Result<()>,
     ) -> Result<Backup, StartError> {
-        let named = self.start.cluster.clone().zip(self.start.id);
-        let (cluster, node) = named.ok_or(StartError::Missing("identity"))?;
-        let data_dir = self.start.data_dir.clone().ok_or(StartError::Missing("data_dir"))?;
+        self.owner()?;
         // Check the backup before anything is created.
         let mut checked = FileReader::open_backup(backup)?;
         let converted = convert(&mut checked, &mut io::sink());
         checked.check_rest()?;
         converted.map_err(|source| SnapshotFileError::Io { path: backup.to_owned(), source })?;
-        let (header, bytes) = (checked.header, std::fs::metadata(backup).map_or(0, |file| file.len()));
+        let (last, bytes) = (checked.header.meta.last, std::fs::metadata(backup).map_or(0, |file| file.len()));
+        let mut data = FileReader::open_backup(backup)?;
+        self.begin_alone(last, |file| convert(&mut data, file))?;
+        Ok(Backup { last, bytes })
+    }
+
+    /// Like [`restore`](Self::restore), with a `state` that comes from elsewhere. Returns the entry that stands for it.
+    ///
+    /// # Errors
+    /// Also those of `state`.
+    #[doc(hidden)]
+    pub fn restore_state(self, state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> Result<LogId, StartError> {
+        self.begin_alone(FIRST_ENTRY, state).map(|()| FIRST_ENTRY)
+    }
+
+    /// Prepares this node to found a cluster with its [peers](Self::peers), which begins with a `state` that comes from
+    /// elsewhere. All founders must have the same, and nothing here checks that.
+    ///
+    /// # Errors
+    /// As for [`restore_state`](Self::restore_state).
+    #[doc(hidden)]
+    pub fn found_with(mut self, state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> Result<(), StartError> {
+        let (Identity { node, .. }, data_dir) = self.owner()?;
+        let founders = Vec::from_iter(self.start.peers.keys().copied().chain([node]).collect::<BTreeSet<_>>());
+        let mut storage = self.open_unused_log()?;
+        storage.pin_founders(GroupId::FIRST, &founders)?;
+        let meta = SnapshotMeta { last: FIRST_ENTRY, membership: member::founders(&founders, &self.start.peers) };
+        let directory = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())?;
+        if let Some(directory) = &directory {
+            directory.make(meta.clone(), |file| state(file))?;
+        }
+        let hard_state = Some(HardState { current_term: FIRST_ENTRY.term, voted_for: None });
+        let (seq, entries) = (WriteSeq(1), Entries::new());
+        let write = Write { seq, hard_state, log_start: Some(meta), truncate_from: None, entries };
+        storage.write(&[(GroupId::FIRST, write)])?;
+        let log = storage.recover(GroupId::FIRST)?;
+        open::restore(&mut self.machine, &log, directory.as_deref(), Wanted::AllThereIs, &CallOff::default()).map(drop)
+    }
+
+    fn owner(&self) -> Result<(Identity, PathBuf), StartError> {
+        let (cluster, node) = self.start.cluster.clone().zip(self.start.id).ok_or(StartError::Missing("identity"))?;
+        Ok((Identity { cluster, node }, self.start.data_dir.clone().ok_or(StartError::Missing("data_dir"))?))
+    }
+
+    fn open_unused_log(&self) -> Result<Store, StartError> {
+        let (owner, data_dir) = self.owner()?;
         // Not after the log has been opened: that creates one in an unused directory.
         if self.machine.applied() > LogIndex::ZERO || newest(&open::folder(&data_dir, GroupId::FIRST))?.is_some() {
             return Err(StartError::NotEmpty(data_dir));
         }
-        let mut storage = data_dir::open_log(&data_dir, &Identity { cluster, node }, &self.start.storage)?;
+        let mut storage = data_dir::open_log(&data_dir, &owner, &self.start.storage)?;
         let is_new =
             storage.recover(GroupId::FIRST)? == RecoveredLog::default() && storage.founders(GroupId::FIRST)?.is_none();
         if !is_new {
             return Err(StartError::NotEmpty(data_dir));
         }
+        Ok(storage)
+    }
+
+    /// Makes this node the only voter of a cluster whose `state` has the entries up to `last`.
+    fn begin_alone(
+        self,
+        last: LogId,
+        state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+    ) -> Result<(), StartError> {
+        let (Identity { node, .. }, data_dir) = self.owner()?;
+        let mut storage = self.open_unused_log()?;
         // No founders: the node is identified by its data directory, unlike the founders of the former cluster.
         storage.pin_founders(GroupId::FIRST, &[])?;
         let identity = open::identity(&[], storage.incarnation());
         drop(storage);
         // Nodes that join are sent this file, so it must not name members of the former cluster.
         let membership = member::founders(&[node], &self.start.peers).with_identity(node, identity);
-        let meta = SnapshotMeta { last: header.meta.last, membership };
-        let mut data = FileReader::open_backup(backup)?;
         if let Some(directory) = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())? {
-            directory.make(meta, |file| convert(&mut data, file))?;
+            directory.make(SnapshotMeta { last, membership }, |file| state(file))?;
         }
         let survivor = self.survivor()?;
         // A survivor does without a snapshot that is of no use.
-        if survivor.status().applied_index != header.meta.last.index {
+        if survivor.status().applied_index != last.index {
             return Err(StartError::Restore("it takes no snapshots, or the copy of the backup is damaged".into()));
         }
-        survivor.recover()?;
-        Ok(Backup { last: header.meta.last, bytes })
+        Ok(survivor.recover()?)
     }
 }
 

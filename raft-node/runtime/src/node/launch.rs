@@ -154,6 +154,8 @@ impl Start {
             MemberInfo::check_name(&self.name)
                 .map_err(|problem| StartError::Name { name: self.name.clone(), problem })?;
         }
+        // Where certificates name hosts, the address decides who is admitted. So only an operator changes it.
+        let address = if self.tls.as_ref().is_some_and(TlsIdentity::names_hosts) { String::new() } else { address };
         let info = MemberInfo { address, name: self.name.clone() };
         let timings = self.timings.then(|| Arc::new(Timings::new()));
         let (data_dir, applier_threads) = (self.data_dir.clone(), self.applier_threads);

@@ -3,7 +3,6 @@
 //! All groups share one link to each peer. So the transport's peers are the union over the groups.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::SocketAddr;
 
 use bytes::Bytes;
 use raft_core::{Envelope, GroupId, Instant, LogIndex, Membership, MembershipChange, NodeId, Raft as Core, Term};
@@ -299,15 +298,15 @@ impl Roster {
     ///
     /// It may be a member of a group that is about to add this node. It stays a peer until the log knows more. Groups
     /// to which this node belongs, and in which it hears a leader, take their peers from the log only.
-    pub(crate) fn introduce(&mut self, peer: NodeId, address: SocketAddr, transport: &mut impl Transport) {
+    pub(crate) fn introduce(&mut self, peer: NodeId, address: &str, transport: &mut impl Transport) {
         let mut changed = false;
         for view in self.views.values_mut().filter(|view| view.seeks) {
-            view.introduced.insert(peer, address.to_string());
-            view.current.insert(peer, address.to_string());
+            view.introduced.insert(peer, address.to_owned());
+            view.current.insert(peer, address.to_owned());
             view.published.send_replace(view.current.clone());
             let link = self.links.entry(peer).or_insert_with(|| Link { groups: 0, address: String::new() });
             link.groups += usize::from(view.linked.insert(peer));
-            link.address = address.to_string();
+            address.clone_into(&mut link.address);
             changed = true;
         }
         self.tell(changed, &[], transport);
@@ -397,6 +396,7 @@ impl Roster {
 #[cfg(test)]
 mod tests {
     use raft_net::Incarnation;
+    use std::net::SocketAddr;
 
     use super::*;
 
@@ -520,7 +520,7 @@ mod tests {
         roster.enter(group, own, (LogIndex(1), &Membership::default()), published, &mut transport);
         assert!(transport.takes_introductions && transport.ids() == [4]);
         for id in [5, 6, 7] {
-            roster.introduce(NodeId(id), at(id), &mut transport);
+            roster.introduce(NodeId(id), &at(id).to_string(), &mut transport);
         }
         roster.led_by(group, Term(1), Some(NodeId(6)), &mut transport);
         assert_eq!((transport.ids(), &*transport.now[&6]), (vec![4, 5, 6, 7], "10.0.0.6:7"));
@@ -535,7 +535,7 @@ mod tests {
         roster.follow(group, (LogIndex(1), &joined(&[2, 4, 5])), &mut transport);
         assert!(!transport.takes_introductions);
         assert_eq!((transport.ids(), &*transport.now[&5]), (vec![2, 4, 5, 6], "host-5:7000"), "6 leads, 7 is nobody");
-        roster.introduce(NodeId(7), at(7), &mut transport);
+        roster.introduce(NodeId(7), &at(7).to_string(), &mut transport);
         roster.follow(group, (LogIndex(1), &joined(&[4, 5, 6])), &mut transport);
         assert_eq!((transport.ids(), &*transport.now[&6]), (vec![2, 4, 5, 6], "host-6:7000"));
         roster.follow(group, (LogIndex(1), &joined(&[4, 5])), &mut transport);
@@ -564,7 +564,7 @@ mod tests {
         roster.led_by(group, Term(3), None, &mut transport);
         assert!(transport.takes_introductions);
         for id in [4, 5] {
-            roster.introduce(NodeId(id), SocketAddr::from(([10, 0, 0, 1], 7)), &mut transport);
+            roster.introduce(NodeId(id), "10.0.0.1:7", &mut transport);
         }
         assert_eq!(transport.ids(), [1, 2, 4, 5]);
         roster.led_by(group, Term(3), Some(NodeId(4)), &mut transport);

@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 pub use command::{Change, Command, PasswordHash, Permission};
 pub use needs::{Access, Need, needs_of_command, needs_of_query};
 pub(crate) use state::Rights;
+#[cfg(feature = "etcd")]
+pub(crate) use state::Role;
 pub use state::{Auth, ROOT, User};
 pub use tokens::Tokens;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Command, is_marked};
-use crate::kv::history::{self, KeyRange, Op, Put, Txn};
+use crate::kv::history::{self, KeyRange, MemberEdit, Op, Put, Txn};
 use crate::kv::{Command as NativeCommand, Query as NativeQuery};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,9 @@ fn add_history(needs: &mut Vec<Need>, command: &history::Command) {
             needs.extend(leases.iter().map(|lease| Need::Lease(Access::Write, *lease)));
         }
         Command::Compact { .. } | Command::Bump { .. } | Command::Alarm { .. } => needs.push(Need::Root),
-        Command::Prepare
+        Command::Member { edit: MemberEdit::Add { .. } | MemberEdit::Move { .. }, .. } => needs.push(Need::Root),
+        Command::Member { edit: MemberEdit::Announce { .. } | MemberEdit::Promoted, .. }
+        | Command::Prepare
         | Command::Enable { .. }
         | Command::Expire { .. }
         | Command::Publish { .. }
@@ -129,7 +131,9 @@ pub fn needs_of_query(query: &[u8]) -> Vec<Need> {
             Query::Lease { lease, with_keys: true } => needs.push(Need::Lease(Access::Read, lease)),
             Query::Lease { with_keys: false, .. } => needs.push(Need::User),
             Query::Leases => needs.push(Need::AllLeases),
-            Query::Cost { .. } | Query::Sweep { .. } | Query::ChangeSlice { .. } => needs.push(Need::Own),
+            Query::Cost { .. } | Query::Sweep { .. } | Query::ChangeSlice { .. } | Query::Members => {
+                needs.push(Need::Own);
+            }
         }
     } else if let Ok(query) = NativeQuery::decode(query) {
         needs.push(match query {

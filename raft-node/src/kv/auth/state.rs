@@ -27,7 +27,7 @@ pub struct User {
 }
 
 /// Each permission by the start and the end of its range.
-type Role = BTreeMap<(Bytes, Bytes), Permission>;
+pub(crate) type Role = BTreeMap<(Bytes, Bytes), Permission>;
 
 /// What is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +64,24 @@ impl Auth {
         };
         let keys = |role| [keys_without(role, Permission::Write), keys_without(role, Permission::Read)];
         Auth { keys: record.roles.iter().map(|(name, role)| (name.clone(), keys(role))).collect(), record }
+    }
+
+    /// The users and roles of an etcd, whose count of changes is at this [`revision`](Self::revision).
+    #[cfg(feature = "etcd")]
+    pub(crate) fn imported(
+        revision: u64,
+        is_enabled: bool,
+        users: BTreeMap<String, User>,
+        roles: BTreeMap<String, Role>,
+    ) -> Result<Auth, AuthFailure> {
+        let is_used = is_enabled || !users.is_empty() || !roles.is_empty();
+        let changes = revision.saturating_sub(1).clamp(is_used.into(), 1 << 60);
+        let record = Record { changes, enabled_at: is_enabled.then_some(0), users, roles };
+        require(
+            postcard::experimental::serialized_size(&record).is_ok_and(|size| size <= MAX_BYTES),
+            AuthFailure::TooLarge,
+        )?;
+        Ok(Auth::of(record))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Auth> {

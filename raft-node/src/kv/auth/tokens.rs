@@ -18,6 +18,7 @@ struct Token {
     /// Of its entry.
     index: u64,
     /// In seconds since 1970.
+    issued: u64,
     last_used: AtomicU64,
 }
 
@@ -39,7 +40,12 @@ impl Tokens {
 
     /// It counts as last used at the `time` of its login, so a replay of the log revives no old token.
     pub(crate) fn add(&self, digest: [u8; 32], user: String, generation: u64, index: u64, time: u64) {
-        self.0.insert(digest, Arc::new(Token { user, generation, index, last_used: time.into() }));
+        self.0.insert(digest, Arc::new(Token { user, generation, index, issued: time, last_used: time.into() }));
+    }
+
+    /// Whether the login of this token was more than `lifetime` ago.
+    pub fn is_older(&self, digest: &[u8; 32], lifetime: Duration, now: u64) -> bool {
+        self.0.peek(digest).is_none_or(|token| now.saturating_sub(token.issued) > lifetime.as_secs())
     }
 
     /// Whose token this is, unless it has ended, or was not used at this node for its time to live.

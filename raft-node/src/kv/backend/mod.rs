@@ -40,7 +40,7 @@ pub(super) use gaps::KnownGaps;
 pub(super) use lookup::Reach;
 pub(super) use record::{Record, Value};
 pub(super) use staging::{Content, Staging, Validators};
-pub(super) use tag::{CLUSTER_ID_KEY, STATE_KEY, Tag};
+pub(super) use tag::{CLUSTER_ID_KEY, MEMBERS_KEY, STATE_KEY, Tag};
 pub(super) use walk::{Bounds, Visited, deleted_keys_passed};
 
 /// The buffers and the database as one.

@@ -21,6 +21,8 @@ pub(crate) enum Tag {
 pub(crate) const STATE_KEY: &[u8] = b"s";
 /// The key of the cluster id under [`Tag::Meta`]. A snapshot that has it needs a directory that allows separate values.
 pub(crate) const CLUSTER_ID_KEY: &[u8] = b"c";
+/// The key of the records of members under [`Tag::Meta`].
+pub(crate) const MEMBERS_KEY: &[u8] = b"u";
 
 impl Tag {
     /// In order. The sessions lie before the last.

@@ -11,9 +11,9 @@ use tokio::sync::watch;
 
 use super::error::KvError;
 use super::feed::Feed;
-use crate::Damage;
 use crate::kv::auth::{Auth, Tokens};
 use crate::kv::history::{Leases, Progress};
+use crate::{Damage, Durations};
 
 /// Watches a [`KvStore`](crate::kv::KvStore) from another thread. Made by [`KvStore::monitor`](crate::kv::KvStore::monitor).
 #[derive(Clone, Debug)]
@@ -40,6 +40,7 @@ struct Shared {
     feed: AssertUnwindSafe<Mutex<Feed>>,
     auth: AssertUnwindSafe<watch::Sender<Arc<Auth>>>,
     tokens: AssertUnwindSafe<Tokens>,
+    batches: Arc<Durations>,
 }
 
 /// A checksum of a store's replicated content.
@@ -139,6 +140,11 @@ impl KvMonitor {
     #[doc(hidden)]
     pub fn tokens(&self) -> &Tokens {
         &self.0.tokens
+    }
+
+    /// How long it has taken to apply each batch of entries.
+    pub(crate) fn batches(&self) -> &Arc<Durations> {
+        &self.0.batches
     }
 
     /// The checksum that was requested last since the store was opened, unless it could not be computed.

@@ -31,6 +31,7 @@
 //! space | 'm' | 'c'                         cluster id, or 0 for the one that follows from the name. Marks the format.
 //! space | 'm' | 'a'                         all users and roles, once there has been one (`auth::Auth`)
 //! space | 'm' | 'o' | session               the name of the user who has opened it
+//! space | 'm' | 'u'                         names and URLs of members, once there is one (`history::Members`)
 //! space | 'v' | revision | number u32       the record that this change has put, with its value inside
 //! ```
 //!

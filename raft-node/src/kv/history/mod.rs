@@ -12,6 +12,7 @@ mod changes;
 mod cost;
 mod key_set;
 mod leases;
+mod members;
 mod range;
 mod txn;
 
@@ -26,6 +27,7 @@ pub use changes::{Change, ChangeId, ChangeSlice, Changes};
 pub use cost::{BRIEF_WORK, Cost, KEY_WORK, MAX_LEASE_BYTES, MAX_WORK, SEARCH_WORK, change_bytes};
 pub(crate) use key_set::{End, KeySet};
 pub(crate) use leases::{Expired, Leases};
+pub use members::{Member, MemberEdit, Members};
 pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
 pub use txn::{Compare, MAX_DEPTH, MAX_OPERATIONS, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};
 
@@ -78,6 +80,8 @@ pub enum Command {
     Upgrade { cluster_id: u64 },
     /// Gives a cluster with format 4 another id.
     SetClusterId { cluster_id: u64 },
+    /// Changes the record of a member. Before format 4 it is [malformed](Failure::Malformed), as for older versions.
+    Member { node: u64, edit: MemberEdit },
 }
 
 /// A question to the store. Each variant names the type of its answer.
@@ -109,6 +113,8 @@ pub enum Query {
     Upgrade,
     /// The first [`ChangeSlice`] of the keys in any of these ranges, from a change on.
     ChangeSlice { ranges: Vec<KeyRange>, from: ChangeId, with_previous: bool },
+    /// [`Members`]. It is also answered while history is off.
+    Members,
 }
 
 /// What a command or a query gets.

@@ -20,6 +20,12 @@ pub(crate) fn encode_lease(id: i64, ttl: i64, renewed: u64) -> (Vec<u8>, Vec<u8>
     ([&[LEASE_KEY][..], &id.to_be_bytes()].concat(), [ttl.to_be_bytes(), renewed.to_be_bytes()].concat())
 }
 
+/// The id and the time to live, if this key under [`Tag::Meta`] is a lease's.
+pub(crate) fn decode_lease(key: &[u8], value: &[u8]) -> Option<(i64, i64)> {
+    let id = key.strip_prefix(&[LEASE_KEY])?.try_into().ok()?;
+    Some((i64::from_be_bytes(id), i64::from_be_bytes(*value.first_chunk()?)))
+}
+
 /// Returns `false` if the bytes are no lease.
 pub(super) fn load_lease(leases: &mut Leases, id: &[u8], value: &[u8]) -> bool {
     let (Ok(id), ([ttl, renewed], [])) = (id.try_into(), value.as_chunks()) else { return false };

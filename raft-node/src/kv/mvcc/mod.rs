@@ -23,17 +23,18 @@ use serde::Serialize;
 
 use crate::Replies;
 use crate::kv::backend::snapshot::Filter;
-use crate::kv::backend::{Backend, CLUSTER_ID_KEY, Reach, Record, STATE_KEY, Tag, Value};
+use crate::kv::backend::{Backend, CLUSTER_ID_KEY, MEMBERS_KEY, Reach, Record, STATE_KEY, Tag, Value};
 use crate::kv::base::error::KvError;
 use crate::kv::base::feed::{Batch, Detail};
 use crate::kv::base::identity::{HISTORY, SEPARATE_VALUES};
 use crate::kv::base::monitor::KvMonitor;
 use crate::kv::history::{self, Command, Failure, MAX_LEASES, MIN_TTL, Op, Phase, Progress, Query, Response, State};
 use crate::kv::history::{BRIEF_WORK, ChangeId, Leases, MAX_OPERATIONS, MAX_TOTAL, MAX_WORK, Put, change_bytes};
+use crate::kv::history::{MemberEdit, Members};
 use crate::kv::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply};
-use layout::{Undo, by_key};
-pub(super) use leases::encode_lease;
+pub(super) use layout::{Undo, by_key};
 use leases::{LEASE_KEY, load_lease, load_lease_sizes};
+pub(super) use leases::{decode_lease, encode_lease};
 use sweep::Sweeping;
 pub(super) use sweep::compacted_filter;
 use work::Work;
@@ -46,6 +47,7 @@ pub(super) struct Mvcc {
     upgrade: Phase,
     /// 0: it follows from the cluster's name.
     cluster_id: u64,
+    members: Members,
     /// Holds the leases, which the program reads too, and is told the progress.
     monitor: KvMonitor,
     /// Changes in the revision that is being made.
@@ -82,6 +84,7 @@ struct Meta {
     leases: Leases,
     /// There with format 4.
     cluster_id: Option<u64>,
+    members: Members,
 }
 
 impl Meta {
@@ -93,6 +96,9 @@ impl Meta {
         if key == CLUSTER_ID_KEY {
             self.cluster_id = value.try_into().ok().map(u64::from_be_bytes);
             return self.cluster_id.is_some();
+        }
+        if key == MEMBERS_KEY {
+            return history::decode(value).map(|members| self.members = members).is_ok();
         }
         let loaded = history::decode::<State>(value).ok().filter(|_| key == STATE_KEY);
         // Far from an overflow, and from the flags of a record.
@@ -141,6 +147,7 @@ impl Mvcc {
             state: State::default(),
             upgrade: Phase::Off,
             cluster_id: 0,
+            members: Members::new(),
             monitor,
             changes: 0,
             whole_from: 0,
@@ -169,7 +176,7 @@ impl Mvcc {
             }
             Ok(ControlFlow::Continue(()))
         })?;
-        let Meta { mut state, mut leases, cluster_id } = meta;
+        let Meta { mut state, mut leases, cluster_id, members } = meta;
         load_lease_sizes(backend, &mut leases)?;
         std::mem::swap(&mut *self.monitor.leases(), &mut leases);
         let format = backend.format()?;
@@ -183,6 +190,7 @@ impl Mvcc {
                 None => Phase::Off,
             },
             cluster_id: cluster_id.unwrap_or(0),
+            members,
             whole_from: state.compacted,
             written: self.written,
             saved_revision: state.revision,
@@ -334,6 +342,7 @@ impl Mvcc {
                 self.set_cluster_id(backend, at, cluster_id);
                 reply!(Ok(()));
             }
+            Ok(Command::Member { node, edit }) => reply!(self.edit_member(backend, node, edit)),
             Ok(_) if !self.is_on() => reply!(Err::<(), _>(Failure::Off.into())),
             Ok(Command::Put(put)) => reply!(self.lone_put(backend, put, is_wanted)),
             Ok(Command::Txn(txn)) => reply!(self.txn(backend, &txn, is_wanted, Work::unlimited())),
@@ -378,6 +387,7 @@ impl Mvcc {
             Err(failure) => answer!(Err::<(), _>(failure.into())),
             Ok(Query::State) => answer!(Ok(&self.state)),
             Ok(Query::Upgrade) => answer!(Ok(self.upgrade)),
+            Ok(Query::Members) => answer!(Ok(&self.members)),
             Ok(_) if !self.is_on() => answer!(Err::<(), _>(Failure::Off.into())),
             Ok(Query::Slice { range, .. }) if range.keys.is_one() && range.revision <= 0 => {
                 let Some(slice) = self.present_key(backend, &range, reach)? else { return Ok(Queried::OutOfReach) };
@@ -463,6 +473,15 @@ impl Mvcc {
             backend.set_tagged(Tag::Meta, CLUSTER_ID_KEY, Some(cluster_id.to_be_bytes().into()));
             self.publish_without_history(at);
         }
+    }
+
+    fn edit_member(&mut self, backend: &mut Backend, node: u64, edit: MemberEdit) -> Result<(), Stop> {
+        if !self.is_upgraded() {
+            return Err(Failure::Malformed.into());
+        }
+        edit.apply(node, &mut self.members);
+        backend.set_tagged(Tag::Meta, MEMBERS_KEY, Some(history::encode(&self.members).into()));
+        Ok(())
     }
 
     /// With history, the end of the batch publishes the progress.

@@ -3,12 +3,12 @@
 use std::io::{self, Read, Write};
 
 use crate::kv::backend::snapshot::{add_end, add_item, read_end, read_item};
-use crate::kv::backend::{CLUSTER_ID_KEY, STATE_KEY, Tag};
+use crate::kv::backend::{CLUSTER_ID_KEY, MEMBERS_KEY, STATE_KEY, Tag};
 use crate::kv::history::{self, Phase, State};
 use crate::kv::mvcc::compacted_filter;
 
 /// The first revision that [`history::Command::Bump`] refuses to reach.
-const TOO_HIGH: i64 = 1 << 61;
+pub(super) const TOO_HIGH: i64 = 1 << 61;
 
 /// Copies the snapshot of a store, with the effect of [`history::Command::SetClusterId`]. With `bump` it also has that
 /// of [`history::Command::Bump`]: it skips so many revisions, two at least, and gives up all before.
@@ -30,6 +30,7 @@ pub fn convert_snapshot(
         read += 1;
         match (Tag::of(byte), &key[..], bump) {
             (Some(Tag::Meta), CLUSTER_ID_KEY, _) => value = cluster_id.to_be_bytes().into(),
+            (Some(Tag::Meta), MEMBERS_KEY, _) => continue,
             (Some(Tag::Meta), STATE_KEY, Some(by)) => {
                 let state =
                     history::decode(&value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;

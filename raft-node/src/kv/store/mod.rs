@@ -3,6 +3,10 @@
 
 mod checksum;
 pub(super) mod convert;
+#[cfg(feature = "etcd")]
+pub(crate) mod export;
+#[cfg(feature = "etcd")]
+pub(crate) mod foreign;
 pub(super) mod import;
 mod lookup;
 mod scan;
@@ -13,6 +17,7 @@ mod users;
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::BytesMut;
 use raft_core::{Entries, EntryKind, EntryRef, LogId, LogIndex, SnapshotMeta};
@@ -311,6 +316,7 @@ impl StateMachine for KvStore {
         if first != self.applied.index.next() {
             return Err(KvError::Gap { first, applied: self.applied.index });
         }
+        let began = Instant::now();
         self.backend.wait_for_turn(entries.byte_len());
         let mut before = self.backend.fill();
         self.torn = true;
@@ -343,6 +349,7 @@ impl StateMachine for KvStore {
         if self.backend.wants_flush() {
             self.begin_flush();
         }
+        self.backend.monitor().batches().add(began.elapsed());
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use crate::kv::base::error::KvError;
 use crate::kv::history::{self, AuthFailure, End, Failure, KeyRange};
 
 /// The key of all users and roles under [`Tag::Meta`].
-const AUTH_KEY: &[u8] = b"a";
+pub(super) const AUTH_KEY: &[u8] = b"a";
 /// The first byte of the key there that has the name of a session's user. The session's id follows.
 const OWNER_KEY: u8 = b'o';
 /// Most searches among the keys of leases for one request.

@@ -1,0 +1,113 @@
+//! Which certificates are refused although their authority has signed them: by a revocation list, or by their names.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
+use x509_parser::der_parser::asn1_rs::Tag;
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+
+use crate::tls::identity::{TlsError, read};
+
+const WHAT: &str = "revocation list";
+
+/// The default refuses nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Restrictions {
+    /// A file with revocation lists, in PEM or DER.
+    pub revocation_list: Option<PathBuf>,
+    /// Unless it is empty, a certificate must have one of these common names.
+    pub common_names: Vec<String>,
+    /// Unless it is empty, a certificate must name one of these hosts.
+    pub hosts: Vec<String>,
+}
+
+/// Why the [`Restrictions`] refuse the other end, which is "it".
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Excluded {
+    /// Its own, or an intermediate one.
+    #[error("its certificate is revoked")]
+    Revoked,
+    /// See [`Restrictions::common_names`].
+    #[error("its certificate has none of the allowed common names")]
+    CommonName,
+    /// See [`Restrictions::hosts`].
+    #[error("its certificate names none of the allowed hosts")]
+    Host,
+}
+
+/// [`Restrictions`] whose file has been read.
+#[derive(Debug, Default)]
+pub(crate) struct Filter {
+    restrictions: Restrictions,
+    /// Serial numbers.
+    revoked: BTreeSet<Vec<u8>>,
+}
+
+impl Filter {
+    /// A list can only refuse, and comes from the operator. So its version, dates, issuer and signature do not count,
+    /// and no fault in these lets a revoked certificate pass.
+    pub(crate) fn load(restrictions: &Restrictions) -> Result<Self, TlsError> {
+        let mut revoked = BTreeSet::new();
+        if let Some(path) = &restrictions.revocation_list {
+            let file = read(path)?;
+            for der in file.revocation_lists(WHAT)? {
+                let damaged = |_| file.unusable(WHAT, "it holds a damaged list: has a line been lost or changed?");
+                let (_, list) = CertificateRevocationList::from_der(&der).map_err(damaged)?;
+                revoked.extend(list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be()));
+            }
+        }
+        Ok(Filter { restrictions: restrictions.clone(), revoked })
+    }
+
+    pub(crate) fn revokes(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let is_listed = |it: X509Certificate<'_>| self.revoked.contains(&it.serial.to_bytes_be());
+        !self.revoked.is_empty() && chain.iter().filter_map(parse).any(is_listed)
+    }
+
+    /// `chain` is what the other end has shown, its own certificate first.
+    pub(crate) fn check(&self, chain: &[CertificateDer<'_>]) -> Result<(), Excluded> {
+        let Restrictions { common_names, hosts, .. } = &self.restrictions;
+        let own = chain.first();
+        if self.revokes(chain) {
+            return Err(Excluded::Revoked);
+        }
+        if !common_names.is_empty() && !own.and_then(common_name).is_some_and(|name| common_names.contains(&name)) {
+            return Err(Excluded::CommonName);
+        }
+        if !hosts.is_empty() && !hosts.iter().any(|host| own.is_some_and(|own| names(own, host))) {
+            return Err(Excluded::Host);
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn parse<'a>(der: &'a CertificateDer<'_>) -> Option<X509Certificate<'a>> {
+    X509Certificate::from_der(der).ok().map(|(_, certificate)| certificate)
+}
+
+/// Whether a certificate has this host name or IP address among its subject alternative names.
+pub(super) fn names(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    let (Ok(certificate), Ok(host)) = (ParsedCertificate::try_from(certificate), ServerName::try_from(host)) else {
+        return false;
+    };
+    rustls::client::verify_server_name(&certificate, &host).is_ok()
+}
+
+pub(super) fn common_name(der: &CertificateDer<'_>) -> Option<String> {
+    let certificate = parse(der)?;
+    let value = certificate.subject().iter_common_name().next()?.attr_value();
+    // Older tools use these two encodings for a name with a character such as `_`.
+    let name = match value.tag() {
+        Tag::T61String => value.data.iter().copied().map(char::from).collect(),
+        Tag::BmpString => {
+            let units: Vec<_> = value.data.as_chunks().0.iter().copied().map(u16::from_be_bytes).collect();
+            String::from_utf16(&units).ok()?
+        }
+        _ => String::from_utf8(value.data.to_vec()).ok()?,
+    };
+    Some(name).filter(|name| !name.is_empty())
+}

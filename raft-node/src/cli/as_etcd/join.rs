@@ -1,0 +1,82 @@
+//! The first start of a node that joins: it asks the members for the cluster's name, and for the id that it was given.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use raft_net::{ClientEndpoint, Limits, harmless};
+use raft_node::config::NodeConfig;
+use raft_node::config::drop_in::DropIn;
+use raft_node::config::flags::is_same_address;
+use raft_node::etcd::url::{address_of, member_id};
+use tokio::time::{Instant, sleep};
+
+use super::identity::Identity;
+use crate::daemon::status_as_member;
+
+const PAUSE: Duration = Duration::from_millis(200);
+/// How long members may answer that this node is none. They may be behind, or it is added just now.
+const ADDED_WITHIN: Duration = Duration::from_secs(10);
+const WARN_EVERY: Duration = Duration::from_secs(30);
+
+/// Why one member has not said who this node is.
+enum Obstacle {
+    NotAdded,
+    NoAnswer(String),
+}
+
+/// Waits for as long as no member answers.
+pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: &[String]) -> Result<Identity> {
+    if members.is_empty() {
+        bail!("--initial-cluster-state is existing, but --initial-cluster names no other member to join");
+    }
+    let tls =
+        drop_in.peer_trust.identity(drop_in.holder(&config.cluster, member_id(&drop_in.address), config.listen))?;
+    let endpoint = ClientEndpoint::forwarding(&tls, Limits::default())?;
+    let (mut not_added_since, mut warned) = (None, None::<Instant>);
+    loop {
+        let mut asked: FuturesUnordered<_> =
+            members.iter().map(async |address| (address, ask(&endpoint, config, drop_in, address).await)).collect();
+        let mut reasons = Vec::new();
+        while let Some((address, answer)) = asked.next().await {
+            match answer {
+                Ok(identity) => return Ok(identity),
+                Err(Obstacle::NotAdded) => _ = not_added_since.get_or_insert_with(Instant::now),
+                Err(Obstacle::NoAnswer(why)) => reasons.push(format!("{address}: {}", harmless(&why))),
+            }
+        }
+        if not_added_since.is_some_and(|since| since.elapsed() >= ADDED_WITHIN) {
+            let (name, urls) = (&drop_in.name, drop_in.peer_urls.join(","));
+            bail!(
+                "the cluster has no member at {}: run `etcdctl member add {name} --peer-urls {urls}`",
+                drop_in.address
+            );
+        }
+        if !reasons.is_empty() && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            warned = Some(Instant::now());
+            tracing::warn!(why = reasons.join("; "), "cannot join yet; members speak QUIC, over UDP");
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn ask(
+    endpoint: &ClientEndpoint,
+    config: &NodeConfig,
+    drop_in: &DropIn,
+    address: &str,
+) -> Result<Identity, Obstacle> {
+    let mut member = endpoint.ask_statement(address).await.map_err(Obstacle::NoAnswer)?;
+    address.clone_into(&mut member.address);
+    let own_id = member_id(&drop_in.address);
+    let status = status_as_member(drop_in, own_id, config.listen, &member).await.map_err(Obstacle::NoAnswer)?;
+    if status.members.is_empty() {
+        return Err(Obstacle::NoAnswer("it is joining, too".to_owned()));
+    }
+    let own: Vec<_> = drop_in.peer_urls.iter().filter_map(|url| address_of(url).ok()).collect();
+    let peers: BTreeMap<_, _> = status.members.into_iter().map(|(id, it)| (id, it.address)).collect();
+    let found = peers.iter().find(|(_, address)| own.iter().any(|own| is_same_address(own, address)));
+    let id = *found.ok_or(Obstacle::NotAdded)?.0;
+    Ok(Identity { cluster: member.cluster, id, peers, has_begun_alone: false })
+}

@@ -1,0 +1,102 @@
+//! `raft-node etcd`, and the program under the name `etcd`: finds out which member of which cluster the node is, and
+//! serves.
+
+// Each module imports only those above it.
+mod identity;
+
+mod convert;
+mod join;
+
+mod start;
+
+use std::ffi::OsString;
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result};
+use raft_node::config::flags::visible;
+
+use super::etcd_flags::{self, CommandLine, Translated, Usage};
+use super::settings::Settings;
+use super::{Done, VERSION, output, report, serve};
+
+/// The words that are etcd's flags, if the program is called as etcd.
+pub(super) fn flags(line: &[OsString]) -> Option<&[OsString]> {
+    match line {
+        [program, flags @ ..] if Path::new(program).file_name().is_some_and(|name| name == "etcd") => Some(flags),
+        [_, command, flags @ ..] if command == "etcd" => Some(flags),
+        _ => None,
+    }
+}
+
+pub(super) fn main(flags: &[OsString]) -> ExitCode {
+    match run(flags) {
+        Err(error) if error.is::<Usage>() => {
+            output::hint(&format!("{error}\nThis is raft-node, in place of etcd. `--help` lists the flags."));
+            ExitCode::from(2)
+        }
+        outcome => report(outcome, false, None),
+    }
+}
+
+fn run(flags: &[OsString]) -> Result<Done> {
+    let environment: Vec<_> = std::env::vars_os().collect();
+    let mut given = match CommandLine::parse(flags, &environment)? {
+        CommandLine::Help => return output::text(&etcd_flags::help()).map(|()| Done::Ok),
+        CommandLine::Version => return output::text(&etcd_flags::version(&VERSION)).map(|()| Done::Ok),
+        CommandLine::Start(given) => given,
+    };
+    let file = given.path("config-file")?;
+    let settings = Settings::read(file.as_deref())?;
+    let mut replaced = Vec::new();
+    if let Some(file) = &file {
+        replaced = given.origins_but("config-file");
+        given = etcd_flags::read_yaml(settings.text()).with_context(|| file.display().to_string())?;
+    }
+    let Translated { config, log_outputs, ignored, warnings } = etcd_flags::translate(&given, &environment)?;
+    serve::filter(&config.log.level).context("RAFT_NODE_LOG_LEVEL")?;
+    let log = Outputs::open(&log_outputs)?;
+    serve::launch(config, &settings, false, Some(Box::new(log)), async |config| {
+        tracing::info!(version = VERSION.as_str(), "this is raft-node, started in place of etcd");
+        if !replaced.is_empty() {
+            tracing::warn!(settings = replaced.join(", "), "as in etcd, the file replaces all flags and variables");
+        }
+        if !ignored.is_empty() {
+            tracing::info!(settings = ignored.join(", "), "these settings of etcd do not apply, and are ignored");
+        }
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        start::prepare(config).await
+    })
+}
+
+/// Where the log goes.
+struct Outputs(Vec<Box<dyn Write + Send>>);
+
+impl Outputs {
+    fn open(names: &[String]) -> Result<Self> {
+        let open = |name: &String| -> Result<Box<dyn Write + Send>> {
+            Ok(match &**name {
+                "stderr" => Box::new(io::stderr()),
+                "stdout" => Box::new(io::stdout()),
+                path => {
+                    let file = File::options().append(true).create(true).open(path);
+                    Box::new(file.with_context(|| format!("cannot write the log to {}", visible(path)))?)
+                }
+            })
+        };
+        names.iter().map(open).collect::<Result<_>>().map(Outputs)
+    }
+}
+
+/// One output that fails does not keep a line from the others.
+impl Write for Outputs {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.iter_mut().map(|output| output.write_all(line)).fold(Ok(()), Result::and).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.iter_mut().map(Write::flush).fold(Ok(()), Result::and)
+    }
+}

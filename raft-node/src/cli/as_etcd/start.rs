@@ -1,0 +1,103 @@
+//! What a start does with its data directory, before the node runs.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::thread;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use raft_node::config::NodeConfig;
+use raft_node::config::drop_in::DropIn;
+use raft_node::etcd_files::FOLDER;
+use raft_node_runtime::layout;
+use tokio::sync::oneshot;
+
+use super::identity::Identity;
+use super::{convert, join};
+use crate::cli::etcd_flags::DEFAULT_ADDRESS;
+use crate::cli::{recover, serve};
+use crate::daemon::{self, founding};
+
+/// Returns the settings with the node's id, cluster and peers.
+pub(super) async fn prepare(mut config: NodeConfig) -> Result<NodeConfig> {
+    let dir = config.data_dir.clone();
+    let mut drop_in = config.drop_in.clone().context("these are not the settings of etcd")?;
+    // A wrong certificate must not leave a cluster founded, or etcd's data converted.
+    daemon::check_certificates(&config)?;
+    if !dir.is_dir() {
+        raft_node::prepare_data_dir(&dir)?;
+    }
+    let _lock = lock(&dir)?;
+    convert::settle(&dir)?;
+    if dir.join(FOLDER).is_dir() {
+        let (config, drop_in) = (config.clone(), drop_in.clone());
+        in_thread(move || convert::convert(config, &drop_in)).await?;
+    }
+    let has_data = [layout::LOG, layout::KV].iter().any(|name| dir.join(name).exists());
+    // Until a founder has any data, its flags may be corrected.
+    let stored = Identity::read(&dir)?.filter(|_| has_data || !dir.join(layout::NEW_CLUSTER).exists());
+    let identity = match stored {
+        Some(identity) => identity,
+        None if has_data => {
+            bail!("{} has data, but lacks the file `identity`: is it a directory of `raft-node serve`?", dir.display())
+        }
+        None => begin(&config, &drop_in).await?,
+    };
+    identity.apply(&mut config);
+    config.join = !dir.join(layout::NEW_CLUSTER).exists();
+    drop_in.has_begun_alone = identity.has_begun_alone;
+    // etcd needs `--initial-advertise-peer-urls` only at the first start.
+    if let Some(own) = identity.peers.get(&identity.id).filter(|_| drop_in.address == DEFAULT_ADDRESS) {
+        drop_in.address.clone_from(own);
+    }
+    let is_forced = drop_in.forces_new_cluster && founding::has_log(&config) && !serve::is_restart();
+    config.drop_in = Some(drop_in);
+    if is_forced {
+        let config = config.clone();
+        if in_thread(move || recover::force(&config)).await? {
+            tracing::warn!("this is the only member now: take --force-new-cluster away before others are added");
+        }
+    }
+    Ok(config)
+}
+
+/// Keeps two starts from preparing one directory at once.
+fn lock(dir: &Path) -> Result<File> {
+    let file = File::open(dir).with_context(|| format!("cannot open {}", dir.display()))?;
+    let is_taken = matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock));
+    ensure!(!is_taken, "{} is in use by another process", dir.display());
+    Ok(file)
+}
+
+/// So that signals are answered meanwhile.
+async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
+    let (done, result) = oneshot::channel();
+    thread::Builder::new().name("prepare".into()).spawn(move || drop(done.send(work())))?;
+    result.await.context("the thread that prepares the data directory is gone")?
+}
+
+/// The first start.
+async fn begin(config: &NodeConfig, drop_in: &DropIn) -> Result<Identity> {
+    let dir = &config.data_dir;
+    ensure!(
+        !dir.join(layout::KEPT_FOR_ETCD).exists(),
+        "{} has etcd's former files in `{}`, and no other data. To begin with those, delete the file `member` and give \
+         the folder that name. To begin empty, move it out of the directory",
+        dir.display(),
+        layout::KEPT_FOR_ETCD
+    );
+    let others = drop_in.initial_peers.as_ref().map_err(|why| anyhow!("{why}"))?;
+    if !others.is_empty() {
+        drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;
+    }
+    let identity = if drop_in.joins && !drop_in.forces_new_cluster {
+        let identity = join::ask_members(config, drop_in, others).await?;
+        founding::unmark(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
+        identity
+    } else {
+        founding::mark(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
+        let identity = Identity::of_founder(&drop_in.address, others, &format!("token {}", drop_in.token));
+        Identity { has_begun_alone: others.is_empty(), ..identity }
+    };
+    identity.write(dir)?;
+    Ok(identity)
+}

@@ -1,0 +1,20 @@
+//! etcd's flags, variables and YAML. This folder only translates them into a [`NodeConfig`](raft_node::config::NodeConfig).
+
+// Each module imports only those above it.
+mod table;
+
+mod given;
+mod yaml;
+
+mod help;
+mod tls;
+
+mod translate;
+
+#[cfg(test)]
+mod tests;
+
+pub(super) use given::{CommandLine, Usage};
+pub(super) use help::{help, version};
+pub(super) use translate::{DEFAULT_ADDRESS, Translated, translate};
+pub(super) use yaml::read as read_yaml;

@@ -1,0 +1,131 @@
+//! The settings for TLS, towards clients and among peers.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use raft_net::hosts::{HostFiles, Restrictions};
+use raft_net::tcp::ServerSettings;
+use raft_node::config::drop_in::{PEER_SECRET, PeerTrust, Secret};
+use raft_node::config::flags::{is_stream, read_text};
+
+use super::given::Given;
+
+/// Fewest characters of the peers' secret.
+const SECRET_LENGTH: usize = 32;
+
+/// The cipher suites that TLS 1.2 has here, by Go's names, which may lack the ending.
+const SUITES: [(&str, u16); 6] = [
+    ("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", 0xc02b),
+    ("TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", 0xc02c),
+    ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", 0xc02f),
+    ("TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", 0xc030),
+    ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", 0xcca8),
+    ("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256", 0xcca9),
+];
+
+/// The flags that restrict one side's certificates: the revocation list, the common names and the hosts.
+const OF_CLIENTS: [&str; 3] = ["client-crl-file", "client-cert-allowed-cn", "client-cert-allowed-hostname"];
+const OF_PEERS: [&str; 3] = ["peer-crl-file", "peer-cert-allowed-cn", "peer-cert-allowed-hostname"];
+
+fn file(given: &Given, name: &str) -> Result<Option<PathBuf>> {
+    let path = given.path(name)?;
+    if path.as_deref().is_some_and(is_stream) {
+        return Err(given.invalid(name, "must be a regular file: it is read again to notice a renewal"));
+    }
+    Ok(path)
+}
+
+fn restrictions(given: &Given, [revoked, common_names, hosts]: [&str; 3]) -> Result<Restrictions> {
+    let list = |name| given.list(name).into_iter().map(str::to_owned).collect();
+    let mut restrictions = Restrictions::default();
+    restrictions.revocation_list = file(given, revoked)?;
+    restrictions.common_names = list(common_names);
+    restrictions.hosts = list(hosts);
+    Ok(restrictions)
+}
+
+/// The first of these settings that says something.
+fn first_set(given: &Given, names: &[&str]) -> Option<String> {
+    names.iter().find(|name| given.has(name) && given.text(name) != "false").map(|name| given.origin(name))
+}
+
+/// `None` unless a client or metrics URL `is_used` with https.
+pub(super) fn for_clients(given: &Given, is_used: bool, warnings: &mut Vec<String>) -> Result<Option<ServerSettings>> {
+    let demands = first_set(given, &[&["client-cert-auth"][..], &OF_CLIENTS].concat());
+    if !is_used {
+        if let Some(setting) = demands.or_else(|| first_set(given, &["trusted-ca-file", "cert-file"])) {
+            warnings.push(format!("all client URLs ask for plain TCP with http://, so {setting} has no effect"));
+        }
+        return Ok(None);
+    }
+    let (Some(cert), Some(key)) = (file(given, "cert-file")?, file(given, "key-file")?) else {
+        bail!("a client or metrics URL has https://, which needs --cert-file and --key-file");
+    };
+    let ca = file(given, "trusted-ca-file")?;
+    if let (Some(setting), None) = (demands, &ca) {
+        bail!("{setting} needs --trusted-ca-file, the authority of the clients' certificates");
+    }
+    let mut settings = ServerSettings::new(ca, cert, key);
+    settings.restrictions = restrictions(given, OF_CLIENTS)?;
+    settings.tls12_suites = tls12_suites(given, warnings)?;
+    Ok(Some(settings))
+}
+
+fn tls12_suites(given: &Given, warnings: &mut Vec<String>) -> Result<Option<Vec<u16>>> {
+    match given.text("tls-min-version") {
+        "TLS1.2" => {}
+        "TLS1.3" => return Ok(Some(Vec::new())),
+        _ => return Err(given.invalid("tls-min-version", "must be TLS1.2 or TLS1.3")),
+    }
+    let names = given.list("cipher-suites");
+    if names.iter().any(|name| !name.starts_with("TLS_")) {
+        return Err(given.invalid("cipher-suites", format!("must have names like {}", SUITES[0].0)));
+    }
+    let is_listed = |suite: &str| names.iter().any(|name| suite == *name || suite == format!("{name}_SHA256"));
+    let suites: Vec<_> = SUITES.into_iter().filter(|(suite, _)| is_listed(suite)).map(|(_, number)| number).collect();
+    if suites.is_empty() && !names.is_empty() {
+        warnings
+            .push(format!("{} has none that TLS 1.2 has here, so clients need TLS 1.3", given.origin("cipher-suites")));
+    }
+    Ok((!names.is_empty()).then_some(suites))
+}
+
+/// Certificates count only if the peer URL `has_tls`, and there is an authority to check them by.
+pub(super) fn for_peers(given: &Given, has_tls: bool, environment: &[(OsString, OsString)]) -> Result<PeerTrust> {
+    if let Some(ca) = file(given, "peer-trusted-ca-file")?.filter(|_| has_tls) {
+        let (Some(cert), Some(key)) = (file(given, "peer-cert-file")?, file(given, "peer-key-file")?) else {
+            bail!("{} needs --peer-cert-file and --peer-key-file", given.origin("peer-trusted-ca-file"));
+        };
+        let mut files = HostFiles::new(ca, cert, key);
+        files.restrictions = restrictions(given, OF_PEERS)?;
+        files.checks_source = !given.is_on("peer-skip-client-san-verification");
+        return Ok(PeerTrust::Certificates(files));
+    }
+    if let Some(setting) = first_set(given, &OF_PEERS) {
+        bail!("{setting} needs a peer URL with https://, and --peer-trusted-ca-file");
+    }
+    Ok(secret(environment)?.map_or(PeerTrust::Nobody, PeerTrust::Secret))
+}
+
+fn secret(environment: &[(OsString, OsString)]) -> Result<Option<Secret>> {
+    let in_file = format!("{PEER_SECRET}_FILE");
+    let find = |wanted: &str| {
+        environment.iter().find(|(name, value)| name == wanted && !value.is_empty()).map(|(_, value)| value)
+    };
+    let text = match (find(PEER_SECRET), find(&in_file)) {
+        (None, None) => return Ok(None),
+        (Some(_), Some(_)) => bail!("set {PEER_SECRET} or {in_file}, but not both"),
+        (Some(text), None) => text.to_str().ok_or_else(|| anyhow!("{PEER_SECRET} is not in UTF-8"))?.to_owned(),
+        // The path is not shown: it may be the secret itself.
+        (None, Some(path)) => {
+            read_text(Path::new(path)).with_context(|| format!("cannot read the file in {in_file}"))?
+        }
+    };
+    let text = text.trim_start_matches('\u{feff}').trim();
+    ensure!(
+        text.chars().count() >= SECRET_LENGTH && !text.contains('\u{ffff}'),
+        "{PEER_SECRET} must be a text of at least {SECRET_LENGTH} random characters, as from `openssl rand -hex 32`"
+    );
+    Ok(Some(Secret(text.to_owned())))
+}

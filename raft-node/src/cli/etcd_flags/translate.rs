@@ -1,0 +1,338 @@
+//! Makes a node's settings of etcd's.
+//!
+//! What a node's file can say goes through its parser, so `RAFT_NODE_*` overrides it. The id, the cluster and the peers
+//! are placeholders until the data directory has been read.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use raft_node::MemberInfo;
+use raft_node::config::drop_in::{DropIn, Listen, PEER_SECRET, PortOptions};
+use raft_node::config::flags::{MAX_REQUEST_BYTES, Variables, is_same_address, parse_time};
+use raft_node::config::{NodeConfig, Overrides};
+use raft_node::etcd::url::{Url, address_of};
+use raft_node::kv::history::MAX_TOTAL;
+
+use super::given::Given;
+use super::tls;
+
+/// That of the default peer URL.
+pub(crate) const DEFAULT_ADDRESS: &str = "localhost:2380";
+
+/// The variables, behind `RAFT_NODE_`, whose keys are up to etcd's flags. One that ends in `_` stands for its section.
+const TAKEN: [&str; 18] = [
+    "ACCESS_",
+    "ADVERTISE",
+    "CLUSTER",
+    "CONFIG",
+    "DATA_DIR",
+    "ETCD_ADVERTISE",
+    "ETCD_CA",
+    "ETCD_CERT",
+    "ETCD_CLIENT_CERT_OPTIONAL",
+    "ETCD_INSECURE",
+    "ETCD_KEY",
+    "ETCD_LISTEN",
+    "ID",
+    "JOIN",
+    "LISTEN",
+    "NAME",
+    "PEERS",
+    "TLS_",
+];
+
+#[derive(Debug)]
+pub(crate) struct Translated {
+    /// It has `drop_in` and `etcd`.
+    pub(crate) config: NodeConfig,
+    /// `stderr`, `stdout` or paths.
+    pub(crate) log_outputs: Vec<String>,
+    pub(crate) ignored: Vec<String>,
+    pub(crate) warnings: Vec<String>,
+}
+
+pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> Result<Translated> {
+    let ignored = given.screen()?.into_iter().map(str::to_owned).collect();
+    let mut warnings: Vec<_> =
+        given.unknown.iter().map(|name| format!("{name} is no setting of etcd, and is ignored")).collect();
+    let variables = variables(environment)?;
+    warnings.extend(variables.unknown().iter().map(ToString::to_string));
+
+    let name = given.text("name");
+    if name.len() > 256 || name.contains(char::is_control) {
+        return Err(given.invalid("name", "may have at most 256 bytes, and no control characters"));
+    }
+    let InitialCluster { peer_urls, initial_peers } = initial_cluster(given, &mut warnings)?;
+    let (listen, has_tls) = peer_listener(given, &peer_urls[0], &mut warnings)?;
+    let client_urls = client_urls(given)?;
+    let is_ipv6 = client_urls.iter().any(|url| Url::parse(url).is_ok_and(Url::is_ipv6));
+    let listeners = listeners(given, &["listen-client-urls", "listen-client-http-urls"], is_ipv6)?;
+    let metrics = self::listeners(given, &["listen-metrics-urls"], is_ipv6)?;
+    let Some(first) = listeners.first().copied() else { return Err(given.invalid("listen-client-urls", "has no URL")) };
+    let has_https = listeners.iter().chain(&metrics).any(|listen| listen.has_tls);
+    let (retention, kept_revisions) = compaction(given)?;
+    let options = PortOptions {
+        listeners,
+        tls: tls::for_clients(given, has_https, &mut warnings)?,
+        certificates_name_users: given.is_on("client-cert-auth"),
+        serves_gateway: given.is_on("enable-grpc-gateway"),
+        bcrypt_cost: given.number("bcrypt-cost", 4..=31)? as u32,
+        token_lifetime: token_lifetime(given)?,
+    };
+    let drop_in = DropIn {
+        name: name.to_owned(),
+        address: address_of(&peer_urls[0]).map_err(|problem| given.invalid("initial-advertise-peer-urls", problem))?,
+        peer_urls,
+        client_urls,
+        initial_peers,
+        token: given.text("initial-cluster-token").to_owned(),
+        joins: match given.text("initial-cluster-state") {
+            "new" => false,
+            "existing" => true,
+            _ => return Err(given.invalid("initial-cluster-state", "must be new or existing")),
+        },
+        forces_new_cluster: given.is_on("force-new-cluster"),
+        has_begun_alone: false,
+        peer_trust: tls::for_peers(given, has_tls, environment)?,
+        metrics,
+        kept_revisions,
+    };
+
+    let data_dir = given.path("data-dir")?.unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
+    let overrides = Overrides { data_dir: Some(data_dir), listen: Some(listen), ..Overrides::default() };
+    let text = node_file(given, &options, retention, &mut warnings)?;
+    let mut config = NodeConfig::of_program_text(Some(Path::new("etcd's settings")), &text, variables, overrides)?;
+    // The log has this name once the member has run, so it must not be empty.
+    config.name = String::from(if MemberInfo::check_name(name).is_ok() { name } else { "member" });
+    if let Some(etcd) = &mut config.etcd {
+        etcd.listen = first.address;
+        etcd.advertise.clone_from(&drop_in.client_urls[0]);
+        etcd.options = options;
+    }
+    config.drop_in = Some(drop_in);
+    let output = |name| if matches!(name, "default" | "systemd/journal") { "stderr" } else { name }.to_owned();
+    Ok(Translated {
+        config,
+        log_outputs: given.list("log-outputs").into_iter().map(output).collect(),
+        ignored,
+        warnings,
+    })
+}
+
+fn variables(environment: &[(OsString, OsString)]) -> Result<Variables> {
+    let own = environment
+        .iter()
+        .filter(|(name, value)| !value.is_empty() && !name.to_string_lossy().starts_with(PEER_SECRET));
+    for name in own.clone().filter_map(|(name, _)| name.to_str()?.strip_prefix("RAFT_NODE_")) {
+        if TAKEN.iter().any(|taken| name == *taken || taken.ends_with('_') && name.starts_with(taken)) {
+            bail!(
+                "RAFT_NODE_{} cannot be set for a node that is started as etcd: etcd's flags decide that",
+                name.escape_debug()
+            );
+        }
+    }
+    Ok(Variables::of_node(own.cloned()))
+}
+
+struct InitialCluster {
+    /// This member's; at least one.
+    peer_urls: Vec<String>,
+    /// As in [`DropIn`].
+    initial_peers: Result<Vec<String>, String>,
+}
+
+fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialCluster> {
+    const ADVERTISED: &str = "initial-advertise-peer-urls";
+    let mut advertised = given.list(ADVERTISED);
+    for url in &advertised {
+        address_of(url).map_err(|problem| given.invalid(ADVERTISED, problem))?;
+    }
+    let mut members = BTreeMap::<_, Vec<_>>::new();
+    for item in given.list("initial-cluster") {
+        let wrong = |problem| given.invalid("initial-cluster", problem);
+        let (name, url) = item.split_once('=').ok_or_else(|| wrong("must be a list of NAME=URL".to_owned()))?;
+        members.entry(name.trim()).or_default().push((url.trim(), address_of(url).map_err(wrong)?));
+    }
+    // Files that were made from etcd's example keep this, whatever the name is.
+    if given.text("initial-cluster") == "default=http://localhost:2380" {
+        members.clear();
+    }
+    let mut problem = None;
+    match members.remove(given.text("name")) {
+        Some(own) => {
+            // The others compute this member's id from what the list says.
+            let listed: Vec<_> = own.into_iter().map(|(url, _)| url).collect();
+            if given.has(ADVERTISED) && !advertised.contains(&listed[0]) {
+                warnings.push(format!(
+                    "{} is not in --initial-cluster, which counts at the first start",
+                    given.origin(ADVERTISED)
+                ));
+            }
+            advertised = listed;
+        }
+        None if members.is_empty() => {}
+        None => {
+            problem =
+                Some(given.invalid("initial-cluster", format!("lacks this member's name, {}", given.text("name"))));
+        }
+    }
+    let Some(own) = advertised.first().and_then(|url| address_of(url).ok()) else {
+        return Err(given.invalid(ADVERTISED, "has no URL"));
+    };
+    let others: Vec<_> = members.into_values().map(|urls| urls[0].1.clone()).collect();
+    let is_twice =
+        |(at, address): (usize, &String)| others[..at].iter().chain([&own]).any(|it| is_same_address(it, address));
+    if problem.is_none() && others.iter().enumerate().any(is_twice) {
+        problem = Some(given.invalid("initial-cluster", "has two members at one address"));
+    }
+    let initial_peers = problem.map_or(Ok(others), |problem| Err(problem.to_string()));
+    Ok(InitialCluster { peer_urls: advertised.into_iter().map(str::to_owned).collect(), initial_peers })
+}
+
+/// To Go, 0.0.0.0 stands for IPv6, too. That matters if the member `is_ipv6`.
+fn listeners(given: &Given, names: &[&str], is_ipv6: bool) -> Result<Vec<Listen>> {
+    let mut listeners = Vec::<Listen>::new();
+    for (name, url) in names.iter().flat_map(|name| given.list(name).into_iter().map(move |url| (name, url))) {
+        let parse = |url: Url<'_>| Ok(Listen { address: url.listen_address()?, has_tls: url.has_tls });
+        let mut listen = Url::parse(url).and_then(parse).map_err(|problem| given.invalid(name, problem))?;
+        if is_ipv6 && listen.address.ip() == Ipv4Addr::UNSPECIFIED {
+            listen.address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+        }
+        match listeners.iter().find(|other| other.address == listen.address) {
+            Some(other) if *other == listen => {}
+            Some(_) => return Err(given.invalid(name, "one address cannot serve both http and https")),
+            None => listeners.push(listen),
+        }
+    }
+    Ok(listeners)
+}
+
+/// The one address for QUIC, and whether its URL has https.
+fn peer_listener(given: &Given, own_url: &str, warnings: &mut Vec<String>) -> Result<(SocketAddr, bool)> {
+    const NAME: &str = "listen-peer-urls";
+    let own = Url::parse(own_url).map_err(|problem| given.invalid(NAME, problem))?;
+    let all = listeners(given, &[NAME], own.is_ipv6())?;
+    let advertised = all.iter().find(|listen| own.listen_address() == Ok(listen.address));
+    let chosen = advertised.or_else(|| all.iter().find(|listen| !listen.address.ip().is_loopback())).or(all.first());
+    let chosen = chosen.ok_or_else(|| given.invalid(NAME, "has no URL"))?;
+    if all.len() > 1 {
+        warnings.push(format!("peers are served at one address of {}: {}", given.origin(NAME), chosen.address));
+    }
+    Ok((chosen.address, chosen.has_tls))
+}
+
+/// At least one. They are only listed, so they may be anything that has the form.
+fn client_urls(given: &Given) -> Result<Vec<String>> {
+    let name = if given.has("advertise-client-urls") { "advertise-client-urls" } else { "listen-client-urls" };
+    let urls = given.list(name);
+    if urls.is_empty() || urls.len() > 64 {
+        return Err(given.invalid(name, "must have 1 to 64 URLs"));
+    }
+    let check = |url: &str| Url::parse(url).map(|_| url.to_owned()).map_err(|problem| given.invalid(name, problem));
+    urls.into_iter().map(check).collect()
+}
+
+/// The age of the revisions that are kept, or their number.
+fn compaction(given: &Given) -> Result<(Option<Duration>, Option<i64>)> {
+    const NAME: &str = "auto-compaction-retention";
+    let number = given.text(NAME).parse::<u32>().ok();
+    match (given.text("auto-compaction-mode"), number) {
+        ("periodic" | "revision", Some(0)) => Ok((None, None)),
+        ("periodic", Some(hours)) => Ok((Some(Duration::from_hours(hours.into())), None)),
+        ("periodic", None) => {
+            let age =
+                parse_time(given.text(NAME)).ok_or_else(|| given.invalid(NAME, "must be hours, or a time like 30m"))?;
+            Ok(((!age.is_zero()).then(|| age.max(Duration::from_secs(1))), None))
+        }
+        ("revision", _) => Ok((None, Some(given.number(NAME, 1..=u64::MAX >> 1)?.cast_signed()))),
+        _ => Err(given.invalid("auto-compaction-mode", "must be periodic or revision")),
+    }
+}
+
+/// A JSON web token ends at a fixed time. Clients do not look into tokens, so ours can stand in for them.
+fn token_lifetime(given: &Given) -> Result<Option<Duration>> {
+    match given.list("auth-token")[..] {
+        ["simple", ..] => Ok(None),
+        ["jwt", ref options @ ..] => {
+            let ttl = options.iter().find_map(|option| option.strip_prefix("ttl=")).unwrap_or("5m");
+            let ttl = parse_time(ttl).filter(|ttl| ttl.as_secs() > 0);
+            ttl.map(Some).ok_or_else(|| given.invalid("auth-token", "its ttl must be a time like 10m"))
+        }
+        _ => Err(given.invalid("auth-token", "must be simple or jwt")),
+    }
+}
+
+/// The settings that a node's file has keys for, in TOML.
+fn node_file(
+    given: &Given,
+    options: &PortOptions,
+    retention: Option<Duration>,
+    warnings: &mut Vec<String>,
+) -> Result<String> {
+    let mut at_most = |name: &str, least, most: usize| {
+        let number = given.number(name, least..=u64::MAX)?;
+        if number > most as u64 {
+            warnings.push(format!("{} is cut to {most}", given.origin(name)));
+        }
+        anyhow::Ok(number.min(most as u64))
+    };
+    let request_bytes = at_most("max-request-bytes", 1 << 10, MAX_REQUEST_BYTES)?;
+    let operations = at_most("max-txn-ops", 1, MAX_TOTAL)?;
+    let election = given.number("election-timeout", 2..=3_600_000)?;
+    let heartbeat = given.number("heartbeat-interval", 1..=election / 2)?;
+    let idle = Duration::from_secs(given.number("auth-token-ttl", 1..=u32::MAX.into())?);
+    let token_ttl = options.token_lifetime.unwrap_or(idle).as_millis();
+    let progress = Some(given.duration("watch-progress-notify-interval")?).filter(|interval| !interval.is_zero());
+    let progress = progress.unwrap_or(Duration::from_mins(10)).as_millis().clamp(100, 24 * 3_600_000);
+    let retention = retention.map(|age| format!("history_retention_ms = {}", age.as_millis())).unwrap_or_default();
+    let level = match &*given.text("log-level").to_ascii_lowercase() {
+        "debug" => "info,raft_node=debug,raft_net=debug",
+        "info" => "info",
+        "warn" => "warn",
+        "error" | "dpanic" | "panic" | "fatal" => "error",
+        _ => return Err(given.invalid("log-level", "must be debug, info, warn, error, panic or fatal")),
+    };
+    let format = match given.text("log-format") {
+        "json" => "json",
+        "console" => "text",
+        _ => return Err(given.invalid("log-format", "must be json or console")),
+    };
+    Ok(format!(
+        r#"
+        [node]
+        id = 1
+        cluster = "etcd"
+        data_dir = "unused"
+        listen = "unused"
+        [peers]
+        1 = "{DEFAULT_ADDRESS}"
+        [tls]
+        ca = "unused"
+        cert = "unused"
+        key = "unused"
+        [raft]
+        election_timeout_ms = {election}
+        heartbeat_interval_ms = {heartbeat}
+        pre_vote = {pre_vote}
+        [limits]
+        max_value_bytes = {request_bytes}
+        [storage]
+        {retention}
+        [log]
+        level = "{level}"
+        format = "{format}"
+        [etcd]
+        listen = "localhost:2379"
+        insecure = true
+        max_request_bytes = {request_bytes}
+        max_txn_ops = {operations}
+        token_ttl_ms = {token_ttl}
+        progress_interval_ms = {progress}
+        "#,
+        pre_vote = given.is_on("pre-vote"),
+    ))
+}

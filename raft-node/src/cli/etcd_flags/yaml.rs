@@ -1,0 +1,132 @@
+//! etcd's `--config-file`. Its keys are the names of the flags, apart from two sections for TLS.
+
+use std::fmt;
+
+use anyhow::{Result, anyhow, bail};
+use raft_node::config::flags::{is_key_material, visible};
+use serde::Deserialize;
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
+use serde_saphyr::DuplicateKeyPolicy;
+
+use super::given::Given;
+use super::table::{self, Class, Flag, Kind};
+
+const CLIENT_SECTION: &str = "client-transport-security";
+const PEER_SECTION: &str = "peer-transport-security";
+
+/// No message quotes the file, which may be a private key that was given by mistake.
+pub(crate) fn read(text: &str) -> Result<Given> {
+    if text.trim_start().starts_with("-----BEGIN") {
+        bail!("it holds a key or a certificate (not shown), but must have etcd's settings in YAML");
+    }
+    let options = serde_saphyr::options! { duplicate_keys: DuplicateKeyPolicy::LastWins };
+    let file: Option<File> = serde_saphyr::from_str_with_options(text.trim_start_matches('\u{feff}'), options).map_err(|error| {
+        let place = error.location().map(|at| format!("line {}, column {}: ", at.line(), at.column())).unwrap_or_default();
+        anyhow!("{place}this is not YAML with lines like `name: value`, or a value has the wrong form; indent with blanks, not tabs")
+    })?;
+    let mut given = Given::default();
+    for Setting { key, found } in file.map(|file| file.0).unwrap_or_default() {
+        let key = if is_key_material(&key) { "(not shown)".to_owned() } else { visible(&key) };
+        match found {
+            Some((_, value)) if value.contains('\u{ffff}') => bail!("`{key}` is not in UTF-8: save the file as UTF-8"),
+            Some((flag, value)) => given.set(flag, &value, format!("`{key}`")).map_err(|error| anyhow!("{error}"))?,
+            None => given.unknown.push(format!("`{key}`")),
+        }
+    }
+    Ok(given)
+}
+
+struct Setting {
+    key: String,
+    found: Option<(Flag, String)>,
+}
+
+struct File(Vec<Setting>);
+
+impl<'de> Deserialize<'de> for File {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Section(None)).map(File)
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Items {
+    One(String),
+    Many(Vec<String>),
+}
+
+/// Reads the keys of a section, or those outside any.
+struct Section(Option<&'static str>);
+
+impl Section {
+    fn flag(&self, key: &str) -> Option<Flag> {
+        let name = match (self.0, key) {
+            (None, "reuse-port" | "reuse-address") => format!("socket-{key}"),
+            (Some(CLIENT_SECTION), "allowed-cn" | "allowed-hostname") => format!("client-cert-{key}"),
+            (Some(CLIENT_SECTION), "crl-file") => format!("client-{key}"),
+            (Some(PEER_SECTION), "allowed-cn" | "allowed-hostname") => format!("peer-cert-{key}"),
+            (Some(PEER_SECTION), _) => format!("peer-{key}"),
+            _ => key.to_owned(),
+        };
+        table::find(&name)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Section {
+    type Value = Vec<Setting>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_option(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Section {
+    type Value = Vec<Setting>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("keys and values")
+    }
+
+    fn visit_none<E>(self) -> Result<Self::Value, E> {
+        Ok(Vec::new())
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_map(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        let mut settings = Vec::new();
+        while let Some(key) = map.next_key::<String>()? {
+            if let Some(name) = [CLIENT_SECTION, PEER_SECTION].into_iter().find(|name| *name == key && self.0.is_none())
+            {
+                settings.extend(map.next_value_seed(Section(Some(name)))?);
+                continue;
+            }
+            let found = match self.flag(&key) {
+                Some(flag) => Some((flag, value(&mut map, flag)?)),
+                None => map.next_value::<IgnoredAny>().map(|_| None)?,
+            };
+            settings.push(Setting { key: self.0.map_or(key.clone(), |section| format!("{section}.{key}")), found });
+        }
+        Ok(settings)
+    }
+}
+
+/// The value as the command line would have it. It is read as text, so a name like `007` stays what it is.
+fn value<'de, A: MapAccess<'de>>(map: &mut A, flag: Flag) -> Result<String, A::Error> {
+    if flag.class == Class::Ignored {
+        return Ok(map.next_value::<Option<IgnoredAny>>()?.map(|_| "true".to_owned()).unwrap_or_default());
+    }
+    if flag.kind == Kind::List {
+        return Ok(match map.next_value()? {
+            None => String::new(),
+            Some(Items::One(text)) => text,
+            Some(Items::Many(items)) => items.join(","),
+        });
+    }
+    let text = map.next_value::<Option<String>>()?.unwrap_or_default();
+    let is_nanoseconds = flag.kind == Kind::Duration && text.parse::<u64>().is_ok();
+    Ok(if is_nanoseconds { format!("{text}ns") } else { text })
+}

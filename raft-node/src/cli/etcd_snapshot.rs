@@ -1,0 +1,42 @@
+//! `raft-node backup --format etcd`, and `raft-node restore` of a snapshot of etcd.
+
+use std::io::BufWriter;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use raft_node::Backup;
+use raft_node::config::NodeConfig;
+use raft_node::etcd_files::{Database, Export};
+use raft_node::kv::history;
+use raft_node_runtime::{NewBackup, Reserve, open_newest_snapshot, read_state};
+
+use super::offline;
+use super::progress::{Progress, SNAPSHOT};
+
+/// Writes the newest snapshot of a node in etcd's format. `None` if there is none.
+pub(super) fn write(data_dir: &Path, to: &Path, progress: Progress) -> Result<Option<Backup>> {
+    let Some(snapshot) = open_newest_snapshot(data_dir)? else { return Ok(None) };
+    let (last, mut state) = read_state(snapshot, data_dir)?;
+    let backup = NewBackup::create(to)?;
+    let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    // The kernel calls a file without a name by `#` and its inode.
+    let written = progress.of_reading(&[(SNAPSHOT, "reading the snapshot"), (b"#", "writing it for etcd")], || {
+        let export = Export::prepare(&mut state, folder)?;
+        Reserve::least(folder)?.check(folder, export.size())?;
+        backup.finish_with(|file| export.write(&mut BufWriter::with_capacity(256 << 10, file)))
+    });
+    Ok(Some(Backup { last, bytes: written.with_context(|| format!("cannot write {}", to.display()))? }))
+}
+
+/// Also returns what the store has then.
+pub(super) fn restore(config: &NodeConfig, file: &Path, bump: Option<i64>) -> Result<(Backup, history::Progress)> {
+    let unusable = || format!("{}, a snapshot of etcd, cannot be restored, and nothing was changed", file.display());
+    let mut database = Database::of_snapshot(file).with_context(unusable)?;
+    bump.map_or(Ok(()), |by| database.bump(by)).with_context(unusable)?;
+    let store = offline::store(config)?;
+    let stored = store.monitor().progress();
+    let restored =
+        offline::node(config, store)?.restore_state(|out| database.write_state(history::new_cluster_id(), out));
+    let last = restored.map_err(|error| offline::explain(config, error))?;
+    Ok((Backup { last, bytes: file.metadata()?.len() }, *stored.borrow()))
+}

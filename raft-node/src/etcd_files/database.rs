@@ -1,0 +1,155 @@
+//! Makes the state of a store from etcd's database.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::path::Path;
+
+use bytes::Bytes;
+use prost::Message as _;
+use raft_node_etcd_proto::mvccpb;
+
+use super::bolt::{Reader, has_magic};
+use super::error::{Error, damaged};
+use super::schema::{self, COMPACTION_MARKS, KEYS, LEASES, META, decode_change};
+use super::{hash, users};
+use crate::kv::foreign::{Index, MAX_REVISION, Rest};
+use crate::kv::history::{self, ChangeId, KeyValue, MAX_LEASES};
+use crate::kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+
+/// A database that has been read once, and found sound.
+pub struct Database<R = File> {
+    file: Reader<R>,
+    index: Index,
+    rest: Rest,
+    /// Of the changes.
+    checksum: u32,
+}
+
+impl Database {
+    /// Whether this is a regular file in the format of etcd's snapshots, sound or not.
+    pub fn is_snapshot(path: &Path) -> bool {
+        let mut start = Vec::new();
+        path.is_file()
+            && File::open(path).and_then(|file| file.take(64).read_to_end(&mut start)).is_ok()
+            && has_magic(&start)
+    }
+
+    pub fn of_snapshot(path: &Path) -> Result<Self, Error> {
+        let mut file = File::open(path)?;
+        hash::check(&mut file)?;
+        Database::read(Reader::open(file)?)
+    }
+}
+
+impl<R: Read + Seek> Database<R> {
+    pub(super) fn read(mut file: Reader<R>) -> Result<Self, Error> {
+        let (mut index, mut checksum) = (Index::default(), 0);
+        // Keys that the store cannot hold. A later change may delete them, or shorten their values.
+        let mut unfit = BTreeMap::new();
+        let has_keys = file.walk(KEYS, |name, record| {
+            checksum = crc32c::crc32c_append(crc32c::crc32c_append(checksum, &name), &record);
+            let (id, is_delete, item) = decode(&name, record)?;
+            unfit.remove(&item.key);
+            if !is_delete && (item.key.len() > MAX_KEY_BYTES || item.value.len() > MAX_VALUE_BYTES) {
+                unfit.insert(Bytes::copy_from_slice(&item.key), item.value.len());
+            } else if item.key.len() <= MAX_KEY_BYTES {
+                index.add(id, &item.key, (!is_delete).then_some(&item));
+            } else {
+                index.pass(id);
+            }
+            Ok(())
+        })?;
+        if let Some((key, value)) = unfit.first_key_value() {
+            return Err(too_long(key, *value));
+        }
+        let mut revision = index.last_revision().max(1);
+        let has_meta = file.walk(META, |key, value| {
+            if COMPACTION_MARKS.contains(&&key[..]) {
+                let mark = decode_change(&value).filter(|(id, _)| id.revision <= MAX_REVISION);
+                revision = revision.max(mark.ok_or_else(|| damaged("its compaction mark is malformed"))?.0.revision);
+            }
+            Ok(())
+        })?;
+        if !has_keys || !has_meta {
+            return Err(damaged("it lacks the bucket `key` or `meta`, which every database of etcd has"));
+        }
+        let rest = Rest { revision, leases: leases(&mut file)?, auth: users::read(&mut file)?, cluster_id: 0 };
+        Ok(Database { file, index, rest, checksum })
+    }
+
+    pub fn keys(&self) -> usize {
+        self.index.len()
+    }
+
+    pub fn revision(&self) -> i64 {
+        self.rest.revision
+    }
+
+    /// Equal for databases from which the same state is made.
+    pub fn checksum(&self) -> u32 {
+        let Rest { revision, leases, auth, .. } = &self.rest;
+        let rest = [history::encode(&(revision, leases)), auth.encode()];
+        rest.iter().fold(self.checksum, |sum, bytes| crc32c::crc32c_append(sum, bytes))
+    }
+
+    /// Skips so many revisions, two at least, as [`history::Command::Bump`] does.
+    pub fn bump(&mut self, by: i64) -> Result<(), Error> {
+        let raised = self.rest.revision.saturating_add(by.max(2));
+        if raised > MAX_REVISION {
+            return Err(Error::Unfit("its revision is too high to be raised by so much".to_owned()));
+        }
+        self.rest.revision = raised;
+        Ok(())
+    }
+
+    /// Writes what [`KvStore`](crate::kv::KvStore) restores.
+    pub fn write_state(mut self, cluster_id: u64, out: &mut dyn Write) -> io::Result<()> {
+        self.rest.cluster_id = cluster_id;
+        let mut values = self.index.write(&self.rest, out)?;
+        let copied = self.file.walk(KEYS, |name, record| match decode(&name, record)? {
+            (id, false, item) => values.add(id, &item).map_err(Error::Io),
+            (_, true, _) => Ok(()),
+        });
+        copied.map_err(|error| if let Error::Io(error) = error { error } else { io::Error::other(error) })?;
+        values.finish()
+    }
+}
+
+/// A change, whether it is a delete, and its key.
+fn decode(name: &[u8], record: Bytes) -> Result<(ChangeId, bool, KeyValue), Error> {
+    let wrong = || damaged("the record of a key is malformed");
+    let (id, is_delete) = decode_change(name).ok_or_else(wrong)?;
+    let mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease } =
+        mvccpb::KeyValue::decode(record).map_err(|_| wrong())?;
+    let is_sound_put = mod_revision == id.revision && (1..=mod_revision).contains(&create_revision) && version > 0;
+    if key.is_empty() || !(1..=MAX_REVISION).contains(&id.revision) || !(is_delete || is_sound_put) {
+        return Err(wrong());
+    }
+    Ok((id, is_delete, KeyValue { key, value, create_revision, mod_revision, version, lease }))
+}
+
+fn too_long(key: &[u8], value: usize) -> Error {
+    Error::Unfit(format!(
+        "the key that begins with `{}` has {} bytes and a value of {value}, but at most {MAX_KEY_BYTES} and \
+         {MAX_VALUE_BYTES} can be stored: delete it in etcd",
+        key[..key.len().min(100)].escape_ascii(),
+        key.len()
+    ))
+}
+
+/// The time to live of each.
+fn leases(file: &mut Reader<impl Read + Seek>) -> Result<BTreeMap<i64, i64>, Error> {
+    let mut leases = BTreeMap::new();
+    file.walk(LEASES, |key, value| {
+        let lease =
+            schema::Lease::decode(value).ok().filter(|lease| lease.id != 0 && key[..] == lease.id.to_be_bytes());
+        let lease = lease.ok_or_else(|| damaged("a lease is malformed"))?;
+        leases.insert(lease.id, lease.ttl);
+        if leases.len() > MAX_LEASES {
+            return Err(Error::Unfit(format!("it has more than {MAX_LEASES} leases")));
+        }
+        Ok(())
+    })?;
+    Ok(leases)
+}

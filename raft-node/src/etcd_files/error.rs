@@ -1,0 +1,38 @@
+//! Why a file of etcd cannot be used.
+
+use std::io;
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error(transparent)]
+    Io(io::Error),
+    #[error("it is damaged: {0}")]
+    Damaged(String),
+    #[error("it is cut off")]
+    Cut,
+    #[error(
+        "it is cut off, or lacks the hash that ends a snapshot. If it is a copy of etcd's file `db`, make a data \
+         directory of it with `etcdutl snapshot restore --skip-hash-check`, and start `raft-node etcd` on that"
+    )]
+    NoHash,
+    /// It is sound, but beyond a limit of the store.
+    #[error("{0}")]
+    Unfit(String),
+    #[error("it is locked: stop the etcd that runs on it")]
+    Locked,
+    #[error(
+        "its log has writes up to entry {log}, and its database up to {database}: start etcd on it, and stop that with SIGTERM"
+    )]
+    Unfinished { log: u64, database: u64 },
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::UnexpectedEof { Error::Cut } else { Error::Io(error) }
+    }
+}
+
+pub(super) fn damaged(what: impl Into<String>) -> Error {
+    Error::Damaged(what.into())
+}
