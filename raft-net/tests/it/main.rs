@@ -10,6 +10,7 @@ mod frugal;
 mod fuzz;
 mod golden;
 mod hostile;
+mod hosts;
 mod introductions;
 mod moves;
 mod refusals;

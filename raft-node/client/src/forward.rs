@@ -59,9 +59,9 @@ impl Forwarder {
         Self::with_congestion_control(tls, self.1)
     }
 
-    /// Says where a node is. A connection to another address is closed.
+    /// Says where a node is. A connection to another address is closed, but made again while the node answers only there.
     pub fn locate(&self, node: NodeId, address: String) {
-        self.0.add_node(node, address);
+        self.0.inner.nodes.relocate(node, address);
         self.0.inner.nodes.doubt(node);
     }
 

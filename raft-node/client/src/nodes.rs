@@ -79,6 +79,8 @@ struct Places {
     learned_first: bool,
     /// When another node last named this one. `None` if the user has named it: then it is never forgotten.
     heard_of: Option<Instant>,
+    /// Where it was before it was told to move, until it is reached elsewhere: it stays there until it restarts.
+    former: Option<String>,
 }
 
 struct Reached {
@@ -214,6 +216,17 @@ impl Nodes {
         (places.learned, places.heard_of) = (Some(address), None);
     }
 
+    /// Like [`add`](Self::add), but the address before stays in use until the node is reached at this one.
+    pub(crate) fn relocate(&self, node: NodeId, address: String) {
+        if let Some(slot) = self.lock().get(&node) {
+            let mut places = slot.places();
+            if places.former.is_none() {
+                places.former = places.learned.clone().filter(|before| *before != address);
+            }
+        }
+        self.add(node, address);
+    }
+
     /// Notes an address of the node that another node has given. Returns whether it is new.
     pub(crate) fn learn(&self, node: NodeId, address: String) -> bool {
         if address.len() > LONGEST_ADDRESS {
@@ -328,6 +341,7 @@ impl Dialler {
         slot.was_missed.store(outcome.is_err(), Ordering::Relaxed);
         match outcome {
             Ok((address, link)) => {
+                slot.places().former.take_if(|former| *former != address);
                 let before = std::mem::take(&mut *slot.failures());
                 *slot.reached() = Some(Reached { address, link: link.clone(), begun, places, before });
                 *slot.suspect_until() = None;
@@ -462,6 +476,7 @@ impl Places {
         if self.learned_first {
             all.reverse();
         }
+        all.extend(self.former.clone().filter(|former| !all.contains(former)));
         all
     }
 }

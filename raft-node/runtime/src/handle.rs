@@ -277,6 +277,12 @@ impl Raft {
         self.send(Request::SetPriority(priority));
     }
 
+    /// Says where a peer is by a newer membership than the log has. That counts only while this node hears no leader.
+    #[doc(hidden)]
+    pub fn introduce(&self, peer: NodeId, address: String) {
+        self.send(Request::Introduce(peer, address));
+    }
+
     /// Hands leadership over from this node to `to`, or to the voter that can take over soonest. Returns the next
     /// leader.
     ///

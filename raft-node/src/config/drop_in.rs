@@ -19,6 +19,7 @@ pub const PEER_SECRET: &str = "RAFT_NODE_PEER_SECRET";
 pub struct Listen {
     pub address: SocketAddr,
     pub has_tls: bool,
+    pub serves_grpc: bool,
 }
 
 /// How etcd's API is served.
@@ -40,7 +41,7 @@ impl PortOptions {
     /// As the section `[etcd]` has them.
     pub fn new(address: SocketAddr, tls: Option<ServerSettings>) -> Self {
         PortOptions {
-            listeners: vec![Listen { address, has_tls: tls.is_some() }],
+            listeners: vec![Listen { address, has_tls: tls.is_some(), serves_grpc: true }],
             tls,
             certificates_name_users: true,
             serves_gateway: true,

@@ -108,7 +108,9 @@ impl Application for KvApplication {
         counters: &std::collections::BTreeMap<String, u64>,
     ) {
         if let Some((port, history)) = self.port_metrics.as_ref().zip(self.history.get().and_then(Weak::upgrade)) {
-            port.register_as_etcd(registry, &history, status, counters.get("disk.free_bytes").copied());
+            let reserve = counters.get("disk.reserved_bytes").copied().unwrap_or(0);
+            let room = counters.get("disk.free_bytes").map(|free| free.saturating_sub(reserve));
+            port.register_as_etcd(registry, &history, status, room);
         }
     }
 

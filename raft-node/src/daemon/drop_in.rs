@@ -13,14 +13,16 @@ use anyhow::{Result, bail};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId, Status};
+use raft_net::CloseCode;
 use raft_net::hosts::{OtherCluster, Statement};
-use raft_node::Raft;
-use raft_node::client::protocol::NodeStatus;
+use raft_node::client::protocol::{Member, NodeStatus};
 use raft_node::cluster::status;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
+use raft_node::config::flags::is_same_address;
 use raft_node::monitoring::Application as _;
 use raft_node::repair::Repair;
+use raft_node::{Raft, Standing};
 use raft_node_client::Forwarder;
 use raft_node_runtime::layout::OTHER_CLUSTER;
 use tokio::time::{Instant, sleep};
@@ -76,11 +78,9 @@ impl InPlaceOfEtcd {
     /// Notes such a caller, and says why the names differ. The second part of a name is a hash of the founders.
     pub(super) fn other_cluster(&self) -> OtherCluster {
         let founders = |cluster: &str| cluster.split('-').nth(1).map(str::to_owned);
-        let (own, id, last) = (founders(&self.config.cluster), self.config.id, self.caller.clone());
+        let (own, last) = (founders(&self.config.cluster), self.caller.clone());
         Arc::new(move |caller| {
-            if caller.to == Some(id) {
-                *last.lock() = Some(caller.clone());
-            }
+            *last.lock() = Some(caller.clone());
             let why = if founders(&caller.cluster) == own {
                 "they have begun with different data or tokens. Founders must all restore the same snapshot, or none"
             } else {
@@ -121,32 +121,41 @@ impl InPlaceOfEtcd {
                 self.check_caller(drop_in).await?;
             }
             // A node that repairs itself has no data for a while, and is no member.
-            let is_blank = own.last_log.index == LogIndex::ZERO && !repair.is_running();
-            if is_blank && raft.standing().borrow().barred.is_some() {
+            if repair.is_running() {
+                refused_since = None;
+            } else if is_shut_out(&raft.standing().borrow(), &own) {
                 if refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_FOR {
                     bail!(
                         "member {:x} has already been bootstrapped: the others know it with another data directory (is \
-                         its disk mounted?). If that is lost, {ADD_AGAIN}",
+                         its disk mounted?). If that is lost, {ADD_AGAIN}. To empty or restore all members, stop all of \
+                         them first",
                         own.id.0
                     );
                 }
-            } else if !repair.is_running() && is_removed(raft, application, &own).await && !repair.is_running() {
-                tracing::warn!("this member has been removed from the cluster, and ends; its data are of no more use");
-                return Ok(());
+            } else {
+                refused_since = None;
+                let others = ask_others_in_doubt(raft, application, &own).await;
+                if is_removed(&own, &others) && !repair.is_running() {
+                    let dir = self.config.data_dir.display();
+                    tracing::warn!("this member has been removed, and ends; to add it again, first empty all of {dir}");
+                    return Ok(());
+                }
+                follow_moves(raft, &own, &others);
             }
             sleep(INTERVAL).await;
         }
         std::future::pending().await
     }
 
-    /// Fails if the last caller from another cluster has seen a member run under this node's id. One that merely lists
+    /// Fails if the last caller from another cluster has seen a member run at this node's address. One that merely lists
     /// this node's address, perhaps by mistake, must not stop it.
     async fn check_caller(&self, drop_in: &DropIn) -> Result<()> {
         let NodeConfig { id, listen, data_dir, .. } = &self.config;
         let Some(caller) = self.caller.lock().take() else { return Ok(()) };
         let status = status_as_member(drop_in, *id, *listen, &caller).await;
         // A member's name gets into the log when it first connects.
-        if status.is_ok_and(|status| status.members.get(id).is_some_and(|member| !member.name.is_empty())) {
+        let is_own = |member: &Member| is_same_address(&member.address, &drop_in.address) && !member.name.is_empty();
+        if status.is_ok_and(|status| status.members.values().any(is_own)) {
             if let Err(error) = fs::write(data_dir.join(OTHER_CLUSTER), format!("{}\n", caller.address)) {
                 tracing::warn!(%error, "cannot write the file {OTHER_CLUSTER}");
             }
@@ -156,17 +165,43 @@ impl InPlaceOfEtcd {
     }
 }
 
-/// Only a leader's word counts: the log of a node that catches up lacks it, too.
-async fn is_removed(raft: &Raft, application: &KvApplication, own: &Status) -> bool {
+/// Whether this node is known with another data directory: by anybody if it has no data, or by too many for a majority.
+fn is_shut_out(standing: &Standing, own: &Status) -> bool {
+    let is_unknown = |id: &&NodeId| standing.refusals.get(id).is_some_and(|it| it.code == CloseCode::WrongIncarnation);
+    let voters = own.membership.voters();
+    let lacks_majority = own.leader.is_none() && 2 * voters.iter().filter(is_unknown).count() >= voters.len().max(1);
+    lacks_majority || own.last_log.index == LogIndex::ZERO && standing.barred.is_some()
+}
+
+/// The statuses of the others whose membership is committed, if this node may have missed a change.
+async fn ask_others_in_doubt(raft: &Raft, application: &KvApplication, own: &Status) -> Vec<NodeStatus> {
     let is_in_doubt = own.leader.is_none() || !own.membership.contains(own.id);
-    let Some(history) = application.history.get().and_then(Weak::upgrade).filter(|_| is_in_doubt) else { return false };
+    let Some(history) = application.history.get().and_then(Weak::upgrade).filter(|_| is_in_doubt) else {
+        return Vec::new();
+    };
     let others: Vec<_> = raft.addresses().borrow().keys().copied().filter(|id| *id != own.id).collect();
     let (forwarder, end) = (history.forwarder(), Instant::now() + ASK_TIMEOUT);
     let answers = join_all(others.into_iter().map(|id| status::fetch(&forwarder, id, end))).await;
-    answers.into_iter().flatten().any(|other| {
-        let is_current = other.is_leader() && other.term >= own.last_log.term.0;
-        is_current && other.commit_index >= other.membership_index && !other.members.contains_key(&own.id)
-    })
+    answers.into_iter().flatten().filter(|other| other.commit_index >= other.membership_index).collect()
+}
+
+/// Only a leader's word counts: the log of a node that catches up lacks it, too.
+fn is_removed(own: &Status, others: &[NodeStatus]) -> bool {
+    others
+        .iter()
+        .any(|other| other.is_leader() && other.term >= own.last_log.term.0 && !other.members.contains_key(&own.id))
+}
+
+/// A member that has moved while this node was away is refused at its new host, and it may be the leader.
+fn follow_moves(raft: &Raft, own: &Status, others: &[NodeStatus]) {
+    let newest = others.iter().max_by_key(|other| other.membership_index);
+    let Some(newer) = newest.filter(|other| other.membership_index > own.membership_index.0) else { return };
+    let known = raft.addresses().borrow().clone();
+    for (id, member) in newer.members.iter().filter(|(id, _)| **id != own.id) {
+        if known.get(id).is_some_and(|address| *address != member.address) {
+            raft.introduce(*id, member.address.clone());
+        }
+    }
 }
 
 /// For a unit with `Type=notify`: see `sd_notify(3)`.

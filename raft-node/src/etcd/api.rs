@@ -84,6 +84,8 @@ pub(super) struct Client {
     /// Then it has no caller.
     pub(super) has_bad_token: bool,
     pub(super) from: SocketAddr,
+    /// Whether its listener serves gRPC.
+    pub(super) has_grpc: bool,
     pub(super) buffered: Arc<Budget>,
 }
 

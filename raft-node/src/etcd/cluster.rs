@@ -25,6 +25,7 @@ const MAX_URLS: usize = 16;
 struct Roll {
     membership: Arc<Membership>,
     members: Vec<pb::Member>,
+    records: Members,
 }
 
 impl Roll {
@@ -35,7 +36,7 @@ impl Roll {
         let records = history.member_records().await?;
         let membership = history.raft().status().await.map_err(|_| Error::Stopped)?.membership;
         let members = membership.members().into_iter().map(|id| describe(client, id, &membership, &state, &records));
-        Ok(Roll { members: members.collect(), membership })
+        Ok(Roll { members: members.collect(), membership, records })
     }
 
     /// As of now, for a client that is about to change the members.
@@ -47,6 +48,16 @@ impl Roll {
 
     fn position(&self, id: u64) -> Result<usize, Status> {
         self.members.iter().position(|member| member.id == id).ok_or_else(|| status(Code::NotFound, "member not found"))
+    }
+
+    /// An id under which nothing has run, so the disk of a removed member never passes for the new one.
+    fn unused_id(&self, address: &str) -> NodeId {
+        let has_run = |id: NodeId| self.records.get(&id.0).is_some_and(|record| !record.name.is_empty());
+        let mut id = member_id(address);
+        while self.membership.contains(id) || has_run(id) {
+            id = member_id(&format!("{id}:0"));
+        }
+        id
     }
 
     /// Refuses addresses that a member other than `except` has.
@@ -126,10 +137,7 @@ pub(super) async fn add(client: Arc<Client>, request: pb::MemberAddRequest) -> R
         own.peer_trust.check().map_err(|why| status(Code::FailedPrecondition, why))?;
     }
     roll.check_unused(&addresses, None)?;
-    let id = member_id(&addresses[0]);
-    if roll.membership.contains(id) {
-        return Err(status(Code::FailedPrecondition, "member ID already exist"));
-    }
+    let id = roll.unused_id(&addresses[0]);
     // The record comes first: without its member it means nothing.
     let present = roll.members.iter().map(|member| member.id).collect();
     edit(&client, id.0, MemberEdit::Add { peer_urls: peer_urls.clone(), wants_vote: !is_learner, present }).await?;
@@ -152,11 +160,12 @@ pub(super) async fn update(
     let at = roll.position(id)?;
     roll.check_unused(&addresses, Some(id))?;
     let known = MemberInfo::decode(&roll.membership.info(NodeId(id))).unwrap_or_default();
+    edit(&client, id, MemberEdit::Move { peer_urls: peer_urls.clone() }).await?;
+    // This comes last, since this node may be the one that is not heard at its present host afterwards.
     if known.address != addresses[0] {
         let info = vec![(NodeId(id), MemberInfo { address: addresses[0].clone(), ..known })];
         client.history().change_members(MemberChange { info, ..MemberChange::default() }).await?;
     }
-    edit(&client, id, MemberEdit::Move { peer_urls: peer_urls.clone() }).await?;
     roll.members[at].peer_ur_ls = peer_urls;
     Ok(pb::MemberUpdateResponse { header: client.header(), members: roll.members })
 }

@@ -215,7 +215,6 @@ async fn stream<Q: Message, R: Message>(
     Ok(call.responses(messages))
 }
 
-#[expect(clippy::unused_async, reason = "every kind of route has this signature")]
 async fn both_streams<Q: Message, R: Message>(
     call: Call,
     body: Incoming,
@@ -231,7 +230,9 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     let (format, path) = (if is_grpc { Format::Grpc } else { Format::Json }, head.uri.path());
     let in_gateway = ["/v3/", "/v3beta/"].iter().find_map(|version| path.strip_prefix(version));
     let in_gateway = in_gateway.filter(|_| !is_grpc && client.api.options.serves_gateway);
-    let is_meant = |route: &Route| in_gateway.map_or(is_grpc && route.grpc == path, |path| route.json.contains(&path));
+    let is_meant = |route: &Route| {
+        in_gateway.map_or(is_grpc && client.has_grpc && route.grpc == path, |path| route.json.contains(&path))
+    };
     let Some(position) = ROUTES.iter().position(is_meant) else {
         Box::pin(discard(body, format)).await;
         return Box::pin(respond_otherwise(&client, format, &head.uri, in_gateway)).await;

@@ -239,8 +239,11 @@ impl Listener {
         tracing::info!(url = self.url, "etcd's API is served");
         let takes_any_client =
             self.config.options.tls.as_ref().is_some_and(|tls| tls.is_client_cert_optional || tls.ca.is_none());
-        let accepting: Vec<_> =
-            listeners.iter().map(|(listener, tls)| self.accept(listener, tls.as_ref(), &api)).collect();
+        let accepting: Vec<_> = listeners
+            .iter()
+            .zip(&self.config.options.listeners)
+            .map(|((listener, tls), listen)| self.accept(listener, tls.as_ref(), listen.serves_grpc, &api))
+            .collect();
         tokio::select! {
             changed = verdict.changed() => changed?,
             _ = join_all(accepting) => {}
@@ -278,7 +281,7 @@ impl Listener {
         }
     }
 
-    async fn accept(&self, listener: &TcpListener, tls: Option<&Tls>, api: &Arc<Api>) {
+    async fn accept(&self, listener: &TcpListener, tls: Option<&Tls>, has_grpc: bool, api: &Arc<Api>) {
         loop {
             let (stream, from) = match listener.accept().await {
                 Ok(accepted) => accepted,
@@ -292,7 +295,8 @@ impl Listener {
             let is_beyond = metrics.connections.inc() as usize >= self.config.max_connections;
             // One client cannot take all.
             let buffered = metrics.buffered.part(self.config.max_buffered_bytes / 2);
-            let client = Client { api: api.clone(), name: None, caller: None, has_bad_token: false, from, buffered };
+            let client =
+                Client { api: api.clone(), name: None, caller: None, has_bad_token: false, from, has_grpc, buffered };
             tokio::spawn(async move {
                 let served =
                     if is_beyond { Err(Refusal::TooMany) } else { connection::admit(client, stream, tls).await };

@@ -100,7 +100,7 @@ impl ServerMetrics {
             ("debugging_mvcc_compact_revision", "The oldest revision", progress.compacted.max(0).cast_unsigned()),
         ];
         let quota = free_bytes.map(|free| {
-            ("server_quota_backend_bytes", "The store's size and the free space", size.saturating_add(free))
+            ("server_quota_backend_bytes", "The store's size and the room for puts", size.saturating_add(free))
         });
         let etcd = registry.sub_registry_with_prefix("etcd");
         for (name, help, value) in gauges.into_iter().chain(quota) {

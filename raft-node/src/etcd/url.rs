@@ -57,7 +57,7 @@ pub fn hash(text: &str) -> u64 {
     digest(&SHA256, text.as_bytes()).as_ref().first_chunk().map_or(1, |first| u64::from_be_bytes(*first))
 }
 
-/// The id of a member that is added with this address, however that is spelled. It has 53 bits, so tools that read JSON
+/// The id of the first member with this address, however that is spelled. It has 53 bits, so tools that read JSON
 /// into floating-point numbers do not round it.
 pub fn member_id(address: &str) -> NodeId {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
@@ -74,7 +74,7 @@ mod tests {
     fn an_id_follows_from_host_and_port_alone() {
         let id = |url| member_id(&address_of(url).unwrap());
         // Founders compute each other's ids, so these must never change.
-        assert_eq!(id("http://localhost:2380"), NodeId(0));
+        assert_eq!(id("http://localhost:2380"), NodeId(5_200_463_868_343_537));
         assert_eq!(id("https://DB-1.example:2380/"), id("http://db-1.example:2380"));
         assert_eq!(id("https://[2001:db8:0::1]:2380"), id("https://[2001:DB8::1]:2380"));
         assert_ne!(id("https://db-1.example:2380"), id("https://db-1.example:2381"));

@@ -7,11 +7,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use prost::Message as _;
+use raft_node_etcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use raft_node_etcd_proto::mvccpb;
 
 use super::bolt::{Reader, has_magic};
 use super::error::{Error, damaged};
-use super::schema::{self, COMPACTION_MARKS, KEYS, LEASES, META, decode_change};
+use super::schema::{self, ALARMS, COMPACTION_MARKS, KEYS, LEASES, META, decode_change};
 use super::{hash, users};
 use crate::kv::foreign::{Index, MAX_REVISION, Rest};
 use crate::kv::history::{self, ChangeId, KeyValue, MAX_LEASES};
@@ -49,7 +50,11 @@ impl<R: Read + Seek> Database<R> {
         let mut unfit = BTreeMap::new();
         let has_keys = file.walk(KEYS, |name, record| {
             checksum = crc32c::crc32c_append(crc32c::crc32c_append(checksum, &name), &record);
-            let (id, is_delete, item) = decode(&name, record)?;
+            let (id, change) = decode(&name, record)?;
+            let Some((is_delete, item)) = change else {
+                index.pass(id);
+                return Ok(());
+            };
             unfit.remove(&item.key);
             if !is_delete && (item.key.len() > MAX_KEY_BYTES || item.value.len() > MAX_VALUE_BYTES) {
                 unfit.insert(Bytes::copy_from_slice(&item.key), item.value.len());
@@ -74,6 +79,7 @@ impl<R: Read + Seek> Database<R> {
         if !has_keys || !has_meta {
             return Err(damaged("it lacks the bucket `key` or `meta`, which every database of etcd has"));
         }
+        check_alarms(&mut file)?;
         let rest = Rest { revision, leases: leases(&mut file)?, auth: users::read(&mut file)?, cluster_id: 0 };
         Ok(Database { file, index, rest, checksum })
     }
@@ -108,25 +114,29 @@ impl<R: Read + Seek> Database<R> {
         self.rest.cluster_id = cluster_id;
         let mut values = self.index.write(&self.rest, out)?;
         let copied = self.file.walk(KEYS, |name, record| match decode(&name, record)? {
-            (id, false, item) => values.add(id, &item).map_err(Error::Io),
-            (_, true, _) => Ok(()),
+            (id, Some((false, item))) => values.add(id, &item).map_err(Error::Io),
+            _ => Ok(()),
         });
         copied.map_err(|error| if let Error::Io(error) = error { error } else { io::Error::other(error) })?;
         values.finish()
     }
 }
 
-/// A change, whether it is a delete, and its key.
-fn decode(name: &[u8], record: Bytes) -> Result<(ChangeId, bool, KeyValue), Error> {
+/// A change, whether it is a delete, and its key. A restore with `--bump-revision` leaves one without a key.
+fn decode(name: &[u8], record: Bytes) -> Result<(ChangeId, Option<(bool, KeyValue)>), Error> {
     let wrong = || damaged("the record of a key is malformed");
-    let (id, is_delete) = decode_change(name).ok_or_else(wrong)?;
+    let (id, is_delete) =
+        decode_change(name).filter(|(id, _)| (1..=MAX_REVISION).contains(&id.revision)).ok_or_else(wrong)?;
+    if record.is_empty() {
+        return Ok((id, None));
+    }
     let mvccpb::KeyValue { key, create_revision, mod_revision, version, value, lease } =
         mvccpb::KeyValue::decode(record).map_err(|_| wrong())?;
     let is_sound_put = mod_revision == id.revision && (1..=mod_revision).contains(&create_revision) && version > 0;
-    if key.is_empty() || !(1..=MAX_REVISION).contains(&id.revision) || !(is_delete || is_sound_put) {
+    if key.is_empty() || !(is_delete || is_sound_put) {
         return Err(wrong());
     }
-    Ok((id, is_delete, KeyValue { key, value, create_revision, mod_revision, version, lease }))
+    Ok((id, Some((is_delete, KeyValue { key, value, create_revision, mod_revision, version, lease }))))
 }
 
 fn too_long(key: &[u8], value: usize) -> Error {
@@ -136,6 +146,11 @@ fn too_long(key: &[u8], value: usize) -> Error {
         key[..key.len().min(100)].escape_ascii(),
         key.len()
     ))
+}
+
+fn check_alarms(file: &mut Reader<impl Read + Seek>) -> Result<(), Error> {
+    let is_corrupt = |key| AlarmMember::decode(key).is_ok_and(|alarm| alarm.alarm() == AlarmType::Corrupt);
+    file.walk(ALARMS, |key, _| if is_corrupt(key) { Err(Error::Corrupt) } else { Ok(()) }).map(drop)
 }
 
 /// The time to live of each.

@@ -40,7 +40,7 @@ impl Directory {
     pub fn open(folder: &Path) -> Result<Self, Error> {
         let path = folder.join("snap/db");
         if !path.try_exists()? {
-            return Err(damaged("it lacks the file snap/db"));
+            return Err(damaged("it lacks the file snap/db; to begin empty, move the folder `member` away"));
         }
         let lock = File::open(path)?;
         match lock.try_lock_shared() {

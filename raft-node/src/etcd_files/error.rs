@@ -19,10 +19,13 @@ pub enum Error {
     /// It is sound, but beyond a limit of the store.
     #[error("{0}")]
     Unfit(String),
+    #[error("etcd has raised the alarm CORRUPT for it: take other data, or run `etcdctl alarm disarm` against etcd")]
+    Corrupt,
     #[error("it is locked: stop the etcd that runs on it")]
     Locked,
     #[error(
-        "its log has writes up to entry {log}, and its database up to {database}: start etcd on it, and stop that with SIGTERM"
+        "its log has writes up to entry {log}, and its database up to {database}: start etcd on it, put any key, and \
+         stop that with SIGTERM"
     )]
     Unfinished { log: u64, database: u64 },
 }

@@ -8,6 +8,7 @@
 //! auth       authEnabled; authRevision                             1 or 0; u64
 //! authUsers  name                                                  User
 //! authRoles  name                                                  Role
+//! alarm      AlarmMember                                           nothing
 //! members    id in hexadecimal                                     JSON
 //! ```
 //!
@@ -24,9 +25,10 @@ pub(super) const LEASES: &str = "lease";
 pub(super) const AUTH: &str = "auth";
 pub(super) const USERS: &str = "authUsers";
 pub(super) const ROLES: &str = "authRoles";
+pub(super) const ALARMS: &str = "alarm";
 pub(super) const MEMBERS: &str = "members";
 /// Those that etcd expects, and that get nothing from here.
-pub(super) const EMPTY: [&str; 4] = ["alarm", "cluster", MEMBERS, "members_removed"];
+pub(super) const EMPTY: [&str; 4] = [ALARMS, "cluster", MEMBERS, "members_removed"];
 
 /// In order.
 pub(super) const COMPACTION_MARKS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];

@@ -1,1 +1,141 @@
+//! The real etcd reads and writes these files in `tests/etcd/drop_in/files.rs`.
 
+use std::collections::BTreeMap;
+use std::io::Cursor;
+
+use bytes::Bytes;
+use prost::Message as _;
+use raft_node_etcd_proto::mvccpb;
+
+use super::bolt::{Entries, Pairs, Reader, Writer};
+use super::schema::{KEYS, LEASES, META, encode_change};
+use super::wal::Summary;
+use super::{Database, Error, Export};
+use crate::kv::export::export;
+use crate::kv::history::{ChangeId, KeyValue};
+
+const PAGE: usize = 256;
+
+fn file(buckets: Vec<(&'static str, Pairs)>) -> Vec<u8> {
+    let buckets = buckets.into_iter().map(|(name, pairs)| (name, Box::new(pairs) as Box<dyn Entries + Send>));
+    let (writer, mut bytes) = (Writer::plan(buckets.collect::<BTreeMap<_, _>>(), PAGE), Vec::new());
+    writer.write(&mut bytes).unwrap();
+    assert_eq!(writer.size(), bytes.len() as u64);
+    bytes
+}
+
+/// A put, or without a value a delete.
+fn change(revision: i64, key: &[u8], value: Option<&[u8]>, lease: i64) -> (Vec<u8>, Vec<u8>) {
+    let (key, copied) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value.unwrap_or_default()));
+    let record = mvccpb::KeyValue { key, value: copied, create_revision: 2, mod_revision: revision, version: 1, lease };
+    (encode_change(ChangeId::first_of(revision), value.is_none()), record.encode_to_vec())
+}
+
+fn read(bytes: &[u8]) -> Result<Database<Cursor<&[u8]>>, Error> {
+    Database::read(Reader::open(Cursor::new(bytes))?)
+}
+
+fn state(bytes: &[u8]) -> Vec<u8> {
+    let mut state = Vec::new();
+    read(bytes).unwrap().write_state(1, &mut state).unwrap();
+    state
+}
+
+fn keys(state: &[u8]) -> Vec<KeyValue> {
+    let mut keys = Vec::new();
+    export(&mut &state[..], |item| {
+        keys.push(item);
+        Ok(())
+    })
+    .unwrap();
+    keys
+}
+
+#[test]
+fn trees_of_any_depth_are_read_as_they_were_written() {
+    for count in [0, 1, 2, 3, 10, 11, 100, 3000u32] {
+        let pairs: Pairs = (0..count)
+            .map(|n| (n.to_be_bytes().repeat(1 + n as usize % 40), vec![n as u8; n as usize % 700]))
+            .collect();
+        let (bytes, mut found) = (file(vec![("a", Vec::new()), ("b", pairs.clone())]), Pairs::new());
+        let mut reader = Reader::open(Cursor::new(bytes)).unwrap();
+        let collect = |key: Bytes, value: Bytes| {
+            found.push((key.into(), value.into()));
+            Ok(())
+        };
+        assert!(reader.walk("b", collect).unwrap() && !reader.walk("c", |_, _| Ok(())).unwrap());
+        assert!(found == pairs, "{count}");
+    }
+}
+
+#[test]
+fn a_state_is_the_same_after_the_way_to_etcd_and_back() {
+    let changes = (2..200)
+        .map(|n| change(n, format!("k{}", n * 7 % 50).as_bytes(), (n % 3 != 1).then_some(&vec![1; n as usize]), 0));
+    let first = state(&file(vec![(KEYS, changes.collect()), (META, Vec::new())]));
+    let (dir, mut snapshot) = (tempfile::tempdir().unwrap(), Vec::new());
+    let export = Export::with_page_size(&mut &first[..], dir.path(), PAGE).unwrap();
+    export.write(&mut snapshot).unwrap();
+    assert_eq!(export.size(), snapshot.len() as u64);
+    super::hash::check(&mut Cursor::new(&snapshot)).unwrap();
+    assert!(state(&snapshot) == first && keys(&first).len() > 30);
+}
+
+#[test]
+fn a_key_whose_lease_is_gone_stays_without_one() {
+    let bytes = file(vec![(KEYS, vec![change(2, b"a", Some(b"1"), 7)]), (LEASES, Vec::new()), (META, Vec::new())]);
+    assert_eq!(keys(&state(&bytes)).iter().map(|item| item.lease).collect::<Vec<_>>(), [0]);
+}
+
+#[test]
+fn a_key_that_is_too_long_is_named_unless_it_was_deleted() {
+    let long = [&b"/long\x1b"[..], &[b'x'; 4096]].concat();
+    let mut changes = vec![change(2, &long, Some(b"1"), 0)];
+    let refusal = read(&file(vec![(KEYS, changes.clone()), (META, Vec::new())])).err().unwrap().to_string();
+    assert!(refusal.contains("`/long\\x1bxxx") && refusal.len() < 300, "{refusal}");
+    changes.push(change(3, &long, None, 0));
+    let bytes = file(vec![(KEYS, changes), (META, Vec::new())]);
+    assert_eq!(read(&bytes).map(|database| (database.keys(), database.revision())).unwrap(), (0, 3));
+}
+
+#[test]
+fn a_file_that_is_cut_or_whose_tree_is_wrong_is_refused() {
+    let sound = file(vec![(KEYS, (2..40).map(|n| change(n, b"key", Some(&[0; 50]), 0)).collect()), (META, Vec::new())]);
+    assert!((0..sound.len()).step_by(61).all(|length| read(&sound[..length]).is_err()));
+    let branch = sound.chunks(PAGE).position(|page| page[8] == 1).unwrap() * PAGE;
+    let (own, first_child) = (&sound[branch..][..8], &sound[branch + 24..][..8]);
+    for second_child in [own, first_child, &[0; 8], &[0xff; 8]] {
+        let mut wrong = sound.clone();
+        wrong[branch + 40..][..8].copy_from_slice(second_child);
+        assert!(matches!(read(&wrong), Err(Error::Damaged(_))));
+    }
+}
+
+#[test]
+fn the_last_write_in_a_log_is_not_one_that_was_replaced_or_empty() {
+    // Index, and whether there is data. Each record has the checksum of all so far.
+    let log = |entries: &[(u8, bool)]| {
+        let (mut bytes, mut crc) = (Vec::new(), 0);
+        for &(index, has_data) in entries {
+            let entry = [&[0x10, 2, 0x18, index][..], if has_data { b"\x22\x01x" } else { b"" }].concat();
+            crc = crc32c::crc32c_append(crc, &entry);
+            let mut record = vec![0x08, 2];
+            prost::encoding::uint32::encode(2, &crc, &mut record);
+            prost::encoding::bytes::encode(3, &entry, &mut record);
+            bytes.extend([&(record.len() as u64).to_le_bytes()[..], &record].concat());
+        }
+        bytes
+    };
+    let ends = |bytes: &[u8]| {
+        let mut summary = Summary::default();
+        summary.read(bytes).map(|()| (summary.last_write, summary.last_index)).ok()
+    };
+    let sound = log(&[(1, true), (2, true), (3, false)]);
+    assert_eq!(ends(&[&sound[..], &[0; 100]].concat()), Some((2, 3)));
+    assert_eq!(ends(&log(&[(1, true), (2, true), (2, false)])), Some((1, 2)));
+    assert_eq!(ends(&sound[..sound.len() - 1]), None);
+    assert_eq!(ends(&[&sound[..], &[0; 8], &sound].concat()), None, "a gap");
+    let mut flipped = sound;
+    *flipped.last_mut().unwrap() ^= 1;
+    assert_eq!(ends(&flipped), None);
+}

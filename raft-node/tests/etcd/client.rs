@@ -224,15 +224,34 @@ impl Http {
         headers: &[(&str, &str)],
         body: impl Into<Bytes>,
     ) -> Http {
-        let stream = TokioIo::new(TcpStream::connect(address).await.unwrap());
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+        Http::exchange(address, line, headers, body).await.expect("the connection has failed")
+    }
+
+    /// `None` if nobody serves there.
+    pub(crate) async fn try_send(address: SocketAddr, line: &str) -> Option<Http> {
+        Http::exchange(address, line, &[], "").await
+    }
+
+    async fn exchange(
+        address: SocketAddr,
+        line: &str,
+        headers: &[(&str, &str)],
+        body: impl Into<Bytes>,
+    ) -> Option<Http> {
+        let stream = TokioIo::new(TcpStream::connect(address).await.ok()?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.ok()?;
         tokio::spawn(connection);
         let (method, path) = line.split_once(' ').unwrap();
         let request = hyper::Request::builder().method(method).uri(path).header("host", address.to_string());
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         let response = sender.send_request(request.body(Full::new(body.into())).unwrap());
-        let response = timeout(PATIENCE, response).await.expect("no response").unwrap();
-        Http { status: response.status().as_u16(), body: response.into_body(), unread: Vec::new() }
+        let response = timeout(PATIENCE, response).await.expect("no response").ok()?;
+        Some(Http { status: response.status().as_u16(), body: response.into_body(), unread: Vec::new() })
+    }
+
+    /// The whole body.
+    pub(crate) async fn text(self) -> String {
+        String::from_utf8(self.body.collect().await.unwrap().to_bytes().into()).unwrap()
     }
 
     /// The next line of the body; `None` at its end.

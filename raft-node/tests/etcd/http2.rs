@@ -52,7 +52,7 @@ async fn the_body_of_a_refused_request_is_read_so_that_its_stream_is_not_reset()
     let nodes = Nodes::start(1).await;
     let api = nodes.api(1);
     for (path, kind) in
-        [("/v3/cluster/member/add", "application/json"), ("/etcdserverpb.Cluster/MemberAdd", "application/grpc")]
+        [("/v3/maintenance/downgrade", "application/json"), ("/etcdserverpb.Maintenance/Downgrade", "application/grpc")]
     {
         // More than a stream's window, so that it is only sent if it is read.
         eventually("the whole body is sent", async || {

@@ -6,6 +6,7 @@ mod calls;
 mod client;
 mod cluster;
 mod differential;
+mod drop_in;
 mod gateway;
 mod history;
 mod http2;

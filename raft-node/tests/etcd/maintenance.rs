@@ -113,8 +113,6 @@ async fn an_alarm_stops_puts_at_both_ports_until_it_is_cleared() {
 async fn what_is_not_supported_says_what_to_do_instead() {
     let nodes = Nodes::start(1).await;
     for (grpc, json, instead) in [
-        ("Cluster/MemberAdd", "cluster/member/add", "raft-node member add"),
-        ("Cluster/MemberUpdate", "cluster/member/update", "node.advertise"),
         ("Maintenance/Downgrade", "maintenance/downgrade", "cannot return"),
         ("KV/RangeStream", "kv/rangestream", "use Range"),
     ] {

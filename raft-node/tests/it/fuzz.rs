@@ -13,7 +13,7 @@ fn every_target_holds_near_its_corpus() {
             // The TOML parser may take what it wants: its input is the node's own file.
             "config" => (target.run)(data),
             // Their buffers have limits of their own, of a MiB or a few.
-            "snapshots" | "states" | "history" => (target.run)(data),
+            "snapshots" | "states" | "history" | "etcd_files" => (target.run)(data),
             // So have those of gzip, of JSON's objects and of HTTP/2, and the lists of serde.
             "grpc" | "gateway" | "authority" | "typed" => (target.run)(data),
             _ => frugal(data, target.run),

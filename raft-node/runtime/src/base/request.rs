@@ -74,6 +74,7 @@ pub(crate) enum Request {
     Snapshot(oneshot::Sender<Result<LogIndex, SnapshotError>>),
     CompactLog,
     SetPriority(u8),
+    Introduce(NodeId, String),
     Shutdown,
 }
 
@@ -98,6 +99,7 @@ pub(crate) fn refuse(request: Request) {
         | Request::Snapshot(_)
         | Request::CompactLog
         | Request::SetPriority(_)
+        | Request::Introduce(..)
         | Request::Shutdown => {}
     }
 }

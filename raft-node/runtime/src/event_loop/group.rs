@@ -188,6 +188,7 @@ impl Group {
                 self.desk(node).order(task);
             }
             Request::SetPriority(priority) => self.driver.set_priority(now, priority),
+            Request::Introduce(peer, address) => node.roster.introduce(peer, &address, &mut node.transport),
             Request::Shutdown => self.leave(now),
         }
     }
@@ -236,7 +237,11 @@ impl Group {
             Request::Transfer { done, .. } => drop(done.send(Err(TransferError::NotLeader { hint: None }.into()))),
             // If it learned the time, the core would start an election.
             Request::SetPriority(priority) => self.driver.set_priority(Instant(0), priority),
-            Request::Status(_) | Request::Snapshot(_) | Request::CompactLog | Request::Shutdown => {
+            Request::Status(_)
+            | Request::Snapshot(_)
+            | Request::CompactLog
+            | Request::Introduce(..)
+            | Request::Shutdown => {
                 self.request(now, request, node);
             }
         }

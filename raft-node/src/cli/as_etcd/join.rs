@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use raft_core::NodeId;
 use raft_net::{ClientEndpoint, Limits, harmless};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
@@ -26,13 +27,17 @@ enum Obstacle {
     NoAnswer(String),
 }
 
+/// Not that of this node's address: a member that has moved away may have that.
+fn asking_id(drop_in: &DropIn) -> NodeId {
+    member_id(&format!("joining.{}", drop_in.address))
+}
+
 /// Waits for as long as no member answers.
 pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: &[String]) -> Result<Identity> {
     if members.is_empty() {
         bail!("--initial-cluster-state is existing, but --initial-cluster names no other member to join");
     }
-    let tls =
-        drop_in.peer_trust.identity(drop_in.holder(&config.cluster, member_id(&drop_in.address), config.listen))?;
+    let tls = drop_in.peer_trust.identity(drop_in.holder(&config.cluster, asking_id(drop_in), config.listen))?;
     let endpoint = ClientEndpoint::forwarding(&tls, Limits::default())?;
     let (mut not_added_since, mut warned) = (None, None::<Instant>);
     loop {
@@ -69,8 +74,8 @@ async fn ask(
 ) -> Result<Identity, Obstacle> {
     let mut member = endpoint.ask_statement(address).await.map_err(Obstacle::NoAnswer)?;
     address.clone_into(&mut member.address);
-    let own_id = member_id(&drop_in.address);
-    let status = status_as_member(drop_in, own_id, config.listen, &member).await.map_err(Obstacle::NoAnswer)?;
+    let status =
+        status_as_member(drop_in, asking_id(drop_in), config.listen, &member).await.map_err(Obstacle::NoAnswer)?;
     if status.members.is_empty() {
         return Err(Obstacle::NoAnswer("it is joining, too".to_owned()));
     }

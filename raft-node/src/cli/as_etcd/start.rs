@@ -28,11 +28,24 @@ pub(super) async fn prepare(mut config: NodeConfig) -> Result<NodeConfig> {
     }
     let _lock = lock(&dir)?;
     convert::settle(&dir)?;
-    if dir.join(FOLDER).is_dir() {
+    let folder = dir.join(FOLDER);
+    ensure!(folder.exists() || !folder.is_symlink(), "{} is a link to nothing: is its disk mounted?", folder.display());
+    ensure!(
+        !dir.join("snap/db").exists(),
+        "{} is etcd's folder `{FOLDER}`: --data-dir is the one above it",
+        dir.display()
+    );
+    if folder.is_dir() {
         let (config, drop_in) = (config.clone(), drop_in.clone());
         in_thread(move || convert::convert(config, &drop_in)).await?;
     }
     let has_data = [layout::LOG, layout::KV].iter().any(|name| dir.join(name).exists());
+    if has_data && !folder.exists() {
+        tracing::warn!(
+            "`{FOLDER}` is gone, but the data are not in it: to wipe a node, empty all of {}",
+            dir.display()
+        );
+    }
     // Until a founder has any data, its flags may be corrected.
     let stored = Identity::read(&dir)?.filter(|_| has_data || !dir.join(layout::NEW_CLUSTER).exists());
     let identity = match stored {

@@ -173,8 +173,11 @@ impl Given {
 
     pub(super) fn number(&self, name: &str, range: RangeInclusive<u64>) -> Result<u64> {
         let origin = self.origin(name);
-        let number =
-            self.text(name).replace('_', "").parse().map_err(|_| Usage(format!("{origin} must be a whole number")))?;
+        let text = self.text(name).replace('_', "");
+        // Templates make floats of numbers in YAML.
+        let decimal = || text.strip_suffix(".0").unwrap_or(&text).parse();
+        let number = text.strip_prefix("0x").map_or_else(decimal, |digits| u64::from_str_radix(digits, 16));
+        let number = number.map_err(|_| Usage(format!("{origin} must be a whole number")))?;
         match (range.contains(&number), *range.end()) {
             (true, _) => Ok(number),
             (false, u64::MAX) => Err(self.invalid(name, format!("must be at least {}", range.start()))),

@@ -1,1 +1,160 @@
+use std::ffi::OsString;
+use std::time::Duration;
 
+use raft_node::config::drop_in::{DropIn, PeerTrust};
+
+use super::table::{self, Class};
+use super::*;
+
+const CERTIFIED: &str = "--listen-client-urls https://0.0.0.0:2379 --cert-file c --key-file k";
+
+fn parse(line: &str, variables: &str) -> Result<Translated, String> {
+    let words: Vec<_> = line.split_whitespace().map(OsString::from).collect();
+    let pairs = variables.split_whitespace().filter_map(|pair| pair.split_once('='));
+    let environment: Vec<_> = pairs.map(|(name, value)| (name.into(), value.into())).collect();
+    match CommandLine::parse(&words, &environment).map_err(|usage| format!("usage: {usage}"))? {
+        CommandLine::Start(given) => translate(&given, &environment).map_err(|error| format!("{error:#}")),
+        other => Err(format!("{other:?}")),
+    }
+}
+
+fn of_yaml(text: &str) -> Result<Translated, String> {
+    read_yaml(text).and_then(|given| translate(&given, &[])).map_err(|error| format!("{error:#}"))
+}
+
+fn drop_in(translated: &Translated) -> &DropIn {
+    translated.config.drop_in.as_ref().unwrap()
+}
+
+#[test]
+fn the_defaults_are_those_of_etcd() {
+    let translated = parse("", "").unwrap();
+    let (config, etcd) = (&translated.config, translated.config.etcd.as_ref().unwrap());
+    assert_eq!(
+        (config.data_dir.to_str(), config.listen.to_string()),
+        (Some("default.etcd"), "127.0.0.1:2380".to_owned())
+    );
+    assert_eq!((etcd.listen.to_string(), &*etcd.advertise), ("127.0.0.1:2379".to_owned(), "http://localhost:2379"));
+    assert_eq!((config.raft.election_timeout.as_millis(), config.raft.heartbeat_interval.as_millis()), (1000, 100));
+    assert_eq!((etcd.max_txn_ops, etcd.max_request_bytes, etcd.progress_interval.as_secs()), (128, 3 << 19, 600));
+    assert_eq!((config.history_retention, &drop_in(&translated).initial_peers), (None, &Ok(Vec::new())));
+    assert!(translated.ignored.is_empty() && translated.warnings.is_empty());
+}
+
+#[test]
+fn flags_and_variables_are_read_as_go_reads_them() {
+    let expected = format!("{:?}", parse("--name=a --pre-vote=false --watch-progress-notify-interval=5s", "").unwrap());
+    for (line, variables) in [
+        ("-name a -pre-vote=0 -experimental-watch-progress-notify-interval 5000ms --", "ETCD_DATA_DIR="),
+        ("--name b --name a", "ETCD_NAME=c ETCD_PRE_VOTE=False ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL=5s"),
+    ] {
+        assert_eq!(format!("{:?}", parse(line, variables).unwrap()), expected, "{line}");
+    }
+    for line in ["--nope", "--name", "--pre-vote=maybe", "--pre-vote true", "word", "---name=a"] {
+        assert!(parse(line, "").unwrap_err().starts_with("usage"), "{line}");
+    }
+    let warnings = parse("", "ETCD_ROOT_PASSWORD=hunter2").unwrap().warnings.concat();
+    assert!(warnings.contains("ETCD_ROOT_PASSWORD") && !warnings.contains("hunter2"));
+}
+
+#[test]
+fn the_variables_of_a_cluster_with_certificates_are_understood() {
+    let variables = "ETCD_NAME=b ETCD_LISTEN_CLIENT_URLS=https://10.0.0.2:2379,http://localhost:2379,http://127.0.0.1:2379, \
+        ETCD_LISTEN_PEER_URLS=https://127.0.0.1:2380,https://10.0.0.2:2380 ETCD_INITIAL_CLUSTER_STATE=existing \
+        ETCD_INITIAL_CLUSTER=a=https://a.example:2380,b=https://10.0.0.2:2380,a=https://10.0.0.1:2380, ETCD_PROXY=off \
+        ETCD_AUTO_COMPACTION_RETENTION=8 ETCD_ENABLE_V2=true ETCD_QUOTA_BACKEND_BYTES=8589934592 ETCD_CERT_FILE=c \
+        ETCD_KEY_FILE=k ETCD_TRUSTED_CA_FILE=ca ETCD_CLIENT_CERT_AUTH=True ETCD_PEER_CERT_FILE=c ETCD_PEER_KEY_FILE=k \
+        ETCD_PEER_TRUSTED_CA_FILE=ca ETCD_MAX_REQUEST_BYTES=33554432 RAFT_NODE_RAFT_PRIORITY=7";
+    let translated = parse("", variables).unwrap();
+    let (config, own) = (&translated.config, drop_in(&translated));
+    let etcd = config.etcd.as_ref().unwrap();
+    assert_eq!(
+        (own.joins, &*own.address, &own.initial_peers),
+        (true, "10.0.0.2:2380", &Ok(vec!["a.example:2380".to_owned()]))
+    );
+    assert!(matches!(&own.peer_trust, PeerTrust::Certificates(files) if files.checks_source));
+    assert_eq!(etcd.options.listeners.iter().map(|listen| listen.has_tls).collect::<Vec<_>>(), [true, false]);
+    assert_eq!((config.listen.to_string(), config.raft.priority), ("10.0.0.2:2380".to_owned(), 7));
+    assert_eq!((config.history_retention, etcd.max_request_bytes), (Some(Duration::from_hours(8)), 4 << 20));
+    assert_eq!(translated.ignored, ["ETCD_QUOTA_BACKEND_BYTES"]);
+    assert!(translated.warnings.concat().contains("ETCD_ENABLE_V2: the API v2 is not served"));
+    assert!(translated.warnings.concat().contains("ETCD_MAX_REQUEST_BYTES is cut to 4194304"));
+}
+
+#[test]
+fn odd_values_with_which_etcd_starts_are_taken() {
+    let expected = format!("{:?}", parse("", "").unwrap().config);
+    for line in [
+        "--initial-advertise-peer-urls http://0.0.0.0:2380 --initial-cluster default=http://0.0.0.0:2380",
+        "--auth-token-ttl 0 --bcrypt-cost 0",
+        "--election-timeout 1000.0 --max-request-bytes 0x180000",
+        "--auto-compaction-mode revision --auto-compaction-retention 5m",
+    ] {
+        assert_eq!(format!("{:?}", parse(line, "").unwrap().config), expected, "{line}");
+    }
+    let dialled = parse("--initial-cluster default=http://0.0.0.0:2380,b=http://b:2380", "");
+    assert!(dialled.unwrap_err().contains("where the others reach this node"));
+}
+
+#[test]
+fn a_restriction_that_would_not_hold_is_refused() {
+    for (line, why) in [
+        ("--host-whitelist db.example", "Host is not checked"),
+        ("--cors https://a.example", "web pages"),
+        ("--tls-max-version TLS1.2", "TLS 1.3"),
+        ("--peer-cert-allowed-cn etcd", "needs a peer URL with https://"),
+        ("--peer-crl-file crl --peer-trusted-ca-file ca", "needs a peer URL with https://"),
+        (&format!("{CERTIFIED} --client-cert-auth"), "needs --trusted-ca-file"),
+        (&format!("{CERTIFIED} --client-crl-file crl"), "needs --trusted-ca-file"),
+        (&format!("{CERTIFIED} --tls-min-version TLS1.1"), "TLS1.2 or TLS1.3"),
+        ("--listen-client-urls https://0.0.0.0:2379", "--cert-file"),
+        ("--listen-client-urls unix://etcd.sock:0", "Unix sockets"),
+        ("--auto-tls", "--cert-file"),
+        ("--wal-dir /wal", "folder `log`"),
+        ("--proxy on", "no proxy"),
+        ("--heartbeat-interval 900", "from 1 to 500"),
+    ] {
+        assert!(parse(line, "").unwrap_err().contains(why), "{line}");
+    }
+    assert!(parse("", "RAFT_NODE_ACCESS_READERS=a").unwrap_err().contains("etcd's flags decide"));
+    assert!(parse("--cors * --host-whitelist= --auto-tls=false --discovery= --tls-max-version TLS1.3", "").is_ok());
+}
+
+#[test]
+fn yaml_has_sections_for_tls_empty_keys_and_nanoseconds() {
+    let flags = format!(
+        "{CERTIFIED} --name 007 --watch-progress-notify-interval 5s --trusted-ca-file ca --client-cert-auth \
+                         --auto-compaction-retention 1 --cipher-suites TLS_A,TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"
+    );
+    let text = "# A comment\nname: 007\ndata-dir:\nproxy: off\ncors: ~\nlisten-client-urls: 'https://0.0.0.0:2379'\n\
+        experimental-watch-progress-notify-interval: 5000000000\nauto-compaction-retention: \"1\"\n\
+        cipher-suites: [TLS_A, TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256]\npeer-transport-security:\n\
+        client-transport-security:\n  cert-file: c\n  key-file: k\n  trusted-ca-file: ca\n  client-cert-auth: yes\n  auto-tls: false\n";
+    let expected = format!("{:?}", parse(&flags, "").unwrap());
+    for saved in [
+        text.to_owned(),
+        text.replace('\n', "\r\n"),
+        format!("\u{feff}---\n{text}"),
+        format!("name: old\n{text}"),
+        format!("{text}client-cert-auth: false\ntrusted-ca-file: ''\n"),
+        text.replace("client-", "Client-"),
+    ] {
+        assert_eq!(format!("{:?}", of_yaml(&saved).unwrap()), expected, "{saved}");
+    }
+    assert!(of_yaml("").is_ok() && of_yaml("# only this\n").is_ok() && of_yaml(r#"{"name": "json"}"#).is_ok());
+    assert!(of_yaml("nmae: a").unwrap().warnings[0].contains("`nmae`"));
+    for wrong in
+        ["name: a\n\tdata-dir: b", "name: [hunter2]", "hunter2", "- hunter2", "-----BEGIN PRIVATE KEY-----\nhunter2"]
+    {
+        assert!(!of_yaml(wrong).unwrap_err().contains("hunter2"), "{wrong}");
+    }
+}
+
+#[test]
+fn the_manual_names_every_flag_that_is_used_or_refused() {
+    let page = include_str!("../../../../docs/in-place-of-etcd.md");
+    for flag in table::all().filter(|flag| flag.class != Class::Ignored) {
+        assert!(page.contains(&format!("`{}`", flag.name)), "{}", flag.name);
+    }
+    assert!(table::all().all(|flag| help().contains(&format!("--{}", flag.name))));
+}

@@ -62,6 +62,11 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
     let variables = variables(environment)?;
     warnings.extend(variables.unknown().iter().map(ToString::to_string));
 
+    if given.is_on("enable-v2") {
+        warnings
+            .push(format!("{}: the API v2 is not served, and its keys are not converted", given.origin("enable-v2")));
+    }
+
     let name = given.text("name");
     if name.len() > 256 || name.contains(char::is_control) {
         return Err(given.invalid("name", "may have at most 256 bytes, and no control characters"));
@@ -74,13 +79,17 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
     let metrics = self::listeners(given, &["listen-metrics-urls"], is_ipv6)?;
     let Some(first) = listeners.first().copied() else { return Err(given.invalid("listen-client-urls", "has no URL")) };
     let has_https = listeners.iter().chain(&metrics).any(|listen| listen.has_tls);
-    let (retention, kept_revisions) = compaction(given)?;
+    let (retention, kept_revisions) = compaction(given, &mut warnings)?;
     let options = PortOptions {
         listeners,
         tls: tls::for_clients(given, has_https, &mut warnings)?,
         certificates_name_users: given.is_on("client-cert-auth"),
         serves_gateway: given.is_on("enable-grpc-gateway"),
-        bcrypt_cost: given.number("bcrypt-cost", 4..=31)? as u32,
+        bcrypt_cost: match given.number("bcrypt-cost", 0..=u64::MAX)? {
+            cost @ 4..=31 => cost as u32,
+            // As in etcd.
+            _ => 10,
+        },
         token_lifetime: token_lifetime(given)?,
     };
     let drop_in = DropIn {
@@ -147,7 +156,15 @@ struct InitialCluster {
 
 fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialCluster> {
     const ADVERTISED: &str = "initial-advertise-peer-urls";
-    let mut advertised = given.list(ADVERTISED);
+    // Many a container's command line has 0.0.0.0. That does no harm while nobody dials it.
+    let is_alone = given.list("initial-cluster").len() <= 1;
+    let reachable = |url: &str| match Url::parse(url).and_then(Url::listen_address) {
+        Ok(any) if is_alone && any.ip().is_unspecified() => {
+            format!("{}://localhost:{}", url.split("://").next().unwrap_or_default(), any.port())
+        }
+        _ => url.to_owned(),
+    };
+    let mut advertised: Vec<_> = given.list(ADVERTISED).into_iter().map(reachable).collect();
     for url in &advertised {
         address_of(url).map_err(|problem| given.invalid(ADVERTISED, problem))?;
     }
@@ -155,7 +172,8 @@ fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialC
     for item in given.list("initial-cluster") {
         let wrong = |problem| given.invalid("initial-cluster", problem);
         let (name, url) = item.split_once('=').ok_or_else(|| wrong("must be a list of NAME=URL".to_owned()))?;
-        members.entry(name.trim()).or_default().push((url.trim(), address_of(url).map_err(wrong)?));
+        let url = reachable(url.trim());
+        members.entry(name.trim()).or_default().push((url.clone(), address_of(&url).map_err(wrong)?));
     }
     // Files that were made from etcd's example keep this, whatever the name is.
     if given.text("initial-cluster") == "default=http://localhost:2380" {
@@ -190,20 +208,21 @@ fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialC
         problem = Some(given.invalid("initial-cluster", "has two members at one address"));
     }
     let initial_peers = problem.map_or(Ok(others), |problem| Err(problem.to_string()));
-    Ok(InitialCluster { peer_urls: advertised.into_iter().map(str::to_owned).collect(), initial_peers })
+    Ok(InitialCluster { peer_urls: advertised, initial_peers })
 }
 
 /// To Go, 0.0.0.0 stands for IPv6, too. That matters if the member `is_ipv6`.
 fn listeners(given: &Given, names: &[&str], is_ipv6: bool) -> Result<Vec<Listen>> {
     let mut listeners = Vec::<Listen>::new();
     for (name, url) in names.iter().flat_map(|name| given.list(name).into_iter().map(move |url| (name, url))) {
-        let parse = |url: Url<'_>| Ok(Listen { address: url.listen_address()?, has_tls: url.has_tls });
+        let serves_grpc = *name == "listen-client-urls";
+        let parse = |url: Url<'_>| Ok(Listen { address: url.listen_address()?, has_tls: url.has_tls, serves_grpc });
         let mut listen = Url::parse(url).and_then(parse).map_err(|problem| given.invalid(name, problem))?;
         if is_ipv6 && listen.address.ip() == Ipv4Addr::UNSPECIFIED {
             listen.address.set_ip(Ipv6Addr::UNSPECIFIED.into());
         }
         match listeners.iter().find(|other| other.address == listen.address) {
-            Some(other) if *other == listen => {}
+            Some(other) if other.has_tls == listen.has_tls => {}
             Some(_) => return Err(given.invalid(name, "one address cannot serve both http and https")),
             None => listeners.push(listen),
         }
@@ -237,7 +256,7 @@ fn client_urls(given: &Given) -> Result<Vec<String>> {
 }
 
 /// The age of the revisions that are kept, or their number.
-fn compaction(given: &Given) -> Result<(Option<Duration>, Option<i64>)> {
+fn compaction(given: &Given, warnings: &mut Vec<String>) -> Result<(Option<Duration>, Option<i64>)> {
     const NAME: &str = "auto-compaction-retention";
     let number = given.text(NAME).parse::<u32>().ok();
     match (given.text("auto-compaction-mode"), number) {
@@ -247,6 +266,11 @@ fn compaction(given: &Given) -> Result<(Option<Duration>, Option<i64>)> {
             let age =
                 parse_time(given.text(NAME)).ok_or_else(|| given.invalid(NAME, "must be hours, or a time like 30m"))?;
             Ok(((!age.is_zero()).then(|| age.max(Duration::from_secs(1))), None))
+        }
+        // etcd takes its nanoseconds for revisions, and so never compacts.
+        ("revision", None) if parse_time(given.text(NAME)).is_some() => {
+            warnings.push(format!("{} is no number of revisions, so nothing is compacted", given.origin(NAME)));
+            Ok((None, None))
         }
         ("revision", _) => Ok((None, Some(given.number(NAME, 1..=u64::MAX >> 1)?.cast_signed()))),
         _ => Err(given.invalid("auto-compaction-mode", "must be periodic or revision")),
@@ -284,7 +308,8 @@ fn node_file(
     let operations = at_most("max-txn-ops", 1, MAX_TOTAL)?;
     let election = given.number("election-timeout", 2..=3_600_000)?;
     let heartbeat = given.number("heartbeat-interval", 1..=election / 2)?;
-    let idle = Duration::from_secs(given.number("auth-token-ttl", 1..=u32::MAX.into())?);
+    let idle = Some(given.number("auth-token-ttl", 0..=u32::MAX.into())?).filter(|seconds| *seconds > 0);
+    let idle = Duration::from_secs(idle.unwrap_or(300));
     let token_ttl = options.token_lifetime.unwrap_or(idle).as_millis();
     let progress = Some(given.duration("watch-progress-notify-interval")?).filter(|interval| !interval.is_zero());
     let progress = progress.unwrap_or(Duration::from_mins(10)).as_millis().clamp(100, 24 * 3_600_000);

@@ -97,19 +97,24 @@ impl<'de> Visitor<'de> for Section {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut settings = Vec::new();
+        let (mut settings, mut in_sections) = (Vec::new(), Vec::new());
         while let Some(key) = map.next_key::<String>()? {
-            if let Some(name) = [CLIENT_SECTION, PEER_SECTION].into_iter().find(|name| *name == key && self.0.is_none())
+            // To etcd, the case does not matter.
+            let lower = key.to_ascii_lowercase();
+            if let Some(name) =
+                [CLIENT_SECTION, PEER_SECTION].into_iter().find(|name| *name == lower && self.0.is_none())
             {
-                settings.extend(map.next_value_seed(Section(Some(name)))?);
+                in_sections.extend(map.next_value_seed(Section(Some(name)))?);
                 continue;
             }
-            let found = match self.flag(&key) {
+            let found = match self.flag(&lower) {
                 Some(flag) => Some((flag, value(&mut map, flag)?)),
                 None => map.next_value::<IgnoredAny>().map(|_| None)?,
             };
             settings.push(Setting { key: self.0.map_or(key.clone(), |section| format!("{section}.{key}")), found });
         }
+        // etcd reads the keys for TLS only in the sections, so no other key may undo them.
+        settings.extend(in_sections);
         Ok(settings)
     }
 }

@@ -1,0 +1,368 @@
+//! Nodes whose certificates name hosts: who is taken for a peer, and who is not.
+
+use std::fs;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::{Connection, Endpoint};
+use raft_core::NodeId;
+use raft_net::hosts::{Holder, HostFiles};
+use raft_net::{ALPN_CLIENT, ALPN_HOST, ALPN_HOST_FORWARD, ALPN_NODE, BindOptions, ClientEndpoint, Inbound, Limits};
+use raft_net::{NetConfig, QuicTransport, TlsIdentity, Transport as _};
+use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
+use rcgen::{CertificateParams, CertificateRevocationListParams, DnType, Issuer, KeyPair, RevokedCertParams};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tempfile::TempDir;
+use tokio::sync::mpsc;
+
+use crate::support::{CLUSTER, Node, Pki, connect, heartbeat, soon};
+
+const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
+/// The hosts of node 1, of node 2, and of no member.
+const ONE: &str = "127.0.0.11";
+const TWO: &str = "127.0.0.12";
+const OTHER: &str = "127.0.0.13";
+const SERIAL: u64 = 77;
+
+#[derive(Clone)]
+struct Own {
+    chain: Vec<CertificateDer<'static>>,
+    cert_pem: String,
+    key_pem: String,
+}
+
+impl Own {
+    fn key(&self) -> PrivateKeyDer<'static> {
+        PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes()).unwrap()
+    }
+}
+
+struct Authority {
+    pki: Pki,
+    dir: TempDir,
+}
+
+#[allow(deprecated)] // As in `tls::identity::provider`.
+fn provider() -> Arc<rustls::crypto::CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+fn any_port(host: &str) -> SocketAddr {
+    SocketAddr::new(host.parse::<IpAddr>().unwrap(), 0)
+}
+
+impl Authority {
+    fn new() -> Self {
+        Authority { pki: Pki::new(), dir: tempfile::tempdir().unwrap() }
+    }
+
+    fn issuer(&self) -> Issuer<'static, KeyPair> {
+        let ca = self.pki.0.credentials();
+        Issuer::from_ca_cert_pem(&ca.cert_pem, KeyPair::from_pem(&ca.key_pem).unwrap()).unwrap()
+    }
+
+    /// Its common name is its first host. Certificates for node 1's host have the number [`SERIAL`].
+    fn issue(&self, hosts: &[&str], uses: &[ExtendedKeyUsagePurpose]) -> Own {
+        let mut params =
+            CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
+        params.distinguished_name.push(DnType::CommonName, hosts[0]);
+        params.extended_key_usages = uses.to_vec();
+        params.serial_number = (hosts == [ONE]).then(|| SERIAL.into());
+        let key = KeyPair::generate().unwrap();
+        let cert = params.signed_by(&key, &self.issuer()).unwrap();
+        Own { chain: vec![cert.der().clone()], cert_pem: cert.pem(), key_pem: key.serialize_pem() }
+    }
+
+    /// Those of a sound node at this host.
+    fn files(&self, host: &str) -> HostFiles {
+        let (own, path) = (self.issue(&[host], BOTH), |ending| self.dir.path().join(format!("{host}.{ending}")));
+        for (ending, text) in
+            [("ca", &self.pki.0.credentials().cert_pem), ("pem", &own.cert_pem), ("key", &own.key_pem)]
+        {
+            fs::write(path(ending), text).unwrap();
+        }
+        HostFiles::new(path("ca"), path("pem"), path("key"))
+    }
+
+    /// The same with a list that revokes one serial number.
+    fn revoking(&self, host: &str, serial: u64, is_pem: bool) -> HostFiles {
+        let time = rcgen::date_time_ymd(2020, 1, 1);
+        let revoked = RevokedCertParams {
+            serial_number: serial.into(),
+            revocation_time: time,
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update: time,
+            // A list that is out of date counts all the same.
+            next_update: rcgen::date_time_ymd(2020, 2, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![revoked],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        let (list, path) = (list.signed_by(&self.issuer()).unwrap(), self.dir.path().join("crl"));
+        fs::write(&path, if is_pem { list.pem().unwrap().into_bytes() } else { list.der().to_vec() }).unwrap();
+        let mut files = self.files(host);
+        files.restrictions.revocation_list = Some(path);
+        files
+    }
+
+    /// Dials node 2 from the address `source`, and sends a statement, if the handshake succeeds.
+    async fn call(
+        &self,
+        node: &Node,
+        own: &Own,
+        source: &str,
+        alpn: &[u8],
+        stated: Stated,
+    ) -> Result<Connection, String> {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_slice(self.pki.0.credentials().cert_pem.as_bytes()).unwrap()).unwrap();
+        let tls =
+            rustls::ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+        let mut tls = tls.with_root_certificates(roots).with_client_auth_cert(own.chain.clone(), own.key()).unwrap();
+        tls.alpn_protocols = vec![alpn.to_vec()];
+        let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
+        let connecting = Endpoint::client(any_port(source)).unwrap().connect_with(config, node.address, TWO).unwrap();
+        let connection = soon("the handshake", connecting).await.map_err(|error| error.to_string())?;
+        if let Ok(mut stream) = connection.open_uni().await {
+            let _ = stream.write_all(&postcard::to_stdvec(&stated).unwrap()).await;
+        }
+        Ok(connection)
+    }
+
+    /// Why node 2 refuses this caller, as a peer and as one that forwards.
+    async fn refusal(&self, node: &Node, own: &Own, source: &str, stated: Stated) -> Option<String> {
+        let as_peer = async {
+            let connection = self.call(node, own, source, ALPN_HOST, stated).await?;
+            soon("its preface", connection.accept_uni()).await.map(drop).map_err(|error| error.to_string())
+        };
+        let forwarding = async {
+            let connection = self.call(node, own, source, ALPN_HOST_FORWARD, stated).await?;
+            soon("room for a request", connection.open_bi()).await.map(drop).map_err(|error| error.to_string())
+        };
+        let (as_peer, forwarding) = (as_peer.await.err(), forwarding.await.err());
+        assert_eq!(as_peer, forwarding);
+        as_peer
+    }
+
+    /// Whether node 1 states who it is to a server at node 2's address that shows this certificate.
+    async fn is_dialled(&self, files: &HostFiles, own: &Own) -> bool {
+        let tls =
+            rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+        let mut tls = tls.with_no_client_auth().with_single_cert(own.chain.clone(), own.key()).unwrap();
+        tls.alpn_protocols = vec![ALPN_HOST.to_vec()];
+        let config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap()));
+        let server = Endpoint::server(config, any_port(TWO)).unwrap();
+        let mut node = start(1, ONE, identity(1, ONE, files));
+        node.transport.set_peers(&[(NodeId(2), server.local_addr().unwrap().to_string())].into());
+        let stated = async { server.accept().await?.await.ok()?.accept_uni().await.ok()?.read_to_end(100).await.ok() };
+        let Some(stated) = soon("a call", stated).await else { return false };
+        assert_eq!(stated, b"\x04test\x01\x0f127.0.0.11:2380\x01\x02");
+        true
+    }
+}
+
+/// Cluster, id, address, and the id that is meant.
+type Stated = (&'static str, u64, &'static str, Option<u64>);
+const AS_ONE: Stated = (CLUSTER, 1, "127.0.0.11:2380", Some(2));
+
+fn holder(id: u64, host: &str) -> Holder {
+    let mut holder = Holder::new(CLUSTER.to_owned(), NodeId(id), format!("{host}:2380"));
+    holder.source = host.parse().ok();
+    holder
+}
+
+fn identity(id: u64, host: &str, files: &HostFiles) -> TlsIdentity {
+    TlsIdentity::of_hosts(holder(id, host), files).unwrap()
+}
+
+fn start(id: u64, host: &str, tls: TlsIdentity) -> Node {
+    let ((inbound, inbox), (client_sender, clients)) = (mpsc::channel(1024), mpsc::channel(16));
+    let mut options = BindOptions::default();
+    options.forwarding = true;
+    let config = NetConfig::new(NodeId(id), CLUSTER, any_port(host), tls);
+    let transport = QuicTransport::bind_with(config, options, inbound, client_sender).unwrap();
+    Node { id: NodeId(id), address: transport.local_addr().unwrap(), transport, inbox, clients }
+}
+
+/// Node 2, which has node 1 as its peer at this host. Nobody listens there.
+fn two(files: &HostFiles, host_of_one: &str) -> Node {
+    let mut node = start(2, TWO, identity(2, TWO, files));
+    node.transport.set_peers(&[(NodeId(1), format!("{host_of_one}:9"))].into());
+    node
+}
+
+#[track_caller]
+fn assert_refused(refusal: Option<String>, why: &str) {
+    assert!(refusal.as_ref().is_some_and(|refusal| refusal.contains(why)), "{refusal:?} instead of {why:?}");
+}
+
+#[tokio::test]
+async fn nodes_with_certificates_for_their_hosts_exchange_messages() {
+    let ca = Authority::new();
+    let mut nodes = [(1, ONE), (2, TWO)].map(|(id, host)| start(id, host, identity(id, host, &ca.files(host))));
+    connect(&mut nodes).await;
+    nodes[0].send(heartbeat(1, 2, 5));
+    assert_eq!(nodes[1].messages(1).await, [heartbeat(1, 2, 5)]);
+    assert!(nodes[1].transport.reports().traffic()[&NodeId(1)].received_bytes > 0);
+
+    let mut joiner = Holder::new("unknown".to_owned(), NodeId(3), format!("{OTHER}:2380"));
+    let files = ca.files(OTHER);
+    let ask = async |holder, files: &HostFiles| {
+        let endpoint = ClientEndpoint::forwarding(&TlsIdentity::of_hosts(holder, files).unwrap(), Limits::default());
+        endpoint.unwrap().ask_statement(&nodes[1].address.to_string()).await
+    };
+    assert_refused(ask(joiner.clone(), &files).await.err(), "it sends from 127.0.0.1");
+    joiner.source = OTHER.parse().ok();
+    let answer = ask(joiner, &files).await.unwrap();
+    assert_eq!((&*answer.cluster, answer.node), (CLUSTER, NodeId(2)));
+}
+
+#[tokio::test]
+async fn a_certificate_without_server_use_makes_no_peer() {
+    let ca = Authority::new();
+    let node = two(&ca.files(TWO), ONE);
+    assert_eq!(ca.refusal(&node, &ca.issue(&[ONE], BOTH), ONE, AS_ONE).await, None);
+    assert_refused(ca.refusal(&node, &ca.issue(&[ONE], &[ClientAuth]), ONE, AS_ONE).await, "lacks serverAuth");
+}
+
+#[tokio::test]
+async fn a_certificate_for_another_host_makes_no_peer_whatever_is_stated() {
+    let ca = Authority::new();
+    let (node, own) = (two(&ca.files(TWO), ONE), ca.issue(&[OTHER], BOTH));
+    for address in ["127.0.0.11:2380", "127.0.0.13:2380"] {
+        let refusal = ca.refusal(&node, &own, OTHER, (CLUSTER, 1, address, Some(2))).await;
+        assert_refused(refusal, "does not name its host, 127.0.0.11");
+    }
+}
+
+#[tokio::test]
+async fn a_caller_at_an_address_that_its_certificate_does_not_cover_is_no_peer() {
+    let ca = Authority::new();
+    let (mut files, own) = (ca.files(TWO), ca.issue(&[ONE], BOTH));
+    assert_refused(ca.refusal(&two(&files, ONE), &own, OTHER, AS_ONE).await, "it sends from 127.0.0.13");
+    assert_eq!(ca.refusal(&two(&files, ONE), &ca.issue(&[ONE, OTHER], BOTH), OTHER, AS_ONE).await, None);
+    let (by_name, named) = (two(&files, "localhost"), ca.issue(&["localhost"], BOTH));
+    assert_eq!(ca.refusal(&by_name, &named, "127.0.0.1", AS_ONE).await, None);
+    assert_refused(ca.refusal(&by_name, &named, OTHER, AS_ONE).await, "it sends from 127.0.0.13");
+    files.checks_source = false;
+    assert_eq!(ca.refusal(&two(&files, ONE), &own, OTHER, AS_ONE).await, None);
+}
+
+#[tokio::test]
+async fn a_caller_that_means_another_cluster_or_node_is_no_peer() {
+    let ca = Authority::new();
+    let (node, own) = (two(&ca.files(TWO), ONE), ca.issue(&[ONE], BOTH));
+    assert_refused(ca.refusal(&node, &own, ONE, ("other", 1, AS_ONE.2, Some(2))).await, "is of the cluster other");
+    assert_refused(ca.refusal(&node, &own, ONE, (CLUSTER, 1, AS_ONE.2, Some(3))).await, "not node 3");
+    for stated in
+        [("Not a name", 1, AS_ONE.2, Some(2)), (CLUSTER, 0, AS_ONE.2, Some(2)), (CLUSTER, 1, "\x1b[2J:1", Some(2))]
+    {
+        assert_refused(ca.refusal(&node, &own, ONE, stated).await, "does not say which node");
+    }
+}
+
+#[tokio::test]
+async fn a_node_of_this_kind_speaks_no_other_protocol() {
+    let ca = Authority::new();
+    let (node, own) = (two(&ca.files(TWO), ONE), ca.issue(&[ONE, "node-1.test.raft.internal"], BOTH));
+    for alpn in [ALPN_NODE, b"raft/10", ALPN_CLIENT, raft_net::ALPN_FORWARD] {
+        assert_refused(ca.call(&node, &own, ONE, alpn, AS_ONE).await.err(), "protocol");
+    }
+}
+
+#[tokio::test]
+async fn a_caller_needs_an_allowed_name() {
+    let ca = Authority::new();
+    let mut files = ca.files(TWO);
+    files.restrictions.common_names = vec!["etcd".to_owned()];
+    files.restrictions.hosts = vec!["peer.example".to_owned()];
+    let node = two(&files, ONE);
+    assert_eq!(ca.refusal(&node, &ca.issue(&["etcd", ONE, "peer.example"], BOTH), ONE, AS_ONE).await, None);
+    assert_refused(ca.refusal(&node, &ca.issue(&[ONE, "peer.example"], BOTH), ONE, AS_ONE).await, "common names");
+    assert_refused(ca.refusal(&node, &ca.issue(&["etcd", ONE], BOTH), ONE, AS_ONE).await, "allowed hosts");
+}
+
+#[tokio::test]
+async fn a_revoked_caller_is_refused() {
+    let ca = Authority::new();
+    let own = ca.issue(&[ONE], BOTH);
+    assert_eq!(ca.refusal(&two(&ca.revoking(TWO, SERIAL + 1, true), ONE), &own, ONE, AS_ONE).await, None);
+    for is_pem in [true, false] {
+        let refusal = ca.refusal(&two(&ca.revoking(TWO, SERIAL, is_pem), ONE), &own, ONE, AS_ONE).await;
+        assert_refused(refusal, "cannot be 127.0.0.11:9: its certificate is revoked");
+    }
+}
+
+#[tokio::test]
+async fn a_revocation_ends_the_connection_of_a_peer_at_either_end() {
+    for (id_of_revoked, id_of_other) in [(1, 2), (2, 1)] {
+        let ca = Authority::new();
+        let mut nodes = [(id_of_revoked, ONE), (id_of_other, TWO)]
+            .map(|(id, host)| start(id, host, identity(id, host, &ca.files(host))));
+        connect(&mut nodes).await;
+        nodes[1]
+            .transport
+            .certificates()
+            .replace(&identity(id_of_other, TWO, &ca.revoking(TWO, SERIAL, true)))
+            .unwrap();
+        nodes[1].link_reset(NodeId(id_of_revoked)).await;
+        assert_eq!(nodes[1].stats().peers_connected, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_connection_for_forwarding_ends_when_it_is_revoked_or_its_id_is_given_to_another_host() {
+    let ca = Authority::new();
+    let mut node = two(&ca.files(TWO), ONE);
+    let forwarding = async |host, stated| {
+        let connection = ca.call(&node, &ca.issue(&[host], BOTH), host, ALPN_HOST_FORWARD, stated).await.unwrap();
+        soon("room for a request", connection.open_bi()).await.unwrap();
+        connection
+    };
+    let (member, stranger) =
+        (forwarding(ONE, AS_ONE).await, forwarding(OTHER, (CLUSTER, 3, "127.0.0.13:1", Some(2))).await);
+    node.transport.set_peers(&[(NodeId(1), format!("{ONE}:9")), (NodeId(3), "127.0.0.14:9".to_owned())].into());
+    assert_refused(Some(soon("the end", stranger.closed()).await.to_string()), "another host");
+    assert!(member.close_reason().is_none());
+    node.transport.certificates().replace(&identity(2, TWO, &ca.revoking(TWO, SERIAL, true))).unwrap();
+    assert_refused(Some(soon("the end", member.closed()).await.to_string()), "revoked");
+}
+
+#[tokio::test]
+async fn the_node_that_dials_checks_the_certificate_too() {
+    let ca = Authority::new();
+    let mut files = ca.files(ONE);
+    assert!(ca.is_dialled(&files, &ca.issue(&[TWO], BOTH)).await);
+    assert!(!ca.is_dialled(&files, &ca.issue(&[TWO], &[ServerAuth])).await);
+    assert!(!ca.is_dialled(&files, &ca.issue(&[OTHER], BOTH)).await);
+    assert!(!ca.is_dialled(&files, &Authority::new().issue(&[TWO], BOTH)).await);
+    files.restrictions.common_names = vec!["etcd".to_owned()];
+    assert!(!ca.is_dialled(&files, &ca.issue(&[TWO], BOTH)).await);
+}
+
+#[tokio::test]
+async fn a_stranger_is_introduced_with_the_address_that_its_certificate_names() {
+    let ca = Authority::new();
+    let mut node = start(2, TWO, identity(2, TWO, &ca.files(TWO)));
+    node.transport.take_introductions(true);
+    let stated = (CLUSTER, 1, "localhost:2380", Some(2));
+    let _connection = ca.call(&node, &ca.issue(&["localhost"], BOTH), "127.0.0.1", ALPN_HOST, stated).await.unwrap();
+    assert_eq!(node.next().await, Inbound::IntroducedByHost { peer: NodeId(1), address: "localhost:2380".to_owned() });
+}
+
+#[tokio::test]
+async fn only_nodes_with_the_same_secret_reach_each_other() {
+    let with = |id, host, secret| TlsIdentity::from_secret(holder(id, host), secret).unwrap();
+    let mut nodes = [start(1, ONE, with(1, ONE, "right")), start(2, TWO, with(2, TWO, "right"))];
+    connect(&mut nodes).await;
+    for (secret, is_answered) in [("right", true), ("wrong", false)] {
+        let endpoint = ClientEndpoint::forwarding(&with(3, OTHER, secret), Limits::default()).unwrap();
+        assert_eq!(endpoint.ask_statement(&nodes[1].address.to_string()).await.is_ok(), is_answered);
+    }
+}

@@ -1,0 +1,181 @@
+//! What the flags for clients demand of them, at every listener.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::version::{TLS12, TLS13};
+use rustls::{CipherSuite, ClientConfig, RootCertStore, SupportedProtocolVersion};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use xtask_cluster::free_tcp_address;
+
+use super::authority::{Authority, BOTH};
+use super::{Member, members};
+use crate::client::Http;
+use crate::cluster::{Folder, Running, eventually};
+
+/// A node with three listeners for TLS, besides its plain ones.
+struct Secured {
+    listeners: [SocketAddr; 3],
+    member: Member,
+    _running: Running,
+}
+
+impl Secured {
+    async fn start(folder: &Folder, ca: &Authority<'_>, more: &str) -> Secured {
+        ca.issue("server", &["127.0.0.1"], BOTH);
+        let ([member], listeners @ [grpc, http, metrics]) = (members(), [(); 3].map(|()| free_tcp_address().unwrap()));
+        let flags = format!(
+            "--listen-client-urls https://{grpc},http://{}, --listen-client-http-urls https://{http} --listen-metrics-urls \
+             https://{metrics},http://{} --cert-file server.pem --key-file server.key {more}",
+            member.client, member.metrics
+        );
+        Secured { listeners, _running: member.serve(folder, &flags).await, member }
+    }
+}
+
+async fn connect(
+    folder: &Folder,
+    address: SocketAddr,
+    name: Option<&str>,
+    version: &'static SupportedProtocolVersion,
+) -> Option<TlsStream<TcpStream>> {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(folder.path("ca.pem")).unwrap()).unwrap();
+    #[allow(deprecated)] // As in `raft-net`.
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[version]).unwrap();
+    let config = config.with_root_certificates(roots);
+    let config = match name {
+        None => config.with_no_client_auth(),
+        Some(name) => {
+            let cert = CertificateDer::from_pem_file(folder.path(&format!("{name}.pem"))).unwrap();
+            config
+                .with_client_auth_cert(
+                    vec![cert],
+                    PrivateKeyDer::from_pem_file(folder.path(&format!("{name}.key"))).unwrap(),
+                )
+                .unwrap()
+        }
+    };
+    let stream = TcpStream::connect(address).await.unwrap();
+    TlsConnector::from(Arc::new(config)).connect(address.ip().into(), stream).await.ok()
+}
+
+/// Whether one more request is answered on this connection.
+async fn answers(stream: &mut TlsStream<TcpStream>) -> bool {
+    let exchange = async {
+        stream.write_all(b"GET /livez HTTP/1.1\r\nhost: a\r\n\r\n").await?;
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n\r\nok\n") {
+            response.push(stream.read_u8().await?);
+        }
+        std::io::Result::Ok(())
+    };
+    exchange.await.is_ok()
+}
+
+async fn is_served(folder: &Folder, address: SocketAddr, name: Option<&str>) -> bool {
+    match connect(folder, address, name, &TLS13).await {
+        Some(mut stream) => answers(&mut stream).await,
+        None => false,
+    }
+}
+
+/// In etcd, the listener for `--listen-client-http-urls` has passed over the list (GHSA-3wh4-j44w-pg92).
+#[tokio::test]
+async fn every_listener_refuses_a_revoked_client_and_ends_its_connections() {
+    let folder = Folder::new();
+    let ca = Authority::new(&folder);
+    ["early", "late", "kept"].into_iter().for_each(|name| ca.issue(name, &[], BOTH));
+    ca.revoke(&["early"]);
+    let node = Secured::start(&folder, &ca, "--trusted-ca-file ca.pem --client-crl-file crl.pem").await;
+    let mut open = Vec::new();
+    for address in node.listeners {
+        assert!(!is_served(&folder, address, None).await && !is_served(&folder, address, Some("early")).await);
+    }
+    for address in node.listeners {
+        let mut stream = connect(&folder, address, Some("late"), &TLS13).await.unwrap();
+        assert!(answers(&mut stream).await);
+        open.push(stream);
+    }
+    ca.revoke(&["early", "late"]);
+    // All are kept busy, so none ends for being idle.
+    eventually("the connections end", async || {
+        let answered = futures_util::future::join_all(open.iter_mut().map(answers)).await;
+        (!answered.contains(&true)).then_some(())
+    })
+    .await;
+    for address in node.listeners {
+        assert!(!is_served(&folder, address, Some("late")).await && is_served(&folder, address, Some("kept")).await);
+    }
+}
+
+#[tokio::test]
+async fn every_listener_enforces_the_allowed_hosts_and_the_cipher_suites() {
+    let folder = Folder::new();
+    let ca = Authority::new(&folder);
+    ca.issue("allowed", &["app.example"], BOTH);
+    ca.issue("other", &["other.example"], BOTH);
+    let flags = "--trusted-ca-file ca.pem --client-cert-allowed-hostname app.example \
+                 --cipher-suites TLS_RSA_WITH_AES_128_CBC_SHA,TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305";
+    let node = Secured::start(&folder, &ca, flags).await;
+    for address in node.listeners {
+        assert!(
+            is_served(&folder, address, Some("allowed")).await && !is_served(&folder, address, Some("other")).await
+        );
+        let stream = connect(&folder, address, Some("allowed"), &TLS12).await.unwrap();
+        let suite = stream.get_ref().1.negotiated_cipher_suite().unwrap().suite();
+        assert_eq!(suite, CipherSuite::TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256);
+    }
+}
+
+#[tokio::test]
+async fn without_an_authority_clients_need_no_certificate_but_the_version_and_the_gateway_are_restricted() {
+    let folder = Folder::new();
+    let node =
+        Secured::start(&folder, &Authority::new(&folder), "--tls-min-version TLS1.3 --enable-grpc-gateway=false").await;
+    for address in node.listeners {
+        assert!(is_served(&folder, address, None).await && connect(&folder, address, None, &TLS12).await.is_none());
+    }
+    node.member.put("a").await;
+    assert_eq!(Http::send(node.member.client, "POST /v3/kv/range", r#"{"key": "YQ=="}"#).await.status, 404);
+}
+
+#[tokio::test]
+async fn a_certificate_names_a_user_only_with_client_cert_auth() {
+    for (flag, expected) in [("--client-cert-auth", "OK"), ("", "user name is empty")] {
+        let folder = Folder::new();
+        let ca = Authority::new(&folder);
+        ca.issue("root", &[], BOTH);
+        let node = Secured::start(&folder, &ca, &format!("--trusted-ca-file ca.pem {flag}")).await;
+        for line in ["user add root --no-password", "user grant-role root root", "auth enable"] {
+            node.member.ctl(&folder, line).await;
+        }
+        let put = format!(
+            "etcdctl --endpoints https://{} --cacert ca.pem --cert root.pem --key root.key put a 1",
+            node.listeners[0]
+        );
+        folder.says(&put, i32::from(flag.is_empty()), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
+    let (folder, [member]) = (Folder::new(), members());
+    let _running = member.serve(&folder, "--auth-token jwt,priv-key=unread.pem,sign-method=RS256,ttl=3s").await;
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        member.ctl(&folder, line).await;
+    }
+    let login = r#"{"name": "root", "password": "secret"}"#;
+    let token = Http::send(member.client, "POST /v3/auth/authenticate", login).await.json().await["token"].clone();
+    let headers = [("authorization", token.as_str().unwrap())];
+    let status =
+        async || Http::send_with(member.client, "POST /v3/kv/range", &headers, r#"{"key": "YQ=="}"#).await.status;
+    assert_eq!(status().await, 200);
+    eventually("the token ends", async || (status().await == 401).then_some(())).await;
+}

@@ -1,0 +1,175 @@
+//! Founding a cluster, and changing its members with `etcdctl`.
+
+use std::fs;
+
+use raft_node::etcd::url::member_id;
+use raft_node_etcd_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberUpdateRequest};
+use tonic::Code;
+use xtask_cluster::free_tcp_address;
+
+use super::{Member, found, initial, joining, members, terminate};
+use crate::client::{Http, assert_fails, one};
+use crate::cluster::{Folder, Nodes, STEADY, eventually};
+
+fn started(member: &Member) -> Option<String> {
+    Some(format!("started, {}, {}, http://{}, false", member.name, member.url(), member.client))
+}
+
+fn unstarted(member: &Member) -> Option<String> {
+    Some(format!("unstarted, , {}, , false", member.url()))
+}
+
+async fn cluster_id(member: &Member) -> u64 {
+    member.api().ready().await.range(one("any")).await.unwrap().header.unwrap().cluster_id
+}
+
+#[tokio::test]
+async fn a_majority_of_the_founders_serves_and_says_that_the_third_is_silent_over_udp() {
+    let (folder, all @ [one, two, three]) = (Folder::new(), &members());
+    let founders = initial(&all.each_ref());
+    let running = [two, three].map(|member| member.start(&folder, &founders));
+    two.ready().await;
+    assert_eq!(two.api().put("a", "").await.unwrap(), 2);
+    assert_eq!(two.listing(&folder, one).await, unstarted(one));
+    // These two wait to be dialled.
+    running[0].prints("a peer cannot be reached over UDP").await;
+    let _late = one.serve(&folder, &founders).await;
+    assert!(one.has("a").await);
+    assert_eq!(two.listing(&folder, one).await, started(one));
+    assert_eq!(cluster_id(one).await, cluster_id(three).await);
+}
+
+#[tokio::test]
+async fn a_voter_at_a_mistyped_url_costs_no_majority_and_votes_once_it_has_caught_up() {
+    let (folder, [one, two, mistyped]) = (Folder::new(), members());
+    let _one = one.serve(&folder, "").await;
+    two.refuses(&folder, &joining(&[&one, &two]), "run `etcdctl member add m2").await;
+    one.ctl(&folder, &format!("member add m2 --peer-urls {}", mistyped.url())).await;
+    assert_eq!(one.listing(&folder, &mistyped).await, unstarted(&mistyped));
+    one.put("a").await;
+    assert_eq!(one.metric("raft_voters").await, Some(1));
+    one.ctl_fails(&folder, &format!("member promote {}", mistyped.id()), "can only promote a learner member").await;
+    for used in [&one, &mistyped] {
+        one.ctl_fails(&folder, &format!("member add m --peer-urls {}", used.url()), "Peer URLs already exists").await;
+    }
+    one.ctl_fails(
+        &folder,
+        &format!("member update {} --peer-urls {}", mistyped.id(), one.url()),
+        "Peer URLs already exists",
+    )
+    .await;
+
+    one.ctl(&folder, &format!("member update {} --peer-urls {}", mistyped.id(), two.url())).await;
+    let _two = two.serve(&folder, &joining(&[&one, &two])).await;
+    assert_eq!(one.listing(&folder, &mistyped).await, started(&two), "it has kept its id");
+    eventually("it votes", async || (one.metric("raft_voters").await == Some(2)).then_some(())).await;
+    assert!(two.has("a").await);
+    for urls in [vec![], vec!["db:2380".to_owned()], vec!["http://a:1".to_owned(); 17]] {
+        let added = one.api().cluster().member_add(MemberAddRequest { peer_ur_ls: urls, is_learner: true }).await;
+        assert_fails(added, Code::InvalidArgument, "given member URLs are invalid");
+    }
+}
+
+#[tokio::test]
+async fn members_that_are_told_to_move_serve_on_and_are_found_at_their_new_urls() {
+    let (folder, [one, two, first_place, second_place]) = (Folder::new(), members());
+    let running = found(&folder, &[one.clone(), two.clone()]).await;
+    let moves = [(&one, first_place), (&two, second_place)];
+    for (member, place) in &moves {
+        one.ctl(&folder, &format!("member update {} --peer-urls {}", member.id(), place.url())).await;
+    }
+    // One of them has to reach the leader.
+    one.put("a").await;
+    two.put("b").await;
+    drop(running);
+    let moved = moves.map(|(member, place)| Member { peer: place.peer, ..member.clone() });
+    let _running = moved.each_ref().map(|member| member.start(&folder, ""));
+    one.ready().await;
+    assert_eq!(one.listing(&folder, &two).await, started(&moved[1]));
+}
+
+#[tokio::test]
+async fn a_removed_member_ends_also_if_it_was_down_and_may_be_added_again() {
+    let (folder, all @ [one, two, three]) = (Folder::new(), &members());
+    let [_one, mut second, third] = found(&folder, all).await;
+    drop(third);
+    one.ctl(&folder, &format!("member remove {}", three.id())).await;
+    assert_eq!(three.start(&folder, "").exit_code().await, Some(0));
+    two.ctl(&folder, &format!("member remove {}", two.id())).await;
+    assert_eq!(second.exit_code().await, Some(0));
+    assert!(second.output().contains("has been removed"));
+
+    one.ctl(&folder, &format!("member add m2 --peer-urls {}", two.url())).await;
+    assert_eq!(two.start(&folder, "").exit_code().await, Some(0), "its old disk does not become the new member");
+    assert!(one.ctl(&folder, "member list").await.contains(&unstarted(two).unwrap()));
+    fs::remove_dir_all(two.dir(&folder)).unwrap();
+    let _again = two.serve(&folder, &joining(&[one, two])).await;
+    assert!(one.ctl(&folder, "member list").await.contains(&started(two).unwrap()));
+    assert_eq!(one.listing(&folder, two).await, None, "it has a new id");
+}
+
+#[tokio::test]
+async fn one_member_goes_on_alone_with_force_new_cluster() {
+    let (folder, all @ [one, two, _]) = (Folder::new(), &members());
+    let running = found(&folder, all).await;
+    one.put("a").await;
+    let before = cluster_id(one).await;
+    drop(running);
+    let _alone = one.serve(&folder, "--force-new-cluster").await;
+    assert!(one.has("a").await && one.listing(&folder, two).await.is_none());
+    assert_ne!(cluster_id(one).await, before);
+    assert_eq!(two.start(&folder, "").exit_code().await, Some(0), "a former member learns that it is none");
+    fs::remove_dir_all(two.dir(&folder)).unwrap();
+    let _two = one.admit(&folder, two).await;
+    assert!(two.has("a").await);
+}
+
+#[tokio::test]
+async fn a_damaged_member_repairs_itself_and_the_members_are_compared_and_shown() {
+    let (folder, all @ [one, _, three]) = (Folder::new(), &members());
+    let [_one, _two, third] = found(&folder, all).await;
+    one.put("a").await;
+    for member in all {
+        eventually("it is compared", async || (member.metric("raft_digest_index").await > Some(0)).then_some(())).await;
+    }
+    terminate(third).await;
+    fs::write(three.dir(&folder).join("DAMAGED"), "a block is wrong\n").unwrap();
+    let third = three.start(&folder, "");
+    third.prints("the node is repaired").await;
+    assert!(three.has("a").await);
+    assert_eq!(one.listing(&folder, three).await, started(three));
+    assert_eq!(three.metric("raft_voters").await, Some(3));
+    eventually("the page shows all", async || {
+        let page = Http::send(one.metrics, "GET /", "").await.text().await;
+        (page.matches("follower").count() >= 2 && all.iter().all(|member| page.contains(&member.name))).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_cluster_with_our_certificates_takes_a_member_under_the_id_that_it_has_returned() {
+    let mut nodes = Nodes::before_the_upgrade(1, "").await;
+    let (mut cluster, address) = (nodes.api(1).cluster(), free_tcp_address().unwrap());
+    let peer_ur_ls = vec![format!("https://{address}")];
+    let add = MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner: false };
+    let update = MemberUpdateRequest { id: 1, peer_ur_ls: peer_ur_ls.clone() };
+    for refusal in
+        [cluster.member_add(add.clone()).await.unwrap_err(), cluster.member_update(update).await.unwrap_err()]
+    {
+        assert!(refusal.code() == Code::FailedPrecondition && refusal.message().contains("raft-node upgrade finish"));
+    }
+    nodes.folder.says("upgrade finish --timeout 60s", 0, "");
+    let id = cluster.member_add(add).await.unwrap().into_inner().member.unwrap().id;
+    assert_eq!(id, member_id(&address.to_string()).0);
+    let mut listed =
+        async || cluster.member_list(MemberListRequest { linearizable: true }).await.ok()?.into_inner().members.pop();
+    let added = listed().await.unwrap();
+    assert_eq!((&*added.name, added.peer_ur_ls, added.is_learner), ("", peer_ur_ls, false));
+
+    nodes.folder.says(&format!("cert node --ca certs --id {id} --out certs"), 0, "");
+    nodes.cluster.addresses.insert(id, address);
+    nodes.serve_with(id, &format!("join = true\n{}{STEADY}", nodes.section(id)));
+    eventually("it has started", async || listed().await.filter(|member| !member.client_ur_ls.is_empty())).await;
+    let has_two_voters = || nodes.folder.run("member list").1.matches("voter").count() == 2;
+    eventually("it votes", async || has_two_voters().then_some(())).await;
+}

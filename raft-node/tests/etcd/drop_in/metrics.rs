@@ -1,0 +1,59 @@
+//! The metrics under etcd's names.
+
+use super::{found, members};
+use crate::client::{Http, watch_all};
+use crate::cluster::{Folder, Nodes, eventually};
+
+#[tokio::test]
+async fn calls_and_streams_are_counted_at_the_client_port_of_any_node() {
+    let nodes = Nodes::start(1).await;
+    let (api, metric) = (nodes.api(1), async |series: &str| Http::metric(nodes.address(1), series).await);
+    let put = r#"grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary"}"#;
+    let watch = r#"grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#;
+    api.put("a", vec![0; 100_000]).await.unwrap();
+    api.put("", "").await.unwrap_err();
+    let watches = api.watch(watch_all(0)).await;
+    for (series, expected) in [
+        (format!("grpc_server_started_total{{{put}"), 2),
+        (format!(r#"grpc_server_handled_total{{grpc_code="OK",{put}"#), 1),
+        (format!(r#"grpc_server_handled_total{{grpc_code="InvalidArgument",{put}"#), 1),
+        (format!("grpc_server_handling_seconds_count{{{put}"), 2),
+        (format!("grpc_server_started_total{{{watch}"), 1),
+        (format!("grpc_server_handling_seconds_count{{{watch}"), 0),
+        ("etcd_server_has_leader".to_owned(), 1),
+        ("etcd_server_proposals_pending".to_owned(), 0),
+        ("etcd_debugging_mvcc_current_revision".to_owned(), 2),
+    ] {
+        assert_eq!(metric(&series).await, Some(expected), "{series}");
+    }
+    for series in [
+        "etcd_network_client_grpc_received_bytes_total",
+        "etcd_mvcc_db_total_size_in_bytes",
+        "process_resident_memory_bytes",
+    ] {
+        assert!(metric(series).await > Some(100_000), "{series}");
+    }
+    assert!(metric("etcd_disk_backend_commit_duration_seconds_count").await > Some(0));
+    drop((watches, api));
+    let ended = format!("grpc_server_handling_seconds_count{{{watch}");
+    eventually("the stream has ended", async || (metric(&ended).await == Some(1)).then_some(())).await;
+}
+
+#[tokio::test]
+async fn a_peer_that_is_down_shows_in_the_metrics_and_probes() {
+    let (folder, all @ [one, two]) = (Folder::new(), &members());
+    let [_one, second] = found(&folder, all).await;
+    assert_eq!(Http::send(one.metrics, "GET /health", "").await.json().await["health"], "true");
+    let to_two = async |name: &str| one.metric(&format!("etcd_network_peer_{name}{{To=\"{}\"}}", two.id())).await;
+    eventually("a round trip", async || to_two("round_trip_time_seconds_count").await.filter(|count| *count > 0)).await;
+    assert!(
+        to_two("sent_bytes_total").await > Some(0)
+            && one.metric("etcd_server_leader_changes_seen_total").await > Some(0)
+    );
+    let dropped = to_two("sent_failures_total").await;
+    drop(second);
+    eventually("messages are dropped", async || (to_two("sent_failures_total").await > dropped).then_some(())).await;
+    eventually("no leader", async || (one.metric("etcd_server_has_leader").await == Some(0)).then_some(())).await;
+    assert_eq!(Http::send(one.metrics, "GET /health", "").await.json().await["reason"], "RAFT NO LEADER");
+    assert_eq!((one.probe("/livez").await, one.probe("/health?serializable=true").await), (Some(200), Some(200)));
+}

@@ -1,0 +1,203 @@
+//! Who never counts in a majority. Each cluster needs the node under test, and serves as soon as that is mended.
+
+use std::fs;
+use std::process::Command;
+
+use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
+
+use super::authority::{Authority, BOTH};
+use super::{Member, found, initial, joining, members, members_at, restore};
+use crate::client::one;
+use crate::cluster::{Folder, Running, eventually};
+
+/// The flags for the certificate with this name.
+fn certified(name: &str) -> String {
+    format!(
+        "--peer-trusted-ca-file ca.pem --peer-crl-file crl.pem --peer-cert-file {name}.pem --peer-key-file {name}.key"
+    )
+}
+
+/// Starts a node that `judge` must refuse for this reason, and then removes it.
+async fn assert_refused(
+    folder: &Folder,
+    (judge, running): (&Member, &Running),
+    suspect: &Member,
+    start: Command,
+    why: &str,
+) {
+    let refused = folder.spawn(start);
+    running.prints(why).await;
+    let received = format!("etcd_network_peer_received_bytes_total{{From=\"{}\"}}", suspect.id());
+    eventually("the suspect runs", async || suspect.probe("/metrics").await.filter(|status| *status == 200)).await;
+    assert_eq!(
+        (judge.metric(&received).await, judge.metric("etcd_server_has_leader").await),
+        (Some(0), Some(0)),
+        "{why}"
+    );
+    assert_eq!(suspect.metric("raft_connected_peers").await, Some(0), "{why}");
+    drop(refused);
+    fs::remove_dir_all(suspect.dir(folder)).unwrap();
+}
+
+#[tokio::test]
+async fn a_founder_with_a_wrong_certificate_or_of_another_cluster_makes_no_majority() {
+    let (folder, [suspect, judge]) = (Folder::new(), members_at("https", [11, 12]));
+    let (ca, founders) = (Authority::new(&folder), initial(&[&suspect, &judge]));
+    for name in ["sound", "revoked"] {
+        ca.issue(name, &["127.0.0.11"], BOTH);
+    }
+    ca.issue("judge", &["127.0.0.12"], BOTH);
+    ca.issue("client", &["127.0.0.11"], &[ClientAuth]);
+    ca.issue("elsewhere", &["127.0.0.13"], BOTH);
+    ca.revoke(&["revoked"]);
+    let running = judge.start(&folder, &format!("{founders} {}", certified("judge")));
+
+    suspect
+        .refuses(&folder, &format!("{founders} {}", certified("client")), "needs both serverAuth and clientAuth")
+        .await;
+    let from_elsewhere = format!("--listen-peer-urls https://127.0.0.13:{}", suspect.peer.port());
+    for (name, more, why) in [
+        ("elsewhere", "", "does not name its host, 127.0.0.11"),
+        ("sound", &*from_elsewhere, "it sends from 127.0.0.13"),
+        ("sound", "--initial-cluster-token other", "different data or tokens"),
+        ("revoked", "", "its certificate is revoked"),
+    ] {
+        let start = suspect.command(&folder, &format!("{founders} {} {more}", certified(name)));
+        assert_refused(&folder, (&judge, &running), &suspect, start, why).await;
+    }
+
+    let _sound = suspect.serve(&folder, &format!("{founders} {}", certified("sound"))).await;
+    judge.put("a").await;
+    ca.revoke(&["revoked", "sound"]);
+    eventually("the majority is lost", async || {
+        (judge.metric("etcd_server_has_leader").await == Some(0)).then_some(())
+    })
+    .await;
+    assert_eq!(judge.metric("raft_connected_peers").await, Some(0));
+}
+
+#[tokio::test]
+async fn a_member_that_was_down_learns_from_the_others_that_one_has_moved_to_another_host() {
+    let (folder, [one, away, mover, place]) = (Folder::new(), members_at("https", [11, 12, 13, 14]));
+    let (ca, founders) = (Authority::new(&folder), initial(&[&one, &away, &mover]));
+    for member in [&one, &away, &mover, &place] {
+        ca.issue(&member.name, &[&member.peer.ip().to_string()], BOTH);
+    }
+    ca.revoke(&[]);
+    let flags = |member: &Member| format!("{founders} {}", certified(&member.name));
+    let [_one, second, third] = [&one, &away, &mover].map(|member| member.start(&folder, &flags(member)));
+    away.ready().await;
+    mover.ready().await;
+    drop(second);
+    one.ctl(&folder, &format!("member update {} --peer-urls {}", mover.id(), place.url())).await;
+    drop(third);
+    let moved = Member { peer: place.peer, ..mover };
+    let mut leader = moved.command(&folder, &certified(&place.name));
+    leader.env("RAFT_NODE_RAFT_PRIORITY", "1");
+    let _leader = folder.spawn(leader);
+    eventually("it leads", async || (moved.metric("etcd_server_is_leader").await == Some(1)).then_some(())).await;
+    let _away = away.serve(&folder, &flags(&away)).await;
+    away.put("a").await;
+}
+
+#[tokio::test]
+async fn a_member_that_restores_while_the_others_run_ends_and_says_what_to_do() {
+    let (folder, all @ [one, two]) = (Folder::new(), &members());
+    let etcd = one.serve_etcd(&folder, "--data-dir old").await;
+    one.ctl(&folder, "snapshot save old.db").await;
+    drop(etcd);
+    all.iter().for_each(|member| restore(&folder, "old.db", member, &all.each_ref()));
+    let [_one, second] = found(&folder, all).await;
+    drop(second);
+    fs::remove_dir_all(two.dir(&folder)).unwrap();
+    restore(&folder, "old.db", two, &all.each_ref());
+    two.refuses(&folder, "", "stop all of them first").await;
+}
+
+#[tokio::test]
+async fn a_founder_with_a_wrong_secret_or_none_makes_no_majority() {
+    let (folder, [suspect, judge]) = (Folder::new(), members());
+    let founders = initial(&[&suspect, &judge]);
+    let running = judge.start(&folder, &founders);
+    let with_secret = |secret: &str| {
+        let mut command = suspect.command(&folder, &founders);
+        command.env("RAFT_NODE_PEER_SECRET", secret);
+        command
+    };
+    for (secret, why) in [("", "give all of them the same RAFT_NODE_PEER_SECRET"), ("too-short", "at least 32")] {
+        let mut refused = folder.spawn(with_secret(secret));
+        assert!(
+            refused.exit_code().await == Some(1)
+                && refused.output().contains(why)
+                && !refused.output().contains("too-short")
+        );
+    }
+    assert_refused(&folder, (&judge, &running), &suspect, with_secret(&"x".repeat(32)), "another authority").await;
+    let _sound = suspect.serve(&folder, &founders).await;
+    assert!(!running.output().contains(super::SECRET));
+}
+
+#[tokio::test]
+async fn a_lone_member_without_a_secret_adds_nobody() {
+    let (folder, [one, two]) = (Folder::new(), members());
+    let _one = folder.start(&format!("etcd {}", one.flags("")));
+    one.ctl_fails(&folder, &format!("member add m2 --peer-urls {}", two.url()), "RAFT_NODE_PEER_SECRET").await;
+}
+
+#[tokio::test]
+async fn a_member_with_an_emptied_disk_makes_no_majority_and_ends() {
+    let (folder, all @ [one, two, three]) = (Folder::new(), &members());
+    let [_one, second, third] = found(&folder, all).await;
+    let is_known = async |member: &Member| (member.metric("raft_connected_peers").await == Some(2)).then_some(());
+    eventually("all have met", async || is_known(one).await.and(is_known(two).await)).await;
+    drop((second, third));
+    for flags in [initial(&all.each_ref()), joining(&all.each_ref())] {
+        fs::remove_dir_all(three.dir(&folder)).unwrap();
+        three.refuses(&folder, &flags, "has already been bootstrapped").await;
+        assert_eq!(one.metric("etcd_server_has_leader").await, Some(0));
+    }
+    let _two = two.serve(&folder, "").await;
+}
+
+#[tokio::test]
+async fn a_founder_that_lists_only_itself_begins_anew_without_its_disk_and_ends_when_it_is_called() {
+    let (folder, [founder, other, former]) = (Folder::new(), members());
+    // It has begun elsewhere, so its id is not that of its address.
+    let begun = Member { peer: former.peer, ..founder.clone() };
+    let first = begun.serve(&folder, "").await;
+    begun.ctl(&folder, &format!("member update {} --peer-urls {}", begun.id(), founder.url())).await;
+    drop(first);
+    let first = founder.serve(&folder, "").await;
+    let second = founder.admit(&folder, &other).await;
+    other.put("a").await;
+    let header = async || founder.api().ready().await.range(one("a")).await.unwrap().header.unwrap();
+    let before = header().await;
+    drop((first, second));
+
+    fs::rename(founder.dir(&folder), folder.path("disk")).unwrap();
+    let mut anew = founder.serve(&folder, "").await;
+    let after = header().await;
+    assert!(after.cluster_id != before.cluster_id && after.revision == 1);
+    let _second = other.start(&folder, "");
+    assert_eq!(anew.exit_code().await, Some(1));
+    assert!(anew.output().contains("was its disk lost?"));
+    assert_eq!(other.metric("etcd_server_has_leader").await, Some(0));
+    let again = founder.refuses(&folder, "", "was its disk lost?").await;
+    assert!(!again.contains("API is served"));
+
+    let _first = founder.serve(&folder, "--data-dir disk").await;
+    assert!(founder.has("a").await);
+}
+
+#[tokio::test]
+async fn a_cluster_that_adds_the_url_of_another_by_mistake_does_not_stop_that() {
+    let (folder, [caller, called]) = (Folder::new(), members());
+    let (_caller, mut running) = (caller.serve(&folder, "").await, called.serve(&folder, "").await);
+    caller.ctl(&folder, &format!("member add m2 --peer-urls {}", called.url())).await;
+    running.prints("founded with different members").await;
+    let calls = async || called.metric("raft_network_rejected_connections_total").await.unwrap();
+    let first = calls().await;
+    eventually("it has called again and again", async || (calls().await > first + 2).then_some(())).await;
+    assert!(running.process.try_wait().unwrap().is_none());
+    assert_eq!(caller.metric("raft_voters").await, Some(1));
+}
