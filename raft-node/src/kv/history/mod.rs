@@ -308,7 +308,8 @@ mod tests {
         let compare = Compare::new(KeyRange::one("k"), Field::ModRevision, Relation::Less, 2);
         let delete = Op::Delete { keys: KeyRange::prefix(b"k"), with_previous: false };
         let txn = Txn { compare: vec![compare], success: vec![delete], failure: vec![Op::Txn(Txn::default())] };
-        let commands: [(Command, &[u8]); 16] = [
+        let (member, urls) = (|edit| Command::Member { node: 1, edit }, || vec!["u".to_owned()]);
+        let commands: [(Command, &[u8]); 20] = [
             (Command::Prepare, b"\x00"),
             (Command::Enable { is_new: true }, b"\x01\x01"),
             (Command::Put(put), b"\x02\x01k\x01v\x02\x01\x00\x00"),
@@ -328,6 +329,16 @@ mod tests {
             (Command::PrepareUpgrade, b"\x0c"),
             (Command::Upgrade { cluster_id: 7 }, b"\x0d\x07"),
             (Command::SetClusterId { cluster_id: 7 }, b"\x0e\x07"),
+            (
+                member(MemberEdit::Add { peer_urls: urls(), wants_vote: true, present: vec![2] }),
+                b"\x0f\x01\x00\x01\x01u\x01\x01\x02",
+            ),
+            (member(MemberEdit::Move { peer_urls: urls() }), b"\x0f\x01\x01\x01\x01u"),
+            (
+                member(MemberEdit::Announce { name: "n".into(), client_urls: urls(), peer_urls: Vec::new() }),
+                b"\x0f\x01\x02\x01n\x01\x01u\x00",
+            ),
+            (member(MemberEdit::Promoted), b"\x0f\x01\x03"),
         ];
         for (command, expected) in commands {
             let bytes = encode(&command);

@@ -135,6 +135,7 @@ impl Member {
     }
 
     async fn metric(&self, series: &str) -> Option<i64> {
+        eventually("metrics are served", async || self.probe("/metrics").await.filter(|status| *status == 200)).await;
         Http::metric(self.metrics, series).await
     }
 

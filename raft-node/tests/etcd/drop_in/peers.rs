@@ -28,7 +28,6 @@ async fn assert_refused(
     let refused = folder.spawn(start);
     running.prints(why).await;
     let received = format!("etcd_network_peer_received_bytes_total{{From=\"{}\"}}", suspect.id());
-    eventually("the suspect runs", async || suspect.probe("/metrics").await.filter(|status| *status == 200)).await;
     assert_eq!(
         (judge.metric(&received).await, judge.metric("etcd_server_has_leader").await),
         (Some(0), Some(0)),
@@ -50,7 +49,7 @@ async fn a_founder_with_a_wrong_certificate_or_of_another_cluster_makes_no_major
     ca.issue("client", &["127.0.0.11"], &[ClientAuth]);
     ca.issue("elsewhere", &["127.0.0.13"], BOTH);
     ca.revoke(&["revoked"]);
-    let running = judge.start(&folder, &format!("{founders} {}", certified("judge")));
+    let judge_flags = format!("{founders} {}", certified("judge"));
 
     suspect
         .refuses(&folder, &format!("{founders} {}", certified("client")), "needs both serverAuth and clientAuth")
@@ -62,10 +61,13 @@ async fn a_founder_with_a_wrong_certificate_or_of_another_cluster_makes_no_major
         ("sound", "--initial-cluster-token other", "different data or tokens"),
         ("revoked", "", "its certificate is revoked"),
     ] {
+        // A node does not log the same kind of refusal twice.
+        let running = judge.start(&folder, &judge_flags);
         let start = suspect.command(&folder, &format!("{founders} {} {more}", certified(name)));
         assert_refused(&folder, (&judge, &running), &suspect, start, why).await;
     }
 
+    let _judge = judge.start(&folder, &judge_flags);
     let _sound = suspect.serve(&folder, &format!("{founders} {}", certified("sound"))).await;
     judge.put("a").await;
     ca.revoke(&["revoked", "sound"]);

@@ -9,7 +9,7 @@ use crate::kv::backend::deleted_keys_passed;
 use crate::kv::base::identity::{HISTORY, SEPARATE_VALUES};
 use crate::kv::db::testing::wait_until;
 use crate::kv::history::{Command, Compare, Failure, Field, KeyRange, MAX_TOTAL, Op, Phase, Put, Query, Range};
-use crate::kv::history::{Relation, Txn, TxnReply};
+use crate::kv::history::{MemberEdit, Members, Relation, Txn, TxnReply};
 use crate::kv::{Answer, Query as NativeQuery, convert_snapshot};
 
 fn upgraded() -> Node {
@@ -100,6 +100,23 @@ fn a_backup_keeps_its_format_and_a_bump_drops_the_replaced_values() {
             assert!(converted.len() < most_bytes);
         }
     }
+}
+
+#[test]
+fn records_of_members_need_the_format_and_are_in_snapshots_but_not_in_a_restored_backup() {
+    let command = Command::Member { node: 7, edit: MemberEdit::Move { peer_urls: vec!["u".into()] } };
+    let ids = |node: &mut Node| node.ask::<Members>(&Query::Members).unwrap().into_keys().collect::<Vec<_>>();
+    let mut node = Node::with_history();
+    assert_eq!(node.write::<()>(&command).map(drop), Err(Failure::Malformed));
+    node.upgrade();
+    node.write::<()>(&command).unwrap();
+    node.store.flush().unwrap();
+    let mut node = node.crash();
+    assert_eq!(ids(&mut node), [7]);
+    let (snapshot, mut converted) = (node.snapshot(), Vec::new());
+    assert_eq!(ids(&mut Node::restored(node.log.clone(), &snapshot)), [7]);
+    convert_snapshot(&mut &snapshot[..], &mut converted, 5, None).unwrap();
+    assert!(ids(&mut Node::restored(node.log.clone(), &converted)).is_empty());
 }
 
 #[test]

@@ -193,7 +193,9 @@ fn a_query_needs_the_right_to_read_all_that_it_could_show() {
 fn only_nodes_and_root_may_do_what_nodes_do() {
     let mut node = secured();
     let login = auth::Command::LogIn { digest: [0; 32], user: ROOT.into(), generation: 1, time: 0 };
-    let own = [login.encode(), encode(&Command::Expire { leases: Vec::new() }), crate::kv::Checksum::request(1)];
+    let member = encode(&Command::Member { node: 1, edit: crate::kv::history::MemberEdit::Promoted });
+    let own =
+        [login.encode(), encode(&Command::Expire { leases: Vec::new() }), crate::kv::Checksum::request(1), member];
     for command in own {
         assert_eq!(node.refuses(Some(&user("app")), &command), Some(AuthFailure::Denied));
         assert_eq!(node.refuses(None, &command), None);
