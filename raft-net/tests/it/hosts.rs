@@ -199,7 +199,8 @@ fn two(files: &HostFiles, host_of_one: &str) -> Node {
 
 #[track_caller]
 fn assert_refused(refusal: Option<String>, why: &str) {
-    assert!(refusal.as_ref().is_some_and(|refusal| refusal.contains(why)), "{refusal:?} instead of {why:?}");
+    let refusal = refusal.unwrap_or_else(|| "it was let in".to_owned());
+    assert!(refusal.contains(why), "{refusal}, instead of: {why}");
 }
 
 #[tokio::test]

@@ -23,8 +23,7 @@ const LEASES: [i64; 4] = [1, 1 << 40, i64::MAX, -5];
 /// Puts, deletes, leases and a compaction. It ends with a delete, whose revision no key has.
 async fn write_at_random(api: &Api, dice: &mut Dice) {
     for step in 0..400 {
-        let key =
-            [format!("k{}", dice.between(0, 150)).into_bytes(), vec![0, 0xff, b'x'].repeat(dice.pick(3))].concat();
+        let key = [format!("k{}", dice.between(0, 150)).into_bytes(), [0, 0xff, b'x'].repeat(dice.pick(3))].concat();
         let lease = if dice.chance(1, 4) { LEASES[dice.pick(LEASES.len())] } else { 0 };
         let length = if dice.chance(1, 40) { dice.between(4000, 200_000) } else { dice.between(0, 200) };
         let value: Vec<u8> = (0..length).map(|at| (at * 7 + step) as u8).collect();

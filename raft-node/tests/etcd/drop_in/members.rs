@@ -11,12 +11,12 @@ use super::{Member, found, initial, joining, members, terminate};
 use crate::client::{Http, assert_fails, one};
 use crate::cluster::{Folder, Nodes, STEADY, eventually};
 
-fn started(member: &Member) -> Option<String> {
-    Some(format!("started, {}, {}, http://{}, false", member.name, member.url(), member.client))
+fn started(member: &Member) -> String {
+    format!("started, {}, {}, http://{}, false", member.name, member.url(), member.client)
 }
 
-fn unstarted(member: &Member) -> Option<String> {
-    Some(format!("unstarted, , {}, , false", member.url()))
+fn unstarted(member: &Member) -> String {
+    format!("unstarted, , {}, , false", member.url())
 }
 
 async fn cluster_id(member: &Member) -> u64 {
@@ -30,12 +30,12 @@ async fn a_majority_of_the_founders_serves_and_says_that_the_third_is_silent_ove
     let running = [two, three].map(|member| member.start(&folder, &founders));
     two.ready().await;
     assert_eq!(two.api().put("a", "").await.unwrap(), 2);
-    assert_eq!(two.listing(&folder, one).await, unstarted(one));
+    assert_eq!(two.listing(&folder, one).await, Some(unstarted(one)));
     // These two wait to be dialled.
     running[0].prints("a peer cannot be reached over UDP").await;
     let _late = one.serve(&folder, &founders).await;
     assert!(one.has("a").await);
-    assert_eq!(two.listing(&folder, one).await, started(one));
+    assert_eq!(two.listing(&folder, one).await, Some(started(one)));
     assert_eq!(cluster_id(one).await, cluster_id(three).await);
 }
 
@@ -45,7 +45,7 @@ async fn a_voter_at_a_mistyped_url_costs_no_majority_and_votes_once_it_has_caugh
     let _one = one.serve(&folder, "").await;
     two.refuses(&folder, &joining(&[&one, &two]), "run `etcdctl member add m2").await;
     one.ctl(&folder, &format!("member add m2 --peer-urls {}", mistyped.url())).await;
-    assert_eq!(one.listing(&folder, &mistyped).await, unstarted(&mistyped));
+    assert_eq!(one.listing(&folder, &mistyped).await, Some(unstarted(&mistyped)));
     one.put("a").await;
     assert_eq!(one.metric("raft_voters").await, Some(1));
     one.ctl_fails(&folder, &format!("member promote {}", mistyped.id()), "can only promote a learner member").await;
@@ -61,7 +61,7 @@ async fn a_voter_at_a_mistyped_url_costs_no_majority_and_votes_once_it_has_caugh
 
     one.ctl(&folder, &format!("member update {} --peer-urls {}", mistyped.id(), two.url())).await;
     let _two = two.serve(&folder, &joining(&[&one, &two])).await;
-    assert_eq!(one.listing(&folder, &mistyped).await, started(&two), "it has kept its id");
+    assert_eq!(one.listing(&folder, &mistyped).await, Some(started(&two)), "it has kept its id");
     eventually("it votes", async || (one.metric("raft_voters").await == Some(2)).then_some(())).await;
     assert!(two.has("a").await);
     for urls in [vec![], vec!["db:2380".to_owned()], vec!["http://a:1".to_owned(); 17]] {
@@ -85,7 +85,7 @@ async fn members_that_are_told_to_move_serve_on_and_are_found_at_their_new_urls(
     let moved = moves.map(|(member, place)| Member { peer: place.peer, ..member.clone() });
     let _running = moved.each_ref().map(|member| member.start(&folder, ""));
     one.ready().await;
-    assert_eq!(one.listing(&folder, &two).await, started(&moved[1]));
+    assert_eq!(one.listing(&folder, &two).await, Some(started(&moved[1])));
 }
 
 #[tokio::test]
@@ -101,10 +101,10 @@ async fn a_removed_member_ends_also_if_it_was_down_and_may_be_added_again() {
 
     one.ctl(&folder, &format!("member add m2 --peer-urls {}", two.url())).await;
     assert_eq!(two.start(&folder, "").exit_code().await, Some(0), "its old disk does not become the new member");
-    assert!(one.ctl(&folder, "member list").await.contains(&unstarted(two).unwrap()));
+    assert!(one.ctl(&folder, "member list").await.contains(&unstarted(two)));
     fs::remove_dir_all(two.dir(&folder)).unwrap();
     let _again = two.serve(&folder, &joining(&[one, two])).await;
-    assert!(one.ctl(&folder, "member list").await.contains(&started(two).unwrap()));
+    assert!(one.ctl(&folder, "member list").await.contains(&started(two)));
     assert_eq!(one.listing(&folder, two).await, None, "it has a new id");
 }
 
@@ -137,7 +137,7 @@ async fn a_damaged_member_repairs_itself_and_the_members_are_compared_and_shown(
     let third = three.start(&folder, "");
     third.prints("the node is repaired").await;
     assert!(three.has("a").await);
-    assert_eq!(one.listing(&folder, three).await, started(three));
+    assert_eq!(one.listing(&folder, three).await, Some(started(three)));
     assert_eq!(three.metric("raft_voters").await, Some(3));
     eventually("the page shows all", async || {
         let page = Http::send(one.metrics, "GET /", "").await.text().await;
