@@ -36,7 +36,8 @@ pub(crate) struct Args {
     /// Instead: this many times kill -9, of the leader, of a follower and of all nodes in turn
     #[arg(long, conflicts_with = "scenario")]
     cycles: Option<u64>,
-    /// Instead: one measurement, of pause, fsync-error, fsync-stall or full-disk
+    /// Instead: one measurement, of pause, fsync-error, fsync-stall or full-disk; or etcd-members, in which nodes that are
+    /// started as etcd are added and removed through its API, under faults
     #[arg(long)]
     scenario: Option<String>,
     /// Only one of the three runs
@@ -100,6 +101,10 @@ pub(crate) fn for_tests(long: bool) -> Result<()> {
     for (run, short) in [(Run::Native, 0.5), (Run::Etcd, 0.25)] {
         let minutes = Some(if long { 2.0 } else { short });
         drive(&mut command(&Args { seed: Some(1), minutes, election_timeout, ..Args::default() }, run))?;
+    }
+    if long {
+        let scenario = Some("etcd-members".to_owned());
+        drive(&mut command(&Args { seed: Some(1), scenario, ..Args::default() }, Run::Etcd))?;
     }
     drive(&mut command(&Args { seed: Some(1), election_timeout, ..Args::default() }, Run::FullDisks))
 }

@@ -135,7 +135,7 @@ impl Arena {
         };
         journal.say(&format!("{} nodes are up, node {leader} leads", options.nodes));
         let (addresses, origin) = (cluster.etcd_addresses(), journal.origin());
-        let load = Load::start(&cluster.client_config(), &addresses, origin, options.seed, options.shape)?;
+        let load = Load::start(Some(&cluster.client_config()), &addresses, origin, options.seed, options.shape)?;
         load.next_write(RECOVERY_WITHIN).await?;
         let etcd = if options.etcd && options.disk_bytes.is_none() {
             Some(etcd::Clients::start(addresses, origin, options.seed).await?)

@@ -127,9 +127,10 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Starts clients. Their times count from `origin`. If nodes serve the `etcd` API, half of the clients use that.
+    /// Starts clients. Their times count from `origin`. If nodes serve the `etcd` API, half of the clients use that;
+    /// or all, without a `config`.
     pub(crate) fn start(
-        config: &ClientConfig,
+        config: Option<&ClientConfig>,
         etcd: &[SocketAddr],
         origin: Instant,
         seed: u64,
@@ -146,12 +147,12 @@ impl Load {
             samples: Mutex::default(),
         });
         let mut clients = JoinSet::new();
-        let native = if etcd.is_empty() { shape.clients } else { shape.clients / 2 };
+        let native = config.map_or(0, |_| if etcd.is_empty() { shape.clients } else { shape.clients / 2 });
         for number in native..shape.clients {
             let connection = Connection::new(etcd, Dice::new(seed, 200 + number), shape.timeout);
             clients.spawn(Worker::new(number, false, Api::Etcd(Box::new(connection)), shared.clone()).run());
         }
-        for number in 0..native {
+        for (number, config) in (0..native).zip(config.into_iter().cycle()) {
             let sessions = number % 2 == 0;
             let timeout = if sessions { shape.patience } else { shape.timeout };
             // Half of either kind read at any node, which is mostly a follower.

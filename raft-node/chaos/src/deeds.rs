@@ -16,6 +16,8 @@ pub(crate) const REMOVED: &str = "member removed";
 pub(crate) const LEADER_REMOVED: &str = "leader removed";
 /// A learner got its vote.
 pub(crate) const NEW_VOTER: &str = "learner to voter";
+/// Through etcd's API.
+pub(crate) const ADDED: &str = "member added";
 /// A member came back with an empty disk.
 pub(crate) const LOST_DISK: &str = "disk lost";
 

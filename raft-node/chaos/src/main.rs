@@ -26,6 +26,8 @@ mod deeds;
 #[cfg(unix)]
 mod disk;
 #[cfg(unix)]
+mod drop_in;
+#[cfg(unix)]
 mod etcd;
 #[cfg(unix)]
 mod full_disks;

@@ -16,7 +16,7 @@ use crate::journal::{self, Journal};
 use crate::report::{Aim, Report};
 use crate::scenarios::{self, Scenario};
 use crate::schedule::Schedule;
-use crate::{disk, full_disks, nemesis};
+use crate::{disk, drop_in, full_disks, nemesis};
 
 /// Injects faults into a cluster of real processes, and checks that it keeps its guarantees.
 #[derive(Debug, Parser)]
@@ -191,6 +191,11 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
         Some(program) => program.clone(),
         None => std::env::current_exe()?.with_file_name("raft-node"),
     };
+    if args.scenario == Some(Scenario::EtcdMembers) {
+        let timeout = args.election_timeout.map(|millis| format!("--election-timeout {millis}")).unwrap_or_default();
+        let flags = format!("--log-level {} {timeout}", args.log_level);
+        return drop_in::run(dir, &program.canonicalize()?, flags, seed, args.length(), journal).await;
+    }
     let aim = match (args.cycles, args.scenario) {
         (Some(count), _) => Aim::Cycles(count),
         (None, Some(_)) => Aim::Measurement,

@@ -3,10 +3,11 @@
 //! Each node has one *gate*: the address that the log has for it, which is the same for all others. The gate tells
 //! senders apart by their addresses.
 //!
-//! Of two nodes, the one with the lower id dials the other, from the port at which it listens, and both directions of
-//! the connection use the same two addresses. So each pair also has a socket, its *back*, which the higher node takes
-//! for the lower one. What arrives at the gate of the higher node leaves through the back of the pair, and the other
-//! way round. Each direction has a policy of its own.
+//! A node dials from the port at which it listens, and both directions of the connection use the same two addresses. So
+//! each gate has a socket for each other node, its *back*, which the node behind the gate takes for the dialler. What
+//! arrives at the gate leaves through the back, and the other way round.
+//!
+//! Each direction has a policy of its own.
 //!
 //! A node forwards requests from another port. The gate finds out whose that is, and opens a back for it with the same
 //! policies. So what cuts a node off also cuts off the writes that it forwards.
@@ -120,8 +121,8 @@ impl Network {
             gates.insert(node, socket.local_addr()?);
             let gate = Gate { node, address, socket, paths, processes, seed, forwarders: BTreeMap::new() };
             let mut directions = BTreeMap::new();
-            for (&low, &low_address) in nodes.range(..node) {
-                directions.insert(low_address, gate.open_back(low, low_address, &mut tasks)?);
+            for (&other, &source) in nodes.iter().filter(|(other, _)| **other != node) {
+                directions.insert(source, gate.open_back(other, source, &mut tasks)?);
             }
             tasks.spawn(Inlet { socket: gate.socket.clone(), directions }.run(Some(gate)));
         }

@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::clients::{Outcomes, Sample};
-use crate::deeds::{LEADER_REMOVED, LOST_DISK, NEW_VOTER, REMOVED, TRANSFER};
+use crate::deeds::{ADDED, LEADER_REMOVED, LOST_DISK, NEW_VOTER, REMOVED, TRANSFER};
 use crate::etcd;
 use crate::journal::human;
 use crate::proxy::Totals;
@@ -17,14 +17,17 @@ const NOTICEABLE: Duration = Duration::from_millis(500);
 const LONG: Duration = Duration::from_mins(2);
 
 /// The purpose of a run.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub(crate) enum Aim {
     /// A schedule of this length, which has something of everything.
     Schedule(Duration),
     /// This many times kill -9.
     Cycles(u64),
     /// A measurement, which checks by itself whether enough has happened.
+    #[default]
     Measurement,
+    /// Members change through etcd's API. Only what its clients see is known.
+    Members,
 }
 
 /// A figure that is lower than it has to be for the run to prove anything.
@@ -36,7 +39,7 @@ struct Lack {
 }
 
 /// All figures of a run; written as JSON, and shown as text.
-#[derive(Debug, serde::Serialize)]
+#[derive(Debug, Default, serde::Serialize)]
 pub(crate) struct Report {
     pub(crate) seed: u64,
     pub(crate) nodes: u64,
@@ -106,6 +109,7 @@ impl Report {
         let (faults, deeds) = (|of: &[&str]| sum(&self.faults, of), |of: &[&str]| sum(&self.deeds, of));
         let mut least: Vec<(&str, u64, u64)> = match self.aim {
             Aim::Measurement => vec![],
+            Aim::Members => vec![("removals", deeds(&[REMOVED]), 2), ("new members", deeds(&[ADDED]), 2)],
             Aim::Cycles(count) => vec![("kills", faults(&["kill -9"]), count), ("increments", self.increments, 1)],
             Aim::Schedule(length) => {
                 // All minimums are for two minutes, and grow with the length.
@@ -151,15 +155,18 @@ impl fmt::Display for Report {
         let Outcomes { ok, failed, unknown } = self.operations;
         let seconds = |s: f64| human(Duration::try_from_secs_f64(s).unwrap_or_default());
         let millis = |ms: Option<u64>| ms.map_or("never".to_owned(), |ms| human(Duration::from_millis(ms)));
+        let has_insight = self.aim != Aim::Members;
         writeln!(f, "seed {}, {} nodes, {}", self.seed, self.nodes, seconds(self.seconds))?;
         writeln!(f, "  operations       {ok} ok, {failed} failed (nothing done), {unknown} unknown")?;
         writeln!(f, "  faults           {}", list(&self.faults))?;
         writeln!(f, "  administration   {}", list(&self.deeds))?;
-        writeln!(
-            f,
-            "  snapshots        {} compactions, {} snapshots sent, {} taken over",
-            self.compactions, self.snapshots_sent, self.snapshots_restored
-        )?;
+        if has_insight {
+            writeln!(
+                f,
+                "  snapshots        {} compactions, {} snapshots sent, {} taken over",
+                self.compactions, self.snapshots_sent, self.snapshots_restored
+            )?;
+        }
         for (kind, why) in &self.skipped {
             writeln!(f, "  skipped          {kind}: {why}")?;
         }
@@ -169,7 +176,9 @@ impl fmt::Display for Report {
             "  packets          {} delivered; {} lost, {} cut, {} doubled, {} damaged, {} overtaken, {} delayed, {} overflowed",
             p.delivered, p.lost, p.cut, p.duplicated, p.flipped, p.overtaken, p.delayed, p.overflowed
         )?;
-        writeln!(f, "  elections        {} terms with a leader, the last is {}", self.elections, self.last_term)?;
+        if has_insight {
+            writeln!(f, "  elections        {} terms with a leader, the last is {}", self.elections, self.last_term)?;
+        }
         writeln!(
             f,
             "  unavailability   longest {} (at {:.1} s); {} in all, counting 500 ms and more",
@@ -186,11 +195,13 @@ impl fmt::Display for Report {
         writeln!(f, "  linearizable     {verdict} ({} keys explained{open})", self.keys_explained)?;
         let verdict = if self.ledger_problems == 0 { "nothing lost" } else { "LOST" };
         writeln!(f, "  durability       {verdict}: {} single writes looked for on every node", self.ledger_entries)?;
-        writeln!(
-            f,
-            "  exactly once     {} steps of {} counters looked for on every node; {} writes were sent again",
-            self.increments, self.counters, self.repeated
-        )?;
+        if has_insight {
+            writeln!(
+                f,
+                "  exactly once     {} steps of {} counters looked for on every node; {} writes were sent again",
+                self.increments, self.counters, self.repeated
+            )?;
+        }
         if let Some(etcd) = &self.etcd {
             let counts = etcd.named().map(|(what, count)| format!("{count} {what}"));
             writeln!(f, "  etcd API         {} operations, {}", etcd.operations, counts.join(", "))?;
