@@ -1,8 +1,9 @@
-//! `cargo xtask dist`: a tarball and a Debian package of the program.
+//! `cargo xtask dist`: a tarball, a Debian package and a container image of the program.
 //!
-//! Both are made of one folder, which is laid out like `/usr`. The unit and the files for debhelper are in `xtask/dist`.
+//! All are made of one folder, which is laid out like `/usr`. The unit and the files for debhelper are in `xtask/dist`.
 
 mod debian;
+mod image;
 mod licences;
 
 use std::fs;
@@ -30,11 +31,12 @@ const SYSTEMD: [(&str, &str); 3] = [
     ("raft-node.tmpfiles", "lib/tmpfiles.d/raft-node.conf"),
 ];
 
-/// Packages raft-node as a tarball and a .deb, in target/dist.
+/// Packages raft-node as a tarball, a .deb and a container image, in target/dist.
 ///
-/// Both have the stripped release program, a systemd unit, man pages, completions, alert rules, a dashboard, the manual
-/// and the licences. The .deb needs debhelper, which is installed if it is missing. Its maintainer is taken from the
-/// variables DEBFULLNAME and DEBEMAIL, or else from git's configuration.
+/// The first two have the stripped release program, a systemd unit, man pages, completions, alert rules, a dashboard, the
+/// manual and the licences. The maintainer of the .deb is taken from the variables DEBFULLNAME and DEBEMAIL, or else from
+/// git's configuration. The image is an OCI archive that takes the place of etcd's. debhelper, umoci and skopeo are
+/// installed if they are missing.
 #[derive(clap::Args)]
 pub(crate) struct Args {
     /// Package this build of raft-node, such as target/pgo/raft-node, instead of compiling one
@@ -65,6 +67,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
 
     println!("{}", workspace::shorten(&tarball(&source, version, &out)?));
     println!("{}", workspace::shorten(&debian::package(&source, version, &out)?));
+    println!("{}", workspace::shorten(&image::archive(&source, version, &out)?));
     Ok(())
 }
 
@@ -82,7 +85,7 @@ fn version(said: &str) -> Option<&str> {
     version.chars().all(|c| c.is_ascii_alphanumeric() || ".-+".contains(c)).then_some(version)
 }
 
-/// Fills `usr` with what both packages have in common.
+/// Fills `usr` with what the packages have in common.
 fn collect(program: &Path, usr: &Path) -> Result<()> {
     let (root, stripped) = (workspace::root(), usr.join("bin/raft-node"));
     create_parent(&stripped)?;
