@@ -12,14 +12,14 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::{cache_dir, free_tcp_address, leashed, tail};
 
-/// Names a folder with `etcd` and `etcdctl` of version 3.5, to be used instead of Debian's.
+/// Names a folder with `etcd`, `etcdctl` and `etcdutl` of version 3.5, to be used instead of Debian's.
 const OWN_FOLDER: &str = "RAFT_TEST_ETCD";
 /// Debian 13, the first with etcd 3.5.
 const RELEASE: &str = "trixie";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 const START_WITHIN: Duration = Duration::from_mins(1);
 
-/// The folder with the programs `etcd` and `etcdctl`.
+/// The folder with the programs `etcd`, `etcdctl` and `etcdutl`, and Debian's file `copyright` for them.
 ///
 /// The first call on a machine unpacks Debian's packages into the [`cache_dir`], while other callers wait. That needs
 /// no special rights, and changes nothing in the system.
@@ -29,7 +29,9 @@ pub fn install() -> Result<PathBuf> {
     }
     let cache = cache_dir().context("neither XDG_CACHE_HOME nor HOME is set");
     cache.and_then(|cache| once(&cache.join("etcd-3.5"), unpack)).with_context(|| {
-        format!("cannot install etcd 3.5 from Debian 13; or set {OWN_FOLDER} to a folder with etcd and etcdctl")
+        format!(
+            "cannot install etcd 3.5 from Debian 13; or set {OWN_FOLDER} to a folder with etcd, etcdctl and etcdutl"
+        )
     })
 }
 
@@ -81,6 +83,7 @@ fn unpack(work: &Path) -> Result<PathBuf> {
         }
     }
     let programs = work.join("root/usr/bin");
+    fs::copy(work.join("root/usr/share/doc/etcd-client/copyright"), programs.join("copyright"))?;
     let version = output(Command::new(programs.join("etcd")).env_clear().arg("--version"))?;
     ensure!(version.starts_with("etcd Version: 3.5."), "the package has another version: {version}");
     output(Command::new(programs.join("etcdctl")).env_clear().arg("version"))?;

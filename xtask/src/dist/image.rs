@@ -71,12 +71,10 @@ fn copy_licences(usr: &Path, tools: &Path, share: &Path) -> Result<()> {
         copy(&usr.join(DOC).join(name), &share.join("doc/raft-node").join(name))?;
     }
     let system = Path::new("/usr/share");
-    let packages =
-        LIBRARIES.map(|name| (system.to_owned(), name)).into_iter().chain([(tools.join("../share"), "etcd-client")]);
-    for (from, package) in packages {
-        let notice = format!("doc/{package}/copyright");
-        if from.join(&notice).exists() {
-            copy(&from.join(&notice), &share.join(&notice))?;
+    let folders = LIBRARIES.map(|package| (package, system.join("doc").join(package)));
+    for (package, folder) in folders.into_iter().chain([("etcd-client", tools.to_owned())]) {
+        if folder.join("copyright").exists() {
+            copy(&folder.join("copyright"), &share.join("doc").join(package).join("copyright"))?;
         }
     }
     for text in files(&system.join("common-licenses")).unwrap_or_default() {
