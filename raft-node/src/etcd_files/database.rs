@@ -45,12 +45,15 @@ impl Database {
 
 impl<R: Read + Seek> Database<R> {
     pub(super) fn read(mut file: Reader<R>) -> Result<Self, Error> {
-        let (mut index, mut checksum) = (Index::default(), 0);
+        let (mut index, mut checksum, mut last) = (Index::default(), 0, None);
         // Keys that the store cannot hold. A later change may delete them, or shorten their values.
         let mut unfit = BTreeMap::new();
         let has_keys = file.walk(KEYS, |name, record| {
             checksum = crc32c::crc32c_append(crc32c::crc32c_append(checksum, &name), &record);
             let (id, change) = decode(&name, record)?;
+            if last.replace(id) == Some(id) {
+                return Err(damaged("a change is both a put and a delete"));
+            }
             let Some((is_delete, item)) = change else {
                 index.pass(id);
                 return Ok(());

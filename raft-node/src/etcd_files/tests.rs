@@ -112,6 +112,12 @@ fn a_file_that_is_cut_or_whose_tree_is_wrong_is_refused() {
 }
 
 #[test]
+fn two_changes_with_one_id_are_refused() {
+    let bytes = file(vec![(KEYS, vec![change(2, b"a", Some(b"1"), 0), change(2, b"b", None, 0)]), (META, Vec::new())]);
+    assert!(matches!(read(&bytes), Err(Error::Damaged(_))));
+}
+
+#[test]
 fn the_last_write_in_a_log_is_not_one_that_was_replaced_or_empty() {
     // Index, and whether there is data. Each record has the checksum of all so far.
     let log = |entries: &[(u8, bool)]| {
