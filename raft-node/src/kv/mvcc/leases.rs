@@ -21,6 +21,7 @@ pub(crate) fn encode_lease(id: i64, ttl: i64, renewed: u64) -> (Vec<u8>, Vec<u8>
 }
 
 /// The id and the time to live, if this key under [`Tag::Meta`] is a lease's.
+#[cfg(feature = "etcd")]
 pub(crate) fn decode_lease(key: &[u8], value: &[u8]) -> Option<(i64, i64)> {
     let id = key.strip_prefix(&[LEASE_KEY])?.try_into().ok()?;
     Some((i64::from_be_bytes(id), i64::from_be_bytes(*value.first_chunk()?)))

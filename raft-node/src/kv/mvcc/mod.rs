@@ -33,8 +33,10 @@ use crate::kv::history::{BRIEF_WORK, ChangeId, Leases, MAX_OPERATIONS, MAX_TOTAL
 use crate::kv::history::{MemberEdit, Members};
 use crate::kv::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply};
 pub(super) use layout::{Undo, by_key};
+#[cfg(feature = "etcd")]
+pub(super) use leases::decode_lease;
+pub(super) use leases::encode_lease;
 use leases::{LEASE_KEY, load_lease, load_lease_sizes};
-pub(super) use leases::{decode_lease, encode_lease};
 use sweep::Sweeping;
 pub(super) use sweep::compacted_filter;
 use work::Work;
