@@ -34,7 +34,7 @@
 //! | no reply from a node that is alive | repeated elsewhere after [`ClientConfig::attempt_timeout`] | waits until [`ClientConfig::timeout`], then [`Error::OutcomeUnknown`] |
 //!
 //! A busy node says when there will probably be room. The client asks it again after that time, and waits longer after
-//! each further refusal. If less time than that is left, the request ends at once ([`Missing::Room`]).
+//! each further refusal. If there is no time for that and an answer, the request ends at once ([`Missing::Room`]).
 //!
 //! Outside a session, a write that may have taken effect is never sent again, not even a put: the first copy may take
 //! effect now, then another client's put, and then the second copy, which undoes that put. The methods of the key-value

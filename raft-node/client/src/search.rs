@@ -23,6 +23,10 @@ const DENIALS: u32 = 3;
 /// A request with less time left does not put off dialling other nodes.
 const TIME_TO_DIAL: Duration = Duration::from_secs(1);
 
+/// The time, but at most a quarter of the request's, that the last attempt at a busy node gets for its answer. Without an
+/// answer the outcome would be unknown, although nothing was done.
+const TIME_TO_ANSWER: Duration = Duration::from_millis(500);
+
 /// What became of one attempt.
 pub(crate) enum Attempt {
     Response(Response),
@@ -253,7 +257,8 @@ impl Search {
                 self.nodes.0.insert(node, "is busy".into());
                 self.tries = 0;
                 // The next attempt may take as long as this one, so that time cannot be spent on waiting.
-                let left = self.span.left().saturating_sub(self.asked_at.elapsed());
+                let least = TIME_TO_ANSWER.min((self.span.end - self.span.start) / 4);
+                let left = self.span.left().saturating_sub(self.asked_at.elapsed().max(least));
                 let wait = self.patience.after_busy(retry_after, left, rand::random());
                 wait.map_or(Verdict::GiveUp, Verdict::AgainAfter)
             }
@@ -387,6 +392,18 @@ pub(crate) mod tests {
         let read = Request::Read { group: GroupId::FIRST, consistency: Consistency::Stale, query: Bytes::new() };
         let search = Search::new(&read, Copies::AreHarmless, Span::from_now(Duration::from_secs(5)));
         assert_eq!(search.attempt_deadline(&client), search.span.end);
+    }
+
+    #[tokio::test]
+    async fn a_busy_node_is_not_asked_again_without_time_for_its_answer() {
+        let client = client(Duration::from_secs(1));
+        let write = Request::Write { group: GroupId::FIRST, command: Bytes::new() };
+        let hour = Duration::from_hours(1);
+        for (told, is_given_up) in [(hour / 2, false), (hour.saturating_sub(TIME_TO_ANSWER / 2), true)] {
+            let mut search = Search::new(&write, Copies::AreRecognised, Span::from_now(hour));
+            let verdict = search.judge(&client, NODE, Attempt::Response(Response::Busy { retry_after: told }));
+            assert_eq!(matches!(verdict, Verdict::GiveUp), is_given_up, "{told:?}");
+        }
     }
 
     #[tokio::test]
