@@ -94,6 +94,13 @@ mod tls;
 mod transport;
 mod wire;
 
+/// Tells apart clusters that have the same name. For the runtime of `raft-node`.
+#[doc(hidden)]
+pub mod founding {
+    pub use crate::quic::founding::{Foundings, Rules};
+    pub use crate::wire::founding::{Answer, FoundingId, Question, Stated};
+}
+
 pub use quic::client::ClientEndpoint;
 pub use quic::config::{BindOptions, Limits, NetConfig};
 pub use quic::congestion::CongestionControl;
@@ -110,7 +117,7 @@ pub use tls::hosts;
 pub use tls::identity::{ALPN_CLIENT, ALPN_NODE, TlsError, TlsIdentity};
 // For the program `raft-node`.
 #[doc(hidden)]
-pub use tls::identity::{ALPN_FORWARD, ALPN_HOST, ALPN_HOST_FORWARD, Protocol};
+pub use tls::identity::{ALPN_FORWARD, ALPN_FORWARD_2, ALPN_HOST, ALPN_HOST_FORWARD, Protocol};
 pub use tls::names::{CertifiedName, NameError, PeerIdentity};
 pub use tls::pki;
 #[doc(hidden)]

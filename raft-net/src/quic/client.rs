@@ -12,11 +12,12 @@ use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{self, ANY_NODE, Dial};
 use crate::quic::endpoint::dialling;
 use crate::quic::error::{DialError, NetError};
-use crate::quic::{mtu, socket, statement};
+use crate::quic::{founding, mtu, socket, statement};
 use crate::tls::explain::explain;
 use crate::tls::hosts::Statement;
 use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, TlsIdentity};
 use crate::wire::close::CloseCode;
+use crate::wire::founding::Stated;
 
 /// Smallest flow control window of a stream with replies, in bytes.
 const STREAM_WINDOW: usize = 1 << 20;
@@ -29,6 +30,7 @@ pub struct ClientEndpoint {
     tls: TlsIdentity,
     limits: Limits,
     congestion_control: CongestionControl,
+    founding: Stated,
 }
 
 impl ClientEndpoint {
@@ -68,13 +70,20 @@ impl ClientEndpoint {
             None => bind(everywhere).or_else(|_| bind((Ipv4Addr::UNSPECIFIED, 0).into()))?,
         };
         let endpoint = socket::endpoint(endpoint_config, None, socket)?;
-        Ok(ClientEndpoint { endpoint, config, tls: tls.clone(), limits, congestion_control })
+        Ok(ClientEndpoint { endpoint, config, tls: tls.clone(), limits, congestion_control, founding: Stated::Nothing })
     }
 
     /// Sets the congestion control for what is sent on new connections. For replies, the node's setting counts.
     #[must_use]
     pub fn with_congestion_control(self, congestion_control: CongestionControl) -> Self {
         ClientEndpoint { congestion_control, ..self }
+    }
+
+    /// Sets what a node that forwards states of its founding on new connections.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stating(self, founding: Stated) -> Self {
+        ClientEndpoint { founding, ..self }
     }
 
     /// The address of the socket.
@@ -130,7 +139,9 @@ impl ClientEndpoint {
             addresses: vec![address.to_owned()],
         };
         let connected = dial.race(found, self.limits.handshake_timeout).await;
-        connected.unwrap_or_else(|| Err(DialError::NoAddress(address.to_owned())))
+        let connection = connected.unwrap_or_else(|| Err(DialError::NoAddress(address.to_owned())))?;
+        founding::state(&connection, self.founding, self.limits.handshake_timeout).await;
+        Ok(connection)
     }
 
     /// Asks who is at `address`, between nodes whose certificates name hosts. This node's cluster does not matter.

@@ -16,7 +16,7 @@ use crate::quic::link::Link;
 use crate::quic::metrics::bump;
 use crate::quic::refusal::Refusal;
 use crate::quic::session::{self, Outcome};
-use crate::quic::statement;
+use crate::quic::{founding, statement};
 use crate::text::{excerpt, harmless};
 use crate::tls::identity::TlsIdentity;
 use crate::tls::names::CertifiedName;
@@ -288,7 +288,7 @@ impl Knock {
 /// do not answer. Not if another address has become known meanwhile.
 async fn serve(shared: &Arc<Shared>, link: &Arc<Link>, connection: Connection) -> Outcome {
     let (at, known) = (origin(&connection), link.addresses());
-    let outcome = session::run(shared, link, connection).await;
+    let outcome = session::run(shared, link, connection, None).await;
     if outcome == Outcome::Served && link.addresses() == known {
         link.see_at(at);
     }
@@ -335,6 +335,8 @@ async fn knock(shared: &Shared, link: &Link, attempt: usize) -> Option<Refusal> 
     let timeout = shared.limits.handshake_timeout;
     let connected = shared.dial(link).connect(attempt, timeout).await;
     let connection = connected.inspect_err(|error| warn_if_lasting(link, error)).ok()?;
+    let own = *shared.founding.own.borrow();
+    founding::state(&connection, own, timeout).await;
     let refusal = Refusal::of(&tokio::time::timeout(timeout, connection.closed()).await.ok()?);
     if refusal.is_none() {
         link.see_at(origin(&connection));

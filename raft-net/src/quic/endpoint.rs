@@ -19,15 +19,16 @@ use crate::quic::config::{BindOptions, Limits, NetConfig, with_first_windows};
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{Dial, keep_dialling, keep_knocking};
 use crate::quic::error::NetError;
+use crate::quic::founding::{self, Heard};
 use crate::quic::link::Link;
 use crate::quic::metrics::{NetMetrics, Reject, bump};
 use crate::quic::refusal::{Refusal, Seldom, TurnedAway};
 use crate::quic::reports::Reports;
 use crate::quic::statement::{self, Misdirected};
-use crate::quic::{mtu, session, socket, transfer};
+use crate::quic::{inquiry, mtu, session, socket, transfer};
 use crate::tls::explain::explain;
 use crate::tls::hosts::{Excluded, Hosts, Statement};
-use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, ALPN_HOST_FORWARD, ALPN_NODE, Protocol, TlsIdentity};
+use crate::tls::identity::{ALPN_CLIENT, ALPN_NODE, Protocol, TlsIdentity, is_forwarding, is_inquiry};
 use crate::tls::names::{CertifiedName, PeerIdentity};
 use crate::transport::{Inbound, Transport};
 use crate::wire::close::CloseCode;
@@ -76,7 +77,10 @@ pub(crate) struct Shared {
     pub(crate) tls: watch::Sender<TlsIdentity>,
     pub(crate) dialling: Mutex<ClientConfig>,
     accepting: Mutex<ServerConfig>,
-    options: BindOptions,
+    pub(crate) options: BindOptions,
+    pub(crate) founding: founding::State,
+    /// Notified when the addresses of the peers are those of a committed membership.
+    pub(crate) addresses_committed: watch::Sender<()>,
     /// Permits for the [`WIDE_CLIENTS`].
     wide_clients: Semaphore,
     /// The oldest protocol that peers may speak.
@@ -309,6 +313,8 @@ impl QuicTransport {
             accepting: Mutex::new(server),
             tls: watch::Sender::new(tls),
             options,
+            founding: founding::State::default(),
+            addresses_committed: watch::Sender::default(),
             wide_clients: Semaphore::new(WIDE_CLIENTS),
             least_protocol: Mutex::new(Protocol::Raft8),
             sending: Semaphore::new(limits.max_snapshots),
@@ -548,13 +554,25 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
         Ok(None) => return,
         Err((reason, code, detail)) => return shared.reject_client(&connection, reason, code, &detail),
     };
+    let mut heard = None;
+    if let PeerIdentity::Node(id) = name.identity {
+        let has_same_name = name.cluster == shared.cluster;
+        if is_inquiry(&protocol(&connection)) {
+            return inquiry::answer(&shared, &connection, has_same_name.then_some(id)).await;
+        }
+        // Before `admit`, which takes note of the caller's address.
+        if has_same_name {
+            let Ok(judged) = founding::hear(&shared, &connection, id).await else { return };
+            heard = judged;
+        }
+    }
     match admit(&shared, &connection, name.clone()) {
         Ok(Admitted::Peer(link)) => {
             shared.limits.widen_for_peer(&connection);
-            session::run(&shared, &link, connection).await;
+            session::run(&shared, &link, connection, heard).await;
         }
         Ok(Admitted::Stranger(id)) => introduce(&shared, &connection, id, stated_address).await,
-        Ok(Admitted::Client(name)) => serve_client(&shared, connection, name).await,
+        Ok(Admitted::Client(name)) => serve_client(&shared, connection, name, heard).await,
         Err((reason, code, detail)) => match name {
             CertifiedName { cluster, identity: PeerIdentity::Node(id) } => {
                 shared.reject_node(&connection, (&cluster, id), reason, code, &detail);
@@ -601,10 +619,15 @@ async fn identify_by_host(
         shared.reject_node(connection, (&caller.cluster, caller.node), reason, code, detail);
         Ok(None)
     };
-    let known = shared.address_of(caller.node).filter(|_| caller.cluster == shared.cluster);
+    // A node that inquires gets no rights under the id that it states, which may be another host's by now.
+    let inquires = is_inquiry(&protocol(connection));
+    let known = shared.address_of(caller.node).filter(|_| caller.cluster == shared.cluster && !inquires);
     let address = known.unwrap_or_else(|| caller.address.clone());
     if let Err(why) = statement::check_caller(tls, hosts, connection, &address).await {
         return refuse(Reject::Unnamed, CloseCode::Unnamed, &format!("the caller cannot be {address}: {why}"));
+    }
+    if inquires {
+        return Ok(Some(Caller { name: CertifiedName::node(&caller.cluster, caller.node), stated_address: None }));
     }
     let Some(to) = caller.to else {
         statement::send(connection, &hosts.statement(None)).await;
@@ -650,7 +673,7 @@ enum Admitted {
 }
 
 /// The ALPN protocol on which the two ends have agreed.
-fn protocol(connection: &Connection) -> Vec<u8> {
+pub(crate) fn protocol(connection: &Connection) -> Vec<u8> {
     let data = connection.handshake_data().and_then(|data| data.downcast::<HandshakeData>().ok());
     data.and_then(|data| data.protocol).unwrap_or_default()
 }
@@ -682,7 +705,7 @@ fn admit(shared: &Shared, connection: &Connection, name: CertifiedName) -> Resul
             None => Err((Reject::WrongNode, CloseCode::WrongNode, format!("node {id} is not a peer"))),
         },
         (ALPN_CLIENT, PeerIdentity::Client { name }) => Ok(Admitted::Client(name)),
-        (ALPN_FORWARD | ALPN_HOST_FORWARD, PeerIdentity::Node(id)) => Ok(Admitted::Client(format!("node {id}"))),
+        (alpn, PeerIdentity::Node(id)) if is_forwarding(alpn) => Ok(Admitted::Client(format!("node {id}"))),
         (_, identity) => Err((Reject::WrongRole, CloseCode::WrongRole, format!("not a protocol for {identity}"))),
     }
 }
@@ -710,14 +733,15 @@ pub(crate) fn origin(connection: &Connection) -> SocketAddr {
 }
 
 /// The name in the other end's certificate.
-fn certified_name(connection: &Connection) -> Result<CertifiedName, String> {
+pub(crate) fn certified_name(connection: &Connection) -> Result<CertifiedName, String> {
     let chain = statement::chain(connection);
     let own = chain.first().ok_or("no certificate")?;
     CertifiedName::from_certificate(own).map_err(|error| error.to_string())
 }
 
-/// Hands a client over to the service, and keeps its counters until the connection ends.
-async fn serve_client(shared: &Shared, connection: Connection, name: String) {
+/// Hands a client over to the service, and keeps its counters until the connection ends. `heard` is from a
+/// node that forwards.
+async fn serve_client(shared: &Shared, connection: Connection, name: String, heard: Option<Heard>) {
     if !shared.metrics.admit_client(&connection, &name, shared.limits.max_clients) {
         return shared.reject_client(&connection, Reject::Busy, CloseCode::Busy, "too many clients");
     }
@@ -735,8 +759,13 @@ async fn serve_client(shared: &Shared, connection: Connection, name: String) {
             let _ = stream.stop(VarInt::from_u32(0));
         }
     };
+    let other_founding = async {
+        let (Some(node), Some(heard)) = (node, heard) else { return std::future::pending().await };
+        founding::end_on_conflict(shared, &connection, node, watch::channel(heard.stated).1).await;
+    };
     tokio::select! {
         () = stop_streams => {}
+        () = other_founding => {}
         () = widen_if_distant(shared, &connection, node.is_some()) => {}
         () = statement::revoked(shared.tls.subscribe(), &connection) => shared.cut_off_revoked(&connection),
         () = is_another_host(shared, &connection, node) => {

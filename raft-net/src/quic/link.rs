@@ -18,6 +18,7 @@ use crate::quic::refusal::{Outage, Seldom};
 use crate::tls::identity::Protocol;
 use crate::wire::close::CloseCode;
 use crate::wire::codec::{self, Channel, Preface};
+use crate::wire::founding::Stated;
 use crate::wire::frame::FrameSink;
 use crate::wire::incarnation::Incarnation;
 
@@ -134,6 +135,11 @@ impl Link {
         self.session.lock().as_ref().map(|session| session.connection.clone())
     }
 
+    /// What the peer states of its founding, if there is a connection.
+    pub(crate) fn stated(&self) -> Option<Stated> {
+        self.session.lock().as_ref().map(|session| *session.stated.borrow())
+    }
+
     /// Stops using `session`, if it is still in use.
     pub(crate) fn uninstall(&self, session: &Arc<Session>) -> bool {
         let mut current = self.session.lock();
@@ -206,6 +212,8 @@ pub(crate) struct Session {
     opened: AtomicU8,
     /// Set once this is the current session and the link reset has been reported: the peer's data directory.
     pub(crate) in_use: OnceCell<u128>,
+    /// What the peer has last stated of its founding.
+    pub(crate) stated: watch::Sender<Stated>,
 }
 
 impl Session {
@@ -224,6 +232,7 @@ impl Session {
             let_in: Notify::new(),
             opened: AtomicU8::new(0),
             in_use: OnceCell::new(),
+            stated: watch::Sender::default(),
         }
     }
 

@@ -20,7 +20,7 @@ pub enum Reject {
     Handshake,
     /// The certificate names neither a node nor a client.
     Unnamed,
-    /// A certificate of another cluster.
+    /// A certificate of another cluster, or a node of another cluster with the same name.
     WrongCluster,
     /// A client's certificate with the node protocol, or the other way round.
     WrongRole,

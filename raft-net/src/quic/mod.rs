@@ -1,7 +1,8 @@
 //! The transport over QUIC.
 //!
 //! An [`endpoint`] has a [`link`] for each peer. The node with the lower id [`dial`]s, and a [`session`] serves the
-//! connection, with a [`transfer`] for each snapshot. A [`client`] only dials.
+//! connection, with a [`transfer`] for each snapshot. A [`client`] only dials. Nodes of different [`founding`]s
+//! refuse each other, and learn more of each other by an [`inquiry`].
 
 pub(crate) mod client;
 pub(crate) mod config;
@@ -9,6 +10,8 @@ pub(crate) mod congestion;
 mod dial;
 pub(crate) mod endpoint;
 pub(crate) mod error;
+pub(crate) mod founding;
+mod inquiry;
 mod link;
 pub(crate) mod metrics;
 mod mtu;

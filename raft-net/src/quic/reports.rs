@@ -16,6 +16,7 @@ use quinn::Connection;
 use raft_core::NodeId;
 
 use crate::quic::endpoint::{Shared, speaks};
+use crate::quic::founding::Foundings;
 use crate::quic::link::Link;
 use crate::tls::identity::Protocol;
 
@@ -65,6 +66,21 @@ impl Reports {
             round_trip: link.connection().map(|connection| connection.rtt()),
         };
         links.into_iter().map(|(peer, link)| (peer, traffic(link))).collect()
+    }
+
+    /// The transport's handle for foundings.
+    #[doc(hidden)]
+    pub fn foundings(&self) -> Foundings {
+        Foundings(self.shared.clone())
+    }
+
+    /// Says that the present addresses of the peers are committed. Where certificates name hosts, that ends the
+    /// connections with peers at their former hosts.
+    #[doc(hidden)]
+    pub fn addresses_are_committed(&self) {
+        if let Some(shared) = self.shared.upgrade() {
+            shared.addresses_committed.send_replace(());
+        }
     }
 
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {

@@ -8,6 +8,7 @@ use quinn::{Connection, ConnectionError, RecvStream};
 use tokio::task::JoinSet;
 
 use crate::quic::endpoint::Shared;
+use crate::quic::founding::{self, Heard};
 use crate::quic::link::{Link, Session, Stopped};
 use crate::quic::metrics::{Reject, bump};
 use crate::quic::refusal::{Outage, Refusal};
@@ -36,8 +37,14 @@ pub(crate) enum Outcome {
     Replaced,
 }
 
-/// Serves an authenticated connection to `link`'s peer until it ends.
-pub(crate) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, connection: Connection) -> Outcome {
+/// Serves an authenticated connection to `link`'s peer until it ends. The end that has accepted the connection has
+/// `heard` of the peer's founding already.
+pub(crate) async fn run(
+    shared: &Arc<Shared>,
+    link: &Arc<Link>,
+    connection: Connection,
+    heard: Option<Heard>,
+) -> Outcome {
     if shared.refuses_older(link.peer, &connection) {
         return Outcome::Refused;
     }
@@ -45,45 +52,24 @@ pub(crate) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, connection: Conn
     let session = Arc::new(Session::new(connection.clone(), shared, link.peer));
     metrics.add_peer(&connection);
     let mut tasks = JoinSet::new();
+    let own = shared.founding.own.subscribe();
+    let first = *own.borrow();
+    if let Some(stream) = founding::state(&connection, first, shared.limits.handshake_timeout).await {
+        tasks.spawn(founding::state_changes(stream, own));
+    }
     for channel in [Channel::Control, Channel::Append] {
         tasks.spawn(write(shared.clone(), link.clone(), session.clone(), channel));
     }
-    let mut patience = pin!(tokio::time::sleep(shared.limits.handshake_timeout));
-    let mut revoked = pin!(statement::revoked(shared.tls.subscribe(), &connection));
-    let reason = loop {
-        tokio::select! {
-            () = &mut revoked => {
-                shared.cut_off_revoked(&connection);
-                break ConnectionError::LocallyClosed;
+    let heard = if heard.is_some() { Ok(heard) } else { founding::hear(shared, &connection, link.peer).await };
+    let reason = match heard {
+        Ok(heard) => {
+            if let Some(heard) = heard {
+                session.stated.send_replace(heard.stated);
+                tasks.spawn(heard.follow(session.stated.clone()));
             }
-            // Until this session is the current one, `Link::stop` does not close it.
-            () = link.stopped(), if !session.is_proven() => {
-                CloseCode::CannotTell.close(&connection, "no longer a peer, or shutting down");
-                break ConnectionError::LocallyClosed;
-            }
-            () = &mut patience, if !session.is_proven() => {
-                // The peer may have been admitted since the loop was last here.
-                if !session.is_proven() {
-                    CloseCode::Malformed.close(&connection, "it does not say which node it is");
-                    break ConnectionError::LocallyClosed;
-                }
-            }
-            stream = connection.accept_uni() => match stream {
-                Ok(stream) => {
-                    tasks.spawn(read_or_cut_off(shared.clone(), link.clone(), session.clone(), stream));
-                }
-                Err(reason) => break reason,
-            },
-            stream = connection.accept_bi() => match stream {
-                Ok((reply, stream)) => {
-                    // QUIC allows such a stream only once the session is in use.
-                    let Some(&data_dir) = session.in_use.get() else { continue };
-                    tasks.spawn(transfer::receive(shared.clone(), (link.peer, data_dir), connection.clone(), reply, stream));
-                }
-                Err(reason) => break reason,
-            },
-            Some(_) = tasks.join_next() => {}
+            accept_streams(shared, link, &session, &mut tasks).await
         }
+        Err(founding::Closed) => connection.closed().await,
     };
     tasks.shutdown().await;
     let was_current = link.uninstall(&session);
@@ -115,6 +101,73 @@ pub(crate) async fn run(shared: &Arc<Shared>, link: &Arc<Link>, connection: Conn
         Outcome::Served
     } else {
         Outcome::Lost
+    }
+}
+
+/// Gives each stream that the peer opens a task. Returns why the connection has ended.
+async fn accept_streams(
+    shared: &Arc<Shared>,
+    link: &Arc<Link>,
+    session: &Arc<Session>,
+    tasks: &mut JoinSet<()>,
+) -> ConnectionError {
+    let connection = &session.connection;
+    let mut patience = pin!(tokio::time::sleep(shared.limits.handshake_timeout));
+    let mut revoked = pin!(statement::revoked(shared.tls.subscribe(), connection));
+    let mut moved = pin!(is_at_former_host(shared, link, connection));
+    let mut conflict = pin!(founding::end_on_conflict(shared, connection, link.peer, session.stated.subscribe()));
+    loop {
+        tokio::select! {
+            () = &mut conflict => break ConnectionError::LocallyClosed,
+            () = &mut moved => {
+                let detail = format!("node {} has moved to {}", link.peer, link.address());
+                shared.reject(connection, Reject::Unnamed, CloseCode::Unnamed, &detail);
+                break ConnectionError::LocallyClosed;
+            }
+            () = &mut revoked => {
+                shared.cut_off_revoked(connection);
+                break ConnectionError::LocallyClosed;
+            }
+            // Until this session is the current one, `Link::stop` does not close it.
+            () = link.stopped(), if !session.is_proven() => {
+                CloseCode::CannotTell.close(connection, "no longer a peer, or shutting down");
+                break ConnectionError::LocallyClosed;
+            }
+            () = &mut patience, if !session.is_proven() => {
+                // The peer may have been admitted since the loop was last here.
+                if !session.is_proven() {
+                    CloseCode::Malformed.close(connection, "it does not say which node it is");
+                    break ConnectionError::LocallyClosed;
+                }
+            }
+            stream = connection.accept_uni() => match stream {
+                Ok(stream) => {
+                    tasks.spawn(read_or_cut_off(shared.clone(), link.clone(), session.clone(), stream));
+                }
+                Err(reason) => break reason,
+            },
+            stream = connection.accept_bi() => match stream {
+                Ok((reply, stream)) => {
+                    // QUIC allows such a stream only once the session is in use.
+                    let Some(&data_dir) = session.in_use.get() else { continue };
+                    tasks.spawn(transfer::receive(shared.clone(), (link.peer, data_dir), connection.clone(), reply, stream));
+                }
+                Err(reason) => break reason,
+            },
+            Some(_) = tasks.join_next() => {}
+        }
+    }
+}
+
+/// Returns when the peer's certificate does not name the host of its committed address. A change of the address that is
+/// not committed yet may need this connection to be committed.
+async fn is_at_former_host(shared: &Shared, link: &Link, connection: &Connection) {
+    let mut committed = shared.addresses_committed.subscribe();
+    let (tls, chain) = (shared.tls.borrow().clone(), statement::chain(connection));
+    let Some(hosts) = tls.hosts() else { return std::future::pending().await };
+    while hosts.is_for(&chain, &link.address()) {
+        // The sender lives as long as `shared`.
+        let _ = committed.changed().await;
     }
 }
 

@@ -8,6 +8,8 @@ use std::net::IpAddr;
 use quinn::Connection;
 use raft_core::NodeId;
 use rustls::pki_types::CertificateDer;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use crate::text::harmless;
@@ -22,20 +24,25 @@ pub(crate) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
     connection.peer_identity().and_then(|identity| identity.downcast().ok()).map(|chain| *chain).unwrap_or_default()
 }
 
-/// If the connection is lost, its next use tells why.
-pub(crate) async fn send(connection: &Connection, statement: &Statement) {
+/// Sends a short `value` as a stream of its own. If the connection is lost, its next use tells why.
+pub(crate) async fn send(connection: &Connection, value: &impl Serialize) {
     // Writing to memory does not fail.
-    let bytes = postcard::to_stdvec(statement).unwrap_or_default();
+    let bytes = postcard::to_stdvec(value).unwrap_or_default();
     if let Ok(mut stream) = connection.open_uni().await {
         // The stream ends when it is dropped.
         let _ = stream.write_all(&bytes).await;
     }
 }
 
-/// `None` if the other end sends none that makes sense.
-pub(crate) async fn receive(connection: &Connection) -> Option<Statement> {
+/// Reads what the other end has [sent](send). Later versions may have appended fields.
+pub(crate) async fn receive_whole<T: DeserializeOwned>(connection: &Connection) -> Option<T> {
     let bytes = connection.accept_uni().await.ok()?.read_to_end(MAX_BYTES).await.ok()?;
-    let (statement, _): (Statement, _) = postcard::take_from_bytes(&bytes).ok()?;
+    postcard::from_bytes(&bytes).ok()
+}
+
+/// `None` if the other end sends no statement that makes sense.
+pub(crate) async fn receive(connection: &Connection) -> Option<Statement> {
+    let statement: Statement = receive_whole(connection).await?;
     CertifiedName::node(&statement.cluster, statement.node).dns_name().ok()?;
     (harmless(&statement.address) == statement.address).then_some(statement)
 }

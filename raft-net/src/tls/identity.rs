@@ -18,6 +18,7 @@ use rustls::{CertificateError, RootCertStore};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::text::harmless;
+use crate::tls::any_name::AnyName;
 use crate::tls::explain::{malformed, out_of_date};
 use crate::tls::hosts::Hosts;
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity, valid_until};
@@ -29,8 +30,8 @@ use crate::tls::pem::Source;
 /// whatever else is new in one of them.
 pub const ALPN_NODE: &[u8] = b"raft/8";
 
-/// The protocols between nodes, the oldest first. All have the format of [`ALPN_NODE`], and tell which commands of the
-/// key-value store a build knows. Nodes speak all of them, and prefer the newest.
+/// The protocols between nodes, the oldest first. All have the messages of [`ALPN_NODE`], and tell which commands of
+/// the key-value store a build knows. Nodes speak all of them, and prefer the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Protocol {
@@ -40,11 +41,13 @@ pub enum Protocol {
     Raft9,
     /// With those of the store's format 4. And an AppendEntries without entries stays behind those with entries.
     Raft10,
+    /// Each end first states its [founding](crate::founding).
+    Raft11,
 }
 
 impl Protocol {
     /// In the order of preference.
-    pub const ALL: [Protocol; 3] = [Protocol::Raft10, Protocol::Raft9, Protocol::Raft8];
+    pub const ALL: [Protocol; 4] = [Protocol::Raft11, Protocol::Raft10, Protocol::Raft9, Protocol::Raft8];
 
     /// Its name in ALPN.
     pub fn name(self) -> &'static str {
@@ -52,14 +55,16 @@ impl Protocol {
             Protocol::Raft8 => "raft/8",
             Protocol::Raft9 => "raft/9",
             Protocol::Raft10 => "raft/10",
+            Protocol::Raft11 => "raft/11",
         }
     }
 
     pub(crate) fn named(alpn: &[u8]) -> Option<Protocol> {
-        if alpn == ALPN_HOST {
-            return Some(Protocol::Raft10);
+        match alpn {
+            ALPN_HOST => Some(Protocol::Raft10),
+            ALPN_HOST_2 => Some(Protocol::Raft11),
+            _ => Protocol::ALL.into_iter().find(|protocol| protocol.name().as_bytes() == alpn),
         }
-        Protocol::ALL.into_iter().find(|protocol| protocol.name().as_bytes() == alpn)
     }
 
     fn offer() -> Vec<Vec<u8>> {
@@ -75,6 +80,29 @@ pub const ALPN_FORWARD: &[u8] = b"raft-forward/1";
 pub const ALPN_HOST: &[u8] = b"raft-host/1";
 /// The same with [`ALPN_FORWARD`] after the statement.
 pub const ALPN_HOST_FORWARD: &[u8] = b"raft-host-forward/1";
+/// [`ALPN_FORWARD`], before which the node that dials states its [founding](crate::founding).
+pub const ALPN_FORWARD_2: &[u8] = b"raft-forward/2";
+/// A statement, and then `raft/11`.
+const ALPN_HOST_2: &[u8] = b"raft-host/2";
+/// A statement, and then [`ALPN_FORWARD_2`].
+const ALPN_HOST_FORWARD_2: &[u8] = b"raft-host-forward/2";
+/// ALPN protocol in which a node asks another node about that node's cluster.
+pub(crate) const ALPN_INQUIRY: &[u8] = b"raft-inquiry/1";
+/// A statement, and then [`ALPN_INQUIRY`].
+const ALPN_HOST_INQUIRY: &[u8] = b"raft-host-inquiry/1";
+
+pub(crate) fn is_forwarding(alpn: &[u8]) -> bool {
+    [ALPN_FORWARD, ALPN_FORWARD_2, ALPN_HOST_FORWARD, ALPN_HOST_FORWARD_2].contains(&alpn)
+}
+
+pub(crate) fn is_inquiry(alpn: &[u8]) -> bool {
+    [ALPN_INQUIRY, ALPN_HOST_INQUIRY].contains(&alpn)
+}
+
+/// Whether the node that dials states its founding in this protocol.
+pub(crate) fn states_founding(alpn: &[u8]) -> bool {
+    Protocol::named(alpn) >= Some(Protocol::Raft11) || [ALPN_FORWARD_2, ALPN_HOST_FORWARD_2].contains(&alpn)
+}
 
 /// Why certificates and keys cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -324,6 +352,7 @@ impl TlsIdentity {
             .with_single_cert(self.chain.clone(), self.key.clone_key())?;
         config.alpn_protocols = self.offer(ALPN_NODE);
         config.alpn_protocols.extend(self.offer(ALPN_CLIENT));
+        config.alpn_protocols.extend(self.offer(ALPN_INQUIRY));
         if forwarding {
             config.alpn_protocols.extend(self.offer(ALPN_FORWARD));
         }
@@ -336,9 +365,11 @@ impl TlsIdentity {
     fn offer(&self, alpn: &[u8]) -> Vec<Vec<u8>> {
         match (alpn, &self.hosts) {
             (ALPN_NODE, None) => Protocol::offer(),
+            (ALPN_FORWARD, None) => vec![ALPN_FORWARD_2.to_vec(), ALPN_FORWARD.to_vec()],
             (_, None) => vec![alpn.to_vec()],
-            (ALPN_NODE, Some(_)) => vec![ALPN_HOST.to_vec()],
-            (ALPN_FORWARD, Some(_)) => vec![ALPN_HOST_FORWARD.to_vec()],
+            (ALPN_NODE, Some(_)) => vec![ALPN_HOST_2.to_vec(), ALPN_HOST.to_vec()],
+            (ALPN_FORWARD, Some(_)) => vec![ALPN_HOST_FORWARD_2.to_vec(), ALPN_HOST_FORWARD.to_vec()],
+            (ALPN_INQUIRY, Some(_)) => vec![ALPN_HOST_INQUIRY.to_vec()],
             (_, Some(_)) => Vec::new(),
         }
     }
@@ -349,6 +380,10 @@ impl TlsIdentity {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(self.roots.clone())
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())?;
+        if alpn == ALPN_INQUIRY && self.hosts.is_none() {
+            let algorithms = provider().signature_verification_algorithms;
+            config.dangerous().set_certificate_verifier(Arc::new(AnyName { roots: self.roots.clone(), algorithms }));
+        }
         config.alpn_protocols = self.offer(alpn);
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_early_data = false;

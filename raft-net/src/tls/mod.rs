@@ -1,5 +1,6 @@
 //! Certificates and keys: the names in them, and how they are made, read and checked.
 
+mod any_name;
 pub(crate) mod explain;
 mod filter;
 #[doc(hidden)]

@@ -15,7 +15,7 @@ pub enum CloseCode {
     Busy = 3,
     /// The peer cannot be judged at present: it may try again.
     CannotTell = 4,
-    /// The certificate is for another cluster.
+    /// The certificate is for another cluster, or the node belongs to another cluster with the same name.
     WrongCluster = 16,
     /// A client spoke the node protocol, or a node the client protocol, or one that is too old.
     WrongRole = 17,

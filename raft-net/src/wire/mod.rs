@@ -2,6 +2,7 @@
 
 pub(crate) mod close;
 pub(crate) mod codec;
+pub(crate) mod founding;
 pub(crate) mod frame;
 pub(crate) mod incarnation;
 pub mod snapshot;

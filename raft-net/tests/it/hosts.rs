@@ -336,6 +336,23 @@ async fn a_connection_for_forwarding_ends_when_it_is_revoked_or_its_id_is_given_
 }
 
 #[tokio::test]
+async fn a_connection_with_a_peer_ends_when_its_move_to_another_host_is_committed() {
+    let ca = Authority::new();
+    let mut nodes = [(1, ONE), (2, TWO)].map(|(id, host)| start(id, host, identity(id, host, &ca.files(host))));
+    connect(&mut nodes).await;
+    let [one, two] = &mut nodes;
+    two.transport.reports().addresses_are_committed();
+    one.send(heartbeat(1, 2, 1));
+    two.messages(1).await;
+    two.transport.set_peers(&[(NodeId(1), format!("{OTHER}:9"))].into());
+    one.send(heartbeat(1, 2, 2));
+    assert_eq!(two.messages(1).await, [heartbeat(1, 2, 2)], "the move may need this connection to be committed");
+    two.transport.reports().addresses_are_committed();
+    two.link_reset(NodeId(1)).await;
+    assert_eq!(two.stats().peers_connected, 0);
+}
+
+#[tokio::test]
 async fn the_node_that_dials_checks_the_certificate_too() {
     let ca = Authority::new();
     let mut files = ca.files(ONE);

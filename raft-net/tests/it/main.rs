@@ -6,6 +6,7 @@ mod cluster;
 #[path = "../../../raft-core/tests/it/corpus.rs"]
 mod corpus;
 mod distance;
+mod founding;
 mod frugal;
 mod fuzz;
 mod golden;

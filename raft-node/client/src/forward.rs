@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{GroupId, NodeId};
+use raft_net::founding::Stated;
 use raft_net::{CongestionControl, TlsIdentity};
 use raft_node_api::protocol::{Request, Response};
 use tokio::time::Instant;
@@ -18,7 +19,11 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The connections of a client, without its search for the leader: a node knows who leads. Clones share them.
 #[derive(Clone)]
-pub struct Forwarder(Client, CongestionControl);
+pub struct Forwarder {
+    client: Client,
+    algorithm: CongestionControl,
+    founding: Stated,
+}
 
 /// Why a forwarded request has no response.
 #[derive(Debug)]
@@ -45,10 +50,20 @@ impl Forwarder {
     /// # Errors
     /// As for `new`.
     pub fn with_congestion_control(tls: &TlsIdentity, algorithm: CongestionControl) -> Result<Self, Error> {
+        Self::of_founding(tls, algorithm, Stated::Nothing)
+    }
+
+    /// A forwarder that states its node's `founding`, and so is refused by nodes of another.
+    ///
+    /// # Errors
+    /// As for [`new`](Self::new).
+    #[doc(hidden)]
+    pub fn of_founding(tls: &TlsIdentity, algorithm: CongestionControl, founding: Stated) -> Result<Self, Error> {
         let mut nodes = Nodes::new([].into(), tls, PATIENCE, PATIENCE)?;
         nodes.set_congestion_control(algorithm);
+        nodes.state_founding(founding);
         let inner = Inner::new(GroupId::FIRST, Arc::new(nodes), PATIENCE, PATIENCE, None, []);
-        Ok(Forwarder(Client { inner: Arc::new(inner) }, algorithm))
+        Ok(Forwarder { client: Client { inner: Arc::new(inner) }, algorithm, founding })
     }
 
     /// A new forwarder with the same settings, and another certificate. It knows no node yet.
@@ -56,13 +71,28 @@ impl Forwarder {
     /// # Errors
     /// As for [`new`](Self::new).
     pub fn renewed(&self, tls: &TlsIdentity) -> Result<Self, Error> {
-        Self::with_congestion_control(tls, self.1)
+        self.renewed_for(tls, self.founding)
+    }
+
+    /// Like [`renewed`](Self::renewed), and it states this `founding`.
+    ///
+    /// # Errors
+    /// As for [`new`](Self::new).
+    #[doc(hidden)]
+    pub fn renewed_for(&self, tls: &TlsIdentity, founding: Stated) -> Result<Self, Error> {
+        Self::of_founding(tls, self.algorithm, founding)
+    }
+
+    /// What it states of its node's founding.
+    #[doc(hidden)]
+    pub fn founding(&self) -> Stated {
+        self.founding
     }
 
     /// Says where a node is. A connection to another address is closed, but made again while the node answers only there.
     pub fn locate(&self, node: NodeId, address: String) {
-        self.0.inner.nodes.relocate(node, address);
-        self.0.inner.nodes.doubt(node);
+        self.client.inner.nodes.relocate(node, address);
+        self.client.inner.nodes.doubt(node);
     }
 
     /// Sends a request to `node` once, and waits for the response until `end`.
@@ -70,9 +100,9 @@ impl Forwarder {
     /// # Errors
     /// [`NoResponse`] says whether the request may have arrived.
     pub async fn ask(&self, node: NodeId, request: &Request, end: Instant) -> Result<Response, NoResponse> {
-        match self.0.attempt(node, request, end, end).await {
+        match self.client.attempt(node, request, end, end).await {
             Attempt::Response(response) => Ok(response),
-            Attempt::NotSent(_) if self.0.inner.nodes.lacks_protocol(node) => Err(NoResponse::Unsupported),
+            Attempt::NotSent(_) if self.client.inner.nodes.lacks_protocol(node) => Err(NoResponse::Unsupported),
             Attempt::NotSent(why) => Err(NoResponse::NotSent(why)),
             Attempt::MaybeSent(why) | Attempt::Unusable(why) => Err(NoResponse::MaybeSent(why)),
         }
@@ -80,11 +110,11 @@ impl Forwarder {
 
     /// The port from which requests are sent.
     pub fn port(&self) -> Option<u16> {
-        self.0.inner.nodes.endpoint().local_addr().ok().map(|address| address.port())
+        self.client.inner.nodes.endpoint().local_addr().ok().map(|address| address.port())
     }
 
     /// Closes the connections.
     pub async fn close(&self) {
-        self.0.close().await;
+        self.client.close().await;
     }
 }

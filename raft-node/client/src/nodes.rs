@@ -123,6 +123,10 @@ impl Nodes {
         self.dialler.endpoint = self.dialler.endpoint.clone().with_congestion_control(algorithm);
     }
 
+    pub(crate) fn state_founding(&mut self, founding: raft_net::founding::Stated) {
+        self.dialler.endpoint = self.dialler.endpoint.clone().stating(founding);
+    }
+
     pub(crate) fn accept_responses_up_to(&mut self, bytes: usize) {
         self.dialler.max_response_bytes = bytes;
     }

@@ -1,0 +1,57 @@
+//! An inquiry: a connection on which a node asks one [`Question`] of a node that may belong to any cluster.
+//!
+//! Each end opens one stream. Both must be nodes with certificates of the same authority, under any name.
+
+use std::time::Duration;
+
+use quinn::Connection;
+use raft_core::NodeId;
+
+use crate::quic::dial::{self, Dial};
+use crate::quic::endpoint::{Shared, certified_name, dialling};
+use crate::quic::statement::{receive_whole, send};
+use crate::tls::identity::ALPN_INQUIRY;
+use crate::tls::names::PeerIdentity;
+use crate::wire::close::CloseCode;
+use crate::wire::founding::{Answer, Question};
+
+/// For the handshake, and again for the question and its answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What is needed to ask the node at `address`.
+pub(super) fn dial(shared: &Shared, peer: NodeId, address: &str) -> Option<Dial> {
+    let tls = shared.tls.borrow().clone();
+    // The transport has made the same settings for its peers, so this does not fail.
+    let config = dialling(&tls, &shared.limits, shared.options.congestion_control, ALPN_INQUIRY).ok()?;
+    let (endpoint, home) = (shared.endpoint.clone(), address.to_owned());
+    Some(Dial { endpoint, config, node: peer, tls, addresses: vec![home.clone()], home })
+}
+
+pub(super) async fn ask(dial: Dial, question: Question) -> Option<Answer> {
+    let found = dial::resolve(&dial.endpoint, &dial.home).await.ok()?;
+    let connection = dial.race(found, TIMEOUT).await?.ok()?;
+    // The authority may also have certified servers that are no nodes. `Dial` checks certificates that name hosts.
+    let is_node = dial.tls.names_hosts()
+        || certified_name(&connection).is_ok_and(|name| matches!(name.identity, PeerIdentity::Node(_)));
+    if !is_node {
+        return None;
+    }
+    let exchange = async {
+        send(&connection, &question).await;
+        receive_whole(&connection).await
+    };
+    tokio::time::timeout(TIMEOUT, exchange).await.ok()?
+}
+
+/// Answers an authenticated node. `asker` is `None` if its cluster has another name.
+pub(super) async fn answer(shared: &Shared, connection: &Connection, asker: Option<NodeId>) {
+    let exchange = async {
+        let rules = shared.founding.rules.get()?;
+        let answer = rules.answer(asker, receive_whole(connection).await?);
+        send(connection, &answer).await;
+        // An answer that has not arrived when this end closes the connection would be lost.
+        Some(connection.closed().await)
+    };
+    let _ = tokio::time::timeout(TIMEOUT, exchange).await;
+    CloseCode::Shutdown.close(connection, "done");
+}

@@ -1,0 +1,145 @@
+//! Nodes of different foundings refuse each other, and answer each other's inquiries.
+
+use std::sync::Arc;
+
+use raft_core::NodeId;
+use raft_net::founding::{Answer, FoundingId, Foundings, Question, Rules, Stated};
+use raft_net::{BindOptions, ClientEndpoint, CloseCode, Inbound, Limits, NetConfig, QuicTransport, Transport as _};
+use tokio::sync::mpsc;
+
+use crate::support::{CLUSTER, Node, Pki, connect, heartbeat, soon};
+
+fn foundings(node: &Node) -> Foundings {
+    node.transport.reports().foundings()
+}
+
+fn start(config: NetConfig, stated: Stated) -> Node {
+    let ((inbound, inbox), (client_sender, clients)) = (mpsc::channel(1024), mpsc::channel(16));
+    let (id, mut options) = (config.node, BindOptions::default());
+    options.forwarding = true;
+    let transport = QuicTransport::bind_with(config, options, inbound, client_sender).unwrap();
+    let node = Node { id, address: transport.local_addr().unwrap(), transport, inbox, clients };
+    foundings(&node).state(stated);
+    foundings(&node).judge_by(Arc::new(NoFounders));
+    node
+}
+
+fn another() -> Stated {
+    Stated::Bound(FoundingId::random())
+}
+
+/// Refuses founders, and admits every asker that has its cluster's name.
+#[derive(Debug)]
+struct NoFounders;
+
+impl Rules for NoFounders {
+    fn admit(&self, _: NodeId, stated: Stated) -> Result<(), String> {
+        if stated == Stated::Founder { Err("no founders".to_owned()) } else { Ok(()) }
+    }
+
+    fn answer(&self, asker: Option<NodeId>, question: Question) -> Answer {
+        Answer { has_committed: true, admits: asker.is_some(), was_recovered: question.founding.is_some() }
+    }
+}
+
+/// The next event must be a refusal.
+async fn refusal(node: &mut Node) -> (CloseCode, String) {
+    match node.next().await {
+        Inbound::Refused { code, reason, .. } => (code, reason),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn peers_with_different_ids_exchange_nothing_and_name_each_other() {
+    let pki = Pki::new();
+    let mut nodes = [1, 2].map(|id| {
+        let about = "its address".into();
+        start(NetConfig { about, ..pki.config(id) }, another())
+    });
+    let peers = nodes.iter().map(|node| (node.id, node.address.to_string())).collect();
+    nodes.iter_mut().for_each(|node| node.transport.set_peers(&peers));
+    for node in &mut nodes {
+        let (code, reason) = refusal(node).await;
+        assert!(code == CloseCode::WrongCluster && reason.contains("separate clusters"), "{code:?}: {reason}");
+    }
+    for (node, other) in [(&nodes[0], &nodes[1]), (&nodes[1], &nodes[0])] {
+        assert!(foundings(node).refused()[&other.id].contains(&other.address.to_string()));
+        assert_eq!(node.stats().connects, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_stranger_of_another_founding_or_one_that_the_rules_refuse_is_not_introduced() {
+    let pki = Pki::new();
+    let mut node = start(pki.config(2), another());
+    node.transport.take_introductions(true);
+    for (id, stated, expected) in [
+        (1, another(), CloseCode::WrongCluster),
+        (3, another(), CloseCode::WrongCluster),
+        (1, Stated::Founder, CloseCode::WrongNode),
+    ] {
+        let mut stranger = start(pki.config(id), stated);
+        stranger.transport.set_peers(&[(node.id, node.address.to_string())].into());
+        assert_eq!(refusal(&mut stranger).await.0, expected);
+    }
+    assert!(node.inbox.try_recv().is_err());
+}
+
+#[tokio::test]
+async fn a_connection_outlasts_a_binding_to_the_same_id_and_ends_at_one_to_another() {
+    let (pki, id) = (Pki::new(), another());
+    let mut nodes = [1, 2, 3].map(|id| start(pki.config(id), Stated::Nothing));
+    connect(&mut nodes).await;
+    for (node, stated) in nodes.iter().zip([id, id, another()]) {
+        foundings(node).state(stated);
+    }
+    nodes[0].link_reset(NodeId(3)).await;
+    let is_restated = async {
+        while foundings(&nodes[0]).stated_by(NodeId(2)) != Some(id) {
+            tokio::task::yield_now().await;
+        }
+    };
+    soon("the new statement", is_restated).await;
+    assert_eq!(foundings(&nodes[0]).stated_by(NodeId(3)), None);
+    nodes[0].send(heartbeat(1, 2, 7));
+    while !matches!(nodes[1].next().await, Inbound::Messages { .. }) {}
+    assert_eq!(nodes[1].stats().connects, 2);
+}
+
+#[tokio::test]
+async fn a_node_of_another_founding_forwards_nothing() {
+    let (pki, id) = (Pki::new(), another());
+    let node = start(pki.config(2), Stated::Nothing);
+    let forward = async |stated| {
+        let endpoint = ClientEndpoint::forwarding(&pki.identity(&pki.node(CLUSTER, 1)), Limits::default()).unwrap();
+        let connection = endpoint.stating(stated).connect(node.id, &node.address.to_string()).await.unwrap();
+        let opened = soon("room for a request", connection.open_bi()).await;
+        opened.map(|_| connection).map_err(|error| error.to_string())
+    };
+    let early = forward(another()).await.unwrap();
+    foundings(&node).state(id);
+    assert!(soon("the end", early.closed()).await.to_string().contains("separate clusters"));
+    assert!(forward(another()).await.unwrap_err().contains("separate clusters"));
+    for stated in [id, Stated::Nothing, Stated::Founder] {
+        forward(stated).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn any_node_of_the_authority_answers_an_inquiry_and_no_other() {
+    let (pki, foreign) = (Pki::new(), Pki::new());
+    let asker = start(pki.config(1), Stated::Founder);
+    let question = Question { data_dir: 1, founding: Some(FoundingId::random()) };
+    let ask = async |node: Node| foundings(&asker).ask(NodeId(2), &node.address.to_string(), question).await;
+    let answer = Answer { has_committed: true, admits: true, was_recovered: true };
+    assert_eq!(ask(start(pki.config(7), another())).await, Some(answer));
+    let renamed = NetConfig { cluster: "other".into(), tls: pki.identity(&pki.node("other", 2)), ..pki.config(2) };
+    assert_eq!(ask(start(renamed, another())).await, Some(Answer { admits: false, ..answer }));
+    assert_eq!(ask(Node::start(pki.config(2))).await, None, "it has no rules");
+    // This node trusts the asker's authority, but its own certificate is from another.
+    let (own, both) =
+        (foreign.node(CLUSTER, 2), [&pki, &foreign].map(|pki| pki.0.credentials().cert_pem.clone()).concat());
+    let tls = raft_net::TlsIdentity::from_pem(&both, &own.cert_pem, &own.key_pem).unwrap();
+    assert_eq!(ask(start(NetConfig { tls, ..pki.config(2) }, another())).await, None);
+}
