@@ -49,8 +49,8 @@ pub enum StorageError {
     },
     /// The group began with other voters than it is started with now.
     #[error(
-        "{} began with the voters {}, not with {}: name the former ones again, and add nodes to the running cluster (`raft-node member add`); or, if nothing is to be \
-         kept, begin anew with empty data directories on all nodes",
+        "{} began with the voters {}, not with {}: name the former ones again, and add nodes to the running cluster; or, if nothing is to be \
+         kept, move the data directories of all nodes aside, and begin anew",
         dir.display(), list(found), list(expected)
     )]
     WrongFounders {

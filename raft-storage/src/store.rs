@@ -93,7 +93,7 @@ impl Store {
     /// Opens a directory, or creates it.
     ///
     /// A directory can only be opened with the engine that created it. To change the engine, remove the node from its
-    /// groups, empty the directory, and add the node again.
+    /// groups, move the directory aside, and add the node again.
     ///
     /// # Errors
     /// The errors of [`RocksStorage::open`] and [`JournalStorage::open`]; [`StorageError::NotALog`] when the directory

@@ -25,7 +25,8 @@ fn net_imports_point_one_way() {
 
 #[test]
 fn runtime_imports_point_one_way() {
-    let layers = ["base", "snapshot", "workers", "peers", "handle", "event_loop", "node", "server", "fuzzing"];
+    let layers =
+        ["base", "snapshot", "workers", "peers", "founding", "handle", "event_loop", "node", "server", "fuzzing"];
     check("raft-node/runtime", &layers);
 }
 

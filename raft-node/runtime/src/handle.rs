@@ -9,12 +9,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{GroupId, LogId, LogIndex, MembershipChange, NodeId, Proposed, Status, Term};
 use raft_net::Reports;
+use raft_net::founding::Foundings;
 use raft_node_api::Consistency;
 use raft_node_api::backoff::Patience;
 use raft_node_api::sessions::{Route, has_expired};
 use smallvec::smallvec;
 use tokio::sync::{oneshot, watch};
 
+use crate::base::advice::StartedAs;
 use crate::base::checks::Checks;
 use crate::base::error::{Fatal, SnapshotError, TransferFailure};
 use crate::base::metrics::Metrics;
@@ -53,6 +55,7 @@ pub(crate) struct Links {
     pub(crate) lost_entries: Arc<AtomicBool>,
     pub(crate) checks: watch::Sender<Checks>,
     pub(crate) was_reverted: Arc<AtomicBool>,
+    pub(crate) started_as: StartedAs,
 }
 
 impl Raft {
@@ -271,6 +274,18 @@ impl Raft {
         self.links.reports.as_ref()
     }
 
+    /// The founding ids of this node and its peers. With a transport of the user's there are none.
+    #[doc(hidden)]
+    pub fn foundings(&self) -> Foundings {
+        self.reports().map(Reports::foundings).unwrap_or_default()
+    }
+
+    /// Which commands a message about this node has to name.
+    #[doc(hidden)]
+    pub fn started_as(&self) -> StartedAs {
+        self.links.started_as
+    }
+
     /// Sets this node's priority as a leader, until it is restarted. A leader hands over to a voter of higher priority
     /// that keeps up. By default all have 0.
     pub fn set_priority(&self, priority: u8) {
@@ -388,6 +403,7 @@ mod tests {
             lost_entries: Arc::default(),
             checks: watch::Sender::default(),
             was_reverted: Arc::default(),
+            started_as: StartedAs::default(),
         };
         let life = Life { group: GroupId::FIRST, number: 1 };
         Raft::new(NodeId(1), life, None, Metrics::default(), links)

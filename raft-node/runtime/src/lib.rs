@@ -14,6 +14,9 @@ mod workers;
 
 mod peers;
 
+#[doc(hidden)]
+pub mod founding;
+
 mod handle;
 
 mod event_loop;
@@ -53,4 +56,4 @@ pub use workers::data_dir::prepare_data_dir;
 pub use node::backup::{NewBackup, open_newest_snapshot, read_state};
 // For the key-value store and the configuration file of `raft-node`.
 #[doc(hidden)]
-pub use base::{defaults::INFLIGHT_BYTES, defaults::suited, layout, reserve::Reserve};
+pub use base::{advice::StartedAs, defaults::INFLIGHT_BYTES, defaults::suited, layout, reserve::Reserve, small_file};

@@ -213,7 +213,7 @@ fn refusal(id: NodeId, found: Option<&NodeStatus>, newest: &NodeStatus) -> Optio
         (None, Some(member)) if member.is_learner() => return None,
         (None | Some(Err(Obstacle::NotJoining)), Some(member)) => format!(
             "node {id} is a member already: {}. If its disk was lost, remove it first: `raft-node member remove {id}`, \
-             and start it with an empty directory and --join",
+             move its data directory aside, and start it with --join",
             member.role
         ),
         // A script that waits for success must not take this for a voter that works.
@@ -224,7 +224,9 @@ fn refusal(id: NodeId, found: Option<&NodeStatus>, newest: &NodeStatus) -> Optio
             )
         }
         (Some(Err(obstacle @ Obstacle::TooOld { .. })), _) => format!("node {id} {obstacle}"),
-        (Some(Err(obstacle)), _) => format!("node {id} {obstacle}: start it again with an empty directory and --join"),
+        (Some(Err(obstacle)), _) => {
+            format!("node {id} {obstacle}: move its data directory aside, and start it again with --join")
+        }
         (Some(Ok(_)) | None, _) => return None,
     })
 }

@@ -13,6 +13,7 @@ use raft_storage::{Engine, StorageError};
 use serde_json::json;
 
 use super::{Done, RecoverArgs, bump, offline, output};
+use crate::daemon::refuse_beside_leader;
 
 const UNKNOWN: &str = "it is not known whether that was written: look again";
 
@@ -43,6 +44,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let is_needed = !is_alone || args.bump.by.is_some() || args.disable_auth;
     let mut revision = None;
     if args.force {
+        refuse_beside_leader(&config, &survivor)?;
         Repair::forget(&config.data_dir, &config.cluster, id)
             .context("cannot give up the repair that was under way")?;
         let mut commands = args.bump.by.map(bump::commands).unwrap_or_default();
@@ -93,6 +95,7 @@ pub(super) fn force(config: &NodeConfig) -> Result<bool> {
     if survivor.status().last_log.index == LogIndex::ZERO {
         bail!("--force-new-cluster: this member remembers nothing, so there is nothing to begin with");
     }
+    refuse_beside_leader(config, &survivor).context("--force-new-cluster is refused")?;
     Repair::forget(&config.data_dir, &config.cluster, config.id)
         .context("cannot give up the repair that was under way")?;
     if survivor.is_alone() && survivor.status().membership.learners().is_empty() {
@@ -188,9 +191,9 @@ fn outlook(status: &Status) -> String {
 
 fn others(status: &Status) -> String {
     format!(
-        "- What is in the data directories of the others ({}) must never be used again: they would go on as the cluster that was.\n\
-         - Whoever is to belong to the cluster, under an old id or a new one, begins with an empty directory: `raft-node serve --join`, then `raft-node member add ID ADDRESS`. \
-         Without --join, those with empty directories may begin another cluster.",
+        "- The others ({}) belong to the cluster that was. They stop when they find this node at its address, and keep their files.\n\
+         - To add a node, under an old id or a new one, move its data directory aside, and run `raft-node serve --join`, then `raft-node member add ID ADDRESS`. \
+         Without --join, nodes without data may begin another cluster.",
         list(&lost(status))
     )
 }

@@ -30,7 +30,7 @@ pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
         if let Some([one, other]) = separate_leaders(&answers) {
             bail!(
                 "the nodes are separate clusters, whose data differ: node {one} leads one, and node {other} another. Keep one \
-                 of them; stop the nodes of the others, and add them to it with empty directories and --join"
+                 of them; stop the nodes of the others, move their data directories aside, and add them to it with --join"
             );
         }
         if let Some(note) = verify::not_compared(answers.values().flatten()).filter(|_| !args.json) {

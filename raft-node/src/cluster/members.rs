@@ -6,7 +6,7 @@ use raft_core::{NodeId, Term};
 use raft_node_api::MemberInfo;
 use raft_node_api::protocol::{MemberChange, NodeStatus};
 
-use super::status::{app_version, required_version};
+use super::status::{app_version, founding_id, required_version};
 
 /// What the cluster knows, as far as it bears on one node.
 #[derive(Clone, Copy, Debug)]
@@ -17,13 +17,20 @@ pub struct Known {
     pub identity: Option<u64>,
     /// The version of the application that the state of a `Replica` requires.
     pub required_version: u32,
+    pub founding_id: Option<u64>,
 }
 
 impl Known {
     /// What the node with this `status` knows of node `id`.
     pub fn from_status(status: &NodeStatus, id: NodeId) -> Self {
         let identity = status.members.get(&id).map(|member| member.identity);
-        Known { term: Term(status.term), leader: status.leader, identity, required_version: required_version(status) }
+        Known {
+            term: Term(status.term),
+            leader: status.leader,
+            identity,
+            required_version: required_version(status),
+            founding_id: founding_id(status),
+        }
     }
 }
 
@@ -47,6 +54,9 @@ pub enum Obstacle {
     /// It may have committed entries where the survivor has others. As a voter it would never acknowledge anything.
     #[error("has a log from before the cluster was recovered")]
     OldLog,
+    /// It would refuse the members, and they would refuse it.
+    #[error("has the data of another cluster with the same name")]
+    OtherFounding,
     /// It would stop at the entry that requires the version, perhaps after it has got a vote.
     #[error("has version {version} of the application, but the cluster requires version {required}")]
     TooOld { version: u32, required: u32 },
@@ -56,12 +66,15 @@ pub enum Obstacle {
 pub fn judge(found: &NodeStatus, known: Known) -> Result<Verdict, Obstacle> {
     let has_the_identity = known.identity == Some(found.identity);
     let version = app_version(found).unwrap_or(0);
+    let has_other_founding = founding_id(found).zip(known.founding_id).is_some_and(|(found, known)| found != known);
     if version < known.required_version {
         Err(Obstacle::TooOld { version, required: known.required_version })
-    } else if has_the_identity && (found.identity != 0 || takes_part(found, known)) {
+    } else if has_the_identity && !has_other_founding && (found.identity != 0 || takes_part(found, known)) {
         Ok(Verdict::Member)
     } else if found.last_index > 0 && Term(found.term).recoveries() < known.term.recoveries() {
         Err(Obstacle::OldLog)
+    } else if has_other_founding {
+        Err(Obstacle::OtherFounding)
     } else if has_the_identity || found.identity == 0 && found.members.contains_key(&found.node) {
         Err(Obstacle::NotJoining)
     } else if known.identity.is_some() {
@@ -94,12 +107,13 @@ pub fn addition(id: NodeId, identity: u64, info: MemberInfo) -> MemberChange {
 #[cfg(test)]
 mod tests {
     use raft_node_api::protocol::Member;
+    use raft_node_runtime::founding::FOUNDING_ID;
 
     use super::*;
     use crate::cluster::status::{APP_REQUIRED_VERSION, APP_VERSION};
 
     fn known(identity: Option<u64>) -> Known {
-        Known { term: Term(3), leader: Some(NodeId(1)), identity, required_version: 0 }
+        Known { term: Term(3), leader: Some(NodeId(1)), identity, required_version: 0, founding_id: Some(5) }
     }
 
     /// Node 4, which knows these members.
@@ -133,6 +147,15 @@ mod tests {
         let known = Known::from_status(&with(APP_REQUIRED_VERSION, NodeStatus::default()), NodeId(4));
         assert_eq!(judge(&node(7, &[]), known), Err(Obstacle::TooOld { version: 0, required: 1 }));
         assert_eq!(judge(&with(APP_VERSION, node(7, &[])), known), Ok(Verdict::New));
+    }
+
+    #[test]
+    fn a_node_of_another_founding_is_refused_even_if_it_was_a_member() {
+        let of = |id| NodeStatus { metrics: [(FOUNDING_ID.to_owned(), id)].into(), ..node(7, &[]) };
+        assert_eq!(judge(&of(5), known(None)), Ok(Verdict::New));
+        for identity in [None, Some(7)] {
+            assert_eq!(judge(&of(6), known(identity)), Err(Obstacle::OtherFounding));
+        }
     }
 
     #[test]

@@ -101,15 +101,21 @@ impl Router {
         Attempts { router: self, end: Instant::now() + self.policy.timeout, repeat, pause: FIRST_PAUSE, doubt: None }
     }
 
-    /// Keeps the forwarder's addresses and certificate up to date until the node stops, and then closes it.
+    /// Keeps the forwarder's addresses, certificate and founding id up to date until the node stops, and then closes it.
     pub(crate) async fn maintain(&self, mut renewed: watch::Receiver<TlsIdentity>) {
         let mut addresses = self.raft.addresses();
+        let mut founding = self.raft.foundings().own();
         loop {
+            // New connections are made, because the present ones may lead to nodes of another founding.
+            if founding.borrow_and_update().id() != self.forwarder().founding().id() {
+                self.renew(self.tls());
+            }
             let (forwarder, known) = (self.forwarder(), addresses.borrow_and_update().clone());
             known.into_iter().for_each(|(node, address)| forwarder.locate(node, address));
             tokio::select! {
                 _ = self.raft.stopped() => return forwarder.close().await,
                 Ok(()) = addresses.changed() => {}
+                Ok(()) = founding.changed() => {}
                 Ok(()) = renewed.changed() => self.renew(renewed.borrow_and_update().clone()),
             }
         }
@@ -118,9 +124,12 @@ impl Router {
     fn renew(&self, tls: TlsIdentity) {
         // The node warns of another one's certificate.
         if tls.name() == self.tls().name() {
-            match self.forwarder().renewed(&tls) {
+            let founding = *self.raft.foundings().own().borrow();
+            match self.forwarder().renewed_for(&tls, founding) {
                 Ok(forwarder) => *self.forwarder.lock() = (forwarder, tls),
-                Err(error) => tracing::warn!(%error, "requests are still forwarded with the old certificate"),
+                Err(error) => {
+                    tracing::warn!(%error, "requests are still forwarded with the old certificate and founding id")
+                }
             }
         }
     }

@@ -3,6 +3,7 @@
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::{NodeStatus, Request};
 use raft_node_client::Forwarder;
+use raft_node_runtime::founding::FOUNDING_ID;
 use tokio::time::Instant;
 
 use super::miss::{Miss, judge};
@@ -27,6 +28,11 @@ pub async fn fetch(forwarder: &Forwarder, node: NodeId, end: Instant) -> Result<
     let body = judge(node, forwarder.ask(node, &Request::Status { group: GroupId::FIRST }, end).await)?;
     postcard::from_bytes(&body)
         .map_err(|error| Miss::Refused(format!("the status of node {node} cannot be decoded: {error}")))
+}
+
+/// The founding id that the node is bound to.
+pub fn founding_id(status: &NodeStatus) -> Option<u64> {
+    status.metrics.get(FOUNDING_ID).copied()
 }
 
 /// Whether the node's version compares its entries with those of its peers.

@@ -5,26 +5,26 @@ use std::net::SocketAddr;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{self, UnixDatagram};
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raft_core::{LogIndex, NodeId, Status};
-use raft_net::CloseCode;
+use raft_core::{NodeId, Status};
 use raft_net::hosts::{OtherCluster, Statement};
-use raft_node::client::protocol::{Member, NodeStatus};
+use raft_node::Raft;
+use raft_node::client::protocol::NodeStatus;
 use raft_node::cluster::status;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node::config::flags::is_same_address;
 use raft_node::monitoring::Application as _;
 use raft_node::repair::Repair;
-use raft_node::{Raft, Standing};
 use raft_node_client::Forwarder;
+use raft_node_runtime::founding::rules;
 use raft_node_runtime::layout::OTHER_CLUSTER;
+use raft_node_runtime::{StartedAs, small_file};
 use tokio::time::{Instant, sleep};
 
 use super::application::KvApplication;
@@ -33,9 +33,6 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node without data is refused before it ends. A peer that is behind may refuse one that was added again.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
-
-const ADD_AGAIN: &str = "run `etcdctl member remove` and `etcdctl member add` for it against the others, and start it with \
-    an empty data directory and the flags that this prints";
 
 /// Asks the node that has stated `other` for its status, as node `id` of that cluster.
 pub(crate) async fn status_as_member(
@@ -51,10 +48,12 @@ pub(crate) async fn status_as_member(
     status::fetch(&forwarder, other.node, Instant::now() + ASK_TIMEOUT).await.map_err(|miss| miss.to_string())
 }
 
-fn has_other_cluster(data_dir: &Path, caller: &str) -> anyhow::Error {
+fn has_other_cluster(NodeConfig { id, data_dir, .. }: &NodeConfig, caller: &str) -> anyhow::Error {
     anyhow::anyhow!(
         "this node has begun a new cluster, but the member at {caller} knows it as one of its own: was its disk lost? To \
-         return to that cluster, {ADD_AGAIN}. To keep the new one, stop the former members, and delete {}",
+         return to that cluster, run `etcdctl member remove` for it there, {}. To keep the new one, stop the former \
+         members, and delete {}",
+        StartedAs::Etcd.join(*id),
         data_dir.join(OTHER_CLUSTER).display()
     )
 }
@@ -70,7 +69,7 @@ impl InPlaceOfEtcd {
     /// Fails once a member of another cluster has called. Otherwise each start would serve the wrong data for a moment.
     pub(super) fn new(config: &NodeConfig) -> Result<Self> {
         if let Ok(caller) = fs::read_to_string(config.data_dir.join(OTHER_CLUSTER)) {
-            return Err(has_other_cluster(&config.data_dir, &raft_net::harmless(caller.trim())));
+            return Err(has_other_cluster(config, &raft_net::harmless(caller.trim())));
         }
         Ok(InPlaceOfEtcd { config: config.clone(), caller: Arc::default() })
     }
@@ -123,21 +122,17 @@ impl InPlaceOfEtcd {
             // A node that repairs itself has no data for a while, and is no member.
             if repair.is_running() {
                 refused_since = None;
-            } else if is_shut_out(&raft.standing().borrow(), &own) {
+            } else if let Some(why) = why_refused(raft, &own) {
                 if refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSED_FOR {
-                    bail!(
-                        "member {:x} has already been bootstrapped: the others know it with another data directory (is \
-                         its disk mounted?). If that is lost, {ADD_AGAIN}. To empty or restore all members, stop all of \
-                         them first",
-                        own.id.0
-                    );
+                    bail!("{why}. To begin anew or to restore all members, stop all of them first");
                 }
             } else {
                 refused_since = None;
                 let others = ask_others_in_doubt(raft, application, &own).await;
-                if is_removed(&own, &others) && !repair.is_running() {
-                    let dir = self.config.data_dir.display();
-                    tracing::warn!("this member has been removed, and ends; to add it again, first empty all of {dir}");
+                let stated = *raft.foundings().own().borrow();
+                if rules::is_removed(&own, stated, &others) && !repair.is_running() {
+                    let again = StartedAs::Etcd.join(own.id);
+                    tracing::warn!("this member has been removed, and ends; to add it again, {again}");
                     return Ok(());
                 }
                 follow_moves(raft, &own, &others);
@@ -147,30 +142,56 @@ impl InPlaceOfEtcd {
         std::future::pending().await
     }
 
-    /// Fails if the last caller from another cluster has seen a member run at this node's address. One that merely lists
-    /// this node's address, perhaps by mistake, must not stop it.
+    /// Fails if the last caller is from an older cluster, whose leader still has a member at this node's address.
     async fn check_caller(&self, drop_in: &DropIn) -> Result<()> {
         let NodeConfig { id, listen, data_dir, .. } = &self.config;
         let Some(caller) = self.caller.lock().take() else { return Ok(()) };
-        let status = status_as_member(drop_in, *id, *listen, &caller).await;
-        // A member's name gets into the log when it first connects.
-        let is_own = |member: &Member| is_same_address(&member.address, &drop_in.address) && !member.name.is_empty();
-        if status.is_ok_and(|status| status.members.values().any(is_own)) {
-            if let Err(error) = fs::write(data_dir.join(OTHER_CLUSTER), format!("{}\n", caller.address)) {
+        let leader = status_of_leader(drop_in, *id, *listen, caller.clone()).await;
+        let is_own_address = |address: &str| is_same_address(address, &drop_in.address);
+        if leader.is_some_and(|leader| rules::stops_lone_founder(&leader, is_own_address)) {
+            let line = format!("{}\n", caller.address);
+            if let Err(error) = small_file::replace(data_dir, OTHER_CLUSTER, line.as_bytes()) {
                 tracing::warn!(%error, "cannot write the file {OTHER_CLUSTER}");
             }
-            return Err(has_other_cluster(data_dir, &caller.address));
+            return Err(has_other_cluster(&self.config, &caller.address));
         }
         Ok(())
     }
 }
 
-/// Whether this node is known with another data directory: by anybody if it has no data, or by too many for a majority.
-fn is_shut_out(standing: &Standing, own: &Status) -> bool {
-    let is_unknown = |id: &&NodeId| standing.refusals.get(id).is_some_and(|it| it.code == CloseCode::WrongIncarnation);
-    let voters = own.membership.voters();
-    let lacks_majority = own.leader.is_none() && 2 * voters.iter().filter(is_unknown).count() >= voters.len().max(1);
-    lacks_majority || own.last_log.index == LogIndex::ZERO && standing.barred.is_some()
+/// The status of the node that a `member` of another cluster follows, or of that member if it leads.
+async fn status_of_leader(
+    drop_in: &DropIn,
+    id: NodeId,
+    listen: SocketAddr,
+    mut member: Statement,
+) -> Option<NodeStatus> {
+    let status = status_as_member(drop_in, id, listen, &member).await.ok()?;
+    if status.is_leader() {
+        return Some(status);
+    }
+    member.node = status.leader?;
+    member.address.clone_from(&status.members.get(&member.node)?.address);
+    status_as_member(drop_in, id, listen, &member).await.ok()
+}
+
+/// Why this node cannot be a member with the data directory that it has, and what to do.
+fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
+    let standing = raft.standing().borrow().clone();
+    let (member, replace) = (own.id.0, StartedAs::Etcd.replace(own.id));
+    if rules::is_shut_out(own, &standing) {
+        return Some(format!(
+            "member {member:x} has already been bootstrapped: the others know it with another data directory (is its \
+             disk mounted?). If that is lost, run {replace}"
+        ));
+    }
+    let address = raft.addresses().borrow().get(&standing.kept_out_by?)?.clone();
+    Some(format!(
+        "member {member:x} has no data, and begins no cluster: the cluster at {address} has already been bootstrapped, \
+         and does not admit it (is its disk mounted?). To join that cluster, run `etcdctl member remove` if it lists this \
+         member, {}",
+        StartedAs::Etcd.join(own.id)
+    ))
 }
 
 /// The statuses of the others whose membership is committed, if this node may have missed a change.
@@ -183,13 +204,6 @@ async fn ask_others_in_doubt(raft: &Raft, application: &KvApplication, own: &Sta
     let (forwarder, end) = (history.forwarder(), Instant::now() + ASK_TIMEOUT);
     let answers = join_all(others.into_iter().map(|id| status::fetch(&forwarder, id, end))).await;
     answers.into_iter().flatten().filter(|other| other.commit_index >= other.membership_index).collect()
-}
-
-/// Only a leader's word counts: the log of a node that catches up lacks it, too.
-fn is_removed(own: &Status, others: &[NodeStatus]) -> bool {
-    others
-        .iter()
-        .any(|other| other.is_leader() && other.term >= own.last_log.term.0 && !other.members.contains_key(&own.id))
 }
 
 /// A member that has moved while this node was away is refused at its new host, and it may be the leader.

@@ -60,7 +60,7 @@ pub(super) async fn finish(raft: &Raft, data_dir: &Path, joins: bool) -> Result<
     if !joins && raft.status().await?.membership.members().is_empty() {
         bail!(
             "{} came too late: the node was started without it before, and waits to be added. If the cluster has never \
-             run, delete everything else in {}; otherwise delete this file",
+             run, move everything else out of {}; otherwise delete this file",
             file.display(),
             data_dir.display()
         );

@@ -16,6 +16,7 @@ pub(crate) mod remedy;
 mod admission;
 mod damage;
 mod drop_in;
+mod recovery;
 mod repair;
 
 mod services;
@@ -29,4 +30,5 @@ pub(crate) use errors::told;
 #[cfg(feature = "etcd")]
 pub(crate) use node::check_certificates;
 pub(crate) use node::{check, refuse_etcd_data, refuse_replica, run};
+pub(crate) use recovery::refuse_beside_leader;
 pub(crate) use repair::End;

@@ -15,7 +15,7 @@ use raft_node::kv::{KvIdentity, KvStore};
 use raft_node::monitoring::{self, Disk, Findings, Monitor};
 use raft_node::repair::Repair;
 use raft_node::{Damage, Fatal, Raft};
-use raft_node_runtime::layout;
+use raft_node_runtime::{StartedAs, layout};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
@@ -197,6 +197,7 @@ async fn start(
         settings.commit_notification_delay = Duration::ZERO;
     }
     let scrub = store.scrub();
+    let started_as = if config.drop_in.is_some() { StartedAs::Etcd } else { StartedAs::Program };
     let raft = Raft::builder(store)
         .scrub(config.scrub_bytes_per_second, config.scrub_pause)
         .scrub_also(scrub)
@@ -220,6 +221,7 @@ async fn start(
             let max_entry_bytes = settings.max_entry_bytes.max(config.max_entry_bytes);
             *config = raft_core::Config { seed, max_entry_bytes, ..settings };
         })
+        .started_as(started_as)
         .accept_forwarding()
         .serve_clients(move |raft, clients| {
             // This runs before any peer is let in.

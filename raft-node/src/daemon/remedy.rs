@@ -14,6 +14,11 @@ const IN_PLACE_OF_ETCD: &str = "Move its data directory aside, and replace the m
     member add`, and a start with the flags that this prints. Without a majority of sound members: --force-new-cluster at \
     one of them, or `etcdutl snapshot restore` (docs/in-place-of-etcd.md)";
 
+const TWO_HISTORIES_IN_PLACE_OF_ETCD: &str = "Keep its files, and choose. For the history of the others: `etcdctl member \
+    remove` if they list it, move its data directory aside, `etcdctl member add`, and a start with the flags that this \
+    prints. For its own: stop the others, delete the file DIVERGED, and start it, with --force-new-cluster unless it has a \
+    majority (docs/in-place-of-etcd.md)";
+
 /// Damage of which there is only a description.
 #[derive(Debug, thiserror::Error)]
 #[error("damaged data: {0}")]
@@ -30,7 +35,11 @@ pub(crate) struct NeedsRepair {
 /// If a node's error is about damaged data, adds what has to be done.
 pub(crate) fn add(config: &NodeConfig, error: anyhow::Error) -> anyhow::Error {
     match add_native(config.id, error).downcast::<NeedsRepair>() {
-        Ok(found) if config.drop_in.is_some() => NeedsRepair { remedy: IN_PLACE_OF_ETCD.to_owned(), ..found }.into(),
+        Ok(found) if config.drop_in.is_some() => {
+            let is_divergence = matches!(found.cause, Cause::Divergence(_));
+            let remedy = if is_divergence { TWO_HISTORIES_IN_PLACE_OF_ETCD } else { IN_PLACE_OF_ETCD };
+            NeedsRepair { remedy: remedy.to_owned(), ..found }.into()
+        }
         Ok(found) => found.into(),
         Err(error) => error,
     }
@@ -39,7 +48,7 @@ pub(crate) fn add(config: &NodeConfig, error: anyhow::Error) -> anyhow::Error {
 fn add_native(id: NodeId, error: anyhow::Error) -> anyhow::Error {
     if error.chain().any(is_divergence) {
         let remedy = format!(
-            "Keep its files, and choose. For the history of the others: `raft-node member remove {id}`, move its data \
+            "Keep its files, and choose. For the history of the others: `raft-node member remove {id}` if they list it, move its data \
              directory aside, start it with --join, and `raft-node member add {id} ADDRESS`. For its own: see \"Two histories\" \
              in docs/operations.md"
         );

@@ -49,6 +49,10 @@ pub(super) enum Unavailable {
     Blocked,
 }
 
+fn is_barred(standing: &crate::Standing) -> bool {
+    standing.barred.is_some() || standing.kept_out_by.is_some()
+}
+
 /// Keeps `verdict` up to date until the node stops.
 pub(super) async fn follow(node: Arc<Node>, verdict: watch::Sender<Option<Unavailable>>) {
     let publish = |new| verdict.send_if_modified(|old| std::mem::replace(old, new) != new);
@@ -59,7 +63,7 @@ pub(super) async fn follow(node: Arc<Node>, verdict: watch::Sender<Option<Unavai
     while let Ok(status) = own_status(raft, || publish(Some(Unavailable::Blocked))).await {
         let now = Instant::now();
         let own = Own {
-            is_barred: raft.standing().borrow().barred.is_some(),
+            is_barred: is_barred(&raft.standing().borrow()),
             is_in_repair: node.repair.as_ref().is_some_and(Repair::is_running),
             gets_snapshot: !raft.metrics().snapshots.snapshot().incoming.is_empty(),
             status,

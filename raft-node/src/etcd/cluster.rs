@@ -3,10 +3,12 @@
 //! The log decides who is a member, and where. The store's [records](Member) add what only etcd's clients ask for.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft_core::{Membership, NodeId};
 use raft_node_api::protocol::MemberChange;
 use raft_node_etcd_proto::etcdserverpb as pb;
+use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::api::Client;
@@ -164,10 +166,30 @@ pub(super) async fn update(
     // This comes last, since this node may be the one that is not heard at its present host afterwards.
     if known.address != addresses[0] {
         let info = vec![(NodeId(id), MemberInfo { address: addresses[0].clone(), ..known })];
-        client.history().change_members(MemberChange { info, ..MemberChange::default() }).await?;
+        let changed = client.history().change_members(MemberChange { info, ..MemberChange::default() }).await;
+        if changed.is_err() && !has_moved(&client, NodeId(id), &addresses[0]).await {
+            changed?;
+        }
     }
     roll.members[at].peer_ur_ls = peer_urls;
     Ok(pb::MemberUpdateResponse { header: client.header(), members: roll.members })
+}
+
+/// Whether this node soon learns that the member's move to `address` is committed. If the leader itself is moved, its
+/// answer is lost with the connection to its former address.
+async fn has_moved(client: &Client, id: NodeId, address: &str) -> bool {
+    let end = Instant::now() + client.api.node.election_timeout;
+    while let Ok(status) = client.history().raft().status().await {
+        let is_there = MemberInfo::decode(&status.membership.info(id)).is_some_and(|info| info.address == address);
+        if is_there && status.membership_index <= status.commit_index {
+            return true;
+        }
+        if Instant::now() >= end {
+            break;
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+    false
 }
 
 pub(super) async fn remove(

@@ -9,6 +9,7 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use raft_core::NodeId;
 use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
+use raft_node_runtime::StartedAs;
 use raft_node_runtime::{open_newest_snapshot, read_state};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
@@ -205,11 +206,18 @@ async fn state_to_back_up(history: &History) -> Result<Done<State>, Status> {
     }
     let unapplied = node.last_log.index.0.saturating_sub(node.applied_index.0);
     if unapplied > 0 {
-        let id = node.id;
+        let (id, way) = (node.id, history.raft().started_as());
+        // A node in place of etcd takes no native clients.
+        let without_them = match way {
+            StartedAs::Etcd => String::new(),
+            _ => format!(
+                ". For a backup without them, run `raft-node snapshot --node {id} --stale`, and then `raft-node backup --stale`"
+            ),
+        };
         let why = format!(
             "no leader, and a backup would lack the last {unapplied} entries of this node's log, which may have been \
-             acknowledged. If the majority is lost for good, `raft-node recover` keeps them. For a backup without them, \
-             run `raft-node snapshot --node {id} --stale`, and then `raft-node backup --stale`"
+             acknowledged. If the majority is lost for good, {} keeps them{without_them}",
+            way.recover()
         );
         return Err(status(Code::FailedPrecondition, why));
     }

@@ -176,7 +176,7 @@ impl Leader {
             Ok(space) => Ok(Admitted { _space: space, _permit: turn }),
             Err(Shortage::Passing) => Err(BUSY),
             Err(Shortage::Lasting) => {
-                let why = "the disk is nearly full, and history keeps what is replaced or deleted: run `raft-node history compact`";
+                let why = "the disk is nearly full, and history keeps what is replaced or deleted: compact history";
                 Err(Response::Refused { later: true, why: why.to_owned() })
             }
         }

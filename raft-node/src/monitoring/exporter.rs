@@ -245,7 +245,10 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Ful
         Err(why) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),
     };
     let (code, kind, text) = match request.uri().path() {
-        "/" => (StatusCode::OK, HTML, node.page.render(node.status().await, request.uri().query()).await),
+        "/" => {
+            let started_as = running(&node.findings).map(|raft| raft.started_as()).unwrap_or_default();
+            (StatusCode::OK, HTML, node.page.render(node.status().await, started_as, request.uri().query()).await)
+        }
         "/metrics" => answer(OPEN_METRICS, metrics(&node.findings).await),
         "/health" => match (node.ready(request.uri().query()).await, node.health_document) {
             (found @ Ok(()), Some(document)) => (StatusCode::OK, JSON, document(&found)),

@@ -11,7 +11,7 @@ pub fn member(data: &[u8]) -> bool {
     let checksum = crc32c::crc32c(data);
     assert_eq!(Record::decode(&file(!checksum)), None);
     let Some(record) = Record::decode(&file(checksum)) else { return false };
-    assert_eq!(Record::decode(&record.encode().expect("it can be encoded")).as_ref(), Some(&record));
+    assert_eq!(Record::decode(&record.encode()).as_ref(), Some(&record));
     if let Phase::Moving(folder, _) = &record.phase {
         let parts: Vec<_> = Path::new(folder).components().collect();
         assert!(matches!(parts[..], [Component::Normal(_)]), "files would go to {folder:?}");

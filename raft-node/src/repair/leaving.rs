@@ -41,7 +41,7 @@ impl Repair {
             return Err("the other voters are no majority".to_owned());
         }
         tracing::error!(cause = cause.to_string(), "the node is to be repaired, if a majority works without it");
-        let (mut peers, mut end) = (Peers::new(tls, record.addresses)?, Instant::now() + PATIENCE);
+        let (mut peers, mut end) = (Peers::new(tls, &self.0.dir, record.addresses)?, Instant::now() + PATIENCE);
         let mut was_queued = false;
         loop {
             files::check(&self.0.dir, cause)?;

@@ -1,14 +1,16 @@
 //! Requests to the other nodes, by one that may be no member, or not run at all.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raft_core::{GroupId, NodeId};
-use raft_net::TlsIdentity;
+use raft_net::{CongestionControl, TlsIdentity};
 use raft_node_api::protocol::{MemberChange, NodeStatus, Request, Response};
 use raft_node_client::Forwarder;
+use raft_node_runtime::founding;
 use tokio::time::Instant;
 
 use super::plan::{Obstacle, is_settled};
@@ -22,8 +24,11 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(tls: &TlsIdentity, addresses: BTreeMap<NodeId, String>) -> Result<Self, String> {
-        let forwarder = Forwarder::new(tls).map_err(|error| error.to_string())?;
+    /// Only nodes of the cluster that the data directory `dir` belongs to will answer.
+    pub(super) fn new(tls: &TlsIdentity, dir: &Path, addresses: BTreeMap<NodeId, String>) -> Result<Self, String> {
+        let founding = founding::stored(dir).map_err(|error| format!("cannot read its founding id: {error}"))?;
+        let forwarder =
+            Forwarder::of_founding(tls, CongestionControl::default(), founding).map_err(|error| error.to_string())?;
         addresses.iter().for_each(|(node, address)| forwarder.locate(*node, address.clone()));
         Ok(Peers { forwarder, addresses })
     }
@@ -75,7 +80,7 @@ impl Peers {
         Err(Obstacle::Passing(match self.ask(leader, change).await {
             Some(Response::BadRequest(_)) if adds => {
                 return Err(Obstacle::Final(
-                    "the leader keeps no place for it: run `raft-node member replace`".to_owned(),
+                    "the leader keeps no place for it, so an operator has to add it".to_owned(),
                 ));
             }
             Some(Response::Done(_)) => return Ok(()),

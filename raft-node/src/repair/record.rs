@@ -2,20 +2,18 @@
 //! repair has come.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::path::Path;
+use std::{fs, io};
 
 use raft_core::NodeId;
 use raft_node_api::MemberInfo;
-use raft_node_runtime::layout;
+use raft_node_runtime::{layout, small_file};
 use serde::{Deserialize, Serialize};
 
 use super::files::is_folder_name;
 
-/// The file: the format in one byte, the record in postcard, and a CRC-32C of both.
+/// Written by [`small_file::encode`].
 const FILE: &str = layout::MEMBER;
-const UNFINISHED: &str = layout::MEMBER_UNFINISHED;
 const FORMAT: u8 = 1;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,9 +77,7 @@ impl Record {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (body, sum) = bytes.split_last_chunk()?;
-        let fields = body.strip_prefix(&[FORMAT]).filter(|_| crc32c::crc32c(body) == u32::from_le_bytes(*sum))?;
-        let record: Record = postcard::from_bytes(fields).ok()?;
+        let record: Record = small_file::decode(FORMAT, bytes)?;
         match &record.phase {
             // Any other name could lead out of the data directory.
             Phase::Moving(folder, _) if !is_folder_name(folder) => None,
@@ -89,20 +85,13 @@ impl Record {
         }
     }
 
-    pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
-        let mut bytes = postcard::to_extend(self, vec![FORMAT]).map_err(io::Error::other)?;
-        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-        Ok(bytes)
+    pub(super) fn encode(&self) -> Vec<u8> {
+        small_file::encode(FORMAT, self)
     }
 
     /// Replaces the file, atomically and durably.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        let bytes = self.encode()?;
-        let mut file = File::create(dir.join(UNFINISHED))?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(dir.join(UNFINISHED), dir.join(FILE))?;
-        File::open(dir)?.sync_all()
+        small_file::replace(dir, FILE, &self.encode())
     }
 
     /// What the node is to be again, during a repair.
@@ -123,7 +112,7 @@ mod tests {
     fn a_record_sends_no_files_out_of_the_directory() {
         for (folder, is_read) in [("set-aside-1", true), ("", false), ("/other", false), ("set-aside-1/../..", false)] {
             let record = Record { phase: Phase::Moving(folder.to_owned(), None), ..Record::default() };
-            assert_eq!(Record::decode(&record.encode().unwrap()).is_some(), is_read, "{folder}");
+            assert_eq!(Record::decode(&record.encode()).is_some(), is_read, "{folder}");
         }
     }
 

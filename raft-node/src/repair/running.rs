@@ -149,7 +149,7 @@ impl Repair {
     /// as a node that can.
     async fn await_replacement(&self, raft: &Raft, tls: &TlsIdentity) -> Option<()> {
         let addresses = raft.addresses().borrow().clone();
-        let mut peers = Peers::new(tls, addresses).ok()?;
+        let mut peers = Peers::new(tls, &self.0.dir, addresses).ok()?;
         while !peers.leader(1).await.is_ok_and(|leader| !leader.members.contains_key(&self.0.id)) {
             sleep(PAUSE).await;
         }
@@ -169,7 +169,8 @@ impl Repair {
                 let record = self.record();
                 let peers = match &mut peers {
                     Some(peers) => peers,
-                    None => peers.insert(Peers::new(&tls.borrow(), record.addresses).map_err(Obstacle::Passing)?),
+                    None => peers
+                        .insert(Peers::new(&tls.borrow(), &self.0.dir, record.addresses).map_err(Obstacle::Passing)?),
                 };
                 let leader = peers.leader(record.seen).await?;
                 self.update(|record| record.seen = record.seen.max(leader.membership_index))

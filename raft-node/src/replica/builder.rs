@@ -11,7 +11,9 @@ use raft_core::{Config, NodeId};
 use raft_net::{CongestionControl, Limits, PeerIdentity, TlsIdentity};
 use raft_node_client::Forwarder;
 use raft_node_runtime::server::{Service, ServiceLimits};
-use raft_node_runtime::{Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout, prepare_data_dir};
+use raft_node_runtime::{
+    Backup, Builder, Raft, SnapshotPolicy, StartError, StartedAs, Survivor, layout, prepare_data_dir,
+};
 use raft_storage::StoreOptions;
 use tokio::sync::watch;
 
@@ -283,14 +285,15 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let (node, marker) = self.into_node()?;
         let view = shared.events.clone().start()?;
         let counted = shared.clone();
-        let node = node.listen(listen).accept_forwarding().serve_clients(|raft, clients| {
-            let mut admission = admission::<A>(&raft);
-            if let Some(repair) = rules {
-                admission = repair.admission(&raft, admission);
-            }
-            let service = Service::new(raft.clone(), cluster, ServiceLimits::default()).admission(admission);
-            complete(service.metrics(Arc::new(move || counted.metrics())), &raft).run(clients)
-        });
+        let node =
+            node.listen(listen).started_as(StartedAs::Replica).accept_forwarding().serve_clients(|raft, clients| {
+                let mut admission = admission::<A>(&raft);
+                if let Some(repair) = rules {
+                    admission = repair.admission(&raft, admission);
+                }
+                let service = Service::new(raft.clone(), cluster, ServiceLimits::default()).admission(admission);
+                complete(service.metrics(Arc::new(move || counted.metrics())), &raft).run(clients)
+            });
         let raft = node.start().await?;
         // Only now is the directory known to be this node's.
         marker.raise(0);

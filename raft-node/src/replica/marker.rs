@@ -2,13 +2,12 @@
 //!
 //! The log and the snapshots say the latter, too. With this file, a program that is too old does not even start.
 
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use parking_lot::Mutex;
-use raft_node_runtime::StartError;
-use raft_node_runtime::layout::{REPLICA, REPLICA_UNFINISHED};
+use raft_node_runtime::layout::REPLICA;
+use raft_node_runtime::{StartError, small_file};
 use serde::Deserialize;
 
 /// TOML. Later versions may add keys.
@@ -55,13 +54,8 @@ impl Marker {
     }
 
     fn write(&self, version: u32) -> io::Result<()> {
-        let path = self.dir.join(REPLICA);
-        let temporary = self.dir.join(REPLICA_UNFINISHED);
-        let mut file = File::create(&temporary)?;
-        writeln!(file, "# This is the data directory of a `Replica`.\nrequired_version = {version}")?;
-        file.sync_all()?;
-        fs::rename(temporary, path)?;
-        File::open(&self.dir)?.sync_all()
+        let text = format!("# This is the data directory of a `Replica`.\nrequired_version = {version}\n");
+        small_file::replace(&self.dir, REPLICA, text.as_bytes())
     }
 }
 

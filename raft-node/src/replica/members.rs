@@ -47,11 +47,12 @@ pub(super) async fn add(
     }
     let identity = members.contains(id).then(|| members.identity(id));
     let required_version = events.required_version();
-    let known = Known { term: own.current_term, leader: own.leader, identity, required_version };
+    let founding_id = router.raft.foundings().own().borrow().id().map(|id| id.0.get());
+    let known = Known { term: own.current_term, leader: own.leader, identity, required_version, founding_id };
     let verdict = judge(&found, known).map_err(|obstacle| {
         ReplicaError::Refused(match obstacle {
             Obstacle::TooOld { .. } => format!("node {id} {obstacle}"),
-            _ => format!("node {id} {obstacle}: start it with an empty directory and `join(true)`"),
+            _ => format!("node {id} {obstacle}: move its data directory aside, and start it with `join(true)`"),
         })
     })?;
     if verdict == Verdict::Successor {

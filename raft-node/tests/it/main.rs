@@ -15,6 +15,7 @@ mod damage;
 mod documentation;
 mod failing_store;
 mod failover;
+mod founding;
 #[path = "../../../raft-net/tests/it/frugal.rs"]
 mod frugal;
 mod fuzz;

@@ -75,12 +75,13 @@ async fn one_is_left(kept: u64) {
     has_everything(&cluster).await;
     cluster.client().put(b"k", b"1").await.expect("it goes on alone");
 
-    // A node that comes back with its old disk is told that it is no member, and changes nothing.
+    // A node that comes back with its old disk stops, and changes nothing.
     fs::rename(&aside, cluster.file(other, "data")).expect("renamed");
     cluster.restart(other).await;
-    says(&cluster, other, "is no member").await;
+    says(&cluster, other, "separate clusters").await;
+    assert!(!cluster.ended(other).success() && cluster.log(other).contains("was recovered from this cluster"));
+    assert!(cluster.file(other, "data").join("log").exists());
     cluster.client().put(b"k", b"2").await.expect("it goes on alone");
-    cluster.kill(other);
     cluster.wipe(other);
     for id in [other, lost] {
         cluster.spawn_joining(id);
@@ -119,13 +120,31 @@ async fn a_node_that_had_joined_before_a_recovery_is_not_added_with_its_old_log(
     for _ in 0..10 {
         client.put(b"k", b"1").await.expect("it goes on alone");
     }
+    // It would stop if it found the survivor at a member's address.
+    cluster.kill(kept);
+    cluster.relocate(&[kept], &[kept]);
+    cluster.restart(kept).await;
     cluster.restart(joined).await;
+    let client = cluster.client();
     let added = member(&cluster, &["add", "4", &cluster.address(joined), "--wait", "3s"]).await;
     client.put(b"k", b"2").await.expect("it goes on alone");
     assert!(
         added.as_ref().is_err_and(|why| format!("{why:?}").contains("before the cluster was recovered")),
         "{added:?}"
     );
+}
+
+#[tokio::test]
+async fn a_node_is_not_recovered_while_the_others_have_a_leader_or_elect_one() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.client().put(b"k", b"1").await.expect("written");
+    let killed = cluster.leader().await;
+    cluster.kill(killed);
+    let (code, text) = recover(&cluster, killed, &["--force"]);
+    let names = |id: &NodeId| text.contains(&format!("node {id} at {} leads this cluster", cluster.address(*id)));
+    assert!(code == 1 && cluster.ids().iter().any(names), "{code} {text}");
+    cluster.restart(killed).await;
+    catches_up(&cluster.client(), killed).await;
 }
 
 /// Checks that the cluster has everything that was acknowledged before the disks were lost.

@@ -190,13 +190,24 @@ pub enum Fatal {
         /// The histories part at this entry, or before it.
         index: LogIndex,
     },
+    /// The node at a member's address was [recovered](crate::Survivor) from this cluster, and goes on without the other
+    /// members. It ends the node, whose files may hold the only copy of acknowledged writes: keep them.
+    #[error(
+        "the node at {address} was recovered from this cluster, and goes on without this node. Only one side may go on, \
+         and this one may have the only copy of acknowledged writes"
+    )]
+    #[non_exhaustive]
+    RecoveredElsewhere {
+        /// The member's address.
+        address: String,
+    },
 }
 
 impl Fatal {
     /// Whether the cluster has two histories, between which a person has to choose. With the built-in storage that is
     /// [on record](crate::Divergence) in the data directory.
     pub fn is_divergence(&self) -> bool {
-        self.other_history().is_some()
+        self.other_history().is_some() || matches!(self, Fatal::RecoveredElsewhere { .. })
     }
 
     /// The nodes that have another history, and the index at which that was found.
@@ -218,7 +229,8 @@ impl Fatal {
             | Fatal::Network
             | Fatal::ThreadLost(_)
             | Fatal::CommittedConflict { .. }
-            | Fatal::Diverged { .. } => false,
+            | Fatal::Diverged { .. }
+            | Fatal::RecoveredElsewhere { .. } => false,
         }
     }
 }

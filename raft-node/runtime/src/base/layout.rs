@@ -32,6 +32,8 @@ pub const MEMBER_UNFINISHED: &str = "member.tmp";
 pub const IDENTITY: &str = "identity";
 /// The same while it is written.
 pub const IDENTITY_UNFINISHED: &str = "identity.tmp";
+/// The founding id of the cluster that the node belongs to.
+pub const FOUNDING: &str = "founding";
 /// Says that the node's state is still being made of etcd's.
 pub const CONVERTING: &str = "CONVERTING";
 /// etcd's folder `member`, once it has been converted.
@@ -50,7 +52,7 @@ enum Kind {
 }
 
 /// All that a directory may hold which is the node's alone, in the order in which a repair sets it aside.
-const TABLE: [(&str, Kind); 22] = [
+const TABLE: [(&str, Kind); 25] = [
     (LOG, Kind::Folder),
     (KV, Kind::Folder),
     (STATE, Kind::Folder),
@@ -69,9 +71,12 @@ const TABLE: [(&str, Kind); 22] = [
     (MEMBER_UNFINISHED, Kind::Kept),
     (IDENTITY, Kind::Kept),
     (IDENTITY_UNFINISHED, Kind::Kept),
+    (FOUNDING, Kind::Kept),
+    ("founding.tmp", Kind::Kept),
     (CONVERTING, Kind::Kept),
     (KEPT_FOR_ETCD, Kind::Kept),
     (OTHER_CLUSTER, Kind::Kept),
+    ("OTHER_CLUSTER.tmp", Kind::Kept),
     // `raft-net` names this file.
     ("quic.keys", Kind::Kept),
     // The directory may be the root of a file system.

@@ -1,5 +1,6 @@
 //! What all parts of a node share: errors, metrics, requests and replies, defaults, the clock.
 
+pub(crate) mod advice;
 pub(crate) mod background;
 pub(crate) mod cancel;
 pub(crate) mod checks;
@@ -16,6 +17,7 @@ pub(crate) mod metrics;
 pub(crate) mod reply;
 pub(crate) mod request;
 pub(crate) mod reserve;
+pub mod small_file;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod timings;

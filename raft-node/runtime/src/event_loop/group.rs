@@ -18,7 +18,7 @@ use super::ports::{Desk, GroupState, Outlets};
 use crate::base::defaults::CATCH_UP_RATE;
 use crate::base::error::{Fatal, SnapshotError};
 use crate::base::reply::Responder;
-use crate::base::request::{Batch, Life, ReadRequest, Request, Stopped};
+use crate::base::request::{Batch, Life, ReadRequest, Request, Stopped, refuse};
 use crate::base::timings::Probe;
 use crate::handle::Raft;
 use crate::peers::status::Participation;
@@ -34,12 +34,17 @@ use crate::workers::shutdown::Farewell;
 const MAX_WAITING_READS: usize = 1 << 17;
 const READS_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
+/// Most requests that wait for the founding id. Beyond that they go to the core, which limits their memory.
+const MAX_HELD: usize = 4096;
+
 /// A group that is open on this node.
 pub(crate) struct Group {
     pub(crate) driver: Driver<Responder, ReadRequest>,
     pub(crate) own: GroupState,
     /// Leadership transfers that somebody waits for.
     pub(crate) handover: Handover,
+    /// Commands and changes of the membership that wait until a new cluster has committed its founding id.
+    pub(crate) held: Vec<Request>,
     pub(crate) progress: Arc<Progress>,
     /// What `progress` was last told. It lies elsewhere, and with many groups is not in the processor's cache.
     pub(crate) told_catching_up: bool,
@@ -137,6 +142,29 @@ impl Group {
 
     /// Handles a request from a handle.
     pub(crate) fn request<T: Transport>(&mut self, now: Instant, request: Request, node: &mut Outlets<T>) {
+        let appends =
+            matches!(request, Request::Propose { .. } | Request::Start { .. } | Request::ChangeMembership { .. });
+        if appends && self.held.len() < MAX_HELD && self.holds_commands(node) {
+            return self.held.push(request);
+        }
+        if appends || matches!(request, Request::Shutdown) {
+            self.release(now, node);
+        }
+        self.handle(now, request, node);
+    }
+
+    fn holds_commands<T>(&self, node: &Outlets<T>) -> bool {
+        node.binding.as_ref().is_some_and(|binding| binding.holds_commands(self.driver.core()))
+    }
+
+    /// Handles the requests that were held, in their order.
+    fn release<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
+        for request in std::mem::take(&mut self.held) {
+            self.handle(now, request, node);
+        }
+    }
+
+    fn handle<T: Transport>(&mut self, now: Instant, request: Request, node: &mut Outlets<T>) {
         match request {
             Request::Propose { proposals, .. } if self.refuses() => {
                 proposals.into_iter().for_each(|proposal| proposal.responder.fail(RequestError::ShuttingDown));
@@ -167,6 +195,9 @@ impl Group {
                 let is_silent = |id| status.followers.iter().any(|f| f.id == id && f.silent_for >= patience);
                 // Otherwise what a silent member said of itself before would overwrite the new information.
                 change.info.iter().filter(|(id, _)| is_silent(*id)).for_each(|(id, _)| node.roster.forget_told(*id));
+                if let Some(binding) = &node.binding {
+                    binding.complete(core.membership().1, &mut change);
+                }
                 self.driver.change_membership(now, &change, responder);
             }
             Request::Transfer { to, done } => match self.driver.transfer_leadership(now, to) {
@@ -281,6 +312,12 @@ impl Group {
             self.driver.step(now, Input::Wake);
         }
         self.hear_progress(now);
+        if let Some(binding) = &mut node.binding {
+            binding.follow(self.driver.core());
+        }
+        if !self.held.is_empty() && !self.holds_commands(node) {
+            self.release(now, node);
+        }
         let task = self.own.snapshots.task();
         self.desk(node).order(task);
         let applied = self.seen;
@@ -290,6 +327,7 @@ impl Group {
         let core = self.driver.core();
         if let Some(index) = self.own.unsettled.take_if(|index| *index <= core.applied_index()) {
             node.roster.settle(self.own.life.group, index);
+            self.raft.reports().inspect(|reports| reports.addresses_are_committed());
         }
         let (start, others) = (core.log_start().index, || (core.needed_after(), core.status().followers));
         if let Some(up_to) = self.own.snapshots.compact(now, self.durable, start, others) {
@@ -351,23 +389,26 @@ impl Group {
         }
     }
 
-    /// As the leader: writes into the log what members say of themselves, if their address or name has changed, and the
-    /// identities of founders.
+    /// As the leader: writes into the log what members say of themselves, if their address or name has changed, the
+    /// identities of founders, and the founding id.
     fn correct_members<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
         let core = self.driver.core();
         let info = node.roster.corrections(self.own.life.group, core.membership().1);
-        if info.is_empty() {
+        let mut change = MembershipChange { info, ..MembershipChange::default() };
+        if let Some(binding) = &node.binding {
+            binding.complete(core.membership().1, &mut change);
+        }
+        if change.info.is_empty() {
             self.own.look_at_members = Instant::NEVER;
             return;
         }
         // The change may be refused now, or another one may come first: check again soon.
-        self.own.look_at_members = now + core.config().heartbeat_interval;
+        self.own.look_at_members = if self.holds_commands(node) { now } else { now + core.config().heartbeat_interval };
         // Another change would cut the connection to a member that was removed by the last one, and may not know of
         // that yet.
         if core.status().followers.iter().any(|follower| follower.member == MemberRole::Leaving) {
             return;
         }
-        let change = MembershipChange { info, ..MembershipChange::default() };
         self.driver.change_membership(now, &change, Responder::ignore());
     }
 
@@ -391,6 +432,7 @@ impl Group {
         if let Err(error) = &result {
             tracing::error!(%group, %error, "the group stops");
         }
+        self.held.drain(..).for_each(refuse);
         self.driver.stop(&mut Desk { node, own: &mut self.own });
         // Jobs in the outbox must reach the state machine before its end does.
         node.flush();

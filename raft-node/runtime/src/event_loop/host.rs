@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use raft_core::driver::Budgets;
 use raft_core::{Envelope, GroupId, Input, Instant, NodeId};
+use raft_net::founding::Answer;
 use raft_net::{CloseCode, Inbound, Transport};
 use raft_node_api::MemberInfo;
 use tokio::sync::{mpsc as queue, watch};
@@ -24,6 +25,7 @@ use super::open::{Opened, Reservation, Tools};
 use super::ports::Outlets;
 use crate::base::error::{Fatal, GroupError};
 use crate::base::request::{Life, Request, Stopped, refuse};
+use crate::founding::binding::Binding;
 use crate::peers::roster::LocalMember;
 use crate::peers::status::{Participation, Reception, depends_on_others};
 use crate::snapshot::event::SnapshotEvent;
@@ -39,6 +41,9 @@ const GROUPS_AT_A_TIME: usize = 256;
 const TIME_AT_A_TIME: Duration = Duration::from_millis(2);
 /// Logged for a group in which this node takes no part, because it has forgotten what it promised there.
 const BARRED: &str = "nothing is on the disk, and others know this node with another data directory: it takes no part";
+/// Logged for a founder that would otherwise begin a second cluster.
+const KEPT_OUT: &str = "nothing is on the disk, and a cluster that does not admit this node runs at this peer's address: \
+    it begins no cluster";
 /// Longest time for which the timer is set, also when no group has an alarm.
 const LONGEST_SLEEP: Duration = Duration::from_hours(1);
 
@@ -292,11 +297,14 @@ impl<T: Transport> Host<T> {
             }
             Happened::Internal(News::Gone(group)) => drop(self.taken.remove(&group)),
             Happened::Internal(News::Fatal(fatal)) => return Err(fatal),
+            Happened::Internal(News::Answered { peer, address, answer }) => {
+                self.answered(now, peer, address, answer)?
+            }
             Happened::Network(Inbound::Messages { group, data_dir, messages }) => {
                 self.deliver(now, group, data_dir, messages);
             }
             Happened::Network(Inbound::LinkReset { peer }) => self.link_reset(now, peer),
-            Happened::Network(Inbound::Accepted { peer }) => self.accepted(peer),
+            Happened::Network(Inbound::Accepted { peer }) => self.accepted(now, peer),
             Happened::Network(Inbound::Refused { peer, code, reason }) => self.refused(peer, code, reason),
             Happened::Network(Inbound::Introduced { peer, address }) => {
                 let Outlets { roster, transport, .. } = &mut self.outlets;
@@ -399,8 +407,42 @@ impl<T: Transport> Host<T> {
         }
     }
 
-    fn accepted(&mut self, peer: NodeId) {
+    /// Handles the `answer` of the node at `address` to an inquiry.
+    fn answered(&mut self, now: Instant, peer: NodeId, address: String, answer: Answer) -> Result<(), Fatal> {
+        if let (Some(binding), Some(group)) = (&mut self.outlets.binding, self.groups.get(&GroupId::FIRST))
+            && binding.hear(now, group.driver.core(), (peer, &address), answer)
+        {
+            return Err(Fatal::RecoveredElsewhere { address });
+        }
+        self.check_kept_out(now);
+        Ok(())
+    }
+
+    /// Keeps an empty founder from beginning a cluster beside another one, or lets it go on.
+    fn check_kept_out(&mut self, now: Instant) {
+        let (Some(binding), Some(group)) = (&self.outlets.binding, self.groups.get_mut(&GroupId::FIRST)) else {
+            return;
+        };
+        let by = binding.kept_out_by(self.reception.accepted_by()).filter(|_| depends_on_others(group.driver.core()));
+        if !self.reception.keep_out(by) || group.participation == Participation::Barred {
+            return;
+        }
+        if let Some(peer) = by {
+            tracing::error!(%peer, "{KEPT_OUT}");
+        }
+        group.participation = self.reception.participation(now, group.driver.core());
+        if group.participation.is_free() {
+            group.driver.restart_election_timer(now);
+        }
+        activate(&mut self.active, group);
+    }
+
+    fn accepted(&mut self, now: Instant, peer: NodeId) {
         self.reception.accepted(peer);
+        if let Some(binding) = &mut self.outlets.binding {
+            binding.accepted_by(peer);
+        }
+        self.check_kept_out(now);
         for group in self.groups.values_mut().filter(|group| !group.participation.is_free()) {
             activate(&mut self.active, group);
         }
@@ -506,6 +548,11 @@ impl<T: Transport> Host<T> {
     /// The groups that will be opened have these limits together.
     pub(crate) fn share(&mut self, budgets: Budgets) {
         self.budgets = Some(budgets);
+    }
+
+    /// Gives the node a founding id. For a node with one group, before that is installed.
+    pub(crate) fn bind(&mut self, binding: Binding) {
+        self.outlets.binding = Some(binding);
     }
 
     /// The node ends when this group does.

@@ -21,6 +21,7 @@ use super::control::Asked;
 use super::group::Group;
 use super::handover::Handover;
 use super::ports::GroupState;
+use crate::base::advice::StartedAs;
 use crate::base::cancel::CallOff;
 use crate::base::clock::Clock;
 use crate::base::error::{GroupError, SnapshotFileError, StartError};
@@ -82,6 +83,7 @@ pub(crate) struct Tools {
     pub(crate) limiter: Arc<RateLimiter>,
     /// Breaks off the restores of groups that are being opened, when the node ends.
     pub(crate) call_off: CallOff,
+    pub(crate) started_as: StartedAs,
 }
 
 /// Limits of the network for each group, in bytes.
@@ -248,11 +250,13 @@ pub(crate) fn open<M: StateMachine>(
         lost_entries: own.lost_entries.clone(),
         checks: watch::Sender::default(),
         was_reverted: own.was_reverted.clone(),
+        started_as: tools.started_as,
     };
     let group = Group {
         driver: Driver::new(core),
         own,
         handover: Handover::default(),
+        held: Vec::new(),
         progress,
         seen: LogIndex::ZERO,
         // Not `durable`: the log may be compacted only after the applier has reported the durable index once more, and

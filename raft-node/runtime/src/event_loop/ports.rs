@@ -16,6 +16,7 @@ use crate::base::error::Fatal;
 use crate::base::reply::{Flusher, Outcome, Responder};
 use crate::base::request::{Life, ReadRequest};
 use crate::base::timings::{Pulse, Timings};
+use crate::founding::binding::Binding;
 use crate::peers::roster::Roster;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::manager::{Manager, Task};
@@ -28,6 +29,8 @@ use crate::workers::reader::Question;
 pub(crate) struct Outlets<T> {
     pub(crate) transport: T,
     pub(crate) roster: Roster,
+    /// Only on a node that has a [founding id](crate::founding).
+    pub(crate) binding: Option<Binding>,
     pub(crate) outbox: Outbox,
     pub(crate) reader: mpsc::Sender<Question>,
     pub(crate) incoming: Arc<Incoming>,
@@ -175,7 +178,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
             Event::Removed { index } => {
                 // A later entry may add it again. A node that was away gets both entries, one after the other.
                 tracing::warn!(%group, %index, "this node has been removed from the cluster; it can be stopped, \
-                    unless `raft-node member list` shows that it was added again");
+                    unless the list of members shows that it was added again");
                 self.own.removed = Some(*index);
                 self.node.roster.removed(group, *index);
             }

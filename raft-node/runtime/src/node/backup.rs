@@ -20,6 +20,7 @@ use crate::base::cancel::CallOff;
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::reserve::Reserve;
 use crate::event_loop::open::{self, Wanted};
+use crate::founding::record::Record;
 use crate::peers::member;
 use crate::snapshot::file::{self, FileHeader, FileReader};
 use crate::snapshot::names::sync_dir;
@@ -303,11 +304,12 @@ impl<M: StateMachine> Builder<M> {
     /// used by a node, and the state machine must be empty. The new cluster may have another name than the one that the
     /// backup is from. The backup is read twice, so it must be a regular file.
     ///
-    /// **Nodes of the former cluster must never be started again** with their old data, if the new cluster has the same
-    /// name and certificates.
+    /// The new cluster has a founding id of its own, so it exchanges nothing with nodes of the former cluster. **Those go
+    /// on by themselves** while they are a majority: stop them.
     ///
     /// # Errors
-    /// [`StartError::NotEmpty`]: no state was changed. After any other error begin anew with an empty data directory.
+    /// [`StartError::NotEmpty`]: no state was changed. After any other error move the data directory aside, and
+    /// begin anew.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
         self.restore_with(backup, |data, out| io::copy(data, out).map(drop))
     }
@@ -400,6 +402,8 @@ impl<M: StateMachine> Builder<M> {
         storage.pin_founders(GroupId::FIRST, &[])?;
         let identity = open::identity(&[], storage.incarnation());
         drop(storage);
+        // A file that was left in the directory must not make the node say that it was recovered from that cluster.
+        Record::default().write(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
         // Nodes that join are sent this file, so it must not name members of the former cluster.
         let membership = member::founders(&[node], &self.start.peers).with_identity(node, identity);
         if let Some(directory) = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())? {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raft_core::{Config, GroupId, NodeId};
@@ -12,11 +13,14 @@ use tokio::sync::mpsc;
 
 use super::launch::{self, ClientService, Prepared, Start, node_settings};
 use super::{compare, scrub};
+use crate::base::advice::StartedAs;
 use crate::base::defaults;
 use crate::base::error::StartError;
 use crate::event_loop::host::Host;
 use crate::event_loop::open::{self, Plan};
 use crate::event_loop::wiring::Ends;
+use crate::founding::binding::{self, Binding};
+use crate::founding::inquiries::Inquiries;
 use crate::handle::Raft;
 use crate::snapshot::policy::SnapshotPolicy;
 use crate::workers::writer::Begin;
@@ -135,6 +139,13 @@ impl<M: StateMachine> Builder<M> {
         self
     }
 
+    /// Which commands the node's messages name.
+    #[doc(hidden)]
+    pub fn started_as(mut self, started_as: StartedAs) -> Self {
+        self.start.started_as = started_as;
+        self
+    }
+
     /// Starts the node on a thread of its own, with a log on the disk and QUIC. Returns when it is listening.
     ///
     /// # Errors
@@ -230,6 +241,25 @@ fn open_sole<M: StateMachine, T: Transport>(
         let opened = open::open(&tools, reservation, machine, plan)?;
         let raft = opened.group.raft.clone().ends_with(ends.stopped);
         let (digest, snapshots) = (opened.digest.clone(), opened.shelf.directory.clone());
+        if let (Some(dir), Some(_)) = (&tools.data_dir, &tools.reports) {
+            let parts = binding::Parts {
+                dir: dir.clone(),
+                data_dir: tools.incarnation,
+                transport: raft.foundings(),
+                doorkeeper: tools.doorkeeper.clone(),
+                writer: Arc::downgrade(&tools.writer),
+            };
+            host.bind(Binding::open(parts, opened.group.driver.core())?);
+            let inquiries = Inquiries {
+                id: tools.id,
+                data_dir: tools.incarnation,
+                transport: raft.foundings(),
+                addresses: raft.addresses(),
+                standing: raft.standing(),
+                inbox: tools.inbox.clone(),
+            };
+            ends.runtime.spawn(inquiries.run());
+        }
         host.install(opened).map_err(|_| StartError::Died)?;
         host.end_with(GroupId::FIRST);
         // Sending does not fail: the caller has the other end.

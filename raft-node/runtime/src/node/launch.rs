@@ -18,6 +18,7 @@ use raft_storage::{Identity, Storage, StorageError, Store, StoreOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinError;
 
+use crate::base::advice::StartedAs;
 use crate::base::error::StartError;
 use crate::base::metrics::Metrics;
 use crate::base::timings::Timings;
@@ -53,6 +54,7 @@ pub(crate) struct Start {
     pub(crate) applier_threads: usize,
     pub(crate) timings: bool,
     pub(crate) bind_options: BindOptions,
+    pub(crate) started_as: StartedAs,
 }
 
 /// Setters that both builders have. They fill `self.start`.
@@ -160,7 +162,16 @@ impl Start {
         let timings = self.timings.then(|| Arc::new(Timings::new()));
         let (data_dir, applier_threads) = (self.data_dir.clone(), self.applier_threads);
         let snapshot_rate = self.limits.snapshot_bytes_per_second;
-        Ok(Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate })
+        Ok(Site {
+            id,
+            configured,
+            info,
+            data_dir,
+            applier_threads,
+            timings,
+            snapshot_rate,
+            started_as: self.started_as,
+        })
     }
 
     /// Prepares a node with a log on the disk, and QUIC.

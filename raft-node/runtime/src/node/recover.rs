@@ -1,10 +1,12 @@
 //! Beginning again from one node when a majority of the others is lost for good: what is on its disk, and the write that makes it the only voter.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_core::{Entries, EntryKind, GroupId, Instant, LogIndex, Raft as Core, Segment, Status, Write};
+use raft_net::founding::{FoundingId, Stated};
 use raft_node_api::{MemberInfo, StateMachine};
 use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 
@@ -12,6 +14,8 @@ use super::builder::Builder;
 use crate::base::cancel::CallOff;
 use crate::base::error::StartError;
 use crate::event_loop::open::{self, Wanted};
+use crate::founding::record::Record;
+use crate::founding::rules::{self, Log};
 use crate::peers::member;
 use crate::snapshot::directory::Directory;
 use crate::workers::data_dir;
@@ -26,6 +30,9 @@ pub struct Survivor {
     status: Status,
     write: Write,
     snapshots: Option<Arc<Directory>>,
+    data_dir: PathBuf,
+    /// With the present founding id, and the one that `write` has.
+    founding: Record,
 }
 
 impl Survivor {
@@ -41,12 +48,20 @@ impl Survivor {
         membership.voters() == [*id] && !membership.is_joint() && membership.identity(*id) == *identity
     }
 
+    /// What the node states of its founding until it is recovered.
+    #[doc(hidden)]
+    pub fn founding(&self) -> Stated {
+        self.founding.id.into()
+    }
+
     /// Makes this node the only voter, in one durable write. This cannot be undone.
     ///
     /// When the node is started the next time, it leads, and its whole log counts as committed. Then others can be
     /// added.
     ///
-    /// **What only the others had is lost**, acknowledged or not, and none of them may ever be started again with what is on its disk: see [`raft_core::Raft::recover_alone`].
+    /// **What only the others had is lost**, acknowledged or not: see [`raft_core::Raft::recover_alone`]. The node gets a
+    /// new founding id, so it takes nothing from the others any more. Those that find it at a member's address end with
+    /// [`Fatal::RecoveredElsewhere`](crate::Fatal::RecoveredElsewhere), even if they are a majority.
     ///
     /// # Errors
     /// It is not known whether the write has taken effect: make another [`Survivor`], and look.
@@ -102,7 +117,12 @@ impl Survivor {
             let forgotten = snapshots.forget_after(self.status.applied_index);
             forgotten.map_err(|error| StorageError::engine("forget the snapshots of the lost cluster", error))?;
         }
-        self.storage.write(&[(GroupId::FIRST, self.write.clone())])
+        // After a crash, the next start takes the new id if the log has it.
+        let unstored = |error| StorageError::engine("store the founding id", error);
+        self.founding.write(&self.data_dir).map_err(unstored)?;
+        self.storage.write(&[(GroupId::FIRST, self.write.clone())])?;
+        let log = Log { data_dir: self.founding.data_dir, is_founder: false, id: self.founding.next };
+        rules::at_start(self.founding.clone(), log).write(&self.data_dir).map_err(unstored)
     }
 }
 
@@ -139,8 +159,17 @@ impl<M: StateMachine> Builder<M> {
         let known = status.membership.info(config.id);
         let configured = || start.peers.get(&config.id).map(|address| MemberInfo::at(address.clone()).encode());
         let info = if known.is_empty() { configured().unwrap_or_default() } else { known };
-        let write = Core::recover_alone(config.clone(), recovered, info)?;
-        Ok(Survivor { storage, status, write, snapshots: directory })
+
+        let is_founder = config.identity == 0;
+        let log = Log { data_dir: storage.incarnation(), is_founder, id: member::founding(&status.membership) };
+        let stored = Record::read(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
+        let mut founding = rules::at_start(stored, log);
+        // Other members may be bound to an id that this node does not yet know to be committed.
+        founding.id = founding.id.or(log.id);
+        let next = *founding.next.insert(FoundingId::random());
+        let founder = if is_founder { member::identity_of(log.data_dir) } else { 0 };
+        let write = Core::recover_alone(config.clone(), recovered, member::recovered(&info, founder, next))?;
+        Ok(Survivor { storage, status, write, snapshots: directory, data_dir, founding })
     }
 }
 
@@ -263,9 +292,12 @@ pub(crate) mod tests {
             // A lost entry may have opened a session that clients still use. No new session may have the same id.
             let opened = |term| Sessions::<u64>::new(SessionLimits::default()).register(LogId::new(term, LogIndex(8)));
             assert_ne!(opened(next.status().current_term), opened(Term(8)));
-            let address = MemberInfo::at("host-3:7000").encode();
-            let alone = Membership::of_voters([NodeId(3)]).with_identity(NodeId(3), identity);
-            assert_eq!(*next.status().membership, alone.with_info(NodeId(3), address));
+            let (membership, own) = (&next.status().membership, NodeId(3));
+            let alone = Membership::of_voters([own]).with_identity(own, identity);
+            assert_eq!(**membership, alone.with_info(own, membership.info(own)));
+            assert_eq!(MemberInfo::decode(&membership.info(own)), Some(MemberInfo::at("host-3:7000")));
+            let founding = member::founding(membership).expect("the recovery has drawn an id");
+            assert_eq!(crate::founding::stored(dir.path()).unwrap(), Stated::Bound(founding));
             assert_eq!((next.status().membership_index.0, next.status().last_log.index.0), (7, 7));
         }
     }

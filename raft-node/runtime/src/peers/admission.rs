@@ -12,6 +12,7 @@ use raft_storage::{Acquaintance, KnownPeers, StorageError};
 use rand::seq::IteratorRandom;
 
 use super::member::{self, identity_of};
+use crate::base::advice::StartedAs;
 use crate::workers::writer::Order;
 
 /// Backoff between two reconnects by which a peer is made to name its groups again: doubles from the first value to the
@@ -87,6 +88,8 @@ struct State {
     newcomers: BTreeSet<NodeId>,
     /// Newcomers that were made to reconnect: when that may be done again, and the backoff after that.
     greet_again: BTreeMap<NodeId, (Instant, Duration)>,
+    /// For the advice in refusals.
+    started_as: StartedAs,
 }
 
 /// The data directories that were seen first, for ids whose identity is not in a log.
@@ -144,6 +147,11 @@ impl Doorkeeper {
         let records = Some(Records { disk: known, writer: Weak::new(), data_dirs, ordered: 0, durable: 0 });
         let state = Arc::new(Mutex::new(State { records, dormant, ..State::default() }));
         Doorkeeper { state, ..Doorkeeper::default() }
+    }
+
+    /// Makes refusals name the commands of this way to start a node.
+    pub(crate) fn advise_for(&self, started_as: StartedAs) {
+        self.lock().started_as = started_as;
     }
 
     /// Has this `writer` write the records. To be called before a group is opened or a peer is checked.
@@ -253,6 +261,22 @@ impl Doorkeeper {
         })
     }
 
+    /// Whether an open group has a member with this id.
+    pub(crate) fn is_member(&self, id: NodeId) -> bool {
+        self.lock().named.contains_key(&id)
+    }
+
+    /// Whether a node is a member, and no other data directory is known under its id. Records nothing.
+    pub(crate) fn would_admit(&self, (id, data_dir): Sender) -> bool {
+        let state = self.lock();
+        let recorded = state.records.as_ref().and_then(|records| records.data_dirs.get(&id));
+        let fits = |identity: &u64| match identity {
+            0 => recorded.is_none_or(|(known, _)| *known == data_dir),
+            _ => *identity == identity_of(data_dir),
+        };
+        state.named.get(&id).is_some_and(|named| named.keys().all(fits))
+    }
+
     /// A committed membership has removed this node from a group. It learns of no later one there, so what that group's
     /// log says of its members must not keep peers out of other groups.
     pub(crate) fn removed(&self, group: GroupId, at: LogIndex) {
@@ -360,8 +384,8 @@ impl Doorkeeper {
             return Ok(false);
         }
         Err(Unwelcome::Another(format!(
-            "node {peer} is known here with another data directory (is its disk mounted?). If that is lost: `raft-node member remove {peer}`, \
-             start it with an empty directory and --join, then `raft-node member add {peer} ADDRESS`"
+            "node {peer} is known here with another data directory (is its disk mounted?). If that is lost: {}",
+            state.started_as.replace(peer)
         )))
     }
 

@@ -1,9 +1,10 @@
-//! What the log holds of each member besides its id: address, name, and a founder's identity.
+//! What the log holds of each member besides its id: address, name, a founder's identity, and the founding id.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use raft_core::{Membership, MembershipChange, NodeId};
+use raft_net::founding::FoundingId;
 use raft_net::harmless;
 use raft_node_api::MemberInfo;
 
@@ -24,25 +25,30 @@ fn over(own: &MemberInfo, known: &MemberInfo) -> MemberInfo {
     MemberInfo { address: newer(&own.address, &known.address), name: newer(&own.name, &known.name) }
 }
 
-/// What [`Membership::info`] holds of a member: the fields of [`MemberInfo`], then `founder`.
+/// What [`Membership::info`] holds of a member: the fields of [`MemberInfo`], then `founder`, then `founding`.
 ///
-/// So a new field of [`MemberInfo`] must come after `founder` in the encoding.
+/// So a new field of [`MemberInfo`] must come after these two in the encoding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Entry {
     info: MemberInfo,
     /// For a founder, the [identity](identity_of) of its data directory; 0 until a leader has written it, and for
     /// members that were added with their identity. One that was added without is treated as a founder. Once set, it never changes.
     founder: u64,
+    /// The id of the cluster's founding. It is kept here because earlier versions pass over it. One member that has it
+    /// is enough.
+    founding: Option<FoundingId>,
 }
 
 impl Entry {
     fn encode(&self) -> Bytes {
-        let Entry { info: MemberInfo { address, name }, founder } = self;
-        if *founder == 0 {
-            return self.info.encode();
-        }
+        let Entry { info: MemberInfo { address, name }, founder, founding } = self;
+        let bytes = match (founder, founding) {
+            (0, None) => return self.info.encode(),
+            (_, None) => postcard::to_stdvec(&(address, name, founder)),
+            (_, Some(founding)) => postcard::to_stdvec(&(address, name, founder, founding)),
+        };
         // Writing to memory does not fail.
-        postcard::to_stdvec(&(address, name, founder)).unwrap_or_default().into()
+        bytes.unwrap_or_default().into()
     }
 
     /// `None` for an unknown format: programs with a transport of their own store what they like.
@@ -50,8 +56,8 @@ impl Entry {
         if bytes.is_empty() {
             return Some(Entry::default());
         }
-        let founder = postcard::from_bytes::<(String, String, u64)>(bytes).map_or(0, |(_, _, founder)| founder);
-        Some(Entry { info: MemberInfo::decode(bytes)?, founder })
+        let ((_, _, founder), rest) = postcard::take_from_bytes::<(&str, &str, u64)>(bytes).unwrap_or_default();
+        Some(Entry { info: MemberInfo::decode(bytes)?, founder, founding: postcard::from_bytes(rest).ok() })
     }
 }
 
@@ -68,6 +74,34 @@ pub(crate) fn identity(membership: &Membership, id: NodeId) -> u64 {
         0 => Entry::decode(&membership.info(id)).map_or(0, |entry| entry.founder),
         identity => identity,
     }
+}
+
+/// The founding id in a membership.
+pub(crate) fn founding(membership: &Membership) -> Option<FoundingId> {
+    membership.members().into_iter().find_map(|id| Entry::decode(&membership.info(id))?.founding)
+}
+
+/// Adds the `founding` id to the information of all members that stay, unless one of them has it after the `change`.
+pub(crate) fn keep_founding(membership: &Membership, change: &mut MembershipChange, founding: FoundingId) {
+    let after = |id: NodeId| {
+        let given = change.info.iter().rfind(|(named, _)| *named == id);
+        Some((id, Entry::decode(&given.map_or_else(|| membership.info(id), |(_, info)| info.clone()))?))
+    };
+    let staying: Vec<_> =
+        membership.members().into_iter().filter(|id| !change.removed.contains(id)).filter_map(after).collect();
+    if staying.iter().any(|(_, entry)| entry.founding == Some(founding)) {
+        return;
+    }
+    for (id, entry) in staying {
+        change.info.retain(|(named, _)| *named != id);
+        change.info.push((id, Entry { founding: Some(founding), ..entry }.encode()));
+    }
+}
+
+/// The information of a node that is recovered: what was `known` of it, with a new `founding` id. `founder` is the
+/// identity of its data directory if the core has 0 for it, and otherwise 0.
+pub(crate) fn recovered(known: &[u8], founder: u64, founding: FoundingId) -> Bytes {
+    Entry { founder, founding: Some(founding), ..Entry::decode(known).unwrap_or_default() }.encode()
 }
 
 /// Writes the identities of learners that were added without one into the change that gives them the vote. So they can
@@ -99,7 +133,9 @@ pub(crate) fn keep_founders(membership: &Membership, info: &mut [(NodeId, Bytes)
     for (id, new) in info {
         let Some(given) = Entry::decode(new) else { continue };
         let known = if membership.identity(*id) == 0 { identity(membership, *id) } else { 0 };
-        let kept = Entry { info: printable(&given.info), founder: if known == 0 { given.founder } else { known } };
+        let founder = if known == 0 { given.founder } else { known };
+        // A caller may have copied the information from the membership of another cluster.
+        let kept = Entry { info: printable(&given.info), founder, founding: None };
         if kept != given {
             *new = kept.encode();
         }
@@ -119,7 +155,7 @@ pub(crate) fn corrections(
         let known = Entry::decode(&membership.info(id))?;
         let info = told.get(&id).map_or_else(|| known.info.clone(), |own| over(own, &known.info));
         let founder = if identity(membership, id) == 0 { met(id).unwrap_or(0) } else { known.founder };
-        let corrected = Entry { info, founder };
+        let corrected = Entry { info, founder, founding: known.founding };
         (corrected != known).then(|| (id, corrected.encode()))
     };
     membership.members().into_iter().filter_map(correction).collect()
@@ -203,6 +239,33 @@ mod tests {
         let joined = begin.with_identity(NodeId(2), 5);
         assert_eq!(corrections(&joined, &told, met(&[2])), [], "of others the core knows");
         assert_eq!(identity(&joined, NodeId(2)), 5);
+    }
+
+    #[test]
+    fn the_founding_id_stays_in_the_membership_and_earlier_versions_pass_over_it() {
+        let (id, configured) = (FoundingId::random(), [(NodeId(1), "a:1".to_owned())].into());
+        let changed = |membership: &Membership, mut change: MembershipChange| {
+            keep_founders(membership, &mut change.info);
+            keep_founding(membership, &mut change, id);
+            let staying =
+                membership.members().into_iter().chain(change.voters).filter(|id| !change.removed.contains(id));
+            let staying: Vec<_> = staying.map(|id| (id, membership.info(id))).collect();
+            let members = Membership::of_voters(staying.iter().map(|(id, _)| *id));
+            staying.into_iter().chain(change.info).fold(members, |members, (id, info)| members.with_info(id, info))
+        };
+        let begin = founders(&[NodeId(1)], &configured);
+        let first = changed(&begin, MembershipChange::new());
+        assert_eq!((founding(&begin), founding(&first)), (None, Some(id)));
+        assert_eq!(MemberInfo::decode(&first.info(NodeId(1))), Some(MemberInfo::at("a:1")));
+        assert_eq!(identity(&first, NodeId(1)), 0);
+        assert_eq!(corrections(&first, &BTreeMap::new(), |_| None), []);
+
+        let given = MemberInfo::at("b:1").encode();
+        let grown = changed(&first, MembershipChange::new().voter(NodeId(2)).info(NodeId(2), given.clone()));
+        assert_eq!(grown.info(NodeId(2)), given, "one member is enough");
+        for change in [MembershipChange::new().remove(NodeId(1)), MembershipChange::new().info(NodeId(1), given)] {
+            assert_eq!(founding(&changed(&grown, change)), Some(id));
+        }
     }
 
     /// A client need not be this library's, which refuses them.

@@ -36,8 +36,12 @@ pub struct Standing {
     /// - in groups that are open at that moment, until the node is started again;
     /// - in groups that are opened later, if one of the peers that said so has not let it in by then.
     ///
-    /// Remove the node from these groups, and start it with an empty directory to join them.
+    /// Remove the node from these groups, move its data directory aside, and start it to join them.
     pub barred: Option<(NodeId, Refusal)>,
+    /// For a founder with an empty disk: a peer at whose address a cluster runs that does not admit this node.
+    ///
+    /// This node then begins no cluster. That lasts until it is started again, or gets another answer from there.
+    pub kept_out_by: Option<NodeId>,
 }
 
 /// Whether this node takes part in a group.
@@ -50,6 +54,8 @@ pub(crate) enum Participation {
     Asks { others: Vec<NodeId>, until: Instant },
     /// It takes no part: its disk was lost, and with it its votes and acknowledgements.
     Barred,
+    /// It takes no part for now: see [`Standing::kept_out_by`].
+    KeptOut,
 }
 
 impl Participation {
@@ -62,7 +68,7 @@ impl Participation {
         match self {
             Participation::Free => own(),
             Participation::Asks { until, .. } => *until,
-            Participation::Barred => Instant::NEVER,
+            Participation::Barred | Participation::KeptOut => Instant::NEVER,
         }
     }
 }
@@ -103,6 +109,16 @@ impl Reception {
         self.published.send_if_modified(|standing| standing.refusals.remove(&peer).is_some());
     }
 
+    /// The peers that have let this node in.
+    pub(crate) fn accepted_by(&self) -> impl Iterator<Item = NodeId> {
+        self.accepted.iter().copied()
+    }
+
+    /// Sets [`Standing::kept_out_by`]. Returns whether that has changed.
+    pub(crate) fn keep_out(&mut self, by: Option<NodeId>) -> bool {
+        self.published.send_if_modified(|standing| std::mem::replace(&mut standing.kept_out_by, by) != by)
+    }
+
     /// Notes that a peer refuses this node. Returns whether that bars it from groups of which its disk has nothing.
     pub(crate) fn refused(&mut self, peer: NodeId, code: CloseCode, reason: String) -> bool {
         self.accepted.remove(&peer);
@@ -128,6 +144,9 @@ impl Reception {
         }
         if !self.estranged.is_empty() {
             return Participation::Barred;
+        }
+        if self.published.borrow().kept_out_by.is_some() {
+            return Participation::KeptOut;
         }
         let (others, Some(patience)) = (others(core), self.patience) else { return Participation::Free };
         let until = others.iter().filter(|id| !self.accepted.contains(id));

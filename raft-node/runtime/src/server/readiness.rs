@@ -7,6 +7,7 @@ use raft_core::{LogIndex, NodeId, Role, Status, Term};
 use raft_net::CloseCode;
 use raft_node_api::protocol::{Lag, SnapshotTransfer};
 
+use crate::base::advice::StartedAs;
 use crate::base::metrics::SnapshotStats;
 use crate::base::reply::RequestError;
 use crate::handle::Raft;
@@ -25,7 +26,8 @@ impl Raft {
     /// Only [`RequestError::ShuttingDown`].
     pub async fn not_ready(&self) -> Result<Option<String>, RequestError> {
         let status = self.status().await?;
-        Ok(lost_entries(self).or_else(|| not_ready(&status, &self.metrics().snapshots.snapshot(), &standing(self))))
+        let snapshots = self.metrics().snapshots.snapshot();
+        Ok(lost_entries(self).or_else(|| not_ready(&status, &snapshots, &standing(self), self.started_as())))
     }
 }
 
@@ -45,12 +47,17 @@ pub(super) fn standing(raft: &Raft) -> Standing {
 
 /// Why the node cannot serve clients at present, as far as it knows itself. Of several reasons, the one that causes the
 /// others.
-pub(super) fn not_ready(status: &Status, snapshots: &SnapshotStats, standing: &Standing) -> Option<String> {
-    refused(status, standing)
-        .or_else(|| membership(status))
+pub(super) fn not_ready(
+    status: &Status,
+    snapshots: &SnapshotStats,
+    standing: &Standing,
+    way: StartedAs,
+) -> Option<String> {
+    refused(status, standing, way)
+        .or_else(|| membership(status, way))
         .or_else(|| disk(status))
         .or_else(|| snapshot(status, snapshots))
-        .or_else(|| if status.role == Role::Leader { as_leader(status) } else { without_leader(status) })
+        .or_else(|| if status.role == Role::Leader { as_leader(status) } else { without_leader(status, way) })
         .or_else(|| {
             let behind = status.commit_index.0.saturating_sub(status.applied_index.0);
             (behind > BACKLOG).then(|| format!("its state machine is {behind} entries behind"))
@@ -58,17 +65,26 @@ pub(super) fn not_ready(status: &Status, snapshots: &SnapshotStats, standing: &S
 }
 
 /// Why other nodes refuse this one, as long as it has no leader: then nothing else will help.
-fn refused(status: &Status, standing: &Standing) -> Option<String> {
+fn refused(status: &Status, standing: &Standing, way: StartedAs) -> Option<String> {
     let (id, is_joining) = (status.id, status.membership.members().is_empty());
     let is_blank = status.current_term == Term(0) && status.last_log.index == LogIndex::ZERO;
     let lost = |peer: &NodeId| {
-        let remedy = if is_joining { "then" } else { "start it with an empty directory and --join, then" };
+        // As etcd, a node that was added again gets another id, which its directory does not have.
+        let is_addable = is_joining && way != StartedAs::Etcd;
+        let remedy = if is_addable { format!("{}, then {}", way.remove(id), way.add(id)) } else { way.replace(id) };
         format!(
-            "node {peer} knows node {id} with another data directory (is its disk mounted?). If that is lost: `raft-node member remove {id}`, {remedy} `raft-node member add {id} ADDRESS`"
+            "node {peer} knows node {id} with another data directory (is its disk mounted?). If that is lost: {remedy}"
         )
     };
     if let Some((peer, _)) = standing.barred.as_ref().filter(|_| is_blank && !is_joining) {
         return Some(lost(peer));
+    }
+    if let Some(peer) = standing.kept_out_by {
+        return Some(format!(
+            "it has no data, and begins no cluster, because one that does not admit it runs at the address of node {peer} \
+             (is its disk mounted?). To join that cluster, {}. To begin a new one, stop that cluster and restart this node",
+            way.join(id)
+        ));
     }
     if status.leader.is_some() {
         return None;
@@ -80,25 +96,27 @@ fn refused(status: &Status, standing: &Standing) -> Option<String> {
     let is_no_member = |refusal: &Refusal| matches!(refusal.code, CloseCode::WrongNode | CloseCode::Removed);
     match refusals.find(|(_, refusal)| !is_joining || !is_no_member(refusal))? {
         (peer, refusal) if is_no_member(refusal) => Some(format!(
-            "node {peer} says that node {id} is no member: if it was removed from the cluster, it can be stopped, \
-             or come back with an empty directory, --join, and `raft-node member add {id} ADDRESS`"
+            "node {peer} says that node {id} is no member: if it was removed from the cluster, it can be stopped. \
+             To bring it back, {}",
+            way.join(id)
         )),
         (peer, refusal) => Some(format!("node {peer} refuses it: {}", refusal.reason)),
     }
 }
 
-fn membership(status: &Status) -> Option<String> {
+fn membership(status: &Status, way: StartedAs) -> Option<String> {
     let (id, membership) = (status.id, &status.membership);
     if membership.members().is_empty() {
-        return Some(format!("it belongs to no cluster yet: `raft-node member add {id} ADDRESS`"));
+        return Some(format!("it belongs to no cluster yet: {}", way.add(id)));
     }
     if !membership.contains(id) {
         return Some(format!(
-            "it is no member of the cluster any more: it can be stopped, or added again: `raft-node member add {id} ADDRESS`"
+            "it is no member of the cluster any more: it can be stopped, or added again: {}",
+            way.add(id)
         ));
     }
     (membership.identity(id) != status.identity)
-        .then(|| format!("the cluster knows node {id} with another data directory: remove it, empty this one, add it"))
+        .then(|| format!("the cluster knows node {id} with another data directory: {}", way.replace(id)))
 }
 
 /// A follower acknowledges nothing while its disk hangs, and what is not on the disk is not applied.
@@ -124,22 +142,22 @@ fn as_leader(status: &Status) -> Option<String> {
         .then(|| format!("it has too much to do: {uncommitted} MiB are not committed yet, {unapplied} MiB not applied"))
 }
 
-fn without_leader(status: &Status) -> Option<String> {
+fn without_leader(status: &Status, way: StartedAs) -> Option<String> {
     let term = status.current_term;
     match status.role {
         _ if status.leader.is_some() => None,
         Role::Follower => Some(format!("it knows no leader of term {}", term.0)),
         Role::PreCandidate => {
-            Some(format!("it hears no leader, and asks whether it could win an election{}", missing_votes(status)))
+            Some(format!("it hears no leader, and asks whether it could win an election{}", missing_votes(status, way)))
         }
-        Role::Candidate => Some(format!("it stands for election in term {}{}", term.0, missing_votes(status))),
+        Role::Candidate => Some(format!("it stands for election in term {}{}", term.0, missing_votes(status, way))),
         Role::Leader => None,
     }
 }
 
 /// Names the voters that have not answered, if there is no majority without them. While the voters change, it takes a
 /// majority of the old ones and one of the new ones.
-fn missing_votes(status: &Status) -> String {
+fn missing_votes(status: &Status, way: StartedAs) -> String {
     let (voters, outgoing) = (status.membership.voters(), status.membership.outgoing());
     let both = [(voters, "voters to be"), (outgoing, "voters until now")];
     let each = if status.membership.is_joint() { &both[..] } else { &[(voters, "voters")] };
@@ -154,10 +172,7 @@ fn missing_votes(status: &Status) -> String {
     if missing.is_empty() {
         return String::new();
     }
-    format!(
-        "; {}. If their disks are lost for good: `raft-node recover`, or `survivor` in the library",
-        missing.join(", and ")
-    )
+    format!("; {}. If their disks are lost for good: {}", missing.join(", and "), way.recover())
 }
 
 /// What each follower lacks, when the node leads.
@@ -208,7 +223,7 @@ mod tests {
     }
 
     fn reason(status: &Status) -> String {
-        not_ready(status, &SnapshotStats::default(), &Standing::default()).unwrap_or_default()
+        not_ready(status, &SnapshotStats::default(), &Standing::default(), StartedAs::Program).unwrap_or_default()
     }
 
     #[test]
@@ -217,14 +232,14 @@ mod tests {
         let mut standing = Standing::default();
         let refusal = |code| Refusal { code, reason: "so it is".into() };
         let reason = |status: &Status, standing: &Standing| {
-            not_ready(status, &SnapshotStats::default(), standing).unwrap_or_default()
+            not_ready(status, &SnapshotStats::default(), standing, StartedAs::Program).unwrap_or_default()
         };
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongCluster));
         assert_eq!(reason(&status, &standing), "node 2 refuses it: so it is");
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongNode));
         assert!(reason(&status, &standing).starts_with("node 2 says that node 1 is no member: if it was removed"));
         standing.refusals.insert(NodeId(3), refusal(CloseCode::WrongIncarnation));
-        let lost = "node 3 knows node 1 with another data directory (is its disk mounted?). If that is lost: `raft-node member remove 1`, start it with an empty directory";
+        let lost = "node 3 knows node 1 with another data directory (is its disk mounted?). If that is lost: `raft-node member remove 1`, move its data directory aside";
         assert!(reason(&status, &standing).starts_with(lost));
         status.leader = Some(NodeId(2));
         assert_eq!(reason(&status, &standing), "", "the others suffice");
@@ -244,10 +259,10 @@ mod tests {
         let mut standing = Standing::default();
         let refusal = |code| Refusal { code, reason: String::new() };
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongNode));
-        let reason = not_ready(&status, &SnapshotStats::default(), &standing).unwrap();
+        let reason = not_ready(&status, &SnapshotStats::default(), &standing, StartedAs::Program).unwrap();
         assert_eq!(reason, "it belongs to no cluster yet: `raft-node member add 1 ADDRESS`");
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongIncarnation));
-        let reason = not_ready(&status, &SnapshotStats::default(), &standing).unwrap();
+        let reason = not_ready(&status, &SnapshotStats::default(), &standing, StartedAs::Program).unwrap();
         assert!(reason.ends_with("`raft-node member remove 1`, then `raft-node member add 1 ADDRESS`"), "{reason}");
     }
 
@@ -259,7 +274,7 @@ mod tests {
         assert_eq!(
             reason(&status),
             "it stands for election in term 0; no majority of the voters answers: it waits for 2, 3. \
-             If their disks are lost for good: `raft-node recover`, or `survivor` in the library"
+             If their disks are lost for good: `raft-node recover`"
         );
         status.votes.insert(NodeId(3), false);
         assert_eq!(reason(&status), "it stands for election in term 0");
@@ -277,7 +292,10 @@ mod tests {
         status.leader = Some(NodeId(2));
         assert_eq!(reason(&status), "");
         let incoming = SnapshotStats { incoming: [(NodeId(2), (1, 4))].into(), ..SnapshotStats::default() };
-        assert_eq!(not_ready(&status, &incoming, &Standing::default()).unwrap(), "it gets a snapshot from node 2");
+        assert_eq!(
+            not_ready(&status, &incoming, &Standing::default(), StartedAs::Program).unwrap(),
+            "it gets a snapshot from node 2"
+        );
         status.commit_index.0 = status.applied_index.0 + BACKLOG + 5;
         assert!(reason(&status).contains("10005 entries behind"));
         status.writing_for = Some(Duration::from_secs(7));
@@ -288,7 +306,7 @@ mod tests {
 
     #[test]
     fn while_the_voters_change_it_takes_two_majorities() {
-        const LOST: &str = ". If their disks are lost for good: `raft-node recover`, or `survivor` in the library";
+        const LOST: &str = ". If their disks are lost for good: `raft-node recover`";
         let mut status = status();
         let change = MembershipChange::new().remove(NodeId(2)).remove(NodeId(3));
         let change = change.voter(NodeId(4)).voter(NodeId(5)).identity(NodeId(4), 4).identity(NodeId(5), 5);

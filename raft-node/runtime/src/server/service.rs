@@ -25,6 +25,7 @@ use super::sink::{Addresses, Closing, ConnectionSink, SHARE};
 use crate::base::error::{SnapshotError, TransferFailure};
 use crate::base::reply::{ReplySink as _, RequestError, Responder};
 use crate::base::request::{Proposal, ReadRequest};
+use crate::founding::FOUNDING_ID;
 use crate::handle::Raft;
 use crate::node::Node;
 
@@ -366,8 +367,15 @@ impl Service {
         metrics.insert("appends.deferred".to_owned(), deferred);
         let transfers = raft.metrics().snapshots.snapshot();
         let standing = readiness::standing(raft);
-        let reasons =
-            [(self.not_ready)(), readiness::lost_entries(raft), readiness::not_ready(status, &transfers, &standing)];
+        let not_ready = readiness::not_ready(status, &transfers, &standing, raft.started_as());
+        let reasons = [(self.not_ready)(), readiness::lost_entries(raft), not_ready];
+        let foundings = raft.foundings();
+        if let Some(id) = foundings.own().borrow().id() {
+            metrics.insert(FOUNDING_ID.to_owned(), id.0.get());
+        }
+        // Nodes of different foundings refuse each other, whichever of them has called.
+        let mut refusals = foundings.refused();
+        refusals.extend(standing.refusals.into_iter().map(|(id, refusal)| (id, refusal.reason)));
         NodeStatus {
             node: raft.id(),
             cluster: self.cluster.clone(),
@@ -388,7 +396,7 @@ impl Service {
             not_ready: reasons.into_iter().flatten().collect::<Vec<_>>().join("; "),
             snapshots: readiness::transfers(&transfers),
             unsent_snapshots: readiness::unsent(status, &transfers),
-            refusals: standing.refusals.into_iter().map(|(id, refusal)| (id, refusal.reason)).collect(),
+            refusals,
             metrics,
         }
     }

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use raft_core::{GroupId, Input, LogIndex, SnapshotId, WriteSeq};
+use raft_core::{GroupId, Input, LogIndex, NodeId, SnapshotId, WriteSeq};
+use raft_net::founding::Answer;
 use smallvec::SmallVec;
 use tokio::sync::mpsc as queue;
 
@@ -41,6 +42,12 @@ pub(crate) enum News {
     /// no thread works for it.
     Gone(GroupId),
     Fatal(Fatal),
+    /// The node at `address`, where `peer` should be, has answered an inquiry.
+    Answered {
+        peer: NodeId,
+        address: String,
+        answer: Answer,
+    },
 }
 
 /// A message for one group.

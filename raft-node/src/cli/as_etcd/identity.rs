@@ -5,18 +5,18 @@
 //! part, so the members of a cluster that it has founded before never take it for one of theirs.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
 use std::path::Path;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result, anyhow};
 use raft_core::NodeId;
 use raft_node::config::NodeConfig;
 use raft_node::etcd::url::{hash, member_id};
-use raft_node_runtime::layout::{IDENTITY, IDENTITY_UNFINISHED};
+use raft_node_runtime::layout::IDENTITY;
+use raft_node_runtime::small_file;
 use serde::{Deserialize, Serialize};
 
-/// The first byte of the file. Then come the fields in postcard, and the CRC-32C of all that, little-endian.
+/// See [`small_file::encode`].
 const FORMAT: u8 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,8 +48,9 @@ impl Identity {
         };
         let wrong = || {
             anyhow!(
-                "{} is damaged, or from a newer version. If other members run, replace this one: `etcdctl member \
-                 remove`, `etcdctl member add`, and a start with an empty data directory. Otherwise restore a snapshot",
+                "{} is damaged, or from a newer version. If other members run, replace this one: move its data \
+                 directory aside, `etcdctl member remove`, `etcdctl member add`, and a start with the flags that this \
+                 prints. Otherwise restore a snapshot",
                 path.display()
             )
         };
@@ -57,23 +58,13 @@ impl Identity {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (body, sum) = bytes.split_last_chunk()?;
-        let fields = body.strip_prefix(&[FORMAT]).filter(|_| crc32c::crc32c(body) == u32::from_le_bytes(*sum))?;
-        postcard::from_bytes(fields).ok()
+        small_file::decode(FORMAT, bytes)
     }
 
     /// Atomically and durably.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
-        let write = || {
-            let mut bytes = postcard::to_extend(self, vec![FORMAT]).map_err(io::Error::other)?;
-            bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
-            let mut file = File::create(dir.join(IDENTITY_UNFINISHED))?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            fs::rename(dir.join(IDENTITY_UNFINISHED), dir.join(IDENTITY))?;
-            File::open(dir)?.sync_all()
-        };
-        write().with_context(|| format!("cannot write {}", dir.join(IDENTITY).display()))
+        small_file::replace(dir, IDENTITY, &small_file::encode(FORMAT, self))
+            .with_context(|| format!("cannot write {}", dir.join(IDENTITY).display()))
     }
 
     /// Replaces the placeholders in the settings.

@@ -21,6 +21,13 @@ const PAUSE: Duration = Duration::from_millis(200);
 const ADDED_WITHIN: Duration = Duration::from_secs(10);
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
+/// Who this node is, by the word of one member.
+struct Found {
+    identity: Identity,
+    /// A member without a leader is believed last: it may be left over from a cluster that has been replaced.
+    has_leader: bool,
+}
+
 /// Why one member has not said who this node is.
 enum Obstacle {
     NotAdded,
@@ -43,13 +50,17 @@ pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: 
     loop {
         let mut asked: FuturesUnordered<_> =
             members.iter().map(async |address| (address, ask(&endpoint, config, drop_in, address).await)).collect();
-        let mut reasons = Vec::new();
+        let (mut reasons, mut without_leader) = (Vec::new(), None);
         while let Some((address, answer)) = asked.next().await {
             match answer {
-                Ok(identity) => return Ok(identity),
+                Ok(Found { identity, has_leader: true }) => return Ok(identity),
+                Ok(Found { identity, has_leader: false }) => without_leader = Some(identity),
                 Err(Obstacle::NotAdded) => _ = not_added_since.get_or_insert_with(Instant::now),
                 Err(Obstacle::NoAnswer(why)) => reasons.push(format!("{address}: {}", harmless(&why))),
             }
+        }
+        if let Some(identity) = without_leader {
+            return Ok(identity);
         }
         if not_added_since.is_some_and(|since| since.elapsed() >= ADDED_WITHIN) {
             let (name, urls) = (&drop_in.name, drop_in.peer_urls.join(","));
@@ -71,7 +82,7 @@ async fn ask(
     config: &NodeConfig,
     drop_in: &DropIn,
     address: &str,
-) -> Result<Identity, Obstacle> {
+) -> Result<Found, Obstacle> {
     let mut member = endpoint.ask_statement(address).await.map_err(Obstacle::NoAnswer)?;
     address.clone_into(&mut member.address);
     let status =
@@ -83,5 +94,6 @@ async fn ask(
     let peers: BTreeMap<_, _> = status.members.into_iter().map(|(id, it)| (id, it.address)).collect();
     let found = peers.iter().find(|(_, address)| own.iter().any(|own| is_same_address(own, address)));
     let id = *found.ok_or(Obstacle::NotAdded)?.0;
-    Ok(Identity { cluster: member.cluster, id, peers, has_begun_alone: false })
+    let identity = Identity { cluster: member.cluster, id, peers, has_begun_alone: false };
+    Ok(Found { identity, has_leader: status.leader.is_some() })
 }

@@ -42,7 +42,7 @@ pub(super) async fn prepare(mut config: NodeConfig) -> Result<NodeConfig> {
     let has_data = [layout::LOG, layout::KV].iter().any(|name| dir.join(name).exists());
     if has_data && !folder.exists() {
         tracing::warn!(
-            "`{FOLDER}` is gone, but the data are not in it: to wipe a node, empty all of {}",
+            "`{FOLDER}` is gone, but the data are not in it: to begin without them, move all of {} aside",
             dir.display()
         );
     }

@@ -76,7 +76,7 @@ impl Operator<'_> {
         there: &Client,
     ) -> Result<Option<&'m Member>> {
         let found = status_after_contact(id, there).await.with_context(|| {
-            format!("node {id} does not answer at {address}: start it first, with an empty data directory")
+            format!("node {id} does not answer at {address}: start it first; if it has an old data directory, move that aside")
         })?;
         let verdict = judge(&found, Known::from_status(cluster, id));
         if let Err(obstacle @ Obstacle::TooOld { .. }) = verdict {
@@ -100,8 +100,8 @@ impl Operator<'_> {
         while !there.status(id).await.is_ok_and(|found| found.identity != 0) {
             if Instant::now() >= end {
                 bail!(
-                    "the former node {id} is removed, but the new one does not wait to be added: start it with an empty \
-                     directory and --join, then `raft-node member add {id} {address}`"
+                    "the former node {id} is removed, but the new one does not wait to be added: move its data \
+                     directory aside, start it with --join, then `raft-node member add {id} {address}`"
                 );
             }
             tokio::time::sleep(PAUSE).await;

@@ -12,6 +12,7 @@ use std::time::{Instant, SystemTime};
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
+use raft_node_runtime::StartedAs;
 
 use self::html::Frame;
 pub(super) use self::recent::RECORD_EVERY;
@@ -52,12 +53,17 @@ impl Page {
     }
 
     /// The page, from this node's status or the reason why there is none. `query` is that of the request.
-    pub(super) async fn render(&self, own: Result<NodeStatus, String>, query: Option<&str>) -> String {
+    pub(super) async fn render(
+        &self,
+        own: Result<NodeStatus, String>,
+        started_as: StartedAs,
+        query: Option<&str>,
+    ) -> String {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         let frame = Frame { cluster: &self.cluster, id: self.id, now, is_paused: query == Some(html::PAUSED) };
         match own {
             Ok(own) => {
-                let survey = self.surveyor.survey(own).await;
+                let survey = self.surveyor.survey(own, started_as).await;
                 frame.of_cluster(&survey, &self.recent.lock().charts(Instant::now()))
             }
             Err(why) => frame.without_status(&why),

@@ -5,6 +5,7 @@
 use std::cmp::Reverse;
 
 use raft_core::NodeId;
+use raft_node_runtime::StartedAs;
 
 use super::survey::{Survey, Unknown};
 use super::words::{self, counter};
@@ -55,9 +56,11 @@ pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
         }
         found.extend(behind(survey, id));
         if let Ok(it) = answer {
-            let own = [differs(it), repair(it, now), not_ready(survey, it), disk(it), certificate(it, now)];
+            let way = survey.started_as;
+            let own =
+                [differs(it, way), repair(it, way, now), not_ready(survey, it), disk(it), certificate(it, way, now)];
             found.extend(own.into_iter().flatten());
-            found.extend(port_certificate(it, now));
+            found.extend(port_certificate(it, way, now));
         }
     }
     found.sort_by_key(|problem| Reverse(problem.severity));
@@ -69,7 +72,7 @@ fn separate(survey: &Survey) -> Option<Problem> {
     Some(Problem::critical(
         None,
         format!("Nodes {one} and {other} lead separate clusters, whose data differ."),
-        "Keep one of them. Stop the nodes of the other, and add them with empty directories and `--join`.",
+        "Keep one of them. Stop the nodes of the other, move their data directories aside, and add them as new members.",
     ))
 }
 
@@ -84,8 +87,9 @@ fn no_leader(survey: &Survey) -> Option<Problem> {
     } else {
         format!(
             "An election needs {} of the {all} voters, and this node finds {running}. Start the others, or check the \
-             network. Only if their disks are lost for good, run `raft-node recover`, or `survivor` in the library.",
-            all / 2 + 1
+             network. Only if their disks are lost for good, use {}.",
+            all / 2 + 1,
+            survey.started_as.recover()
         )
     };
     Some(Problem::critical(None, "No node that answers knows a leader, so none of them takes writes.".into(), remedy))
@@ -97,7 +101,7 @@ fn two_voters(survey: &Survey) -> Option<Problem> {
         severity: Severity::Warning,
         node: None,
         what: "The cluster has only two voters. If either fails, writes stop.".to_owned(),
-        remedy: "Unless a third one is being repaired, add one with `raft-node member add ID ADDRESS`.".to_owned(),
+        remedy: format!("Unless a third one is being repaired, add one with {}.", survey.started_as.add("ID")),
     })
 }
 
@@ -108,7 +112,12 @@ fn no_answer(survey: &Survey, id: NodeId) -> Problem {
     }
     let (running, all) = survey.voters();
     let margin = if running == all / 2 + 1 && running < all { " If another voter fails, writes stop." } else { "" };
-    let replace = format!(" If its disk is lost, give it an empty one and run `raft-node member replace {id}`.");
+    let replace = match survey.started_as {
+        StartedAs::Program => {
+            format!(" If its disk is lost, give it a new one and run `raft-node member replace {id}`.")
+        }
+        way => format!(" If its disk is lost: {}.", way.replace(id)),
+    };
     let remedy = format!(
         "Start it, or check the network. If it has stopped by itself, the last line of its log says why.{}",
         // That takes a leader.
@@ -133,23 +142,28 @@ fn behind(survey: &Survey, id: NodeId) -> Option<Problem> {
     Some(Problem::warning(id, format!("Node {id} does not keep up with the leader: {}.", lacks(&lag)), remedy))
 }
 
-fn differs(status: &NodeStatus) -> Option<Problem> {
+fn differs(status: &NodeStatus, way: StartedAs) -> Option<Problem> {
     let id = status.node;
     let what = format!("Node {id} has applied other entries than {}.", words::differing(status)?);
-    let remedy = "Delete nothing: each side may have the only copy of acknowledged writes. `raft-node verify` names \
-                  the nodes that differ.";
+    let remedy = format!(
+        "Delete nothing: each side may have the only copy of acknowledged writes. {} shows the nodes that differ.",
+        way.verify()
+    );
     Some(Problem::critical(Some(id), what, remedy))
 }
 
-fn repair(status: &NodeStatus, now: u64) -> Option<Problem> {
+fn repair(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
     let (id, finished) = (status.node, counter(status, "repair.finished"));
     if counter(status, "repair.running") > 0 {
         let what = format!("Node {id} has found damage, and is being rebuilt from the others.");
         return Some(Problem::warning(id, what, "Keep the other nodes running until that is done."));
     }
     let what = format!("Node {id} was rebuilt {}, after it had found damage.", words::ago(finished, now));
-    let remedy = "Its log says what was damaged. Check its disk, and delete the files that it has set aside once \
-                  `raft-node verify` passes.";
+    let remedy = format!(
+        "Its log says what was damaged. Check its disk, and delete the files that it has set aside once {} shows no \
+         difference.",
+        way.verify()
+    );
     (finished > 0 && now.saturating_sub(finished) < REPAIRED_LATELY).then(|| Problem::warning(id, what, remedy))
 }
 
@@ -167,21 +181,32 @@ fn disk(status: &NodeStatus) -> Option<Problem> {
     (free < reserve.saturating_mul(2)).then(|| Problem::warning(id, what, "Enlarge its disk, or delete data."))
 }
 
-fn certificate(status: &NodeStatus, now: u64) -> Option<Problem> {
+fn certificate(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
     let id = status.node;
     let what = format!("The certificate of node {id} {}.", words::certificate(status, now)?);
-    let remedy = format!(
-        "Make a new one with `raft-node cert node --ca DIR --id {id} --out new`, and replace the node's two files. It \
-         needs no restart."
-    );
+    let remedy = renewal(way, &format!("raft-node cert node --ca DIR --id {id} --out new"));
     (counter(status, "certificate.expires") < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
 }
 
-fn port_certificate(status: &NodeStatus, now: u64) -> Option<Problem> {
+fn port_certificate(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
     let id = status.node;
     let end = *status.metrics.get("etcd.certificate.expires")?;
     let what = format!("The certificate of the etcd port of node {id} {}.", words::expiry(end, now));
-    let remedy = "Make a new one with `raft-node cert etcd --ca DIR --host HOST --out new`, and replace the port's two \
-                  files. It needs no restart.";
+    let remedy = renewal(way, "raft-node cert etcd --ca DIR --host HOST --out new");
     (end < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
+}
+
+/// How to renew a certificate. `command` makes one with the program's own authority.
+fn renewal(way: StartedAs, command: &str) -> String {
+    match way {
+        StartedAs::Program => {
+            format!("Make a new one with `{command}`, and replace its two files. It needs no restart.")
+        }
+        StartedAs::Etcd => {
+            "Have its authority issue a new one, and replace its two files. It needs no restart.".to_owned()
+        }
+        StartedAs::Library | StartedAs::Replica => {
+            "Have its authority issue a new one, and pass that to `renewed_tls`.".to_owned()
+        }
+    }
 }

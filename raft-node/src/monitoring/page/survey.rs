@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_node_client::Forwarder;
+use raft_node_runtime::StartedAs;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
@@ -34,6 +35,8 @@ type Answers = BTreeMap<NodeId, Result<NodeStatus, Unknown>>;
 pub(super) struct Survey {
     pub(super) own: NodeStatus,
     pub(super) others: Answers,
+    /// How this node was started. The others are taken to be started in the same way.
+    pub(super) started_as: StartedAs,
 }
 
 impl Survey {
@@ -93,7 +96,7 @@ impl Surveyor {
         Surveyor { tls, last: Arc::default() }
     }
 
-    pub(super) async fn survey(&self, own: NodeStatus) -> Survey {
+    pub(super) async fn survey(&self, own: NodeStatus, started_as: StartedAs) -> Survey {
         let others = own.members.iter().filter(|(id, _)| **id != own.node);
         let addresses: BTreeMap<_, _> = others.map(|(id, member)| (*id, member.address.clone())).collect();
         let tls = self.tls.borrow().clone();
@@ -109,11 +112,12 @@ impl Surveyor {
             answers
         });
         // It fails only when the process ends.
-        Survey { own, others: asking.await.unwrap_or_default() }
+        Survey { own, others: asking.await.unwrap_or_default(), started_as }
     }
 }
 
-/// Connects anew each time, so that a page which nobody looks at costs nothing.
+/// Connects anew each time, so that a page which nobody looks at costs nothing. States no founding id, because the page
+/// is to show a node of another cluster, too.
 async fn ask_all(tls: &TlsIdentity, addresses: BTreeMap<NodeId, String>) -> Answers {
     let forwarder = match Forwarder::new(tls) {
         Ok(forwarder) => forwarder,

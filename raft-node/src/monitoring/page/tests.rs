@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
+use raft_node_runtime::StartedAs;
 
 use super::html::Frame;
 use super::problems::{self, Severity};
@@ -24,7 +25,11 @@ fn healthy() -> Survey {
         lags: [1, 3].into_iter().filter(|_| id == 2).map(|id| (NodeId(id), Lag::default())).collect(),
         ..NodeStatus::default()
     };
-    Survey { own: status(1), others: [2, 3].map(|id| (NodeId(id), Ok(status(id)))).into() }
+    Survey {
+        own: status(1),
+        others: [2, 3].map(|id| (NodeId(id), Ok(status(id)))).into(),
+        started_as: StartedAs::Program,
+    }
 }
 
 fn node(survey: &mut Survey, id: u64) -> &mut NodeStatus {

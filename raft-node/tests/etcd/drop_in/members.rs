@@ -118,10 +118,25 @@ async fn one_member_goes_on_alone_with_force_new_cluster() {
     let _alone = one.serve(&folder, "--force-new-cluster").await;
     assert!(one.has("a").await && one.listing(&folder, two).await.is_none());
     assert_ne!(cluster_id(one).await, before);
-    assert_eq!(two.start(&folder, "").exit_code().await, Some(0), "a former member learns that it is none");
+    for _ in 0..2 {
+        let output = two.refuses(&folder, "", "was recovered from this cluster").await;
+        assert!(output.contains("Keep its files") && !output.contains("`raft-node "), "{output}");
+    }
     fs::remove_dir_all(two.dir(&folder)).unwrap();
     let _two = one.admit(&folder, two).await;
     assert!(two.has("a").await);
+}
+
+#[tokio::test]
+async fn force_new_cluster_is_refused_beside_a_majority() {
+    let (folder, all @ [one, two, _]) = (Folder::new(), &members());
+    let [first, _two, _three] = found(&folder, all).await;
+    one.put("a").await;
+    drop(first);
+    one.refuses(&folder, "--force-new-cluster", "leads this cluster").await;
+    two.put("b").await;
+    let _one = one.serve(&folder, "").await;
+    assert!(one.has("b").await);
 }
 
 #[tokio::test]

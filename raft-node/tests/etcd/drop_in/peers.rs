@@ -116,6 +116,48 @@ async fn a_member_that_restores_while_the_others_run_ends_and_says_what_to_do() 
     two.refuses(&folder, "", "stop all of them first").await;
 }
 
+/// The cluster has its name from the snapshot, and the emptied founders have theirs from the token.
+#[tokio::test]
+async fn emptied_founders_of_a_restored_cluster_end_instead_of_beginning_another() {
+    let (folder, all @ [one, two, _]) = (Folder::new(), &members());
+    let etcd = one.serve_etcd(&folder, "--data-dir old").await;
+    one.ctl(&folder, "snapshot save old.db").await;
+    drop(etcd);
+    all.iter().for_each(|member| restore(&folder, "old.db", member, &all.each_ref()));
+    let [first, second, _three] = found(&folder, all).await;
+    drop((first, second));
+    let emptied = [one, two].map(|member| {
+        fs::remove_dir_all(member.dir(&folder)).unwrap();
+        member.start(&folder, &initial(&all.each_ref()))
+    });
+    for mut running in emptied {
+        assert_eq!(running.exit_code().await, Some(1));
+        let output = running.output();
+        assert!(output.contains("has no data, and begins no cluster") && !output.contains("became leader"), "{output}");
+    }
+}
+
+#[tokio::test]
+async fn a_member_is_cut_off_at_its_former_host() {
+    let (folder, [one, two, mover, place]) = (Folder::new(), members_at("https", [11, 12, 13, 14]));
+    let (ca, all) = (Authority::new(&folder), [&one, &two, &mover]);
+    all.iter().for_each(|member| ca.issue(&member.name, &[&member.peer.ip().to_string()], BOTH));
+    ca.revoke(&[]);
+    let _running = all.map(|member| member.start(&folder, &format!("{} {}", initial(&all), certified(&member.name))));
+    let has_peers = async |count| (mover.metric("raft_connected_peers").await == Some(count)).then_some(());
+    eventually("all are connected", async || has_peers(2).await).await;
+    // The answer of a leader that is moved does not arrive.
+    eventually("it leads", async || {
+        let endpoints = all.map(|member| member.client.to_string()).join(",");
+        folder.run(&format!("etcdctl --endpoints {endpoints} move-leader {}", mover.id()));
+        (mover.metric("etcd_server_is_leader").await == Some(1)).then_some(())
+    })
+    .await;
+    one.ctl(&folder, &format!("member update {} --peer-urls {}", mover.id(), place.url())).await;
+    eventually("it is cut off", async || has_peers(0).await).await;
+    two.put("a").await;
+}
+
 #[tokio::test]
 async fn a_founder_with_a_wrong_secret_or_none_makes_no_majority() {
     let (folder, [suspect, judge]) = (Folder::new(), members());
@@ -162,8 +204,8 @@ async fn a_member_with_an_emptied_disk_makes_no_majority_and_ends() {
 }
 
 #[tokio::test]
-async fn a_founder_that_lists_only_itself_begins_anew_without_its_disk_and_ends_when_it_is_called() {
-    let (folder, [founder, other, former]) = (Folder::new(), members());
+async fn a_founder_that_lists_only_itself_begins_anew_without_its_disk_and_ends_when_a_leader_knows_it() {
+    let (folder, [founder, other, third, former]) = (Folder::new(), members());
     // It has begun elsewhere, so its id is not that of its address.
     let begun = Member { peer: former.peer, ..founder.clone() };
     let first = begun.serve(&folder, "").await;
@@ -171,19 +213,24 @@ async fn a_founder_that_lists_only_itself_begins_anew_without_its_disk_and_ends_
     drop(first);
     let first = founder.serve(&folder, "").await;
     let second = founder.admit(&folder, &other).await;
+    let last = founder.admit(&folder, &third).await;
     other.put("a").await;
     let header = async || founder.api().ready().await.range(one("a")).await.unwrap().header.unwrap();
     let before = header().await;
-    drop((first, second));
+    drop((first, second, last));
 
     fs::rename(founder.dir(&folder), folder.path("disk")).unwrap();
     let mut anew = founder.serve(&folder, "").await;
     let after = header().await;
     assert!(after.cluster_id != before.cluster_id && after.revision == 1);
     let _second = other.start(&folder, "");
+    // A member without a leader may have missed the founder's removal.
+    let calls = async || founder.metric("raft_network_rejected_connections_total").await.unwrap();
+    eventually("it has called again and again", async || (calls().await > 2).then_some(())).await;
+    assert!(anew.process.try_wait().unwrap().is_none());
+    let _third = third.start(&folder, "");
     assert_eq!(anew.exit_code().await, Some(1));
     assert!(anew.output().contains("was its disk lost?"));
-    assert_eq!(other.metric("etcd_server_has_leader").await, Some(0));
     let again = founder.refuses(&folder, "", "was its disk lost?").await;
     assert!(!again.contains("API is served"));
 

@@ -29,7 +29,7 @@ fn of_who_joined_the_log_says_which_one_is_meant() {
     assert!(doorkeeper.follow(G[1], (LogIndex(1), &membership)).is_empty());
     assert_eq!((check.0)(NodeId(2), &own(1 << 70 | 6)), Ok(()));
     let Err(Unwelcome::Another(why)) = (check.0)(NodeId(2), &own(8)) else { panic!("it is another") };
-    assert!(why.contains("raft-node member remove 2"), "it says what to do: {why}");
+    assert!(why.contains("move its data directory aside"), "it says what to do: {why}");
     assert_eq!((check.0)(NodeId(1), &own(8)), Ok(()));
 }
 

@@ -1,0 +1,103 @@
+//! The commands that messages advise. They depend on the way in which the node was started.
+
+use raft_core::NodeId;
+
+/// How a node was started, and so how its cluster is managed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum StartedAs {
+    /// By a builder of this crate.
+    #[default]
+    Library,
+    /// As a `Replica`.
+    Replica,
+    /// By `raft-node serve`.
+    Program,
+    /// In place of etcd.
+    Etcd,
+}
+
+impl StartedAs {
+    /// How to add a node that runs. `id` is its id, or a placeholder.
+    pub fn add(self, id: impl std::fmt::Display) -> String {
+        match self {
+            StartedAs::Library => "`Raft::change_membership`".to_owned(),
+            StartedAs::Replica => "`Replica::add_voter`".to_owned(),
+            StartedAs::Program => format!("`raft-node member add {id} ADDRESS`"),
+            StartedAs::Etcd => "`etcdctl member add`".to_owned(),
+        }
+    }
+
+    /// How a node that is no member becomes one, without what it has on its disk.
+    ///
+    /// The directory is never to be emptied: it may hold the last copy of some writes.
+    pub fn join(self, id: NodeId) -> String {
+        let start = match self {
+            StartedAs::Library | StartedAs::Replica => "`join(true)`",
+            StartedAs::Program => "--join",
+            StartedAs::Etcd => {
+                return "move its data directory aside, run `etcdctl member add`, and start it with the flags that \
+                        this prints"
+                    .to_owned();
+            }
+        };
+        format!("move its data directory aside, start it with {start}, then {}", self.add(id))
+    }
+
+    /// How to remove a member.
+    pub fn remove(self, id: NodeId) -> String {
+        match self {
+            StartedAs::Library => "remove it with `Raft::change_membership`".to_owned(),
+            StartedAs::Replica => "`Replica::remove_member`".to_owned(),
+            StartedAs::Program => format!("`raft-node member remove {id}`"),
+            StartedAs::Etcd => format!("`etcdctl member remove {:x}`", id.0),
+        }
+    }
+
+    /// How a member gets another data directory.
+    pub fn replace(self, id: NodeId) -> String {
+        format!("{}, {}", self.remove(id), self.join(id))
+    }
+
+    /// How one node goes on without the others.
+    pub fn recover(self) -> &'static str {
+        match self {
+            StartedAs::Library => "`Builder::survivor`",
+            StartedAs::Replica => "`ReplicaBuilder::survivor`",
+            StartedAs::Program => "`raft-node recover`",
+            StartedAs::Etcd => "`--force-new-cluster`",
+        }
+    }
+
+    /// How the members' data are compared.
+    pub fn verify(self) -> &'static str {
+        match self {
+            StartedAs::Library => "`Raft::checks`",
+            StartedAs::Replica => "`Replica::verify`",
+            StartedAs::Program => "`raft-node verify`",
+            StartedAs::Etcd => "`etcdctl endpoint hashkv --cluster`",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_names_only_the_commands_of_its_own_way_and_never_an_emptied_directory() {
+        let ways = [
+            (StartedAs::Library, "Raft::"),
+            (StartedAs::Replica, "Replica::"),
+            (StartedAs::Program, "raft-node "),
+            (StartedAs::Etcd, "etcdctl "),
+        ];
+        for (way, _) in ways {
+            let all = [way.replace(NodeId(26)), way.add(26), way.recover().into(), way.verify().into()].join(" ");
+            for (other, word) in ways {
+                assert_eq!(all.contains(word), other == way, "{all}");
+            }
+            assert!(all.contains("move its data directory aside") && !all.contains("empty"), "{all}");
+        }
+        assert_eq!(StartedAs::Etcd.remove(NodeId(26)), "`etcdctl member remove 1a`");
+    }
+}

@@ -1,0 +1,36 @@
+//! Small files in a data directory that are replaced as a whole.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Replaces the file `name` in `dir`, atomically and durably. It is written as `name.tmp` first.
+///
+/// # Errors
+/// Those of the disk. The file then has its former or its new content.
+pub fn replace(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let unfinished = dir.join(format!("{name}.tmp"));
+    let mut file = File::create(&unfinished)?;
+    file.write_all(content)?;
+    file.sync_all()?;
+    fs::rename(unfinished, dir.join(name))?;
+    File::open(dir)?.sync_all()
+}
+
+/// The number of the `format` in one byte, the `value` in postcard, and the CRC-32C of both, little-endian.
+pub fn encode(format: u8, value: &impl Serialize) -> Vec<u8> {
+    // Writing to memory does not fail.
+    let mut bytes = postcard::to_extend(value, vec![format]).unwrap_or_default();
+    bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+    bytes
+}
+
+/// Reads what [`encode`] has written. `None` if the bytes are damaged, or of another format.
+pub fn decode<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
+    let (body, sum) = bytes.split_last_chunk()?;
+    let fields = body.strip_prefix(&[format]).filter(|_| crc32c::crc32c(body) == u32::from_le_bytes(*sum))?;
+    postcard::from_bytes(fields).ok()
+}

@@ -1,0 +1,76 @@
+//! The file in which a node keeps its founding id. It lies beside the log, so that it outlasts a repair.
+
+use std::path::Path;
+use std::{fs, io};
+
+use raft_net::founding::{FoundingId, Stated};
+use serde::{Deserialize, Serialize};
+
+use crate::base::layout::FOUNDING;
+use crate::base::small_file;
+
+const FORMAT: u8 = 1;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Record {
+    /// The random number of the log beside which the record was written.
+    pub(crate) data_dir: u128,
+    pub(crate) id: Option<FoundingId>,
+    /// The id that a recovery is about to write into the log. It replaces `id` once it is there.
+    pub(crate) next: Option<FoundingId>,
+    /// The foundings from which this very node was recovered, the oldest first.
+    pub(crate) recovered_from: Vec<FoundingId>,
+}
+
+impl Record {
+    /// An empty record if the file is missing or damaged. The node then finds its id in its log again.
+    pub(crate) fn read(dir: &Path) -> io::Result<Self> {
+        let bytes = match fs::read(dir.join(FOUNDING)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Record::default()),
+            bytes => bytes?,
+        };
+        Ok(small_file::decode(FORMAT, &bytes).unwrap_or_else(|| {
+            tracing::warn!(dir = %dir.display(), "the file `{FOUNDING}` is damaged; the node takes its id from its log");
+            Record::default()
+        }))
+    }
+
+    pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
+        small_file::replace(dir, FOUNDING, &small_file::encode(FORMAT, self))
+    }
+}
+
+/// What the node with this data directory states to other nodes while its log is not open.
+///
+/// # Errors
+/// The file cannot be read.
+pub fn stored(dir: &Path) -> io::Result<Stated> {
+    Ok(Record::read(dir)?.id.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU64;
+
+    use super::*;
+
+    #[test]
+    fn the_file_has_a_fixed_format_and_a_damaged_one_gives_no_id() {
+        let dir = tempfile::tempdir().unwrap();
+        let id = |number| FoundingId(NonZeroU64::new(number).unwrap());
+        let record = Record { data_dir: 9, id: Some(id(7)), next: None, recovered_from: vec![id(5)] };
+        record.write(dir.path()).unwrap();
+        let path = dir.path().join(FOUNDING);
+        let bytes = fs::read(&path).unwrap();
+        assert_eq!(bytes[..bytes.len() - 4], [1, 9, 1, 7, 0, 1, 5]);
+        assert_eq!(Record::read(dir.path()).unwrap(), record);
+        for at in 0..bytes.len() {
+            let mut flipped = bytes.clone();
+            flipped[at] ^= 2;
+            for damaged in [&flipped[..], &bytes[..at]] {
+                fs::write(&path, damaged).unwrap();
+                assert_eq!(stored(dir.path()).unwrap(), Stated::Nothing);
+            }
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! A table of cases for each rule.
+
+use std::num::NonZeroU64;
+
+use raft_core::{Config, Instant, LogId, Membership, Raft as Core, Recovered, Term};
+
+use super::*;
+use crate::peers::status::Refusal;
+
+const A: FoundingId = FoundingId(NonZeroU64::MIN);
+const B: FoundingId = FoundingId(NonZeroU64::MAX);
+const OWN: NodeId = NodeId(3);
+
+#[test]
+fn a_start_keeps_the_binding_and_finishes_a_recovery() {
+    let bound = Record { data_dir: 1, id: Some(A), ..Record::default() };
+    let recovering = Record { next: Some(B), ..bound.clone() };
+    let restoring = Record { id: None, ..recovering.clone() };
+    let founder = Log { data_dir: 1, is_founder: true, id: Some(A) };
+    let emptied = Log { data_dir: 2, id: None, ..founder };
+    let recovered = Log { id: Some(B), ..founder };
+    for (case, stored, log, id, recovered_from) in [
+        ("a restart", &bound, founder, Some(A), &[][..]),
+        ("a repair", &bound, Log { is_founder: false, ..emptied }, Some(A), &[]),
+        ("a founder with a new log", &bound, emptied, None, &[]),
+        ("an id in the log is no binding yet", &Record::default(), founder, None, &[]),
+        ("a joiner has replayed another id", &bound, Log { is_founder: false, ..recovered }, Some(A), &[]),
+        ("a recovery that did not reach the log", &recovering, founder, Some(A), &[]),
+        ("a recovery that did", &recovering, recovered, Some(B), &[A]),
+        ("a restore", &restoring, recovered, Some(B), &[]),
+    ] {
+        let expected = Record { data_dir: log.data_dir, id, next: None, recovered_from: recovered_from.to_vec() };
+        assert_eq!(at_start(stored.clone(), log), expected, "{case}");
+    }
+    let often = at_start(Record { recovered_from: vec![B; MOST_RECOVERIES], ..recovering }, recovered).recovered_from;
+    assert_eq!((often.len(), often.last()), (MOST_RECOVERIES, Some(&A)));
+}
+
+#[test]
+fn a_node_binds_itself_only_to_the_present_committed_id() {
+    let replayed = Evidence { in_log: Some(A), is_committed: true, ..Evidence::default() };
+    let named = Evidence { names_this_node: true, ..replayed };
+    for (case, evidence, expected) in [
+        ("nothing is known", Evidence::default(), None),
+        ("its membership is committed", named, Some(A)),
+        ("the first leader may fail", Evidence { is_committed: false, has_caught_up: true, ..named }, None),
+        ("a replayed membership", replayed, None),
+        ("it has caught up", Evidence { has_caught_up: true, ..replayed }, Some(A)),
+        ("its leader knows better", Evidence { of_leader: Some(B), ..named }, Some(B)),
+    ] {
+        assert_eq!(binds_to(evidence), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_leader_draws_an_id_only_if_nobody_has_one() {
+    for (own, of_members, in_log, expected) in [
+        (Stated::Founder, None, None, None),
+        (Stated::Founder, None, Some(A), Some(A)),
+        (Stated::Nothing, Some(B), None, Some(B)),
+        (Stated::Founder, Some(B), Some(A), Some(B)),
+        (Stated::Bound(B), None, Some(A), Some(B)),
+    ] {
+        assert_eq!(id_to_log(own, of_members, in_log), expected, "{own:?}, {of_members:?}, {in_log:?}");
+    }
+}
+
+#[test]
+fn commands_wait_for_the_id_of_a_new_cluster() {
+    for (case, own, index, in_log, expected) in [
+        ("empty founders", Stated::Founder, 0, None, true),
+        ("founders with a snapshot", Stated::Founder, 1, None, true),
+        ("the id is not committed yet", Stated::Founder, 2, Some(A), true),
+        ("it is committed", Stated::Bound(A), 2, Some(A), false),
+        ("a cluster from an earlier version", Stated::Founder, 2, None, false),
+    ] {
+        assert_eq!(holds_commands(own, LogIndex(index), in_log), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_bound_node_refuses_a_founder_that_is_no_member() {
+    let bound = Stated::Bound(A);
+    for (case, own, peer, is_member, expected) in [
+        ("a removed founder", bound, Stated::Founder, false, true),
+        ("a late founder", bound, Stated::Founder, true, false),
+        ("a member that this node has not heard of", bound, bound, false, false),
+        ("an earlier version, or a joiner", bound, Stated::Nothing, false, false),
+        ("a joiner is called by a new cluster", Stated::Nothing, Stated::Founder, false, false),
+    ] {
+        assert_eq!(refuses_peer(own, peer, is_member), expected, "{case}");
+    }
+}
+
+#[test]
+fn only_a_node_that_was_recovered_from_the_askers_id_says_so() {
+    let bound = Record { id: Some(B), ..Record::default() };
+    let recovered = Record { recovered_from: vec![A], ..bound.clone() };
+    for (case, record, has_committed, founding, expected) in [
+        ("an empty founder", &Record::default(), false, Some(A), [false, false]),
+        ("a cluster without an id", &Record::default(), true, None, [true, false]),
+        ("a restarted member", &bound, false, None, [true, false]),
+        ("a restored node", &bound, true, Some(A), [true, false]),
+        ("a recovered node", &recovered, true, Some(A), [true, true]),
+        ("its own member asks", &recovered, true, Some(B), [true, false]),
+        ("it has lost its log since", &recovered, false, Some(A), [true, false]),
+    ] {
+        let answer = answer(record, has_committed, false, Question { data_dir: 1, founding });
+        assert_eq!([answer.has_committed, answer.was_recovered], expected, "{case}");
+    }
+}
+
+#[test]
+fn an_empty_founder_is_kept_out_by_a_cluster_that_has_committed_and_does_not_admit_it() {
+    for (case, has_committed, admits, is_admitted, expected) in [
+        ("an older cluster", true, false, false, Some(NodeId(2))),
+        ("a founder with a mistyped token", false, false, false, None),
+        ("it is late", true, true, false, None),
+        ("it is late, and a founder's machine has another use now", true, false, true, None),
+    ] {
+        let answers =
+            [(NodeId(1), Answer::default()), (NodeId(2), Answer { has_committed, admits, was_recovered: false })];
+        assert_eq!(kept_out_by(&answers.into(), is_admitted), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_member_stops_only_for_a_recovered_node_at_a_committed_address() {
+    let recovered = Answer { has_committed: true, admits: false, was_recovered: true };
+    let led = Place { is_committed: true, has_caught_up: Some(true), since_start: Duration::ZERO };
+    let late = Place { since_start: LEADER_HEARD_WITHIN, ..led };
+    for (case, answer, place, expected) in [
+        ("the former majority", recovered, led, true),
+        ("a restored node", Answer { was_recovered: false, ..recovered }, led, false),
+        ("a copy elsewhere", recovered, Place { is_committed: false, ..led }, false),
+        ("it may have missed a move", recovered, Place { has_caught_up: Some(false), ..late }, false),
+        ("it has just started", recovered, Place { has_caught_up: None, ..led }, false),
+        ("it has no leader", recovered, Place { has_caught_up: None, ..late }, true),
+    ] {
+        assert_eq!(stops_for_recovery(answer, place), expected, "{case}");
+    }
+}
+
+/// A node in term 2 whose committed membership has these voters, each at the address `host-ID`.
+fn other(node: u64, leader: Option<u64>, voters: &[u64]) -> NodeStatus {
+    let member = |id| Member { role: "voter".into(), address: format!("host-{id}"), name: "n".into(), identity: 0 };
+    NodeStatus {
+        node: NodeId(node),
+        role: if leader == Some(node) { "leader" } else { "follower" }.into(),
+        leader: leader.map(NodeId),
+        members: voters.iter().map(|id| (NodeId(*id), member(id))).collect(),
+        term: 2,
+        last_index: 5,
+        commit_index: 5,
+        membership_index: 5,
+        ..NodeStatus::default()
+    }
+}
+
+/// The status of [`OWN`], one of three voters, whose log ends with this term and index.
+fn own(term: u64, index: u64) -> Status {
+    let recovered = Recovered::fresh(Membership::of_voters([1, 2, 3].map(NodeId)));
+    let status = Core::new(Config::new(OWN, 0), recovered, Instant(0)).unwrap().status();
+    Status { last_log: LogId::new(Term(term), LogIndex(index)), ..status }
+}
+
+#[test]
+fn a_node_is_recovered_only_if_the_others_have_no_leader_and_can_elect_none() {
+    let all = [1, 2, 3];
+    let emptied = |node| NodeStatus { last_index: 0, ..other(node, None, &all) };
+    for (case, others, expected) in [
+        ("nobody answers", vec![], Recovery::Allowed),
+        ("a minority", vec![other(1, None, &all)], Recovery::Allowed),
+        ("a minority that this node has led", vec![other(1, Some(3), &all)], Recovery::Allowed),
+        ("emptied nodes", vec![emptied(1), emptied(2)], Recovery::Allowed),
+        ("a majority", vec![other(1, Some(3), &all), other(2, None, &all)], Recovery::Undecided),
+        ("a follower of a new member", vec![other(1, Some(4), &[1, 4, 5])], Recovery::Undecided),
+        ("a leader", vec![other(1, None, &all), other(2, Some(2), &all)], Recovery::Refused(NodeId(2))),
+    ] {
+        assert_eq!(recovery(OWN, &others), expected, "{case}");
+    }
+}
+
+#[test]
+fn only_a_recent_leader_tells_a_member_of_its_removal() {
+    let (leader, bound) = (other(1, Some(1), &[1, 2]), Stated::Bound(A));
+    for (case, own, stated, other, expected) in [
+        ("it was removed", own(1, 4), bound, leader.clone(), true),
+        ("before it had an id", own(1, 4), Stated::Founder, leader.clone(), true),
+        ("it is a member", own(1, 4), bound, other(1, Some(1), &[1, 3]), false),
+        ("a follower", own(1, 4), bound, other(2, Some(1), &[1, 2]), false),
+        ("a deposed leader", own(3, 4), bound, leader.clone(), false),
+        ("it is not committed", own(1, 4), bound, NodeStatus { commit_index: 4, ..leader.clone() }, false),
+        ("a restored founder", own(1, 1), Stated::Founder, leader.clone(), false),
+    ] {
+        assert_eq!(is_removed(&own, stated, &[other]), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_node_with_data_is_shut_out_only_by_too_many_for_a_majority() {
+    let by = |peers: &[u64], code| {
+        let refusal = Refusal { code, reason: String::new() };
+        let refusals: BTreeMap<_, _> = peers.iter().map(|id| (NodeId(*id), refusal.clone())).collect();
+        let barred = (code == CloseCode::WrongIncarnation).then_some((NodeId(1), refusal));
+        Standing { refusals, barred, ..Standing::default() }
+    };
+    for (case, own, standing, expected) in [
+        ("it is empty", own(0, 0), by(&[1], CloseCode::WrongIncarnation), true),
+        ("one of three", own(1, 4), by(&[1], CloseCode::WrongIncarnation), false),
+        ("two of three", own(1, 4), by(&[1, 2], CloseCode::WrongIncarnation), true),
+        ("a second cluster", own(1, 4), by(&[1, 2], CloseCode::WrongCluster), false),
+    ] {
+        assert_eq!(is_shut_out(&own, &standing), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_lone_founder_stops_only_for_a_leader_that_has_seen_a_member_at_its_address() {
+    let leader = other(1, Some(1), &[1, 2, 3]);
+    let mut unstarted = leader.clone();
+    unstarted.members.values_mut().for_each(|member| member.name.clear());
+    for (case, older, expected) in [
+        ("its disk was lost", leader.clone(), true),
+        ("a member that may have missed the removal", other(2, None, &[1, 2, 3]), false),
+        ("it was removed", other(1, Some(1), &[1, 2]), false),
+        ("its address was added by mistake", unstarted, false),
+    ] {
+        assert_eq!(stops_lone_founder(&older, |address| address == "host-3"), expected, "{case}");
+    }
+}

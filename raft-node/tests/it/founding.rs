@@ -1,0 +1,298 @@
+//! Clusters that have the same name and certificates stay apart, whatever is emptied, restored or recovered.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_net::founding::Stated;
+use raft_node::{App, Fatal, NodeId, Replica, ReplicaBuilder, SnapshotPolicy, StartError};
+use serde::{Deserialize, Serialize};
+
+use super::groups::sleep::eventually;
+use super::replica::Site;
+
+const ALL: &[u64] = &[1, 2, 3];
+
+#[derive(Default, Serialize, Deserialize)]
+struct Notes(Vec<String>);
+
+impl App for Notes {
+    type Command = String;
+    type Reply = ();
+
+    fn apply(&mut self, note: String) {
+        self.0.push(note);
+    }
+}
+
+type Node = Replica<Notes>;
+
+/// A node that takes founders which do not answer within a second to be down, and keeps little of its log.
+fn builder(site: &Site, id: u64, voters: &[u64]) -> ReplicaBuilder<Notes> {
+    let second = Duration::from_secs(1);
+    let limits = raft_net::Limits {
+        handshake_timeout: 2 * second,
+        idle_timeout: 2 * second,
+        dial_backoff_max: second / 2,
+        ..raft_net::Limits::default()
+    };
+    let policy = SnapshotPolicy { keep_entries: 0, ..SnapshotPolicy::default() };
+    site.builder(Notes::default(), id, voters).net_limits(limits).snapshot_policy(policy)
+}
+
+async fn start(site: &Site, id: u64, voters: &[u64]) -> Node {
+    builder(site, id, voters).start().await.unwrap()
+}
+
+fn dir(site: &Site, id: u64) -> PathBuf {
+    site.dir.path().join(id.to_string())
+}
+
+fn wipe(site: &Site, ids: &[u64]) {
+    ids.iter().for_each(|id| fs::remove_dir_all(dir(site, *id)).unwrap());
+}
+
+async fn stop(nodes: impl IntoIterator<Item = Node>) {
+    for node in nodes {
+        node.shutdown().await.unwrap();
+    }
+}
+
+fn founding(node: &Node) -> Stated {
+    *node.raft().foundings().own().borrow()
+}
+
+async fn notes(node: &Node) -> Vec<String> {
+    node.read(|notes| notes.0.clone()).await.unwrap()
+}
+
+/// Three founders that all have the note `old`.
+async fn found(site: &Site) -> [Node; 3] {
+    let nodes = [start(site, 1, ALL).await, start(site, 2, ALL).await, start(site, 3, ALL).await];
+    nodes[0].submit("old".into()).await.unwrap();
+    for node in &nodes {
+        assert_eq!(notes(node).await, ["old"]);
+    }
+    nodes
+}
+
+/// Waits until `node` has refused `other` for its founding.
+async fn has_refused(node: &Node, other: u64) {
+    eventually("it is refused", async || node.raft().foundings().refused().remove(&NodeId(other))).await;
+}
+
+async fn assert_stops_for_recovery(node: &Node) {
+    let ended = tokio::time::timeout(Duration::from_mins(1), node.stopped()).await.expect("it stops");
+    assert!(matches!(ended.as_ref().map_err(|fatal| &**fatal), Err(Fatal::RecoveredElsewhere { .. })), "{ended:?}");
+}
+
+/// Checks that a node is still running after the time in which it would have stopped for a recovered one.
+async fn assert_goes_on(node: &Node) {
+    let ended = tokio::time::timeout(Duration::from_secs(3), node.stopped()).await;
+    assert!(ended.is_err(), "{ended:?}");
+    node.submit("later".into()).await.unwrap();
+}
+
+#[tokio::test]
+async fn each_directory_with_a_command_has_the_id_and_each_founding_has_another() {
+    let site = Site::new(3);
+    let mut ids = Vec::new();
+    for _ in 0..2 {
+        let nodes = found(&site).await;
+        let id = founding(&nodes[0]);
+        assert!(id.id().is_some() && !ids.contains(&id), "{id:?}");
+        assert_eq!(
+            ALL.iter().map(|id| raft_node_runtime::founding::stored(&dir(&site, *id)).unwrap()).collect::<Vec<_>>(),
+            [id; 3]
+        );
+        stop(nodes).await;
+        let alone = start(&site, 3, ALL).await;
+        assert_eq!(founding(&alone), id, "it needs no leader to know that");
+        stop([alone]).await;
+        ids.push(id);
+        // The file with the id is left behind.
+        for id in ALL {
+            fs::remove_dir_all(dir(&site, *id).join("log")).unwrap();
+            fs::remove_file(dir(&site, *id).join("log.mark")).unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_leader_that_appends_nothing_at_its_election_lets_no_command_wait() {
+    let site = Site::new(1);
+    let node = builder(&site, 1, &[1]).tune(|config| config.no_op_on_election = false).start().await.unwrap();
+    node.submit("first".into()).await.unwrap();
+    eventually("it is bound", async || founding(&node).id()).await;
+    stop([node]).await;
+}
+
+#[tokio::test]
+async fn a_node_whose_file_is_damaged_finds_its_id_again() {
+    let site = Site::new(1);
+    let node = start(&site, 1, &[1]).await;
+    node.submit("old".into()).await.unwrap();
+    let id = founding(&node);
+    stop([node]).await;
+    fs::write(dir(&site, 1).join("founding"), "rubbish").unwrap();
+    let node = start(&site, 1, &[1]).await;
+    node.submit("new".into()).await.unwrap();
+    assert_eq!(raft_node_runtime::founding::stored(&dir(&site, 1)).unwrap(), id);
+    stop([node]).await;
+}
+
+/// The leader of the second cluster is a node that the last copy has never met, and has only a snapshot to offer.
+#[tokio::test]
+async fn a_second_cluster_does_not_overwrite_the_last_copy() {
+    let site = Site::new(4);
+    stop(found(&site).await).await;
+    wipe(&site, &[1, 2]);
+    let (one, two, four) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await, start(&site, 4, &[]).await);
+    one.add_voter(NodeId(4), site.address(4)).await.unwrap();
+    for _ in 0..20 {
+        one.submit("new".into()).await.unwrap();
+    }
+    four.raft().snapshot().await.unwrap();
+    eventually("node 4 leads", async || {
+        let transfer = async |node: &Node| node.raft().transfer_leadership(Some(NodeId(4))).await;
+        let _ = (transfer(&one).await, transfer(&two).await);
+        (*four.raft().leader().borrow() == Some(NodeId(4))).then_some(())
+    })
+    .await;
+
+    let last = start(&site, 3, ALL).await;
+    has_refused(&last, 4).await;
+    assert!(
+        last.raft().not_ready().await.unwrap().is_some() && !last.raft().addresses().borrow().contains_key(&NodeId(4))
+    );
+    stop([last]).await;
+    builder(&site, 3, ALL).survivor().unwrap().recover().unwrap();
+    let last = start(&site, 3, ALL).await;
+    assert_eq!(notes(&last).await, ["old"]);
+    assert_goes_on(&four).await;
+    stop([one, two, four, last]).await;
+}
+
+#[tokio::test]
+async fn removed_founders_begin_no_cluster_beside_the_one_that_has_removed_them() {
+    let site = Site::new(3);
+    let [one, two, three] = found(&site).await;
+    for id in [1, 2] {
+        three.remove_member(NodeId(id)).await.unwrap();
+    }
+    stop([one, two]).await;
+    wipe(&site, &[1, 2]);
+    let emptied = [start(&site, 1, ALL).await, start(&site, 2, ALL).await];
+    for node in &emptied {
+        eventually("it is kept out", async || node.raft().standing().borrow().kept_out_by).await;
+        assert!(node.raft().not_ready().await.unwrap().unwrap().contains("`Replica::add_voter`"));
+    }
+    // Longer than they wait for a founder that is down.
+    assert_goes_on(&three).await;
+    for node in &emptied {
+        assert_eq!(node.raft().status().await.unwrap().last_log.index.0, 0);
+    }
+
+    // The operator means it.
+    stop([three]).await;
+    wipe(&site, &[3]);
+    let three = start(&site, 3, ALL).await;
+    emptied[0].submit("new".into()).await.unwrap();
+    assert_eq!(notes(&three).await, ["new"]);
+    stop(emptied.into_iter().chain([three])).await;
+}
+
+#[tokio::test]
+async fn empty_founders_begin_no_cluster_beside_one_with_other_ids() {
+    let site = Site::new(7);
+    let address = site.address(3);
+    let other = builder(&site, 7, &[7]).listen(address.parse().unwrap()).peers([(NodeId(7), address)]);
+    let other = other.start().await.unwrap();
+    other.submit("old".into()).await.unwrap();
+    let founder = start(&site, 1, ALL).await;
+    assert_eq!(eventually("it is kept out", async || founder.raft().standing().borrow().kept_out_by).await, NodeId(3));
+    stop([founder, other]).await;
+}
+
+#[tokio::test]
+async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
+    let site = Site::new(3);
+    let [one, two, three] = found(&site).await;
+    let before = founding(&three);
+    stop([three]).await;
+    one.submit("acknowledged".into()).await.unwrap();
+    builder(&site, 3, ALL).survivor().unwrap().recover().unwrap();
+    let three = start(&site, 3, ALL).await;
+    assert_ne!(founding(&three), before);
+    assert_stops_for_recovery(&one).await;
+    assert_stops_for_recovery(&two).await;
+    assert_eq!(notes(&three).await, ["old"]);
+    assert!(matches!(builder(&site, 1, ALL).start().await, Err(StartError::Diverged(_))));
+
+    // A node that joins replays the former id, and does not take it.
+    wipe(&site, &[2]);
+    let two = start(&site, 2, &[]).await;
+    three.add_voter(NodeId(2), site.address(2)).await.unwrap();
+    assert_eq!(founding(&two), founding(&three));
+    stop([two, three]).await;
+
+    fs::remove_file(dir(&site, 1).join("DIVERGED")).unwrap();
+    builder(&site, 1, ALL).survivor().unwrap().recover().unwrap();
+    let one = start(&site, 1, ALL).await;
+    assert_eq!(notes(&one).await, ["old", "acknowledged"]);
+    stop([one]).await;
+}
+
+fn copy(from: &Path, to: &Path) {
+    assert!(std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+#[tokio::test]
+async fn a_copy_at_another_address_and_a_restored_node_stop_nobody() {
+    let site = Site::new(4);
+    let [one, two, three] = found(&site).await;
+    let backup = site.dir.path().join("backup");
+    three.back_up(&backup).await.unwrap();
+    stop([three, two]).await;
+    copy(&dir(&site, 3), &dir(&site, 4));
+    let elsewhere = || builder(&site, 3, ALL).data_dir(dir(&site, 4)).listen(site.address(4).parse().unwrap());
+    elsewhere().survivor().unwrap().recover().unwrap();
+    let copy = elsewhere().start().await.unwrap();
+    // Its settings lead node 2 to the copy, but its log does not.
+    let two = builder(&site, 2, ALL).peers([(NodeId(3), site.address(4))]).start().await.unwrap();
+    has_refused(&copy, 2).await;
+    assert_goes_on(&two).await;
+
+    // The file with the former id is left behind.
+    let kept = fs::read(dir(&site, 3).join("founding")).unwrap();
+    wipe(&site, &[3]);
+    fs::create_dir(dir(&site, 3)).and_then(|()| fs::write(dir(&site, 3).join("founding"), kept)).unwrap();
+    builder(&site, 3, ALL).restore(&backup).unwrap();
+    let restored = start(&site, 3, ALL).await;
+    has_refused(&restored, 1).await;
+    assert_goes_on(&one).await;
+    assert_eq!(notes(&restored).await, ["old"]);
+    stop([one, two, copy, restored]).await;
+}
+
+/// The second cluster has a founder with the damaged node's id, and would remove that on its word.
+#[tokio::test]
+async fn a_damaged_node_is_not_rebuilt_from_a_second_cluster() {
+    let site = Site::new(3);
+    let start = async |id| Replica::start_with_repair(|| builder(&site, id, ALL)).await;
+    let nodes = [start(1).await.unwrap(), start(2).await.unwrap(), start(3).await.unwrap()];
+    nodes[0].submit("old".into()).await.unwrap();
+    assert_eq!(notes(&nodes[2]).await, ["old"]);
+    stop(nodes.into_iter().rev()).await;
+    wipe(&site, &[1, 2]);
+    let (one, two) = (start(1).await.unwrap(), start(2).await.unwrap());
+    one.submit("new".into()).await.unwrap();
+    raft_node::Damage::record(&dir(&site, 3), "a block is wrong");
+    tokio::select! {
+        repaired = start(3) => panic!("the repair has ended: {:?}", repaired.map(drop)),
+        () = has_refused(&one, 3) => {}
+    }
+    assert!(!dir(&site, 3).join("set-aside-1").exists());
+    assert_eq!(one.raft().status().await.unwrap().membership.voters().len(), 3);
+    stop([one, two]).await;
+}
