@@ -1,27 +1,20 @@
 //! The folder `member` in a data directory of etcd. Nothing here changes it.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
-use std::io::BufReader;
+use std::io::{BufReader, ErrorKind};
 use std::path::Path;
-
-use serde::Deserialize;
 
 use super::bolt::Reader;
 use super::database::Database;
 use super::error::{Error, damaged};
+use super::members::Members;
 use super::schema::{CONSISTENT_INDEX, MEMBERS, META};
+use super::snap;
 use super::wal::Summary;
 
 /// Its name. A node has a file of that name, and so etcd does not start in a node's directory.
 pub const FOLDER: &str = "member";
-
-#[derive(Deserialize)]
-struct Member {
-    id: u64,
-    #[serde(rename = "peerURLs")]
-    peer_urls: Vec<String>,
-}
 
 /// The folder of an etcd that has stopped with all its writes in its database.
 pub struct Directory {
@@ -58,9 +51,16 @@ impl Directory {
         if applied > log.last_index {
             return Err(damaged(format!("its database has entry {applied}, but its log ends with {}", log.last_index)));
         }
-        let mut urls = first_urls(&mut file)?;
+        // The database has applied every change of the members that the log has, so all of them are committed.
+        let mut urls = members(&folder.join("snap"), &log, &ids_in_bucket(&mut file)?)?.into_first_urls();
         let (own_url, other_urls) = (urls.remove(&metadata.member), urls.into_values().collect());
         Ok(Directory { file, lock, cluster_id: metadata.cluster, own_url, other_urls, is_fresh: log.term <= 1 })
+    }
+
+    /// Whether this member is the only one. A directory that lists nobody belongs to a member that was added to a
+    /// cluster, and has not heard from it yet.
+    pub fn is_alone(&self) -> bool {
+        self.own_url.is_some() && self.other_urls.is_empty()
     }
 
     /// Reads the whole database. The file that is returned holds the lock.
@@ -69,7 +69,7 @@ impl Directory {
     }
 }
 
-/// Reads the last two files. The last may have just been begun.
+/// Reads all files of the log, as etcd does at its start.
 fn read_log(folder: &Path) -> Result<Summary, Error> {
     let mut summary = Summary::default();
     if !folder.try_exists()? {
@@ -78,7 +78,7 @@ fn read_log(folder: &Path) -> Result<Summary, Error> {
     let mut paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, Error>>()?;
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
     paths.sort();
-    for path in &paths[paths.len().saturating_sub(2)..] {
+    for path in &paths {
         summary.read(BufReader::with_capacity(256 << 10, File::open(path)?))?;
     }
     Ok(summary)
@@ -95,14 +95,44 @@ fn consistent_index(file: &mut Reader<File>) -> Result<u64, Error> {
     Ok(index)
 }
 
-/// By the ids of the members.
-fn first_urls(file: &mut Reader<File>) -> Result<BTreeMap<u64, String>, Error> {
-    let mut urls = BTreeMap::new();
-    file.walk(MEMBERS, |_, value| {
-        let member = serde_json::from_slice::<Member>(&value).ok();
-        let first = member.and_then(|member| Some((member.id, member.peer_urls.into_iter().next()?)));
-        urls.extend([first.ok_or_else(|| damaged("a member is malformed"))?]);
+/// The members as etcd finds them: those of the newest snapshot in `folder`, with the changes in the log after it.
+///
+/// The database lists members too, but cannot be trusted: `etcdctl snapshot restore` of etcd 3.4 leaves the members of
+/// the former cluster there, and they stay for good.
+fn members(folder: &Path, log: &Summary, in_bucket: &BTreeSet<u64>) -> Result<Members, Error> {
+    let (index, mut members) = newest_snapshot(folder, log)?;
+    if index < log.complete_after {
+        let first = log.complete_after;
+        return Err(Error::UnknownMembers(format!("neither its log nor a file snap/*.snap has entry {first}")));
+    }
+    log.changes_after(index).try_for_each(|change| members.apply(change, in_bucket))?;
+    Ok(members)
+}
+
+/// The last index and the members of the newest snapshot that has both a record in the log and a file. Without such a
+/// snapshot, the log is replayed from its beginning.
+fn newest_snapshot(folder: &Path, log: &Summary) -> Result<(u64, Members), Error> {
+    for &position in log.snapshots.iter().rev() {
+        let name = position.file_name();
+        let members = match fs::read(folder.join(&name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            bytes => snap::members(bytes?.into(), position),
+        };
+        let members = members.map_err(|flaw| Error::UnknownMembers(format!("the file snap/{name} {flaw}")))?;
+        return Ok((position.index, members));
+    }
+    Ok((0, Members::default()))
+}
+
+fn ids_in_bucket(file: &mut Reader<File>) -> Result<BTreeSet<u64>, Error> {
+    let mut ids = BTreeSet::new();
+    file.walk(MEMBERS, |key, _| {
+        let id = str::from_utf8(&key).ok().and_then(|id| u64::from_str_radix(id, 16).ok());
+        ids.insert(id.ok_or_else(|| damaged("the id of a member is malformed"))?);
         Ok(())
     })?;
-    Ok(urls)
+    Ok(ids)
 }
+
+#[cfg(test)]
+mod tests;

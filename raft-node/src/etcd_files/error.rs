@@ -28,6 +28,12 @@ pub enum Error {
          stop that with SIGTERM"
     )]
     Unfinished { log: u64, database: u64 },
+    /// The database may be sound, but the files that say who the members are cannot be used.
+    #[error(
+        "its members are not known, because {0}. If its database has the newest data of the cluster, make new data \
+         directories from the file member/snap/db with `etcdutl snapshot restore --skip-hash-check`"
+    )]
+    UnknownMembers(String),
 }
 
 impl From<io::Error> for Error {

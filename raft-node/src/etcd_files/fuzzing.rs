@@ -1,17 +1,22 @@
-//! The fuzz target for etcd's files.
+//! The fuzz targets for etcd's files.
 
+use std::collections::BTreeSet;
 use std::io::{self, Cursor};
+
+use bytes::Bytes;
+use prost::Message as _;
 
 use super::bolt::{Reader, seal};
 use super::database::Database;
+use super::members::{ConfChange, Members};
+use super::snap;
 use super::wal::Summary;
 use crate::kv::export::export;
 use crate::kv::foreign;
 
-/// Takes the bytes for a file of etcd's log, and for its database. Neither makes the reader panic, and a database that
+/// Takes the bytes for etcd's database. They do not make the reader panic, and a database that
 /// it accepts becomes a state that a store accepts, with as many keys. Returns whether it is accepted.
 pub fn etcd_files(data: &[u8]) -> bool {
-    let _ = Summary::default().read(data);
     let mut data = data.to_vec();
     // No fuzzer finds the checksums.
     let page_size = data.get(24..).and_then(<[u8]>::first_chunk).map_or(0, |size| u32::from_le_bytes(*size));
@@ -30,4 +35,21 @@ pub fn etcd_files(data: &[u8]) -> bool {
     let exported = export(&mut &state[..], count).expect("the state is whole");
     assert_eq!((found, exported.revision), (keys, revision));
     true
+}
+
+/// Takes the bytes for a file of etcd's log, for a file `*.snap`, for the snapshot in such a file without its checksum, and
+/// for a series of changes, each behind its length. None makes a reader panic, and each member has a peer URL, which
+/// `into_first_urls` would otherwise leave out. Returns whether there are members in the end.
+pub fn etcd_members(data: &[u8]) -> bool {
+    let (mut log, mut bytes) = (Summary::default(), Bytes::copy_from_slice(data));
+    let _ = log.read(data);
+    let _ = snap::members(bytes.clone(), snap::Position::default());
+    let mut members = snap::decode(bytes.clone()).map_or_else(|_| Members::default(), |(_, members)| members);
+    let series = std::iter::from_fn(|| ConfChange::decode_length_delimited(&mut bytes).ok());
+    for change in log.changes_after(0).cloned().chain(series) {
+        let _ = members.apply(&change, &BTreeSet::from([2]));
+    }
+    let count = members.present.len();
+    assert_eq!(members.into_first_urls().len(), count);
+    count > 0
 }

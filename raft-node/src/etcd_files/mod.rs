@@ -12,6 +12,10 @@ mod bolt;
 
 mod hash;
 
+mod members;
+
+mod snap;
+
 mod wal;
 
 mod schema;

@@ -1,20 +1,26 @@
-//! Reads a file of etcd's log, only to tell whose it is and how far it goes.
+//! Reads a file of etcd's log, only to tell whose it is, how far it goes, and how it changes the members.
 //!
 //! A record is its length in the low 56 bits of a little-endian u64, whose next 3 bits count the padding, and then a
 //! protobuf. Its CRC-32C covers the data of all records so far. Zeros fill the rest of the file.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, Read as _};
 
 use bytes::Bytes;
 use prost::Message;
 
 use super::error::{Error, damaged};
+use super::members::ConfChange;
+use super::snap::Position;
 
 /// The kinds of record.
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
 const CRC: i64 = 4;
 const SNAPSHOT: i64 = 5;
+/// The kinds of entry that etcd writes.
+const NORMAL: i32 = 0;
+const CONF_CHANGE: i32 = 1;
 /// Most bytes of a record.
 const MAX_RECORD: u64 = 64 << 20;
 
@@ -38,6 +44,8 @@ pub(super) struct Metadata {
 
 #[derive(Message)]
 struct Entry {
+    #[prost(int32, tag = "1")]
+    kind: i32,
     #[prost(uint64, tag = "2")]
     term: u64,
     #[prost(uint64, tag = "3")]
@@ -55,7 +63,7 @@ struct Snapshot {
 }
 
 /// What one file or more say.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Summary {
     pub(super) metadata: Option<Metadata>,
     /// The highest of any entry or snapshot.
@@ -63,6 +71,12 @@ pub(super) struct Summary {
     pub(super) last_index: u64,
     /// The same without the empty entries of new leaders.
     pub(super) last_write: u64,
+    /// The log has every entry after this index. Earlier ones were purged, or came as a snapshot from the leader.
+    pub(super) complete_after: u64,
+    /// The snapshots that the log has recorded. etcd ignores a file `*.snap` without such a record.
+    pub(super) snapshots: BTreeSet<Position>,
+    /// The changes of the members with their indexes, in order.
+    changes: Vec<(u64, ConfChange)>,
 }
 
 impl Summary {
@@ -76,15 +90,13 @@ impl Summary {
             }
             match record.kind {
                 METADATA => self.metadata = Some(decode(record.data)?),
-                ENTRY => {
-                    let Entry { term, index, data } = decode(record.data)?;
-                    // An entry replaces those from its index on.
-                    let earlier = self.last_write.min(index.saturating_sub(1));
-                    self.last_write = if data.is_empty() { earlier } else { index };
-                    (self.last_index, self.term) = (index, self.term.max(term));
-                }
+                ENTRY => self.add_entry(decode(record.data)?)?,
                 SNAPSHOT => {
                     let Snapshot { index, term } = decode(record.data)?;
+                    if index > self.last_index {
+                        self.complete_after = index;
+                    }
+                    self.snapshots.insert(Position { index, term });
                     self.last_write = self.last_write.max(index);
                     (self.last_index, self.term) = (self.last_index.max(index), self.term.max(term));
                 }
@@ -92,6 +104,28 @@ impl Summary {
             }
         }
         Ok(())
+    }
+
+    /// An entry replaces those from its index on.
+    fn add_entry(&mut self, Entry { kind, term, index, data }: Entry) -> Result<(), Error> {
+        let previous = index.saturating_sub(1);
+        if !(self.complete_after..=self.last_index).contains(&previous) {
+            self.complete_after = previous;
+        }
+        self.last_write = if data.is_empty() { self.last_write.min(previous) } else { index };
+        (self.last_index, self.term) = (index, self.term.max(term));
+        self.changes.truncate(self.changes.partition_point(|(changed_at, _)| *changed_at < index));
+        match kind {
+            NORMAL => {}
+            CONF_CHANGE => self.changes.push((index, decode(data)?)),
+            _ => return Err(damaged(format!("entry {index} of its log is of a kind that etcd does not write"))),
+        }
+        Ok(())
+    }
+
+    /// The changes of the members after the entry `index`, in order.
+    pub(super) fn changes_after(&self, index: u64) -> impl Iterator<Item = &ConfChange> {
+        self.changes.iter().filter(move |(changed_at, _)| *changed_at > index).map(|(_, change)| change)
     }
 }
 

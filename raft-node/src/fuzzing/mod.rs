@@ -12,7 +12,7 @@ mod states;
 #[cfg(feature = "etcd")]
 pub use crate::etcd::fuzzing::{authority, gateway, grpc};
 #[cfg(feature = "etcd")]
-pub use crate::etcd_files::fuzzing::etcd_files;
+pub use crate::etcd_files::fuzzing::{etcd_files, etcd_members};
 pub use crate::repair::fuzzing::member;
 pub use crate::replica::fuzzing::typed;
 pub use commands::commands;
@@ -32,6 +32,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "digest", run: digest },
     #[cfg(feature = "etcd")]
     Target { name: "etcd_files", run: etcd_files },
+    #[cfg(feature = "etcd")]
+    Target { name: "etcd_members", run: etcd_members },
     #[cfg(feature = "etcd")]
     Target { name: "gateway", run: gateway },
     #[cfg(feature = "etcd")]

@@ -15,7 +15,7 @@ fn every_target_holds_near_its_corpus() {
             // Their buffers have limits of their own, of a MiB or a few.
             "snapshots" | "states" | "history" | "etcd_files" => (target.run)(data),
             // So have those of gzip, of JSON's objects and of HTTP/2, and the lists of serde.
-            "grpc" | "gateway" | "authority" | "typed" => (target.run)(data),
+            "grpc" | "gateway" | "authority" | "typed" | "etcd_members" => (target.run)(data),
             _ => frugal(data, target.run),
         };
         let cases = match target.name {

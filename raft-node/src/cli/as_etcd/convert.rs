@@ -114,7 +114,7 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn) -> Result<()> {
 
 /// This node's address, and those of the other founders. As in etcd, the directory says who these are, and not the flags.
 fn founders(found: &Directory, drop_in: &DropIn) -> Result<(String, Vec<String>)> {
-    if found.other_urls.is_empty() || drop_in.forces_new_cluster {
+    if found.is_alone() || drop_in.forces_new_cluster {
         return Ok((drop_in.address.clone(), Vec::new()));
     }
     let Some(own) = found.own_url.as_ref().filter(|_| found.is_fresh) else {

@@ -266,6 +266,69 @@ async fn a_raised_revision_is_kept_and_data_that_etcd_calls_corrupt_are_refused(
     assert_eq!(member.api().put("b", "").await.unwrap(), 1003);
 }
 
+/// Makes a data directory as `etcdctl snapshot restore` of etcd 3.4 does: only the log and the file `*.snap` have the
+/// `founders`. The database lists the members of the directory of `former`, which was restored from the same file.
+fn restore_with_stale_members(folder: &Folder, file: &str, member: &Member, founders: &[&Member], former: &Member) {
+    restore(folder, file, member, founders);
+    fs::copy(former.dir(folder).join("member/snap/db"), member.dir(folder).join("member/snap/db")).unwrap();
+}
+
+#[tokio::test]
+async fn founders_are_those_of_the_log_and_not_those_of_the_database() {
+    let (folder, [old, former, other, one, two]) = (Folder::new(), members());
+    let etcd = old.serve_etcd(&folder, "").await;
+    old.put("kept").await;
+    old.ctl(&folder, "snapshot save old.db").await;
+    terminate(etcd).await;
+    // With as many founders, so that the database has applied as many entries.
+    restore(&folder, "old.db", &former, &[&former, &other]);
+    for member in [&one, &two] {
+        restore_with_stale_members(&folder, "old.db", member, &[&one, &two], &former);
+    }
+    // Without its file `*.snap`, etcd finds the same members by replaying the log.
+    fs::remove_file(two.dir(&folder).join("member/snap/0000000000000001-0000000000000002.snap")).unwrap();
+    let _running = [&one, &two].map(|member| member.start(&folder, ""));
+    one.put("new").await;
+    assert!(two.has("kept").await && two.has("new").await);
+    assert!(one.listing(&folder, &two).await.is_some() && one.listing(&folder, &former).await.is_none());
+}
+
+#[tokio::test]
+async fn a_member_that_etcd_has_left_alone_is_converted() {
+    // With the first count, the changes are only in the log. With the second, most are in a file `*.snap`.
+    for count in ["--snapshot-count 1000", "--snapshot-count 2"] {
+        let (folder, [member, learner, rejected, voter]) = (Folder::new(), members());
+        let add = |new: &Member, flag| format!("member add {} {flag} --peer-urls {}", new.name, new.url());
+        let etcd = member.serve_etcd(&folder, count).await;
+        let added = member.ctl(&folder, &add(&learner, "--learner")).await;
+        member.ctl_fails(&folder, &add(&rejected, "--learner"), "too many learner").await;
+        let id = added.split_whitespace().skip_while(|word| *word != "Member").nth(1).unwrap();
+        member.ctl(&folder, &format!("member remove {id}")).await;
+        member.ctl(&folder, &add(&voter, "")).await;
+        terminate(etcd).await;
+        member.refuses(&folder, "", "one of several members").await;
+
+        let etcd = member.serve_etcd(&folder, &format!("{count} --force-new-cluster")).await;
+        member.put("kept").await;
+        terminate(etcd).await;
+        let _ours = member.serve(&folder, "").await;
+        assert!(member.has("kept").await && member.listing(&folder, &voter).await.is_none(), "{count}");
+    }
+}
+
+#[tokio::test]
+async fn a_directory_that_lists_no_member_does_not_begin_alone() {
+    let (folder, [old, member]) = (Folder::new(), members());
+    let etcd = old.serve_etcd(&folder, "").await;
+    old.put("kept").await;
+    terminate(etcd).await;
+    // `etcdutl backup` takes the members out of the log, and its result is for `--force-new-cluster` only.
+    etcdutl(&folder, &format!("backup --with-v3 --data-dir {} --backup-dir {}", old.name, member.name));
+    member.refuses(&folder, "", "one of several members").await;
+    let _ours = member.serve(&folder, "--force-new-cluster").await;
+    assert!(member.has("kept").await);
+}
+
 /// Each step of a conversion ends with a sync.
 #[tokio::test]
 async fn a_conversion_that_is_killed_at_any_sync_is_finished_or_undone_at_the_next_start() {
