@@ -1,6 +1,5 @@
 //! A private certificate authority for one or more clusters.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fmt, fs, io};
@@ -15,6 +14,7 @@ use rustls::sign::Signer;
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use crate::durable;
 use crate::tls::identity::{TlsError, TlsIdentity, provider};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::{self, Source};
@@ -250,7 +250,8 @@ pub fn local(dir: impl AsRef<Path>, cluster: &str, id: NodeId) -> Result<TlsIden
     let dir = dir.as_ref();
     let (cert, key) = (dir.join("ca.pem"), dir.join("ca.key"));
     // Nodes that start together must not make an authority each.
-    let locked = fs::create_dir_all(dir).and_then(|()| fs::File::open(dir)).and_then(|dir| dir.lock().map(|()| dir));
+    let opened = durable::create_dir_all(dir, 0o777).and_then(|()| fs::File::open(dir));
+    let locked = opened.and_then(|dir| dir.lock().map(|()| dir));
     let _lock = locked.map_err(|source| PkiError::File { path: dir.to_owned(), source })?;
     // The certificate is written last, so a key without one was never used.
     if !cert.exists() {
@@ -280,34 +281,9 @@ fn valid_for(mut params: CertificateParams, validity: Duration) -> CertificatePa
     params
 }
 
-/// Writes `bytes` to `path` so that a crash leaves the old content or the new one, with the given permissions from the
-/// start.
+/// [`durable::write`], with an error that names the file.
 pub(crate) fn write_file(path: &Path, bytes: &[u8], mode: u32) -> Result<(), PkiError> {
-    let failed = |source| PkiError::File { path: path.to_owned(), source };
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".tmp");
-    let temporary = path.with_file_name(name);
-    let write = || -> io::Result<()> {
-        match fs::remove_file(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut options = fs::OpenOptions::new();
-        options.write(true).create_new(true);
-        #[cfg(unix)]
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
-        #[cfg(not(unix))]
-        let _ = mode;
-        let mut file = options.open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        match path.parent() {
-            Some(parent) if !parent.as_os_str().is_empty() => fs::File::open(parent)?.sync_all(),
-            _ => Ok(()),
-        }
-    };
-    write().map_err(failed)
+    durable::write(path, bytes, mode).map_err(|source| PkiError::File { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

@@ -1,14 +1,13 @@
 //! `raft-node cert`: a private certificate authority in a folder.
 
 use std::fs;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
-use raft_net::TlsIdentity;
 use raft_net::pki::{CertificateAuthority, Credentials};
+use raft_net::{TlsIdentity, durable};
 
 use super::{AuthorityArgs, CertCommand, Done, OutArgs, output};
 
@@ -31,7 +30,8 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
             let authority = CertificateAuthority::generate(out.validity())?;
             let written = write(&out, "ca", authority.credentials())?;
             let file = out.dir.join(CLUSTER_FILE);
-            fs::write(&file, format!("{cluster}\n")).with_context(|| format!("cannot write {}", file.display()))?;
+            durable::write(&file, format!("{cluster}\n"), durable::ORDINARY)
+                .with_context(|| format!("cannot write {}", file.display()))?;
             Ok(written)
         }
         CertCommand::Node { authority, id, out } => {
@@ -103,8 +103,7 @@ fn check(authority: &CertificateAuthority, issued: &Credentials) -> Result<()> {
 
 /// Writes a certificate and its key. Returns the names of the files, each on a line.
 fn write(out: &OutArgs, name: &str, credentials: &Credentials) -> Result<String> {
-    let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&out.dir);
-    made.with_context(|| format!("cannot create {}", out.dir.display()))?;
+    durable::create_dir_all(&out.dir, 0o700).with_context(|| format!("cannot create {}", out.dir.display()))?;
     let [cert, key] = ["pem", "key"].map(|extension| out.dir.join(format!("{name}.{extension}")));
     if !out.force {
         refuse_overwriting(&[&cert, &key])?;

@@ -1,7 +1,7 @@
 //! `raft-node init`: a folder for each node of a new cluster, and one for its client.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, DirBuilder};
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
 use raft_core::NodeId;
+use raft_net::durable;
 use raft_node::config::flags::{is_same_address, parse_listen_address, parse_peer_address};
 
 use super::templates::{CLIENT, Templates};
@@ -51,7 +52,7 @@ pub(super) fn run(args: &InitArgs) -> Result<Done> {
     raft_net::CertifiedName::node(args.cluster.as_str(), NodeId(1)).dns_name().context("--cluster cannot be used")?;
     let etcd = args.etcd.map(|port| etcd_addresses(&nodes, port)).transpose()?.unwrap_or_default();
     let out = args.out.display();
-    let made = DirBuilder::new().recursive(true).mode(0o700).create(&args.out);
+    let made = durable::create_dir_all(&args.out, 0o700);
     let mut found =
         made.and_then(|()| fs::read_dir(&args.out)).with_context(|| format!("cannot use {out} as a folder"))?;
     if found.any(|entry| !entry.is_ok_and(|entry| entry.file_name() == "lost+found")) {
@@ -127,17 +128,19 @@ fn write(
         let dir = args.out.join(name);
         DirBuilder::new().mode(0o700).create(&dir)?;
         made.push(dir.clone());
+        durable::sync_name(&dir)?;
         io::Result::Ok(dir)
     };
     let out = |dir: &Path| OutArgs { dir: dir.to_owned(), days: args.days, force: false };
     let ca = folder("ca")?;
     cert::make(CertCommand::Ca { cluster: args.cluster.clone(), out: out(&ca) })?;
     let authority = || AuthorityArgs { dir: ca.clone() };
+    let copy_authority = |dir: &Path| durable::write(&dir.join("ca.pem"), fs::read(ca.join("ca.pem"))?, 0o644);
     let templates = Templates { cluster: &args.cluster, nodes, certificates: "" };
     for (&id, address) in nodes {
         let dir = folder(&format!("node-{id}"))?;
         cert::make(CertCommand::Node { authority: authority(), id, out: out(&dir) })?;
-        fs::copy(ca.join("ca.pem"), dir.join("ca.pem"))?;
+        copy_authority(&dir)?;
         founding::mark(&folder(&format!("node-{id}/{}", founding::DATA_DIR))?)?;
         let mut text = templates.node(id, founding::DATA_DIR, listen(address)?, JOIN);
         if let Some(address) = etcd.get(&id) {
@@ -151,17 +154,12 @@ fn write(
             text += &Templates::etcd(listen(address)?, &security);
         }
         // Last, so that no node can be started from a folder that is not complete.
-        fs::write(dir.join("node.toml"), text)?;
+        durable::write(&dir.join("node.toml"), text, durable::ORDINARY)?;
     }
     let dir = folder("client")?;
     cert::make(CertCommand::Client { authority: authority(), name: CLIENT.to_owned(), out: out(&dir) })?;
-    fs::copy(ca.join("ca.pem"), dir.join("ca.pem"))?;
-    fs::write(dir.join("client.toml"), templates.client())?;
-    for dir in made.iter() {
-        fs::read_dir(dir)?.try_for_each(|entry| File::open(entry?.path())?.sync_all())?;
-        File::open(dir)?.sync_all()?;
-    }
-    Ok(File::open(&args.out)?.sync_all()?)
+    copy_authority(&dir)?;
+    Ok(durable::write(&dir.join("client.toml"), templates.client(), durable::ORDINARY)?)
 }
 
 /// Where a node listens that is reached at `address`: on all interfaces, because a machine behind a translated

@@ -1,6 +1,5 @@
 //! `raft-node completions` and `raft-node man`, both made from the definition of the command line.
 
-use std::fs;
 use std::io::{self, Write as _};
 use std::path::Path;
 
@@ -8,6 +7,7 @@ use anyhow::{Context as _, Result};
 use clap::{Command, CommandFactory as _};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use raft_net::durable;
 
 use super::{Cli, Done, output};
 
@@ -25,12 +25,13 @@ pub(super) fn man(dir: &Path) -> Result<Done> {
     let mut command = Cli::command();
     // Gives the subcommands their full names.
     command.build();
-    let written = fs::create_dir_all(dir).and_then(|()| write_pages(&command, dir));
+    let written = durable::create_dir_all(dir, 0o777).and_then(|()| write_pages(&command, dir));
     written.with_context(|| format!("cannot write into {}", dir.display()))?;
     Ok(Done::Ok)
 }
 
 fn write_pages(command: &Command, dir: &Path) -> io::Result<()> {
-    Man::new(command.clone()).source(concat!("raft-node ", env!("CARGO_PKG_VERSION"))).generate_to(dir)?;
+    let page = Man::new(command.clone()).source(concat!("raft-node ", env!("CARGO_PKG_VERSION"))).generate_to(dir)?;
+    durable::sync(&page)?;
     command.get_subcommands().try_for_each(|command| write_pages(command, dir))
 }

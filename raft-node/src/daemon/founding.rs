@@ -21,14 +21,15 @@ pub(crate) const DATA_DIR: &str = "data";
 pub(crate) fn mark(data_dir: &Path) -> std::io::Result<()> {
     let text = "This file lets the node begin a new cluster with its peers. Its first start deletes it.\n\
                 Never put it back once the cluster has run.\n";
-    fs::write(data_dir.join(NEW_CLUSTER), text)
+    let file = data_dir.join(NEW_CLUSTER);
+    fs::write(&file, text).and_then(|()| raft_net::durable::sync(&file))
 }
 
 /// Takes that back, from a directory in which no node has started.
 #[cfg(feature = "etcd")]
 pub(crate) fn unmark(data_dir: &Path) -> std::io::Result<()> {
     let file = data_dir.join(NEW_CLUSTER);
-    if file.exists() { fs::remove_file(file) } else { Ok(()) }
+    if file.exists() { fs::remove_file(&file).and_then(|()| raft_net::durable::sync_name(&file)) } else { Ok(()) }
 }
 
 /// Whether a node has been started in its data directory.

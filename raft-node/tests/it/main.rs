@@ -48,5 +48,6 @@ mod sessions;
 mod setup;
 mod snapshots;
 mod space;
+mod synced_files;
 mod transfer;
 mod tutorial;

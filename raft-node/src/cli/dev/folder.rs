@@ -2,13 +2,13 @@
 //! `node-N.data` and `node-N.log`.
 
 use std::collections::BTreeMap;
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use raft_net::durable;
 use serde_json::{Value, json};
 
 use crate::cli::templates::{CLIENT, Templates};
@@ -33,7 +33,7 @@ pub(super) struct Folder {
 impl Folder {
     pub(super) fn open(dir: &Path) -> Result<Folder> {
         let shown = dir.display();
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(dir).and_then(|()| dir.canonicalize());
+        let made = durable::create_dir_all(dir, 0o700).and_then(|()| dir.canonicalize());
         let dir = made.with_context(|| format!("cannot use {shown} as a folder"))?;
         ensure!(dir.to_str().is_some(), "the path of {shown} is not in UTF-8: take another --dir");
         let is_taken = |name: &String| name.starts_with("node-") || ["client.toml", "certs"].contains(&&**name);
@@ -119,7 +119,5 @@ impl Folder {
 
 /// Replaces a file, whole or not at all.
 fn write(path: &Path, text: &str) -> Result<()> {
-    let temporary = path.with_added_extension("tmp");
-    let written = fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, path));
-    written.with_context(|| format!("cannot write {}", path.display()))
+    durable::write(path, text, durable::ORDINARY).with_context(|| format!("cannot write {}", path.display()))
 }
