@@ -37,11 +37,15 @@ pub(super) enum Detector {
     Tests { package: &'static str, filter: String },
 }
 
+/// Its tests are those of a program that is behind a feature, so `node-tests` does not build them.
+const CHAOS: &str = "raft-node-chaos";
+
 /// The crates whose tests are detectors, and the tests that are not run there because they are detectors of their own.
 const PACKAGES: &[(&str, &str, &[&str])] = &[
     ("core-tests", "raft-core", &["lab::", "swarm::"]),
     ("storage-tests", "raft-storage", &[]),
     ("net-tests", "raft-net", &[]),
+    ("chaos-tests", CHAOS, &[]),
     // With the packages below `raft-node`.
     ("node-tests", "raft-node*", &[]),
 ];
@@ -170,7 +174,8 @@ impl Bench<'_> {
 
     fn tests(&self, detector: &Detector, package: &str, filter: &str) -> Result<Option<Catch>> {
         let mut cargo = self.scratch.cargo();
-        cargo.args(QUICKLY).args(["test", "--no-run", "-p", package, "--lib", "--tests"]);
+        let targets = if package == CHAOS { ["--features=program", "--bins"] } else { ["--lib", "--tests"] };
+        cargo.args(QUICKLY).args(["test", "--no-run", "-p", package]).args(targets);
         let mut ran = 0;
         for mut tests in build(cargo)? {
             if !filter.is_empty() {
