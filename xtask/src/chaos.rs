@@ -40,6 +40,12 @@ pub(crate) struct Args {
     /// started as etcd are added and removed through its API, under faults
     #[arg(long)]
     scenario: Option<String>,
+    /// For `--scenario power-cuts`, in which nodes lose what they have not synced (needs root and xfsprogs): only on ext4, or xfs
+    #[arg(long, requires = "scenario")]
+    file_system: Option<String>,
+    /// For `--scenario power-cuts`: only with rocksdb, journal, or disk-app
+    #[arg(long, requires = "scenario")]
+    store: Option<String>,
     /// Only one of the three runs
     #[arg(long, value_name = "RUN", conflicts_with_all = ["cycles", "scenario"])]
     only: Option<Run>,
@@ -130,8 +136,9 @@ fn command(args: &Args, run: Run) -> Command {
     let minutes = [("--minutes", args.minutes.map(|minutes| minutes.to_string()))];
     let scenario = if run == Run::FullDisks { Some("all-disks-full".to_owned()) } else { args.scenario.clone() };
     let words = [("--scenario", scenario), ("--log-level", args.log_level.clone())];
+    let power = [("--file-system", args.file_system.clone()), ("--store", args.store.clone())];
     let numbers = numbers.map(|(flag, value)| (flag, value.map(|value| value.to_string())));
-    for (flag, value) in numbers.into_iter().chain(minutes).chain(words) {
+    for (flag, value) in numbers.into_iter().chain(minutes).chain(words).chain(power) {
         if let Some(value) = value {
             command.arg(flag).arg(value);
         }
@@ -192,5 +199,7 @@ mod tests {
         assert!(line.contains("debug/chaos "), "{line}");
         assert!(line.ends_with("/chaos --cycles 300 --log-level debug"), "{line}");
         assert!(shown(&["--scenario", "pause", "--plan"]).ends_with("/chaos --scenario pause --plan"));
+        let power = "--scenario power-cuts --file-system xfs --store journal";
+        assert!(shown(&power.split(' ').collect::<Vec<_>>()).ends_with(power));
     }
 }

@@ -1,4 +1,4 @@
-//! The two ways in which clients reach the keys: the native protocol, and the etcd API.
+//! The ways in which clients reach the keys: the native protocol, the etcd API, and the protocol of the `DiskApp`.
 
 use std::error::Error as _;
 use std::net::SocketAddr;
@@ -18,6 +18,8 @@ use tokio::time::{sleep, timeout};
 use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
+
+use crate::power::disk_app;
 
 /// The wait after a call that has failed. It doubles, so that new connections do not starve an election on a slow machine.
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -168,16 +170,18 @@ pub(crate) fn found(txn: TxnResponse) -> impl Iterator<Item = KeyValue> {
     })
 }
 
-/// A client of either kind, with the operations that both have.
+/// A client of any kind, with the operations that all have.
 pub(crate) enum Api {
     Native(Client),
     Etcd(Box<Connection>),
+    DiskApp(Box<disk_app::Connection>),
 }
 
 impl Api {
     pub(crate) async fn put(&mut self, key: &str, value: &[u8]) -> Result<u64, Failure> {
         match self {
             Api::Native(client) => Ok(client.put(key.as_bytes(), value).await?),
+            Api::DiskApp(connection) => connection.put(key, value).await,
             Api::Etcd(connection) => Ok(connection.put(put_request(key, value)).await?.cast_unsigned()),
         }
     }
@@ -185,6 +189,7 @@ impl Api {
     pub(crate) async fn get(&mut self, key: &str) -> Result<Option<Versioned>, Failure> {
         match self {
             Api::Native(client) => Ok(client.get(key.as_bytes(), Consistency::Linearizable).await?),
+            Api::DiskApp(connection) => connection.get(key).await,
             Api::Etcd(connection) => {
                 let versioned = |kv: KeyValue| Versioned { revision: kv.mod_revision.cast_unsigned(), value: kv.value };
                 Ok(connection.get(key).await?.map(versioned))
@@ -196,6 +201,7 @@ impl Api {
     pub(crate) async fn cas(&mut self, key: &str, expected: u64, value: &[u8]) -> Result<CasOutcome, Failure> {
         let connection = match self {
             Api::Native(client) => return Ok(client.cas(key.as_bytes(), expected, value).await?),
+            Api::DiskApp(connection) => return connection.cas(key, expected, value).await,
             Api::Etcd(connection) => connection,
         };
         let compare = Compare {
@@ -217,6 +223,7 @@ impl Api {
     pub(crate) async fn delete(&mut self, key: &str) -> Result<bool, Failure> {
         match self {
             Api::Native(client) => Ok(client.delete(key.as_bytes()).await?),
+            Api::DiskApp(connection) => connection.delete(key).await,
             Api::Etcd(connection) => {
                 let delete = DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() };
                 let send = |channel, delete| async { KvClient::new(channel).delete_range(delete).await };

@@ -164,6 +164,11 @@ impl Load {
         Ok(Load { shared, clients })
     }
 
+    /// Starts one more client, which also counts up a counter. No other client may have its `number`.
+    pub(crate) fn add(&mut self, number: u64, client: Api) {
+        self.clients.spawn(Worker::new(number, true, client, self.shared.clone()).run());
+    }
+
     /// When a write was acknowledged last, since the beginning.
     pub(crate) fn last_write(&self) -> Duration {
         Duration::from_nanos(self.shared.last_write.load(Ordering::Relaxed))
@@ -301,6 +306,7 @@ impl Worker {
                 client.close().await;
             }
             Api::Etcd(_) => self.told.through_etcd = self.told.outcomes.ok,
+            Api::DiskApp(_) => {}
         }
         self.told
     }

@@ -42,6 +42,8 @@ mod nemesis;
 #[cfg(unix)]
 mod ports;
 #[cfg(unix)]
+mod power;
+#[cfg(unix)]
 mod program;
 #[cfg(unix)]
 mod proxy;

@@ -16,7 +16,7 @@ use crate::journal::{self, Journal};
 use crate::report::{Aim, Report};
 use crate::scenarios::{self, Scenario};
 use crate::schedule::Schedule;
-use crate::{disk, drop_in, full_disks, nemesis};
+use crate::{disk, drop_in, full_disks, nemesis, power};
 
 /// Injects faults into a cluster of real processes, and checks that it keeps its guarantees.
 #[derive(Debug, Parser)]
@@ -57,6 +57,8 @@ struct Args {
     /// Keep logs and data in any case
     #[arg(long)]
     keep: bool,
+    #[command(flatten)]
+    power: power::Flags,
 }
 
 /// The program.
@@ -66,8 +68,13 @@ pub(crate) fn main() -> ExitCode {
         plan(&args);
         return ExitCode::SUCCESS;
     }
-    disk::enter_namespace();
-    match run(&args) {
+    let outcome = if let Some(settings) = &args.power.disk_app_node {
+        power::disk_app::serve(settings).map(|()| true)
+    } else {
+        disk::enter_namespace();
+        run(&args)
+    };
+    match outcome {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -195,6 +202,18 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
         let timeout = args.election_timeout.map(|millis| format!("--election-timeout {millis}")).unwrap_or_default();
         let flags = format!("--log-level {} {timeout}", args.log_level);
         return drop_in::run(dir, &program.canonicalize()?, flags, seed, args.length(), journal).await;
+    }
+    if args.scenario == Some(Scenario::PowerCuts) {
+        let options = power::Options {
+            flags: args.power.clone(),
+            seed,
+            nodes: args.nodes,
+            length: args.length(),
+            program: program.canonicalize().with_context(|| format!("cannot find {}", program.display()))?,
+            more: more(args, seed),
+            election_timeout_ms: args.election_timeout,
+        };
+        return power::run(dir, options, journal).await;
     }
     let aim = match (args.cycles, args.scenario) {
         (Some(count), _) => Aim::Cycles(count),

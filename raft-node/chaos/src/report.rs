@@ -26,6 +26,8 @@ pub(crate) enum Aim {
     /// A measurement, which checks by itself whether enough has happened.
     #[default]
     Measurement,
+    /// Power is cut, in rounds that check by themselves whether enough has happened. Only what clients see is known.
+    PowerCuts,
     /// Members change through etcd's API. Only what its clients see is known.
     Members,
 }
@@ -108,7 +110,7 @@ impl Report {
         };
         let (faults, deeds) = (|of: &[&str]| sum(&self.faults, of), |of: &[&str]| sum(&self.deeds, of));
         let mut least: Vec<(&str, u64, u64)> = match self.aim {
-            Aim::Measurement => vec![],
+            Aim::Measurement | Aim::PowerCuts => vec![],
             Aim::Members => vec![("removals", deeds(&[REMOVED]), 2), ("new members", deeds(&[ADDED]), 2)],
             Aim::Cycles(count) => vec![("kills", faults(&["kill -9"]), count), ("increments", self.increments, 1)],
             Aim::Schedule(length) => {
@@ -155,7 +157,7 @@ impl fmt::Display for Report {
         let Outcomes { ok, failed, unknown } = self.operations;
         let seconds = |s: f64| human(Duration::try_from_secs_f64(s).unwrap_or_default());
         let millis = |ms: Option<u64>| ms.map_or("never".to_owned(), |ms| human(Duration::from_millis(ms)));
-        let has_insight = self.aim != Aim::Members;
+        let has_insight = !matches!(self.aim, Aim::Members | Aim::PowerCuts);
         writeln!(f, "seed {}, {} nodes, {}", self.seed, self.nodes, seconds(self.seconds))?;
         writeln!(f, "  operations       {ok} ok, {failed} failed (nothing done), {unknown} unknown")?;
         writeln!(f, "  faults           {}", list(&self.faults))?;
@@ -171,11 +173,13 @@ impl fmt::Display for Report {
             writeln!(f, "  skipped          {kind}: {why}")?;
         }
         let p = &self.packets;
-        writeln!(
-            f,
-            "  packets          {} delivered; {} lost, {} cut, {} doubled, {} damaged, {} overtaken, {} delayed, {} overflowed",
-            p.delivered, p.lost, p.cut, p.duplicated, p.flipped, p.overtaken, p.delayed, p.overflowed
-        )?;
+        if self.aim != Aim::PowerCuts {
+            writeln!(
+                f,
+                "  packets          {} delivered; {} lost, {} cut, {} doubled, {} damaged, {} overtaken, {} delayed, {} overflowed",
+                p.delivered, p.lost, p.cut, p.duplicated, p.flipped, p.overtaken, p.delayed, p.overflowed
+            )?;
+        }
         if has_insight {
             writeln!(f, "  elections        {} terms with a leader, the last is {}", self.elections, self.last_term)?;
         }

@@ -43,6 +43,8 @@ pub(crate) enum Scenario {
     FullDisk,
     /// All disks fill up with large values, with and without leases; no node may stop
     AllDisksFull,
+    /// Nodes lose what they have not synced, on ext4 and XFS; needs root
+    PowerCuts,
     /// Nodes that are started as etcd are added and removed through its API, while they are killed and cut off
     EtcdMembers,
 }
@@ -51,7 +53,7 @@ impl Scenario {
     /// Carries it out.
     pub(crate) async fn run(self, arena: &mut Arena) -> Result<()> {
         let needs = match self {
-            Scenario::Pause | Scenario::EtcdMembers => None,
+            Scenario::Pause | Scenario::PowerCuts | Scenario::EtcdMembers => None,
             Scenario::FsyncError => Some("fsync error"),
             Scenario::FsyncStall => Some("fsync delay"),
             Scenario::FullDisk | Scenario::AllDisksFull => Some("full disk"),
@@ -66,7 +68,7 @@ impl Scenario {
             Scenario::FsyncStall => sync_stalls(arena).await,
             Scenario::FullDisk => full_disk(arena).await,
             Scenario::AllDisksFull => crate::full_disks::run(arena).await,
-            Scenario::EtcdMembers => bail!("this scenario starts nodes of its own"),
+            Scenario::PowerCuts | Scenario::EtcdMembers => bail!("this scenario starts nodes of its own"),
         }
     }
 }
