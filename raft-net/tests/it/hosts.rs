@@ -352,6 +352,27 @@ async fn a_connection_with_a_peer_ends_when_its_move_to_another_host_is_committe
     assert_eq!(two.stats().peers_connected, 0);
 }
 
+/// Here, because the authority's other certificates name hosts.
+#[tokio::test]
+async fn a_server_of_the_authority_that_is_no_node_cannot_answer_an_inquiry() {
+    let ca = Authority::new();
+    let own = ca.issue(&[TWO], BOTH);
+    let tls = rustls::ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+    let mut tls = tls.with_no_client_auth().with_single_cert(own.chain.clone(), own.key()).unwrap();
+    tls.alpn_protocols = vec![b"raft-inquiry/1".to_vec()];
+    let config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap()));
+    let server = Endpoint::server(config, any_port(TWO)).unwrap();
+    let address = server.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        let connection = server.accept().await?.await.ok()?;
+        connection.open_uni().await.ok()?.write_all(&[1, 0, 1]).await.ok()?;
+        Some(connection.closed().await)
+    });
+    let node = Node::start(ca.pki.config(1));
+    let question = raft_net::founding::Question { data_dir: 1, founding: None };
+    assert_eq!(node.transport.reports().foundings().ask(NodeId(2), &address, question).await, None);
+}
+
 #[tokio::test]
 async fn the_node_that_dials_checks_the_certificate_too() {
     let ca = Authority::new();

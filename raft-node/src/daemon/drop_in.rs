@@ -12,6 +12,7 @@ use anyhow::{Result, bail};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_core::{NodeId, Status};
+use raft_net::durable;
 use raft_net::hosts::{OtherCluster, Statement};
 use raft_node::Raft;
 use raft_node::client::protocol::NodeStatus;
@@ -22,9 +23,9 @@ use raft_node::config::flags::is_same_address;
 use raft_node::monitoring::Application as _;
 use raft_node::repair::Repair;
 use raft_node_client::Forwarder;
+use raft_node_runtime::StartedAs;
 use raft_node_runtime::founding::rules;
 use raft_node_runtime::layout::OTHER_CLUSTER;
-use raft_node_runtime::{StartedAs, small_file};
 use tokio::time::{Instant, sleep};
 
 use super::application::KvApplication;
@@ -150,7 +151,7 @@ impl InPlaceOfEtcd {
         let is_own_address = |address: &str| is_same_address(address, &drop_in.address);
         if leader.is_some_and(|leader| rules::stops_lone_founder(&leader, is_own_address)) {
             let line = format!("{}\n", caller.address);
-            if let Err(error) = small_file::replace(data_dir, OTHER_CLUSTER, line.as_bytes()) {
+            if let Err(error) = durable::write(&data_dir.join(OTHER_CLUSTER), line, durable::ORDINARY) {
                 tracing::warn!(%error, "cannot write the file {OTHER_CLUSTER}");
             }
             return Err(has_other_cluster(&self.config, &caller.address));

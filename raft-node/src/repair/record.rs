@@ -6,6 +6,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use raft_core::NodeId;
+use raft_net::durable;
 use raft_node_api::MemberInfo;
 use raft_node_runtime::{layout, small_file};
 use serde::{Deserialize, Serialize};
@@ -91,7 +92,7 @@ impl Record {
 
     /// Replaces the file, atomically and durably.
     pub(super) fn write(&self, dir: &Path) -> io::Result<()> {
-        small_file::replace(dir, FILE, &self.encode())
+        durable::write(&dir.join(FILE), self.encode(), durable::ORDINARY)
     }
 
     /// What the node is to be again, during a repair.

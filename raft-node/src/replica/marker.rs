@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use parking_lot::Mutex;
+use raft_net::durable;
+use raft_node_runtime::StartError;
 use raft_node_runtime::layout::REPLICA;
-use raft_node_runtime::{StartError, small_file};
 use serde::Deserialize;
 
 /// TOML. Later versions may add keys.
@@ -55,7 +56,7 @@ impl Marker {
 
     fn write(&self, version: u32) -> io::Result<()> {
         let text = format!("# This is the data directory of a `Replica`.\nrequired_version = {version}\n");
-        small_file::replace(&self.dir, REPLICA, text.as_bytes())
+        durable::write(&self.dir.join(REPLICA), text, durable::ORDINARY)
     }
 }
 

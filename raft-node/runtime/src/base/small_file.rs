@@ -1,24 +1,7 @@
-//! Small files in a data directory that are replaced as a whole.
-
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::path::Path;
+//! The encoding of the small files in a data directory, which [`raft_net::durable::write`] replaces as a whole.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-/// Replaces the file `name` in `dir`, atomically and durably. It is written as `name.tmp` first.
-///
-/// # Errors
-/// Those of the disk. The file then has its former or its new content.
-pub fn replace(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let unfinished = dir.join(format!("{name}.tmp"));
-    let mut file = File::create(&unfinished)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(unfinished, dir.join(name))?;
-    File::open(dir)?.sync_all()
-}
 
 /// The number of the `format` in one byte, the `value` in postcard, and the CRC-32C of both, little-endian.
 pub fn encode(format: u8, value: &impl Serialize) -> Vec<u8> {

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::{fs, io};
 
+use raft_net::durable;
 use raft_net::founding::{FoundingId, Stated};
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +37,7 @@ impl Record {
     }
 
     pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
-        small_file::replace(dir, FOUNDING, &small_file::encode(FORMAT, self))
+        durable::write(&dir.join(FOUNDING), small_file::encode(FORMAT, self), durable::ORDINARY)
     }
 }
 

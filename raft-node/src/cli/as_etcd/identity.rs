@@ -10,6 +10,7 @@ use std::{fs, io};
 
 use anyhow::{Context as _, Result, anyhow};
 use raft_core::NodeId;
+use raft_net::durable;
 use raft_node::config::NodeConfig;
 use raft_node::etcd::url::{hash, member_id};
 use raft_node_runtime::layout::IDENTITY;
@@ -63,7 +64,7 @@ impl Identity {
 
     /// Atomically and durably.
     pub(super) fn write(&self, dir: &Path) -> Result<()> {
-        small_file::replace(dir, IDENTITY, &small_file::encode(FORMAT, self))
+        durable::write(&dir.join(IDENTITY), small_file::encode(FORMAT, self), durable::ORDINARY)
             .with_context(|| format!("cannot write {}", dir.join(IDENTITY).display()))
     }
 

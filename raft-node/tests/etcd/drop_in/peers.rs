@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::authority::{Authority, BOTH};
 use super::{Member, found, initial, joining, members, members_at, restore};
@@ -135,6 +136,28 @@ async fn emptied_founders_of_a_restored_cluster_end_instead_of_beginning_another
         let output = running.output();
         assert!(output.contains("has no data, and begins no cluster") && !output.contains("became leader"), "{output}");
     }
+}
+
+#[tokio::test]
+async fn a_second_cluster_cannot_tell_a_member_that_it_was_removed() {
+    let (folder, all @ [one, two, three]) = (Folder::new(), &members());
+    let [first, second, mut third] = found(&folder, all).await;
+    three.put("old").await;
+    let signal = |signal| kill_process(Pid::from_child(&third.process), signal).unwrap();
+    signal(Signal::STOP);
+    drop((first, second));
+    let anew = [one, two].map(|member| {
+        fs::remove_dir_all(member.dir(&folder)).unwrap();
+        member.start(&folder, &initial(&all.each_ref()))
+    });
+    one.ctl(&folder, &format!("member remove {}", three.id())).await;
+    signal(Signal::CONT);
+    third.prints("belong to separate clusters").await;
+    anew[0].prints("belong to separate clusters").await;
+    let calls = async || one.metric("raft_network_rejected_connections_total").await.unwrap();
+    let first = calls().await;
+    eventually("it has called again and again", async || (calls().await > first + 5).then_some(())).await;
+    assert!(third.process.try_wait().unwrap().is_none(), "{}", third.output());
 }
 
 #[tokio::test]
