@@ -220,7 +220,16 @@ async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
     let [one, two, three] = found(&site).await;
     let before = founding(&three);
     stop([three]).await;
-    one.submit("acknowledged".into()).await.unwrap();
+    let (index, ()) = one.submit_with_index("acknowledged".into()).await.unwrap();
+    // Its log no longer has the entry with the membership.
+    two.wait_applied(index).await.unwrap();
+    eventually("it has compacted its log", async || {
+        two.submit("more".into()).await.unwrap();
+        two.raft().snapshot().await.unwrap();
+        let status = two.raft().status().await.unwrap();
+        (status.log_start.index > status.membership_index).then_some(())
+    })
+    .await;
     builder(&site, 3, ALL).survivor().unwrap().recover().unwrap();
     let three = start(&site, 3, ALL).await;
     assert_ne!(founding(&three), before);
@@ -239,7 +248,7 @@ async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
     fs::remove_file(dir(&site, 1).join("DIVERGED")).unwrap();
     builder(&site, 1, ALL).survivor().unwrap().recover().unwrap();
     let one = start(&site, 1, ALL).await;
-    assert_eq!(notes(&one).await, ["old", "acknowledged"]);
+    assert_eq!(notes(&one).await[..2], ["old", "acknowledged"]);
     stop([one]).await;
 }
 

@@ -165,7 +165,8 @@ impl Binding {
         let has_address = |membership: &Membership| {
             member::addresses(membership, &BTreeMap::new()).get(&peer).is_some_and(|known| known == address)
         };
-        let committed = core.membership_at(core.membership_settled());
+        // The entry of the settled membership may have been compacted, but the commit index never is.
+        let committed = core.membership_at(core.membership_settled().max(core.commit_index()));
         let place = Place {
             is_committed: has_address(core.membership().1) && committed.is_some_and(has_address),
             has_caught_up: core.leader().map(|_| has_caught_up(core)),
