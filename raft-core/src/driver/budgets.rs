@@ -20,8 +20,7 @@ use crate::types::{GroupId, Instant, NodeId};
 ///   and rate are those of the group whose turn it is, and the throttle begins when the follower lacks much in all groups
 ///   together. Groups in which commits or a transfer of leadership wait for the follower go first, then those that lack
 ///   least. If the follower falls silent in one group, what that has under way takes up the window until the group's
-///   election timeout is over. Entries that [`Thrift`](crate::Thrift) has deferred need no permit, if the follower has
-///   room for them when they are due.
+///   election timeout is over.
 /// - **A node sends at a fixed share of the catch-up rate**: divided by the number of the group's members less one. So a
 ///   follower gets no more than that rate even if all its peers lead some of its groups.
 ///

@@ -126,8 +126,7 @@ pub struct Driver<P, R> {
 
 impl<P, R> Driver<P, R> {
     /// A driver without pending requests.
-    pub fn new(mut core: Raft) -> Self {
-        core.drop_optional_thrift();
+    pub fn new(core: Raft) -> Self {
         Driver {
             dispatched: core.status().applied_index,
             core,

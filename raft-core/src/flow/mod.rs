@@ -7,4 +7,4 @@ mod throttle;
 
 pub(crate) use commit_rate::CommitRate;
 pub(crate) use lag::Lag;
-pub(crate) use throttle::{GOOD_PART, Need, PermitState, RateLimit, Sender, Throttle, Urgency};
+pub(crate) use throttle::{Need, PermitState, RateLimit, Sender, Throttle, Urgency};

@@ -18,7 +18,7 @@ const OUTGROWS: u64 = 4;
 const SLOWEST: u64 = 64_000;
 /// Throttling begins when a follower lacks more than one part in this many of
 /// [`max_cached_bytes`](crate::Config::max_cached_bytes).
-pub(crate) const GOOD_PART: usize = 4;
+const GOOD_PART: usize = 4;
 /// Throttling ends when a follower lacks no more than one part in this many of `max_cached_bytes`.
 ///
 /// The rest is sent at once. With the default it has 64 KiB, as a throttled append has.

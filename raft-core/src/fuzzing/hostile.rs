@@ -73,8 +73,7 @@ impl Server {
             ..Config::new(ME, 0)
         };
         config.commit_notification_delay = Duration::from_millis(if config.seed % 5 == 1 { 2 } else { 0 });
-        let patient = Thrift { patience: Duration::from_millis(50), only_if_quicker: false, ..Thrift::default() };
-        config.thrift = (config.seed % 3 == 1).then_some(patient);
+        config.thrift = (config.seed % 3 == 1).then(Thrift::default);
         config.quiesce_after = config.seed.is_multiple_of(2).then_some(Duration::from_millis(200));
         let recovered = Recovered::fresh(Membership::of_voters((1..=members).map(NodeId)));
         let raft = Raft::new(config.clone(), recovered, Instant(0)).expect("the settings are fine");

@@ -9,9 +9,8 @@
 //! they suffice: the leader before it is alive. Otherwise that one may be dead, and it assumes that they do not.
 //!
 //! With [`Budgets`](crate::driver::Budgets) the throttle is theirs, and each append of committed entries needs a permit.
-//! Entries that are not committed need none: they are limited by what clients write. The same goes for those that were
-//! committed while they were [deferred](crate::Thrift), if the follower has room for them when they are due. Nor do probes
-//! need one, which then go without entries.
+//! Entries that are not committed need none: they are limited by what clients write. Probes need no permit either,
+//! but then go without entries.
 
 use crate::flow::{Need, PermitState, RateLimit, Sender, Urgency};
 use crate::raft::Raft;
@@ -162,14 +161,14 @@ impl Raft {
 
     /// Whether this group shares budgets with others.
     pub(crate) fn shares(&self) -> bool {
-        self.cache_share.is_some()
+        self.shares_budgets
     }
 
     /// Has this group share budgets: it may keep its `share` of their memory, or what is `free` if that is more. Drops the
     /// entries beyond that.
     #[inline]
     pub(crate) fn share_cache(&mut self, share: usize, free: usize) {
-        self.cache_share = Some(share);
+        self.shares_budgets = true;
         if self.log.cached_bytes() > free {
             self.log.drop_spare(LogIndex::MAX, free.max(share), self.config.max_cached_bytes, self.quiesced);
         }
@@ -177,7 +176,7 @@ impl Raft {
 
     /// Takes this group out of the budgets. Returns whether it had a part in them.
     pub(crate) fn stop_sharing(&mut self) -> bool {
-        self.cache_share.take().is_some()
+        std::mem::take(&mut self.shares_budgets)
     }
 
     /// Whether the next entries for this follower are committed, and have to wait for a permit.

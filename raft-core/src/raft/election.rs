@@ -266,8 +266,8 @@ impl Raft {
         self.tell_removed(from, term, request.last_log);
     }
 
-    /// The `other` server misses the leader, but lacks entries that this one has, as a [spare](super::thrift) does. It may not win, so
-    /// this one stands as soon as it misses the leader, too, and does not wait for the rest of its random timeout.
+    /// The `other` server misses the leader, but lacks entries that this server has, and so may not win. This server
+    /// therefore stands as soon as it misses the leader, too, and does not wait for the rest of its random timeout.
     ///
     /// If the leader lives, its next message restarts the timer. A newer term puts the timer back.
     fn stand_early(&mut self, other: NodeId) {

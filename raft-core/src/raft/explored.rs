@@ -40,8 +40,6 @@ impl Raft {
                 others_suffice,
                 held_until,
                 throttle_suspended: _,
-                // Explorations are not thrifty: they delay every message in every way anyhow.
-                deferred_until: _,
                 transfer,
                 lease_void: _,
                 news_at,
@@ -123,8 +121,7 @@ impl Raft {
             // Only tells whether output is worth taking.
             stirred: _,
             // Never set in an exploration.
-            cache_share: _,
-            thrift: _,
+            shares_budgets: _,
         } = self;
         debug_assert!(out.is_empty(), "the output belongs to the state until it is taken");
         (config, memberships, settled, belongs, hard_state, log, durability, role).hash(hasher);

@@ -33,7 +33,6 @@ impl Raft {
             others_suffice,
             held_until: Instant::NEVER,
             throttle_suspended: false,
-            deferred_until: Instant::NEVER,
             transfer,
             lease_void,
             news_at,
@@ -57,7 +56,7 @@ impl Raft {
     /// Appends a batch of commands to the log, if this server leads (`Start` in the labs of MIT 6.5840).
     ///
     /// The batch is taken whole or not at all. It leaves with the next [`take_output`](Self::take_output), to the
-    /// followers (with [thrift](crate::Thrift): to those of a majority) and to the disk at the same time.
+    /// followers and to the disk at the same time.
     ///
     /// # Errors
     /// On any error nothing was appended.
@@ -115,9 +114,6 @@ impl Raft {
         self.advance_membership();
         self.begin_read_round();
         self.go_on_with_transfer();
-        if let Some(thrift) = self.thrift {
-            self.defer_appends(thrift);
-        }
         if self.lacks_something() {
             self.with_each_progress(Raft::replicate);
         }
@@ -247,7 +243,7 @@ impl Raft {
         }
         let (now, delay, commit) = (self.now, self.config.commit_notification_delay, self.log.commit);
         let RoleState::Leader(leader) = &mut self.role else { return };
-        // A follower with appends in flight or deferred will acknowledge them, and is looked at again then.
+        // A follower with appends in flight will acknowledge them, and is looked at again then.
         let has_news =
             |progress: &Progress| progress.is_quiet() && progress.match_index.min(commit) > progress.told_commit;
         let any = leader.progress.values().any(has_news);

@@ -16,7 +16,6 @@ mod reconfigure;
 mod recovery;
 mod snapshot;
 mod status;
-mod thrift;
 mod transfer;
 
 use rand::rngs::SmallRng;
@@ -27,7 +26,7 @@ use crate::log::{Durability, Log, Memberships};
 use crate::state::{Forwarded, Progress, Reader, Restoring, RoleState, Yielded};
 use crate::types::{
     Anomaly, Config, ConfigError, Entries, Envelope, Event, Fetch, FetchId, HardState, Input, Instant, LogId, LogIndex,
-    Message, NodeId, Output, Pending, ReadId, ReadOutcome, Recovered, StepDownReason, Term, Thrift, WakeReason, Write,
+    Message, NodeId, Output, Pending, ReadId, ReadOutcome, Recovered, StepDownReason, Term, WakeReason, Write,
     WriteSeq,
 };
 pub(crate) use leader::RETRY_AFTER;
@@ -65,7 +64,7 @@ pub struct Raft {
     election_base: u64,
     /// When to campaign, unless a leader is heard before.
     election_at: Instant,
-    /// What `election_at` was drawn as, if it has been brought forward for a spare's sake.
+    /// What `election_at` was drawn as, if [`stand_early`](Raft::stand_early) has brought it forward.
     drawn_election_at: Option<Instant>,
     /// This server has stood or voted in an election that has produced no leader yet.
     election_open: bool,
@@ -118,10 +117,8 @@ pub struct Raft {
     out: Pending,
     /// See [`Raft::has_output`].
     stirred: bool,
-    /// With budgets, an equal share of their memory, in bytes. Committed entries then need a [permit](Raft::permit).
-    cache_share: Option<usize>,
-    /// [`Config::thrift`], unless a driver has switched it off: see [`Thrift::only_if_quicker`].
-    thrift: Option<Thrift>,
+    /// Whether this group shares budgets with others. Committed entries then need a [permit](Raft::permit).
+    shares_budgets: bool,
 }
 
 impl Raft {
@@ -143,7 +140,6 @@ impl Raft {
         let mut raft = Raft {
             settled: memberships.index().min(applied),
             belongs: memberships.at(applied).has_member(config.id, config.identity),
-            thrift: config.thrift,
             config,
             memberships,
             hard_state,
@@ -183,7 +179,7 @@ impl Raft {
             lag: Lag::new(last_index),
             out: Pending::default(),
             stirred: true,
-            cache_share: None,
+            shares_budgets: false,
         };
         if let Some(start) = installed {
             raft.finish_install(start);
@@ -260,10 +256,10 @@ impl Raft {
     /// [`Instant::NEVER`] while the group [sleeps](Config::quiesce_after), except on a leader that is writing: its disk
     /// may hang. Ask again after every [`take_output`](Self::take_output).
     pub fn deadline(&self) -> Instant {
-        self.timer_due_at().min(self.deferred_until()).min(self.reads_wait_until())
+        self.timer_due_at().min(self.reads_wait_until())
     }
 
-    /// The deadline, apart from entries that are deferred and reads that wait for a round.
+    /// The deadline, apart from reads that wait for a round.
     pub(crate) fn timer_due_at(&self) -> Instant {
         match &self.role {
             RoleState::Follower if self.quiesced || self.halted => Instant::NEVER,

@@ -344,7 +344,6 @@ impl Raft {
     pub(super) fn on_read_index(&mut self, from: NodeId, request: ReadIndex) {
         if self.is_leader() {
             self.rouse(WakeReason::Message);
-            self.note_reader(from);
             if self.is_confirmed_by(from) {
                 let reply = ReadIndexReply { id: request.id, index: self.log.commit };
                 return self.send(from, Message::ReadIndexReply(reply));

@@ -7,7 +7,7 @@ use rand::{RngCore, SeedableRng};
 
 use crate::raft::Raft;
 use crate::state::{Progress, RoleState, Transfer};
-use crate::types::{Event, Instant, Message, NodeId, Thrift, TimeoutNow, TransferError, WakeReason};
+use crate::types::{Event, Instant, Message, NodeId, TimeoutNow, TransferError, WakeReason};
 
 /// Shortest leadership, in election timeouts, before a leader hands over by itself. With [`YIELD_AGAIN_AFTER`], this
 /// keeps a server that comes and goes from taking the leadership with it each time.
@@ -74,11 +74,7 @@ impl Raft {
             let can_soon = progress.gets_all(self.log.commit);
             // Of equals, each group prefers another: otherwise one server would get all that this one gives up.
             let lot = SmallRng::seed_from_u64(self.config.seed ^ id.0).next_u64();
-            // A spare is one append away from what the others have, if it answers promptly: the entries of one that is slow
-            // or dead are deferred, too.
-            let is_prompt = |thrift: Thrift| progress.acknowledges_within(thrift.patience, self.now);
-            let is_close = progress.thrift.deferral.is_some() && self.config.thrift.is_some_and(is_prompt);
-            let has = if is_close { self.log.commit } else { progress.match_index };
+            let has = progress.match_index;
             (progress.contact.is_in_touch(), can_soon, !progress.reply.is_behind, has, progress.reply.priority, lot)
         };
         able.max_by_key(|(id, progress)| rank(*id, progress)).map(|(id, _)| id)
@@ -115,7 +111,7 @@ impl Raft {
         if let RoleState::Leader(leader) = &mut self.role {
             leader.transfer = Some(Transfer { to, until, told_at: None });
             self.out.events.push(Event::TransferBegun { term: self.hard_state.current_term, to });
-            // A removed leader begins at the end of an output, in which entries may have been deferred.
+            // A removed leader begins at the end of an output, so another output must follow.
             self.stirred = true;
         }
     }

@@ -9,7 +9,7 @@ mod snapshot;
 mod transfer;
 
 pub(crate) use forwarded::{Asked, Forwarded};
-pub(crate) use progress::{Deferral, Followers, Progress};
+pub(crate) use progress::{Followers, Progress};
 pub(crate) use role::{Covered, Leader, Reader, Reads, RoleState, Votes};
 pub(crate) use snapshot::Restoring;
 pub(crate) use transfer::{Transfer, Yielded};

@@ -12,7 +12,7 @@ use crate::types::{FetchId, Instant, LogIndex, NodeId};
 ///
 /// `match_index` is a fact, learned only from acknowledgements; `next_index` is a guess, and neither is derived from the other.
 ///
-/// Invariants: `match_index < next_index`; while `probing`, at most one append is on its way, and none is deferred.
+/// Invariants: `match_index < next_index`; while `probing`, at most one append is on its way.
 #[derive(Clone, Debug)]
 #[cfg_attr(feature = "sim", derive(Hash))]
 pub(crate) struct Progress {
@@ -39,7 +39,6 @@ pub(crate) struct Progress {
     pub(crate) contact: Contact,
     pub(crate) reply: LastReply,
     pub(crate) catch_up: CatchUp,
-    pub(crate) thrift: ThriftState,
     pub(crate) snapshot: Sending,
 }
 
@@ -60,31 +59,6 @@ impl CatchUp {
     pub(crate) fn keeps_permit(&self) -> bool {
         matches!(self.permit, PermitState::Granted(_)) && self.fetch.is_some()
     }
-}
-
-/// A follower's part in [quorum-first replication](crate::Thrift).
-#[derive(Clone, Copy, Debug, Default)]
-#[cfg_attr(feature = "sim", derive(Hash))]
-pub(crate) struct ThriftState {
-    /// Set while it is a spare that has entries to get, and does not get them yet.
-    pub(crate) deferral: Option<Deferral>,
-    /// Set during a deferral, and for the output that ends it if there is room: what it lacks then needs no permit.
-    pub(crate) was_deferred: bool,
-    /// Deferrals that have begun.
-    pub(crate) deferrals: u64,
-    /// Until then it counts as a follower that serves reads, for which no entries are deferred.
-    pub(crate) reads_until: Instant,
-}
-
-/// The limits up to which a spare is sent no entries.
-///
-/// Invariant: a follower has one only if it has not been sent the whole log, and is not being probed.
-#[derive(Clone, Copy, Debug)]
-#[cfg_attr(feature = "sim", derive(Hash))]
-pub(crate) struct Deferral {
-    pub(crate) until: Instant,
-    /// A level of the log's total of appended bytes.
-    pub(crate) most_appended: u64,
 }
 
 /// How long a slow acknowledgement counts against a follower that has received nothing new since.
@@ -114,7 +88,6 @@ impl Progress {
             contact: Contact::new(now),
             reply: LastReply::NONE,
             catch_up: CatchUp::default(),
-            thrift: ThriftState::default(),
             snapshot: Sending::default(),
         }
     }
@@ -124,7 +97,6 @@ impl Progress {
         let old = std::mem::replace(self, Progress::new(epoch, last, now, timeout));
         self.leaves_at = old.leaves_at;
         self.contact.has_answered = old.contact.has_answered;
-        self.thrift.deferrals = old.thrift.deferrals;
     }
 
     /// The commit index for a heartbeat: as much of `commit` as the follower has ever acknowledged.
@@ -188,9 +160,7 @@ impl Progress {
     /// Whether an append may be sent now.
     pub(crate) fn has_room(&self, max_appends: usize, max_bytes: usize) -> bool {
         let max_appends = if self.probing { 1 } else { max_appends };
-        self.catch_up.fetch.is_none()
-            && self.thrift.deferral.is_none()
-            && self.inflight.has_room(max_appends, max_bytes)
+        self.catch_up.fetch.is_none() && self.inflight.has_room(max_appends, max_bytes)
     }
 
     /// Whether the next append must be a probe without entries.
@@ -198,20 +168,20 @@ impl Progress {
         self.unheeded
     }
 
-    /// Whether everything sent has been acknowledged, and no append is deferred.
+    /// Whether everything sent has been acknowledged.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.inflight.is_empty() && self.thrift.deferral.is_none()
+        self.inflight.is_empty()
     }
 
-    /// Whether all entries up to `commit` have been sent to the follower, or are merely deferred.
+    /// Whether all entries up to `commit` have been sent to the follower.
     pub(crate) fn gets_all(&self, commit: LogIndex) -> bool {
-        !self.probing && (self.next_index > commit || self.thrift.deferral.is_some())
+        !self.probing && self.next_index > commit
     }
 
-    /// Whether the next entry for the follower is one up to `commit`, for another reason than that it was deferred.
+    /// Whether the next entry for the follower is one up to `commit`.
     #[inline]
     pub(crate) fn has_missed(&self, commit: LogIndex) -> bool {
-        self.next_index <= commit && !self.thrift.was_deferred
+        self.next_index <= commit
     }
 
     /// Notes an append of `next_index ..= last` (empty when `last < next_index`) as sent; returns its number.
@@ -327,7 +297,7 @@ impl Progress {
     fn resume_after(&mut self, matched: LogIndex, exact: bool) {
         self.next_index = matched.max(self.match_index).next();
         (self.probing, self.unheeded) = (!exact, false);
-        (self.catch_up.fetch, self.thrift.deferral, self.thrift.was_deferred) = (None, None, false);
+        self.catch_up.fetch = None;
         self.told_commit = LogIndex::ZERO;
         self.catch_up.throttle.lost();
     }
@@ -401,8 +371,6 @@ impl Progress {
             reply:
                 LastReply { round: _, at: replied_at, promised_until, priority: _, is_behind: _, slow_until, vigil: _ },
             catch_up: CatchUp { throttle, permit: _, fetch: _ },
-            // Explorations defer nothing.
-            thrift: _,
             snapshot,
         } = self;
         snapshot.forget_time(now);
@@ -423,7 +391,6 @@ impl Progress {
         assert!(self.match_index < self.next_index, "{self:?}");
         assert!(!self.probing || self.inflight.appends().len() <= 1, "{self:?}");
         assert!(self.probing || !self.unheeded, "{self:?}");
-        assert!(!self.probing || self.thrift.deferral.is_none(), "{self:?}");
         self.catch_up.throttle.check();
         self.inflight.check();
     }

@@ -44,8 +44,6 @@ pub(crate) struct Leader {
     pub(crate) held_until: Instant,
     /// No follower is throttled; see [`Raft::suspend_throttle`](crate::Raft::suspend_throttle).
     pub(crate) throttle_suspended: bool,
-    /// When to decide again about the entries that are deferred (`thrift.rs`); [`Instant::NEVER`] if there are none.
-    pub(crate) deferred_until: Instant,
     /// The leadership transfer in progress.
     pub(crate) transfer: Option<Transfer>,
     /// `TimeoutNow` was sent in this term, whatever came of it. Then the followers' promises not to vote no longer

@@ -17,13 +17,11 @@ pub struct Config {
     pub election_timeout: Duration,
     /// Time between heartbeats. At most half of `election_timeout`.
     pub heartbeat_interval: Duration,
-    /// For groups that share a clock and links: their heartbeats leave together, as do their deferred entries and their
-    /// news of commits, and so share packets, wake-ups and the followers' syncs. Nothing leaves later than it would
-    /// otherwise. Off by default.
+    /// For groups that share a clock and links: their heartbeats leave together, as does their news of commits, and so
+    /// share packets and wake-ups. Nothing leaves later than it would otherwise. Off by default.
     ///
     /// - Heartbeats are due only at whole multiples of a quarter of `heartbeat_interval`, counted from [`Instant`] zero:
     ///   at the last one within an interval of the heartbeat before.
-    /// - Entries are deferred only until the next multiple of [`Thrift::max_delay`], or of a shorter `election_timeout`.
     /// - Commits are announced by the next multiple of `commit_notification_delay`.
     pub align_timers: bool,
     /// Longest delay before a leader tells a follower of a commit in a message of its own. Zero, the default: no delay.
@@ -41,8 +39,11 @@ pub struct Config {
     /// answered. If the clients do not come back, that is seldom tried again; then commands only wait while two batches
     /// are uncommitted. They never wait for longer than a heartbeat interval.
     pub batch_delay: Duration,
-    /// New entries go at once only to the quickest majority, and to the other voters a little later: see [`Thrift`].
-    /// `None`, the default: to all at once.
+    /// With `Some`, a follower stands for election early when a server with an older log asks for its pre-vote. That
+    /// server may not win, so the follower stands as soon as it misses the leader, too, and does not wait for the rest of
+    /// its random timeout. This needs [`pre_vote`](Self::pre_vote). `None` by default.
+    ///
+    /// The values in [`Thrift`] have no effect.
     pub thrift: Option<Thrift>,
     /// Ask before raising the term, so that a server that cannot win does no harm (thesis, section 9.6).
     pub pre_vote: bool,
@@ -145,26 +146,19 @@ pub struct Lease {
     pub drift_per_mille: u32,
 }
 
-/// Settings of thrifty replication: a leader sends new entries at once only to the quickest majority. The other voters
-/// get many batches in one append, and so sync less often.
+/// The value of [`Config::thrift`].
 ///
-/// What a commit needs does not change. Entries are never deferred for a learner, for a follower that has served a
-/// linearizable read within an election timeout, or during a change of the membership or a transfer of leadership.
-///
-/// Use the same setting on all servers, together with [`Config::pre_vote`](crate::Config::pre_vote): when the leader
-/// dies, only some followers can be elected, and it is this setting that makes them stand as soon as any other tries.
+/// Its fields are accepted for compatibility with version 0.2, in which a leader could defer entries for some followers.
+/// They have no effect: every batch goes to every follower at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Thrift {
-    /// Longest time for which entries are deferred; an election timeout at most. Stale reads at a follower may be older by as much.
+    /// Has no effect.
     pub max_delay: Duration,
-    /// Most bytes of entries that are deferred; a quarter of [`Config::max_cached_bytes`](crate::Config) at most, and
-    /// of the group's equal share of the memory of its [`Budgets`](crate::driver::Budgets).
+    /// Has no effect.
     pub max_bytes: usize,
-    /// Entries are only deferred while a majority acknowledges appends within this time. When one of that majority fails,
-    /// a commit waits this long, and then for a spare to take what it lacks.
+    /// Has no effect.
     pub patience: Duration,
-    /// If set, a [`Driver`](crate::driver::Driver) defers nothing: every batch goes to every follower at once, which a
-    /// slow follower cannot hold up. Otherwise, and without a driver, the leader is thrifty whenever it can be.
+    /// Has no effect.
     pub only_if_quicker: bool,
 }
 

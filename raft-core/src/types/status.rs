@@ -84,7 +84,7 @@ pub struct FollowerStatus {
     ///
     /// In a group that [sleeps](crate::Config::quiesce_after), followers do not reply.
     pub silent_for: Duration,
-    /// Appends that were deferred by this leader, because others made a quicker majority: see [`Thrift`](crate::Thrift).
+    /// Always 0, since a leader defers no appends. The field remains for compatibility.
     pub deferred_appends: u64,
 }
 

@@ -7,6 +7,7 @@ mod corpus;
 #[path = "../../examples/counter.rs"]
 mod counter;
 mod driving;
+mod early_election;
 mod explore;
 mod fuzz;
 mod hand;
@@ -25,5 +26,4 @@ mod scripts;
 mod sharing;
 mod survivors;
 mod swarm;
-mod thrift;
 mod worth;

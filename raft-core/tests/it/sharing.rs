@@ -4,9 +4,7 @@ mod cluster;
 mod faults;
 mod leaders;
 
-use std::time::Duration;
-
-use raft_core::{GroupId, Input, Instant, NodeId, Thrift};
+use raft_core::{GroupId, Input, Instant, NodeId};
 
 use self::cluster::{CACHE, Cluster, FAR, LEADER, MIB, NEAR, RATE, Tune, WINDOW};
 
@@ -248,51 +246,4 @@ fn a_group_gives_its_memory_back_before_it_sleeps() {
     cluster.set_away(FAR, false);
     cluster.until(|cluster| [LEADER, NEAR].iter().all(|node| cluster.member(*node, 1).driver.core().status().quiesced));
     assert_eq!([LEADER, NEAR, FAR].map(|node| cluster.nodes[node].budgets.cached_bytes()), [0; 3]);
-}
-
-fn thrift(max_delay_ms: u64) -> Thrift {
-    Thrift { max_delay: Duration::from_millis(max_delay_ms), only_if_quicker: false, ..Thrift::default() }
-}
-
-impl Cluster {
-    /// Commits a command of 4 KiB in a group, and returns how many entries node 3 then lacks there.
-    fn commit_in(&mut self, group: u64) -> u64 {
-        self.propose(group);
-        self.tick();
-        let last = self.member(LEADER, group).driver.core().last_index();
-        self.until(|cluster| cluster.member(LEADER, group).driver.core().commit_index() == last);
-        last.0 - self.member(FAR, group).last_index().0
-    }
-}
-
-/// By the time that they are sent they are committed, and other committed entries would wait for their turn.
-#[test]
-fn deferred_entries_do_not_wait_behind_a_group_that_catches_up() {
-    let mut cluster = Cluster::new(2, 1_000_000_000, |_, config| {
-        config.thrift = Some(thrift(10));
-        (config.catch_up_bytes_per_second, config.max_cached_bytes) = (100_000, CACHE);
-    });
-    cluster.member(FAR, 1).is_away = true;
-    cluster.write(1, 3 << 10);
-    // Until the rate of these writes is forgotten.
-    cluster.pass(5000);
-    cluster.member(FAR, 1).is_away = false;
-    cluster.pass(500);
-    let lacked: Vec<u64> = (0..200).map(|_| cluster.commit_in(2)).collect();
-    assert!(!cluster.has_all(1));
-    let most = lacked.iter().max().expect("there were writes");
-    assert!((4..=8).contains(most), "what is written in 10 ms: {lacked:?}");
-}
-
-/// Another group, in which the node stays away, has used up the memory: there is room for 16 entries.
-#[test]
-fn no_more_is_deferred_than_a_group_can_keep_in_memory() {
-    let mut cluster = Cluster::new(64, 1_000_000_000, |_, config| config.thrift = Some(thrift(100)));
-    cluster.member(FAR, 1).is_away = true;
-    cluster.write(1, 8 << 10);
-    cluster.pass(500);
-    (0..200).for_each(|_| _ = cluster.commit_in(2));
-    let status = cluster.member(LEADER, 2).driver.core().status();
-    assert!(status.followers.iter().any(|follower| follower.deferred_appends > 0), "{status:?}");
-    assert_eq!(cluster.member(LEADER, 2).fetches, 0);
 }

@@ -176,9 +176,7 @@ fn tidy(dir: &Path, remove: bool) -> Result<()> {
 fn more(args: &Args, seed: u64) -> String {
     let log = format!("[log]\nlevel = \"{}\"\n", args.log_level);
     let timeout = args.election_timeout.map(|millis| format!("election_timeout_ms = {millis}\n"));
-    // In half of the runs. By default, few of these leaders would last until they have measured whether it pays.
-    let thrift = if seed.is_multiple_of(2) { "" } else { "thrift = \"always\"\nthrift_patience_ms = 20\n" };
-    let raft = format!("[raft]\n{}{thrift}", timeout.unwrap_or_default());
+    let raft = format!("[raft]\n{}", timeout.unwrap_or_default());
     let snapshot = args.scenario.is_none().then(|| {
         // So little of the log is kept that a node needs a snapshot after a few seconds of absence.
         let mut dice = Dice::new(seed, 6);

@@ -23,7 +23,7 @@
 //!   (reads by a lease, for clocks whose rates differ by no more; absent: no leases), `max_promotion_lag` (entries),
 //!   `max_append_bytes`, `max_inflight_appends`, `max_inflight_bytes`, `max_uncommitted_bytes`, `max_unapplied_bytes`,
 //!   `max_cached_bytes`, `catch_up_bytes_per_second`, `thrift` (`"auto"`, `"always"` or `"never"`: see
-//!   [`raft_core::Thrift`]), `thrift_patience_ms`;
+//!   [`raft_core::Config::thrift`]), `thrift_patience_ms` (no effect);
 //! - `[limits]`: `max_value_bytes`, `max_client_connections`, `max_requests_per_client`,
 //!   `max_reply_bytes_per_connection`;
 //! - `[access]`: `administrators`, `readers` (which clients may do what: see [`Access`]);

@@ -298,11 +298,10 @@ struct RaftSection {
     thrift_patience_ms: Option<u64>,
 }
 
-/// When a leader is [thrifty](Thrift).
+/// Whether [`raft_core::Config::thrift`] is set. `Auto` and `Always` have the same effect.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum ThriftMode {
-    /// The default of the core, with which a node sends every batch to every follower at once.
     #[default]
     Auto,
     Always,

@@ -351,7 +351,7 @@ impl Collector for Figures {
                 let label = [("node", follower.id.to_string())];
                 ConstGauge::new(signed(follower.missing_entries)).encode(metric.encode_family(&label)?)?;
             }
-            let help = "Appends that this leader has deferred, because others made a quicker majority";
+            let help = "Always 0: a leader defers no appends";
             let mut metric = encoder.encode_descriptor("follower_deferred_appends", help, None, MetricType::Counter)?;
             for follower in &status.followers {
                 let label = [("node", follower.id.to_string())];

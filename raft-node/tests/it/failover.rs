@@ -142,41 +142,6 @@ async fn killed_leaders_lose_nothing() {
     );
 }
 
-/// Acknowledged writes are then on two disks only, and either of the two may be the one that dies.
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_thrifty_cluster_loses_nothing_whoever_is_killed() {
-    // So patient that it is thrifty on a busy machine, too.
-    let mut cluster = Cluster::start_with(3, "[raft]\nthrift = \"always\"\nthrift_patience_ms = 200\n").await;
-    let client = cluster.client_with(|config| config.timeout = Duration::from_secs(30));
-    let mut keys = 0..0u32;
-    let mut put = async || {
-        client.put(keys.end.to_string().as_bytes(), b"kept").await.expect("a majority is up");
-        keys.end += 1;
-    };
-    for kills_leader in [true, false].repeat(3) {
-        let leader = cluster.leader().await;
-        let deferred = async || client.status(leader).await.expect("it is up").metrics["appends.deferred"];
-        let (before, begin) = (deferred().await, Instant::now());
-        while deferred().await <= before && cluster.leader().await == leader {
-            assert!(begin.elapsed() < Duration::from_mins(1), "nothing is deferred");
-            put().await;
-        }
-        put().await;
-        let all = client.status_of_all().await;
-        let followers = all.values().flatten().filter(|status| status.node != leader);
-        let quickest = followers.max_by_key(|status| status.last_index).expect("they are up").node;
-        let victim = if kills_leader { leader } else { quickest };
-        put().await;
-        cluster.kill(victim);
-        put().await;
-        cluster.restart(victim).await;
-    }
-    for key in keys {
-        let found = client.get(key.to_string().as_bytes(), Consistency::Linearizable).await.expect("all are up");
-        assert!(found.is_some(), "key {key} is lost");
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn all_killed_at_once_lose_nothing() {
     let mut cluster = Cluster::start(3).await;

@@ -340,13 +340,7 @@ fn config(seed: u64, dice: &mut Dice) -> Config {
     config.commit_notification_delay =
         [0, 2, 50][(seed / 3 % 3) as usize] * millis(1).min(config.heartbeat_interval / 50);
     config.batch_delay = [0, 5, 60][(seed / 7 % 3) as usize] * millis(1);
-    // Patient enough for the slowest links, and for some only.
-    let thrift = |delay, max_bytes, patience, only_if_quicker| {
-        Some(Thrift { max_delay: millis(delay), max_bytes, patience: millis(patience), only_if_quicker })
-    };
-    config.thrift =
-        [None, None, thrift(150, 1 << 20, 100, false), thrift(30, 300, 20, false), thrift(50, 1 << 20, 100, true)]
-            [(seed / 11 % 5) as usize];
+    config.thrift = (seed / 11 % 5 >= 2).then(Thrift::default);
     config.catch_up_bytes_per_second = [usize::MAX, 100_000, 20_000][(seed / 5 % 3) as usize];
     config.max_promotion_lag = [1000, 10, 0][(seed % 3) as usize];
     config

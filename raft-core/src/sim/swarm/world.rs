@@ -537,7 +537,6 @@ impl<'w, W: Workload> World<'w, W> {
             .map(|entries| self.dice.between(0, entries) as usize);
         for (occurred, situation) in [
             (true, Situation::Stopped),
-            (server.raft().is_some_and(|raft| raft.deferred_until() != Instant::NEVER), Situation::DiedThrifty),
             (kept < pending, Situation::WritesLost),
             (kept > 0, Situation::WritesKept),
             (torn.is_some_and(|kept| Some(kept as u64) < next), Situation::WriteTorn),
