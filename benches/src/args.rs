@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
+use xtask_cluster::flags::{positive, value_size};
 
 use crate::scenario::{Load, Settings};
 
@@ -137,19 +138,6 @@ impl Args {
         let each = settings.measured() + settings.warm_up() + overhead;
         each * scenarios * settings.repetitions
     }
-}
-
-/// Parses a number of seconds.
-pub(crate) fn positive(text: &str) -> Result<f64, String> {
-    let value: f64 = text.parse().map_err(|error| format!("{error}"))?;
-    if value > 0.0 && value <= 86_400.0 { Ok(value) } else { Err("must be more than 0 and at most a day".to_owned()) }
-}
-
-/// Parses the bytes of a value.
-pub(crate) fn value_size(text: &str) -> Result<usize, String> {
-    let value: usize = text.parse().map_err(|error| format!("{error}"))?;
-    let limit = raft_node::kv::MAX_VALUE_BYTES;
-    if value <= limit { Ok(value) } else { Err(format!("the store takes at most {limit} bytes")) }
 }
 
 fn against(text: &str) -> Result<Against, String> {

@@ -74,7 +74,7 @@ enum Cli {
     Measure(Args),
     Page(page::Args),
     #[command(flatten)]
-    Trial(trials::Command),
+    Trial(xtask_cluster::flags::Trial),
 }
 
 fn main() -> Result<()> {

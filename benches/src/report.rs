@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+pub(crate) use xtask_cluster::flags::OURS;
 
 use crate::baseline::{self, Run, Samples};
 use crate::figures::{FIGURES, Summary};
@@ -17,8 +18,6 @@ use crate::scenario::{Load, Repetition, Settings};
 /// Version of the file's format.
 const FORMAT: u32 = 1;
 
-/// Name of this build in comparisons.
-pub(crate) const OURS: &str = "this build";
 /// Name of etcd in comparisons.
 pub(crate) const ETCD: &str = "etcd";
 

@@ -17,6 +17,7 @@ use anyhow::{Context, Result, ensure};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tappers::Tun;
+use xtask_cluster::flags::Delay;
 use xtask_cluster::{SYSTEM_PROGRAMS, network};
 
 use self::relay::Link;
@@ -33,11 +34,15 @@ const ENTERED: &str = "RAFT_LOAD_IN_NAMESPACE";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Network {
     Loopback,
-    /// Only after [`Delay::enter`].
+    /// Only after [`enter_delayed`].
     Delayed,
 }
 
 impl Network {
+    pub(crate) fn of(delay: Delay) -> Network {
+        if delay.is_given() { Network::Delayed } else { Network::Loopback }
+    }
+
     /// Where a node listens, given a free address on the loopback device.
     pub(crate) fn listen(self, free: SocketAddr) -> SocketAddr {
         match self {
@@ -55,59 +60,30 @@ impl Network {
     }
 }
 
-/// Flags that describe the link.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub(crate) struct Delay {
-    /// Round trip between any two nodes in milliseconds, half of it in each direction. Clients have no delay
-    #[arg(long = "delay", value_name = "MS", value_parser = network::round_trip, allow_negative_numbers = true)]
-    round_trip: Option<f64>,
-    /// Percentage of the packets between nodes that are lost, in each direction
-    #[arg(long, value_name = "PERCENT", value_parser = network::loss, allow_negative_numbers = true)]
-    loss: Option<f64>,
-}
-
-impl Delay {
-    pub(crate) fn network(self) -> Network {
-        if self.round_trip.is_some() || self.loss.is_some() { Network::Delayed } else { Network::Loopback }
+/// Makes the link, if the flags ask for one. It lasts as long as this process.
+///
+/// For that, the program starts anew in a namespace, with the same arguments, and the call returns only there.
+pub(crate) fn enter_delayed(delay: Delay) -> Result<()> {
+    if !delay.is_given() {
+        return Ok(());
     }
-
-    pub(crate) fn is_lossy(self) -> bool {
-        self.loss.is_some_and(|percent| percent > 0.0)
+    // `exec` keeps the id of the process, so a value that is inherited from another process does not count.
+    let id = std::process::id().to_string();
+    if !env::var(ENTERED).is_ok_and(|entered| entered == id) {
+        network::check_namespaces()?;
+        network::check_tun()?;
+        let error = network::unshare().arg(env::current_exe()?).args(env::args_os().skip(1)).env(ENTERED, id).exec();
+        return Err(error).context("cannot start `unshare`");
     }
-
-    /// What the link is, for a report; `None` on loopback.
-    pub(crate) fn description(self) -> Option<String> {
-        let (millis, percent) = (self.round_trip.unwrap_or(0.0), self.loss.unwrap_or(0.0));
-        let is_delayed = self.network() == Network::Delayed;
-        is_delayed.then(|| format!("{millis} ms round trip between nodes, {percent} % loss in each direction"))
-    }
-
-    /// Makes the link, if the flags ask for one. It lasts as long as this process.
-    ///
-    /// For that, the program starts anew in a namespace, with the same arguments, and the call returns only there.
-    pub(crate) fn enter(self) -> Result<()> {
-        if self.network() == Network::Loopback {
-            return Ok(());
-        }
-        // `exec` keeps the id of the process, so a value that is inherited from another process does not count.
-        let id = std::process::id().to_string();
-        if !env::var(ENTERED).is_ok_and(|entered| entered == id) {
-            network::check_namespaces()?;
-            network::check_tun()?;
-            let error =
-                network::unshare().arg(env::current_exe()?).args(env::args_os().skip(1)).env(ENTERED, id).exec();
-            return Err(error).context("cannot start `unshare`");
-        }
-        let device = Arc::new(device()?);
-        let link = Link {
-            one_way: Duration::from_secs_f64(self.round_trip.unwrap_or(0.0) / 2000.0),
-            loss: self.loss.unwrap_or(0.0) / 100.0,
-        };
-        let (queue, queued) = mpsc::channel();
-        let reader = Arc::clone(&device);
-        spawn("relay-in", move || link.accept(|buffer| reader.recv(buffer), &queue, SmallRng::seed_from_u64(1)))?;
-        spawn("relay-out", move || relay::deliver(&queued, |packet| device.send(packet).map(drop)))
-    }
+    let device = Arc::new(device()?);
+    let link = Link {
+        one_way: Duration::from_secs_f64(delay.round_trip.unwrap_or(0.0) / 2000.0),
+        loss: delay.loss.unwrap_or(0.0) / 100.0,
+    };
+    let (queue, queued) = mpsc::channel();
+    let reader = Arc::clone(&device);
+    spawn("relay-in", move || link.accept(|buffer| reader.recv(buffer), &queue, SmallRng::seed_from_u64(1)))?;
+    spawn("relay-out", move || relay::deliver(&queued, |packet| device.send(packet).map(drop)))
 }
 
 /// Makes the tun device and the route into it.

@@ -1,6 +1,5 @@
 //! A follower has to catch up while clients write or read, by a snapshot or by the log: how long it takes, and what the clients notice of it.
 
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -10,20 +9,19 @@ use raft_core::NodeId;
 use raft_node::client::protocol::MemberChange;
 use raft_node::client::{Client, Error};
 use raft_node::{Consistency, MemberInfo};
+use xtask_cluster::flags::{CatchupArgs, CatchupMode};
 
 use super::outcome::Outcome;
-use super::{Arena, GIB, LAG, SETTLED_WITHIN, Stage, check_room};
+use super::{Arena, GIB, LAG, SETTLED_WITHIN, check_room};
 use crate::lines::{Lanes, Loop};
 use crate::meter::{self, Latency, Meter, latency};
-use crate::network::{Delay, Network};
+use crate::network::Network;
 use crate::pace::{Excess, Schedule};
 use crate::run::Bench;
 use crate::table::short;
 use crate::workload::Workload;
 
 const NODES: u64 = 3;
-/// Bytes of each value in the state, by default.
-const FILL_VALUE: u32 = 4096;
 /// First key of the state. Keys that clients write during the trial are below it.
 const FILL_FROM: u64 = 1_000_000;
 const FILL_CLIENTS: u32 = 64;
@@ -45,70 +43,7 @@ const PATIENCE: Duration = Duration::from_mins(10);
 /// Entries that a follower may lack and still count as caught up: under load there are always some.
 const CAUGHT_UP: u64 = 1000;
 
-/// A follower lacks all of the state, which is streamed to it while clients write: time, rate, and the latency of the writes.
-///
-/// With `--mode wiped` the follower loses its disk. It comes back with an empty one and is refused, is removed, started
-/// anew, and added, and needs a snapshot. With `--mode behind` it was away while all of the state was written, and gets
-/// that from the leader's log.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Size of the state, in GiB
-    #[arg(long, default_value_t = 1.0)]
-    gib: f64,
-    /// Bytes of a value in the state. With small ones it has more keys, and the nodes have more to compact
-    #[arg(long, default_value_t = FILL_VALUE, value_parser = clap::value_parser!(u32).range(64..=65_536))]
-    state_value_size: u32,
-    /// Write the keys of the state in no order. Small values need compactions then, and hardly any if their keys ascend
-    #[arg(long)]
-    scattered: bool,
-    /// Writes a second, throughout the trial; 0 shows how fast an idle cluster is
-    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
-    rate: u64,
-    /// Bytes of a value in these writes
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-    /// The clients read these values instead, by `ReadIndex` at the leader, and write nothing
-    #[arg(long)]
-    reads: bool,
-    /// Why the follower lacks the state
-    #[arg(long, value_enum, default_value = "wiped")]
-    mode: Mode,
-    /// Seconds of each quiet phase, in which latency is measured while nothing else happens: before, with the follower
-    /// away, and afterwards
-    #[arg(long, default_value_t = 30.0)]
-    quiet: f64,
-    /// Seconds of rest after the state was written: a host may slow down a machine for a minute or two after it has
-    /// written gigabytes
-    #[arg(long, default_value_t = 0.0)]
-    settle: f64,
-    /// Bytes that the follower gets in a second while clients write, at most (`snapshot.max_bytes_per_second` and
-    /// `raft.catch_up_bytes_per_second`) [default: the nodes']
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
-    max_bytes_per_second: Option<u64>,
-    /// Description of the nodes' network, for the report; `cargo xtask bench catchup --link` makes one [default: the
-    /// loopback device]
-    #[arg(long, conflicts_with_all = ["round_trip", "loss"])]
-    link: Option<String>,
-    #[command(flatten)]
-    pub(super) delay: Delay,
-    /// Folder on another disk, in which the follower has its data when it comes back, as on a machine of its own.
-    /// `/dev/shm` stands in for a second disk [default: beside the others]
-    #[arg(long, value_name = "DIR")]
-    follower_dir: Option<PathBuf>,
-}
-
-/// Why the follower lacks the state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Mode {
-    /// Its disk was lost: it is refused until it has been removed and added anew
-    Wiped,
-    /// It was away while the state was written
-    Behind,
-}
-
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+pub(super) async fn run(args: &CatchupArgs) -> Result<Outcome> {
     ensure!(args.gib > 0.0 && args.gib <= 1000.0, "--gib must be more than 0 and at most 1000");
     ensure!(args.settle >= 0.0 && args.settle <= 3600.0, "--settle must be at least 0 and at most 3600");
     ensure!(args.quiet > 0.0 && args.quiet <= 3600.0, "--quiet must be more than 0 and at most 3600");
@@ -121,7 +56,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
         check_room(dir, size * 3 + (1 << 30), "take another --follower-dir, or a smaller --gib")?;
     }
     let (arena, before) =
-        Arena::open_on(args.delay.network(), &args.stage, &args.stage.dir, NODES, &settings(args, size)).await?;
+        Arena::open_on(Network::of(args.delay), &args.stage, &args.stage.dir, NODES, &settings(args, size)).await?;
     let (leader, bench, meter) = (before.leader, arena.bench()?, Rc::new(Meter::new()?));
     let follower = arena.nodes.ids().into_iter().find(|id| *id != leader).context("there is no follower")?;
     let operator = arena.nodes.client(|config| config.timeout = SETTLED_WITHIN)?;
@@ -129,7 +64,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
     if args.reads {
         trial.bench.fill_keys(KEYS, args.value_size).await?;
     }
-    if args.mode == Mode::Wiped {
+    if args.mode == CatchupMode::Wiped {
         trial.fill(size).await?;
     }
     trial.arena.settled().await?;
@@ -150,7 +85,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
 }
 
 /// An outcome with the settings of the trial.
-fn headed(args: &Args) -> Outcome {
+fn headed(args: &CatchupArgs) -> Outcome {
     let mut outcome = Outcome::new("catchup", &args.stage.dir, &["phase", "s", "op/s", "p50 ms", "p99 ms", "max ms"]);
     outcome.setting("mode", format!("{:?}", args.mode).to_lowercase());
     outcome.setting("state GiB", args.gib);
@@ -159,7 +94,7 @@ fn headed(args: &Args) -> Outcome {
     outcome.setting(if args.reads { "reads a second" } else { "writes a second" }, args.rate);
     outcome.setting("value bytes", args.value_size);
     outcome.setting("link", args.link.clone().or(args.delay.description()).as_deref().unwrap_or("loopback"));
-    if args.delay.network() == Network::Delayed {
+    if args.delay.is_given() {
         outcome.variant("delay");
     }
     args.max_bytes_per_second.iter().for_each(|most| outcome.setting("most bytes a second", most));
@@ -168,7 +103,7 @@ fn headed(args: &Args) -> Outcome {
 }
 
 struct Trial<'a> {
-    args: &'a Args,
+    args: &'a CatchupArgs,
     arena: Arena,
     bench: Bench,
     operator: Client,
@@ -183,7 +118,7 @@ impl Trial<'_> {
     async fn measure(&mut self, lanes: &mut Lanes, size: u64) -> Result<()> {
         self.quiet(lanes, "before").await?;
         self.arena.nodes.kill(self.follower).await?;
-        if self.args.mode == Mode::Behind {
+        if self.args.mode == CatchupMode::Behind {
             self.meter.error("unanswered", lanes.drain(&self.meter).await);
             self.fill(size).await?;
             *lanes = self.load().await?;
@@ -197,7 +132,7 @@ impl Trial<'_> {
             self.arena.nodes.move_data(self.follower, dir)?;
         }
         self.quiet(lanes, "follower away").await?;
-        self.arena.nodes.spawn(self.follower, self.args.mode == Mode::Wiped)?;
+        self.arena.nodes.spawn(self.follower, self.args.mode == CatchupMode::Wiped)?;
         let (seconds, latencies) = phase(lanes, &self.meter, self.catch_up()).await.context("while catching up")?;
         self.row("catching up", seconds, &latencies);
         let status = self.arena.observer.status_of(self.leader).await?;
@@ -239,7 +174,7 @@ impl Trial<'_> {
         let keys = if self.args.scattered { Workload::scattered } else { Workload::ascending };
         let workload = |lane: u32| keys(FILL_FROM + u64::from(lane), step, value as usize);
         // A lossy link carries little, however many clients wait for it.
-        let clients = if self.args.delay.network() == Network::Delayed && !self.args.delay.is_lossy() {
+        let clients = if self.args.delay.is_given() && !self.args.delay.is_lossy() {
             (FILL_IN_FLIGHT / value).min(IN_FLIGHT as u32).min(u32::try_from(count / 16).unwrap_or(u32::MAX))
         } else {
             FILL_CLIENTS
@@ -292,8 +227,8 @@ impl Trial<'_> {
     /// Waits until the follower has its vote, and has applied (nearly) everything.
     async fn catch_up(&self) -> Result<()> {
         let caught_up = async {
-            if self.args.mode == Mode::Wiped {
-                add(&self.operator, &self.arena, self.follower, self.args.delay.network()).await?;
+            if self.args.mode == CatchupMode::Wiped {
+                add(&self.operator, &self.arena, self.follower, Network::of(self.args.delay)).await?;
             }
             let look = |id| tokio::time::timeout(LOOK_WITHIN, self.arena.observer.status_of(id));
             loop {
@@ -354,7 +289,7 @@ async fn add(operator: &Client, arena: &Arena, id: NodeId, network: Network) -> 
 }
 
 /// Settings of the nodes: they compact the log often enough that it does not hold all of the state.
-fn settings(args: &Args, size: u64) -> String {
+fn settings(args: &CatchupArgs, size: u64) -> String {
     let (bytes, keep) = ((size / 4).clamp(1, 256 << 20), (size / 16).clamp(1, 64 << 20));
     let limits = |most| format!("max_bytes_per_second = {most}\n[raft]\ncatch_up_bytes_per_second = {most}\n");
     let pace = args.max_bytes_per_second.map(limits);

@@ -4,24 +4,24 @@
 
 use std::collections::BTreeMap;
 use std::io::{Seek as _, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
+use xtask_cluster::flags::FlameArgs;
 
+use super::Arena;
 use super::outcome::Outcome;
 use super::running::Running;
-use super::{Arena, Stage};
 use crate::lines::Loop;
 use crate::meter::Meter;
 use crate::workload::Workload;
 
 const NODES: u64 = 3;
 const CONNECTIONS: u32 = 4;
-const KEYS: u64 = 10_000;
 /// Load before perf starts. The benchmark of the library elects its leader in this time, too.
 const WARM_UP: Duration = Duration::from_secs(4);
 /// How long a program may take to end after its time.
@@ -33,34 +33,7 @@ const LETTERS: usize = 80;
 /// measured.
 const IN_MEMORY: &str = "/dev/shm";
 
-/// Makes flame graphs of the leader and of a follower under a closed loop of clients, and names what costs most.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Numbers of clients
-    #[arg(long, value_delimiter = ',', value_name = "N,N,...", default_value = "1,64,256",
-          value_parser = clap::value_parser!(u32).range(1..=16_000))]
-    clients: Vec<u32>,
-    /// Seconds of each profile
-    #[arg(long, default_value_t = 10.0)]
-    seconds: f64,
-    /// Samples a second of each running thread
-    #[arg(long, default_value_t = 499, value_parser = clap::value_parser!(u32).range(10..=5000))]
-    frequency: u32,
-    /// Bytes of a value
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-    /// Keys that are written
-    #[arg(long, default_value_t = KEYS, value_parser = clap::value_parser!(u64).range(1..))]
-    keys: u64,
-    /// Make profiles of the library in one process instead, and of openraft, with this program: the benchmark `library`
-    /// of this workspace
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["value_size", "keys"])]
-    library: Option<PathBuf>,
-}
-
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+pub(super) async fn run(args: &FlameArgs) -> Result<Outcome> {
     ensure!(args.seconds >= 0.5 && args.seconds <= 600.0, "--seconds must be from 0.5 to 600");
     let mut outcome = Outcome::new("flame", &args.stage.dir, &["who", "clients", "function", "% of the samples"]);
     outcome.setting("seconds", args.seconds);
@@ -74,7 +47,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
 }
 
 /// Profiles the leader and a follower.
-async fn nodes(args: &Args, outcome: &mut Outcome) -> Result<()> {
+async fn nodes(args: &FlameArgs, outcome: &mut Outcome) -> Result<()> {
     outcome.setting("value bytes", args.value_size);
     outcome.setting("keys", args.keys);
     let (mut arena, _) = Arena::open(&args.stage, &args.stage.dir, NODES, "").await?;
@@ -102,7 +75,7 @@ async fn nodes(args: &Args, outcome: &mut Outcome) -> Result<()> {
 }
 
 /// Profiles three nodes and their clients in one process: ours, and openraft's.
-async fn libraries(args: &Args, program: &Path, outcome: &mut Outcome) -> Result<()> {
+async fn libraries(args: &FlameArgs, program: &Path, outcome: &mut Outcome) -> Result<()> {
     outcome.variant("library");
     std::fs::create_dir_all(&args.stage.dir)?;
     for (clients, side) in args.clients.iter().flat_map(|&clients| [(clients, "ours"), (clients, "openraft")]) {
@@ -121,7 +94,7 @@ async fn libraries(args: &Args, program: &Path, outcome: &mut Outcome) -> Result
 }
 
 /// Samples all threads of a process after the warm-up. Returns a folder with the file `perf.data`.
-async fn record(args: &Args, pid: u32) -> Result<TempDir> {
+async fn record(args: &FlameArgs, pid: u32) -> Result<TempDir> {
     let dir = TempDir::new_in(IN_MEMORY).or_else(|_| TempDir::new_in(&args.stage.dir))?;
     let mut command = xtask_cluster::leashed("perf");
     command.args(["record", "-q", "--call-graph", "dwarf,16384", "-o", "perf.data"]).current_dir(&dir);

@@ -10,6 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use xtask_cluster::flags::FleetArgs;
 
 use super::outcome::{Outcome, Quantiles, millis};
 use super::{Arena, Stage};
@@ -26,20 +27,6 @@ const SOON: Duration = Duration::from_millis(100);
 const BYSTANDER_PAUSE: Duration = Duration::from_millis(10);
 /// Files that this program needs besides a socket for each client.
 const OTHER_FILES: u64 = 100;
-
-/// Starts many clients at once, each with its own socket, connections and session. They are idle, write seldom, lose
-/// their leader, and follow a transfer of leadership.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Numbers of clients. They share one thread, so with thousands it is mostly that thread that is measured
-    #[arg(long, value_delimiter = ',', default_value = "100,800", value_parser = clap::value_parser!(u32).range(1..=20_000))]
-    clients: Vec<u32>,
-    /// Repetitions with each number, each with a new cluster
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    repetitions: u32,
-}
 
 /// What happens to the clients, in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +76,7 @@ struct Found {
     memory: Option<u64>,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+pub(super) async fn run(args: &FleetArgs) -> Result<Outcome> {
     allow_files(args.clients.iter().copied().max().map_or(0, u64::from) + OTHER_FILES)?;
     let mut found: Vec<(u32, Vec<Vec<Found>>)> = args.clients.iter().map(|&clients| (clients, Vec::new())).collect();
     for round in 1..=args.repetitions {
@@ -238,7 +225,7 @@ impl Bystander {
 }
 
 /// `found` has the repetitions for each number of clients, each with all events.
-fn report(args: &Args, found: &[(u32, Vec<Vec<Found>>)]) -> Outcome {
+fn report(args: &FleetArgs, found: &[(u32, Vec<Vec<Found>>)]) -> Outcome {
     let header = [
         "clients",
         "what happens",
@@ -305,7 +292,7 @@ mod tests {
 
     #[test]
     fn failures_and_elections_that_were_not_needed_show() {
-        let args = Args { stage: Stage::nowhere(), clients: vec![2], repetitions: 1 };
+        let args = FleetArgs { stage: crate::trials::nowhere(), clients: vec![2], repetitions: 1 };
         let found = |event| match event {
             Event::Kill => {
                 Found { writes: vec![500.0], failures: vec!["late".into()], elections: 3, ..Found::default() }

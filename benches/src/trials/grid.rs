@@ -120,7 +120,7 @@ mod tests {
                 Point { what: what.into(), clients, at: None, beside: (what == "reads").then(|| "writes".into()) };
             grid.rows.push((point, vec![Repetition { throughput, ..Repetition::default() }; 2]));
         }
-        let text = grid.report(&Stage::nowhere(), "requests").render();
+        let text = grid.report(&crate::trials::nowhere(), "requests").render();
         assert!(text.contains("writes | 6.00 (6.00 .. 6.00) |") && text.matches(" .. ").count() == 1, "{text}");
         let lines = grid.lines(|one| Some(one.throughput));
         assert_eq!((lines.len(), &lines[0].points[..]), (2, &[(1.0, 10.0), (4.0, 100.0)][..]));

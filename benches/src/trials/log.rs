@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use raft_core::{Entries, EntryKind, GroupId, HardState, LogIndex, NodeId, Segment, Term, Write, WriteSeq};
 use raft_storage::{Engine, Identity, Storage, Store, StoreOptions};
+use xtask_cluster::flags::LogArgs;
 
-use super::Stage;
 use super::outcome::Outcome;
 use crate::meter::{self, nanos};
 use crate::ratio::Ratio;
@@ -18,22 +18,6 @@ use crate::table::{self, short};
 /// Appends to one log before it is the next one's turn. Few, since the disk is not the same from one second to the
 /// next.
 const TURN: usize = 20;
-
-/// Measures durable appends to a log of each engine, in turn with appends to a plain file.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Numbers of entries that are appended together
-    #[arg(long, value_delimiter = ',', default_value = "1,16,256", value_parser = clap::value_parser!(u64).range(1..=10_000))]
-    entries: Vec<u64>,
-    /// Turns of each log with each number of entries
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(2..=100_000))]
-    turns: u32,
-    /// Bytes of an entry's command
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-}
 
 /// Where entries go.
 enum Log {
@@ -71,7 +55,7 @@ impl Log {
     }
 }
 
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+pub(super) async fn run(args: &LogArgs) -> Result<Outcome> {
     let header = ["entries", "log", "p50 us", "p99 us", "times the plain file (95 %)"];
     let mut outcome = Outcome::new("log", &args.stage.dir, &header);
     outcome.setting("value bytes", args.value_size);
@@ -92,7 +76,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
 }
 
 /// All logs get the same entries; the first is what the others are compared with.
-async fn measure(args: &Args, count: u64, mut logs: [(&str, Log); 3], outcome: &mut Outcome) -> Result<()> {
+async fn measure(args: &LogArgs, count: u64, mut logs: [(&str, Log); 3], outcome: &mut Outcome) -> Result<()> {
     let payloads = vec![vec![0xA5; args.value_size]; usize::try_from(count)?];
     let (mut next, mut found) = (LogIndex(1), [(); 3].map(|()| Vec::new()));
     let mut all = [meter::histogram()?, meter::histogram()?, meter::histogram()?];
@@ -132,13 +116,15 @@ async fn measure(args: &Args, count: u64, mut logs: [(&str, Log); 3], outcome: &
 
 #[cfg(test)]
 mod tests {
+    use xtask_cluster::flags::Stage;
+
     use super::*;
 
     #[test]
     fn all_logs_take_the_same_entries() {
         let dir = tempfile::tempdir().unwrap();
-        let stage = Stage { dir: dir.path().join("log"), ..Stage::nowhere() };
-        let args = Args { stage, entries: vec![1, 3], turns: 2, value_size: 16 };
+        let stage = Stage { dir: dir.path().join("log"), ..crate::trials::nowhere() };
+        let args = LogArgs { stage, entries: vec![1, 3], turns: 2, value_size: 16 };
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let text = runtime.block_on(run(&args)).unwrap().render();
         // Each entry has its payload and a header.

@@ -19,7 +19,6 @@ mod overload;
 mod processes;
 mod reads;
 mod restart;
-mod rival;
 mod running;
 mod space;
 mod stages;
@@ -30,13 +29,14 @@ mod transfer;
 mod writers;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use anyhow::{Context, Result, bail, ensure};
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
+use xtask_cluster::flags::{Stage, Trial};
 
 use self::outcome::Ending;
 pub(crate) use self::outcome::Outcome;
@@ -44,7 +44,7 @@ use self::processes::Nodes;
 use crate::cluster::{Leadership, Observer};
 use crate::lines::Lanes;
 use crate::meter::Meter;
-use crate::network::Network;
+use crate::network::{self, Network};
 use crate::run::Bench;
 use crate::scenario::{Load, Repetition, Settings, Traffic};
 use crate::steal::Steal;
@@ -66,103 +66,18 @@ const GONE_WITHIN: Duration = Duration::from_secs(10);
 /// How often a failed measurement is made again. If it fails once more after that, the trial fails.
 const ATTEMPTS: u32 = 3;
 
-/// Which trial.
-#[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
-    Failover(failover::Args),
-    Flame(flame::Args),
-    Catchup(catchup::Args),
-    Delay(delay::Args),
-    Transfer(transfer::Args),
-    Overload(overload::Args),
-    Stall(stall::Args),
-    Restart(restart::Args),
-    Saturation(sustained::Saturation),
-    Growth(sustained::Growth),
-    Reads(reads::Args),
-    Client(client::Args),
-    EtcdApi(etcd_api::Args),
-    Fleet(fleet::Args),
-    Stages(stages::Args),
-    Payload(sweep::Payload),
-    Keys(sweep::Keys),
-    Log(log::Args),
-    Space(space::Args),
-    Nodes(sweep::Nodes),
-    Groups(groups::Groups),
-    Embedded(groups::Embedded),
-    Absence(groups::Absence),
-    Amplification(sustained::Amplification),
-}
-
-impl Command {
-    fn stage(&self) -> &Stage {
-        match self {
-            Command::Failover(args) => &args.stage,
-            Command::Flame(args) => &args.stage,
-            Command::Catchup(args) => &args.stage,
-            Command::Delay(args) => &args.stage,
-            Command::Transfer(args) => &args.stage,
-            Command::Overload(args) => &args.stage,
-            Command::Stall(args) => &args.stage,
-            Command::Restart(args) => &args.stage,
-            Command::Saturation(args) => &args.stage,
-            Command::Growth(args) => &args.stage,
-            Command::Reads(args) => &args.stage,
-            Command::Client(args) => &args.stage,
-            Command::EtcdApi(args) => &args.stage,
-            Command::Fleet(args) => &args.stage,
-            Command::Stages(args) => &args.stage,
-            Command::Payload(args) => &args.stage,
-            Command::Keys(args) => &args.stage,
-            Command::Log(args) => &args.stage,
-            Command::Space(args) => &args.stage,
-            Command::Nodes(args) => &args.stage,
-            Command::Groups(args) => &args.stage,
-            Command::Embedded(args) => &args.stage,
-            Command::Absence(args) => &args.stage,
-            Command::Amplification(args) => &args.stage,
-        }
-    }
-}
-
-/// Where a trial takes place.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Stage {
-    /// The `raft-node` program
-    #[arg(long, value_name = "FILE")]
-    program: PathBuf,
-    /// Folder for everything that the nodes write; must be empty or absent, and is removed in the end. After a failure the logs are kept
-    #[arg(long, value_name = "DIR")]
-    dir: PathBuf,
-    /// Folder for the JSON file
-    #[arg(long, value_name = "DIR", default_value = "target/bench")]
-    out: PathBuf,
-    /// Keep data and logs of the nodes
-    #[arg(long)]
-    keep: bool,
-    /// Storage engine of the nodes' logs [default: the nodes' default]
-    #[arg(long, value_parser = ["rocksdb", "journal"])]
-    engine: Option<String>,
-    /// Compare with the JSON file of an earlier run of the same trial
-    #[arg(long, value_name = "FILE")]
-    baseline: Option<PathBuf>,
-}
-
+/// The stage of a trial that is only reported.
 #[cfg(test)]
-impl Stage {
-    /// For a trial that is only reported.
-    fn nowhere() -> Stage {
-        let dir = std::env::temp_dir();
-        Stage { program: "x".into(), dir, out: "x".into(), keep: false, engine: None, baseline: None }
-    }
+fn nowhere() -> Stage {
+    let dir = std::env::temp_dir();
+    Stage { program: "x".into(), dir, out: "x".into(), keep: false, engine: None, baseline: None }
 }
 
 /// Runs a trial, prints and saves its outcome, and cleans up.
-pub(crate) fn run(command: &Command) -> Result<()> {
+pub(crate) fn run(command: &Trial) -> Result<()> {
     let stage = command.stage();
     if stage.engine.is_some()
-        && matches!(command, Command::Groups(_) | Command::Embedded(_) | Command::Absence(_) | Command::Log(_))
+        && matches!(command, Trial::Groups(_) | Trial::Embedded(_) | Trial::Absence(_) | Trial::Log(_))
     {
         bail!("this trial chooses for itself what keeps the logs: without --engine");
     }
@@ -170,8 +85,8 @@ pub(crate) fn run(command: &Command) -> Result<()> {
     // The folder must be empty: everything that is in it later may then be removed.
     ensure!(is_vacant(&stage.dir)?, "{} is not empty", stage.dir.display());
     match command {
-        Command::Catchup(args) => args.delay.enter()?,
-        Command::Delay(args) => args.enter()?,
+        Trial::Catchup(args) => network::enter_delayed(args.delay)?,
+        Trial::Delay(args) => delay::enter(args)?,
         _ => {}
     }
     let (began, ticks) = (machine::now(), probe::Ticks::read());
@@ -179,30 +94,30 @@ pub(crate) fn run(command: &Command) -> Result<()> {
     let end = tokio::task::LocalSet::new().block_on(&runtime, async {
         let trial = async {
             match command {
-                Command::Failover(args) => failover::run(args).await,
-                Command::Flame(args) => flame::run(args).await,
-                Command::Catchup(args) => catchup::run(args).await,
-                Command::Delay(args) => delay::run(args).await,
-                Command::Transfer(args) => transfer::run(args).await,
-                Command::Overload(args) => overload::run(args).await,
-                Command::Stall(args) => stall::run(args).await,
-                Command::Restart(args) => restart::run(args).await,
-                Command::Saturation(args) => sustained::saturation(args).await,
-                Command::Growth(args) => sustained::growth(args).await,
-                Command::Reads(args) => reads::run(args).await,
-                Command::Client(args) => client::run(args).await,
-                Command::EtcdApi(args) => etcd_api::run(args).await,
-                Command::Fleet(args) => fleet::run(args).await,
-                Command::Stages(args) => stages::run(args).await,
-                Command::Payload(args) => sweep::payload(args).await,
-                Command::Keys(args) => sweep::keys(args).await,
-                Command::Log(args) => log::run(args).await,
-                Command::Space(args) => space::run(args).await,
-                Command::Nodes(args) => sweep::nodes(args).await,
-                Command::Groups(args) => groups::groups(args).await,
-                Command::Embedded(args) => groups::embedded(args).await,
-                Command::Absence(args) => groups::absence(args).await,
-                Command::Amplification(args) => sustained::amplification(args).await,
+                Trial::Failover(args) => failover::run(args).await,
+                Trial::Flame(args) => flame::run(args).await,
+                Trial::Catchup(args) => catchup::run(args).await,
+                Trial::Delay(args) => delay::run(args).await,
+                Trial::Transfer(args) => transfer::run(args).await,
+                Trial::Overload(args) => overload::run(args).await,
+                Trial::Stall(args) => stall::run(args).await,
+                Trial::Restart(args) => restart::run(args).await,
+                Trial::Saturation(args) => sustained::saturation(args).await,
+                Trial::Growth(args) => sustained::growth(args).await,
+                Trial::Reads(args) => reads::run(args).await,
+                Trial::Client(args) => client::run(args).await,
+                Trial::EtcdApi(args) => etcd_api::run(args).await,
+                Trial::Fleet(args) => fleet::run(args).await,
+                Trial::Stages(args) => stages::run(args).await,
+                Trial::Payload(args) => sweep::payload(args).await,
+                Trial::Keys(args) => sweep::keys(args).await,
+                Trial::Log(args) => log::run(args).await,
+                Trial::Space(args) => space::run(args).await,
+                Trial::Nodes(args) => sweep::nodes(args).await,
+                Trial::Groups(args) => groups::groups(args).await,
+                Trial::Embedded(args) => groups::embedded(args).await,
+                Trial::Absence(args) => groups::absence(args).await,
+                Trial::Amplification(args) => sustained::amplification(args).await,
             }
         };
         // After a signal the trial's future is dropped, and with it the nodes' processes.
@@ -465,6 +380,7 @@ mod tests {
     /// Otherwise the load generator would try to allocate such a value, or wait for writes that the nodes refuse.
     #[test]
     fn every_trial_refuses_values_that_the_store_does_not_take() {
+        assert_eq!(xtask_cluster::flags::MAX_VALUE_BYTES, raft_node::kv::MAX_VALUE_BYTES);
         let too_large = (raft_node::kv::MAX_VALUE_BYTES + 1).to_string();
         let cli = crate::Cli::command();
         let has_size = |trial: &&clap::Command| trial.get_arguments().any(|arg| arg.get_long() == Some("value-size"));

@@ -4,9 +4,10 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use xtask_cluster::flags::OverloadArgs;
 
 use super::outcome::Outcome;
-use super::{Arena, LAG, MIB, Stage, repeat};
+use super::{Arena, LAG, MIB, repeat};
 use crate::lines::Loop;
 use crate::meter::{BUSY, Latency, Meter, NOT_SENT};
 use crate::pace::{Excess, Schedule};
@@ -23,36 +24,7 @@ const LOOK: Duration = Duration::from_millis(50);
 /// Load before anything is measured.
 const WARM_UP: Duration = Duration::from_secs(1);
 
-/// Looks for the best throughput, then offers four times as much: what share of the best is still served, and what it costs.
-///
-/// Requests come by the clock, on many connections. One that is due while very many are in flight, or while the
-/// connection backs off after a refusal, is not sent, as by a client that gives up because it would have to wait too
-/// long; it counts as offered.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
-    nodes: u64,
-    /// Numbers of clients with which the best throughput is looked for
-    #[arg(long, value_delimiter = ',', default_value = "64,256,1024,4096", value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    clients: Vec<u32>,
-    /// The load, as a multiple of the best throughput
-    #[arg(long, default_value_t = 4.0)]
-    times: f64,
-    /// Connections under overload
-    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    connections: u32,
-    /// Seconds of each measurement of the best; the overload lasts four times as long
-    #[arg(long, default_value_t = 5.0, value_parser = crate::args::positive)]
-    seconds: f64,
-    /// Bytes of a value
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-}
-
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+pub(super) async fn run(args: &OverloadArgs) -> Result<Outcome> {
     ensure!(args.times > 0.0 && args.times <= 1000.0, "--times must be more than 0 and at most 1000");
     let (mut arena, before) = Arena::open(&args.stage, &args.stage.dir, args.nodes, "").await?;
     let bench = arena.bench()?;

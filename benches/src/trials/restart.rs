@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use raft_core::NodeId;
+use xtask_cluster::flags::{LogSize, RestartArgs};
 
 use super::outcome::{Outcome, millis};
-use super::{Arena, GIB, MIB, Stage, check_room, remove};
+use super::{Arena, GIB, MIB, check_room, remove};
 use crate::figures::Summary;
 use crate::plot::{Axis, Series};
 use crate::probe::Memory;
@@ -31,47 +32,9 @@ const PATIENCE: Duration = Duration::from_mins(5);
 /// Rest before memory is measured, in which the nodes finish remaining work.
 const REST: Duration = Duration::from_secs(1);
 
-/// Fills the log, which is never compacted meanwhile, and kills the nodes: memory, and time until they serve again.
-///
-/// First one follower is killed, then all nodes at once. Each log has a cluster of its own.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// The logs: `ENTRIESxBYTES` of a value, several of them separated by commas
-    #[arg(long, value_delimiter = ',', value_name = "NxB,...", default_value = "1000000x16", value_parser = log)]
-    logs: Vec<Log>,
-    /// How often each restart is measured
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    times: u32,
-}
-
-/// How long a log is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Log {
-    entries: u64,
-    /// Bytes of the value in each of them.
-    value_size: usize,
-}
-
-impl std::fmt::Display for Log {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}x{}", self.entries, self.value_size)
-    }
-}
-
-fn log(text: &str) -> Result<Log, String> {
-    let log = text
-        .split_once('x')
-        .and_then(|(entries, size)| Some(Log { entries: entries.parse().ok()?, value_size: size.parse().ok()? }));
-    let limit = raft_node::kv::MAX_VALUE_BYTES;
-    log.filter(|log| (1..=100_000_000).contains(&log.entries) && log.value_size <= limit)
-        .ok_or_else(|| format!("must be ENTRIESxBYTES, with 1 to 100000000 entries of values of at most {limit} bytes"))
-}
-
 /// Results for a log.
 struct Found {
-    log: Log,
+    log: LogSize,
     /// Bytes of the records that a node wrote.
     bytes: u64,
     /// Memory in bytes, at that moment and at most so far, of the node that takes most: after the log was filled, and
@@ -82,7 +45,7 @@ struct Found {
     all: Vec<f64>,
 }
 
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+pub(super) async fn run(args: &RestartArgs) -> Result<Outcome> {
     // Checked for all logs at once: one that does not fit would only fail after the others.
     check_room(&args.stage.dir, room(&args.logs, args.stage.keep), "take shorter --logs")?;
     let (mut found, mut failed) = (Vec::new(), Vec::new());
@@ -107,7 +70,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
 
 /// Reports the logs that were measured, and the failures of the others. If none was measured, returns the first
 /// failure.
-fn conclude(args: &Args, found: &[Found], failed: Vec<(Log, anyhow::Error)>) -> Result<Outcome> {
+fn conclude(args: &RestartArgs, found: &[Found], failed: Vec<(LogSize, anyhow::Error)>) -> Result<Outcome> {
     let mut outcome = report(args, found);
     for (log, error) in failed {
         if found.is_empty() {
@@ -118,7 +81,7 @@ fn conclude(args: &Args, found: &[Found], failed: Vec<(Log, anyhow::Error)>) -> 
     Ok(outcome)
 }
 
-async fn measure(args: &Args, log: Log, dir: &Path) -> Result<Found> {
+async fn measure(args: &RestartArgs, log: LogSize, dir: &Path) -> Result<Found> {
     // The log is never compacted.
     let settings = "[snapshot]\nentries = 0\nbytes = 0\n";
     let (mut arena, leadership) = Arena::open(&args.stage, dir, NODES, settings).await?;
@@ -143,7 +106,7 @@ async fn measure(args: &Args, log: Log, dir: &Path) -> Result<Found> {
     Ok(Found { log, bytes, memory: [filled, restarted], one, all })
 }
 
-async fn fill(log: Log, arena: &Arena, leader: NodeId) -> Result<()> {
+async fn fill(log: LogSize, arena: &Arena, leader: NodeId) -> Result<()> {
     let bench = arena.bench()?;
     let workload = |lane: u32| Workload::new(KEYS, log.value_size, u64::from(lane));
     let (done, took) = bench.fill(leader, (CONNECTIONS, CLIENTS), log.entries, workload).await?;
@@ -203,7 +166,7 @@ fn memory(arena: &Arena) -> Result<[u64; 2]> {
     Ok(most)
 }
 
-fn report(args: &Args, found: &[Found]) -> Outcome {
+fn report(args: &RestartArgs, found: &[Found]) -> Outcome {
     let header = [
         "entries",
         "value B",
@@ -272,7 +235,7 @@ fn mib(bytes: u64) -> f64 {
 
 /// Bytes on the disk for the logs of three nodes. They are doubled, since RocksDB deletes files late that it has
 /// written anew. Each log makes room for the next, unless they are kept.
-fn room(logs: &[Log], are_kept: bool) -> u64 {
+fn room(logs: &[LogSize], are_kept: bool) -> u64 {
     let each = logs.iter().map(|log| log.entries * (log.value_size as u64 + OVERHEAD) * 2 * NODES);
     let at_once: u64 = if are_kept { each.sum() } else { each.max().unwrap_or(0) };
     at_once + (2 << 30)
@@ -280,26 +243,20 @@ fn room(logs: &[Log], are_kept: bool) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use xtask_cluster::flags::log_size;
+
     use super::*;
 
     #[test]
-    fn a_log_is_so_many_entries_of_so_many_bytes() {
-        assert_eq!(log("270000x4096"), Ok(Log { entries: 270_000, value_size: 4096 }));
-        for bad in ["", "5", "x5", "0x16", "5x", "1x999999999", "5x16x2"] {
-            assert!(log(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[test]
     fn each_log_makes_room_for_the_next_unless_they_are_kept() {
-        let logs = ["1000x36", "2000x36", "10x36"].map(|text| log(text).unwrap());
+        let logs = ["1000x36", "2000x36", "10x36"].map(|text| log_size(text).unwrap());
         let bytes = [false, true].map(|are_kept| room(&logs, are_kept) - (2 << 30));
         assert_eq!(bytes, [2000 * 600, 3010 * 600]);
     }
 
     #[test]
     fn a_log_that_fails_leaves_the_others() {
-        let failed = || vec![(log("9x16").unwrap(), anyhow::anyhow!("the disk is full"))];
+        let failed = || vec![(log_size("9x16").unwrap(), anyhow::anyhow!("the disk is full"))];
         let outcome = conclude(&args(), &[found(1000, 16)], failed()).unwrap();
         let text = outcome.render();
         assert!(text.contains("| 1000 ") && text.contains("200 .. 300"), "{text}");
@@ -307,14 +264,14 @@ mod tests {
         assert_eq!(format!("{:#}", conclude(&args(), &[], failed()).unwrap_err()), "9x16: the disk is full");
     }
 
-    fn args() -> Args {
-        let stage = Stage::nowhere();
-        Args { stage, logs: Vec::new(), times: 2 }
+    fn args() -> RestartArgs {
+        let stage = crate::trials::nowhere();
+        RestartArgs { stage, logs: Vec::new(), times: 2 }
     }
 
     fn found(entries: u64, value_size: usize) -> Found {
         Found {
-            log: Log { entries, value_size },
+            log: LogSize { entries, value_size },
             bytes: 1 << 30,
             memory: [[64 << 20, 128 << 20], [32 << 20, 64 << 20]],
             one: vec![300.0, 200.0],

@@ -10,9 +10,10 @@ use raft_core::{
     Write, WriteSeq,
 };
 use raft_storage::{Engine, Identity, Storage, StorageReader, Store, StoreOptions};
+use xtask_cluster::flags::SpaceArgs;
 
 use super::outcome::Outcome;
-use super::{GIB, MIB, Stage, check_room, size_of};
+use super::{GIB, MIB, check_room, size_of};
 use crate::table::short;
 use crate::{meter, probe};
 
@@ -27,22 +28,6 @@ const SELDOM: (GroupId, u64) = (GroupId(0), 64);
 const AT_REST: Duration = Duration::from_millis(500);
 /// Bytes that are read at a time: those of an append to a follower.
 const READ: usize = 256 << 10;
-
-/// Appends to the logs of many groups, with either engine, and measures what reaches the disk and what stays there.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Numbers of busy groups
-    #[arg(long, value_delimiter = ',', default_value = "1,1000", value_parser = clap::value_parser!(u64).range(1..=100_000))]
-    groups: Vec<u64>,
-    /// GiB of entries, in all groups together
-    #[arg(long, default_value_t = 1.0)]
-    gib: f64,
-    /// Bytes of an entry's command
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-}
 
 /// Makes the batches of one measurement.
 struct Logs {
@@ -98,7 +83,7 @@ const COLUMNS: [&str; 7] = [
     "read MB/s",
 ];
 
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+pub(super) async fn run(args: &SpaceArgs) -> Result<Outcome> {
     ensure!((0.001..=1000.0).contains(&args.gib), "--gib must be at least 0.001 and at most 1000");
     check_room(&args.stage.dir, ((args.gib * 3.0 + 1.0) * GIB) as u64, "take a smaller --gib")?;
     let header = [&["groups", "logs", "engine"][..], &COLUMNS].concat();
@@ -125,7 +110,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
 }
 
 async fn measure(
-    args: &Args,
+    args: &SpaceArgs,
     dir: &Path,
     engine: Engine,
     groups: u64,

@@ -5,33 +5,16 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result};
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
+use xtask_cluster::flags::StagesArgs;
 
 use super::outcome::Outcome;
-use super::{Arena, Stage, repeat};
+use super::{Arena, repeat};
 use crate::scenario::{Load, Repetition, Settings, Traffic};
 use crate::table::short;
 
 const NODES: u64 = 3;
 
-/// Has the nodes measure each stage of writes (`timings = true`), with few and with many clients.
-///
-/// A node times one write after the other. The figures are over all writes that it has timed since its start.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Numbers of clients
-    #[arg(long, value_delimiter = ',', default_value = "1,64", value_parser = clap::value_parser!(u32).range(1..=16_000))]
-    clients: Vec<u32>,
-    /// Seconds with each number of clients
-    #[arg(long, default_value_t = 5.0, value_parser = crate::args::positive)]
-    seconds: f64,
-    /// Bytes of a value
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-}
-
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+pub(super) async fn run(args: &StagesArgs) -> Result<Outcome> {
     let mut outcome = Outcome::new("stages", &args.stage.dir, &["clients", "who", "until it is", "p50 us", "p99 us"]);
     outcome.setting("nodes", NODES);
     outcome.setting("value bytes", args.value_size);

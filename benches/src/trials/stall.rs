@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use raft_node::client::protocol::NodeStatus;
+use xtask_cluster::flags::StallArgs;
 
 use super::outcome::{Outcome, TIMES, millis};
 use super::writers::{Writers, longest_gap, longest_write};
-use super::{Arena, SETTLED_WITHIN, Stage};
+use super::{Arena, SETTLED_WITHIN};
 use crate::cluster::Leadership;
 
 /// Interval between two looks at who leads.
@@ -15,32 +16,8 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Pause before each stall, and after its end.
 const AFTERMATH: Duration = Duration::from_millis(500);
 
-/// Holds up one fsync of the leader's log (strace): time until another node leads, and until writes go on.
-///
-/// Without strace, or where it may not attach to a process, this is skipped.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Number of stalls
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    stalls: u32,
-    /// Length of a stall, in milliseconds
-    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=60_000))]
-    millis: u64,
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
-    nodes: u64,
-    /// Clients that write
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    clients: u32,
-    /// Bytes of a value
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-}
-
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
-    let Args { stage, stalls, nodes, clients, .. } = args;
+pub(super) async fn run(args: &StallArgs) -> Result<Outcome> {
+    let StallArgs { stage, stalls, nodes, clients, .. } = args;
     let mut outcome = Outcome::new("stall", &stage.dir, &TIMES);
     outcome.setting("stall ms", args.millis);
     outcome.setting("times", stalls);

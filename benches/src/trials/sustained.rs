@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use xtask_cluster::flags::{AmplificationArgs, GrowthArgs, SaturationArgs};
 
 use super::outcome::{Outcome, Quantiles};
 use super::{Arena, GIB, LAG, MIB, Stage, check_room, size_of};
@@ -24,29 +25,8 @@ const LINE: Duration = Duration::from_secs(30);
 /// The trial fails after so many seconds without a write.
 const LONGEST_STALL: f64 = 300.0;
 
-/// Writes new keys in no order as fast as the cluster takes them: rate and latency, second by second, while the state grows.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Growth {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// GiB of keys and values that are written
-    #[arg(long, default_value_t = 3.0)]
-    gib: f64,
-    /// Clients, which is requests in flight
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=16_000))]
-    clients: u32,
-    /// Bytes of a value
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-    /// Nodes. One shows what a node does that need not share its processors with the others
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
-    nodes: u64,
-    #[arg(long, value_name = "KEY=VALUE", help = "A line for [storage] in the nodes' files, like direct_io=false")]
-    storage: Vec<String>,
-}
-
-pub(super) async fn growth(args: &Growth) -> Result<Outcome> {
-    let &Growth { gib, clients, value_size, nodes, .. } = args;
+pub(super) async fn growth(args: &GrowthArgs) -> Result<Outcome> {
+    let &GrowthArgs { gib, clients, value_size, nodes, .. } = args;
     ensure!(gib > 0.0 && gib <= 1000.0, "--gib must be more than 0 and at most 1000");
     // A compaction may make a copy of all of the state. Then there is the log.
     check_room(&args.stage.dir, ((2.0 * gib + 1.0) * GIB) as u64 * nodes, "try a smaller --gib")?;
@@ -65,23 +45,7 @@ pub(super) async fn growth(args: &Growth) -> Result<Outcome> {
     plan.run(&args.stage).await
 }
 
-/// Loads the cluster with a closed loop of many clients for some minutes: elections, and the round trips of heartbeats meanwhile.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Saturation {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// For how long
-    #[arg(long, default_value_t = 10.0)]
-    minutes: f64,
-    /// Clients, which is requests in flight
-    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(1..=16_000))]
-    clients: u32,
-    /// Bytes of a value
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-}
-
-pub(super) async fn saturation(args: &Saturation) -> Result<Outcome> {
+pub(super) async fn saturation(args: &SaturationArgs) -> Result<Outcome> {
     let plan = Plan {
         trial: "saturation",
         nodes: 3,
@@ -96,36 +60,8 @@ pub(super) async fn saturation(args: &Saturation) -> Result<Outcome> {
     plan.run(&args.stage).await
 }
 
-/// Writes at a fixed rate for a long time with frequent snapshots: bytes on the disks for each byte proposed, and latency, minute by minute.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Amplification {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// For how long
-    #[arg(long, default_value_t = 60.0)]
-    minutes: f64,
-    /// Writes a second
-    #[arg(long, default_value_t = 4000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
-    rate: u64,
-    /// Seconds of an interval, for each of which there is a point [default: 60, or a twentieth of a run that is shorter than 20 minutes]
-    #[arg(long)]
-    interval: Option<f64>,
-    /// Bytes of a value
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-    /// Keys that are written, at random
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
-    keys: u64,
-    /// Entries after which a node makes its state durable and compacts its log (`snapshot.entries`)
-    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
-    snapshot_entries: u64,
-    /// Entries that stay in the log then (`snapshot.keep_entries`)
-    #[arg(long, default_value_t = 10_000)]
-    keep_entries: u64,
-}
-
-pub(super) async fn amplification(args: &Amplification) -> Result<Outcome> {
-    let &Amplification { minutes, rate, value_size, snapshot_entries, keep_entries, .. } = args;
+pub(super) async fn amplification(args: &AmplificationArgs) -> Result<Outcome> {
+    let &AmplificationArgs { minutes, rate, value_size, snapshot_entries, keep_entries, .. } = args;
     let (until, interval) = (Until::minutes(minutes)?, args.interval.unwrap_or((minutes * 3.0).clamp(1.0, 60.0)));
     ensure!((1.0..=3600.0).contains(&interval), "--interval must be from 1 to 3600 seconds");
     let plan = Plan {

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use raft_core::NodeId;
 use raft_node::client::Error;
+use xtask_cluster::flags::TransferArgs;
 
 use super::outcome::{Outcome, TIMES, millis};
 use super::writers::{Ack, Writers, longest_gap, longest_write};
-use super::{Arena, SETTLED_WITHIN, Stage};
+use super::{Arena, SETTLED_WITHIN};
 
 /// How long after a transfer the writes are still watched for what it does to them.
 const AFTERMATH: Duration = Duration::from_millis(300);
@@ -17,27 +18,8 @@ const REST: Duration = Duration::from_millis(300);
 /// Time limit for the request that transfers leadership.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Hands leadership over again and again, while clients write: how long their writes pause, and whether one fails.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Number of transfers
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    transfers: u32,
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=9))]
-    nodes: u64,
-    /// Clients that write
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    clients: u32,
-    /// Bytes of a value
-    #[arg(long, default_value_t = 256, value_parser = crate::args::value_size)]
-    value_size: usize,
-}
-
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
-    let Args { stage, transfers, nodes, clients, value_size } = args;
+pub(super) async fn run(args: &TransferArgs) -> Result<Outcome> {
+    let TransferArgs { stage, transfers, nodes, clients, value_size } = args;
     let mut outcome = Outcome::new("transfer", &stage.dir, &TIMES);
     outcome.setting("times", transfers);
     outcome.setting("nodes", nodes);

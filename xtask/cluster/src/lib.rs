@@ -19,6 +19,7 @@
 
 mod description;
 pub mod etcd;
+pub mod flags;
 pub mod network;
 mod strace;
 #[cfg(all(test, unix))]

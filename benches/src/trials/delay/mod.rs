@@ -6,13 +6,13 @@ mod side;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use xtask_cluster::flags::{DelayArgs, Rival};
 
 use self::report::Column;
 use self::side::{MB, MISSED, Side};
 use super::Stage;
 use super::outcome::Outcome;
-use super::rival::Rival;
-use crate::network::{Delay, Network};
+use crate::network;
 use crate::peers::etcd;
 use crate::report::ETCD;
 use crate::table::short;
@@ -21,39 +21,6 @@ const SMALL: usize = 256;
 const MANY: u32 = 64;
 /// Load before each measurement, in which the congestion windows between the nodes grow.
 const WARM_UP: Duration = Duration::from_secs(2);
-
-/// Measures writes over a delayed link between the nodes, and a follower that catches up over it.
-///
-/// The loads are a lone small put, many puts of 8 KiB, and a lone put of 1 MB. Without loss and with at least three
-/// nodes, a follower then misses 32 MB. All clusters have their default settings, and clients write at the leader.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    #[command(flatten)]
-    delay: Delay,
-    /// Another cluster to measure in turn: `etcd`, or a `raft-node` program as NAME=FILE. May be given several times
-    #[arg(long, value_name = "WHAT", value_parser = Rival::parse)]
-    against: Vec<Rival>,
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=9))]
-    nodes: u64,
-    /// Instead of the usual loads, puts by these numbers of clients [with --value-size: 1,64]
-    #[arg(long, value_delimiter = ',', value_name = "N,N,...", value_parser = clap::value_parser!(u32).range(1..=16_000))]
-    clients: Vec<u32>,
-    /// Instead of the usual loads, puts of so many bytes [with --clients: 256]
-    #[arg(long, value_parser = crate::args::value_size)]
-    value_size: Option<usize>,
-    /// Fewer and shorter rounds
-    #[arg(long)]
-    quick: bool,
-    /// Seconds for which each round measures a load [default: 3; with --quick: 1.5]
-    #[arg(long, value_parser = crate::args::positive)]
-    seconds: Option<f64>,
-    /// Rounds [default: 3; with --quick: 2]
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    repetitions: Option<u32>,
-}
 
 /// A row of the table.
 #[derive(Clone, Copy)]
@@ -92,60 +59,58 @@ impl Load {
     }
 }
 
-impl Args {
-    /// Makes the link, as [`Delay::enter`] does.
-    pub(super) fn enter(&self) -> Result<()> {
-        ensure!(self.delay.network() == Network::Delayed, "this trial needs --delay or --loss");
-        if self.against.contains(&Rival::Etcd) {
-            // No mirror can be reached from inside the namespace.
-            etcd::program(None)?;
-        }
-        self.delay.enter()
+/// Makes the link, as [`network::enter_delayed`] does.
+pub(super) fn enter(args: &DelayArgs) -> Result<()> {
+    ensure!(args.delay.is_given(), "this trial needs --delay or --loss");
+    if args.against.contains(&Rival::Etcd) {
+        // No mirror can be reached from inside the namespace.
+        etcd::program(None)?;
     }
-
-    fn loads(&self) -> Vec<Load> {
-        if !self.clients.is_empty() || self.value_size.is_some() {
-            let clients = if self.clients.is_empty() { &[1, MANY][..] } else { &self.clients };
-            let bytes = self.value_size.unwrap_or(SMALL);
-            return clients.iter().map(|&clients| Load::Puts { clients, bytes }).collect();
-        }
-        let mut loads = vec![
-            Load::Puts { clients: 1, bytes: SMALL },
-            Load::Puts { clients: MANY, bytes: 8 << 10 },
-            Load::Puts { clients: 1, bytes: MB },
-        ];
-        // With loss it would take many minutes, and two nodes cannot write without their follower.
-        if !self.delay.is_lossy() && self.nodes >= 3 {
-            loads.push(Load::CatchUp);
-        }
-        loads
-    }
-
-    /// Starts our cluster and those of the rivals, and names them.
-    async fn start(&self) -> Result<Vec<(String, Side)>> {
-        let ours = Side::raft(&self.stage, &self.stage.dir.join("ours"), self.nodes).await;
-        let mut all = vec![("ours".to_owned(), ours.context("our cluster does not start over this link")?)];
-        for (number, rival) in (1..).zip(&self.against) {
-            let dir = self.stage.dir.join(format!("against-{number}"));
-            let (name, side) = match rival {
-                Rival::Etcd => (ETCD, Side::etcd(&dir, self.nodes)),
-                Rival::Build { name, program } => {
-                    let stage = Stage { program: program.clone(), ..self.stage.clone() };
-                    (name.as_str(), Side::raft(&stage, &dir, self.nodes).await)
-                }
-            };
-            all.push((name.to_owned(), side.with_context(|| format!("{name} does not start over this link"))?));
-        }
-        Ok(all)
-    }
+    network::enter_delayed(args.delay)
 }
 
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+fn loads(args: &DelayArgs) -> Vec<Load> {
+    if !args.clients.is_empty() || args.value_size.is_some() {
+        let clients = if args.clients.is_empty() { &[1, MANY][..] } else { &args.clients };
+        let bytes = args.value_size.unwrap_or(SMALL);
+        return clients.iter().map(|&clients| Load::Puts { clients, bytes }).collect();
+    }
+    let mut loads = vec![
+        Load::Puts { clients: 1, bytes: SMALL },
+        Load::Puts { clients: MANY, bytes: 8 << 10 },
+        Load::Puts { clients: 1, bytes: MB },
+    ];
+    // With loss it would take many minutes, and two nodes cannot write without their follower.
+    if !args.delay.is_lossy() && args.nodes >= 3 {
+        loads.push(Load::CatchUp);
+    }
+    loads
+}
+
+/// Starts our cluster and those of the rivals, and names them.
+async fn start(args: &DelayArgs) -> Result<Vec<(String, Side)>> {
+    let ours = Side::raft(&args.stage, &args.stage.dir.join("ours"), args.nodes).await;
+    let mut all = vec![("ours".to_owned(), ours.context("our cluster does not start over this link")?)];
+    for (number, rival) in (1..).zip(&args.against) {
+        let dir = args.stage.dir.join(format!("against-{number}"));
+        let (name, side) = match rival {
+            Rival::Etcd => (ETCD, Side::etcd(&dir, args.nodes)),
+            Rival::Build { name, program } => {
+                let stage = Stage { program: program.clone(), ..args.stage.clone() };
+                (name.as_str(), Side::raft(&stage, &dir, args.nodes).await)
+            }
+        };
+        all.push((name.to_owned(), side.with_context(|| format!("{name} does not start over this link"))?));
+    }
+    Ok(all)
+}
+
+pub(super) async fn run(args: &DelayArgs) -> Result<Outcome> {
     let seconds = args.seconds.unwrap_or(if args.quick { 1.5 } else { 3.0 });
     let rounds = args.repetitions.unwrap_or(if args.quick { 2 } else { 3 });
-    let loads = args.loads();
+    let loads = loads(args);
     let mut clusters = Vec::new();
-    for (name, side) in args.start().await? {
+    for (name, side) in start(args).await? {
         let first_term = side.bench.leadership().await.with_context(|| name.clone())?.term;
         let figures = loads.iter().map(|_| Vec::new()).collect();
         clusters.push((side, first_term, Column { name, figures, refused: 0, elections: Ok(0) }));
@@ -188,16 +153,16 @@ mod tests {
 
     use super::*;
     use crate::Cli;
-    use crate::trials::Command;
+    use crate::trials::Trial;
 
-    fn parse(flags: &str) -> Args {
+    fn parse(flags: &str) -> DelayArgs {
         let line = format!("raft-load delay --program x --dir y {flags}");
-        let Cli::Trial(Command::Delay(args)) = Cli::parse_from(line.split_whitespace()) else { panic!("{line}") };
+        let Cli::Trial(Trial::Delay(args)) = Cli::parse_from(line.split_whitespace()) else { panic!("{line}") };
         args
     }
 
     fn loads(flags: &str) -> Vec<String> {
-        parse(flags).loads().into_iter().map(Load::name).collect()
+        super::loads(&parse(flags)).into_iter().map(Load::name).collect()
     }
 
     #[test]
@@ -212,6 +177,6 @@ mod tests {
 
     #[test]
     fn it_does_not_run_on_loopback() {
-        assert_eq!(parse("").enter().unwrap_err().to_string(), "this trial needs --delay or --loss");
+        assert_eq!(enter(&parse("")).unwrap_err().to_string(), "this trial needs --delay or --loss");
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use xtask_cluster::flags::EtcdLoad;
 
 use super::client::Client;
 use super::gauge::{Plan, WARM_UP, drain};
@@ -20,59 +21,24 @@ const OBJECT: usize = 2048;
 /// Time limit for the last list of a round.
 const LISTED_WITHIN: Duration = Duration::from_mins(30);
 
-/// What is asked of a cluster, in the order of a run. The reads come first: they expect the first values, and the
-/// memory that they are measured with does not depend on how many writes each side has made.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Load {
-    /// Lists in pages of 500 keys
-    List,
-    /// Linearizable gets, 256 clients
-    Get,
-    /// Puts of 256 bytes, one client
-    LonePut,
-    /// 1000 watchers, and puts at a fixed rate
-    Watch,
-    /// Puts of 256 bytes, 256 clients
-    Put,
-    /// Kubernetes' compare-and-put of 2 KiB, 256 clients
-    Cas,
-    /// The same, while a watcher at each node takes all events with their previous values
-    WatchedCas,
-}
-
-impl Load {
-    /// Its name in tables.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Load::List => "list, pages of 500",
-            Load::Get => "get, 256 clients",
-            Load::LonePut => "put, 1 client",
-            Load::Watch => "events, 1000 watchers",
-            Load::Put => "put, 256 clients",
-            Load::Cas => "compare-and-put, 256 clients",
-            Load::WatchedCas => "compare-and-put, watched",
+/// Makes one round.
+pub(super) async fn measure(load: EtcdLoad, client: &Rc<Client>, plan: &Plan) -> Result<Repetition> {
+    let keys = client.keys.count();
+    let put = async move |client: &Client, _| client.put(client.below(keys), client.value(VALUE)).await.map(drop);
+    // No two clients share a key, so each comparison must hold.
+    let update = async move |client: &Client, number| {
+        client.compare_and_put(client.below(keys / CLIENTS) * CLIENTS + number, client.value(OBJECT)).await
+    };
+    match load {
+        EtcdLoad::List => lists(client, plan).await,
+        EtcdLoad::Get => {
+            closed(client, plan, CLIENTS, async move |client, _| client.get(client.below(keys)).await).await
         }
-    }
-
-    /// Makes one round.
-    pub(super) async fn measure(self, client: &Rc<Client>, plan: &Plan) -> Result<Repetition> {
-        let keys = client.keys.count();
-        let put = async move |client: &Client, _| client.put(client.below(keys), client.value(VALUE)).await.map(drop);
-        // No two clients share a key, so each comparison must hold.
-        let update = async move |client: &Client, number| {
-            client.compare_and_put(client.below(keys / CLIENTS) * CLIENTS + number, client.value(OBJECT)).await
-        };
-        match self {
-            Load::List => lists(client, plan).await,
-            Load::Get => {
-                closed(client, plan, CLIENTS, async move |client, _| client.get(client.below(keys)).await).await
-            }
-            Load::LonePut => closed(client, plan, 1, put).await,
-            Load::Watch => watch::measure(client, plan, VALUE).await,
-            Load::Put => closed(client, plan, CLIENTS, put).await,
-            Load::Cas => closed(client, plan, CLIENTS, update).await,
-            Load::WatchedCas => watch::beside(client, closed(client, plan, CLIENTS, update)).await,
-        }
+        EtcdLoad::LonePut => closed(client, plan, 1, put).await,
+        EtcdLoad::Watch => watch::measure(client, plan, VALUE).await,
+        EtcdLoad::Put => closed(client, plan, CLIENTS, put).await,
+        EtcdLoad::Cas => closed(client, plan, CLIENTS, update).await,
+        EtcdLoad::WatchedCas => watch::beside(client, closed(client, plan, CLIENTS, update)).await,
     }
 }
 

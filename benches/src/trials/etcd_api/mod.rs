@@ -11,18 +11,18 @@ pub(crate) mod report;
 mod side;
 mod watch;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use clap::{ValueEnum as _, value_parser};
+use clap::ValueEnum as _;
+use xtask_cluster::flags::{EtcdApiArgs, EtcdLoad};
 
 use self::gauge::Plan;
-use self::loads::Load;
 use self::report::Row;
 use self::side::Side;
 use super::outcome::Outcome;
-use super::{ATTEMPTS, Stage, check_room, remove};
+use super::{ATTEMPTS, check_room, remove};
 use crate::peers::etcd;
 use crate::scenario::Repetition;
 use crate::suite::quiet_processes;
@@ -32,58 +32,7 @@ const ROOM: (u64, u64) = (16_000, 4 << 30);
 /// Longest wait for the work that is left of a measurement, and for what is left of filling and restarting.
 const QUIET_WITHIN: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(20));
 
-/// Drives three nodes of etcd and three of this build through etcd's API, in turn, and checks their answers.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(super) stage: Stage,
-    /// Fewer keys and rounds
-    #[arg(long)]
-    quick: bool,
-    /// Numbers of keys of 1 KiB, each in new clusters [default: 100000,1000000; with --quick: 10000]
-    #[arg(long, value_delimiter = ',', value_name = "N,N,...", value_parser = value_parser!(u32).range(1000..=100_000_000))]
-    keys: Vec<u32>,
-    /// Only these loads
-    #[arg(long, value_delimiter = ',', value_name = "LOAD,...")]
-    only: Vec<Load>,
-    /// Seconds that each round measures; watchers get twice as many, and a list is read to its end
-    #[arg(long, default_value_t = 1.0, value_parser = crate::args::positive)]
-    seconds: f64,
-    /// Rounds of each load [default: 5; with --quick: 3]
-    #[arg(long, value_parser = value_parser!(u32).range(2..=1000))]
-    rounds: Option<u32>,
-    /// Most keys of one list. etcd counts all the remaining ones for each page, so its time grows with their square
-    #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u32).range(1..))]
-    list_keys: u32,
-    /// Puts a second while the watchers are measured
-    #[arg(long, default_value_t = 500, value_parser = value_parser!(u32).range(1..=100_000))]
-    rate: u32,
-    /// Send all requests to the leader, instead of to all nodes in turn
-    #[arg(long)]
-    at_leader: bool,
-    /// Drop a cluster's files from the page cache before each round, instead of reading them
-    #[arg(long)]
-    cold: bool,
-    /// The etcd program [default: 3.5, which is installed if need be]
-    #[arg(long, value_name = "FILE")]
-    etcd: Option<PathBuf>,
-}
-
-impl Args {
-    fn sizes(&self) -> &[u32] {
-        match (self.keys.is_empty(), self.quick) {
-            (false, _) => &self.keys,
-            (true, false) => &[100_000, 1_000_000],
-            (true, true) => &[10_000],
-        }
-    }
-
-    fn rounds(&self) -> u32 {
-        self.rounds.unwrap_or(if self.quick { 3 } else { 5 })
-    }
-}
-
-pub(super) async fn run(args: &Args) -> Result<Outcome> {
+pub(super) async fn run(args: &EtcdApiArgs) -> Result<Outcome> {
     let most = args.sizes().iter().copied().max().unwrap_or(0);
     check_room(&args.stage.dir, u64::from(most) * ROOM.0 + ROOM.1, "--quick or fewer --keys need less")?;
     let etcd = etcd::program(args.etcd.as_deref())?;
@@ -110,7 +59,7 @@ pub(super) async fn run(args: &Args) -> Result<Outcome> {
 
 /// Starts both clusters in `dir`, fills them with `keys` keys, and adds a row for each load.
 async fn compare(
-    args: &Args,
+    args: &EtcdApiArgs,
     (etcd, dir): (&Path, &Path),
     keys: u32,
     rows: &mut Vec<Row>,
@@ -121,7 +70,7 @@ async fn compare(
     let mut sides = [ours, theirs];
     let pids: Vec<u32> = sides.iter().flat_map(Side::pids).collect();
     quiet_processes(&pids, sides.len(), QUIET_WITHIN.1).await;
-    for &load in Load::value_variants().iter().filter(|load| args.only.is_empty() || args.only.contains(load)) {
+    for &load in EtcdLoad::value_variants().iter().filter(|load| args.only.is_empty() || args.only.contains(load)) {
         let mut row = Row { load, keys, sides: Default::default() };
         for round in 0..args.rounds() {
             for at in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
@@ -142,9 +91,9 @@ async fn compare(
 
 /// One round of one side. It is made again after an election. `pids` are the processes of both sides.
 async fn measure(
-    args: &Args,
+    args: &EtcdApiArgs,
     side: &mut Side,
-    (load, round): (Load, u32),
+    (load, round): (EtcdLoad, u32),
     pids: &[u32],
     mut note: impl FnMut(String),
 ) -> Result<Repetition> {
@@ -157,7 +106,7 @@ async fn measure(
         page_cache::prepare(side.dir(), args.cold)?;
         let before = side.leadership().await?;
         let client = side.client(args.at_leader.then_some(before.leader), round).await?;
-        let found = load.measure(&client, &plan).await;
+        let found = loads::measure(load, &client, &plan).await;
         client.first_error().into_iter().for_each(|error| note(format!("the first failure: {error}")));
         let is_right = !client.meter.errors().contains_key(client::WRONG);
         // No election excuses a wrong answer.
@@ -175,24 +124,22 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::trials::Command;
+    use crate::trials::Trial;
 
     #[test]
     fn etcd_passes_the_checks_of_every_load() {
         let line = "raft-load etcd-api --program none --dir none --seconds 0.1 --rate 100";
-        let crate::Cli::Trial(Command::EtcdApi(args)) = crate::Cli::parse_from(line.split(' ')) else {
-            panic!("{line}")
-        };
+        let crate::Cli::Trial(Trial::EtcdApi(args)) = crate::Cli::parse_from(line.split(' ')) else { panic!("{line}") };
         let dir = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
             let mut side = Side::etcd(&etcd::program(None).unwrap(), dir.path(), 1100).await.unwrap();
             let (pids, before) = (side.pids(), side.client(None, 0).await.unwrap().revision().await.unwrap());
-            for &load in Load::value_variants() {
+            for &load in EtcdLoad::value_variants() {
                 let found = measure(&args, &mut side, (load, 0), &pids, |note| eprintln!("{note}")).await.unwrap();
                 assert!(!found.errors.contains_key(client::WRONG), "{load:?}: {found:?}");
                 // On a slow machine the other loads may finish nothing in the measured time.
-                assert!(load != Load::List || found.operations >= 3, "{found:?}");
+                assert!(load != EtcdLoad::List || found.operations >= 3, "{found:?}");
             }
             let client = side.client(None, 0).await.unwrap();
             assert!(client.revision().await.unwrap() > before + 256);

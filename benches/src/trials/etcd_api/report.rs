@@ -1,9 +1,8 @@
 //! The table of all figures, and the shorter ones for the documentation.
 
 use clap::ValueEnum as _;
+use xtask_cluster::flags::{EtcdApiArgs, EtcdLoad};
 
-use super::Args;
-use super::loads::Load;
 use crate::comparison::{self, Rounds};
 use crate::figures::Summary;
 use crate::peers::members::QUOTA;
@@ -36,7 +35,7 @@ pub(super) const HEADER: [&str; 17] = [
 
 /// The rounds of one load.
 pub(super) struct Row {
-    pub(super) load: Load,
+    pub(super) load: EtcdLoad,
     pub(super) keys: u32,
     /// Ours and etcd's.
     pub(super) sides: [Vec<Repetition>; 2],
@@ -60,7 +59,7 @@ impl Row {
     fn cells(&self, name: &str, all: &[Repetition]) -> Vec<String> {
         let median = |figure: Figure, digits| shown(Summary::median(all, figure), digits);
         // The rate of events is given, not found.
-        let rate = self.times(RATE).filter(|_| self.load != Load::Watch);
+        let rate = self.times(RATE).filter(|_| self.load != EtcdLoad::Watch);
         let times = [rate, self.times(P50), self.times(P99)];
         let mut cells = vec![
             self.load.name().to_owned(),
@@ -84,7 +83,7 @@ impl Row {
 }
 
 /// Puts the rows into the outcome, with all that a reader must know to judge them.
-pub(super) fn write(args: &Args, version: &str, rows: &[Row], outcome: &mut Outcome) {
+pub(super) fn write(args: &EtcdApiArgs, version: &str, rows: &[Row], outcome: &mut Outcome) {
     for row in rows {
         for (name, all) in [OURS, ETCD].into_iter().zip(&row.sides) {
             outcome.row(row.cells(name, all));
@@ -117,7 +116,7 @@ pub(super) fn write(args: &Args, version: &str, rows: &[Row], outcome: &mut Outc
 }
 
 /// The name under which the samples of one side are kept.
-fn measurement(load: Load, keys: &str, cluster: &str) -> String {
+fn measurement(load: EtcdLoad, keys: &str, cluster: &str) -> String {
     format!("{}, {keys} keys, {cluster}", load.name())
 }
 
@@ -133,12 +132,12 @@ fn comparison_with(keys: &str, outcome: &Outcome) -> Option<String> {
         |load, cluster, figure| outcome.samples.of(&format!("{}, {figure}", measurement(load, keys, cluster)));
     let rounds =
         |load, cluster| Rounds { rates: samples(load, cluster, "op/s"), p99: samples(load, cluster, "p99 us") };
-    let was_measured = |load: &Load| !samples(*load, OURS, "op/s").is_empty();
-    let loads: Vec<Load> = Load::value_variants().iter().copied().filter(was_measured).collect();
+    let was_measured = |load: &EtcdLoad| !samples(*load, OURS, "op/s").is_empty();
+    let loads: Vec<EtcdLoad> = EtcdLoad::value_variants().iter().copied().filter(was_measured).collect();
     let last = *loads.last()?;
     let rows = loads.into_iter().map(|load| comparison::Row {
         load: load.name().to_owned(),
-        is_rate_given: load == Load::Watch,
+        is_rate_given: load == EtcdLoad::Watch,
         ours: rounds(load, OURS),
         theirs: rounds(load, ETCD),
     });
@@ -159,7 +158,7 @@ pub(crate) mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::trials::Command;
+    use crate::trials::Trial;
 
     /// A run with two numbers of keys, in which the host disturbed etcd's rounds.
     pub(crate) fn outcome() -> Outcome {
@@ -179,11 +178,9 @@ pub(crate) mod tests {
             keys,
             sides: [side(300.0, 2500.0, megabytes, None), side(200.0, 40_000.0, 800, Some(0.5))],
         };
-        let rows = [row(Load::Watch, 1000, 100), row(Load::Put, 1000, 400), row(Load::Put, 2000, 600)];
+        let rows = [row(EtcdLoad::Watch, 1000, 100), row(EtcdLoad::Put, 1000, 400), row(EtcdLoad::Put, 2000, 600)];
         let line = "raft-load etcd-api --program none --dir none";
-        let crate::Cli::Trial(Command::EtcdApi(args)) = crate::Cli::parse_from(line.split(' ')) else {
-            panic!("{line}")
-        };
+        let crate::Cli::Trial(Trial::EtcdApi(args)) = crate::Cli::parse_from(line.split(' ')) else { panic!("{line}") };
         let mut outcome = Outcome::new("etcd-api", ".".as_ref(), &HEADER);
         write(&args, "3.5.16", &rows, &mut outcome);
         outcome
