@@ -1,9 +1,6 @@
 //! `cargo xtask bench`: how fast a cluster of real processes is, and what its clients notice when something happens to it.
 
-mod delay;
-mod link;
 mod needs;
-mod rival;
 mod steps;
 mod trials;
 
@@ -13,10 +10,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use xtask_cluster::flags::{Delay, Rival};
 
-use self::delay::Delay;
 pub(crate) use self::needs::ensure_room;
-use self::rival::Rival;
 use self::steps::{Omission, Step};
 use self::trials::Trial;
 use crate::cluster::{self, Cluster, Options, addresses};
@@ -60,7 +56,7 @@ enum Kind {
     /// Puts the newest results below target/bench into docs/performance.md, its plots, and README.md
     Page,
     #[command(flatten)]
-    Trial(Trial),
+    Trial(Box<Trial>),
     /// Counts to 10 000 while the client's connection is cut again and again: no increment may be lost or doubled (1 minute)
     Retries {
         /// How far to count
@@ -161,7 +157,7 @@ const CRITERION: [&str; 4] = ["core", "storage", "machine", "net"];
 /// Runs all measurements: first those that a disturbance would spoil most, last the one that writes for an hour.
 fn all(args: &Load, minutes: Option<f64>) -> Result<()> {
     let quick = args.quick;
-    let last = Trial::amplification(minutes.unwrap_or(if quick { 3.0 } else { 60.0 }));
+    let last = Trial::amplification(minutes.unwrap_or(if quick { 3.0 } else { 60.0 }))?;
     let no_etcd = needs::ensure_etcd().err().map(|error| Omission::new("etcd beside this build", &error));
     let (etcd, mut trials) = (no_etcd.is_none(), Trial::all(quick));
     trials.retain(|trial| etcd || !trial.is_beside_etcd());
@@ -379,7 +375,7 @@ fn load(load: &Load) -> Result<()> {
     let baseline = baseline.transpose()?;
 
     fits_delay(load)?;
-    load.delay.prepare()?;
+    needs::ensure_delay(load.delay)?;
     if load.against.contains(&Rival::Etcd) {
         needs::ensure_etcd()?;
     }
@@ -488,8 +484,10 @@ fn delay_command(load: &Load, dir: &Path, output: &Path, baseline: Option<&Path>
     let mut command = Command::new(workspace::target_dir().join("release").join("raft-load"));
     command.current_dir(workspace::root()).arg("delay").arg("--program").arg(program(load.pgo));
     command.arg("--dir").arg(dir).arg("--out").arg(output).arg("--nodes").arg(load.nodes.to_string());
-    for (flag, value) in load.delay.flags() {
-        command.arg(flag).arg(value);
+    for (flag, value) in [("--delay", load.delay.round_trip), ("--loss", load.delay.loss)] {
+        if let Some(value) = value {
+            command.arg(flag).arg(value.to_string());
+        }
     }
     add_extent(&mut command, load, baseline);
     for rival in &load.against {

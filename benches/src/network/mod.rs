@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 use tappers::Tun;
-use xtask_cluster::flags::Delay;
+use xtask_cluster::flags::{self, Delay};
 use xtask_cluster::{SYSTEM_PROGRAMS, network};
 
 use self::relay::Link;
@@ -67,13 +67,10 @@ pub(crate) fn enter_delayed(delay: Delay) -> Result<()> {
     if !delay.is_given() {
         return Ok(());
     }
-    // `exec` keeps the id of the process, so a value that is inherited from another process does not count.
-    let id = std::process::id().to_string();
-    if !env::var(ENTERED).is_ok_and(|entered| entered == id) {
-        network::check_namespaces()?;
+    if !has_entered() {
         network::check_tun()?;
-        let error = network::unshare().arg(env::current_exe()?).args(env::args_os().skip(1)).env(ENTERED, id).exec();
-        return Err(error).context("cannot start `unshare`");
+        let mut command = network::unshare();
+        return start_anew(command.arg(env::current_exe()?));
     }
     let device = Arc::new(device()?);
     let link = Link {
@@ -84,6 +81,27 @@ pub(crate) fn enter_delayed(delay: Delay) -> Result<()> {
     let reader = Arc::clone(&device);
     spawn("relay-in", move || link.accept(|buffer| reader.recv(buffer), &queue, SmallRng::seed_from_u64(1)))?;
     spawn("relay-out", move || relay::deliver(&queued, |packet| device.send(packet).map(drop)))
+}
+
+/// Makes the loopback device as narrow as the flags ask, if they do. It starts the program anew, like [`enter_delayed`].
+pub(crate) fn enter_narrow(link: flags::Link) -> Result<()> {
+    if !link.is_given() || has_entered() {
+        return Ok(());
+    }
+    start_anew(&mut link.command(&env::current_exe()?))
+}
+
+/// Whether this process was started by [`start_anew`]. `exec` keeps the id of the process, so a value that is inherited
+/// from another process does not count.
+fn has_entered() -> bool {
+    env::var(ENTERED).is_ok_and(|entered| entered == std::process::id().to_string())
+}
+
+/// Replaces this process by `command`, which runs this program in a namespace. Returns only if that fails.
+fn start_anew(command: &mut Command) -> Result<()> {
+    network::check_namespaces()?;
+    let error = command.args(env::args_os().skip(1)).env(ENTERED, std::process::id().to_string()).exec();
+    Err(error).context("cannot start `unshare`")
 }
 
 /// Makes the tun device and the route into it.

@@ -93,7 +93,7 @@ fn headed(args: &CatchupArgs) -> Outcome {
     outcome.setting("keys of the state", if args.scattered { "scattered" } else { "ascending" });
     outcome.setting(if args.reads { "reads a second" } else { "writes a second" }, args.rate);
     outcome.setting("value bytes", args.value_size);
-    outcome.setting("link", args.link.clone().or(args.delay.description()).as_deref().unwrap_or("loopback"));
+    outcome.setting("link", args.link.description().or(args.delay.description()).as_deref().unwrap_or("loopback"));
     if args.delay.is_given() {
         outcome.variant("delay");
     }

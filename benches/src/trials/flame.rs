@@ -39,9 +39,11 @@ pub(super) async fn run(args: &FlameArgs) -> Result<Outcome> {
     outcome.setting("seconds", args.seconds);
     outcome.setting("samples a second", args.frequency);
     outcome.note("a sample counts for the innermost function of its stack");
-    match &args.library {
-        Some(program) => libraries(args, program, &mut outcome).await?,
-        None => nodes(args, &mut outcome).await?,
+    if args.library {
+        let program = args.benchmark.as_deref().context("--library needs --benchmark")?;
+        libraries(args, program, &mut outcome).await?;
+    } else {
+        nodes(args, &mut outcome).await?;
     }
     Ok(outcome)
 }

@@ -44,7 +44,7 @@ pub(super) async fn absence(AbsenceArgs { stage, gib, repetitions, link, program
     let defaults = format!("--idle=0 --groups=1,100,1000 --seconds=5 --away={:.0}", gib * 1024.0);
     let runs = repeat(program, stage, &defaults, *repetitions).await?;
     let mut outcome = report(program, "absence", stage, &runs, ("groups", ["p99 us", "MiB when back"]))?;
-    outcome.setting("link", link.as_deref().unwrap_or("loopback"));
+    outcome.setting("link", link.description().as_deref().unwrap_or("loopback"));
     let failed = runs.iter().flatten().flat_map(|row| &row.figures).filter(|(name, _)| name == "failed");
     outcome.note(format!("failed writes in all repetitions: {}", failed.map(|(_, count)| count).sum::<f64>()));
     Ok(outcome)

@@ -85,7 +85,8 @@ pub(crate) fn run(command: &Trial) -> Result<()> {
     // The folder must be empty: everything that is in it later may then be removed.
     ensure!(is_vacant(&stage.dir)?, "{} is not empty", stage.dir.display());
     match command {
-        Trial::Catchup(args) => network::enter_delayed(args.delay)?,
+        Trial::Catchup(args) => network::enter_delayed(args.delay).and_then(|()| network::enter_narrow(args.link))?,
+        Trial::Absence(args) => network::enter_narrow(args.link)?,
         Trial::Delay(args) => delay::enter(args)?,
         _ => {}
     }

@@ -43,12 +43,12 @@ fn takes(rival: &Rival, traffic: Traffic) -> bool {
 /// Starts the rival, and gives each key a value. Also returns what must be known to judge its figures.
 async fn start(rival: &Rival, args: &ReadsArgs) -> Result<(Option<Arena>, Bench, String)> {
     let dir = args.stage.dir.join("theirs");
-    match rival {
-        Rival::Build { name, program } => {
-            let (arena, bench) = filled(args, &Stage { program: program.clone(), ..args.stage.clone() }, &dir).await?;
-            Ok((Some(arena), bench, format!("{name}, the program {}", crate::shorten(program).display())))
+    match args.stage.of(rival).zip(rival.name()) {
+        Some((stage, name)) => {
+            let (arena, bench) = filled(args, &stage, &dir).await?;
+            Ok((Some(arena), bench, format!("{name}, the program {}", crate::shorten(&stage.program).display())))
         }
-        Rival::Etcd => {
+        None => {
             let etcd = etcd::Etcd::start(&etcd::program(None)?, &dir, NODES as usize, Network::Loopback)?;
             let about = etcd.about() + "; gRPC costs the load generator more than our protocol, so compare CPU, too";
             let bench = Bench::of(crate::target::Target::Etcd(etcd.into()));
@@ -120,11 +120,8 @@ mod tests {
 
     #[test]
     fn etcd_is_not_asked_for_reads_by_a_lease() {
-        let by_lease =
-            |rival: &str| takes(&Rival::parse(rival).unwrap(), reads(100, Consistency::Lease, Place::Leader));
-        assert!(!by_lease("etcd") && by_lease("old=/a/raft-node"));
-        for bad in ["", "raft-node", "=x", "x=", "this build=x"] {
-            assert!(Rival::parse(bad).is_err(), "{bad:?}");
-        }
+        let by_lease = reads(100, Consistency::Lease, Place::Leader);
+        let old = Rival::Build { name: "old".into(), program: "raft-node".into() };
+        assert!(!takes(&Rival::Etcd, by_lease) && takes(&old, by_lease));
     }
 }

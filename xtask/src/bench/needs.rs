@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use xtask_cluster::flags::{Delay, Link};
+use xtask_cluster::network;
 
 use crate::prerequisites::{as_root, ensure_programs};
 use crate::workspace;
@@ -114,13 +116,29 @@ fn free_gib(_: &Path) -> Option<f64> {
     None
 }
 
-/// Looks for `ip` and `tc`, with which a benchmark makes a network of its own, and installs them when they are missing.
-///
-/// # Errors
-///
-/// When they are missing and cannot be installed from here; the message holds the line to type.
-pub(super) fn ensure_iproute() -> Result<()> {
-    ensure_programs(&["ip", "tc"], "iproute2", ". There is none but for Linux")
+/// Installs what a delayed link needs, if one is asked for, and checks the rights for it.
+pub(super) fn ensure_delay(delay: Delay) -> Result<()> {
+    if !delay.is_given() {
+        return Ok(());
+    }
+    ensure_namespaces()?;
+    network::check_tun()
+}
+
+/// Installs what a narrow link needs, if one is asked for, and tries it out.
+pub(super) fn ensure_link(link: Link) -> Result<()> {
+    if !link.is_given() {
+        return Ok(());
+    }
+    ensure_namespaces()?;
+    let mut attempt = link.command(Path::new("true"));
+    workspace::read(attempt.stdin(Stdio::null())).map(drop).context("cannot limit the rate of the loopback device")
+}
+
+/// Installs `ip` and `tc`, with which a benchmark makes a network of its own, and checks the right to make one.
+fn ensure_namespaces() -> Result<()> {
+    ensure_programs(&["ip", "tc"], "iproute2", ". There is none but for Linux")?;
+    network::check_namespaces()
 }
 
 #[cfg(test)]

@@ -1,460 +1,278 @@
 //! Trials, such as `cargo xtask bench failover`: something happens to a cluster, and what its clients notice is
 //! measured.
 //!
-//! The load generator does the measuring. This module calls it for each trial.
+//! The load generator does the measuring. This module offers its [`flags`], and calls it for each trial.
 
-use std::path::{Path, PathBuf};
+use std::ffi::OsString;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Result, bail};
+use clap::parser::ValueSource;
+use clap::{Arg, ArgAction, ArgMatches, FromArgMatches, Subcommand};
+use xtask_cluster::flags::{self, LogSize, Rival};
 
-use super::delay::Delay;
-use super::link::Link;
-use super::rival::Rival;
-use super::{needs, numbers, program};
+use super::{needs, program};
 use crate::{pgo, signals, workspace};
 
-/// Flags that all trials have.
-#[derive(clap::Args)]
-pub(super) struct Common {
-    /// Keep the folder with data and logs of the nodes
-    #[arg(long)]
-    keep: bool,
-    /// Measure the profile-guided build of raft-node (`cargo xtask pgo`)
-    #[arg(long)]
-    pgo: bool,
-    /// Compare with the JSON file of an earlier run of the same kind
-    #[arg(long, value_name = "FILE", value_parser = file)]
-    baseline: Option<PathBuf>,
-    /// Further arguments for the load generator: `raft-load NAME --help` lists them
-    #[arg(last = true)]
-    rest: Vec<String>,
-}
+/// Flags of the load generator that name programs and folders. This module fills them in, so users do not see them.
+const SUPPLIED: [&str; 5] = ["program", "dir", "out", "example", "benchmark"];
 
-/// An absolute path, since the load generator runs in another folder.
-fn file(text: &str) -> Result<PathBuf, String> {
-    Path::new(text).canonicalize().map_err(|error| error.to_string())
-}
+/// A trial in a long run: its command line, what is added to that in a full run, and what is added with `--quick`.
+type Planned = (&'static str, &'static str, &'static str);
 
-/// A rival for reads, which do not go through the log.
-fn reader(text: &str) -> Result<Rival, String> {
-    match Rival::parse(text)? {
-        Rival::Engine(_) => Err("must be etcd or a program: reads do not depend on the engine of the log".to_owned()),
-        rival => Ok(rival),
-    }
-}
+/// The trials of `cargo xtask bench all` that come before the [`CURVES`]. A disturbance would spoil these most.
+const FIRST: &[Planned] = &[
+    ("stages", "", ""),
+    ("reads", "", "--clients 1,256"),
+    ("reads --against etcd", "", "--clients 1,256"),
+    ("etcd-api", "", "--quick"),
+    ("client", "", "--repetitions 2"),
+    ("fleet", "", "--repetitions 1"),
+    ("flame", "", ""),
+    ("flame --library", "", ""),
+    ("failover", "", "--kills 10"),
+    ("failover --mode pause", "--kills 20", "--kills 5"),
+    ("transfer", "", "--transfers 20"),
+    ("stall", "", "--stalls 2"),
+    ("overload", "", ""),
+    ("log", "", "--turns 20"),
+    ("embedded", "", "-- --seconds 1"),
+];
 
-impl Common {
-    /// No flags but further arguments for the load generator, separated by spaces.
-    fn with(rest: &str) -> Common {
-        Common { keep: false, pgo: false, baseline: None, rest: rest.split_whitespace().map(str::to_owned).collect() }
-    }
-}
+/// The curves over payload, nodes, groups, and the length of the log.
+const CURVES: &[Planned] = &[
+    ("payload", "", "--seconds 0.5 --repetitions 2"),
+    ("nodes", "", "--seconds 0.5 --repetitions 2"),
+    ("groups", "", "--repetitions 1 -- --idle 200"),
+    ("restart --logs 100000x16,1000000x16", "--logs 10000000x16,270000x4096 --times 2", "--times 1"),
+];
 
-/// Flags for trials that are run a second time, with the logs in a journal.
-const JOURNAL: &str = "--engine journal";
-/// Writes a second while a follower catches up.
-const CATCHUP_RATE: u64 = 500;
+/// The trials that come after the [`CURVES`]. They write gigabytes, after which a disk or a host may need minutes of rest.
+const LAST: &[Planned] = &[
+    ("keys", "", "--seconds 5 --repetitions 1 --keys 10000,1000000"),
+    ("catchup", "", "--gib 0.25"),
+    ("catchup --mode behind --link 200", "", "--gib 0.25"),
+    ("catchup --link 200", "", "--gib 0.25"),
+    ("catchup --engine journal", "", "--gib 0.25"),
+    ("catchup --rate 0", "", "--gib 0.25"),
+    ("space", "", "--gib 0.25"),
+    ("absence", "", "--gib 0.25 --repetitions 1"),
+    ("restart --engine journal", "--logs 1000000x16,10000000x16", ""),
+    ("growth", "", "--gib 0.5"),
+    ("saturation", "", "--minutes 1"),
+];
 
 /// A measurement of the load generator.
-#[derive(clap::Subcommand)]
-pub(super) enum Trial {
-    /// Kills or pauses the leader again and again: time to the next acknowledged write (7 minutes)
-    Failover {
-        /// Number of failures, with the default timeouts and again with those for a LAN
-        #[arg(long, default_value_t = 100)]
-        kills: u32,
-        /// What happens to the leader: `kill`, its process is killed; `pause`, it stands still until others have written
-        #[arg(long, default_value = "kill")]
-        mode: String,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Hands leadership over under 64 clients: how long writes pause, and whether one fails (1 minute)
-    Transfer {
-        /// Number of transfers
-        #[arg(long, default_value_t = 100)]
-        transfers: u32,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Offers four times what the cluster can do: what it still serves, its memory, elections (1 minute)
-    Overload {
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Holds up an fsync of the leader for 2 s: time until writes go on (half a minute; needs strace)
-    Stall {
-        /// Number of stalls
-        #[arg(long, default_value_t = 5)]
-        stalls: u32,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Loads the cluster with more clients than it can serve at once: elections, and how long heartbeats take meanwhile (10 minutes)
-    Saturation {
-        /// Length of the measurement in minutes
-        #[arg(long, default_value_t = 10.0)]
-        minutes: f64,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Writes new keys in no order at full load: rate and latency, second by second, once compactions set the pace (4 minutes)
-    Growth {
-        /// GiB of keys and values that are written
-        #[arg(long, default_value_t = 3.0)]
-        gib: f64,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Makes flame graphs of the leader and of a follower, and names what costs most (1 minute; needs perf and inferno)
-    Flame {
-        /// Numbers of clients
-        #[arg(long, value_delimiter = ',', value_name = "N,N,...", default_value = "1,64,256")]
-        clients: Vec<u32>,
-        /// Length of each profile in seconds
-        #[arg(long, default_value_t = 10.0)]
-        seconds: f64,
-        /// Profile the library in one process instead, and openraft (2 minutes; compiles openraft)
-        #[arg(long)]
-        library: bool,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Reads beside writes, in turn: ReadIndex, by a lease, at followers, stale, and mixed with writes (4 minutes)
-    Reads {
-        /// Numbers of clients
-        #[arg(long, value_delimiter = ',', value_name = "N,N,...", default_value = "1,16,256,1024")]
-        clients: Vec<u32>,
-        /// Compare the reads with those of another cluster instead: `etcd`, or of a raft-node program, FILE or NAME=FILE
-        /// (7 minutes)
-        #[arg(long, value_name = "WHAT", value_parser = reader)]
-        against: Option<Rival>,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// The client that programs use, with 1 to 4096 tasks, beside the load generator's own requests (3 minutes)
-    Client {
-        #[command(flatten)]
-        common: Common,
-    },
-    /// etcd's API, in turn with etcd 3.5: lists, gets, puts, watchers, and Kubernetes' compare-and-put (8 minutes)
-    EtcdApi {
-        /// Fewer keys and rounds (a minute or two)
-        #[arg(long)]
-        quick: bool,
-        /// Numbers of keys of 1 KiB, each in new clusters [default: 100000,1000000; with --quick: 10000]
-        #[arg(long, value_delimiter = ',', value_name = "N,N,...")]
-        keys: Vec<u32>,
-        /// Only these loads
-        #[arg(long, value_delimiter = ',', value_name = "LOAD,...", value_parser = ["list", "get", "lone-put", "watch", "put", "cas"])]
-        only: Vec<String>,
-        /// Seconds that each round measures [default: 1]
-        #[arg(long)]
-        seconds: Option<f64>,
-        /// Rounds of each load [default: 5; with --quick: 3]
-        #[arg(long)]
-        rounds: Option<u32>,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// 100 and 800 clients with connections of their own start at once, are idle, and lose their leader (2 minutes)
-    Fleet {
-        #[command(flatten)]
-        common: Common,
-    },
-    /// How long each stage of a write takes at the leader and at a follower, with 1 and 64 clients (half a minute)
-    Stages {
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Writes with values of 16 B to 64 KiB, with 1 and 64 clients: from where on bytes cost more than writes do (2 minutes)
-    Payload {
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Writes to 10 000 keys and up to 3 million, with 256 clients: what it costs that the state is written out and compacted meanwhile (4 minutes)
-    Keys {
-        /// Numbers of clients
-        #[arg(long, value_delimiter = ',', value_name = "N,N,...", default_value = "256")]
-        clients: Vec<u32>,
-        /// Seconds for which each number of keys is measured; with much shorter ones, nothing is compacted meanwhile
-        #[arg(long, default_value_t = 20.0)]
-        seconds: f64,
-        /// Clusters that are filled and measured, one after the other
-        #[arg(long, default_value_t = 2)]
-        repetitions: u32,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Durable appends to a log of each engine, beside a plain file (half a minute)
-    Log {
-        #[command(flatten)]
-        common: Common,
-    },
-    /// The logs of 1 and 1000 groups alone, with each engine: bytes written for each byte appended, and room on the disk
-    Space {
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Writes to clusters of 1, 3, 5 and 7 nodes, with 1 and 64 clients (1 minute)
-    Nodes {
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Many groups in three processes: what an idle one costs, and how load spreads over 1, 10, 100 and 1000 of them (3 minutes)
-    ///
-    /// What follows `--` is for the program that measures: `-- --idle 200 --seconds 3`, say; `-- --help` lists what there is.
-    Groups {
-        /// How often everything is measured
-        #[arg(long, default_value_t = 5)]
-        repetitions: u32,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Writes proposed inside the leader's process, as by a program that embeds the library, with 1 to 1024 clients (3 minutes)
-    ///
-    /// What follows `--` is for the program that measures, as with `groups`.
-    Embedded {
-        #[command(flatten)]
-        common: Common,
-    },
-    /// A node with 1, 100 or 1000 groups is killed, misses many writes and comes back: memory, time, latency (20 minutes)
-    ///
-    /// What follows `--` is for the program that measures, as with `groups`.
-    Absence {
-        /// GiB of commands that it misses, in all groups together; needs six times as much on the disk
-        #[arg(long, default_value_t = 1.0)]
-        gib: f64,
-        /// How often everything is measured
-        #[arg(long, default_value_t = 3)]
-        repetitions: u32,
-        #[command(flatten)]
-        link: Link,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Writes at a fixed rate while logs are purged: bytes on the disks for each byte proposed, and latency, minute by minute (an hour)
-    Amplification {
-        /// Length of the measurement in minutes
-        #[arg(long, default_value_t = 60.0)]
-        minutes: f64,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Kills nodes with a long log: memory, and time until they serve again (1 minute for a million entries)
-    Restart {
-        /// Lengths of the logs: `ENTRIESxBYTES`, with the bytes of each value; several are separated by commas
-        #[arg(long, value_name = "NxB,...", default_value = "1000000x16")]
-        logs: String,
-        #[command(flatten)]
-        common: Common,
-    },
-    /// Has a follower catch up by a snapshot while clients write: rate, time, latency of the writes (4 to 8 minutes for a GiB)
-    Catchup {
-        /// Size of the state in GiB; needs ten times as much on the disk
-        #[arg(long, default_value_t = 1.0)]
-        gib: f64,
-        /// Why the follower lacks the state: `wiped`, its disk was lost; `behind`, it was down
-        #[arg(long, default_value = "wiped")]
-        mode: String,
-        /// Writes by clients meanwhile, per second; 0 shows how fast an idle cluster is
-        #[arg(long, default_value_t = CATCHUP_RATE)]
-        rate: u64,
-        #[command(flatten)]
-        link: Link,
-        #[command(flatten)]
-        delay: Delay,
-        #[command(flatten)]
-        common: Common,
-    },
+pub(super) struct Trial {
+    /// The subcommand.
+    name: String,
+    /// The values of its flags, with the defaults.
+    flags: flags::Trial,
+    /// The arguments that were given and are passed on to the load generator.
+    given: Vec<OsString>,
+    /// Whether the profile-guided build is measured.
+    pgo: bool,
+}
+
+/// The load generator's trials, as subcommands of `cargo xtask bench`.
+fn subcommands() -> Vec<clap::Command> {
+    let all = flags::Trial::augment_subcommands(clap::Command::new("raft-load"));
+    // That trial is run by `cargo xtask bench --delay`.
+    all.get_subcommands().filter(|trial| trial.get_name() != "delay").cloned().map(adapt).collect()
+}
+
+/// Hides the [`SUPPLIED`] flags of a trial, and adds `--pgo` and the arguments after `--`.
+fn adapt(trial: clap::Command) -> clap::Command {
+    let hide = |arg: Arg| {
+        let is_supplied = SUPPLIED.contains(&arg.get_id().as_str());
+        if is_supplied { arg.required(false).default_value("-").hide(true) } else { arg }
+    };
+    let pgo = Arg::new("pgo").long("pgo").action(ArgAction::SetTrue);
+    let pgo = pgo.help("Measure the profile-guided build of raft-node (`cargo xtask pgo`)");
+    let trial = trial.display_order(None).mut_args(hide).arg(pgo);
+    if trial.get_arguments().any(Arg::is_last_set) {
+        return trial;
+    }
+    let rest = Arg::new("rest").value_name("REST").last(true).action(ArgAction::Append);
+    trial.arg(rest.help("Further flags, which reach the load generator unchecked"))
+}
+
+/// The flags of `trial` that were given on the command line, without `--pgo`.
+fn given_flags(trial: &clap::Command, matches: &ArgMatches) -> Vec<OsString> {
+    let mut given = Vec::new();
+    for arg in trial.get_arguments() {
+        let id = arg.get_id().as_str();
+        let Some(long) = arg.get_long() else { continue };
+        if id == "pgo" || matches.value_source(id) != Some(ValueSource::CommandLine) {
+            continue;
+        }
+        if !arg.get_action().takes_values() {
+            given.push(format!("--{long}").into());
+            continue;
+        }
+        for value in matches.get_raw(id).into_iter().flatten() {
+            let mut flag = OsString::from(format!("--{long}="));
+            flag.push(value);
+            given.push(flag);
+        }
+    }
+    given
+}
+
+impl Subcommand for Trial {
+    fn augment_subcommands(bench: clap::Command) -> clap::Command {
+        bench.subcommands(subcommands())
+    }
+
+    fn augment_subcommands_for_update(bench: clap::Command) -> clap::Command {
+        Trial::augment_subcommands(bench)
+    }
+
+    fn has_subcommand(name: &str) -> bool {
+        flags::Trial::has_subcommand(name)
+    }
+}
+
+impl FromArgMatches for Trial {
+    fn from_arg_matches(bench: &ArgMatches) -> Result<Trial, clap::Error> {
+        let flags = flags::Trial::from_arg_matches(bench)?;
+        let (name, matches) = bench.subcommand().expect("the flags of a subcommand were just parsed");
+        let subcommand = subcommands().into_iter().find(|trial| trial.get_name() == name);
+        let given = given_flags(&subcommand.expect("only these are offered"), matches);
+        let mut trial = Trial { name: name.to_owned(), flags, given, pgo: matches.get_flag("pgo") };
+        if let Some(rest) = matches.get_raw("rest") {
+            // These are for `raft-groups`, which the load generator starts.
+            if trial.is_of_groups() {
+                trial.given.push("--".into());
+            }
+            trial.given.extend(rest.map(OsString::from));
+        }
+        Ok(trial)
+    }
+
+    fn update_from_arg_matches(&mut self, bench: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Trial::from_arg_matches(bench)?;
+        Ok(())
+    }
 }
 
 impl Trial {
-    /// The curves over payload, nodes, groups, and the length of the log.
+    /// Parses what follows `cargo xtask bench`.
+    fn parse(line: &str) -> Result<Trial, clap::Error> {
+        let bench = Trial::augment_subcommands(clap::Command::new("bench").no_binary_name(true));
+        Trial::from_arg_matches(&bench.try_get_matches_from(line.split_whitespace())?)
+    }
+
+    fn planned(plan: &[Planned], quick: bool) -> Vec<Trial> {
+        let parse =
+            |(line, full, short): &Planned| Trial::parse(&format!("{line} {}", if quick { short } else { full }));
+        plan.iter().map(|planned| parse(planned).expect("a test parses every planned trial")).collect()
+    }
+
+    /// The trials of `cargo xtask bench curves`.
     pub(super) fn curves(quick: bool) -> Vec<Trial> {
-        let short = if quick { "--seconds 0.5 --repetitions 2" } else { "" };
-        let (repetitions, groups) = if quick { (1, "--idle 200") } else { (5, "") };
-        let logs = if quick { "100000x16,1000000x16" } else { "100000x16,1000000x16,10000000x16,270000x4096" };
-        vec![
-            Trial::Payload { common: Common::with(short) },
-            Trial::Nodes { common: Common::with(short) },
-            Trial::Groups { repetitions, common: Common::with(groups) },
-            Trial::Restart {
-                logs: logs.to_owned(),
-                common: Common::with(if quick { "--times 1" } else { "--times 2" }),
-            },
-        ]
+        Trial::planned(CURVES, quick)
     }
 
     /// The trials of `cargo xtask bench all`, in their order, without the [longest](Self::amplification).
-    ///
-    /// First come those that a disturbance would spoil most, last those that write gigabytes, after which a disk or a
-    /// host may need minutes of rest.
     pub(super) fn all(quick: bool) -> Vec<Trial> {
-        let failover = |kills, mode: &str| Trial::Failover { kills, mode: mode.to_owned(), common: Common::with("") };
-        let flame =
-            |library| Trial::Flame { clients: vec![1, 64, 256], seconds: 10.0, library, common: Common::with("") };
-        let catchup = |mode: &str, rate, link, rest: &str| Trial::Catchup {
-            gib: if quick { 0.25 } else { 1.0 },
-            mode: mode.to_owned(),
-            rate,
-            link,
-            delay: Delay::default(),
-            common: Common::with(rest),
-        };
-        let mut all = vec![
-            Trial::Stages { common: Common::with("") },
-            Trial::reads(quick, None),
-            Trial::reads(quick, Some(Rival::Etcd)),
-            Trial::EtcdApi {
-                quick,
-                keys: Vec::new(),
-                only: Vec::new(),
-                seconds: None,
-                rounds: None,
-                common: Common::with(""),
-            },
-            Trial::Client { common: Common::with(if quick { "--repetitions 2" } else { "" }) },
-            Trial::Fleet { common: Common::with(if quick { "--repetitions 1" } else { "" }) },
-            flame(false),
-            flame(true),
-            failover(if quick { 10 } else { 100 }, "kill"),
-            failover(if quick { 5 } else { 20 }, "pause"),
-            Trial::Transfer { transfers: if quick { 20 } else { 100 }, common: Common::with("") },
-            Trial::Stall { stalls: if quick { 2 } else { 5 }, common: Common::with("") },
-            Trial::Overload { common: Common::with("") },
-            Trial::Log { common: Common::with(if quick { "--turns 20" } else { "" }) },
-            Trial::Embedded { common: Common::with(if quick { "--seconds 1" } else { "" }) },
-        ];
-        all.extend(Trial::curves(quick));
-        all.extend([
-            Trial::Keys {
-                clients: vec![256],
-                seconds: if quick { 5.0 } else { 20.0 },
-                repetitions: if quick { 1 } else { 2 },
-                common: Common::with(if quick { "--keys 10000,1000000" } else { "" }),
-            },
-            catchup("wiped", CATCHUP_RATE, Link::default(), ""),
-            catchup("behind", CATCHUP_RATE, Link::of(200), ""),
-            catchup("wiped", CATCHUP_RATE, Link::of(200), ""),
-            catchup("wiped", CATCHUP_RATE, Link::default(), JOURNAL),
-            catchup("wiped", 0, Link::default(), ""),
-            Trial::Space { common: Common::with(if quick { "--gib 0.25" } else { "" }) },
-            Trial::Absence {
-                gib: if quick { 0.25 } else { 1.0 },
-                repetitions: if quick { 1 } else { 3 },
-                link: Link::default(),
-                common: Common::with(""),
-            },
-            Trial::Restart {
-                logs: if quick { "1000000x16" } else { "1000000x16,10000000x16" }.to_owned(),
-                common: Common::with(JOURNAL),
-            },
-            Trial::Growth { gib: if quick { 0.5 } else { 3.0 }, common: Common::with("") },
-            Trial::Saturation { minutes: if quick { 1.0 } else { 10.0 }, common: Common::with("") },
-        ]);
-        all
+        Trial::planned(&[FIRST, CURVES, LAST].concat(), quick)
     }
 
-    /// Reads beside writes, or beside those of a rival.
-    pub(super) fn reads(quick: bool, against: Option<Rival>) -> Trial {
-        let clients = if quick { vec![1, 256] } else { vec![1, 16, 256, 1024] };
-        Trial::Reads { clients, against, common: Common::with("") }
+    /// The longest trial, and before it a shorter one with the logs in a journal.
+    pub(super) fn amplification(minutes: f64) -> Result<[Trial; 2]> {
+        let journal = Trial::parse(&format!("amplification --minutes={} --engine journal", minutes.min(10.0)))?;
+        Ok([journal, Trial::parse(&format!("amplification --minutes={minutes}"))?])
     }
 
     /// Whether it needs etcd.
     pub(super) fn is_beside_etcd(&self) -> bool {
-        matches!(self, Trial::Reads { against: Some(Rival::Etcd), .. } | Trial::EtcdApi { .. })
+        match &self.flags {
+            flags::Trial::Reads(reads) => reads.against == Some(Rival::Etcd),
+            other => matches!(other, flags::Trial::EtcdApi(_)),
+        }
     }
 
-    /// The longest trial, and before it a shorter one with the logs in a journal.
-    pub(super) fn amplification(minutes: f64) -> [Trial; 2] {
-        let trial = |minutes, rest| Trial::Amplification { minutes, common: Common::with(rest) };
-        [trial(minutes.min(10.0), JOURNAL), trial(minutes, "")]
+    /// Whether the program `raft-groups` does the measuring, in which the nodes run as well.
+    fn is_of_groups(&self) -> bool {
+        matches!(self.flags, flags::Trial::Groups(_) | flags::Trial::Embedded(_) | flags::Trial::Absence(_))
+    }
+
+    /// Whether it profiles the benchmark of the library.
+    fn is_of_library(&self) -> bool {
+        matches!(&self.flags, flags::Trial::Flame(flame) if flame.library)
     }
 
     /// Minutes that the trial takes, about.
     pub(super) fn minutes(&self) -> f64 {
-        match self {
-            Trial::Reads { clients, against, .. } => clients.len() as f64 * if against.is_some() { 1.7 } else { 1.0 },
-            Trial::Flame { clients, seconds, library, .. } => {
-                clients.len() as f64 * (seconds + 7.0) * if *library { 2.0 } else { 1.0 } / 60.0
+        use flags::Trial as Kind;
+        match &self.flags {
+            Kind::Reads(reads) => reads.clients.len() as f64 * if reads.against.is_some() { 1.7 } else { 1.0 },
+            Kind::Flame(flame) => {
+                flame.clients.len() as f64 * (flame.seconds + 7.0) * if flame.library { 2.0 } else { 1.0 } / 60.0
             }
-            Trial::EtcdApi { quick, .. } => {
-                if *quick {
-                    1.5
-                } else {
-                    8.0
-                }
-            }
-            Trial::Stages { .. } | Trial::Log { .. } => 0.3,
-            Trial::Groups { repetitions, .. } => f64::from(*repetitions) * 0.6,
-            Trial::Embedded { .. } | Trial::Client { .. } | Trial::Space { .. } => 2.7,
+            Kind::EtcdApi(etcd) if etcd.quick => 1.5,
+            Kind::EtcdApi(_) => 8.0,
+            Kind::Stages(_) | Kind::Log(_) => 0.3,
+            Kind::Groups(groups) => f64::from(groups.repetitions) * 0.6,
+            Kind::Embedded(_) | Kind::Client(_) | Kind::Space(_) | Kind::Delay(_) => 2.7,
             // Four numbers of keys are measured, and writing the keys takes as long as two of these measurements.
-            Trial::Keys { seconds, repetitions, .. } => seconds * 6.0 / 60.0 * f64::from(*repetitions),
-            Trial::Payload { .. } | Trial::Fleet { .. } => 1.7,
-            Trial::Nodes { .. } | Trial::Overload { .. } => 1.0,
-            Trial::Amplification { minutes, .. } | Trial::Saturation { minutes, .. } => minutes + 0.5,
-            Trial::Growth { gib, .. } => gib * 1.3,
-            Trial::Failover { kills, .. } => f64::from(*kills) * 0.04,
-            Trial::Transfer { transfers, .. } => f64::from(*transfers) * 0.012,
-            Trial::Stall { stalls, .. } => f64::from(*stalls) * 0.2,
-            Trial::Restart { logs, .. } => logs.split(',').map(minutes_of_log).sum(),
-            Trial::Catchup { gib, .. } => 2.0 + gib * 5.0,
-            Trial::Absence { gib, repetitions, .. } => (1.5 + gib * 4.8) * f64::from(*repetitions),
+            Kind::Keys(keys) => keys.extent.seconds * 6.0 / 60.0 * f64::from(keys.extent.repetitions),
+            Kind::Payload(_) | Kind::Fleet(_) => 1.7,
+            Kind::Nodes(_) | Kind::Overload(_) => 1.0,
+            Kind::Amplification(amplification) => amplification.minutes + 0.5,
+            Kind::Saturation(saturation) => saturation.minutes + 0.5,
+            Kind::Growth(growth) => growth.gib * 1.3,
+            Kind::Failover(failover) => f64::from(failover.kills) * 0.04,
+            Kind::Transfer(transfer) => f64::from(transfer.transfers) * 0.012,
+            Kind::Stall(stall) => f64::from(stall.stalls) * 0.2,
+            Kind::Restart(restart) => restart.logs.iter().map(minutes_of_log).sum(),
+            Kind::Catchup(catchup) => 2.0 + catchup.gib * 5.0,
+            Kind::Absence(absence) => (1.5 + absence.gib * 4.8) * f64::from(absence.repetitions),
         }
     }
 
-    /// Its name in the plan and in the summary: the load generator's arguments that tell it from others.
+    /// Its name in the plan and in the summary: its command line.
     pub(super) fn name(&self) -> String {
-        let (name, common, flags) = self.parts();
-        let telling =
-            flags.into_iter().filter(|(flag, _)| ["--mode", "--against", "--rate", "--minutes"].contains(flag));
-        let mut words = vec![name.to_owned()];
-        words.extend(telling.map(|(flag, value)| format!("{flag} {value}")));
-        words.extend(matches!(self, Trial::Flame { library: true, .. }).then(|| "--library".to_owned()));
-        words.extend(self.link().description().map(|link| format!("over {link}")));
-        [words, common.rest.clone()].concat().join(" ")
+        let given = self.given.iter().map(|word| format!(" {}", word.display()));
+        self.name.clone() + &given.collect::<String>()
     }
 
     /// Looks for what it needs of the machine, and installs it where that is possible.
     pub(super) fn prepare(&self) -> Result<()> {
-        let has_no_node = matches!(self, Trial::Log { .. } | Trial::Space { .. } | Trial::Flame { library: true, .. });
-        if self.parts().1.pgo && (has_no_node || self.is_of_groups()) {
+        let is_of_logs = matches!(self.flags, flags::Trial::Log(_) | flags::Trial::Space(_));
+        if self.pgo && (is_of_logs || self.is_of_library() || self.is_of_groups()) {
             bail!("--pgo means nothing for this trial: it measures the library, not the program raft-node");
         }
-        if let Trial::Catchup { link, delay, .. } = self
-            && link.description().is_some()
-            && delay.is_given()
-        {
-            bail!("--link cannot be combined with --delay or --loss: each makes a network of its own");
-        }
         needs::ensure_room(&workspace::target_dir(), self.room())?;
-        match self {
-            Trial::Catchup { delay, .. } if delay.is_given() => delay.prepare(),
-            Trial::Flame { .. } => needs::ensure_perf().and_then(|()| needs::ensure_inferno()),
-            Trial::Stall { .. } => needs::ensure_strace(),
+        match &self.flags {
+            flags::Trial::Catchup(catchup) => {
+                needs::ensure_delay(catchup.delay).and_then(|()| needs::ensure_link(catchup.link))
+            }
+            flags::Trial::Absence(absence) => needs::ensure_link(absence.link),
+            flags::Trial::Flame(_) => needs::ensure_perf().and_then(|()| needs::ensure_inferno()),
+            flags::Trial::Stall(_) => needs::ensure_strace(),
             _ if self.is_beside_etcd() => needs::ensure_etcd(),
-            _ => self.link().prepare(),
+            _ => Ok(()),
         }
     }
 
     /// GiB of disk space that the trial takes at most; 0 where that is little. The load generator counts in the same
     /// way, and refuses to begin with less.
     fn room(&self) -> f64 {
-        match self {
-            Trial::Catchup { gib, .. } => gib * 10.0 + 2.0,
-            Trial::Restart { logs, .. } => logs.split(',').map(room_of_log).fold(0.0, f64::max) + 2.0,
-            Trial::Growth { gib, .. } => gib * 6.0 + 3.0,
-            Trial::EtcdApi { quick, keys, .. } => {
-                let most = keys.iter().copied().max().unwrap_or(if *quick { 10_000 } else { 1_000_000 });
+        use flags::Trial as Kind;
+        match &self.flags {
+            Kind::Catchup(catchup) => catchup.gib * 10.0 + 2.0,
+            Kind::Restart(restart) => restart.logs.iter().map(room_of_log).fold(0.0, f64::max) + 2.0,
+            Kind::Growth(growth) => growth.gib * 6.0 + 3.0,
+            Kind::EtcdApi(etcd) => {
+                let most = etcd.sizes().iter().copied().max().unwrap_or(0);
                 f64::from(most) * 16_000.0 / f64::from(1 << 30) + 4.0
             }
-            Trial::Keys { .. } => 10.0,
-            Trial::Space { .. } => 4.0,
-            Trial::Absence { gib, .. } => gib * 6.0 + 2.0,
+            Kind::Keys(_) => 10.0,
+            Kind::Space(_) => 4.0,
+            Kind::Absence(absence) => absence.gib * 6.0 + 2.0,
             _ => 0.0,
         }
     }
@@ -462,12 +280,12 @@ impl Trial {
     /// Runs the trial with the release programs. These must have been built, and [`prepare`](Self::prepare) must have
     /// succeeded.
     pub(super) fn run(&self) -> Result<()> {
-        if self.parts().1.pgo {
+        if self.pgo {
             pgo::build(|| Ok(()))?;
         }
         let mut command = self.command();
-        if let Trial::Flame { library: true, .. } = self {
-            command.arg("--library").arg(super::library_program()?);
+        if self.is_of_library() {
+            command.arg("--benchmark").arg(super::library_program()?);
         }
         let shown = workspace::show(&command);
         let status = signals::supervise(&mut command)?;
@@ -477,100 +295,19 @@ impl Trial {
         Ok(())
     }
 
-    /// Whether the program `raft-groups` does the measuring, in which the nodes run as well.
-    fn is_of_groups(&self) -> bool {
-        matches!(self, Trial::Groups { .. } | Trial::Embedded { .. } | Trial::Absence { .. })
-    }
-
-    fn link(&self) -> Link {
-        if let Trial::Catchup { link, .. } | Trial::Absence { link, .. } = self { *link } else { Link::default() }
-    }
-
-    /// Its name for the load generator, the flags that all trials have, and its own.
-    fn parts(&self) -> (&'static str, &Common, Vec<(&'static str, String)>) {
-        match self {
-            Trial::Failover { kills, mode, common } => {
-                ("failover", common, vec![("--kills", kills.to_string()), ("--mode", mode.clone())])
-            }
-            Trial::Client { common } => ("client", common, Vec::new()),
-            Trial::EtcdApi { keys, only, seconds, rounds, common, .. } => {
-                let flags = [
-                    (!keys.is_empty()).then(|| ("--keys", numbers(keys))),
-                    (!only.is_empty()).then(|| ("--only", only.join(","))),
-                    seconds.map(|seconds| ("--seconds", seconds.to_string())),
-                    rounds.map(|rounds| ("--rounds", rounds.to_string())),
-                ];
-                ("etcd-api", common, flags.into_iter().flatten().collect())
-            }
-            Trial::Fleet { common } => ("fleet", common, Vec::new()),
-            Trial::Stages { common } => ("stages", common, Vec::new()),
-            Trial::Transfer { transfers, common } => ("transfer", common, vec![("--transfers", transfers.to_string())]),
-            Trial::Reads { clients, against, common } => {
-                let against = against.iter().map(|rival| ("--against", rival.to_string()));
-                ("reads", common, [("--clients", numbers(clients))].into_iter().chain(against).collect())
-            }
-            Trial::Flame { clients, seconds, common, .. } => {
-                ("flame", common, vec![("--clients", numbers(clients)), ("--seconds", seconds.to_string())])
-            }
-            Trial::Overload { common } => ("overload", common, Vec::new()),
-            Trial::Stall { stalls, common } => ("stall", common, vec![("--stalls", stalls.to_string())]),
-            Trial::Saturation { minutes, common } => ("saturation", common, vec![("--minutes", minutes.to_string())]),
-            Trial::Growth { gib, common } => ("growth", common, vec![("--gib", gib.to_string())]),
-            Trial::Payload { common } => ("payload", common, Vec::new()),
-            Trial::Keys { clients, seconds, repetitions, common } => {
-                let times = [("--seconds", seconds.to_string()), ("--repetitions", repetitions.to_string())];
-                ("keys", common, [("--clients", numbers(clients))].into_iter().chain(times).collect())
-            }
-            Trial::Log { common } => ("log", common, Vec::new()),
-            Trial::Space { common } => ("space", common, Vec::new()),
-            Trial::Nodes { common } => ("nodes", common, Vec::new()),
-            Trial::Groups { repetitions, common } => {
-                ("groups", common, vec![("--repetitions", repetitions.to_string()), ("--example", groups_program())])
-            }
-            Trial::Embedded { common } => ("embedded", common, vec![("--example", groups_program())]),
-            Trial::Amplification { minutes, common } => {
-                ("amplification", common, vec![("--minutes", minutes.to_string())])
-            }
-            Trial::Restart { logs, common } => ("restart", common, vec![("--logs", logs.clone())]),
-            Trial::Catchup { gib, mode, rate, delay, common, .. } => {
-                let flags = [("--gib", gib.to_string()), ("--mode", mode.clone()), ("--rate", rate.to_string())];
-                ("catchup", common, flags.into_iter().chain(delay.flags()).collect())
-            }
-            Trial::Absence { gib, repetitions, common, .. } => {
-                let sizes = [("--gib", gib.to_string()), ("--repetitions", repetitions.to_string())];
-                ("absence", common, sizes.into_iter().chain([("--example", groups_program())]).collect())
-            }
-        }
-    }
-
-    /// The command that runs it.
+    /// The command that runs it. It runs in the current directory, to which the paths in the given flags refer.
     fn command(&self) -> Command {
-        let (name, common, flags) = self.parts();
         let (binaries, output) = (workspace::target_dir().join("release"), workspace::target_dir().join("bench"));
-        let mut command = self.link().command(&binaries.join("raft-load"));
-        command.current_dir(workspace::root()).arg(name).arg("--program").arg(program(common.pgo));
+        let mut command = Command::new(binaries.join("raft-load"));
+        command.arg(&self.name).arg("--program").arg(program(self.pgo));
         // A folder for each trial: one that fails leaves its logs there.
         let number = COMMANDS.fetch_add(1, Ordering::Relaxed);
-        command
-            .arg("--dir")
-            .arg(output.join(format!("{name}-{}-{number}", std::process::id())))
-            .arg("--out")
-            .arg(output);
-        for (flag, value) in flags.into_iter().chain(self.link().description().map(|link| ("--link", link))) {
-            command.arg(flag).arg(value);
+        command.arg("--dir").arg(output.join(format!("{}-{}-{number}", self.name, std::process::id())));
+        command.arg("--out").arg(output);
+        if self.is_of_groups() {
+            command.arg("--example").arg(binaries.join("raft-groups"));
         }
-        command.args(matches!(self, Trial::EtcdApi { quick: true, .. }).then_some("--quick"));
-        if common.keep {
-            command.arg("--keep");
-        }
-        if let Some(baseline) = &common.baseline {
-            command.arg("--baseline").arg(baseline);
-        }
-        // These are for `raft-groups`, which the load generator starts.
-        if self.is_of_groups() && !common.rest.is_empty() {
-            command.arg("--");
-        }
-        command.args(&common.rest);
+        command.args(&self.given);
         command
     }
 }
@@ -578,118 +315,109 @@ impl Trial {
 /// How many trials were begun.
 static COMMANDS: AtomicU32 = AtomicU32::new(0);
 
-fn groups_program() -> String {
-    workspace::target_dir().join("release").join("raft-groups").display().to_string()
+/// Minutes for a log: to start, to fill, and to restart some times.
+fn minutes_of_log(log: &LogSize) -> f64 {
+    0.2 + log.entries as f64 * (16.0 + log.value_size as f64 / 16.0) * 1.2e-8
 }
 
-/// Minutes for a log of `ENTRIESxBYTES`: to start, to fill, and to restart some times.
-fn minutes_of_log(log: &str) -> f64 {
-    let (entries, bytes) = numbers_of_log(log);
-    0.2 + entries * (16.0 + bytes / 16.0) * 1.2e-8
-}
-
-/// GiB of disk space for a log of `ENTRIESxBYTES`: for three nodes, twice, with 64 bytes for each entry besides its
-/// value.
-fn room_of_log(log: &str) -> f64 {
-    let (entries, bytes) = numbers_of_log(log);
-    entries * (bytes + 64.0) * 6.0 / f64::from(1 << 30)
-}
-
-fn numbers_of_log(log: &str) -> (f64, f64) {
-    let mut numbers = log.split('x').map(|number| number.parse().unwrap_or(0.0));
-    let mut next = || numbers.next().unwrap_or(0.0);
-    (next(), next())
+/// GiB of disk space for a log: for three nodes, twice, with 64 bytes for each entry besides its value.
+fn room_of_log(log: &LogSize) -> f64 {
+    log.entries as f64 * (log.value_size as f64 + 64.0) * 6.0 / f64::from(1 << 30)
 }
 
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
 
-    use clap::{CommandFactory as _, Parser};
+    use clap::error::ErrorKind;
 
     use super::*;
 
-    #[derive(Parser)]
-    struct Cli {
-        #[command(subcommand)]
-        trial: Trial,
+    fn trial(line: &str) -> Trial {
+        Trial::parse(line).unwrap_or_else(|error| panic!("{line}: {error}"))
+    }
+
+    fn shown(line: &str) -> String {
+        workspace::show(&trial(line).command()).replace('\'', "")
+    }
+
+    /// What the load generator makes of the command line of a trial.
+    fn received(trial: &Trial) -> flags::Trial {
+        let raft_load = flags::Trial::augment_subcommands(clap::Command::new("raft-load").no_binary_name(true));
+        let matches = raft_load.try_get_matches_from(trial.command().get_args());
+        flags::Trial::from_arg_matches(&matches.unwrap_or_else(|error| panic!("{error}"))).expect("it is a trial")
     }
 
     #[test]
     fn flags_reach_the_load_generator() {
-        let shown = |words: &[&str]| {
-            let cli = Cli::try_parse_from([&["bench"], words].concat()).map_err(|error| error.to_string());
-            workspace::show(&cli.expect("valid flags").trial.command()).replace('\'', "")
-        };
-        let line = shown(&["catchup", "--gib", "0.5", "--mode", "behind", "--keep", "--", "--quiet", "3"]);
-        assert!(line.contains("release/raft-load catchup --program "), "{line}");
-        assert!(line.ends_with("/bench --gib 0.5 --mode behind --rate 500 --keep --quiet 3"), "{line}");
-        let line = shown(&["catchup", "--link", "1000"]);
-        assert!(line.starts_with("unshare --net ") && line.contains(" tbf rate 1000mbit burst 128kb "), "{line}");
-        let wire = shown(&["catchup", "--link", "200", "--burst", "16"]);
-        assert!(wire.contains(" burst 16kb ") && wire.ends_with("--link 200 Mbit/s with bursts of 16 KiB"), "{wire}");
-        assert!(line.contains("PATH=$PATH:/usr/sbin:/sbin && ip "), "{line}");
-        assert!(line.contains("release/raft-load catchup ") && line.contains(" --link "), "{line}");
-        let line = shown(&["absence", "--link", "200", "--", "--groups", "10"]);
-        assert!(
-            line.starts_with("unshare ") && line.ends_with("/raft-groups --link 200 Mbit/s -- --groups 10"),
-            "{line}"
-        );
-        assert!(shown(&["failover", "--kills", "7"]).ends_with(" --kills 7 --mode kill"));
-        assert!(shown(&["stages"]).contains("release/raft-load stages "));
-        let earlier = std::env::current_exe().expect("a program").canonicalize().expect("a path");
-        let line = shown(&["groups", "--baseline", &earlier.display().to_string(), "--", "--idle", "0"]);
-        assert!(line.contains(" --baseline ") && line.ends_with(" -- --idle 0"), "{line}");
-        let line = shown(&["etcd-api", "--quick", "--only", "put,get", "--keys", "1000,2000", "--rounds", "2"]);
-        assert!(line.ends_with("/bench --keys 1000,2000 --only put,get --rounds 2 --quick"), "{line}");
-        assert!(shown(&["overload"]).ends_with("/bench"));
-        assert!(shown(&["flame", "--clients", "1,64"]).ends_with(" --clients 1,64 --seconds 10"));
-        assert!(shown(&["reads", "--clients", "1,64"]).ends_with(" --clients 1,64"));
-        assert!(shown(&["reads", "--against", "etcd"]).ends_with(" --against etcd"));
-        let old = format!("old={}", earlier.display());
-        assert!(shown(&["reads", "--against", &old]).ends_with(&format!(" --against {old}")));
-        assert!(Cli::try_parse_from(["bench", "reads", "--against", "rocksdb"]).is_err());
-        assert!(shown(&["keys"]).ends_with(" --clients 256 --seconds 20 --repetitions 2"));
+        let earlier = std::env::current_exe().expect("a program").display().to_string();
+        for (line, end) in [
+            ("overload", "/bench"),
+            ("catchup --gib 0.5 --mode behind --keep -- --quiet 3", " --keep --gib=0.5 --mode=behind --quiet 3"),
+            ("catchup --delay 40 --loss 0.5", " --delay=40 --loss=0.5"),
+            ("catchup --link 200 --burst 16", " --burst=16 --link=200"),
+            ("absence --link 200 -- --groups 10", "/raft-groups --link=200 -- --groups 10"),
+            ("groups -- --idle 200", "/raft-groups -- --idle 200"),
+            ("flame --clients 1,64", " --clients=1 --clients=64"),
+            ("reads --against etcd", " --against=etcd"),
+            (&format!("reads --against old={earlier}"), &format!(" --against=old={earlier}")),
+            (&format!("stages --baseline {earlier}"), &format!(" --baseline={earlier}")),
+        ] {
+            let name = line.split(' ').next().expect("a name");
+            assert!(shown(line).contains(&format!("release/raft-load {name} --program ")), "{}", shown(line));
+            assert!(shown(line).ends_with(end), "{}", shown(line));
+            received(&trial(line));
+        }
+        let flags::Trial::Keys(keys) = received(&trial("keys")) else { panic!("another trial") };
+        assert_eq!((keys.extent.clients, keys.extent.seconds, keys.extent.repetitions), (vec![256], 20.0, 2));
     }
 
     #[test]
-    fn a_follower_catches_up_over_a_delayed_link_or_a_narrow_one() {
-        let trial = |line: &str| Cli::try_parse_from(line.split(' ')).expect("valid flags").trial;
-        let line = workspace::show(&trial("bench catchup --delay 40 --loss 0.5").command());
-        assert!(!line.contains("unshare") && line.ends_with(" --rate 500 --delay 40 --loss 0.5"), "{line}");
-        let error = trial("bench catchup --loss 1 --link 200").prepare().expect_err("two networks").to_string();
-        assert!(error.starts_with("--link cannot be combined"), "{error}");
+    fn every_load_of_etcds_api_can_be_chosen() {
+        let only = "list,get,lone-put,watch,put,cas,watched-cas";
+        let flags::Trial::EtcdApi(etcd) = received(&trial(&format!("etcd-api --quick --only {only}"))) else {
+            panic!("another trial")
+        };
+        assert!(etcd.quick);
+        assert_eq!(etcd.only, <flags::EtcdLoad as clap::ValueEnum>::value_variants());
+    }
+
+    #[test]
+    fn what_the_load_generator_would_refuse_is_refused_before_it_is_built() {
+        for (line, kind) in [
+            ("reads --against rocksdb", ErrorKind::ValueValidation),
+            ("stages --baseline /there/is/no/such/file", ErrorKind::ValueValidation),
+            ("failover --mode maim", ErrorKind::InvalidValue),
+            ("catchup --loss 1 --link 200", ErrorKind::ArgumentConflict),
+        ] {
+            assert_eq!(Trial::parse(line).err().map(|error| error.kind()), Some(kind), "{line}");
+        }
     }
 
     #[test]
     fn the_profile_guided_build_is_measured_on_request_where_it_takes_part() {
-        let trial = |line: &str| Cli::try_parse_from(line.split(' ')).expect("valid flags").trial;
-        assert!(workspace::show(&trial("bench reads").command()).contains("release/raft-node"));
-        assert!(workspace::show(&trial("bench reads --pgo").command()).contains("pgo/raft-node"));
+        assert!(shown("reads").contains("release/raft-node"));
+        assert!(shown("reads --pgo").contains("pgo/raft-node") && shown("reads --pgo").ends_with("/bench"));
         for name in ["embedded", "log", "flame --library"] {
-            let error = trial(&format!("bench {name} --pgo")).prepare().expect_err(name).to_string();
+            let error = trial(&format!("{name} --pgo")).prepare().expect_err(name).to_string();
             assert!(error.starts_with("--pgo means nothing"), "{error}");
         }
     }
 
     #[test]
-    fn what_is_behind_the_load_generator_gets_its_arguments() {
-        let cli = Cli::try_parse_from(["bench", "groups", "--", "--idle", "200"]).map_err(|error| error.to_string());
-        let line = workspace::show(&cli.expect("valid flags").trial.command()).replace('\'', "");
-        assert!(line.contains("raft-load groups --program ") && line.ends_with("/raft-groups -- --idle 200"), "{line}");
-    }
-
-    #[test]
     fn all_has_every_trial_and_tells_them_apart() {
         let mut all = Trial::all(false);
-        all.extend(Trial::amplification(60.0));
-        for trial in Cli::command().get_subcommands() {
-            assert!(all.iter().any(|one| one.parts().0 == trial.get_name()), "{}", trial.get_name());
+        all.extend(Trial::amplification(60.0).expect("valid flags"));
+        for trial in subcommands() {
+            assert!(all.iter().any(|one| one.name == trial.get_name()), "{}", trial.get_name());
         }
         assert_eq!(all.iter().map(Trial::name).collect::<BTreeSet<_>>().len(), all.len());
         let room = all.iter().map(Trial::room).fold(0.0, f64::max);
         assert!((20.9..21.1).contains(&room), "{room}");
         let minutes = |quick| Trial::all(quick).iter().map(Trial::minutes).sum::<f64>();
         assert!(minutes(true) * 2.0 < minutes(false));
+        for trial in all.iter().chain(&Trial::all(true)) {
+            received(trial);
+        }
     }
 }

@@ -10,7 +10,6 @@ use xtask_cluster::flags::{DelayArgs, Rival};
 
 use self::report::Column;
 use self::side::{MB, MISSED, Side};
-use super::Stage;
 use super::outcome::Outcome;
 use crate::network;
 use crate::peers::etcd;
@@ -93,12 +92,10 @@ async fn start(args: &DelayArgs) -> Result<Vec<(String, Side)>> {
     let mut all = vec![("ours".to_owned(), ours.context("our cluster does not start over this link")?)];
     for (number, rival) in (1..).zip(&args.against) {
         let dir = args.stage.dir.join(format!("against-{number}"));
-        let (name, side) = match rival {
-            Rival::Etcd => (ETCD, Side::etcd(&dir, args.nodes)),
-            Rival::Build { name, program } => {
-                let stage = Stage { program: program.clone(), ..args.stage.clone() };
-                (name.as_str(), Side::raft(&stage, &dir, args.nodes).await)
-            }
+        let name = rival.name().unwrap_or(ETCD);
+        let side = match args.stage.of(rival) {
+            Some(stage) => Side::raft(&stage, &dir, args.nodes).await,
+            None => Side::etcd(&dir, args.nodes),
         };
         all.push((name.to_owned(), side.with_context(|| format!("{name} does not start over this link"))?));
     }

@@ -1,33 +1,38 @@
-//! The command line of the benchmarks' trials, which the load generator `raft-load` carries out.
+//! The command line of the benchmarks' trials.
+//!
+//! The load generator `raft-load` carries the trials out. `cargo xtask bench` has the same flags: it checks them before
+//! it builds anything, and then passes them on.
 
 #![allow(missing_docs, reason = "comments here become the text of `--help`, and a flattened field has none of its own")]
 
+mod links;
+mod rival;
 mod trials;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+pub use self::links::{Delay, Link};
+pub use self::rival::Rival;
 pub use self::trials::*;
-use crate::network;
 
 /// Name of this build in comparisons.
 pub const OURS: &str = "this build";
 /// Most bytes of a value in the store. This crate cannot import the store's constant, so a test of the benchmarks
 /// compares the two.
 pub const MAX_VALUE_BYTES: usize = (8 << 20) - (8 << 10);
+/// Storage engines for the log of a node.
+const ENGINES: [&str; 2] = ["rocksdb", "journal"];
 
 /// Which trial.
 #[derive(Debug, clap::Subcommand)]
 pub enum Trial {
     Failover(FailoverArgs),
-    Flame(FlameArgs),
-    Catchup(CatchupArgs),
-    Delay(DelayArgs),
     Transfer(TransferArgs),
     Overload(OverloadArgs),
     Stall(StallArgs),
-    Restart(RestartArgs),
     Saturation(SaturationArgs),
     Growth(GrowthArgs),
+    Flame(FlameArgs),
     Reads(ReadsArgs),
     Client(ClientArgs),
     EtcdApi(EtcdApiArgs),
@@ -42,6 +47,9 @@ pub enum Trial {
     Embedded(EmbeddedArgs),
     Absence(AbsenceArgs),
     Amplification(AmplificationArgs),
+    Restart(RestartArgs),
+    Catchup(CatchupArgs),
+    Delay(DelayArgs),
 }
 
 impl Trial {
@@ -92,60 +100,27 @@ pub struct Stage {
     #[arg(long)]
     pub keep: bool,
     /// Storage engine of the nodes' logs [default: the nodes' default]
-    #[arg(long, value_parser = ["rocksdb", "journal"])]
+    #[arg(long, value_parser = ENGINES)]
     pub engine: Option<String>,
     /// Compare with the JSON file of an earlier run of the same trial
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = file)]
     pub baseline: Option<PathBuf>,
 }
 
-/// Flags that describe the link.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub struct Delay {
-    /// Round trip between any two nodes in milliseconds, half of it in each direction. Clients have no delay
-    #[arg(long = "delay", value_name = "MS", value_parser = network::round_trip, allow_negative_numbers = true)]
-    pub round_trip: Option<f64>,
-    /// Percentage of the packets between nodes that are lost, in each direction
-    #[arg(long, value_name = "PERCENT", value_parser = network::loss, allow_negative_numbers = true)]
-    pub loss: Option<f64>,
-}
-
-impl Delay {
-    /// Whether there is such a link.
-    pub fn is_given(self) -> bool {
-        self.round_trip.is_some() || self.loss.is_some()
-    }
-
-    /// Whether the link loses packets.
-    pub fn is_lossy(self) -> bool {
-        self.loss.is_some_and(|percent| percent > 0.0)
-    }
-
-    /// What the link is, for a report; `None` on loopback.
-    pub fn description(self) -> Option<String> {
-        let (millis, percent) = (self.round_trip.unwrap_or(0.0), self.loss.unwrap_or(0.0));
-        self.is_given().then(|| format!("{millis} ms round trip between nodes, {percent} % loss in each direction"))
-    }
-}
-
-/// Another cluster to compare with.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Rival {
-    Etcd,
-    Build { name: String, program: PathBuf },
-}
-
-impl Rival {
-    /// Parses a value of `--against`.
-    pub fn parse(text: &str) -> Result<Rival, String> {
-        match text.split_once('=') {
-            None if text == "etcd" => Ok(Rival::Etcd),
-            Some((name, file)) if !["", OURS].contains(&name) && !file.is_empty() => {
-                Ok(Rival::Build { name: name.to_owned(), program: file.into() })
-            }
-            _ => Err("must be etcd, or NAME=FILE".to_owned()),
+impl Stage {
+    /// The stage for the cluster of a `rival`. `None` for etcd, which does not run our program.
+    pub fn of(&self, rival: &Rival) -> Option<Stage> {
+        match rival {
+            Rival::Build { program, .. } => Some(Stage { program: program.clone(), ..self.clone() }),
+            Rival::Engine(engine) => Some(Stage { engine: Some((*engine).to_owned()), ..self.clone() }),
+            Rival::Etcd => None,
         }
     }
+}
+
+/// Parses the path of a file that must exist.
+fn file(text: &str) -> Result<PathBuf, String> {
+    Path::new(text).canonicalize().map_err(|error| error.to_string())
 }
 
 /// Parses a number of seconds.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::ValueEnum as _;
 
-use super::{Delay, MAX_VALUE_BYTES, Rival, Stage, positive, value_size};
+use super::{Delay, Link, MAX_VALUE_BYTES, Rival, Stage, positive, value_size};
 
-/// Kills the leader (kill -9) again and again: time to the next acknowledged write.
+/// Kills or pauses the leader again and again: time to the next acknowledged write (7 minutes)
 ///
 /// Some clients write all the time; like any program with this client they look for the next leader by themselves, and repeat what got no reply. The time counts
 /// from the kill to the first acknowledgement of a write that began when the process was gone. Then the dead node is started again and catches up before the next one is killed.
@@ -80,7 +80,7 @@ impl Timeouts {
     }
 }
 
-/// Hands leadership over again and again, while clients write: how long their writes pause, and whether one fails.
+/// Hands leadership over under 64 clients: how long writes pause, and whether one fails (1 minute)
 #[derive(Debug, clap::Args)]
 pub struct TransferArgs {
     #[command(flatten)]
@@ -99,7 +99,7 @@ pub struct TransferArgs {
     pub value_size: usize,
 }
 
-/// Looks for the best throughput, then offers four times as much: what share of the best is still served, and what it costs.
+/// Offers four times what the cluster can do: what it still serves, its memory, elections (1 minute)
 ///
 /// Requests come by the clock, on many connections. One that is due while very many are in flight, or while the
 /// connection backs off after a refusal, is not sent, as by a client that gives up because it would have to wait too
@@ -128,9 +128,7 @@ pub struct OverloadArgs {
     pub value_size: usize,
 }
 
-/// Holds up one fsync of the leader's log (strace): time until another node leads, and until writes go on.
-///
-/// Without strace, or where it may not attach to a process, this is skipped.
+/// Holds up an fsync of the leader for 2 s: time until writes go on (half a minute; needs strace)
 #[derive(Debug, clap::Args)]
 pub struct StallArgs {
     #[command(flatten)]
@@ -152,7 +150,7 @@ pub struct StallArgs {
     pub value_size: usize,
 }
 
-/// Makes flame graphs of the leader and of a follower under a closed loop of clients, and names what costs most.
+/// Makes flame graphs of the leader and of a follower, and names what costs most (1 minute; needs perf and inferno)
 #[derive(Debug, clap::Args)]
 pub struct FlameArgs {
     #[command(flatten)]
@@ -173,13 +171,15 @@ pub struct FlameArgs {
     /// Keys that are written
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub keys: u64,
-    /// Make profiles of the library in one process instead, and of openraft, with this program: the benchmark `library`
-    /// of this workspace
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["value_size", "keys"])]
-    pub library: Option<PathBuf>,
+    /// Profile the library in one process instead, and openraft (2 minutes; compiles openraft)
+    #[arg(long, conflicts_with_all = ["value_size", "keys"])]
+    pub library: bool,
+    /// The program that --library profiles: the benchmark `library` of this workspace
+    #[arg(long, value_name = "FILE")]
+    pub benchmark: Option<PathBuf>,
 }
 
-/// Measures each kind of read beside writes, in turn, with the same clients.
+/// Reads beside writes, in turn: ReadIndex, by a lease, at followers, stale, and mixed with writes (4 minutes)
 ///
 /// The nodes have leases; a read that asks for ReadIndex makes no use of them.
 #[derive(Debug, clap::Args)]
@@ -204,12 +204,13 @@ pub struct ReadsArgs {
     /// Connections, at most; a measurement uses no more than it has clients
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub connections: u32,
-    /// Compare the reads with those of another cluster instead of with writes: `etcd`, or a `raft-node` program as NAME=FILE
-    #[arg(long, value_name = "WHAT", value_parser = Rival::parse)]
+    /// Compare the reads with those of another cluster instead of with writes: `etcd`, or a `raft-node` program as FILE or
+    /// NAME=FILE (7 minutes)
+    #[arg(long, value_name = "WHAT", value_parser = Rival::parse_program)]
     pub against: Option<Rival>,
 }
 
-/// Measures tasks that call the library's client, in turn with as many requests of the load generator.
+/// The client that programs use, with 1 to 4096 tasks, beside the load generator's own requests (3 minutes)
 #[derive(Debug, clap::Args)]
 pub struct ClientArgs {
     #[command(flatten)]
@@ -271,8 +272,9 @@ impl ClientKind {
     }
 }
 
-/// Starts many clients at once, each with its own socket, connections and session. They are idle, write seldom, lose
-/// their leader, and follow a transfer of leadership.
+/// 100 and 800 clients with connections of their own start at once, are idle, and lose their leader (2 minutes)
+///
+/// Each client has its own socket, connections and session. In the end they follow a transfer of leadership.
 #[derive(Debug, clap::Args)]
 pub struct FleetArgs {
     #[command(flatten)]
@@ -285,7 +287,7 @@ pub struct FleetArgs {
     pub repetitions: u32,
 }
 
-/// Has the nodes measure each stage of writes (`timings = true`), with few and with many clients.
+/// How long each stage of a write takes at the leader and at a follower, with 1 and 64 clients (half a minute)
 ///
 /// A node times one write after the other. The figures are over all writes that it has timed since its start.
 #[derive(Debug, clap::Args)]
@@ -303,7 +305,7 @@ pub struct StagesArgs {
     pub value_size: usize,
 }
 
-/// Measures durable appends to a log of each engine, in turn with appends to a plain file.
+/// Durable appends to a log of each engine, beside a plain file (half a minute)
 #[derive(Debug, clap::Args)]
 pub struct LogArgs {
     #[command(flatten)]
@@ -319,7 +321,7 @@ pub struct LogArgs {
     pub value_size: usize,
 }
 
-/// Appends to the logs of many groups, with either engine, and measures what reaches the disk and what stays there.
+/// The logs of 1 and 1000 groups alone, with each engine: bytes written for each byte appended, and room on the disk
 #[derive(Debug, clap::Args)]
 pub struct SpaceArgs {
     #[command(flatten)]
@@ -335,16 +337,17 @@ pub struct SpaceArgs {
     pub value_size: usize,
 }
 
-/// A follower lacks all of the state, which is streamed to it while clients write: time, rate, and the latency of the writes.
+/// Has a follower catch up by a snapshot while clients write: rate, time, latency of the writes (4 to 8 minutes for a GiB)
 ///
 /// With `--mode wiped` the follower loses its disk. It comes back with an empty one and is refused, is removed, started
 /// anew, and added, and needs a snapshot. With `--mode behind` it was away while all of the state was written, and gets
 /// that from the leader's log.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("mbit", |link| link.conflicts_with_all(["round_trip", "loss"])))]
 pub struct CatchupArgs {
     #[command(flatten)]
     pub stage: Stage,
-    /// Size of the state, in GiB
+    /// Size of the state in GiB; needs ten times as much on the disk
     #[arg(long, default_value_t = 1.0)]
     pub gib: f64,
     /// Bytes of a value in the state. With small ones it has more keys, and the nodes have more to compact
@@ -377,10 +380,8 @@ pub struct CatchupArgs {
     /// `raft.catch_up_bytes_per_second`) [default: the nodes']
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub max_bytes_per_second: Option<u64>,
-    /// Description of the nodes' network, for the report; `cargo xtask bench catchup --link` makes one [default: the
-    /// loopback device]
-    #[arg(long, conflicts_with_all = ["round_trip", "loss"])]
-    pub link: Option<String>,
+    #[command(flatten)]
+    pub link: Link,
     #[command(flatten)]
     pub delay: Delay,
     /// Folder on another disk, in which the follower has its data when it comes back, as on a machine of its own.
@@ -398,9 +399,10 @@ pub enum CatchupMode {
     Behind,
 }
 
-/// Fills the log, which is never compacted meanwhile, and kills the nodes: memory, and time until they serve again.
+/// Kills nodes with a long log: memory, and time until they serve again (1 minute for a million entries)
 ///
-/// First one follower is killed, then all nodes at once. Each log has a cluster of its own.
+/// The log is never compacted while it is filled. First one follower is killed, then all nodes at once.
+/// Each log has a cluster of its own.
 #[derive(Debug, clap::Args)]
 pub struct RestartArgs {
     #[command(flatten)]
@@ -437,7 +439,7 @@ pub fn log_size(text: &str) -> Result<LogSize, String> {
         .ok_or_else(|| format!("must be ENTRIESxBYTES, with 1 to 100000000 entries of values of at most {limit} bytes"))
 }
 
-/// Writes new keys in no order as fast as the cluster takes them: rate and latency, second by second, while the state grows.
+/// Writes new keys in no order at full load: rate and latency, second by second, once compactions set the pace (4 minutes)
 #[derive(Debug, clap::Args)]
 pub struct GrowthArgs {
     #[command(flatten)]
@@ -458,12 +460,12 @@ pub struct GrowthArgs {
     pub storage: Vec<String>,
 }
 
-/// Loads the cluster with a closed loop of many clients for some minutes: elections, and the round trips of heartbeats meanwhile.
+/// Loads the cluster with more clients than it can serve at once: elections, and how long heartbeats take meanwhile (10 minutes)
 #[derive(Debug, clap::Args)]
 pub struct SaturationArgs {
     #[command(flatten)]
     pub stage: Stage,
-    /// For how long
+    /// Length of the measurement in minutes
     #[arg(long, default_value_t = 10.0)]
     pub minutes: f64,
     /// Clients, which is requests in flight
@@ -474,12 +476,12 @@ pub struct SaturationArgs {
     pub value_size: usize,
 }
 
-/// Writes at a fixed rate for a long time with frequent snapshots: bytes on the disks for each byte proposed, and latency, minute by minute.
+/// Writes at a fixed rate while logs are purged: bytes on the disks for each byte proposed, and latency, minute by minute (an hour)
 #[derive(Debug, clap::Args)]
 pub struct AmplificationArgs {
     #[command(flatten)]
     pub stage: Stage,
-    /// For how long
+    /// Length of the measurement in minutes
     #[arg(long, default_value_t = 60.0)]
     pub minutes: f64,
     /// Writes a second
@@ -519,7 +521,7 @@ pub struct Extent {
     pub connections: u32,
 }
 
-/// Measures writes with values of several sizes, in turn, with few and with many clients.
+/// Writes with values of 16 B to 64 KiB, with 1 and 64 clients: from where on bytes cost more than writes do (2 minutes)
 #[derive(Debug, clap::Args)]
 pub struct PayloadArgs {
     #[command(flatten)]
@@ -531,8 +533,13 @@ pub struct PayloadArgs {
     pub sizes: Vec<usize>,
 }
 
-/// Measures writes to few and to many keys, at random.
+/// Writes to 10 000 keys and up to 3 million, with 256 clients: what it costs that the state is written out and compacted meanwhile (4 minutes)
+///
+/// Each repetition fills a new cluster. With much fewer --seconds, nothing is compacted during a measurement.
 #[derive(Debug, clap::Args)]
+#[command(mut_arg("clients", |clients| clients.default_value("256")))]
+#[command(mut_arg("seconds", |seconds| seconds.default_value("20")))]
+#[command(mut_arg("repetitions", |repetitions| repetitions.default_value("2")))]
 pub struct KeysArgs {
     #[command(flatten)]
     pub stage: Stage,
@@ -547,7 +554,7 @@ pub struct KeysArgs {
     pub value_size: usize,
 }
 
-/// Measures writes to clusters of several sizes, in turn, with few and with many clients.
+/// Writes to clusters of 1, 3, 5 and 7 nodes, with 1 and 64 clients (1 minute)
 #[derive(Debug, clap::Args)]
 pub struct NodesArgs {
     #[command(flatten)]
@@ -574,7 +581,9 @@ pub struct GroupsProgram {
     pub rest: Vec<String>,
 }
 
-/// Measures idle groups, and load that is spread over groups.
+/// Many groups in three processes: what an idle one costs, and how load spreads over 1, 10, 100 and 1000 of them (3 minutes)
+///
+/// What follows `--` is for the program that measures: `-- --idle 200 --seconds 3`, say; `-- --help` lists what there is.
 #[derive(Debug, clap::Args)]
 pub struct GroupsArgs {
     #[command(flatten)]
@@ -586,7 +595,9 @@ pub struct GroupsArgs {
     pub program: GroupsProgram,
 }
 
-/// Measures writes that are proposed inside the leader's process.
+/// Writes proposed inside the leader's process, as by a program that embeds the library, with 1 to 1024 clients (3 minutes)
+///
+/// What follows `--` is for the program that measures, as with `groups`.
 #[derive(Debug, clap::Args)]
 pub struct EmbeddedArgs {
     #[command(flatten)]
@@ -595,21 +606,21 @@ pub struct EmbeddedArgs {
     pub program: GroupsProgram,
 }
 
-/// Has a node miss writes in many groups and catch up.
+/// A node with 1, 100 or 1000 groups is killed, misses many writes and comes back: memory, time, latency (20 minutes)
+///
+/// What follows `--` is for the program that measures, as with `groups`.
 #[derive(Debug, clap::Args)]
 pub struct AbsenceArgs {
     #[command(flatten)]
     pub stage: Stage,
-    /// GiB of commands that the node misses, in all groups together
+    /// GiB of commands that the node misses, in all groups together; needs six times as much on the disk
     #[arg(long, default_value_t = 1.0)]
     pub gib: f64,
     /// How often everything is measured, one after the other: the medians count
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub repetitions: u32,
-    /// Description of the nodes' network, for the report; `cargo xtask bench absence --link` makes one [default: the
-    /// loopback device]
-    #[arg(long)]
-    pub link: Option<String>,
+    #[command(flatten)]
+    pub link: Link,
     #[command(flatten)]
     pub program: GroupsProgram,
 }
@@ -625,7 +636,7 @@ pub struct DelayArgs {
     #[command(flatten)]
     pub delay: Delay,
     /// Another cluster to measure in turn: `etcd`, or a `raft-node` program as NAME=FILE. May be given several times
-    #[arg(long, value_name = "WHAT", value_parser = Rival::parse)]
+    #[arg(long, value_name = "WHAT", value_parser = Rival::parse_program)]
     pub against: Vec<Rival>,
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(2..=9))]
@@ -647,7 +658,7 @@ pub struct DelayArgs {
     pub repetitions: Option<u32>,
 }
 
-/// Drives three nodes of etcd and three of this build through etcd's API, in turn, and checks their answers.
+/// etcd's API, in turn with etcd 3.5: lists, gets, puts, watchers, and Kubernetes' compare-and-put (8 minutes)
 #[derive(Debug, clap::Args)]
 pub struct EtcdApiArgs {
     #[command(flatten)]

@@ -3,9 +3,11 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::{ENGINES, OURS};
+
 /// A cluster beside ours.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Rival {
+pub enum Rival {
     /// The cluster of another build of this project.
     Build {
         /// What it is called in tables.
@@ -19,12 +21,9 @@ pub(super) enum Rival {
     Etcd,
 }
 
-/// Storage engines for the log of a node.
-const ENGINES: [&str; 2] = ["rocksdb", "journal"];
-
 impl Rival {
     /// Understands a value of `--against`.
-    pub(super) fn parse(text: &str) -> Result<Rival, String> {
+    pub fn parse(text: &str) -> Result<Rival, String> {
         if text == "etcd" {
             return Ok(Rival::Etcd);
         }
@@ -39,8 +38,17 @@ impl Rival {
         Ok(Rival::Build { name: name.to_owned(), program })
     }
 
+    /// Like [`parse`](Self::parse), for the trials that compare only with etcd or with another program.
+    pub(super) fn parse_program(text: &str) -> Result<Rival, String> {
+        match Rival::parse(text)? {
+            Rival::Engine(_) => Err("must be etcd or a program: --engine chooses the engine of the log".to_owned()),
+            Rival::Build { name, .. } if name == OURS => Err(format!("`{OURS}` is the name of our own cluster")),
+            rival => Ok(rival),
+        }
+    }
+
     /// What it is called in tables, if the cluster runs our program; `None` for etcd.
-    pub(super) fn name(&self) -> Option<&str> {
+    pub fn name(&self) -> Option<&str> {
         match self {
             Rival::Build { name, .. } => Some(name),
             Rival::Engine(engine) => Some(engine),
@@ -73,6 +81,9 @@ mod tests {
         assert_eq!(parsed, Ok(Rival::Build { name: "old".into(), program }));
         for bad in ["/there/is/no/such/program", "=/bin/sh", "/"] {
             assert!(Rival::parse(bad).is_err(), "{bad}");
+        }
+        for bad in ["", "x=", "journal", "this build=/bin/sh"] {
+            assert!(Rival::parse_program(bad).is_err(), "{bad}");
         }
     }
 }
