@@ -176,7 +176,7 @@ impl Outcome {
     }
 
     /// The figures of an earlier run beside those of this one, as text.
-    pub(super) fn beside(&self, earlier: &Outcome) -> String {
+    pub(crate) fn beside(&self, earlier: &Outcome) -> String {
         let [now, then] =
             [self, earlier].map(|Outcome { machine, settings, samples, .. }| Run { machine, settings, samples });
         let warning = if self.trial == earlier.trial { "" } else { "\nwarning: the earlier run is of another trial" };
