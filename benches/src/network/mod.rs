@@ -26,7 +26,8 @@ use self::relay::Link;
 const NEAR: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
 const FAR: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 2);
 /// Packets that may wait for the relay to read them. The kernel drops further ones, which would add to the loss.
-const QUEUE: u32 = 50_000;
+/// Recent kernels refuse a longer queue.
+const QUEUE: u32 = 32_767;
 /// Environment variable with the id of the process that has entered its namespace.
 const ENTERED: &str = "RAFT_LOAD_IN_NAMESPACE";
 
