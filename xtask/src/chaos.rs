@@ -37,7 +37,8 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with = "scenario")]
     cycles: Option<u64>,
     /// Instead: one measurement, of pause, fsync-error, fsync-stall or full-disk; or etcd-members, in which nodes that are
-    /// started as etcd are added and removed through its API, under faults
+    /// started as etcd are added and removed through its API, under faults; or operator, in which an operator empties,
+    /// restores and forces such nodes
     #[arg(long)]
     scenario: Option<String>,
     /// For `--scenario power-cuts`, in which nodes lose what they have not synced (needs root and xfsprogs): only on ext4, or xfs

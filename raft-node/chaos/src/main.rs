@@ -40,6 +40,8 @@ mod monitor;
 #[cfg(unix)]
 mod nemesis;
 #[cfg(unix)]
+mod operator;
+#[cfg(unix)]
 mod ports;
 #[cfg(unix)]
 mod power;

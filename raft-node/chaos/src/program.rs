@@ -16,7 +16,7 @@ use crate::journal::{self, Journal};
 use crate::report::{Aim, Report};
 use crate::scenarios::{self, Scenario};
 use crate::schedule::Schedule;
-use crate::{disk, drop_in, full_disks, nemesis, power};
+use crate::{disk, drop_in, full_disks, nemesis, operator, power};
 
 /// Injects faults into a cluster of real processes, and checks that it keeps its guarantees.
 #[derive(Debug, Parser)]
@@ -196,9 +196,12 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
         Some(program) => program.clone(),
         None => std::env::current_exe()?.with_file_name("raft-node"),
     };
-    if args.scenario == Some(Scenario::EtcdMembers) {
+    if matches!(args.scenario, Some(Scenario::EtcdMembers | Scenario::Operator)) {
         let timeout = args.election_timeout.map(|millis| format!("--election-timeout {millis}")).unwrap_or_default();
         let flags = format!("--log-level {} {timeout}", args.log_level);
+        if args.scenario == Some(Scenario::Operator) {
+            return operator::run(dir, &program.canonicalize()?, flags, seed, args.length(), journal).await;
+        }
         return drop_in::run(dir, &program.canonicalize()?, flags, seed, args.length(), journal).await;
     }
     if args.scenario == Some(Scenario::PowerCuts) {

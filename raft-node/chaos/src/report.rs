@@ -30,6 +30,8 @@ pub(crate) enum Aim {
     PowerCuts,
     /// Members change through etcd's API. Only what its clients see is known.
     Members,
+    /// An operator makes mistakes. There are many clusters, and so there is no single history.
+    Operator,
 }
 
 /// A figure that is lower than it has to be for the run to prove anything.
@@ -95,7 +97,8 @@ const DISK_FAULTS: [&str; 3] = ["fsync error", "fsync delay", "full disk"];
 impl Report {
     /// Whether nothing is wrong, and enough was looked at to say so.
     pub(crate) fn is_good(&self) -> bool {
-        let looked = self.operations.ok > 0 && self.ledger_entries > 0 && self.is_explained();
+        let is_explained = self.aim == Aim::Operator || self.is_explained();
+        let looked = self.operations.ok > 0 && self.ledger_entries > 0 && is_explained;
         self.violations.is_empty() && looked && self.lacks().is_empty()
     }
 
@@ -110,7 +113,7 @@ impl Report {
         };
         let (faults, deeds) = (|of: &[&str]| sum(&self.faults, of), |of: &[&str]| sum(&self.deeds, of));
         let mut least: Vec<(&str, u64, u64)> = match self.aim {
-            Aim::Measurement | Aim::PowerCuts => vec![],
+            Aim::Measurement | Aim::PowerCuts | Aim::Operator => vec![],
             Aim::Members => vec![("removals", deeds(&[REMOVED]), 2), ("new members", deeds(&[ADDED]), 2)],
             Aim::Cycles(count) => vec![("kills", faults(&["kill -9"]), count), ("increments", self.increments, 1)],
             Aim::Schedule(length) => {
@@ -162,6 +165,9 @@ impl fmt::Display for Report {
         writeln!(f, "  operations       {ok} ok, {failed} failed (nothing done), {unknown} unknown")?;
         writeln!(f, "  faults           {}", list(&self.faults))?;
         writeln!(f, "  administration   {}", list(&self.deeds))?;
+        if self.aim == Aim::Operator {
+            return self.conclude(f);
+        }
         if has_insight {
             writeln!(
                 f,
@@ -216,6 +222,13 @@ impl fmt::Display for Report {
             millis(self.recovery_ms),
             millis(self.agreement_ms)
         )?;
+        self.conclude(f)
+    }
+}
+
+impl Report {
+    /// Writes the figures, what is wrong, and the verdict.
+    fn conclude(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for figure in &self.figures {
             writeln!(f, "  {figure}")?;
         }

@@ -47,13 +47,15 @@ pub(crate) enum Scenario {
     PowerCuts,
     /// Nodes that are started as etcd are added and removed through its API, while they are killed and cut off
     EtcdMembers,
+    /// An operator stops, empties, restores, forces, adds and removes nodes that are started as etcd
+    Operator,
 }
 
 impl Scenario {
     /// Carries it out.
     pub(crate) async fn run(self, arena: &mut Arena) -> Result<()> {
         let needs = match self {
-            Scenario::Pause | Scenario::PowerCuts | Scenario::EtcdMembers => None,
+            Scenario::Pause | Scenario::PowerCuts | Scenario::EtcdMembers | Scenario::Operator => None,
             Scenario::FsyncError => Some("fsync error"),
             Scenario::FsyncStall => Some("fsync delay"),
             Scenario::FullDisk | Scenario::AllDisksFull => Some("full disk"),
@@ -68,7 +70,9 @@ impl Scenario {
             Scenario::FsyncStall => sync_stalls(arena).await,
             Scenario::FullDisk => full_disk(arena).await,
             Scenario::AllDisksFull => crate::full_disks::run(arena).await,
-            Scenario::PowerCuts | Scenario::EtcdMembers => bail!("this scenario starts nodes of its own"),
+            Scenario::PowerCuts | Scenario::EtcdMembers | Scenario::Operator => {
+                bail!("this scenario starts nodes of its own")
+            }
         }
     }
 }

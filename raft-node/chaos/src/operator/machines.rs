@@ -1,0 +1,151 @@
+//! The machines on which nodes are started as etcd: their addresses, processes and files.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::os::unix::process::ExitStatusExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+
+use anyhow::Result;
+use xtask_cluster::{Signal, etcd, free_address, free_tcp_address, leashed};
+
+/// The number of a machine.
+pub(super) type Machine = usize;
+
+/// The unit of each of these lists all three in `--initial-cluster`, with the state `new`.
+pub(super) const FOUNDERS: [Machine; 3] = [1, 2, 3];
+/// Its unit lists only itself.
+pub(super) const LONE: Machine = 4;
+pub(super) const ALL: [Machine; 4] = [1, 2, 3, LONE];
+
+/// Only these machines know it.
+const SECRET: &str = "chaos-chaos-chaos-chaos-chaos-chaos";
+
+/// The flags of one start. The units themselves never change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Start {
+    Unit,
+    /// The unit's flags and `--force-new-cluster`.
+    Force,
+    /// The flags that `etcdctl member add` prints for a cluster with these members.
+    Join(Vec<Machine>),
+}
+
+/// A process that has ended by itself.
+pub(super) struct Exit {
+    pub(super) status: ExitStatus,
+    pub(super) last_line: String,
+}
+
+/// Dropping it kills the processes.
+pub(super) struct Machines {
+    pub(super) clients: BTreeMap<Machine, SocketAddr>,
+    pub(super) peer_urls: BTreeMap<Machine, String>,
+    processes: BTreeMap<Machine, Child>,
+    dir: PathBuf,
+    program: PathBuf,
+    /// Further flags for all nodes.
+    more: String,
+}
+
+impl Machines {
+    pub(super) fn new(dir: &Path, program: &Path, more: String) -> Result<Self> {
+        let (mut clients, mut peer_urls) = (BTreeMap::new(), BTreeMap::new());
+        for machine in ALL {
+            clients.insert(machine, free_tcp_address()?);
+            peer_urls.insert(machine, format!("http://{}", free_address()?));
+        }
+        let processes = BTreeMap::new();
+        Ok(Machines { clients, peer_urls, processes, dir: dir.to_owned(), program: program.to_owned(), more })
+    }
+
+    /// The path of the data directory with this number.
+    pub(super) fn data(&self, directory: usize) -> PathBuf {
+        self.dir.join(format!("data-{directory}"))
+    }
+
+    fn log(&self, machine: Machine) -> PathBuf {
+        self.dir.join(format!("node-{machine}.log"))
+    }
+
+    /// The flags that etcd and `etcdutl snapshot restore` have in common.
+    fn member_flags(&self, machine: Machine, directory: usize, members: &[Machine]) -> String {
+        let members: Vec<_> = members.iter().map(|at| format!("node-{at}={}", self.peer_urls[at])).collect();
+        format!(
+            "--name node-{machine} --data-dir data-{directory} --initial-advertise-peer-urls {} --initial-cluster {}",
+            self.peer_urls[&machine],
+            members.join(",")
+        )
+    }
+
+    pub(super) fn start(&mut self, machine: Machine, directory: usize, how: &Start) -> Result<()> {
+        let listed: &[Machine] = if machine == LONE { &[LONE] } else { &FOUNDERS };
+        let (members, extra) = match how {
+            Start::Unit => (listed, ""),
+            Start::Force => (listed, "--force-new-cluster"),
+            Start::Join(members) => (&members[..], "--initial-cluster-state existing"),
+        };
+        let flags = format!(
+            "etcd {} {extra} --listen-client-urls http://{} --listen-peer-urls {} --log-format console {}",
+            self.member_flags(machine, directory, members),
+            self.clients[&machine],
+            self.peer_urls[&machine],
+            self.more
+        );
+        let mut command = leashed(&self.program);
+        command.args(flags.split_whitespace()).current_dir(&self.dir).env("RAFT_NODE_PEER_SECRET", SECRET);
+        // Logs are compacted early, so that leaders send snapshots, which replace all that the receiver has.
+        command.envs([("RAFT_NODE_SNAPSHOT_ENTRIES", "30"), ("RAFT_NODE_SNAPSHOT_KEEP_ENTRIES", "5")]);
+        command.env("RAFT_NODE_SNAPSHOT_LAG_BYTES", "0").env_remove("RUST_BACKTRACE");
+        let log = File::options().create(true).append(true).open(self.log(machine))?;
+        self.processes.insert(machine, command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
+        Ok(())
+    }
+
+    /// Kills the machine's process. Returns its exit if it had ended by itself before.
+    pub(super) fn kill(&mut self, machine: Machine) -> Result<Option<Exit>> {
+        let Some(process) = self.processes.get_mut(&machine) else { return Ok(None) };
+        process.kill()?;
+        process.wait()?;
+        Ok(self.reap(machine)?.filter(|exit| exit.status.signal() != Some(Signal::KILL.as_raw())))
+    }
+
+    /// Returns the exit of the machine's process once, if the process has ended.
+    pub(super) fn reap(&mut self, machine: Machine) -> Result<Option<Exit>> {
+        let Some(status) = self.processes.get_mut(&machine).map(Child::try_wait).transpose()?.flatten() else {
+            return Ok(None);
+        };
+        self.processes.remove(&machine);
+        let log = fs::read_to_string(self.log(machine))?;
+        Ok(Some(Exit { status, last_line: log.lines().last().unwrap_or_default().to_owned() }))
+    }
+
+    /// The command that saves a snapshot of the machine's node.
+    pub(super) fn save(&self, machine: Machine, snapshot: &str) -> Result<Command> {
+        let mut command = etcd::command("etcdctl")?;
+        command.current_dir(&self.dir).args(["--endpoints", &self.clients[&machine].to_string()]);
+        command.args(["--dial-timeout=60s", "--command-timeout=60s", "snapshot", "save", snapshot]);
+        Ok(command)
+    }
+
+    /// The command that makes a founder's data directory of a snapshot.
+    ///
+    /// etcd derives the cluster id from the token. With the snapshot's name as the token, the restored cluster never
+    /// has the id of a cluster whose keys are in the snapshot, but two restores of one snapshot begin exactly alike.
+    pub(super) fn restore(&self, machine: Machine, directory: usize, snapshot: &str) -> Result<Command> {
+        let mut command = etcd::command("etcdutl")?;
+        command.current_dir(&self.dir).args(["snapshot", "restore", snapshot, "--initial-cluster-token", snapshot]);
+        command.args(self.member_flags(machine, directory, &FOUNDERS).split_whitespace());
+        Ok(command)
+    }
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        for process in self.processes.values_mut() {
+            // It may have ended.
+            let _ = process.kill().and_then(|()| process.wait());
+        }
+    }
+}
