@@ -66,15 +66,7 @@ impl Run {
                 self.start(&[one], &Start::Force)?;
                 self.serving(&[one], WATCH).await;
             }
-            Incident::ForceBesideStopped => {
-                self.force_alone(one).await?;
-                if dice.chance(1, 2) {
-                    self.force_alone(one).await?;
-                }
-                self.start(&two, &Start::Unit)?;
-                self.check_rivals().await;
-                self.expect_exit(&two).await?;
-            }
+            Incident::ForceBesideStopped => self.force_beside_stopped(one, &two, dice).await?,
             Incident::ForceFlagLeftInUnit => {
                 self.force_alone(one).await?;
                 self.add(one, &two).await?;
@@ -146,6 +138,31 @@ impl Run {
         }
         self.serving(&[third], 2 * GLANCE).await;
         Ok(())
+    }
+
+    async fn force_beside_stopped(&self, forced: Machine, majority: &[Machine], dice: &mut Dice) -> Result<()> {
+        self.force_alone(forced).await?;
+        self.stop(&[forced])?;
+        let is_majority_first = dice.chance(1, 2);
+        if is_majority_first {
+            self.start(majority, &Start::Unit)?;
+            self.expect_service(majority).await?;
+            sleep(GLANCE).await;
+        }
+        // The flag may have been left in the unit.
+        self.start(&[forced], if dice.chance(1, 2) { &Start::Force } else { &Start::Unit })?;
+        self.expect_service(&[forced]).await?;
+        if !is_majority_first {
+            self.start(majority, &Start::Unit)?;
+        }
+        self.check_rivals().await;
+        self.expect_exit(majority).await?;
+        // The old members must not come back when the forced node is down.
+        self.stop(&[forced])?;
+        self.start(majority, &Start::Unit)?;
+        self.expect_exit(majority).await?;
+        self.start(&[forced], &Start::Unit)?;
+        self.expect_service(&[forced]).await
     }
 
     /// Stops all nodes, and forces one. Nothing can refuse it.
