@@ -39,6 +39,11 @@ pub(crate) fn refuse_beside_leader(config: &NodeConfig, survivor: &Survivor) -> 
                  its majority: {way}, or stop all other members first"
             )
         }
+        Ok(None) if survivor.founding().id().is_none() && survivor.status().membership.members().len() > 1 => {
+            tracing::warn!(
+                "this node has no founding id yet, so the former members will not stop for it: keep them stopped"
+            );
+        }
         Ok(None) => {}
         // Certificates that have expired are no reason to keep an operator from the data.
         Err(error) => tracing::warn!(error = told(&error), "cannot ask the other members whether they have a leader"),

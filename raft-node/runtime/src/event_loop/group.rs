@@ -196,7 +196,7 @@ impl Group {
                 // Otherwise what a silent member said of itself before would overwrite the new information.
                 change.info.iter().filter(|(id, _)| is_silent(*id)).for_each(|(id, _)| node.roster.forget_told(*id));
                 if let Some(binding) = &node.binding {
-                    binding.complete(core.membership().1, &mut change);
+                    binding.complete(core, &mut change);
                 }
                 self.driver.change_membership(now, &change, responder);
             }
@@ -396,7 +396,7 @@ impl Group {
         let info = node.roster.corrections(self.own.life.group, core.membership().1);
         let mut change = MembershipChange { info, ..MembershipChange::default() };
         if let Some(binding) = &node.binding {
-            binding.complete(core.membership().1, &mut change);
+            binding.complete(core, &mut change);
         }
         if change.info.is_empty() {
             self.own.look_at_members = Instant::NEVER;

@@ -439,8 +439,11 @@ impl<T: Transport> Host<T> {
 
     fn accepted(&mut self, now: Instant, peer: NodeId) {
         self.reception.accepted(peer);
-        if let Some(binding) = &mut self.outlets.binding {
+        if let (Some(binding), Some(group)) = (&mut self.outlets.binding, self.groups.get_mut(&GroupId::FIRST)) {
             binding.accepted_by(peer);
+            // A leader may have waited for this peer before it draws the founding id.
+            group.own.look_at_members = Instant(0);
+            activate(&mut self.active, group);
         }
         self.check_kept_out(now);
         for group in self.groups.values_mut().filter(|group| !group.participation.is_free()) {

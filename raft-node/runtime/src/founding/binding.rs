@@ -73,7 +73,7 @@ impl Binding {
         let stored = Record::read(&dir).map_err(|error| StartError::data_dir(&dir, error))?;
         let is_founder = core.config().identity == 0;
         let record =
-            rules::at_start(stored.clone(), Log { data_dir, is_founder, id: member::founding(core.membership().1) });
+            rules::at_start(stored.clone(), Log::new(core.config().id, data_dir, is_founder, core.membership().1));
         let is_changed = stored != record && stored != Record::default();
         let own = if is_founder && record.id.is_none() { Stated::Founder } else { record.id.into() };
         let judge = Arc::new(Judge { record: Mutex::new(record), has_committed: false.into(), doorkeeper });
@@ -153,10 +153,15 @@ impl Binding {
     }
 
     /// Makes sure that the membership has the cluster's id after a `change` by this node as the leader.
-    pub(crate) fn complete(&self, membership: &Membership, change: &mut MembershipChange) {
-        let of_members = membership.members().into_iter().find_map(|member| self.id_of(member));
-        let id = rules::id_to_log(self.own, of_members, member::founding(membership));
-        member::keep_founding(membership, change, id.unwrap_or_else(FoundingId::random));
+    pub(crate) fn complete(&self, core: &Core, change: &mut MembershipChange) {
+        let (index, membership) = core.membership();
+        let others = || membership.members().into_iter().filter(|member| *member != core.config().id);
+        let known =
+            rules::id_to_log(self.own, others().find_map(|member| self.id_of(member)), member::founding(membership));
+        let all_are_connected = others().all(|member| self.transport.stated_by(member).is_some());
+        if let Some(id) = known.or_else(|| rules::draws_id(index, all_are_connected).then(FoundingId::random)) {
+            member::keep_founding(membership, change, id);
+        }
     }
 
     /// Takes in the `answer` of the node at `address`, where `peer` should be. Returns whether this node must stop.

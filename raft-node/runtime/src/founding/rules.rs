@@ -5,12 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{LogIndex, NodeId, Status};
+use raft_core::{LogIndex, Membership, NodeId, Status};
 use raft_net::CloseCode;
 use raft_net::founding::{Answer, FoundingId, Question, Stated};
 use raft_node_api::protocol::{Member, NodeStatus};
 
 use super::record::Record;
+use crate::peers::member::{self, identity_of};
 use crate::peers::status::Standing;
 
 /// Most earlier foundings that a recovered node remembers.
@@ -26,6 +27,16 @@ pub(crate) struct Log {
     pub(crate) is_founder: bool,
     /// The id in the newest membership.
     pub(crate) id: Option<FoundingId>,
+    /// Whether that membership names this node's data directory.
+    pub(crate) names_this_node: bool,
+}
+
+impl Log {
+    /// For the node `own`, whose newest `membership` this is.
+    pub(crate) fn new(own: NodeId, data_dir: u128, is_founder: bool, membership: &Membership) -> Self {
+        let names_this_node = member::identity(membership, own) == identity_of(data_dir);
+        Log { data_dir, is_founder, id: member::founding(membership), names_this_node }
+    }
 }
 
 /// The record with which a node starts.
@@ -33,10 +44,14 @@ pub(crate) fn at_start(stored: Record, log: Log) -> Record {
     // A repair gives a node a new log, with which it joins its cluster again. A founder with a new log begins anew.
     let is_left_over = log.is_founder && stored.data_dir != log.data_dir;
     let mut record = if is_left_over { Record::default() } else { stored };
-    record.data_dir = log.data_dir;
+    let is_same_log = std::mem::replace(&mut record.data_dir, log.data_dir) == log.data_dir;
     if let Some(next) = record.next.take().filter(|next| log.id == Some(*next)) {
         record.recovered_from.extend(record.id.replace(next));
         record.recovered_from.drain(..record.recovered_from.len().saturating_sub(MOST_RECOVERIES));
+    }
+    // The node has run an earlier version, whose leader has dropped the id. The cluster may have drawn another since.
+    if is_same_log && log.names_this_node && log.id != record.id {
+        record.id = None;
     }
     record
 }
@@ -63,11 +78,22 @@ pub(crate) fn binds_to(evidence: Evidence) -> Option<FoundingId> {
     evidence.of_leader.or(evidence.in_log.filter(|_| evidence.is_committed && is_present))
 }
 
-/// The id that a leader keeps in the membership. `None` if it is to draw one.
+/// The id that a leader keeps in the membership. `None` if there is none yet.
 ///
 /// A leader of an earlier version may have dropped the id from the membership. A member that is bound still has it.
 pub(crate) fn id_to_log(own: Stated, of_members: Option<FoundingId>, in_log: Option<FoundingId>) -> Option<FoundingId> {
     own.id().or(of_members).or(in_log)
+}
+
+/// Whether a leader draws an id, if it [finds none](id_to_log). In a cluster from an earlier version, a member that is
+/// not connected may be bound to an id that has been dropped.
+pub(crate) fn draws_id(membership_index: LogIndex, all_are_connected: bool) -> bool {
+    is_new_cluster(membership_index) || all_are_connected
+}
+
+/// The founders' membership has the index 0, or 1 in the snapshot that they were given.
+fn is_new_cluster(membership_index: LogIndex) -> bool {
+    membership_index <= LogIndex(1)
 }
 
 /// Whether a leader lets commands wait until it is bound. Then every log with a command has a committed id, and no
@@ -75,8 +101,7 @@ pub(crate) fn id_to_log(own: Stated, of_members: Option<FoundingId>, in_log: Opt
 ///
 /// A cluster from an earlier version is not held up: its membership may be unable to change for a while.
 pub(crate) fn holds_commands(own: Stated, membership_index: LogIndex, in_log: Option<FoundingId>) -> bool {
-    // The founders' membership has the index 0, or 1 in the snapshot that they were given.
-    own.id().is_none() && (membership_index <= LogIndex(1) || in_log.is_some())
+    own.id().is_none() && (is_new_cluster(membership_index) || in_log.is_some())
 }
 
 /// Whether a node refuses a `peer` that has no id yet. A founder that the membership does not name was removed, and has

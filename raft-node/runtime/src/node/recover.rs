@@ -121,7 +121,8 @@ impl Survivor {
         let unstored = |error| StorageError::engine("store the founding id", error);
         self.founding.write(&self.data_dir).map_err(unstored)?;
         self.storage.write(&[(GroupId::FIRST, self.write.clone())])?;
-        let log = Log { data_dir: self.founding.data_dir, is_founder: false, id: self.founding.next };
+        let log =
+            Log { data_dir: self.founding.data_dir, is_founder: false, id: self.founding.next, names_this_node: true };
         rules::at_start(self.founding.clone(), log).write(&self.data_dir).map_err(unstored)
     }
 }
@@ -161,7 +162,7 @@ impl<M: StateMachine> Builder<M> {
         let info = if known.is_empty() { configured().unwrap_or_default() } else { known };
 
         let is_founder = config.identity == 0;
-        let log = Log { data_dir: storage.incarnation(), is_founder, id: member::founding(&status.membership) };
+        let log = Log::new(config.id, storage.incarnation(), is_founder, &status.membership);
         let stored = Record::read(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
         let mut founding = rules::at_start(stored, log);
         // Other members may be bound to an id that this node does not yet know to be committed.

@@ -16,15 +16,23 @@ fn a_start_keeps_the_binding_and_finishes_a_recovery() {
     let bound = Record { data_dir: 1, id: Some(A), ..Record::default() };
     let recovering = Record { next: Some(B), ..bound.clone() };
     let restoring = Record { id: None, ..recovering.clone() };
-    let founder = Log { data_dir: 1, is_founder: true, id: Some(A) };
-    let emptied = Log { data_dir: 2, id: None, ..founder };
+    let founder = Log { data_dir: 1, is_founder: true, id: Some(A), names_this_node: true };
+    let emptied = Log { data_dir: 2, id: None, names_this_node: false, ..founder };
     let recovered = Log { id: Some(B), ..founder };
     for (case, stored, log, id, recovered_from) in [
         ("a restart", &bound, founder, Some(A), &[][..]),
         ("a repair", &bound, Log { is_founder: false, ..emptied }, Some(A), &[]),
         ("a founder with a new log", &bound, emptied, None, &[]),
         ("an id in the log is no binding yet", &Record::default(), founder, None, &[]),
-        ("a joiner has replayed another id", &bound, Log { is_founder: false, ..recovered }, Some(A), &[]),
+        (
+            "a joiner has replayed another id",
+            &bound,
+            Log { is_founder: false, names_this_node: false, ..recovered },
+            Some(A),
+            &[],
+        ),
+        ("an earlier version has dropped the id", &bound, Log { id: None, ..founder }, None, &[]),
+        ("and the cluster has drawn another", &bound, recovered, None, &[]),
         ("a recovery that did not reach the log", &recovering, founder, Some(A), &[]),
         ("a recovery that did", &recovering, recovered, Some(B), &[A]),
         ("a restore", &restoring, recovered, Some(B), &[]),
@@ -63,6 +71,8 @@ fn a_leader_draws_an_id_only_if_nobody_has_one() {
     ] {
         assert_eq!(id_to_log(own, of_members, in_log), expected, "{own:?}, {of_members:?}, {in_log:?}");
     }
+    assert!(draws_id(LogIndex(1), false), "a majority of the founders may begin");
+    assert!(draws_id(LogIndex(2), true) && !draws_id(LogIndex(2), false), "a member that is away may have one");
 }
 
 #[test]
