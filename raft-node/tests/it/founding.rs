@@ -215,6 +215,18 @@ async fn empty_founders_begin_no_cluster_beside_one_with_other_ids() {
 }
 
 #[tokio::test]
+async fn an_empty_founder_that_has_stood_for_election_alone_is_kept_out_too() {
+    let site = Site::new(3);
+    stop(found(&site).await).await;
+    wipe(&site, &[1]);
+    let one = builder(&site, 1, ALL).tune(|config| config.pre_vote = false).start().await.unwrap();
+    eventually("it has a term", async || (one.raft().status().await.unwrap().current_term.0 > 0).then_some(())).await;
+    let three = start(&site, 3, ALL).await;
+    eventually("it is kept out", async || one.raft().standing().borrow().kept_out_by).await;
+    stop([one, three]).await;
+}
+
+#[tokio::test]
 async fn the_former_majority_stops_for_a_recovered_node_and_keeps_its_files() {
     let site = Site::new(3);
     let [one, two, three] = found(&site).await;

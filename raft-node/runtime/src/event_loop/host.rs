@@ -27,7 +27,7 @@ use crate::base::error::{Fatal, GroupError};
 use crate::base::request::{Life, Request, Stopped, refuse};
 use crate::founding::binding::Binding;
 use crate::peers::roster::LocalMember;
-use crate::peers::status::{Participation, Reception, depends_on_others};
+use crate::peers::status::{Participation, Reception, depends_on_others, is_empty_founder};
 use crate::snapshot::event::SnapshotEvent;
 use crate::workers::inbox::{Internal, News};
 use crate::workers::queries::Spent;
@@ -423,7 +423,7 @@ impl<T: Transport> Host<T> {
         let (Some(binding), Some(group)) = (&self.outlets.binding, self.groups.get_mut(&GroupId::FIRST)) else {
             return;
         };
-        let by = binding.kept_out_by(self.reception.accepted_by()).filter(|_| depends_on_others(group.driver.core()));
+        let by = binding.kept_out_by(self.reception.accepted_by()).filter(|_| is_empty_founder(group.driver.core()));
         if !self.reception.keep_out(by) || group.participation == Participation::Barred {
             return;
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{Config, GroupId, HardState, LogIndex, NodeId};
+use raft_core::{Config, GroupId, LogIndex, NodeId};
 use raft_net::{
     BindOptions, Certificates, ClientConnection, Inbound, NetConfig, QuicTransport, TlsIdentity, Transport,
 };
@@ -264,12 +264,12 @@ async fn renew(certificates: Certificates, mut renewed: watch::Receiver<TlsIdent
     }
 }
 
-/// The members of all groups on the disk, and whether nothing was ever written in any of them.
+/// The members of all groups on the disk, and whether none of the groups has an entry.
 fn members_on_disk(storage: &mut Store) -> Result<(BTreeMap<GroupId, Vec<NodeId>>, bool), StorageError> {
     let (mut all, mut is_blank) = (BTreeMap::new(), true);
     for group in Storage::groups(storage) {
         let log = storage.recover(group)?;
-        is_blank &= log.hard_state == HardState::default() && log.last_index == LogIndex::ZERO;
+        is_blank &= log.last_index == LogIndex::ZERO;
         let known = log.changes.last().map(|(_, membership)| membership).or(log.membership.as_ref());
         let members = match known {
             Some(membership) => membership.members(),

@@ -91,7 +91,7 @@ impl Reception {
     /// `patience`: how long to wait for each of the other founders before this node takes part in a group of which its
     /// disk has nothing.
     ///
-    /// `None` if there was something on the disk at the start, or if the user has provided storage and transport, and
+    /// `None` if there was an entry on the disk at the start, or if the user has provided storage and transport, and
     /// is responsible for this.
     pub(crate) fn new(patience: Option<Duration>) -> Self {
         let published = watch::Sender::new(Standing::default());
@@ -139,10 +139,10 @@ impl Reception {
 
     /// Whether this node takes part in a group that is being opened.
     pub(crate) fn participation(&mut self, now: Instant, core: &Core) -> Participation {
-        if !depends_on_others(core) {
+        if !is_empty_founder(core) {
             return Participation::Free;
         }
-        if !self.estranged.is_empty() {
+        if depends_on_others(core) && !self.estranged.is_empty() {
             return Participation::Barred;
         }
         if self.published.borrow().kept_out_by.is_some() {
@@ -171,8 +171,13 @@ impl Reception {
 /// That is so if nothing was ever written in a group that this node has founded together with others. (A node that
 /// joins a group knows of no members at first.)
 pub(crate) fn depends_on_others(core: &Core) -> bool {
-    let status = core.status();
-    status.current_term == Term(0) && status.last_log.index == LogIndex::ZERO && !others(core).is_empty()
+    core.current_term() == Term(0) && is_empty_founder(core)
+}
+
+/// Whether this node has founded a group together with others, and has no entry of it. Without pre-votes it may have a
+/// term all the same, from standing for election alone.
+pub(crate) fn is_empty_founder(core: &Core) -> bool {
+    core.last_index() == LogIndex::ZERO && !others(core).is_empty()
 }
 
 /// The other members.
@@ -226,9 +231,17 @@ mod tests {
     }
 
     #[test]
+    fn a_term_without_entries_does_not_spare_a_founder_from_asking() {
+        let (mut reception, candidate) = (Reception::new(Some(PATIENCE)), core(&[1, 2, 3], 1));
+        assert!(matches!(reception.participation(at(0), &candidate), Participation::Asks { .. }));
+        assert!(reception.keep_out(Some(NodeId(3))));
+        assert_eq!(reception.participation(at(0), &candidate), Participation::KeptOut);
+    }
+
+    #[test]
     fn who_remembers_something_or_is_alone_or_joins_need_not_ask() {
         let mut reception = Reception::new(Some(PATIENCE));
-        for core in [core(&[1, 2, 3], 1), core(&[1], 0), core(&[], 0)] {
+        for core in [core(&[1], 0), core(&[], 0)] {
             assert!(reception.participation(at(0), &core).is_free());
         }
         assert!(
