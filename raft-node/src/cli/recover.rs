@@ -60,7 +60,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         if !commands.is_empty() {
             let reached = recover_with(survivor, &config, &commands)?;
             revision = args.bump.by.map(|_| reached);
-        } else if is_needed {
+        } else if is_needed || lost(&status).is_empty() {
+            // The directory of a lone node may be a copy from before its cluster grew, so it gets a new founding id, too.
             survivor.recover().context(UNKNOWN)?;
         }
     }
@@ -77,7 +78,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         return Ok(done);
     }
     let outcome = match (is_needed, args.force) {
-        (false, _) => format!("Node {id} is the only voter already. Nothing was changed: start it."),
+        (false, _) => format!("Node {id} is the only voter already. Its data are as they were: start it."),
         (true, true) => format!("Node {id} is the only voter now. Start it, and add others:\n{}", others(&status)),
         (true, false) => format!("{}\nNothing was changed. With --force it is done.", outlook(&status)),
     };
@@ -99,7 +100,8 @@ pub(super) fn force(config: &NodeConfig) -> Result<bool> {
     Repair::forget(&config.data_dir, &config.cluster, config.id)
         .context("cannot give up the repair that was under way")?;
     if survivor.is_alone() && survivor.status().membership.learners().is_empty() {
-        return Ok(false);
+        // The directory may be a copy from before the cluster grew. Clients keep seeing the same cluster id.
+        return survivor.recover().context(UNKNOWN).map(|()| false);
     }
     let new_id = history::encode(&Command::SetClusterId { cluster_id: history::new_cluster_id() });
     recover_with(survivor, config, &[new_id]).map(|_| true)

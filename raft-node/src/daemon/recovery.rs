@@ -58,7 +58,8 @@ async fn find_leader(config: &NodeConfig, survivor: &Survivor) -> Result<Option<
         let logged = MemberInfo::decode(&membership.info(id)).map(|info| info.address);
         Some((id, logged.filter(|address| !address.is_empty()).or_else(|| config.peers.get(&id).cloned())?))
     };
-    let mut addresses: BTreeMap<_, _> = membership.members().into_iter().filter_map(address).collect();
+    let known = membership.members().into_iter().chain(config.peers.keys().copied());
+    let mut addresses: BTreeMap<_, _> = known.filter_map(address).collect();
     addresses.remove(&config.id);
     if addresses.is_empty() {
         return Ok(None);

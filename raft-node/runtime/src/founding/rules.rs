@@ -47,7 +47,10 @@ pub(crate) fn at_start(stored: Record, log: Log) -> Record {
     let is_same_log = std::mem::replace(&mut record.data_dir, log.data_dir) == log.data_dir;
     if let Some(next) = record.next.take().filter(|next| log.id == Some(*next)) {
         record.recovered_from.extend(record.id.replace(next));
-        record.recovered_from.drain(..record.recovered_from.len().saturating_sub(MOST_RECOVERIES));
+        // A flag that is left in a node's settings recovers it at each start, so the oldest ids still have members.
+        if record.recovered_from.len() > MOST_RECOVERIES {
+            record.recovered_from.remove(MOST_RECOVERIES / 2);
+        }
     }
     // The node has run an earlier version, whose leader has dropped the id. The cluster may have drawn another since.
     if is_same_log && log.names_this_node && log.id != record.id {

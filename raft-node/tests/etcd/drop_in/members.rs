@@ -128,6 +128,20 @@ async fn one_member_goes_on_alone_with_force_new_cluster() {
 }
 
 #[tokio::test]
+async fn a_forced_copy_from_before_the_cluster_grew_stops_the_later_members() {
+    let (folder, [one, two]) = (Folder::new(), members());
+    terminate(one.serve(&folder, "").await).await;
+    let copy = std::process::Command::new("cp").arg("-a").args([one.dir(&folder), folder.path("copy")]).status();
+    assert!(copy.unwrap().success());
+    let first = one.serve(&folder, "").await;
+    let mut second = one.admit(&folder, &two).await;
+    drop(first);
+    let _forced = one.serve(&folder, "--data-dir copy --force-new-cluster").await;
+    assert_eq!(second.exit_code().await, Some(1));
+    assert!(second.output().contains("was recovered from this cluster"));
+}
+
+#[tokio::test]
 async fn force_new_cluster_is_refused_beside_a_majority() {
     let (folder, all @ [one, two, _]) = (Folder::new(), &members());
     let [first, _two, _three] = found(&folder, all).await;
