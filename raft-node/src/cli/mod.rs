@@ -646,8 +646,9 @@ mod tests {
     fn the_version_names_all_protocols() {
         let printed = Cli::try_parse_from(["raft-node", "--version"]).unwrap_err().to_string();
         let version = env!("CARGO_PKG_VERSION");
-        let expected =
-            format!("raft-node {version} (protocols raft/10, raft/9, raft/8, raft-client/2, raft-forward/1)");
+        let expected = format!(
+            "raft-node {version} (protocols raft/11, raft/10, raft/9, raft/8, raft-client/2, raft-forward/2, raft-forward/1)"
+        );
         assert!(printed.starts_with(&expected), "{printed}");
     }
 

@@ -73,10 +73,10 @@ pub fn judge(found: &NodeStatus, known: Known) -> Result<Verdict, Obstacle> {
         Ok(Verdict::Member)
     } else if found.last_index > 0 && Term(found.term).recoveries() < known.term.recoveries() {
         Err(Obstacle::OldLog)
+    } else if found.identity == 0 && (has_the_identity || found.members.contains_key(&found.node)) {
+        Err(Obstacle::NotJoining)
     } else if has_other_founding {
         Err(Obstacle::OtherFounding)
-    } else if has_the_identity || found.identity == 0 && found.members.contains_key(&found.node) {
-        Err(Obstacle::NotJoining)
     } else if known.identity.is_some() {
         Ok(Verdict::Successor)
     } else {
