@@ -50,20 +50,14 @@ impl Forwarder {
     /// # Errors
     /// As for `new`.
     pub fn with_congestion_control(tls: &TlsIdentity, algorithm: CongestionControl) -> Result<Self, Error> {
-        Self::of_founding(tls, algorithm, Stated::Nothing)
-    }
-
-    /// A forwarder that states its node's `founding`, and so is refused by nodes of another.
-    ///
-    /// # Errors
-    /// As for [`new`](Self::new).
-    #[doc(hidden)]
-    pub fn of_founding(tls: &TlsIdentity, algorithm: CongestionControl, founding: Stated) -> Result<Self, Error> {
         let mut nodes = Nodes::new([].into(), tls, PATIENCE, PATIENCE)?;
         nodes.set_congestion_control(algorithm);
-        nodes.state_founding(founding);
+        Ok(Self::of(nodes, algorithm, Stated::Nothing))
+    }
+
+    fn of(nodes: Nodes, algorithm: CongestionControl, founding: Stated) -> Self {
         let inner = Inner::new(GroupId::FIRST, Arc::new(nodes), PATIENCE, PATIENCE, None, []);
-        Ok(Forwarder { client: Client { inner: Arc::new(inner) }, algorithm, founding })
+        Forwarder { client: Client { inner: Arc::new(inner) }, algorithm, founding }
     }
 
     /// A new forwarder with the same settings, and another certificate. It knows no node yet.
@@ -71,16 +65,15 @@ impl Forwarder {
     /// # Errors
     /// As for [`new`](Self::new).
     pub fn renewed(&self, tls: &TlsIdentity) -> Result<Self, Error> {
-        self.renewed_for(tls, self.founding)
+        Ok(Self::with_congestion_control(tls, self.algorithm)?.stating(self.founding))
     }
 
-    /// Like [`renewed`](Self::renewed), and it states this `founding`.
-    ///
-    /// # Errors
-    /// As for [`new`](Self::new).
+    /// A new forwarder at the same port that states its node's `founding`, and so is refused by nodes of another. It knows
+    /// no node yet.
     #[doc(hidden)]
-    pub fn renewed_for(&self, tls: &TlsIdentity, founding: Stated) -> Result<Self, Error> {
-        Self::of_founding(tls, self.algorithm, founding)
+    #[must_use]
+    pub fn stating(&self, founding: Stated) -> Self {
+        Self::of(self.client.inner.nodes.stating(founding), self.algorithm, founding)
     }
 
     /// What it states of its node's founding.

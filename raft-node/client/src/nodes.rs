@@ -123,8 +123,10 @@ impl Nodes {
         self.dialler.endpoint = self.dialler.endpoint.clone().with_congestion_control(algorithm);
     }
 
-    pub(crate) fn state_founding(&mut self, founding: raft_net::founding::Stated) {
-        self.dialler.endpoint = self.dialler.endpoint.clone().stating(founding);
+    /// With the same socket and settings, without nodes, and with this `founding` for new connections.
+    pub(crate) fn stating(&self, founding: raft_net::founding::Stated) -> Self {
+        let endpoint = self.dialler.endpoint.clone().stating(founding);
+        Nodes { dialler: Dialler { endpoint, lookups: Lookups::default(), ..self.dialler }, slots: Mutex::default() }
     }
 
     pub(crate) fn accept_responses_up_to(&mut self, bytes: usize) {

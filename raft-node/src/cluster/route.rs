@@ -107,8 +107,10 @@ impl Router {
         let mut founding = self.raft.foundings().own();
         loop {
             // New connections are made, because the present ones may lead to nodes of another founding.
-            if founding.borrow_and_update().id() != self.forwarder().founding().id() {
-                self.renew(self.tls());
+            let own = *founding.borrow_and_update();
+            if own.id() != self.forwarder().founding().id() {
+                let forwarder = self.forwarder().stating(own);
+                self.forwarder.lock().0 = forwarder;
             }
             let (forwarder, known) = (self.forwarder(), addresses.borrow_and_update().clone());
             known.into_iter().for_each(|(node, address)| forwarder.locate(node, address));
@@ -124,11 +126,10 @@ impl Router {
     fn renew(&self, tls: TlsIdentity) {
         // The node warns of another one's certificate.
         if tls.name() == self.tls().name() {
-            let founding = *self.raft.foundings().own().borrow();
-            match self.forwarder().renewed_for(&tls, founding) {
+            match self.forwarder().renewed(&tls) {
                 Ok(forwarder) => *self.forwarder.lock() = (forwarder, tls),
                 Err(error) => {
-                    tracing::warn!(%error, "requests are still forwarded with the old certificate and founding id")
+                    tracing::warn!(%error, "requests are still forwarded with the old certificate")
                 }
             }
         }

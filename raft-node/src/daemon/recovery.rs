@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::join_all;
 use raft_core::NodeId;
-use raft_net::CongestionControl;
 use raft_node::cluster::status;
 use raft_node::config::NodeConfig;
 use raft_node::{MemberInfo, Survivor};
@@ -65,7 +64,7 @@ async fn find_leader(config: &NodeConfig, survivor: &Survivor) -> Result<Option<
         return Ok(None);
     }
     let tls = Certificates::load(config, None)?.current().borrow().clone();
-    let forwarder = Forwarder::of_founding(&tls, CongestionControl::default(), survivor.founding())?;
+    let forwarder = Forwarder::new(&tls)?.stating(survivor.founding());
     let end = Instant::now() + ASK_TIMEOUT + config.raft.election_timeout * ELECTIONS;
     loop {
         addresses.iter().for_each(|(id, address)| forwarder.locate(*id, address.clone()));

@@ -172,7 +172,7 @@ impl History {
         let policy = Policy { timeout, last_answer: LAST_ANSWER, waits_out_refusals: false };
         let identity = tls.borrow().clone();
         let founding = *raft.foundings().own().borrow();
-        let forwarder = Forwarder::of_founding(&identity, duties.congestion_control, founding)?;
+        let forwarder = Forwarder::with_congestion_control(&identity, duties.congestion_control)?.stating(founding);
         let router = Router::new(raft.clone(), policy, forwarder, identity);
         let (progress, answered) = (store.progress(), AtomicU64::new(0));
         let is_switching = watch::Sender::new(duties.url.is_some());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raft_core::{GroupId, NodeId};
-use raft_net::{CongestionControl, TlsIdentity};
+use raft_net::TlsIdentity;
 use raft_node_api::protocol::{MemberChange, NodeStatus, Request, Response};
 use raft_node_client::Forwarder;
 use raft_node_runtime::founding;
@@ -27,8 +27,7 @@ impl Peers {
     /// Only nodes of the cluster that the data directory `dir` belongs to will answer.
     pub(super) fn new(tls: &TlsIdentity, dir: &Path, addresses: BTreeMap<NodeId, String>) -> Result<Self, String> {
         let founding = founding::stored(dir).map_err(|error| format!("cannot read its founding id: {error}"))?;
-        let forwarder =
-            Forwarder::of_founding(tls, CongestionControl::default(), founding).map_err(|error| error.to_string())?;
+        let forwarder = Forwarder::new(tls).map_err(|error| error.to_string())?.stating(founding);
         addresses.iter().for_each(|(node, address)| forwarder.locate(*node, address.clone()));
         Ok(Peers { forwarder, addresses })
     }
