@@ -4,6 +4,7 @@
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
 
 // Each module imports only those above it.
+pub mod address;
 mod miss;
 
 pub(crate) mod route;

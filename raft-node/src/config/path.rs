@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use raft_node_runtime::layout;
 
-use super::text::{PLACEHOLDER, has_placeholder, is_key_material};
+use super::text::is_key_material;
 use super::{ConfigError, Source};
+use crate::cluster::address::{PLACEHOLDER, has_placeholder};
 
 /// Checks the part of a path that does not exist.
 ///

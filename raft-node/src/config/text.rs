@@ -11,6 +11,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::variables::{self, Naming};
 use super::{ConfigError, Content, Source};
+use crate::cluster::address::{PLACEHOLDER, has_placeholder};
 
 /// Most bytes of a file. A device or a pipe may have no end.
 const MAX_FILE_BYTES: u64 = 16 << 20;
@@ -19,7 +20,6 @@ const UNDECODABLE: char = '\u{ffff}';
 const NOT_UTF_8: &str = "has characters that are not in UTF-8: save the file as UTF-8";
 const PASTED_KEY: &str = "holds a key or a certificate itself (not shown): \
                           keep that in a file of its own, and write the file's path into `[tls]`";
-pub(super) const PLACEHOLDER: &str = "a placeholder was not filled in, and raft-node expands no variables";
 
 /// Reads a file in UTF-8, or in UTF-16 as Windows PowerShell writes it.
 ///
@@ -234,16 +234,6 @@ pub(super) fn most_similar(message: &str) -> Option<&str> {
 pub(super) fn with_cause(message: String) -> String {
     let is_untold = has_placeholder(&message) && !message.contains(PLACEHOLDER);
     if is_untold { format!("{message}; {PLACEHOLDER}") } else { message }
-}
-
-/// Whether `text` has what a shell, a template or systemd should have replaced.
-pub(super) fn has_placeholder(text: &str) -> bool {
-    let begins_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
-    let is_name =
-        |name: &str| name.len() > 2 && begins_name(name) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    ["${", "$(", "{{", "{%", "<%", "<no value>", "<nil>"].iter().any(|mark| text.contains(mark))
-        || text.split('$').skip(1).any(begins_name)
-        || text.split_inclusive('%').skip(1).any(|part| part.strip_suffix('%').is_some_and(is_name))
 }
 
 /// Whether `text` looks like a key or a certificate: PEM, PEM in base64 as in a secret of Kubernetes, or PEM without

@@ -9,10 +9,10 @@ use raft_node_client::Forwarder;
 use super::error::ReplicaError;
 use super::events::Events;
 use super::route::{catch_up, fail};
+use crate::cluster::address::parse_peer_address;
 use crate::cluster::members::{Known, Obstacle, Verdict, addition, judge};
 use crate::cluster::route::{Attempts, Repeat, Router};
 use crate::cluster::{Miss, status};
-use crate::config::flags::parse_peer_address;
 
 /// What a node is added as.
 #[derive(Clone, Copy)]

@@ -4,8 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use super::text::{PLACEHOLDER, has_placeholder};
-
+pub const PLACEHOLDER: &str = "a placeholder was not filled in, and raft-node expands no variables";
 const EXAMPLE: &str = "must be an address like \"127.0.0.1:7401\"";
 
 /// Whether `text` has the form `host:port`, where the host is an IP address or a name in ASCII. It is not looked up.
@@ -72,11 +71,21 @@ pub fn is_same(one: &str, other: &str) -> bool {
 }
 
 /// The beginning of a message about an address. A URL may have a password before its `@`.
-pub(super) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     match text.rsplit_once('@') {
         Some((_, rest)) => format!("is `...@{rest}`"),
         None => format!("is `{text}`"),
     }
+}
+
+/// Whether `text` has what a shell, a template or systemd should have replaced.
+pub fn has_placeholder(text: &str) -> bool {
+    let begins_name = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
+    let is_name =
+        |name: &str| name.len() > 2 && begins_name(name) && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+    ["${", "$(", "{{", "{%", "<%", "<no value>", "<nil>"].iter().any(|mark| text.contains(mark))
+        || text.split('$').skip(1).any(begins_name)
+        || text.split_inclusive('%').skip(1).any(|part| part.strip_suffix('%').is_some_and(is_name))
 }
 
 fn split(text: &str) -> Result<(&str, u16), &'static str> {
