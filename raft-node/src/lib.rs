@@ -153,8 +153,6 @@ pub mod etcd_files;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;
-#[doc(hidden)]
-pub mod history;
 pub mod kv;
 #[cfg(feature = "monitoring")]
 #[doc(hidden)]
@@ -162,6 +160,8 @@ pub mod monitoring;
 #[doc(hidden)]
 pub mod repair;
 mod replica;
+#[doc(hidden)]
+pub mod service;
 pub mod sessions;
 pub mod testing;
 

@@ -42,7 +42,7 @@ fn node_imports_point_one_way() {
         "monitoring",
         "replica",
         "testing",
-        "history",
+        "service",
         "etcd_files",
         "etcd",
         "fuzzing",
@@ -54,7 +54,7 @@ fn node_imports_point_one_way() {
 
 #[test]
 fn kv_imports_point_one_way() {
-    let layers = ["history", "auth", "base", "buffer", "db", "backend", "mvcc", "store", "golden", "simulated"];
+    let layers = ["commands", "auth", "base", "buffer", "db", "backend", "mvcc", "store", "golden", "simulated"];
     let found = violations(&sources("raft-node"), Scope::Folder("kv"), &layers);
     assert_none(&format!("raft-node/src/kv has the layers {layers:?}"), found);
 }

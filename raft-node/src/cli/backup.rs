@@ -10,8 +10,8 @@ use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{self, Client};
 use raft_node::config::NodeConfig;
+use raft_node::kv::commands::{Phase, new_cluster_id};
 use raft_node::kv::convert_snapshot;
-use raft_node::kv::history::{self, Phase, new_cluster_id};
 use raft_node::repair::Repair;
 use raft_node::{Backup, Consistency};
 use serde_json::json;
@@ -160,7 +160,11 @@ pub(super) fn restore(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) 
 }
 
 /// Also returns what the store has then.
-fn restore_native(config: &NodeConfig, file: &Path, bump: Option<i64>) -> Result<(Backup, history::Progress)> {
+fn restore_native(
+    config: &NodeConfig,
+    file: &Path,
+    bump: Option<i64>,
+) -> Result<(Backup, raft_node::kv::commands::Progress)> {
     let store = offline::store(config)?;
     let stored = store.monitor().progress();
     // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use clap::Args;
-use raft_node::kv::history::{self, Command};
+use raft_node::kv::commands;
+use raft_node::kv::commands::Command;
 use serde_json::json;
 
 use super::{OfflineArgs, output};
@@ -32,7 +33,7 @@ pub(super) fn commands(mut by: i64) -> Vec<Bytes> {
     let mut commands = Vec::new();
     while by > 0 {
         let step = u32::try_from(by).unwrap_or(u32::MAX);
-        commands.push(history::encode(&Command::Bump { by: step }));
+        commands.push(commands::encode(&Command::Bump { by: step }));
         by -= i64::from(step);
     }
     commands

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use raft_node::Backup;
 use raft_node::config::NodeConfig;
 use raft_node::etcd_files::{Database, Export};
-use raft_node::kv::history;
+use raft_node::kv::commands;
 use raft_node_runtime::{NewBackup, Reserve, open_newest_snapshot, read_state};
 
 use super::offline;
@@ -29,14 +29,14 @@ pub(super) fn write(data_dir: &Path, to: &Path, progress: Progress) -> Result<Op
 }
 
 /// Also returns what the store has then.
-pub(super) fn restore(config: &NodeConfig, file: &Path, bump: Option<i64>) -> Result<(Backup, history::Progress)> {
+pub(super) fn restore(config: &NodeConfig, file: &Path, bump: Option<i64>) -> Result<(Backup, commands::Progress)> {
     let unusable = || format!("{}, a snapshot of etcd, cannot be restored, and nothing was changed", file.display());
     let mut database = Database::of_snapshot(file).with_context(unusable)?;
     bump.map_or(Ok(()), |by| database.bump(by)).with_context(unusable)?;
     let store = offline::store(config)?;
     let stored = store.monitor().progress();
     let restored =
-        offline::node(config, store)?.restore_state(|out| database.write_state(history::new_cluster_id(), out));
+        offline::node(config, store)?.restore_state(|out| database.write_state(commands::new_cluster_id(), out));
     let last = restored.map_err(|error| offline::explain(config, error))?;
     Ok((Backup { last, bytes: file.metadata()?.len() }, *stored.borrow()))
 }

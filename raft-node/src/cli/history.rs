@@ -6,7 +6,9 @@ use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use raft_node::Consistency;
 use raft_node::client::{self, Client};
-use raft_node::kv::history::{self, Command, Phase, Query, Response, State};
+use raft_node::kv::commands::{
+    Command, Failure, MAX_OPERATIONS, MAX_TTL, MIN_TTL, Phase, Query, Response, State, encode, is_marked,
+};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::Instant;
@@ -124,25 +126,25 @@ pub(super) async fn state(client: &Client) -> Result<State> {
 
 /// Returns the revision after the command, and its reply.
 pub(super) async fn write<T: DeserializeOwned>(client: &Client, command: &Command) -> Result<(i64, T)> {
-    command.check(history::MAX_OPERATIONS)?;
-    match client.write(history::encode(command)).await {
-        Err(client::Error::BadRequest(why)) if why == history::Failure::Malformed.to_string() => bail!(TooOld),
+    command.check(MAX_OPERATIONS)?;
+    match client.write(encode(command)).await {
+        Err(client::Error::BadRequest(why)) if why == Failure::Malformed.to_string() => bail!(TooOld),
         reply => decode(&reply?),
     }
 }
 
 /// Returns the current revision, and the answer.
 pub(super) async fn read<T: DeserializeOwned>(client: &Client, query: &Query) -> Result<(i64, T)> {
-    decode(&client.read(history::encode(query), Consistency::Linearizable).await?)
+    decode(&client.read(encode(query), Consistency::Linearizable).await?)
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(i64, T)> {
-    if !history::is_marked(bytes) {
+    if !is_marked(bytes) {
         bail!(TooOld);
     }
-    let response: Response<T> = history::decode(bytes)?;
+    let response: Response<T> = raft_node::kv::commands::decode(bytes)?;
     match response.result {
-        Err(history::Failure::Malformed) => bail!(TooOld),
+        Err(Failure::Malformed) => bail!(TooOld),
         result => Ok((response.revision, result?)),
     }
 }
@@ -155,6 +157,6 @@ pub(super) fn may_pass(error: &anyhow::Error) -> bool {
 /// A time to live in whole seconds, rounded up.
 pub(super) fn parse_ttl(text: &str) -> Result<i64, String> {
     let seconds = super::parse_duration(text)?.as_nanos().div_ceil(1_000_000_000);
-    let ttl = i64::try_from(seconds).ok().filter(|ttl| (history::MIN_TTL..=history::MAX_TTL).contains(ttl));
-    ttl.ok_or_else(|| format!("must be at least {} s", history::MIN_TTL))
+    let ttl = i64::try_from(seconds).ok().filter(|ttl| (MIN_TTL..=MAX_TTL).contains(ttl));
+    ttl.ok_or_else(|| format!("must be at least {} s", MIN_TTL))
 }

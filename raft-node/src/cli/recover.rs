@@ -5,7 +5,8 @@ use bytes::Bytes;
 use raft_core::{EntryKind, LogIndex, NodeId, Status};
 use raft_node::config::NodeConfig;
 use raft_node::kv::auth::{self, Caller, Change};
-use raft_node::kv::history::{self, Command, Phase, Progress};
+use raft_node::kv::commands;
+use raft_node::kv::commands::{Command, Phase, Progress};
 use raft_node::repair::Repair;
 use raft_node::{Replies, StateMachine as _, Survivor};
 use raft_node_runtime::layout;
@@ -49,7 +50,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
             .context("cannot give up the repair that was under way")?;
         let mut commands = args.bump.by.map(bump::commands).unwrap_or_default();
         if is_needed && is_upgraded {
-            commands.push(history::encode(&Command::SetClusterId { cluster_id: history::new_cluster_id() }));
+            commands.push(commands::encode(&Command::SetClusterId { cluster_id: commands::new_cluster_id() }));
         }
         if args.disable_auth {
             commands.push(auth::Command::Change(Change::Disable).encode());
@@ -103,7 +104,7 @@ pub(super) fn force(config: &NodeConfig) -> Result<bool> {
         // The directory may be a copy from before the cluster grew. Clients keep seeing the same cluster id.
         return survivor.recover().context(UNKNOWN).map(|()| false);
     }
-    let new_id = history::encode(&Command::SetClusterId { cluster_id: history::new_cluster_id() });
+    let new_id = commands::encode(&Command::SetClusterId { cluster_id: commands::new_cluster_id() });
     recover_with(survivor, config, &[new_id]).map(|_| true)
 }
 
@@ -117,7 +118,7 @@ fn switches(stored: &Progress, survivor: &Survivor) -> Result<Switches, StorageE
     let mut found = Switches { has_history: stored.phase == Phase::On, is_upgraded: stored.upgrade == Phase::On };
     for entries in survivor.unapplied() {
         for entry in entries?.iter().filter(|entry| entry.kind == EntryKind::Command) {
-            match history::decode(auth::unwrap(entry.payload).1) {
+            match commands::decode(auth::unwrap(entry.payload).1) {
                 Ok(Command::Enable { .. }) => found.has_history = true,
                 Ok(Command::Upgrade { .. }) => found.is_upgraded = true,
                 _ => {}

@@ -11,7 +11,7 @@ use super::drop_in::PortOptions;
 use super::value::{count, millis, size, switch};
 use super::{ConfigError, Source, TlsFiles};
 use crate::cluster::address::{parse_listen_address, parse_peer_address};
-use crate::kv::history::{MAX_OPERATIONS, MAX_TOTAL};
+use crate::kv::commands::{MAX_OPERATIONS, MAX_TOTAL};
 
 /// Most bytes of a request. Its command may be twice as long, and must fit into an entry.
 pub const MAX_REQUEST_BYTES: usize = 4 << 20;

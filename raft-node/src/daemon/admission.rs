@@ -8,10 +8,10 @@ use raft_net::{ClientConnection, Protocol};
 use raft_node::Raft;
 use raft_node::client::protocol::{Request, Response};
 use raft_node::config::{Access, Right};
-use raft_node::history::{FreeSpace, Room, member_without};
-use raft_node::kv::history::{self, Progress, Query};
-use raft_node::kv::{Command, KvMonitor, Refusal, auth};
+use raft_node::kv::commands::{Progress, Query};
+use raft_node::kv::{Command, KvMonitor, Refusal, auth, commands};
 use raft_node::monitoring::Disk;
+use raft_node::service::{FreeSpace, Room, member_without};
 use tokio::sync::watch;
 
 use super::application::{ALARM, KvApplication};
@@ -52,7 +52,7 @@ impl Admission {
             return malformed();
         }
         // The store tells a client that its query is malformed.
-        let Some(Ok(query)) = history::is_marked(query).then(|| history::decode(query)) else { return Ok(()) };
+        let Some(Ok(query)) = commands::is_marked(query).then(|| commands::decode(query)) else { return Ok(()) };
         match query {
             // Only the node itself asks these.
             Query::Sweep { .. }
@@ -96,17 +96,17 @@ impl Admission {
             {
                 Err(Response::BadRequest(Refusal::Malformed.to_string()))
             }
-            Request::Write { command, .. } if history::is_marked(command) => {
-                let refusal = |failure: history::Failure| Response::BadRequest(failure.to_string());
-                self.admit_to_history(name, &history::decode(command).map_err(refusal)?)
+            Request::Write { command, .. } if commands::is_marked(command) => {
+                let refusal = |failure: commands::Failure| Response::BadRequest(failure.to_string());
+                self.admit_to_history(name, &commands::decode(command).map_err(refusal)?)
             }
             Request::Write { command, .. } => check(command, self.max_value_bytes),
             _ => Ok(()),
         }
     }
 
-    fn admit_to_history(&self, name: &str, command: &history::Command) -> Result<(), Response> {
-        use history::Command;
+    fn admit_to_history(&self, name: &str, command: &commands::Command) -> Result<(), Response> {
+        use commands::Command;
         match command {
             Command::Enable { .. }
             | Command::Expire { .. }

@@ -7,10 +7,10 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
-use raft_node::history::History;
 use raft_node::kv::KvMonitor;
-use raft_node::kv::history::{Phase, Progress};
+use raft_node::kv::commands::{Phase, Progress};
 use raft_node::monitoring::{Application, UsedUp};
+use raft_node::service::History;
 use raft_node::{Checks, Raft};
 use tokio::sync::watch;
 

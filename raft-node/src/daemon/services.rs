@@ -10,13 +10,13 @@ use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 #[cfg(feature = "etcd")]
 use raft_node::etcd;
-use raft_node::history::{Announcement, Duties, History};
 use raft_node::kv::KvMonitor;
 #[cfg(feature = "etcd")]
-use raft_node::kv::history::Failure;
-use raft_node::kv::history::Phase;
+use raft_node::kv::commands::Failure;
+use raft_node::kv::commands::Phase;
 use raft_node::monitoring::Findings;
 use raft_node::repair::Repair;
+use raft_node::service::{Announcement, Duties, History};
 use tokio::sync::{Notify, watch};
 
 use super::admission::Disks;

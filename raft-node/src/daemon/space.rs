@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use raft_node::client::protocol::Response;
-use raft_node::kv::{Command, auth, history};
+use raft_node::kv::{Command, auth, commands};
 use raft_node::monitoring::UsedUp;
 use tokio::sync::watch;
 
@@ -56,8 +56,8 @@ impl Quota {
 
 pub(super) fn stores_a_value(command: &[u8]) -> bool {
     let command = auth::unwrap(command).1;
-    if history::is_marked(command) {
-        return history::decode(command).is_ok_and(|command: history::Command| command.longest_value().is_some());
+    if commands::is_marked(command) {
+        return commands::decode(command).is_ok_and(|command: commands::Command| command.longest_value().is_some());
     }
     let command = match Command::decode(command) {
         Ok(Command::InSession { command, .. }) => Command::decode(command),

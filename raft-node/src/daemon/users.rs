@@ -6,9 +6,9 @@ use futures_util::future::BoxFuture;
 use raft_core::GroupId;
 use raft_net::{ClientConnection, harmless};
 use raft_node::client::protocol::{Request, Response};
-use raft_node::kv::KvMonitor;
 use raft_node::kv::auth::{Caller, Need};
-use raft_node::kv::history::{self, AuthFailure, Failure, Phase};
+use raft_node::kv::commands::{AuthFailure, Failure, Phase};
+use raft_node::kv::{KvMonitor, commands};
 
 use super::application::KvApplication;
 
@@ -68,7 +68,7 @@ pub(super) fn through_history(
 /// The native protocol has no reply for the store's refusal.
 fn explained(caller: Option<&Caller>, response: Response) -> Response {
     if let Response::Done(reply) = &response
-        && let Ok(history::Response::<()> { result: Err(Failure::Auth(failure)), .. }) = history::decode(reply)
+        && let Ok(commands::Response::<()> { result: Err(Failure::Auth(failure)), .. }) = commands::decode(reply)
     {
         return caller.and_then(Caller::name).map_or(STARTING, |name| refusal(name, failure));
     }

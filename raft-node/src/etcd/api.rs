@@ -20,11 +20,11 @@ use super::passwords::Passwords;
 use crate::Consistency;
 use crate::config::drop_in::{DropIn, PortOptions};
 use crate::config::{Access, Right};
-use crate::history::{Done, Error, History};
 use crate::kv::auth::{self, Caller, Need};
-use crate::kv::history::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
+use crate::kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
 use crate::monitoring::{Findings, Health};
 use crate::repair::Repair;
+use crate::service::{Done, Error, History};
 
 /// Messages up to this size do not count as buffered. The number of requests in progress limits them.
 pub(super) const SMALL_BYTES: usize = 8 << 10;

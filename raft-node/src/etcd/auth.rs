@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use hyper::HeaderMap;
-use raft_node_etcd_proto::authpb::{self, permission::Type};
+use raft_node_etcd_proto::authpb::permission::Type;
+use raft_node_etcd_proto::authpb::{self};
 use raft_node_etcd_proto::etcdserverpb::{self as pb, ResponseHeader};
 use tonic::{Code, Status};
 
 use super::api::Client;
 use super::errors::status;
 use super::token::{self, Secret};
-use crate::history::Error;
 use crate::kv::auth::{Auth, Caller, Change, Command, Need, PasswordHash, Permission, ROOT, Tokens};
-use crate::kv::history::{AuthFailure, KeyRange};
+use crate::kv::commands::{AuthFailure, KeyRange};
+use crate::service::Error;
 
 /// The client of one call: that of its connection, or the one whom its token names. With authentication off a token is
 /// ignored.

@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout};
 
 use super::api::Node;
 use crate::cluster::status;
-use crate::history::History;
 use crate::repair::Repair;
+use crate::service::History;
 use crate::{Raft, RequestError};
 
 /// Time between two checks.

@@ -2,7 +2,7 @@
 
 use tokio::sync::Semaphore;
 
-use crate::history::Error;
+use crate::service::Error;
 
 /// Bytes of a reply beyond which sorting or encoding it would hold up other calls.
 pub(super) const LARGE_BYTES: usize = 1 << 20;

@@ -16,7 +16,7 @@ use super::format::{Format, Message, Response};
 use super::grpc_metrics::Started;
 use super::reply::{self, Reply, Unsent};
 use super::request::{Compression, Reader};
-use crate::history::Error;
+use crate::service::Error;
 
 /// How long a client may pause in the middle of a request.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);

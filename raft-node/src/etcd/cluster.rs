@@ -16,9 +16,9 @@ use super::errors::status;
 use super::url::{address_of, member_id};
 use crate::MemberInfo;
 use crate::config::flags::is_same_address;
-use crate::history::Error;
 use crate::kv::auth::Need;
-use crate::kv::history::{Command, Member, MemberEdit, Members, Phase, Query, State};
+use crate::kv::commands::{Command, Member, MemberEdit, Members, Phase, Query, State};
+use crate::service::Error;
 
 /// Most peer URLs of a member. Only the first is dialled.
 const MAX_URLS: usize = 16;

@@ -2,8 +2,8 @@
 
 use tonic::{Code, Status};
 
-use crate::history::Error;
-use crate::kv::history::{AuthFailure, Failure};
+use crate::kv::commands::{AuthFailure, Failure};
+use crate::service::Error;
 
 pub(super) fn status(code: Code, text: impl std::fmt::Display) -> Status {
     Status::new(code, format!("etcdserver: {text}"))

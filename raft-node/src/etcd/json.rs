@@ -10,7 +10,7 @@ use serde::de::{DeserializeOwned, Error as _, IntoDeserializer, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::Value;
 
-use crate::kv::history::MAX_TOTAL;
+use crate::kv::commands::MAX_TOTAL;
 
 /// Most objects in a request. Each operation of a transaction takes two.
 const MAX_OBJECTS: usize = 2 * MAX_TOTAL + 1;

@@ -16,10 +16,11 @@ use super::errors::status;
 use super::reply::{KEY_BYTES, List, Unsent, WithKeys, check_size};
 use crate::Consistency;
 use crate::config::Right;
-use crate::history::{Done, Error};
 use crate::kv::auth::Caller;
-use crate::kv::history::{Command, Failure, KeyRange, KeyValue, OpReply, Query, Range, RangeReply, Reading, Slice};
-use crate::kv::history::{Txn, TxnReply};
+use crate::kv::commands::{
+    Command, Failure, KeyRange, KeyValue, OpReply, Query, Range, RangeReply, Reading, Slice, Txn, TxnReply,
+};
+use crate::service::{Done, Error};
 
 /// Attempts to read a range whose revision is removed while it is read.
 const ATTEMPTS: usize = 3;

@@ -12,8 +12,8 @@ use tonic::Status;
 use super::api::{Client, Messages};
 use super::budget::Charge;
 use crate::Consistency::Linearizable;
-use crate::history::Error;
-use crate::kv::history::{Command, Lease, MAX_LEASES, Query, new_lease_id};
+use crate::kv::commands::{Command, Lease, MAX_LEASES, Query, new_lease_id};
+use crate::service::Error;
 
 /// Most keep-alives of a stream that go into one request to the leader.
 const RENEWED_AT_ONCE: usize = 1024;

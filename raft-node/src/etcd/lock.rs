@@ -14,10 +14,11 @@ use super::convert::key_value;
 use super::hub::{Delivery, Subscription};
 use super::kv;
 use crate::Consistency::{self, Linearizable, Stale};
-use crate::history::queue::{self, Place, Turn};
-use crate::history::{Done, Error};
-use crate::kv::history::{Command, Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Query, Range, Relation};
-use crate::kv::history::{Txn, TxnReply, new_lease_id};
+use crate::kv::commands::{
+    Command, Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Query, Range, Relation, Txn, TxnReply, new_lease_id,
+};
+use crate::service::queue::{Place, Turn};
+use crate::service::{Done, Error, queue};
 
 /// Time to live of the lease that a client gets who names none, in seconds.
 const DEFAULT_TTL: i64 = 60;

@@ -9,8 +9,7 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use raft_core::NodeId;
 use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
-use raft_node_runtime::StartedAs;
-use raft_node_runtime::{open_newest_snapshot, read_state};
+use raft_node_runtime::{StartedAs, open_newest_snapshot, read_state};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
@@ -19,9 +18,9 @@ use super::errors::status;
 use crate::Consistency::Linearizable;
 use crate::config::Right;
 use crate::etcd_files::{Export, Hashed};
-use crate::history::{Done, Error, History};
 use crate::kv::auth::Need;
-use crate::kv::history::{Alarm, Command, KeyRange, Query, Range, Slice, State};
+use crate::kv::commands::{Alarm, Command, KeyRange, Query, Range, Slice, State};
+use crate::service::{Done, Error, History};
 
 /// The version of etcd whose behaviour clients may count on. They read it as three numbers.
 pub const VERSION: &str = "3.6.0";

@@ -15,7 +15,7 @@ use tonic::Code;
 use super::budget::Budget;
 use super::grpc_metrics::{CODES, GrpcMetrics};
 use super::server_metrics::ServerMetrics;
-use crate::history::History;
+use crate::service::History;
 
 type Labels<const N: usize> = [(&'static str, &'static str); N];
 

@@ -8,8 +8,8 @@ use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use super::errors::status;
-use crate::history::Error;
 use crate::kv::auth::PasswordHash;
+use crate::service::Error;
 
 /// bcrypt looks at no more.
 const MAX_BYTES: usize = 72;

@@ -15,8 +15,8 @@ use super::blocking::{self, LARGE_BYTES};
 use super::budget::{Budget, Charge};
 use super::errors::status;
 use super::format::{Format, Message, PREFIX, Response, put_prefix};
-use crate::history::Error;
-use crate::kv::history::Failure;
+use crate::kv::commands::Failure;
+use crate::service::Error;
 
 /// Memory that a key in a reply takes besides its bytes: its fields, the allocator's share, and room to sort it.
 pub(super) const KEY_BYTES: usize = 192;

@@ -14,7 +14,7 @@ use tonic::metadata::MetadataValue;
 
 use super::format::{Format, Message, PREFIX};
 use super::json::{self, Splitter};
-use crate::kv::history::{Failure, MAX_DEPTH, MAX_TOTAL};
+use crate::kv::commands::{Failure, MAX_DEPTH, MAX_TOTAL};
 
 /// Memory that a decoded operation or comparison takes besides its bytes, roughly.
 const OPERATION_BYTES: usize = 192;

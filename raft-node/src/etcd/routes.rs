@@ -24,10 +24,10 @@ use super::reply::{Reply, Unsent};
 use super::request::Compression;
 use super::{auth, cluster, health, kv, lease, lock, maintenance, token, watch};
 use crate::config::Right;
-use crate::history::Error;
 use crate::kv::auth::Need;
 use crate::monitoring::probes::{self, Probe};
 use crate::monitoring::{self, OPEN_METRICS};
+use crate::service::Error;
 
 /// How long the body of a request is read that is answered without it.
 const DISCARD_WITHIN: Duration = Duration::from_secs(1);

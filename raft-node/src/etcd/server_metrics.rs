@@ -14,8 +14,8 @@ use raft_core::{NodeId, Status};
 use raft_net::PeerTraffic;
 
 use crate::Raft;
-use crate::history::History;
 use crate::monitoring::DurationHistogram;
+use crate::service::History;
 
 /// Time between two samples of the round trips.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);

@@ -10,7 +10,8 @@ use prost::Message as _;
 use raft_node_etcd_proto::etcdserverpb::watch_create_request::FilterType;
 use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
-use raft_node_etcd_proto::mvccpb::{Event, event::EventType};
+use raft_node_etcd_proto::mvccpb::Event;
+use raft_node_etcd_proto::mvccpb::event::EventType;
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
@@ -19,10 +20,10 @@ use super::api::{Client, Messages};
 use super::budget::Charge;
 use super::convert::key_value;
 use super::hub::{Delivery, Mark, Subscription, Token};
-use crate::history::{Error, until_answered};
 use crate::kv::MAX_KEY_BYTES;
 use crate::kv::auth::{Access, Auth, Need};
-use crate::kv::history::{AuthFailure, Change, Failure, KeyRange};
+use crate::kv::commands::{AuthFailure, Change, Failure, KeyRange};
+use crate::service::{Error, until_answered};
 
 /// Stands for no watcher, or for all of a stream.
 const NO_ID: i64 = -1;

@@ -14,9 +14,9 @@ use super::bolt::{Reader, has_magic};
 use super::error::{Error, damaged};
 use super::schema::{self, ALARMS, COMPACTION_MARKS, KEYS, LEASES, META, decode_change};
 use super::{hash, users};
+use crate::kv::commands::{ChangeId, KeyValue, MAX_LEASES};
 use crate::kv::foreign::{Index, MAX_REVISION, Rest};
-use crate::kv::history::{self, ChangeId, KeyValue, MAX_LEASES};
-use crate::kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use crate::kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES, commands};
 
 /// A database that has been read once, and found sound.
 pub struct Database<R = File> {
@@ -98,11 +98,11 @@ impl<R: Read + Seek> Database<R> {
     /// Equal for databases from which the same state is made.
     pub fn checksum(&self) -> u32 {
         let Rest { revision, leases, auth, .. } = &self.rest;
-        let rest = [history::encode(&(revision, leases)), auth.encode()];
+        let rest = [commands::encode(&(revision, leases)), auth.encode()];
         rest.iter().fold(self.checksum, |sum, bytes| crc32c::crc32c_append(sum, bytes))
     }
 
-    /// Skips so many revisions, two at least, as [`history::Command::Bump`] does.
+    /// Skips so many revisions, two at least, as [`commands::Command::Bump`] does.
     pub fn bump(&mut self, by: i64) -> Result<(), Error> {
         let raised = self.rest.revision.saturating_add(by.max(2));
         if raised > MAX_REVISION {

@@ -13,8 +13,8 @@ use super::bolt::{Entries, Writer};
 use super::hash::Hashed;
 use super::schema::{self, COMPACTION_MARKS, EMPTY, KEYS, LEASES, META, encode_change};
 use super::users;
+use crate::kv::commands::{ChangeId, KeyValue};
 use crate::kv::export::{Exported, export};
-use crate::kv::history::{ChangeId, KeyValue};
 
 const PAGE_SIZE: usize = 4096;
 /// Bytes after which the free space is checked again.

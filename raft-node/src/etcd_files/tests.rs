@@ -11,8 +11,8 @@ use super::bolt::{Entries, Pairs, Reader, Writer};
 use super::schema::{KEYS, LEASES, META, encode_change};
 use super::wal::Summary;
 use super::{Database, Error, Export};
+use crate::kv::commands::{ChangeId, KeyValue};
 use crate::kv::export::export;
-use crate::kv::history::{ChangeId, KeyValue};
 
 const PAGE: usize = 256;
 

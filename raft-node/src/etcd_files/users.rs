@@ -12,7 +12,7 @@ use super::bolt::{Pairs, Reader};
 use super::error::{Error, damaged};
 use super::schema::{self, AUTH, AUTH_ENABLED, AUTH_REVISION, ROLES, USERS};
 use crate::kv::auth::{Auth, PasswordHash, Permission, Role, User};
-use crate::kv::history::KeyRange;
+use crate::kv::commands::KeyRange;
 
 /// Most bytes of all records. The store's own limit, which is lower, is checked afterwards.
 const MAX_BYTES: usize = 8 << 20;

@@ -6,8 +6,16 @@
 mod commands;
 mod config;
 mod frames;
-mod history;
 mod states;
+mod transactions;
+
+pub use commands::commands;
+pub use config::config;
+pub use frames::{requests, responses};
+pub use raft_core::fuzzing::Target;
+pub use raft_node_runtime::fuzzing::{digest, snapshots};
+pub use states::states;
+pub use transactions::history;
 
 #[cfg(feature = "etcd")]
 pub use crate::etcd::fuzzing::{authority, gateway, grpc};
@@ -15,13 +23,6 @@ pub use crate::etcd::fuzzing::{authority, gateway, grpc};
 pub use crate::etcd_files::fuzzing::{etcd_files, etcd_members};
 pub use crate::repair::fuzzing::member;
 pub use crate::replica::fuzzing::typed;
-pub use commands::commands;
-pub use config::config;
-pub use frames::{requests, responses};
-pub use history::history;
-pub use raft_core::fuzzing::Target;
-pub use raft_node_runtime::fuzzing::{digest, snapshots};
-pub use states::states;
 
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[

@@ -17,18 +17,18 @@
 //! Limits on keys, values and sessions are constants of the format, because every node must come to the same verdict on the same
 //! command. A node may refuse more at its edge (see [`Command::check`]), before a command gets into the log.
 
-// Each folder imports only those before it: `history`, `auth`, `base`, `buffer`, `db`, `backend`, `mvcc`, `store`.
+// Each folder imports only those before it: `commands`, `auth`, `base`, `buffer`, `db`, `backend`, `mvcc`, `store`.
 // `mvcc` names neither `buffer` nor `db`.
 #[doc(hidden)]
 pub mod auth;
 mod backend;
 mod base;
 mod buffer;
+#[doc(hidden)]
+pub mod commands;
 mod db;
 #[cfg(test)]
 mod golden;
-#[doc(hidden)]
-pub mod history;
 mod mvcc;
 #[cfg(test)]
 mod simulated;

@@ -12,8 +12,8 @@ use bytes::BytesMut;
 use clap::Args;
 use raft_core::NodeId;
 use raft_node::StateMachine as _;
-use raft_node::kv::history::{self, KeyRange, KeyValue, Query, Range, Response, Slice};
-use raft_node::kv::{Import, KvIdentity, KvOptions, KvStore};
+use raft_node::kv::commands::{KeyRange, KeyValue, Query, Range, Response, Slice};
+use raft_node::kv::{Import, KvIdentity, KvOptions, KvStore, commands};
 use raft_node_runtime::NewBackup;
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -100,8 +100,8 @@ pub(super) fn run(args: &ImportArgs) -> Result<Done> {
 fn verify(backup: &NewBackup, file: &Path, total: u64, progress: &Progress) -> Result<Summary> {
     fn ask<T: DeserializeOwned>(store: &mut KvStore, query: &Query) -> Result<T> {
         let mut answer = BytesMut::new();
-        store.query(&history::encode(query), &mut answer)?;
-        Ok(history::decode::<Response<T>>(&answer)?.result?)
+        store.query(&commands::encode(query), &mut answer)?;
+        Ok(commands::decode::<Response<T>>(&answer)?.result?)
     }
     progress.show("verifying the copy", Amount::Keys { done: 0, total });
     let dir = Scratch::create(file.with_added_extension("verify"))?;

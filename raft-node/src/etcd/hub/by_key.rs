@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::kv::history::{Change, KeyRange};
+use crate::kv::commands::{Change, KeyRange};
 
 pub(super) struct ByKey {
     pub(super) changes: Vec<Arc<Change>>,

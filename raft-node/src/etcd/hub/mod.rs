@@ -13,17 +13,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
-
-use super::budget::Budget;
-use super::metrics::Metrics;
-use crate::history::{History, until_answered};
-use crate::kv::Detail;
-use crate::kv::history::{ChangeId, ChangeSlice, Changes, KeyRange, Query};
 pub(super) use subscription::{Delivery, Subscription};
 pub(super) use synced::Mark;
 use synced::Synced;
+use tokio::sync::Notify;
 use unsynced::Unsynced;
+
+use super::budget::Budget;
+use super::metrics::Metrics;
+use crate::kv::Detail;
+use crate::kv::commands::{ChangeId, ChangeSlice, Changes, KeyRange, Query};
+use crate::service::{History, until_answered};
 
 /// Bytes of changes in the queues of all synced watchers.
 const ALL_QUEUES_BYTES: usize = 128 << 20;

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -11,8 +12,8 @@ use super::synced::{self, Mark, Queue};
 use super::unsynced::{self, Backlog};
 use super::{Hub, PAUSE, Token};
 use crate::etcd::budget::{Budget, Charge};
-use crate::history::Error;
-use crate::kv::history::{Change, Failure, KeyRange};
+use crate::kv::commands::{Change, Failure, KeyRange};
+use crate::service::Error;
 
 /// Most watchers of a node.
 const MAX_WATCHERS: i64 = 1 << 18;

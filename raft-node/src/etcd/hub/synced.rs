@@ -10,7 +10,7 @@ use super::Token;
 use super::by_key::{ByKey, bytes_of};
 use crate::etcd::budget::{Budget, Charge};
 use crate::kv::Detail;
-use crate::kv::history::{Change, Changes, KeyRange};
+use crate::kv::commands::{Change, Changes, KeyRange};
 
 /// Bytes of the last changes that are kept. Without them a watcher that catches up under load would always come a moment
 /// too late.

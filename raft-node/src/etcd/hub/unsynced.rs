@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 use super::Token;
 use super::by_key::{ByKey, bytes_of};
 use crate::etcd::budget::{Budget, Charge};
-use crate::history::{Done, Error};
-use crate::kv::history::{Change, ChangeId, ChangeSlice, Failure, KeyRange, Query};
+use crate::kv::commands::{Change, ChangeId, ChangeSlice, Failure, KeyRange, Query};
+use crate::service::{Done, Error};
 
 /// Most watchers that share one read.
 const SHARING: usize = 4096;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::kv::history::KeyRange;
+use crate::kv::commands::KeyRange;
 
 /// Each variant names the type of its reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

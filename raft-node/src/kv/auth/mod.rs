@@ -3,7 +3,7 @@
 //!
 //! The node that takes a request finds out who asks, and [wraps](wrap) the command or query with that [`Caller`]. The store
 //! decides, at apply or in the state that a query reads, so no request slips past a change of rights. All of this needs
-//! format 4. Replies are those of [history](crate::kv::history::Response).
+//! format 4. Replies are those of [history](crate::kv::commands::Response).
 //!
 //! Variants are only ever appended: these bytes lie in logs on disk.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
@@ -14,10 +14,9 @@ mod state;
 mod tokens;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
 pub use command::{Change, Command, PasswordHash, Permission};
 pub use needs::{Access, Need, needs_of_command, needs_of_query};
+use serde::{Deserialize, Serialize};
 pub(crate) use state::Rights;
 #[cfg(feature = "etcd")]
 pub(crate) use state::Role;
@@ -103,7 +102,7 @@ impl Command {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::history::KeyRange;
+    use crate::kv::commands::KeyRange;
     use crate::kv::{Command as NativeCommand, Query as NativeQuery};
 
     /// Logs on disk hold these bytes: a change here is a change of format.

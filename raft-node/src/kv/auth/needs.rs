@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{Command, is_marked};
-use crate::kv::history::{self, KeyRange, MemberEdit, Op, Put, Txn};
-use crate::kv::{Command as NativeCommand, Query as NativeQuery};
+use crate::kv::commands::{KeyRange, MemberEdit, Op, Put, Txn};
+use crate::kv::{Command as NativeCommand, Query as NativeQuery, commands};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -36,7 +36,7 @@ pub fn needs_of_command(command: &[u8]) -> Vec<Need> {
             Command::Change(_) => Need::Root,
             Command::LogIn { .. } => Need::Own,
         }));
-    } else if let Ok(command) = history::decode(command) {
+    } else if let Ok(command) = commands::decode(command) {
         add_history(&mut needs, &command);
     } else if let Ok(command) = NativeCommand::decode(command) {
         add_native(&mut needs, command);
@@ -44,8 +44,8 @@ pub fn needs_of_command(command: &[u8]) -> Vec<Need> {
     needs
 }
 
-fn add_history(needs: &mut Vec<Need>, command: &history::Command) {
-    use history::Command;
+fn add_history(needs: &mut Vec<Need>, command: &commands::Command) {
+    use commands::Command;
     match command {
         Command::Put(put) => add_put(needs, put),
         Command::Txn(txn) => add_txn(needs, txn),
@@ -105,7 +105,7 @@ fn add_native(needs: &mut Vec<Need>, command: NativeCommand<'_>) {
         Command::Put { key, .. } | Command::Delete { key } => needs.push(one(Access::Write, key)),
         Command::Cas { key, .. } => needs.extend([one(Access::Read, key), one(Access::Write, key)]),
         Command::Register => needs.push(Need::User),
-        Command::EndSession { session: history::FIRST_CHECKSUM_SESSION.. } => needs.push(Need::Own),
+        Command::EndSession { session: commands::FIRST_CHECKSUM_SESSION.. } => needs.push(Need::Own),
         Command::EndSession { session } => needs.push(Need::Session(session)),
         Command::InSession { session, command, .. } => {
             needs.push(Need::Session(session));
@@ -118,13 +118,13 @@ fn add_native(needs: &mut Vec<Need>, command: NativeCommand<'_>) {
 
 /// For a query without its wrapper. One that cannot be decoded needs nothing, since it learns nothing.
 pub fn needs_of_query(query: &[u8]) -> Vec<Need> {
-    use history::Query;
+    use commands::Query;
     let mut needs = Vec::new();
-    if let Ok(query) = history::decode(query) {
+    if let Ok(query) = commands::decode(query) {
         match query {
             // Like a node's status.
             Query::State | Query::Upgrade => {}
-            Query::Slice { range: history::Range { keys, .. }, .. } | Query::Changes { keys, .. } => {
+            Query::Slice { range: commands::Range { keys, .. }, .. } | Query::Changes { keys, .. } => {
                 needs.push(Need::Keys(Access::Read, keys));
             }
             Query::Txn(txn) | Query::LongTxn(txn) => add_txn(&mut needs, &txn),

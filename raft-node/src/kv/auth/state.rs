@@ -6,8 +6,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Caller, Change, Need, PasswordHash, Permission};
-use crate::kv::MAX_KEY_BYTES;
-use crate::kv::history::{self, AuthFailure, End, KeyRange, KeySet};
+use crate::kv::commands::{AuthFailure, End, KeyRange, KeySet};
+use crate::kv::{MAX_KEY_BYTES, commands};
 
 /// The user that must exist while authentication is on, and the role that may do everything.
 pub const ROOT: &str = "root";
@@ -85,11 +85,11 @@ impl Auth {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Auth> {
-        history::decode(bytes).ok().filter(|record: &Record| record.changes < 1 << 62).map(Auth::of)
+        commands::decode(bytes).ok().filter(|record: &Record| record.changes < 1 << 62).map(Auth::of)
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        history::encode(&self.record)
+        commands::encode(&self.record)
     }
 
     /// Whether there has ever been a user or a role. Until then no request is wrapped.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::kv::history::{ChangeId, KeyValue};
+use crate::kv::commands::{ChangeId, KeyValue};
 
 /// Set in the revision of a record that has a create revision, a version and a lease.
 const LONG: u64 = 1 << 63;

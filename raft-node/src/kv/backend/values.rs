@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Backend, Reach, Record, Tag, Value};
 use crate::kv::base::error::KvError;
-use crate::kv::history::{ChangeId, KeyValue};
+use crate::kv::commands::{ChangeId, KeyValue};
 
 const MISSING: &str = "a value is missing in its history";
 

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use crate::kv::history::{Change, Changes};
+use crate::kv::commands::{Change, Changes};
 
 /// Most bytes of the changes of one batch of entries, and of all that wait.
 pub(crate) const BATCH_BYTES: usize = 8 << 20;
@@ -89,7 +89,7 @@ mod tests {
     use std::ops::Range;
 
     use super::*;
-    use crate::kv::history::KeyValue;
+    use crate::kv::commands::KeyValue;
 
     fn push(feed: &mut Feed, revisions: Range<i64>, detail: Detail, bytes: usize) {
         let change =

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use super::error::KvError;
 use super::feed::Feed;
 use crate::kv::auth::{Auth, Tokens};
-use crate::kv::history::{Leases, Progress};
+use crate::kv::commands::{Leases, Progress};
 use crate::{Damage, Durations};
 
 /// Watches a [`KvStore`](crate::kv::KvStore) from another thread. Made by [`KvStore::monitor`](crate::kv::KvStore::monitor).

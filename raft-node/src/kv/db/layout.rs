@@ -19,7 +19,7 @@
 //! space | 'h' | revision | number u32       deleted u8 | key length u16 | user's key | the value under 'd' before, if any
 //! space | 'k' | lease | user's key          empty
 //! space | 'm' | 'l' | lease                 time to live | index of the last renewal
-//! space | 'm' | 's'                         revision, compaction mark, alarms and URLs (`history::State`)
+//! space | 'm' | 's'                         revision, compaction mark, alarms and URLs (`commands::State`)
 //! space | 'p' | escaped key | revision      the number under 'h'
 //! ```
 //!
@@ -31,7 +31,7 @@
 //! space | 'm' | 'c'                         cluster id, or 0 for the one that follows from the name. Marks the format.
 //! space | 'm' | 'a'                         all users and roles, once there has been one (`auth::Auth`)
 //! space | 'm' | 'o' | session               the name of the user who has opened it
-//! space | 'm' | 'u'                         names and URLs of members, once there is one (`history::Members`)
+//! space | 'm' | 'u'                         names and URLs of members, once there is one (`commands::Members`)
 //! space | 'v' | revision | number u32       the record that this change has put, with its value inside
 //! ```
 //!

@@ -10,7 +10,7 @@ use super::{Mvcc, Stop};
 use crate::kv::backend::{Backend, Record, Tag};
 use crate::kv::base::error::KvError;
 use crate::kv::base::feed::{BATCH_BYTES, Batch, Detail};
-use crate::kv::history::{Change, ChangeId, ChangeSlice, Changes, Failure, KeyRange, KeySet, KeyValue};
+use crate::kv::commands::{Change, ChangeId, ChangeSlice, Changes, Failure, KeyRange, KeySet, KeyValue};
 
 /// Bytes of changes after which a slice ends with the revision. At twice as many, it ends at once.
 const ANSWER_BYTES: usize = 256 << 10;

@@ -7,7 +7,7 @@ use super::txn::MAX_TOUCHED;
 use super::work::Work;
 use super::{Mvcc, Stop};
 use crate::kv::backend::Backend;
-use crate::kv::history::{Cost, Failure, Field, Op, Put, Range, Reading, SEARCH_WORK, Txn, change_bytes};
+use crate::kv::commands::{Cost, Failure, Field, Op, Put, Range, Reading, SEARCH_WORK, Txn, change_bytes};
 
 struct Estimate {
     /// Without the deletes.

@@ -10,7 +10,8 @@ use super::txn::MAX_REPLY;
 use super::{Mvcc, Stop};
 use crate::kv::backend::{Backend, Reach, Tag};
 use crate::kv::base::error::KvError;
-use crate::kv::history::{self, Failure, Leases, MAX_TTL, MIN_TTL, change_bytes};
+use crate::kv::commands;
+use crate::kv::commands::{Failure, Leases, MAX_TTL, MIN_TTL, change_bytes};
 
 /// The first byte of a lease's key under [`Tag::Meta`].
 pub(super) const LEASE_KEY: u8 = b'l';
@@ -75,7 +76,7 @@ impl Mvcc {
         Ok(())
     }
 
-    pub(super) fn lease(&self, backend: &Backend, id: i64, with_keys: bool) -> Result<Option<history::Lease>, Stop> {
+    pub(super) fn lease(&self, backend: &Backend, id: i64, with_keys: bool) -> Result<Option<commands::Lease>, Stop> {
         let leases = self.monitor.leases();
         let Some((ttl, remaining)) = leases.ttl(id).zip(leases.remaining(id, Instant::now())) else { return Ok(None) };
         drop(leases);
@@ -83,7 +84,7 @@ impl Mvcc {
         if keys.iter().map(|key| key.len() + size_of::<u16>()).sum::<usize>() > MAX_REPLY {
             return Err(Failure::ReplyTooLarge.into());
         }
-        Ok(Some(history::Lease { ttl, remaining, keys }))
+        Ok(Some(commands::Lease { ttl, remaining, keys }))
     }
 }
 

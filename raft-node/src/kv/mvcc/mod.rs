@@ -1,4 +1,4 @@
-//! The store's [history]: its state, and what its commands and queries do.
+//! The store's [history](commands): its state, and what its commands and queries do.
 //!
 //! A change stores the record that it has replaced. So a key at revision R is what its first change after R has replaced,
 //! or else its present record. In format 4 a new record only points to its value, so a change reads and copies no value.
@@ -18,8 +18,16 @@ use std::ops::ControlFlow;
 use std::time::Instant;
 
 use bytes::BytesMut;
+pub(super) use layout::{Undo, by_key};
+#[cfg(feature = "etcd")]
+pub(super) use leases::decode_lease;
+pub(super) use leases::encode_lease;
+use leases::{LEASE_KEY, load_lease, load_lease_sizes};
 use raft_core::LogId;
 use serde::Serialize;
+use sweep::Sweeping;
+pub(super) use sweep::compacted_filter;
+use work::Work;
 
 use crate::Replies;
 use crate::kv::backend::snapshot::Filter;
@@ -28,18 +36,11 @@ use crate::kv::base::error::KvError;
 use crate::kv::base::feed::{Batch, Detail};
 use crate::kv::base::identity::{HISTORY, SEPARATE_VALUES};
 use crate::kv::base::monitor::KvMonitor;
-use crate::kv::history::{self, Command, Failure, MAX_LEASES, MIN_TTL, Op, Phase, Progress, Query, Response, State};
-use crate::kv::history::{BRIEF_WORK, ChangeId, Leases, MAX_OPERATIONS, MAX_TOTAL, MAX_WORK, Put, change_bytes};
-use crate::kv::history::{MemberEdit, Members};
-use crate::kv::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply};
-pub(super) use layout::{Undo, by_key};
-#[cfg(feature = "etcd")]
-pub(super) use leases::decode_lease;
-pub(super) use leases::encode_lease;
-use leases::{LEASE_KEY, load_lease, load_lease_sizes};
-use sweep::Sweeping;
-pub(super) use sweep::compacted_filter;
-use work::Work;
+use crate::kv::commands::{
+    BRIEF_WORK, ChangeId, Command, Failure, Leases, MAX_LEASES, MAX_OPERATIONS, MAX_TOTAL, MAX_WORK, MIN_TTL,
+    MemberEdit, Members, Op, Phase, Progress, Put, Query, Response, State, change_bytes,
+};
+use crate::kv::{Command as NativeCommand, MAX_KEY_BYTES, Refusal, Reply, commands};
 
 /// What a store has in memory of its history. All else is in the [`Backend`] that the methods are given.
 #[derive(Debug)]
@@ -100,9 +101,9 @@ impl Meta {
             return self.cluster_id.is_some();
         }
         if key == MEMBERS_KEY {
-            return history::decode(value).map(|members| self.members = members).is_ok();
+            return commands::decode(value).map(|members| self.members = members).is_ok();
         }
-        let loaded = history::decode::<State>(value).ok().filter(|_| key == STATE_KEY);
+        let loaded = commands::decode::<State>(value).ok().filter(|_| key == STATE_KEY);
         // Far from an overflow, and from the flags of a record.
         let is_sane = |state: &State| (-1..=state.revision).contains(&state.compacted) && state.revision < 3 << 60;
         loaded.filter(is_sane).map(|loaded| self.state = loaded).is_some()
@@ -208,7 +209,7 @@ impl Mvcc {
     /// Adds the state to the active buffer, which is about to be written. No other flush may be under way.
     pub(super) fn save(&mut self, backend: &mut Backend) {
         if self.state.phase != Phase::Off {
-            backend.set_tagged(Tag::Meta, STATE_KEY, Some(history::encode(&self.state).into()));
+            backend.set_tagged(Tag::Meta, STATE_KEY, Some(commands::encode(&self.state).into()));
             self.saved_before = self.saved_revision;
             self.saved_revision = self.state.revision;
         }
@@ -250,7 +251,7 @@ impl Mvcc {
             (put.lease == 0 || !checks_leases)
                 && backend.is_short_and_cached(&put.key, put.with_previous || put.keeps_value || self.feeds_previous())
         };
-        match history::decode(command) {
+        match commands::decode(command) {
             Ok(Command::Put(put)) => can_put(&put),
             Ok(Command::Txn(txn)) => {
                 txn.is_short()
@@ -272,7 +273,7 @@ impl Mvcc {
 
     /// Whether the leader has found that the disks are full.
     fn is_full(&self) -> bool {
-        self.state.alarms.values().any(|alarm| *alarm == history::Alarm::Automatic)
+        self.state.alarms.values().any(|alarm| *alarm == commands::Alarm::Automatic)
     }
 
     /// Takes note of a put, a delete or a compare-and-swap while history is off.
@@ -328,11 +329,11 @@ impl Mvcc {
             ($result:expr) => {{
                 let result = $result;
                 let response = self.response(at, result)?;
-                replies.push_with(|bytes| history::encode_to(&response, bytes));
+                replies.push_with(|bytes| commands::encode_to(&response, bytes));
             }};
         }
         self.changes = 0;
-        match history::decode(command)
+        match commands::decode(command)
             .and_then(|command: Command| command.check(self.max_operations()).map(|()| command))
         {
             Err(failure) => reply!(Err::<(), _>(failure.into())),
@@ -382,10 +383,10 @@ impl Mvcc {
         macro_rules! answer {
             ($result:expr) => {{
                 let result = $result;
-                history::encode_to(&self.response(applied, result)?, answer);
+                commands::encode_to(&self.response(applied, result)?, answer);
             }};
         }
-        match history::decode(query) {
+        match commands::decode(query) {
             Err(failure) => answer!(Err::<(), _>(failure.into())),
             Ok(Query::State) => answer!(Ok(&self.state)),
             Ok(Query::Upgrade) => answer!(Ok(self.upgrade)),
@@ -482,7 +483,7 @@ impl Mvcc {
             return Err(Failure::Malformed.into());
         }
         edit.apply(node, &mut self.members);
-        backend.set_tagged(Tag::Meta, MEMBERS_KEY, Some(history::encode(&self.members).into()));
+        backend.set_tagged(Tag::Meta, MEMBERS_KEY, Some(commands::encode(&self.members).into()));
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use super::work::Work;
 use super::{Mvcc, Stop};
 use crate::kv::backend::{Backend, Bounds, Reach, Record, Tag, Value};
 use crate::kv::base::error::KvError;
-use crate::kv::history::{ChangeId, Failure, Field, KEY_WORK, KeyValue, Range, SEARCH_WORK, Slice};
+use crate::kv::commands::{ChangeId, Failure, Field, KEY_WORK, KeyValue, Range, SEARCH_WORK, Slice};
 
 /// Keys and bytes that one slice looks at, at most: the work of a millisecond or two. Tests cross many slices.
 pub(super) const SLICE_KEYS: usize = if cfg!(test) { 8 } else { 2048 };

@@ -11,7 +11,7 @@ use super::range::{SLICE_BYTES, SLICE_KEYS};
 use crate::kv::backend::snapshot::Filter;
 use crate::kv::backend::{Backend, Reach, Record, Tag};
 use crate::kv::base::error::KvError;
-use crate::kv::history::ChangeId;
+use crate::kv::commands::ChangeId;
 
 /// The files are rewritten when a third of the store's size has been removed since the last time, and so many bytes.
 const WORTH_FREEING: u64 = 1 << 20;

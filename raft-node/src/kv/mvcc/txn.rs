@@ -9,8 +9,10 @@ use super::work::Work;
 use super::{Mvcc, Stop};
 use crate::kv::backend::{Backend, Record, Visited};
 use crate::kv::base::error::KvError;
-use crate::kv::history::{Compare, Failure, Field, KeyRange, KeyValue, Op, OpReply, Put, Range, RangeReply, Reading};
-use crate::kv::history::{KEY_WORK, MAX_WORK, Relation, SEARCH_WORK, Txn, TxnReply, change_bytes};
+use crate::kv::commands::{
+    Compare, Failure, Field, KEY_WORK, KeyRange, KeyValue, MAX_WORK, Op, OpReply, Put, Range, RangeReply, Reading,
+    Relation, SEARCH_WORK, Txn, TxnReply, change_bytes,
+};
 
 /// Most bytes of keys that a transaction compares, replaces and deletes. A separate value counts only if it is read. Every
 /// node keeps the others in memory for a while, and writes them once more: so it is less while the disks are full.

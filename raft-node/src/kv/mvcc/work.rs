@@ -5,9 +5,9 @@
 
 use crate::kv::backend::{Backend, Bounds, KnownGaps, Visited, deleted_keys_passed};
 use crate::kv::base::error::KvError;
-use crate::kv::history::{Failure, KEY_WORK, SEARCH_WORK};
+use crate::kv::commands::{Failure, KEY_WORK, SEARCH_WORK};
 
-/// Counts as for [`MAX_WORK`](crate::kv::history::MAX_WORK). It must stay on one thread, and not outlive its request.
+/// Counts as for [`MAX_WORK`](crate::kv::commands::MAX_WORK). It must stay on one thread, and not outlive its request.
 #[derive(Debug)]
 pub(super) struct Work {
     bytes: u64,

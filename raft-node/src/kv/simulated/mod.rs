@@ -11,17 +11,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use client::{Client, Histories};
+use judge::Counts;
 use raft_core::sim::cluster::{Cluster, Options};
 use raft_core::sim::linearizability::{Verdict, check};
 use raft_core::sim::schedule::Dice;
 use raft_core::sim::task::{Failure, Sim};
 use raft_core::{Config, NodeId};
-
-use client::{Client, Histories};
-use judge::Counts;
 use stores::Stores;
 
-use super::{Command, history};
+use super::{Command, commands};
 
 const SERVERS: usize = 3;
 const CLIENTS: u64 = 4;
@@ -75,13 +74,13 @@ async fn script(sim: Sim, stores: Stores, seed: u64) -> Result<Counts, Failure> 
         // In a third of the runs, history is switched on in the midst of it, and then compacted again and again.
         if seed % 3 == 1 && round >= 8 {
             let command = match stores.revision() {
-                0 => history::Command::Enable { is_new: false },
-                revision => history::Command::Compact { revision: revision - 5 },
+                0 => commands::Command::Enable { is_new: false },
+                revision => commands::Command::Compact { revision: revision - 5 },
             };
             // Later the store switches to format 4, unless the trouble loses these commands.
-            let upgrade = (16..20).contains(&round).then_some(history::Command::Upgrade { cluster_id: 1 });
+            let upgrade = (16..20).contains(&round).then_some(commands::Command::Upgrade { cluster_id: 1 });
             for command in upgrade.iter().chain([&command]) {
-                sim.with(|cluster| (0..SERVERS).for_each(|i| _ = cluster.propose(i, &history::encode(command))));
+                sim.with(|cluster| (0..SERVERS).for_each(|i| _ = cluster.propose(i, &commands::encode(command))));
             }
         }
     }

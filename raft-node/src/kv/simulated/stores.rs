@@ -12,7 +12,7 @@ use raft_core::{EntryKind, EntryRef, LogId, LogIndex, Membership, NodeId, Segmen
 use tempfile::TempDir;
 
 use super::judge::{Counts, Found, Judge};
-use crate::kv::{Answer, Command, KvError, KvIdentity, KvOptions, KvStore, Query, Reply, history};
+use crate::kv::{Answer, Command, KvError, KvIdentity, KvOptions, KvStore, Query, Reply, commands};
 use crate::{Replies, StateMachine};
 
 /// The stores of all servers. Cheap to clone.
@@ -150,7 +150,7 @@ impl Applier for Stores {
         let segment = Segment::pack(entry.index, entry.term, entry.kind, &[entry.payload]).ok_or("too large")?;
         let mut replies = Replies::new(true);
         machine.store.apply(&segment.into(), &mut replies).map_err(|error| error.to_string())?;
-        let is_native = !history::is_marked(entry.payload);
+        let is_native = !commands::is_marked(entry.payload);
         let reply =
             replies.get(0).filter(|_| is_native).map(Reply::decode).transpose().map_err(|error| error.to_string())?;
         if reply.is_some() != (entry.kind == EntryKind::Command && is_native) {
@@ -159,10 +159,10 @@ impl Applier for Stores {
         let after = key.as_ref().and_then(|key| machine.get(key));
         let progress = *machine.store.monitor().progress().borrow();
         // Each store removes compacted history at its own times.
-        if progress.phase == history::Phase::On && inner.dice.chance(1, 10) {
-            let sweep = history::encode(&history::Query::Sweep { below: progress.compacted, frees_space: false });
+        if progress.phase == commands::Phase::On && inner.dice.chance(1, 10) {
+            let sweep = commands::encode(&commands::Query::Sweep { below: progress.compacted, frees_space: false });
             machine.store.query(&sweep, &mut BytesMut::new()).map_err(|error| error.to_string())?;
-            inner.judge.counts.swept += u64::from(progress.upgrade == history::Phase::On);
+            inner.judge.counts.swept += u64::from(progress.upgrade == commands::Phase::On);
         }
         if inner.dice.chance(1, 60) {
             machine.store.flush().map_err(|error| error.to_string())?;

@@ -16,7 +16,7 @@ use super::KvStore;
 use crate::kv::Command;
 use crate::kv::base::error::KvError;
 use crate::kv::base::monitor::Checksum;
-use crate::kv::history::FIRST_CHECKSUM_SESSION;
+use crate::kv::commands::FIRST_CHECKSUM_SESSION;
 
 impl Checksum {
     /// The command that has each replica compute a checksum. The `id` tells it from other requests.
@@ -102,8 +102,9 @@ mod tests {
     use raft_core::{EntryKind, Segment, Term};
 
     use super::*;
+    use crate::kv::commands;
+    use crate::kv::commands::{Command as History, Query};
     use crate::kv::db::testing::wait_until;
-    use crate::kv::history::{self, Command as History, Query};
     use crate::kv::store::testing::open;
     use crate::{Replies, StateMachine as _};
 
@@ -140,13 +141,13 @@ mod tests {
     #[test]
     fn what_nodes_do_at_different_times_does_not_count() {
         let with = |first| checksum(&[first, put("key", "value"), Checksum::request(7)], 1, |_| ());
-        assert_eq!(with(history::encode(&History::Prepare)), with("passed over by version 0.1.0".into()));
+        assert_eq!(with(commands::encode(&History::Prepare)), with("passed over by version 0.1.0".into()));
 
         let [enable, compact] = [History::Enable { is_new: true }, History::Compact { revision: 4 }];
         let puts = ["a", "b", "c", "d"].map(|value| put("key", value));
         let commands =
-            [&[history::encode(&enable)], &puts[..], &[history::encode(&compact), Checksum::request(7)]].concat();
-        let sweep = history::encode(&Query::Sweep { below: 4, frees_space: false });
+            [&[commands::encode(&enable)], &puts[..], &[commands::encode(&compact), Checksum::request(7)]].concat();
+        let sweep = commands::encode(&Query::Sweep { below: 4, frees_space: false });
         let swept = checksum(&commands, 1, |store| store.query(&sweep, &mut bytes::BytesMut::new()).unwrap());
         assert_eq!(checksum(&commands, 1, |_| ()), swept);
     }

@@ -4,14 +4,15 @@ use std::io::{self, Read, Write};
 
 use crate::kv::backend::snapshot::{add_end, add_item, read_end, read_item};
 use crate::kv::backend::{CLUSTER_ID_KEY, MEMBERS_KEY, STATE_KEY, Tag};
-use crate::kv::history::{self, Phase, State};
+use crate::kv::commands;
+use crate::kv::commands::{Phase, State};
 use crate::kv::mvcc::compacted_filter;
 
-/// The first revision that [`history::Command::Bump`] refuses to reach.
+/// The first revision that [`commands::Command::Bump`] refuses to reach.
 pub(super) const TOO_HIGH: i64 = 1 << 61;
 
-/// Copies the snapshot of a store, with the effect of [`history::Command::SetClusterId`]. With `bump` it also has that
-/// of [`history::Command::Bump`]: it skips so many revisions, two at least, and gives up all before.
+/// Copies the snapshot of a store, with the effect of [`commands::Command::SetClusterId`]. With `bump` it also has that
+/// of [`commands::Command::Bump`]: it skips so many revisions, two at least, and gives up all before.
 ///
 /// # Errors
 /// Those of `data` and `out`. With `bump`, [`io::ErrorKind::InvalidInput`] if history is off in the snapshot, or the
@@ -33,8 +34,8 @@ pub fn convert_snapshot(
             (Some(Tag::Meta), MEMBERS_KEY, _) => continue,
             (Some(Tag::Meta), STATE_KEY, Some(by)) => {
                 let state =
-                    history::decode(&value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
-                value = history::encode(&bumped(state, by)?).into();
+                    commands::decode(&value).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+                value = commands::encode(&bumped(state, by)?).into();
                 is_bumped = true;
             }
             (Some(tag), ..) if !keeps(tag, &key, &value) => continue,

@@ -9,8 +9,9 @@ use super::users::AUTH_KEY;
 use crate::kv::auth::Auth;
 use crate::kv::backend::snapshot::{read_end, read_item};
 use crate::kv::backend::{Record, STATE_KEY};
+use crate::kv::commands;
+use crate::kv::commands::{ChangeId, KeyValue, Phase, State};
 use crate::kv::db::layout::{CHANGE, DATA, META, VALUE};
-use crate::kv::history::{self, ChangeId, KeyValue, Phase, State};
 use crate::kv::mvcc::{Undo, decode_lease};
 
 /// What a snapshot has beside its keys.
@@ -53,7 +54,7 @@ pub(crate) fn export(data: &mut dyn Read, mut put: impl FnMut(KeyValue) -> io::R
                 found.deleted.extend(undo.is_delete.then(|| Bytes::copy_from_slice(undo.key)));
             }
             (META, STATE_KEY) => {
-                let state: State = history::decode(&value).map_err(|_| damaged())?;
+                let state: State = commands::decode(&value).map_err(|_| damaged())?;
                 if state.phase == Phase::On {
                     found.revision = state.revision;
                 }

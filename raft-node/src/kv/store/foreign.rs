@@ -11,8 +11,9 @@ use super::users::AUTH_KEY;
 use crate::kv::auth::Auth;
 use crate::kv::backend::snapshot::{add_end, add_item};
 use crate::kv::backend::{CLUSTER_ID_KEY, Record, STATE_KEY, Value};
+use crate::kv::commands;
+use crate::kv::commands::{ChangeId, KeyValue, MAX_TTL, MIN_TTL, Phase, State};
 use crate::kv::db::layout::{BY_KEY, CHANGE, DATA, LEASED, META, VALUE};
-use crate::kv::history::{self, ChangeId, KeyValue, MAX_TTL, MIN_TTL, Phase, State};
 use crate::kv::mvcc::{Undo, by_key, encode_lease};
 
 /// The highest revision that a state may have.
@@ -123,7 +124,7 @@ impl Rest {
         let state = State { phase: Phase::On, revision, compacted, ..State::default() };
         let mut meta: BTreeMap<_, _> =
             leases.iter().map(|(id, ttl)| encode_lease(*id, (*ttl).clamp(MIN_TTL, MAX_TTL), 0)).collect();
-        meta.insert(STATE_KEY.into(), history::encode(&state).into());
+        meta.insert(STATE_KEY.into(), commands::encode(&state).into());
         meta.insert(CLUSTER_ID_KEY.into(), cluster_id.to_be_bytes().into());
         meta.extend(auth.is_used().then(|| (AUTH_KEY.into(), auth.encode().into())));
         meta

@@ -5,8 +5,9 @@ use std::io::{self, Write};
 
 use crate::kv::backend::snapshot::{add_end, add_item};
 use crate::kv::backend::{CLUSTER_ID_KEY, Record, STATE_KEY, Value};
+use crate::kv::commands;
+use crate::kv::commands::{KeyValue, MAX_TTL, MIN_TTL, Phase, State};
 use crate::kv::db::layout::{DATA, LEASED, META};
-use crate::kv::history::{self, KeyValue, MAX_TTL, MIN_TTL, Phase, State};
 use crate::kv::mvcc::encode_lease;
 
 /// Writes what [`KvStore`](super::KvStore) restores. That checks the order and the sizes.
@@ -47,7 +48,7 @@ impl<'a> Import<'a> {
             self.item(META, &key, &value)?;
         }
         let state = State { phase: Phase::On, revision, compacted: revision, ..State::default() };
-        self.item(META, STATE_KEY, &history::encode(&state))?;
+        self.item(META, STATE_KEY, &commands::encode(&state))?;
         let mut end = Vec::new();
         add_end(&mut end, self.items);
         self.out.write_all(&end).map(|()| leases.len())

@@ -3,7 +3,7 @@
 use raft_node_api::kv::{check_key, key_of_usual_put};
 
 use super::KvStore;
-use crate::kv::history::is_marked;
+use crate::kv::commands::is_marked;
 use crate::kv::{Command, Query, auth};
 
 /// The key that an encoded command concerns, in a session or not. A malformed one may have a key, too.

@@ -23,6 +23,7 @@ use bytes::BytesMut;
 use raft_core::{Entries, EntryKind, EntryRef, LogId, LogIndex, SnapshotMeta};
 use raft_node_api::kv::check_key;
 use raft_storage::Pace;
+use users::{Users, Verdict};
 
 use crate::kv::auth::{self, Caller};
 use crate::kv::backend::{Backend, Content, Reach, Staging, Tag, Validators};
@@ -30,13 +31,12 @@ use crate::kv::base::error::KvError;
 use crate::kv::base::identity::KvIdentity;
 use crate::kv::base::monitor::KvMonitor;
 use crate::kv::buffer::AT_ONCE;
+use crate::kv::commands::is_marked;
 use crate::kv::db::open::KvOptions;
-use crate::kv::history::is_marked;
 use crate::kv::mvcc::{self, Mvcc, Queried};
 use crate::kv::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply};
 use crate::sessions::{SessionLimits, Sessions, Ticket};
 use crate::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
-use users::{Users, Verdict};
 
 /// Most entries of a batch that is applied on the node's loop while history is on. To find out whether they can be, each key
 /// is looked up once more.

@@ -10,11 +10,11 @@ use serde::Serialize;
 
 use super::KvStore;
 use crate::Replies;
-use crate::kv::MAX_SESSIONS;
 use crate::kv::auth::{self, Access, Auth, Caller, Command, Need, Rights};
 use crate::kv::backend::{Backend, Reach, Tag};
 use crate::kv::base::error::KvError;
-use crate::kv::history::{self, AuthFailure, End, Failure, KeyRange};
+use crate::kv::commands::{AuthFailure, End, Failure, KeyRange};
+use crate::kv::{MAX_SESSIONS, commands};
 
 /// The key of all users and roles under [`Tag::Meta`].
 pub(super) const AUTH_KEY: &[u8] = b"a";
@@ -173,8 +173,9 @@ impl KvStore {
 
     /// Writes a response of history, also for a native request that is refused.
     pub(super) fn respond(&self, at: LogId, result: Result<impl Serialize, Failure>, bytes: &mut BytesMut) {
-        let response = history::Response { index: at.index.0, term: at.term.0, revision: self.mvcc.revision(), result };
-        history::encode_to(&response, bytes);
+        let response =
+            commands::Response { index: at.index.0, term: at.term.0, revision: self.mvcc.revision(), result };
+        commands::encode_to(&response, bytes);
     }
 }
 

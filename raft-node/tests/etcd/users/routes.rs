@@ -6,8 +6,8 @@ use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::{Client, ClientConfig, Error};
 use raft_node::config::ClientFile;
-use raft_node::kv::history::{self, Command, KeyRange, Put, Query, Range, Txn};
-use raft_node::kv::{self, auth};
+use raft_node::kv::commands::{Command, KeyRange, Put, Query, Range, Txn};
+use raft_node::kv::{self, auth, commands};
 use serde_json::json;
 
 use super::{BAD_TOKEN, DENIED, NO_USER, User, key, secured};
@@ -89,7 +89,7 @@ async fn walk_the_native_port(client: &Client) {
     let denied = |outcome: Result<(), Error>| {
         assert!(matches!(&outcome, Err(Error::BadRequest(why)) if why.starts_with("permission denied")), "{outcome:?}");
     };
-    let (put, node) = (history::encode(&Command::Put(Put::new("a", ""))), NodeId(1));
+    let (put, node) = (commands::encode(&Command::Put(Put::new("a", ""))), NodeId(1));
     let entries = client.status(node).await.unwrap().last_index;
     let native = [
         kv::Command::Put { key: b"a", value: b"" },
@@ -97,7 +97,7 @@ async fn walk_the_native_port(client: &Client) {
         kv::Command::Cas { key: b"a", expected: 2, value: b"" },
     ];
     let of_history = [
-        Command::Txn(Txn::of(history::Op::Put(Put::new("a", "")))),
+        Command::Txn(Txn::of(commands::Op::Put(Put::new("a", "")))),
         Command::Revoke { lease: 7 },
         Command::Renew { leases: vec![7] },
         Command::Compact { revision: 2 },
@@ -105,20 +105,20 @@ async fn walk_the_native_port(client: &Client) {
         Command::Prepare,
         Command::PrepareUpgrade,
     ];
-    let commands = native.iter().map(kv::Command::encode).chain(of_history.iter().map(history::encode));
+    let commands = native.iter().map(kv::Command::encode).chain(of_history.iter().map(commands::encode));
     for command in commands.chain([put.clone(), kv::Checksum::request(1)]) {
         denied(client.write(command).await.map(drop));
     }
     let (get, keys) = (kv::Query::Get { key: b"a" }.encode(), KeyRange::one("a"));
     let of_history = [
         Query::Slice { range: Range::of(keys.clone()), continues: false },
-        Query::Txn(Txn::of(history::Op::Range(Range::of(keys.clone())))),
+        Query::Txn(Txn::of(commands::Op::Range(Range::of(keys.clone())))),
         Query::Changes { keys, from: 2 },
         Query::Lease { lease: 7, with_keys: true },
         Query::Leases,
     ];
     let scan = kv::Query::Scan { start: b"", end: None, limit: 1 }.encode();
-    for query in of_history.iter().map(history::encode).chain([get.clone(), scan]) {
+    for query in of_history.iter().map(commands::encode).chain([get.clone(), scan]) {
         denied(client.read(query, Consistency::Stale).await.map(drop));
     }
     denied(client.snapshot(node, Duration::from_secs(1)).await.map(drop));

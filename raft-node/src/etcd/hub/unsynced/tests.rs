@@ -1,7 +1,7 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::kv::history::KeyValue;
+use crate::kv::commands::KeyValue;
 
 /// Changes in a slice.
 const SLICE: usize = 10;

@@ -1,6 +1,6 @@
 mod backpressure;
-mod history;
 mod large_values;
+mod revisions;
 mod separate_values;
 mod snapshot;
 mod users;

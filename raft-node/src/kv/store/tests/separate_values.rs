@@ -3,13 +3,15 @@
 use bytes::{Bytes, BytesMut};
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
-use super::history::{Node, all, delete, numbered};
+use super::revisions::{Node, all, delete, numbered};
 use crate::StateMachine as _;
 use crate::kv::backend::deleted_keys_passed;
 use crate::kv::base::identity::{HISTORY, SEPARATE_VALUES};
+use crate::kv::commands::{
+    Command, Compare, Failure, Field, KeyRange, MAX_TOTAL, MemberEdit, Members, Op, Phase, Put, Query, Range, Relation,
+    Txn, TxnReply,
+};
 use crate::kv::db::testing::wait_until;
-use crate::kv::history::{Command, Compare, Failure, Field, KeyRange, MAX_TOTAL, Op, Phase, Put, Query, Range};
-use crate::kv::history::{MemberEdit, Members, Relation, Txn, TxnReply};
 use crate::kv::{Answer, Query as NativeQuery, convert_snapshot};
 
 fn upgraded() -> Node {
@@ -122,7 +124,7 @@ fn records_of_members_need_the_format_and_are_in_snapshots_but_not_in_a_restored
 #[test]
 fn only_old_values_and_those_that_are_read_count_towards_the_limit() {
     let mut node = Node::with_history();
-    node.write::<bool>(&Command::Alarm { node: 1, alarm: Some(crate::kv::history::Alarm::Automatic) }).unwrap();
+    node.write::<bool>(&Command::Alarm { node: 1, alarm: Some(crate::kv::commands::Alarm::Automatic) }).unwrap();
     node.fill(b'o', 17, &vec![7; 1 << 20]);
     node.upgrade();
     node.fill(b'n', 17, &vec![7; 1 << 20]);

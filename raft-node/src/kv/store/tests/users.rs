@@ -4,11 +4,13 @@ use bytes::{Bytes, BytesMut};
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::history::{Node, all, delete};
+use super::revisions::{Node, all, delete};
 use crate::StateMachine as _;
 use crate::kv::auth::{self, Caller, Change, PasswordHash, Permission, ROOT};
-use crate::kv::history::{AuthFailure, Command, Compare, Failure, Field, KeyRange, Op, Put, Query, Range, Relation};
-use crate::kv::history::{Response, Txn, decode, encode};
+use crate::kv::commands::{
+    AuthFailure, Command, Compare, Failure, Field, KeyRange, Op, Put, Query, Range, Relation, Response, Txn, decode,
+    encode,
+};
 use crate::kv::{Command as NativeCommand, MAX_SESSIONS, Query as NativeQuery, Reply};
 
 /// Leases with a key that `app` may read and write, only read, only write, and with such a key among others.
@@ -193,7 +195,7 @@ fn a_query_needs_the_right_to_read_all_that_it_could_show() {
 fn only_nodes_and_root_may_do_what_nodes_do() {
     let mut node = secured();
     let login = auth::Command::LogIn { digest: [0; 32], user: ROOT.into(), generation: 1, time: 0 };
-    let member = encode(&Command::Member { node: 1, edit: crate::kv::history::MemberEdit::Promoted });
+    let member = encode(&Command::Member { node: 1, edit: crate::kv::commands::MemberEdit::Promoted });
     let own =
         [login.encode(), encode(&Command::Expire { leases: Vec::new() }), crate::kv::Checksum::request(1), member];
     for command in own {
@@ -202,7 +204,7 @@ fn only_nodes_and_root_may_do_what_nodes_do() {
     }
     let changes = encode(&Query::ChangeSlice {
         ranges: vec![KeyRange::ALL],
-        from: crate::kv::history::ChangeId::first_of(2),
+        from: crate::kv::commands::ChangeId::first_of(2),
         with_previous: false,
     });
     assert_eq!(node.refuses_query(Some(&user("app")), &changes), Some(AuthFailure::Denied));

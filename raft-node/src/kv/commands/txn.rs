@@ -267,7 +267,7 @@ impl<'a> Writes<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kv::history::{Command, decode, encode};
+    use crate::kv::commands::{Command, decode, encode};
 
     fn all(success: Vec<Op>) -> Txn {
         Txn { success, ..Txn::default() }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::kv::history::{Compare, Field, KeyRange, KeyValue, Op, Put, Range, Relation, Txn, TxnReply};
+use crate::kv::commands::{Compare, Field, KeyRange, KeyValue, Op, Put, Range, Relation, Txn, TxnReply};
 
 /// The keys of the queue with this name.
 pub fn keys(name: &[u8]) -> KeyRange {

@@ -1,4 +1,4 @@
-//! Keeps the [records of members](crate::kv::history::Members) up to date, and gives the votes that were asked for.
+//! Keeps the [records of members](crate::kv::commands::Members) up to date, and gives the votes that were asked for.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::History;
 use super::leading::{INTERVAL, leading, propose};
-use crate::kv::history::{Command, MemberEdit, Members, Query};
+use crate::kv::commands::{Command, MemberEdit, Members, Query};
 
 /// What a node says of itself in etcd's list of members.
 #[derive(Clone, Debug, Default)]

@@ -1,4 +1,4 @@
-//! How the leader renews and ends [leases](crate::kv::history::Leases).
+//! How the leader renews and ends [leases](crate::kv::commands::Leases).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +11,8 @@ use tokio::time::{sleep, timeout};
 use super::leader::{Admitted, Leader, RETRY_AFTER};
 use super::space::{Purpose, Reservation, Shortage, Space};
 use crate::Consistency;
-use crate::kv::history::{self, BRIEF_WORK, Command, Cost, Expired, Failure, Leases, MAX_RENEWALS, Query, State};
+use crate::kv::commands;
+use crate::kv::commands::{BRIEF_WORK, Command, Cost, Expired, Failure, Leases, MAX_RENEWALS, Query, State};
 
 /// Most leases that expire by one entry, and their most bytes unless there is only one.
 const EXPIRED_AT_ONCE: usize = 256;
@@ -32,12 +33,13 @@ pub(super) async fn renew(leader: &Leader, ids: &[i64], encoded: Bytes, must_log
     let needs_no_entry = leader.store.leases().renew(ids, Instant::now()).is_some();
     // A majority confirms that there is no later leader, whose grace might have begun before the client asked. And the
     // end of a lease that an earlier leader has proposed is applied by then, or never will be.
-    let confirmation = leader.raft.read(history::encode(&Query::State), Consistency::Linearizable);
+    let confirmation = leader.raft.read(commands::encode(&Query::State), Consistency::Linearizable);
     if needs_no_entry
         && !must_log
         && let Ok(confirmed) = timeout(CONFIRMED_WITHIN, confirmation).await
     {
-        let confirmed = history::decode::<history::Response<State>>(&confirmed.map_err(|error| leader.failed(&error))?);
+        let confirmed =
+            commands::decode::<commands::Response<State>>(&confirmed.map_err(|error| leader.failed(&error))?);
         let ttls = leader.store.leases().renew(ids, Instant::now());
         // A follower could have made that read, too.
         let term = leader.own_term().await?;
@@ -122,7 +124,7 @@ pub(super) async fn expire(leader: &Leader, term: Term) -> Expiry {
         return if lacks_space { Expiry::NoSpace } else { Expiry::Nothing };
     }
     // In a later term, another leader may have renewed them in between.
-    match leader.raft.propose_in(term, history::encode(&Command::Expire { leases })).await {
+    match leader.raft.propose_in(term, commands::encode(&Command::Expire { leases })).await {
         Ok(_) => Expiry::Ended,
         Err(error) => {
             tracing::debug!(%error, "the expiry of leases has failed");
@@ -137,7 +139,7 @@ mod tests {
 
     use super::super::space::FreeSpace;
     use super::*;
-    use crate::kv::history::Progress;
+    use crate::kv::commands::Progress;
 
     #[test]
     fn only_as_many_leases_expire_as_the_disks_take_and_no_renewal_overtakes_their_end() {

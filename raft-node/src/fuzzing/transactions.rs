@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use raft_core::{EntryKind, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
 
 use crate::kv::auth::{self, Caller};
-use crate::kv::history::{Command, KeyRange, Put, Query, decode, encode};
+use crate::kv::commands::{Command, KeyRange, Put, Query, decode, encode};
 use crate::kv::{KvIdentity, KvOptions, KvStore};
 use crate::{Replies, StateMachine};
 

@@ -15,9 +15,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::space::{Purpose, Reservation, Shortage, Space};
-use crate::kv::history::{self, Command, Cost, Failure, KeyRange, MAX_LEASE_BYTES, Op, Progress, Put, Query, Txn};
-use crate::kv::history::{Compare, Field, Relation};
-use crate::kv::{self, KvMonitor};
+use crate::kv::commands::{
+    Command, Compare, Cost, Failure, Field, KeyRange, MAX_LEASE_BYTES, Op, Progress, Put, Query, Relation, Txn,
+};
+use crate::kv::{self, KvMonitor, commands};
 use crate::{Consistency, Raft, RequestError};
 
 /// How long a request waits for its turn, before it is told to try again.
@@ -72,8 +73,8 @@ impl<F: Future<Output: Send> + Send + 'static> Drop for Uncancelled<F> {
 /// A command of history, or one that costs as much as this native one. `None`: it changes no key.
 pub(super) fn decode(command: &Bytes) -> Option<Command> {
     let command = &command.slice_ref(kv::auth::unwrap(command).1);
-    if history::is_marked(command) {
-        return history::decode(command).ok();
+    if commands::is_marked(command) {
+        return commands::decode(command).ok();
     }
     let native = match kv::Command::decode(command).ok()? {
         kv::Command::InSession { command, .. } => kv::Command::decode_inner(command).ok()?,
@@ -183,9 +184,9 @@ impl Leader {
     }
 
     async fn measure(&self, txn: &Txn, is_brief: bool) -> Result<Result<Cost, Failure>, Response> {
-        let query = history::encode(&Query::Cost { txn: txn.clone(), is_brief });
+        let query = commands::encode(&Query::Cost { txn: txn.clone(), is_brief });
         let answer = self.raft.read(query, Consistency::Stale).await.map_err(|error| self.failed(&error))?;
-        Ok(history::decode::<history::Response<Cost>>(&answer).and_then(|response| response.result))
+        Ok(commands::decode::<commands::Response<Cost>>(&answer).and_then(|response| response.result))
     }
 
     /// The term in which this node leads, once it has applied the entries of all earlier ones.
@@ -218,7 +219,7 @@ impl Leader {
     /// The response to a command that gets no entry.
     pub(super) fn reply<T: Serialize>(&self, result: Result<T, Failure>) -> Response {
         let Progress { index, term, revision, .. } = self.store.last_progress();
-        Response::Done(history::encode(&history::Response { index, term, revision, result }))
+        Response::Done(commands::encode(&commands::Response { index, term, revision, result }))
     }
 }
 

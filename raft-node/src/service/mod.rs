@@ -1,4 +1,4 @@
-//! The [history](crate::kv::history) of a running node: requests that any node takes, and the [`Duties`] beside them.
+//! The [history](crate::kv::commands) of a running node: requests that any node takes, and the [`Duties`] beside them.
 //!
 //! It serves the program, uses only the node's public handle, and is no part of the library's interface.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]
@@ -15,31 +15,32 @@ mod space;
 mod upgrade;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::GroupId;
-use raft_net::TlsIdentity;
-use raft_node_api::protocol::{self, Request};
-use raft_node_client::Forwarder;
-use serde::de::DeserializeOwned;
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
-
-use crate::cluster::Miss;
-use crate::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
-use crate::kv::KvMonitor;
-use crate::kv::auth::Caller;
-use crate::kv::history::{self, AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, State};
-use crate::{Consistency, Raft};
 pub use duties::Duties;
 use leader::Leader;
 pub use members::Announcement;
 use peers::Peers;
 pub use peers::Room;
+use raft_core::GroupId;
+use raft_net::TlsIdentity;
+use raft_node_api::protocol::{self, Request};
+use raft_node_client::Forwarder;
+use serde::de::DeserializeOwned;
 pub use space::FreeSpace;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
 pub use upgrade::{least_protocol, member_without};
+
+use crate::cluster::Miss;
+use crate::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
+use crate::kv::auth::Caller;
+use crate::kv::commands::{AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, State};
+use crate::kv::{KvMonitor, commands};
+use crate::{Consistency, Raft};
 
 /// How long a request may take, besides two election timeouts. It waits out an election, because some clients repeat a
 /// write that has failed.
@@ -235,7 +236,7 @@ impl History {
         if self.wait_until_on(&attempts).await?.has_alarm && command.longest_value().is_some() {
             return Err(Error::NoSpace);
         }
-        self.submit(attempts, self.wrap(caller, history::encode(command))).await
+        self.submit(attempts, self.wrap(caller, commands::encode(command))).await
     }
 
     async fn submit<T: DeserializeOwned>(&self, mut attempts: Attempts<'_>, command: Bytes) -> Result<Done<T>, Error> {
@@ -246,7 +247,7 @@ impl History {
             self.proposals.failed.fetch_add(1, Relaxed);
             Error::of(given_up.miss)
         })?;
-        let response: history::Response<T> = history::decode(&reply)?;
+        let response: commands::Response<T> = commands::decode(&reply)?;
         self.answered.fetch_max(response.index, Relaxed);
         done(response)
     }
@@ -298,9 +299,9 @@ impl History {
         };
         let consistency = Consistency::Linearizable;
         let request =
-            Request::Read { group: GroupId::FIRST, consistency, query: self.wrap(caller, history::encode(query)) };
+            Request::Read { group: GroupId::FIRST, consistency, query: self.wrap(caller, commands::encode(query)) };
         let answer = attempts.at_leader(&request, self).await.map_err(|given_up| Error::of(given_up.miss))?;
-        done(history::decode(&answer)?)
+        done(commands::decode(&answer)?)
     }
 
     /// Like a stale [`read`](Self::read), but whatever this node has applied will do, and history may be off.
@@ -426,12 +427,12 @@ impl History {
         consistency: Consistency,
         attempts: &Attempts<'_>,
     ) -> Result<Done<T>, Error> {
-        let answer = attempts.aside().read(self.wrap(caller, history::encode(query)), consistency).await;
+        let answer = attempts.aside().read(self.wrap(caller, commands::encode(query)), consistency).await;
         let answer = answer.map_err(|given_up| Error::of(given_up.miss))?;
         if consistency == Consistency::Linearizable && !self.has_caught_up.load(Relaxed) {
             self.has_caught_up.store(true, Relaxed);
         }
-        done(history::decode(&answer)?)
+        done(commands::decode(&answer)?)
     }
 }
 
@@ -444,6 +445,6 @@ impl Proposer for History {
     }
 }
 
-fn done<T>(response: history::Response<T>) -> Result<Done<T>, Error> {
+fn done<T>(response: commands::Response<T>) -> Result<Done<T>, Error> {
     Ok(Done { revision: response.revision, term: response.term, value: response.result? })
 }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::kv::history::{Cost, MAX_LEASE_BYTES, Progress};
+use crate::kv::commands::{Cost, MAX_LEASE_BYTES, Progress};
 
 /// Updates that are remembered. A node that is further behind counts as if it were at the oldest.
 const SAMPLES: usize = 256;

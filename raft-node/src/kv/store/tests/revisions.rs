@@ -14,10 +14,12 @@ use tempfile::TempDir;
 use crate::kv::backend::{Reach, Tag, deleted_keys_passed};
 use crate::kv::base::feed::Detail;
 use crate::kv::base::identity::{HISTORY, NEW};
+use crate::kv::commands::{
+    Alarm, Change, ChangeId, ChangeSlice, Changes, Command, Compare, Cost, Failure, Field, KeyRange, KeyValue, Lease,
+    MAX_OPERATIONS, Op, OpReply, Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn,
+    TxnReply, change_bytes, decode, encode,
+};
 use crate::kv::db::testing::wait_until;
-use crate::kv::history::{Alarm, ChangeId, ChangeSlice, Cost, MAX_OPERATIONS, change_bytes, decode, encode};
-use crate::kv::history::{Change, Changes, Command, Compare, Failure, Field, KeyRange, KeyValue, Lease, Op, OpReply};
-use crate::kv::history::{Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn, TxnReply};
 use crate::kv::store::testing::open;
 use crate::kv::{Answer, Command as NativeCommand, Import, KvStore, Query as NativeQuery, Reply};
 use crate::{Replies, StateMachine as _, Work};

@@ -21,7 +21,7 @@ use super::leases::{self, Expiry};
 use super::members::{self, Announcement};
 use super::upgrade::{self, least_protocol, member_without};
 use super::{History, until_answered};
-use crate::kv::history::{Alarm, Command, Phase, Query, State, new_cluster_id};
+use crate::kv::commands::{Alarm, Command, Phase, Query, State, new_cluster_id};
 use crate::{Consistency, kv};
 
 /// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.

@@ -16,7 +16,8 @@ use super::{Done, Error, History};
 use crate::Consistency;
 use crate::cluster::route::Repeat;
 use crate::kv::auth::{self, Auth, Caller, Need};
-use crate::kv::history::{self, AuthFailure, Command, MAX_RENEWALS, Phase};
+use crate::kv::commands;
+use crate::kv::commands::{AuthFailure, Command, MAX_RENEWALS, Phase};
 
 impl History {
     /// The users and roles as this node has applied them.
@@ -100,7 +101,7 @@ impl History {
         let _turn = leader.brief_turn().await.ok_or(BUSY)?;
         let answer =
             leader.raft.read(auth::dry_run(command), consistency).await.map_err(|error| leader.failed(&error))?;
-        let verdict = history::decode::<history::Response<()>>(&answer).and_then(|response| response.result);
+        let verdict = commands::decode::<commands::Response<()>>(&answer).and_then(|response| response.result);
         verdict.map_err(|failure| leader.reply::<()>(Err(failure)))
     }
 }

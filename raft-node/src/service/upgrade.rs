@@ -12,7 +12,8 @@ use raft_net::Protocol;
 use super::History;
 use super::leading::{ask_member, leading, propose};
 use crate::Raft;
-use crate::kv::history::{self, Command, Phase, Progress, Query};
+use crate::kv::commands;
+use crate::kv::commands::{Command, Phase, Progress, Query};
 
 /// The oldest protocol whose builds understand the log of a store that has come so far.
 pub fn least_protocol(progress: &Progress) -> Protocol {
@@ -36,7 +37,7 @@ pub(super) async fn advance(history: &History) -> bool {
     // A member may have passed over the first entry, while it ran an older version once more.
     let command = match least {
         Phase::Off => Command::PrepareUpgrade,
-        Phase::Prepared | Phase::On => Command::Upgrade { cluster_id: history::new_cluster_id() },
+        Phase::Prepared | Phase::On => Command::Upgrade { cluster_id: commands::new_cluster_id() },
     };
     let is_applied = propose(history, &command).await.is_some();
     if is_applied && least != Phase::Off {

@@ -10,20 +10,21 @@ use tokio::time::{Instant, timeout};
 use super::History;
 use crate::Consistency;
 use crate::kv::auth::Caller;
-use crate::kv::history::{self, Command, Query, Response};
+use crate::kv::commands;
+use crate::kv::commands::{Command, Query, Response};
 
 /// Time between two checks of a duty. A lease outlives its time to live by about as much.
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 
 /// What another member answers to a query, as far as it has applied the log.
 pub(super) async fn ask_member<T: DeserializeOwned>(history: &History, member: NodeId, query: &Query) -> Option<T> {
-    let (consistency, query) = (Consistency::Stale, history::encode(query));
+    let (consistency, query) = (Consistency::Stale, commands::encode(query));
     let (request, end) =
         (Request::Read { group: GroupId::FIRST, consistency, query }, Instant::now() + history.router.policy.timeout);
     let Ok(protocol::Response::Done(answer)) = history.router.forwarder().ask(member, &request, end).await else {
         return None;
     };
-    history::decode::<Response<T>>(&answer).ok()?.result.ok()
+    commands::decode::<Response<T>>(&answer).ok()?.result.ok()
 }
 
 /// This node's status, if it leads.
@@ -33,6 +34,6 @@ pub(super) async fn leading(history: &History) -> Option<Status> {
 
 /// Never forwards: what a leader has decided does not hold for the next one.
 pub(super) async fn propose(history: &History, command: &Command) -> Option<()> {
-    let command = history.wrap(Some(&Caller::Node), history::encode(command));
+    let command = history.wrap(Some(&Caller::Node), commands::encode(command));
     timeout(history.router.policy.timeout, history.raft().propose(command)).await.ok()?.ok().map(drop)
 }
