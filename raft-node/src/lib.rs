@@ -141,8 +141,6 @@
 #![forbid(unsafe_code)]
 
 pub mod client;
-#[doc(hidden)]
-pub mod cluster;
 pub mod config;
 #[cfg(feature = "etcd")]
 #[doc(hidden)]
@@ -154,11 +152,6 @@ pub mod etcd_files;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod kv;
-#[cfg(feature = "monitoring")]
-#[doc(hidden)]
-pub mod monitoring;
-#[doc(hidden)]
-pub mod repair;
 mod replica;
 #[doc(hidden)]
 pub mod service;

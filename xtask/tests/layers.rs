@@ -31,15 +31,17 @@ fn runtime_imports_point_one_way() {
 }
 
 #[test]
+fn cluster_imports_point_one_way() {
+    check("raft-node/cluster", &["address", "miss", "route", "status", "members", "verify", "repair", "monitoring"]);
+}
+
+#[test]
 fn node_imports_point_one_way() {
     let layers = [
         "client",
         "sessions",
         "kv",
-        "cluster",
         "config",
-        "repair",
-        "monitoring",
         "replica",
         "testing",
         "service",

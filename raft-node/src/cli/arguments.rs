@@ -11,7 +11,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory as _, Error, FromArgMatches as _};
 use raft_node::config::flags::{Variables, check_path, is_key_material, is_stream, parse_time};
-use raft_node::monitoring::text::one_line;
+use raft_node_cluster::monitoring::text::one_line;
 
 use super::{Cli, ServeArgs, output};
 

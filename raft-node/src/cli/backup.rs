@@ -12,8 +12,8 @@ use raft_node::client::{self, Client};
 use raft_node::config::NodeConfig;
 use raft_node::kv::commands::{Phase, new_cluster_id};
 use raft_node::kv::convert_snapshot;
-use raft_node::repair::Repair;
 use raft_node::{Backup, Consistency};
+use raft_node_cluster::repair::Repair;
 use serde_json::json;
 
 #[cfg(feature = "etcd")]

@@ -10,8 +10,8 @@ use raft_core::NodeId;
 use raft_node::MemberInfo;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
 use raft_node::client::{Client, ClientConfig, Complaints, Error, Missing};
-use raft_node::cluster::members::{Known, Obstacle, Verdict, addition, judge};
 use raft_node::config::flags::parse_peer_address;
+use raft_node_cluster::members::{Known, Obstacle, Verdict, addition, judge};
 use serde_json::json;
 
 use super::progress::{Amount, Progress};

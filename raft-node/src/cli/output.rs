@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use data_encoding::BASE64;
 use raft_node::client::Page;
-use raft_node::monitoring::text::{escape, is_control, one_line};
+use raft_node_cluster::monitoring::text::{escape, is_control, one_line};
 use serde_json::{Map, Value};
 use unicode_width::UnicodeWidthStr as _;
 

@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use raft_node::monitoring::stale::{CUT_OFF_AFTER, read};
 use raft_node::{Damage, Divergence};
+use raft_node_cluster::monitoring::stale::{CUT_OFF_AFTER, read};
 use raft_node_runtime::layout;
 use rustix::process::{FlockType, fcntl_getlk};
 

@@ -7,8 +7,8 @@ use raft_core::NodeId;
 use raft_node::Stage;
 use raft_node::client::Error;
 use raft_node::client::protocol::{NodeStatus, SnapshotTransfer};
-use raft_node::monitoring::separate_leaders;
-use raft_node::monitoring::text::{lacks, size};
+use raft_node_cluster::monitoring::separate_leaders;
+use raft_node_cluster::monitoring::text::{lacks, size};
 use serde_json::{Value, json};
 
 use super::{ClientArgs, Done, commands, output, upgrade, verify};

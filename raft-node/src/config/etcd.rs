@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_net::tcp::ServerSettings;
+use raft_node_cluster::address::{parse_listen_address, parse_peer_address};
 use serde::Deserialize;
 
 use super::drop_in::PortOptions;
 use super::value::{count, millis, size, switch};
 use super::{ConfigError, Source, TlsFiles};
-use crate::cluster::address::{parse_listen_address, parse_peer_address};
 use crate::kv::commands::{MAX_OPERATIONS, MAX_TOTAL};
 
 /// Most bytes of a request. Its command may be twice as long, and must fit into an entry.

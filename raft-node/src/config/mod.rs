@@ -70,23 +70,24 @@ pub use etcd::EtcdConfig;
 pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
 use raft_core::NodeId;
 use raft_net::TlsIdentity;
+use raft_node_cluster::address;
+pub use raft_node_cluster::address::is_address;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use self::variables::{Naming, Variables};
-use crate::cluster::address;
-pub use crate::cluster::address::is_address;
 
 /// What the flags of the program `raft-node` share with the files. No part of the library's interface.
 #[doc(hidden)]
 pub mod flags {
+    pub use raft_node_cluster::address::{is_same as is_same_address, parse_listen_address, parse_peer_address};
+
     pub use super::etcd::MAX_REQUEST_BYTES;
     pub use super::node::NEW_CLUSTER;
     pub use super::path::{check_path, is_descriptor, is_stream};
     pub use super::text::{is_key_material, read as read_text, visible};
     pub use super::value::parse_time;
     pub use super::variables::Variables;
-    pub use crate::cluster::address::{is_same as is_same_address, parse_listen_address, parse_peer_address};
 }
 
 /// Why a configuration cannot be used.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use raft_core::{Lease, NodeId, Thrift};
 use raft_net::CongestionControl;
+use raft_node_cluster::address::{is_same, parse_listen_address, parse_peer_address};
 use raft_node_runtime::{INFLIGHT_BYTES, layout, suited};
 use raft_storage::{Engine, JournalOptions};
 use serde::Deserialize;
@@ -17,7 +18,6 @@ use super::etcd::{EtcdConfig, EtcdSection};
 use super::value::{Id, count, millis, optional_word, rate, size, switch, word};
 use super::{Access, ConfigError, Content, Naming, Source, TlsFiles, Variables};
 use crate::client::ServiceLimits;
-use crate::cluster::address::{is_same, parse_listen_address, parse_peer_address};
 use crate::kv::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use crate::{MemberInfo, SnapshotPolicy};
 

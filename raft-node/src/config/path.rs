@@ -5,11 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
+use raft_node_cluster::address::{PLACEHOLDER, has_placeholder};
 use raft_node_runtime::layout;
 
 use super::text::is_key_material;
 use super::{ConfigError, Source};
-use crate::cluster::address::{PLACEHOLDER, has_placeholder};
 
 /// Checks the part of a path that does not exist.
 ///

@@ -7,11 +7,11 @@ use std::io::{self, Read as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 
+use raft_node_cluster::address::{PLACEHOLDER, has_placeholder};
 use toml::de::{DeTable, DeValue};
 
 use super::variables::{self, Naming};
 use super::{ConfigError, Content, Source};
-use crate::cluster::address::{PLACEHOLDER, has_placeholder};
 
 /// Most bytes of a file. A device or a pipe may have no end.
 const MAX_FILE_BYTES: u64 = 16 << 20;

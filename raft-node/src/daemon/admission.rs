@@ -10,8 +10,8 @@ use raft_node::client::protocol::{Request, Response};
 use raft_node::config::{Access, Right};
 use raft_node::kv::commands::{Progress, Query};
 use raft_node::kv::{Command, KvMonitor, Refusal, auth, commands};
-use raft_node::monitoring::Disk;
 use raft_node::service::{FreeSpace, Room, member_without};
+use raft_node_cluster::monitoring::Disk;
 use tokio::sync::watch;
 
 use super::application::{ALARM, KvApplication};

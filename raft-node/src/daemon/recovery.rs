@@ -6,10 +6,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use futures_util::future::join_all;
 use raft_core::NodeId;
-use raft_node::cluster::status;
 use raft_node::config::NodeConfig;
 use raft_node::{MemberInfo, Survivor};
 use raft_node_client::Forwarder;
+use raft_node_cluster::status;
 use raft_node_runtime::founding::rules::{self, Recovery};
 use tokio::time::{Instant, sleep};
 

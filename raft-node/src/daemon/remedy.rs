@@ -5,8 +5,8 @@ use std::sync::Arc;
 use raft_core::NodeId;
 use raft_node::config::NodeConfig;
 use raft_node::kv::KvError;
-use raft_node::repair::Cause;
 use raft_node::{Fatal, StartError};
+use raft_node_cluster::repair::Cause;
 
 use super::errors::told;
 

@@ -1,10 +1,10 @@
-//! Runs a node so that damage ends in a [repair](raft_node::repair) if one is possible.
+//! Runs a node so that damage ends in a [repair](raft_node_cluster::repair) if one is possible.
 
 use std::pin::pin;
 
 use anyhow::Result;
 use raft_node::config::NodeConfig;
-use raft_node::repair::Repair;
+use raft_node_cluster::repair::Repair;
 use tokio::sync::oneshot;
 
 use super::certificates::Certificates;

@@ -14,9 +14,9 @@ use raft_node::kv::KvMonitor;
 #[cfg(feature = "etcd")]
 use raft_node::kv::commands::Failure;
 use raft_node::kv::commands::Phase;
-use raft_node::monitoring::Findings;
-use raft_node::repair::Repair;
 use raft_node::service::{Announcement, Duties, History};
+use raft_node_cluster::monitoring::Findings;
+use raft_node_cluster::repair::Repair;
 use tokio::sync::{Notify, watch};
 
 use super::admission::Disks;
@@ -156,7 +156,7 @@ impl Services {
         let disks =
             Disks { application: application.clone(), store: store.clone(), data_dir: self.config.data_dir.clone() };
         #[cfg(feature = "etcd")]
-        let health = raft_node::monitoring::Health::new(raft.clone(), findings.clone());
+        let health = raft_node_cluster::monitoring::Health::new(raft.clone(), findings.clone());
         let (raft, room, duties) = (raft.clone(), Arc::new(disks), self.duties.clone());
         let start = move || {
             let history =

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_node::client::protocol::Response;
 use raft_node::kv::{Command, auth, commands};
-use raft_node::monitoring::UsedUp;
+use raft_node_cluster::monitoring::UsedUp;
 use tokio::sync::watch;
 
 /// Room that a byte of a put takes at most: twice in the log, in the store, and in a compaction of that.

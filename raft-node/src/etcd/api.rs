@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
+use raft_node_cluster::monitoring::{Findings, Health};
+use raft_node_cluster::repair::Repair;
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
@@ -22,8 +24,6 @@ use crate::config::drop_in::{DropIn, PortOptions};
 use crate::config::{Access, Right};
 use crate::kv::auth::{self, Caller, Need};
 use crate::kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
-use crate::monitoring::{Findings, Health};
-use crate::repair::Repair;
 use crate::service::{Done, Error, History};
 
 /// Messages up to this size do not count as buffered. The number of requests in progress limits them.

@@ -12,12 +12,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raft_core::{LogIndex, Status, Term};
 use raft_node_api::protocol::NodeStatus;
+use raft_node_cluster::repair::Repair;
+use raft_node_cluster::status;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::api::Node;
-use crate::cluster::status;
-use crate::repair::Repair;
 use crate::service::History;
 use crate::{Raft, RequestError};
 

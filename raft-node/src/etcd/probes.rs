@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raft_net::tcp::ServerIdentity;
+use raft_node_cluster::monitoring::{Cause, Exporter, Findings, Unhealthy};
 use serde_json::json;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::tls::Tls;
-use crate::monitoring::{Cause, Exporter, Findings, Unhealthy};
 
 /// Such a port takes few connections at a time.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);

@@ -10,6 +10,9 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue, ORIGIN};
 use hyper::{HeaderMap, Method, Request, StatusCode, Uri};
+use raft_node_cluster::monitoring;
+use raft_node_cluster::monitoring::probes::Probe;
+use raft_node_cluster::monitoring::{OPEN_METRICS, probes};
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -25,8 +28,6 @@ use super::request::Compression;
 use super::{auth, cluster, health, kv, lease, lock, maintenance, token, watch};
 use crate::config::Right;
 use crate::kv::auth::Need;
-use crate::monitoring::probes::{self, Probe};
-use crate::monitoring::{self, OPEN_METRICS};
 use crate::service::Error;
 
 /// How long the body of a request is read that is answered without it.

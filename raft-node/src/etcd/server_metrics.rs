@@ -12,9 +12,9 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use raft_core::{NodeId, Status};
 use raft_net::PeerTraffic;
+use raft_node_cluster::monitoring::DurationHistogram;
 
 use crate::Raft;
-use crate::monitoring::DurationHistogram;
 use crate::service::History;
 
 /// Time between two samples of the round trips.

@@ -10,6 +10,10 @@ use std::time::Duration;
 use raft_core::{Config, NodeId};
 use raft_net::{CongestionControl, Limits, PeerIdentity, TlsIdentity};
 use raft_node_client::Forwarder;
+#[cfg(feature = "monitoring")]
+use raft_node_cluster::monitoring;
+use raft_node_cluster::repair::{Cause, Repair};
+use raft_node_cluster::route::Router;
 use raft_node_runtime::server::{Service, ServiceLimits};
 use raft_node_runtime::{
     Backup, Builder, Raft, SnapshotPolicy, StartError, StartedAs, Survivor, layout, prepare_data_dir,
@@ -30,10 +34,6 @@ use super::sessions::Pool;
 use super::shared::Shared;
 use super::versions::Gate;
 use super::{members, route};
-use crate::cluster::route::Router;
-#[cfg(feature = "monitoring")]
-use crate::monitoring;
-use crate::repair::{Cause, Repair};
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
 const TIMEOUT: Duration = Duration::from_secs(30);

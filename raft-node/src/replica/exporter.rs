@@ -5,12 +5,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use raft_core::Status;
+use raft_node_cluster::monitoring;
+use raft_node_cluster::monitoring::{Application, Findings, Monitor};
 use raft_node_runtime::{Checks, Raft, StartError};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
 use super::shared::Shared;
-use crate::monitoring::{self, Application, Findings, Monitor};
 
 /// What a replica adds to monitoring.
 pub(super) struct Observer {

@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
+use raft_node_cluster::repair::Repair;
+use raft_node_cluster::route::{Repeat, Router};
 use raft_node_runtime::{Backup, Fatal, Raft, SnapshotError};
 use tokio::sync::watch;
 
@@ -20,8 +22,6 @@ use super::verify::{self, VerifyError};
 use super::versions::{self, Gate};
 use super::view::View;
 use super::{format, members, route};
-use crate::cluster::route::{Repeat, Router};
-use crate::repair::Repair;
 
 /// A node that replicates an [`App`](crate::App), or a [`DiskApp`](crate::DiskApp). Every call works on any member,
 /// whichever leads.

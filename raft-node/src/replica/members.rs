@@ -5,14 +5,14 @@ use raft_net::harmless;
 use raft_node_api::MemberInfo;
 use raft_node_api::protocol::{MemberChange, NodeStatus, Request};
 use raft_node_client::Forwarder;
+use raft_node_cluster::address::parse_peer_address;
+use raft_node_cluster::members::{Known, Obstacle, Verdict, addition, judge};
+use raft_node_cluster::route::{Attempts, Repeat, Router};
+use raft_node_cluster::{Miss, status};
 
 use super::error::ReplicaError;
 use super::events::Events;
 use super::route::{catch_up, fail};
-use crate::cluster::address::parse_peer_address;
-use crate::cluster::members::{Known, Obstacle, Verdict, addition, judge};
-use crate::cluster::route::{Attempts, Repeat, Router};
-use crate::cluster::{Miss, status};
 
 /// What a node is added as.
 #[derive(Clone, Copy)]

@@ -1,16 +1,14 @@
-//! How a replica uses the [route](crate::cluster::route) to the leader.
+//! How a replica uses the [route](raft_node_cluster::route) to the leader.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{GroupId, NodeId};
+use raft_core::NodeId;
 use raft_node_api::Consistency;
-use raft_node_api::protocol::Request;
-use raft_node_api::sessions::Route;
+use raft_node_cluster::Miss;
+use raft_node_cluster::route::{Attempts, GivenUp, Policy};
 
 use super::error::ReplicaError;
-use crate::cluster::Miss;
-use crate::cluster::route::{Attempts, GivenUp, Policy};
 
 /// A session makes it safe to ask the next leader at once, so a deposed one is not waited for.
 pub(super) fn policy(timeout: Duration) -> Policy {
@@ -47,14 +45,5 @@ pub(super) async fn catch_up(attempts: &mut Attempts<'_>) -> Result<NodeId, Repl
             Some(leader) => return Ok(leader),
             None => attempts.after(Miss::NoLeader).await?,
         }
-    }
-}
-
-/// Makes one attempt. The session decides what is sent again.
-impl Route for Attempts<'_> {
-    type Error = Miss;
-
-    async fn send(&self, command: Bytes) -> Result<Bytes, Miss> {
-        self.ask_leader(&Request::Write { group: GroupId::FIRST, command }, &self.router.raft).await
     }
 }

@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_node_api::sessions::{Refused, Session, SessionError};
+use raft_node_cluster::route::Attempts;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
 use super::error::ReplicaError;
 use super::route::fail;
-use crate::cluster::route::Attempts;
 
 /// Most commands in progress on one node, and so most sessions. The state machine keeps 10 000.
 const IN_PROGRESS: usize = 1024;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raft_core::LogIndex;
-
-use super::events::Events;
-use crate::cluster::status::{
+use raft_node_cluster::status::{
     APP_REQUIRED_VERSION, APP_VERSION, CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_MISSING, CHECKSUM_VALUE,
 };
+
+use super::events::Events;
 
 /// The last request for a checksum that the node has applied.
 #[derive(Clone, Copy, Debug)]

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use raft_core::{Membership, NodeId};
 use raft_node_api::protocol::NodeStatus;
+use raft_node_cluster::route::{Repeat, Router};
+use raft_node_cluster::status;
 use tokio::time::Instant;
 
 use super::shared::Shared;
-use crate::cluster::route::{Repeat, Router};
-use crate::cluster::status;
 
 /// How long a member may take to answer.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use raft_core::{GroupId, LogIndex, NodeId};
 use raft_node_api::protocol::Request;
+use raft_node_cluster::route::{Repeat, Router};
+use raft_node_cluster::verify::{Checksums, against, await_checksum, groups};
+use raft_node_cluster::{Miss, status};
 
 use super::error::ReplicaError;
 use super::format::Entry;
 use super::members::settled;
 use super::shared::Shared;
 use super::survey::status_of;
-use crate::cluster::route::{Repeat, Router};
-use crate::cluster::verify::{Checksums, against, await_checksum, groups};
-use crate::cluster::{Miss, status};
 
 /// Why [`Replica::verify`](crate::Replica::verify) has not found all states equal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

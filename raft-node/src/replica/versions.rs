@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::Request;
+use raft_node_cluster::route::Attempts;
+use raft_node_cluster::status::app_version;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
@@ -17,8 +19,6 @@ use super::members::settled;
 use super::route::catch_up;
 use super::shared::Shared;
 use super::survey::status_of;
-use crate::cluster::route::Attempts;
-use crate::cluster::status::app_version;
 
 /// The version of each member, or why it is not known.
 type Versions = BTreeMap<NodeId, Result<u32, String>>;

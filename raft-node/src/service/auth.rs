@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_node_api::protocol::Response;
+use raft_node_cluster::route::Repeat;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -14,7 +15,6 @@ use super::leader::BUSY;
 use super::leases::CONFIRMED_WITHIN;
 use super::{Done, Error, History};
 use crate::Consistency;
-use crate::cluster::route::Repeat;
 use crate::kv::auth::{self, Auth, Caller, Need};
 use crate::kv::commands;
 use crate::kv::commands::{AuthFailure, Command, MAX_RENEWALS, Phase};

@@ -29,14 +29,14 @@ use raft_core::GroupId;
 use raft_net::TlsIdentity;
 use raft_node_api::protocol::{self, Request};
 use raft_node_client::Forwarder;
+use raft_node_cluster::Miss;
+use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use serde::de::DeserializeOwned;
 pub use space::FreeSpace;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 pub use upgrade::{least_protocol, member_without};
 
-use crate::cluster::Miss;
-use crate::cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use crate::kv::auth::Caller;
 use crate::kv::commands::{AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, State};
 use crate::kv::{KvMonitor, commands};

@@ -7,8 +7,8 @@ use clap::Args;
 use raft_core::NodeId;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
 use raft_node::client::{Client, ClientConfig, Error};
-use raft_node::cluster::members::{Known, Obstacle, Verdict, judge};
 use raft_node::config::flags::parse_peer_address;
+use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
 
 use super::{AddArgs, Done, Operator, PAUSE, newest, parse_duration};
 

@@ -1,0 +1,31 @@
+//! What a node asks of the other members: the way to the leader, their status, and the rules for new ones. On these
+//! build the repair of a damaged node, and its monitoring.
+//!
+//! This crate serves `raft-node-replica`, `raft-node-kv` and the program. It is not a stable API.
+#![forbid(unsafe_code)]
+
+// Each module imports only those above it.
+#[doc(hidden)]
+pub mod address;
+#[doc(hidden)]
+mod miss;
+
+#[doc(hidden)]
+pub mod route;
+#[doc(hidden)]
+pub mod status;
+
+#[doc(hidden)]
+pub mod members;
+#[doc(hidden)]
+pub mod verify;
+
+#[doc(hidden)]
+pub mod repair;
+
+#[cfg(feature = "monitoring")]
+#[doc(hidden)]
+pub mod monitoring;
+
+#[doc(hidden)]
+pub use miss::Miss;

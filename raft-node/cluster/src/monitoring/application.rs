@@ -1,0 +1,68 @@
+//! What monitoring asks of the application that runs on a node, and what it tells it.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use prometheus_client::registry::Registry;
+use raft_core::Status;
+use raft_node_runtime::{Checks, Raft};
+
+/// What becomes of writes beyond the quota.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum UsedUp {
+    /// There will be another quota, or another leader, in a moment.
+    #[default]
+    Wait,
+    /// There is no room, for this reason.
+    Refuse(String),
+}
+
+/// The part of monitoring that depends on the state machine. The defaults add nothing.
+///
+/// Its methods are called on threads that answer probes and clients, so they should return at once.
+pub trait Application: Send + Sync {
+    /// Free bytes that it needs on the disk, beside those for the log.
+    fn needed_bytes(&self) -> u64 {
+        0
+    }
+
+    /// Tells it whether to free all the space that it can.
+    fn set_short_of_space(&self, _is_short: bool) {}
+
+    /// Tells it how many bytes of the cluster's disks may be taken until the next call.
+    fn limit_writes(&self, _bytes: u64, _when_used_up: UsedUp) {}
+
+    /// What an operator is told when the cluster's disks are full, after the cause.
+    fn advice_when_full(&self) -> &'static str {
+        "a node whose disk is full stops, so give it more space"
+    }
+
+    /// Lets it run checks of its own, each time that the monitor has the node's status.
+    fn observe(&self, _raft: &Raft, _status: &Status, _checks: &Checks) {}
+
+    /// Why its clients cannot use this node at `time`, although the other nodes can.
+    fn local_problem(&self, _time: SystemTime) -> Option<String> {
+        None
+    }
+
+    /// Says so if an alarm for lack of space refuses its writes.
+    fn alarm(&self) -> Option<String> {
+        None
+    }
+
+    /// Its counters, for the node's status.
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
+
+    /// Adds its metrics to those of the node.
+    fn register(&self, _registry: &mut Registry) {}
+
+    /// Adds those whose names do not begin with `raft_`, given the node's status and counters.
+    fn register_unprefixed(&self, _registry: &mut Registry, _status: &Status, _counters: &BTreeMap<String, u64>) {}
+
+    /// What its clients still wait for at a node that is up to date.
+    fn lacks(&self) -> Option<String> {
+        None
+    }
+}

@@ -1,0 +1,399 @@
+//! Monitoring over HTTP: `/metrics` has the node's state and counters for Prometheus, `/health`, `/readyz` and `/livez`
+//! say how it is, and `/` is the status page.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::body::{Bytes, Incoming};
+use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use raft_core::Status;
+use raft_node_api::protocol::NodeStatus;
+use raft_node_runtime::server::{Service, ServiceLimits};
+use raft_node_runtime::{Durations, Raft};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+
+use super::application::Application;
+use super::findings::Findings;
+use super::health::{ANSWER_WITHIN, Cause, Health, Unhealthy, in_time};
+use super::page::{self, Page};
+use super::probes::{self, Probe};
+use super::status::counters;
+use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX};
+
+pub const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+const HTML: &str = "text/html; charset=utf-8";
+const JSON: &str = "application/json";
+const PLAIN: &str = "text/plain; charset=utf-8";
+/// Most connections at a time.
+const CONNECTIONS: usize = 16;
+/// How long a client may take to send the header of its request.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Pause after a connection could not be accepted (because there are too many open files, say).
+const PAUSE: Duration = Duration::from_millis(100);
+const STARTING: &str = "it is starting: it opens and verifies its store and its log";
+
+/// Counters of the node: the name in its status, the name in Prometheus (which adds `_total`), and what is counted.
+const COUNTERS: [(&str, &str, &str); 18] = [
+    ("log.writes", "log_writes", "Writes that were given to the log"),
+    ("log.syncs", "log_syncs", "Syncs of the log, each with one write or more"),
+    ("log.entries", "log_entries", "Entries written to the log"),
+    ("log.bytes_written", "log_written_bytes", "Bytes written to the log"),
+    ("log.compactions", "log_compactions", "How often the log was compacted"),
+    ("snapshot.made", "snapshots_made", "Snapshots written to a file"),
+    ("snapshot.sent", "snapshots_sent", "Snapshots that have arrived at a follower"),
+    ("snapshot.failed", "snapshots_failed", "Snapshots that did not arrive"),
+    ("snapshot.received", "snapshots_received", "Snapshots received"),
+    ("snapshot.restored", "snapshots_restored", "Snapshots that the state machine has taken over"),
+    ("net.frames_sent", "network_sent_frames", "Frames sent to other nodes"),
+    ("net.frames_received", "network_received_frames", "Frames received from other nodes"),
+    ("net.frames_dropped", "network_dropped_frames", "Frames for other nodes that were not sent"),
+    ("net.rejected", "network_rejected_connections", "Connections that were refused or cut off"),
+    ("net.udp_bytes_sent", "network_sent_bytes", "Bytes sent in UDP datagrams, to nodes and clients"),
+    ("net.udp_bytes_received", "network_received_bytes", "Bytes received in UDP datagrams, from nodes and clients"),
+    ("net.udp_datagrams_sent", "network_sent_datagrams", "UDP datagrams sent"),
+    ("net.udp_datagrams_received", "network_received_datagrams", "UDP datagrams received"),
+];
+
+/// The same for gauges.
+const GAUGES: [(&str, &str, &str); 9] = [
+    ("ready", "ready", "0 while the node knows why it cannot serve clients, otherwise 1"),
+    ("disk.size_bytes", "disk_size_bytes", "Size of the file system with the data directory"),
+    ("disk.free_bytes", "disk_free_bytes", "Free space of that file system"),
+    ("disk.reserved_bytes", "disk_reserved_bytes", "Free space below which the node has no room for puts"),
+    ("net.peers_connected", "connected_peers", "Other nodes that are connected"),
+    ("net.clients_connected", "connected_clients", "Connections of clients"),
+    ("certificate.expires", "certificate_expiry_timestamp_seconds", "When the node's certificate expires"),
+    (APP_VERSION, "app_version", "Version of the application of a Replica"),
+    (APP_REQUIRED_VERSION, "app_required_version", "Version of that application which the state requires"),
+];
+
+/// Counters of the checks and repairs. Unlike those above, one that the node does not have is exported as 0.
+const CHECK_COUNTERS: [(&str, &str, &str); 3] = [
+    ("scrub.passes", "scrub_passes", "How often the scrub has read all data"),
+    ("scrub.bytes", "scrub_read_bytes", "Bytes that the scrub has read"),
+    ("repair.count", "repairs", "Repairs of this node"),
+];
+
+/// The same for gauges.
+const CHECK_GAUGES: [(&str, &str, &str); 8] = [
+    ("scrub.finished", "scrub_finished_timestamp_seconds", "When the last pass of the scrub ended; 0 if none has"),
+    (DIGEST_INDEX, "digest_index", "Highest index at which another node was found equal"),
+    ("digest.differing_peers", "digest_differing_peers", "Other nodes that have applied other entries"),
+    ("digest.uncompared_peers", "digest_uncompared_peers", "Other nodes that are connected, but not compared"),
+    ("repair.running", "repair_running", "Whether the node is being rebuilt: 1 or 0"),
+    ("repair.started", "repair_started_timestamp_seconds", "When the last repair began; 0 if none has"),
+    ("repair.finished", "repair_finished_timestamp_seconds", "When the last repair ended; 0 if none has"),
+    ("repair.set_aside_bytes", "repair_set_aside_bytes", "Size of the files that repairs have set aside"),
+];
+
+/// Histograms of what clients wait for: name, description, durations.
+type Waits = [(&'static str, &'static str, Arc<Durations>); 2];
+
+fn waits(raft: &Raft) -> Waits {
+    let metrics = raft.metrics();
+    [
+        ("log_sync_seconds", "How long a sync of the log takes", metrics.syncs.clone()),
+        (
+            "commit_seconds",
+            "How long it takes until an entry is committed that was proposed here; a sample of them",
+            metrics.commits.clone(),
+        ),
+    ]
+}
+
+/// Makes JSON of the result of `/health`.
+pub type HealthDocument = fn(&Result<(), Unhealthy>) -> String;
+
+/// The node that is reported on.
+struct Node {
+    findings: Arc<Findings>,
+    page: Page,
+    health_document: Option<HealthDocument>,
+}
+
+fn running(findings: &Findings) -> Result<Raft, String> {
+    findings.raft.get().cloned().ok_or_else(|| STARTING.to_owned())
+}
+
+/// The text of `/metrics`, or why there is none.
+pub async fn metrics(findings: &Findings) -> Result<String, String> {
+    let raft = running(findings)?;
+    let status = status_in_time(&raft).await?;
+    let NodeStatus { mut metrics, not_ready, .. } = describe(findings, &raft, &status);
+    metrics.insert("ready".to_owned(), u64::from(not_ready.is_empty()));
+    Ok(render(status, metrics, waits(&raft), &*findings.node.application))
+}
+
+/// What `raft-node status` would be told. It takes no connection, so it works with an expired certificate, too.
+fn describe(findings: &Findings, raft: &Raft, status: &Status) -> NodeStatus {
+    let (counters, problem) = (counters(raft.metrics(), findings), findings.problems().first);
+    let service = Service::new(raft.clone(), &findings.node.cluster, ServiceLimits::default());
+    service.metrics(Arc::new(move || counters.clone())).not_ready(move || problem.clone()).describe(raft, status)
+}
+
+impl Node {
+    fn running(&self) -> Result<Raft, String> {
+        running(&self.findings)
+    }
+
+    async fn status(&self) -> Result<NodeStatus, String> {
+        let raft = self.running()?;
+        Ok(describe(&self.findings, &raft, &status_in_time(&raft).await?))
+    }
+
+    fn health(&self) -> Result<Health, String> {
+        Ok(Health::new(self.running()?, self.findings.clone()))
+    }
+
+    /// Fails with the reason why a client could not use the node now.
+    async fn ready(&self, query: Option<&str>) -> Result<(), Unhealthy> {
+        probes::health(&self.health().map_err(|why| Unhealthy { cause: Cause::Other, why })?, query).await
+    }
+
+    async fn probe(&self, probe: Probe) -> (StatusCode, String) {
+        match self.health() {
+            Ok(health) => probe.answer(&health).await,
+            Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        }
+    }
+}
+
+async fn status_in_time(raft: &Raft) -> Result<Status, String> {
+    in_time(raft.status(), ANSWER_WITHIN, "it does not answer").await
+}
+
+/// Answers requests until it is dropped. Until the monitor runs, they are told that the node is starting.
+pub async fn serve(listener: TcpListener, findings: Arc<Findings>) {
+    Exporter::new(findings, None).accept(listener, Exporter::answer).await;
+}
+
+/// The parts of [`serve`], for a port with TLS or with another form of `/health`.
+#[derive(Clone)]
+pub struct Exporter(Arc<Node>);
+
+impl Exporter {
+    pub fn new(findings: Arc<Findings>, health_document: Option<HealthDocument>) -> Self {
+        let node = Arc::new(Node { page: Page::new(&findings.node), findings, health_document });
+        tokio::spawn(record(Arc::downgrade(&node)));
+        Exporter(node)
+    }
+
+    /// Has `serve` deal with each connection, in a task of its own.
+    pub async fn accept<F>(self, listener: TcpListener, serve: impl Fn(Self, TcpStream) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let places = Arc::new(Semaphore::new(CONNECTIONS));
+        // The semaphore is never closed.
+        while let Ok(place) = places.clone().acquire_owned().await {
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let served = serve(self.clone(), stream);
+                    tokio::spawn(async move {
+                        served.await;
+                        drop(place);
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot take a connection for metrics");
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Answers the requests on one connection.
+    pub async fn answer(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
+        let answer = service_fn(|request| respond(request, &self.0));
+        let mut http = http1::Builder::new();
+        let http = http.timer(TokioTimer::new()).header_read_timeout(PATIENCE);
+        // Errors are the client's: it is gone, too slow, or does not speak HTTP.
+        let _ = http.serve_connection(TokioIo::new(stream), answer).await;
+    }
+}
+
+/// Feeds the charts of the page, as long as requests are answered.
+async fn record(node: Weak<Node>) {
+    while let Some(node) = node.upgrade() {
+        if let Ok(raft) = node.running() {
+            node.page.record(raft.metrics());
+        }
+        drop(node);
+        tokio::time::sleep(page::RECORD_EVERY).await;
+    }
+}
+
+async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Full<Bytes>>, Infallible> {
+    let answer = |kind, found| match found {
+        Ok(text) => (StatusCode::OK, kind, text),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, PLAIN, format!("{why}\n")),
+    };
+    let (code, kind, text) = match request.uri().path() {
+        "/" => {
+            let started_as = running(&node.findings).map(|raft| raft.started_as()).unwrap_or_default();
+            (StatusCode::OK, HTML, node.page.render(node.status().await, started_as, request.uri().query()).await)
+        }
+        "/metrics" => answer(OPEN_METRICS, metrics(&node.findings).await),
+        "/health" => match (node.ready(request.uri().query()).await, node.health_document) {
+            (found @ Ok(()), Some(document)) => (StatusCode::OK, JSON, document(&found)),
+            (found @ Err(_), Some(document)) => (StatusCode::SERVICE_UNAVAILABLE, JSON, document(&found)),
+            (found, None) => answer(PLAIN, found.map(|()| "ready\n".to_owned()).map_err(|unhealthy| unhealthy.why)),
+        },
+        _ => match Probe::of(request.uri()) {
+            Some(probe) => {
+                let (code, text) = node.probe(probe).await;
+                (code, PLAIN, text)
+            }
+            None => (StatusCode::NOT_FOUND, PLAIN, "there are /, /metrics, /health, /readyz and /livez\n".to_owned()),
+        },
+    };
+    let mut response = Response::new(Full::from(text));
+    *response.status_mut() = code;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    for (name, value) in page::HEADERS.into_iter().filter(|_| kind == HTML) {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    Ok(response)
+}
+
+fn render(status: Status, counters: BTreeMap<String, u64>, waits: Waits, application: &dyn Application) -> String {
+    let mut registry = Registry::default();
+    application.register_unprefixed(&mut registry, &status, &counters);
+    let own = registry.sub_registry_with_prefix("raft");
+    application.register(own);
+    own.register_collector(Box::new(Figures { status, counters, waits }));
+    let mut text = String::new();
+    // Writing to a string does not fail.
+    let _ = text::encode(&mut text, &registry);
+    text
+}
+
+/// Durations as a histogram of seconds.
+#[derive(Debug)]
+pub struct DurationHistogram(pub Arc<Durations>);
+
+impl EncodeMetric for DurationHistogram {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        let in_seconds = |(end, count): (Duration, u64)| {
+            (if end == Duration::MAX { f64::INFINITY } else { end.as_secs_f64() }, count)
+        };
+        let buckets: Vec<_> = self.0.buckets().map(in_seconds).collect();
+        let (sum, count) = (self.0.sum().as_secs_f64(), buckets.iter().map(|(_, count)| count).sum());
+        encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
+}
+
+/// The node's state and counters at one moment.
+#[derive(Debug)]
+struct Figures {
+    status: Status,
+    counters: BTreeMap<String, u64>,
+    waits: Waits,
+}
+
+fn signed(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
+
+impl Collector for Figures {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let Figures { status, counters, waits } = self;
+        let gauges = [
+            ("term", "Current term", status.current_term.0),
+            ("is_leader", "1 at the node that leads, 0 at the others", u64::from(status.leader == Some(status.id))),
+            ("has_leader", "Whether the node knows who leads: 1 or 0", u64::from(status.leader.is_some())),
+            ("voters", "Members that vote, as the node knows them", status.membership.voters().len() as u64),
+            ("log_start_index", "The log was compacted up to this index", status.log_start.index.0),
+            ("last_index", "Last entry of the log", status.last_log.index.0),
+            ("durable_index", "Last entry of the log that is on the disk", status.durable_index.0),
+            ("commit_index", "Last entry that is committed", status.commit_index.0),
+            ("applied_index", "Last entry that the state machine has applied", status.applied_index.0),
+        ];
+        let counted = |(key, name, help): (&str, _, _)| Some((name, help, *counters.get(key)?));
+        let or_zero = |(key, name, help): (&str, _, _)| (name, help, counters.get(key).copied().unwrap_or(0));
+        let gauges = gauges.into_iter().chain(GAUGES.into_iter().filter_map(counted));
+        for (name, help, value) in gauges.chain(CHECK_GAUGES.map(or_zero)) {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            ConstGauge::new(signed(value)).encode(metric)?;
+        }
+        for (name, help, value) in COUNTERS.into_iter().filter_map(counted).chain(CHECK_COUNTERS.map(or_zero)) {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            ConstCounter::new(value).encode(metric)?;
+        }
+        for (name, help, durations) in waits {
+            let metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+            DurationHistogram(durations.clone()).encode(metric)?;
+        }
+        if !status.followers.is_empty() {
+            let help = "Entries of the leader's log that a follower lacks";
+            let mut metric = encoder.encode_descriptor("follower_missing_entries", help, None, MetricType::Gauge)?;
+            for follower in &status.followers {
+                let label = [("node", follower.id.to_string())];
+                ConstGauge::new(signed(follower.missing_entries)).encode(metric.encode_family(&label)?)?;
+            }
+            let help = "Always 0: a leader defers no appends";
+            let mut metric = encoder.encode_descriptor("follower_deferred_appends", help, None, MetricType::Counter)?;
+            for follower in &status.followers {
+                let label = [("node", follower.id.to_string())];
+                ConstCounter::new(follower.deferred_appends).encode(metric.encode_family(&label)?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::{Config, Instant, Membership, NodeId, Recovered};
+
+    use super::*;
+
+    struct Nothing;
+
+    impl Application for Nothing {}
+
+    #[test]
+    fn figures_have_names_that_prometheus_understands() {
+        let founders = Membership::of_voters([NodeId(1), NodeId(2)]);
+        let core = raft_core::Raft::new(Config::new(NodeId(1), 0), Recovered::fresh(founders), Instant(0)).unwrap();
+        let counters = [("log.syncs", 7), ("net.peers_connected", 1), ("scrub.bytes", 9), ("unknown", 1)];
+        let counters = counters.map(|(key, value)| (key.to_owned(), value));
+        let waits = [("log_sync_seconds", "", Arc::default()), ("commit_seconds", "", Arc::default())];
+        let text = render(core.status(), counters.into(), waits, &Nothing);
+        for line in [
+            "raft_voters 2",
+            "raft_has_leader 0",
+            "raft_scrub_read_bytes_total 9",
+            "raft_repair_running 0",
+            "raft_log_syncs_total 7",
+            "raft_connected_peers 1",
+            "raft_log_sync_seconds_count 0",
+            "raft_commit_seconds_bucket{le=\"0.0005\"} 0",
+            "raft_commit_seconds_bucket{le=\"+Inf\"} 0",
+            "# EOF",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} is missing in {text}");
+        }
+        assert!(text.contains("# TYPE raft_log_syncs counter") && !text.contains("unknown"), "{text}");
+    }
+}

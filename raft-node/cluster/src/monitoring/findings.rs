@@ -1,0 +1,65 @@
+//! The node that is monitored, and what the monitor has found.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use raft_core::NodeId;
+use raft_net::TlsIdentity;
+use raft_node_runtime::{Checks, Raft};
+use tokio::sync::watch;
+
+use super::application::Application;
+use super::disk::Disk;
+use crate::repair::Repair;
+
+/// What is known of a node before it starts.
+pub struct Node {
+    pub id: NodeId,
+    pub cluster: String,
+    pub data_dir: PathBuf,
+    /// Its certificate, as that is renewed.
+    pub tls: watch::Receiver<TlsIdentity>,
+    /// Most connections of clients at a time.
+    pub max_connections: usize,
+    pub repair: Option<Repair>,
+    pub application: Arc<dyn Application>,
+}
+
+/// Why clients cannot use a node, apart from what [`Raft::not_ready`] knows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Problems {
+    /// The first of all reasons.
+    pub(super) first: Option<String>,
+    /// The first that would remain if all disks had free space.
+    pub(super) besides_space: Option<String>,
+}
+
+/// What the monitor has found at its last look.
+#[derive(Debug, Default)]
+pub(super) struct Look {
+    pub(super) problems: Problems,
+    pub(super) checks: Checks,
+    /// The disk, and the bytes that must stay free on it; `None` before the first look.
+    pub(super) disk: Option<(Disk, u64)>,
+    /// In seconds since 1970; `None` before the first look.
+    pub(super) certificate_expires: Option<u64>,
+}
+
+/// The monitor writes these, and the client service, the exporter and the probes read them.
+pub struct Findings {
+    pub(super) node: Node,
+    /// There once the node runs.
+    pub(super) raft: OnceLock<Raft>,
+    pub(super) last: Mutex<Look>,
+}
+
+impl Findings {
+    pub fn new(node: Node) -> Arc<Self> {
+        Arc::new(Findings { node, raft: OnceLock::new(), last: Mutex::default() })
+    }
+
+    pub(super) fn problems(&self) -> Problems {
+        self.last.lock().problems.clone()
+    }
+}

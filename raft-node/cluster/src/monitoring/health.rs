@@ -1,0 +1,127 @@
+//! The one function that says whether clients could use a node.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raft_node_api::Consistency;
+use raft_node_runtime::Raft;
+
+use super::findings::{Findings, Problems};
+
+/// How long a node may take for its status, or for a linearizable read.
+pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// The same for a serializable read. That is more, since a node that fails it may be killed.
+const ALIVE_WITHIN: Duration = Duration::from_secs(7);
+
+/// What a probe asks of a node.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demands {
+    /// Whether it must be up to date and know of no problem. Otherwise it need only answer from its own state.
+    pub(super) is_linearizable: bool,
+    /// Whether it must have free space for puts.
+    pub(super) needs_space: bool,
+}
+
+#[derive(Debug)]
+pub struct Unhealthy {
+    pub cause: Cause,
+    /// In words for an operator.
+    pub why: String,
+}
+
+/// The causes for which etcd has fixed words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    Alarm,
+    NoLeader,
+    Other,
+}
+
+/// Says why the clients of one port can do nothing, if that is so.
+type Condition = Arc<dyn Fn() -> Option<String> + Send + Sync>;
+
+#[derive(Clone)]
+pub struct Health {
+    raft: Raft,
+    findings: Arc<Findings>,
+    condition: Option<Condition>,
+}
+
+impl Health {
+    pub fn new(raft: Raft, findings: Arc<Findings>) -> Self {
+        Health { raft, findings, condition: None }
+    }
+
+    /// For a port whose clients need more than a node that is up to date. `lacks` says what is missing.
+    #[must_use]
+    pub fn with_condition(self, lacks: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        Health { condition: Some(Arc::new(lacks)), ..self }
+    }
+
+    /// The first reason why clients cannot use the node, apart from what [`Raft::not_ready`] knows.
+    pub fn problem(&self) -> Option<String> {
+        self.findings.problems().first
+    }
+
+    pub(super) async fn check(&self, demands: Demands) -> Result<(), Unhealthy> {
+        let Problems { first, besides_space } = self.findings.problems();
+        let problem = if demands.needs_space { first } else { besides_space };
+        if demands.is_linearizable {
+            let found = self.is_up_to_date(problem.clone()).await;
+            // After the read, so that an alarm is seen that was raised before the probe.
+            self.has_no_alarm(demands, problem)?;
+            let cause = if self.raft.leader().borrow().is_none() { Cause::NoLeader } else { Cause::Other };
+            found.map_err(|why| Unhealthy { cause, why })
+        } else {
+            self.has_no_alarm(demands, problem)?;
+            self.is_alive().await.map_err(|why| Unhealthy { cause: Cause::Other, why })
+        }
+    }
+
+    /// The `problem` says more than the alarm, if full disks have raised that.
+    fn has_no_alarm(&self, demands: Demands, problem: Option<String>) -> Result<(), Unhealthy> {
+        match self.findings.node.application.alarm() {
+            Some(alarm) if demands.needs_space => Err(Unhealthy { cause: Cause::Alarm, why: problem.unwrap_or(alarm) }),
+            _ => Ok(()),
+        }
+    }
+
+    async fn is_up_to_date(&self, problem: Option<String>) -> Result<(), String> {
+        if let Some(why) = problem {
+            return Err(why);
+        }
+        if let Some(why) = in_time(self.raft.not_ready(), ANSWER_WITHIN, "it does not answer").await? {
+            return Err(why);
+        }
+        // Whatever the node believes: this takes a leader with a majority, all committed entries, and the state machine.
+        let read = self.raft.read(Bytes::new(), Consistency::Linearizable);
+        in_time(read, ANSWER_WITHIN, "it cannot serve a linearizable read").await?;
+        let lacks = self.condition.as_ref().and_then(|lacks| lacks());
+        lacks.or_else(|| self.findings.node.application.lacks()).map_or(Ok(()), Err)
+    }
+
+    async fn is_alive(&self) -> Result<(), String> {
+        let status = in_time(self.raft.status(), ALIVE_WITHIN, "it does not answer").await?;
+        // Reads wait for a snapshot to be taken over, and a restart would only begin that anew. A node that has applied
+        // nothing may still be waiting for its cluster, and has nothing to read.
+        if status.is_restoring || status.applied_index.0 == 0 {
+            return Ok(());
+        }
+        let read = self.raft.read(Bytes::new(), Consistency::Stale);
+        in_time(read, ALIVE_WITHIN, "it cannot serve a serializable read").await.map(drop)
+    }
+}
+
+/// Waits for an answer of the node. The text of an error begins with `failure`.
+pub(super) async fn in_time<T>(
+    answer: impl Future<Output = Result<T, impl Display>>,
+    limit: Duration,
+    failure: &str,
+) -> Result<T, String> {
+    match tokio::time::timeout(limit, answer).await {
+        Ok(answer) => answer.map_err(|error| format!("{failure}: {error}")),
+        Err(_) => Err(format!("{failure} within {limit:?}")),
+    }
+}

@@ -1,0 +1,203 @@
+//! Looks after a running node: finds out whether it can serve, says so, and has it hand over if another node would do
+//! better.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::Mutex;
+use raft_core::{LogIndex, NodeId, Status};
+use raft_node_runtime::Raft;
+use tokio::task::JoinHandle;
+
+use super::application::UsedUp;
+use super::disk::Disk;
+use super::findings::{Findings, Problems};
+use super::stale::StaleFile;
+use super::voters::{Progress, Report, Shortage, Voters};
+
+/// Time between two looks.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// A certificate counts as expired so much earlier, so that a leader has handed over by then.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
+/// Pause after an attempt to hand over that has failed. Each attempt delays writes for a moment.
+const HAND_OVER_AGAIN_AFTER: Duration = Duration::from_secs(3);
+/// Least time between two compactions of the log on a disk that is short of space.
+const COMPACT_AGAIN_AFTER: Duration = Duration::from_secs(1);
+/// A compaction removes the snapshots before it. A new one is kept for a backup for so long, while there is any room.
+const SNAPSHOT_STAYS: Duration = Duration::from_mins(10);
+
+pub struct Monitor {
+    /// The node's configured priority as a leader, and whether it is lowered to 0.
+    priority: (u8, bool),
+    findings: Arc<Findings>,
+    progress: Progress,
+    shortage: Shortage,
+    /// `None` once the node stops.
+    stale: Arc<Mutex<Option<StaleFile>>>,
+    updating_stale: Option<JoinHandle<()>>,
+    /// The report that is sent next.
+    report: Option<Report>,
+    handing_over: Option<JoinHandle<()>>,
+    /// When the log was last compacted for lack of space, and what was applied then.
+    compacted: Option<(Instant, LogIndex)>,
+    /// How many snapshots have been made, and until when the last one is kept.
+    snapshots: (u64, Instant),
+}
+
+impl Monitor {
+    /// `priority` is the node's configured one, as a leader.
+    pub fn new(findings: Arc<Findings>, priority: u8) -> Self {
+        let stale = StaleFile::new(&findings.node.data_dir, Instant::now());
+        Monitor {
+            priority: (priority, false),
+            findings,
+            progress: Progress::default(),
+            shortage: Shortage::default(),
+            stale: Arc::new(Mutex::new(Some(stale))),
+            updating_stale: None,
+            report: None,
+            handing_over: None,
+            compacted: None,
+            snapshots: (0, Instant::now()),
+        }
+    }
+
+    /// Looks after the node until this future is dropped. From now on the node no longer counts as starting.
+    pub async fn run(&mut self, raft: &Raft) -> Infallible {
+        self.findings.raft.get_or_init(|| raft.clone());
+        loop {
+            // Otherwise the node is ending.
+            if let Ok(status) = raft.status().await {
+                self.look(raft, &status);
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
+    /// The node is about to be stopped.
+    pub fn stop(&mut self) {
+        let problem = Some("it is stopping".to_owned());
+        self.findings.last.lock().problems = Problems { first: problem.clone(), besides_space: problem };
+        if let Some(mut stale) = self.stale.lock().take() {
+            stale.stop(Instant::now());
+        }
+    }
+
+    fn look(&mut self, raft: &Raft, status: &Status) {
+        let findings = self.findings.clone();
+        let application = &findings.node.application;
+        let expires =
+            findings.node.tls.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+        findings.last.lock().certificate_expires = Some(expires.as_secs());
+        let (now, time) = (Instant::now(), SystemTime::now());
+        let clock = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        self.update_stale(status, now);
+        let checks = raft.checks();
+        findings.last.lock().checks.clone_from(&checks);
+        application.observe(raft, status, &checks);
+        // If the directory is gone, the node is about to notice.
+        let Ok(disk) = Disk::of(&findings.node.data_dir) else { return };
+        let reserve = disk.reserve(application.needed_bytes());
+        let room = disk.free.saturating_sub(reserve);
+        self.free_space(raft, status, (room, reserve), now);
+
+        let last = self.report.unwrap_or(Report { can_serve: true, room, clock, is_healthy: true });
+        let report = Report { room, clock, ..last }.encode();
+        let voters = Voters::new(status, &raft.reports().map(|it| it.exchange(&report)).unwrap_or_default(), clock);
+        let not_applied = self.progress.not_applied(status, now);
+        let unfit = self.certificate(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
+        let (for_writes, when_used_up, no_room) = voters.room(status.id, disk, reserve, application.advice_when_full());
+        let is_cluster_full = when_used_up != UsedUp::Wait;
+        application.limit_writes(for_writes, when_used_up);
+        let not_committed = self.progress.not_committed(status, now);
+        let can_serve = unfit.is_none();
+        let besides_space = unfit.clone().or_else(|| not_committed.clone()).or_else(|| self.connections(raft));
+        let problem = unfit.or(no_room).or(not_committed).or_else(|| self.connections(raft));
+        let report = *self.report.insert(Report { can_serve, room, clock, is_healthy: problem.is_none() });
+
+        // Not in the report: the other nodes can still forward to this one.
+        let local = application.local_problem(time);
+        let problem = problem.or_else(|| local.clone()).or_else(|| voters.unhealthy_leader(status.leader));
+        let problems = Problems { first: problem.clone(), besides_space: besides_space.or(local) };
+        findings.last.lock().disk = Some((disk, reserve));
+        let before = std::mem::replace(&mut findings.last.lock().problems, problems);
+        match (before.first, problem) {
+            (None, Some(why)) => tracing::warn!("this node cannot serve: {why}"),
+            (Some(_), None) => tracing::info!("what kept this node from serving is over"),
+            _ => {}
+        }
+        if self.shortage.counts(report, is_cluster_full, now) {
+            self.set_priority(raft, report, reserve);
+            self.hand_over(raft, status, voters.better_leaders(report));
+        }
+    }
+
+    /// Writes on another thread: this one also serves the metrics port, which must answer while the disk hangs.
+    fn update_stale(&mut self, status: &Status, now: Instant) {
+        if self.updating_stale.as_ref().is_none_or(JoinHandle::is_finished) {
+            let (stale, status) = (self.stale.clone(), status.clone());
+            self.updating_stale = Some(tokio::task::spawn_blocking(move || {
+                if let Some(stale) = &mut *stale.lock() {
+                    stale.update(&status, now);
+                }
+            }));
+        }
+    }
+
+    fn certificate(&self, time: SystemTime) -> Option<String> {
+        let tls = self.findings.node.tls.borrow();
+        let error = tls.check_at(time).and_then(|()| tls.check_at(time + EXPIRY_MARGIN)).err()?;
+        Some(format!("no client can connect: {error}"))
+    }
+
+    fn connections(&self, raft: &Raft) -> Option<String> {
+        let (open, limit) =
+            (raft.metrics().net.as_ref()?.snapshot().clients_connected, self.findings.node.max_connections);
+        (open >= limit as u64).then(|| format!("no client can connect: all {limit} connections are in use"))
+    }
+
+    /// Has what is deleted or applied removed from store and log, well before the `room` beyond the `reserve` is used up.
+    fn free_space(&mut self, raft: &Raft, status: &Status, (room, reserve): (u64, u64), now: Instant) {
+        self.findings.node.application.set_short_of_space(room < reserve);
+        let made = raft.metrics().snapshots.snapshot().made;
+        if made > self.snapshots.0 {
+            self.snapshots = (made, now + SNAPSHOT_STAYS);
+        }
+        let is_needed = room == 0 || room < reserve && now >= self.snapshots.1;
+        let is_due =
+            |(at, applied): (Instant, LogIndex)| now >= at + COMPACT_AGAIN_AFTER && status.applied_index > applied;
+        if is_needed && status.applied_index > status.log_start.index && self.compacted.is_none_or(is_due) {
+            self.compacted = Some((now, status.applied_index));
+            raft.compact_log();
+        }
+    }
+
+    /// With its usual priority, a node that has handed over might get the leadership back at once. So that is lowered,
+    /// until it has room to spare.
+    fn set_priority(&mut self, raft: &Raft, report: Report, reserve: u64) {
+        let (priority, is_lowered) = &mut self.priority;
+        if report.is_fit_to_lead(if *is_lowered { reserve } else { 0 }) == *is_lowered {
+            *is_lowered = !*is_lowered;
+            raft.set_priority(if *is_lowered { 0 } else { *priority });
+        }
+    }
+
+    fn hand_over(&mut self, raft: &Raft, status: &Status, better: Vec<NodeId>) {
+        let is_free = self.handing_over.as_ref().is_none_or(JoinHandle::is_finished);
+        if is_free && status.leader == Some(status.id) && !better.is_empty() {
+            self.handing_over = Some(tokio::spawn(hand_over(raft.clone(), better)));
+        }
+    }
+}
+
+async fn hand_over(raft: Raft, candidates: Vec<NodeId>) {
+    tracing::warn!("this node cannot serve as the leader: handing over");
+    for to in candidates {
+        match raft.transfer_leadership(Some(to)).await {
+            Ok(_) => return,
+            Err(error) => tracing::warn!(%error, "handing over"),
+        }
+    }
+    tokio::time::sleep(HAND_OVER_AGAIN_AFTER).await;
+}

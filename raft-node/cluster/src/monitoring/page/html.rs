@@ -1,0 +1,234 @@
+//! The page's markup. `html!` escapes every value, and [`plain`] makes control characters visible.
+
+use std::time::{Duration, SystemTime};
+
+use maud::{DOCTYPE, Markup, PreEscaped, html};
+use raft_core::NodeId;
+use raft_node_api::protocol::NodeStatus;
+
+use super::problems::{self, Problem, Severity};
+use super::recent::{Chart, WINDOW};
+use super::survey::{Survey, Unknown};
+use super::words::{self, counter};
+use crate::monitoring::text::{lacks, one_line as plain, size};
+
+/// The query of a page that does not refresh itself.
+pub(super) const PAUSED: &str = "paused";
+const REFRESH_SECONDS: u32 = 5;
+/// The last second of the year 9999. Later times cannot be formatted.
+const LATEST: u64 = 253_402_300_799;
+
+/// What is around the content of a page.
+pub(super) struct Frame<'a> {
+    pub(super) cluster: &'a str,
+    pub(super) id: NodeId,
+    /// In seconds since 1970.
+    pub(super) now: u64,
+    pub(super) is_paused: bool,
+}
+
+impl Frame<'_> {
+    pub(super) fn of_cluster(&self, survey: &Survey, charts: &[Chart]) -> String {
+        let problems = problems::find(survey, self.now);
+        let worst = problems.first().map(|problem| problem.severity);
+        let verdict = match (survey.leader(), worst) {
+            (None, _) if survey.own.members.is_empty() => "Not in a cluster yet",
+            (None, _) => "No leader",
+            (_, None) => "Healthy",
+            (_, Some(Severity::Warning)) => "Needs attention",
+            (_, Some(Severity::Critical)) => "Needs action now",
+        };
+        let content = html! {
+            section #verdict .(class(worst)) {
+                h1 { (verdict) }
+                p { (summary(survey)) }
+            }
+            @if !problems.is_empty() {
+                h2 { "What is wrong" }
+                ul #problems {
+                    @for problem in &problems {
+                        li .(class(Some(problem.severity))) {
+                            p .what { (prose(&problem.what)) }
+                            p { (prose(&problem.remedy)) }
+                        }
+                    }
+                }
+            }
+            h2 { "Members" }
+            div .members {
+                @for (id, answer) in survey.nodes() { (self.member(survey, id, answer, &problems)) }
+            }
+            h2 { "Node " (self.id) " in the last " (WINDOW.as_secs() / 60) " minutes" }
+            div .charts { @for it in charts { (chart(it)) } }
+        };
+        self.around(verdict, &content)
+    }
+
+    pub(super) fn without_status(&self, why: &str) -> String {
+        let content = html! {
+            section #verdict .warning {
+                h1 { "Not ready" }
+                p { (prose(&format!("Node {} cannot tell how the cluster is, because {why}.", self.id))) }
+                p { "The page of another node may." }
+            }
+        };
+        self.around("Not ready", &content)
+    }
+
+    fn around(&self, verdict: &str, content: &Markup) -> String {
+        let time =
+            humantime::format_rfc3339_seconds(SystemTime::UNIX_EPOCH + Duration::from_secs(self.now.min(LATEST)));
+        let page = html! {
+            (DOCTYPE)
+            html lang="en" {
+                head {
+                    meta charset="utf-8";
+                    meta name="viewport" content="width=device-width, initial-scale=1";
+                    @if !self.is_paused { meta http-equiv="refresh" content=(REFRESH_SECONDS); }
+                    title { (verdict) " · " (plain(self.cluster)) " · node " (self.id) }
+                    style { (PreEscaped(include_str!("style.css"))) }
+                }
+                body {
+                    header {
+                        p { "Cluster " strong { (plain(self.cluster)) } ", as node " (self.id) " sees it" }
+                        p .faint {
+                            time { (time.to_string().replace('T', " ").replace('Z', " UTC")) } " · "
+                            @if self.is_paused {
+                                "paused · " a href="./" { "resume" }
+                            } @else {
+                                "every " (REFRESH_SECONDS) " s · " a href={ "?" (PAUSED) } { "pause" }
+                            }
+                        }
+                    }
+                    main { (content) }
+                    footer .faint {
+                        "raft-node " (env!("CARGO_PKG_VERSION")) " · "
+                        a href="metrics" { "metrics" } " · " a href="health" { "health" }
+                    }
+                }
+            }
+        };
+        page.into_string()
+    }
+
+    fn member(&self, survey: &Survey, id: NodeId, answer: Result<&NodeStatus, &Unknown>, all: &[Problem]) -> Markup {
+        let member = survey.own.members.get(&id);
+        let worst = all.iter().find(|problem| problem.node == Some(id)).map(|problem| problem.severity);
+        let is_leader = survey.leader() == Some(id);
+        let role = match answer {
+            Ok(status) => &status.role,
+            Err(Unknown::NoAnswer(_)) => "no answer",
+            Err(Unknown::OldVersion) if is_leader => "leader",
+            Err(Unknown::OldVersion) => "runs",
+        };
+        let vote = member.map_or("no member", |member| match &*member.role {
+            "incoming" => "becomes a voter",
+            "outgoing" => "gives up its vote",
+            other => other,
+        });
+        html! {
+            article #{ "node-" (id) } .(class(worst)) .absent[matches!(answer, Err(Unknown::NoAnswer(_)))] {
+                div .head {
+                    h3 { "Node " (id) @if let Some(member) = member { " " span .name { (plain(&member.name)) } } }
+                    span .role .leads[is_leader] { (plain(role)) }
+                }
+                p .faint {
+                    @if let Some(member) = member { (plain(&member.address)) " · " }
+                    (plain(vote))
+                    @if id == self.id { " · this node" }
+                }
+                dl {
+                    @if let Some(lag) = survey.lag(id) {
+                        (row("Lag", &lacks(&lag)))
+                    } @else if is_leader {
+                        (row("Lag", "none: it leads"))
+                    }
+                    @match answer {
+                        Ok(status) => (self.details(status)),
+                        Err(Unknown::NoAnswer(why)) => (row("Error", why)),
+                        Err(Unknown::OldVersion) => (row("Version", "0.1.0, which gives its status to clients only")),
+                    }
+                }
+            }
+        }
+    }
+
+    fn details(&self, status: &NodeStatus) -> Markup {
+        let (all, free) = (counter(status, "disk.size_bytes"), counter(status, "disk.free_bytes"));
+        let applied = status.applied_index;
+        let used = 100.0 * all.saturating_sub(free) as f64 / all.max(1) as f64;
+        html! {
+            (row("Applied", &format!("entry {applied} of {}", status.last_index.max(applied))))
+            @for it in status.snapshots.iter().filter(|transfer| !transfer.outgoing) {
+                (row("Snapshot", &format!("{} received from node {}", size(it.bytes), it.peer)))
+            }
+            @if let Some(disk) = words::disk(status) {
+                dt { "Disk" }
+                dd { (disk) div .bar { div style=(format!("width: {used:.0}%")) {} } }
+            }
+            @if let Some(certificate) = words::certificate(status, self.now) { (row("Certificate", &certificate)) }
+            (row("Digest", &words::comparison(status)))
+            (row("Last scrub", &words::scrub(status, self.now)))
+            (row("Last repair", &words::repair(status, self.now)))
+            (row("Version", &status.version))
+        }
+    }
+}
+
+fn summary(survey: &Survey) -> String {
+    let ((running, all), term) = (survey.voters(), survey.term());
+    let voters = format!("Voters that are up: {running} of {all}.");
+    match survey.leader() {
+        Some(leader) => format!("Node {leader} leads in term {term}. {voters}"),
+        None if all == 0 => "This node waits to be added.".to_owned(),
+        None => format!("The newest term is {term}. {voters}"),
+    }
+}
+
+fn class(severity: Option<Severity>) -> &'static str {
+    match severity {
+        None => "good",
+        Some(Severity::Warning) => "warning",
+        Some(Severity::Critical) => "critical",
+    }
+}
+
+fn row(name: &str, value: &str) -> Markup {
+    html! { dt { (name) } dd { (plain(value)) } }
+}
+
+/// Text in which commands stand between backticks.
+fn prose(text: &str) -> Markup {
+    html! {
+        @for (at, part) in plain(text).split('`').enumerate() {
+            @if at % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+fn chart(chart: &Chart) -> Markup {
+    let bars = chart.bars.iter().map(|bar| {
+        let (left, right, top) = (bar.left * 100.0, bar.right * 100.0, 100.0 - bar.height * 100.0);
+        format!("M{left:.2} 100V{top:.1}H{right:.2}V100Z")
+    });
+    html! {
+        figure {
+            figcaption {
+                h3 { (chart.title) }
+                p {
+                    @if let Some(mean) = &chart.mean {
+                        span .figure { (mean) } span .faint { " on average" }
+                    } @else {
+                        span .figure .faint { "no data" }
+                    }
+                }
+                p .faint { (chart.note) }
+            }
+            p .axis { span {} span { @if !chart.bars.is_empty() { "peak " (chart.top) } } }
+            svg viewBox="0 0 100 100" preserveAspectRatio="none" aria-hidden="true" {
+                path d=(bars.collect::<String>()) {}
+            }
+            p .axis { span { (WINDOW.as_secs() / 60) " min ago" } span { "now" } }
+        }
+    }
+}

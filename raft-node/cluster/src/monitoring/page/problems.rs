@@ -1,0 +1,212 @@
+//! What is wrong with a cluster, and what to do about it. No I/O.
+//!
+//! The limits are those of the alert rules in `xtask/dist/monitoring`. Commands stand between backticks.
+
+use std::cmp::Reverse;
+
+use raft_core::NodeId;
+use raft_node_api::protocol::NodeStatus;
+use raft_node_runtime::StartedAs;
+
+use super::survey::{Survey, Unknown};
+use super::words::{self, counter};
+use crate::monitoring::leaders::separate_leaders;
+use crate::monitoring::text::{lacks, size};
+
+/// A follower that lacks more entries is behind. Under load it always lacks some.
+const BEHIND: u64 = 10_000;
+/// Seconds before its end from which a certificate is a problem.
+const EXPIRES_SOON: u64 = 14 * 86_400;
+/// Seconds for which a finished repair is pointed out.
+const REPAIRED_LATELY: u64 = 86_400;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Severity {
+    Warning,
+    /// Clients cannot write, or data is at risk.
+    Critical,
+}
+
+#[derive(Debug)]
+pub(super) struct Problem {
+    pub(super) severity: Severity,
+    /// `None` if it concerns the whole cluster.
+    pub(super) node: Option<NodeId>,
+    pub(super) what: String,
+    pub(super) remedy: String,
+}
+
+impl Problem {
+    fn warning(node: NodeId, what: String, remedy: impl Into<String>) -> Self {
+        Problem { severity: Severity::Warning, node: Some(node), what, remedy: remedy.into() }
+    }
+
+    fn critical(node: Option<NodeId>, what: String, remedy: impl Into<String>) -> Self {
+        Problem { severity: Severity::Critical, node, what, remedy: remedy.into() }
+    }
+}
+
+/// All problems, the worst first. `now` is in seconds since 1970.
+pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
+    let mut found: Vec<_> = [separate(survey), no_leader(survey), two_voters(survey)].into_iter().flatten().collect();
+    for (id, answer) in survey.nodes() {
+        if let Err(Unknown::NoAnswer(_)) = answer {
+            found.push(no_answer(survey, id));
+            continue;
+        }
+        found.extend(behind(survey, id));
+        if let Ok(it) = answer {
+            let way = survey.started_as;
+            let own =
+                [differs(it, way), repair(it, way, now), not_ready(survey, it), disk(it), certificate(it, way, now)];
+            found.extend(own.into_iter().flatten());
+            found.extend(port_certificate(it, way, now));
+        }
+    }
+    found.sort_by_key(|problem| Reverse(problem.severity));
+    found
+}
+
+fn separate(survey: &Survey) -> Option<Problem> {
+    let [one, other] = separate_leaders(&survey.statuses().map(|it| (it.node, Ok(it.clone()))).collect())?;
+    Some(Problem::critical(
+        None,
+        format!("Nodes {one} and {other} lead separate clusters, whose data differ."),
+        "Keep one of them. Stop the nodes of the other, move their data directories aside, and add them as new members.",
+    ))
+}
+
+fn no_leader(survey: &Survey) -> Option<Problem> {
+    // A node that waits to be added says so itself.
+    if survey.leader().is_some() || survey.own.members.is_empty() {
+        return None;
+    }
+    let (running, all) = survey.voters();
+    let remedy = if running > all / 2 {
+        "An election takes a few seconds at most. If this lasts, see what the nodes say below.".to_owned()
+    } else {
+        format!(
+            "An election needs {} of the {all} voters, and this node finds {running}. Start the others, or check the \
+             network. Only if their disks are lost for good, use {}.",
+            all / 2 + 1,
+            survey.started_as.recover()
+        )
+    };
+    Some(Problem::critical(None, "No node that answers knows a leader, so none of them takes writes.".into(), remedy))
+}
+
+/// A node that is being repaired or replaced is no member for a while, and would otherwise not be missed.
+fn two_voters(survey: &Survey) -> Option<Problem> {
+    (survey.voters() == (2, 2)).then(|| Problem {
+        severity: Severity::Warning,
+        node: None,
+        what: "The cluster has only two voters. If either fails, writes stop.".to_owned(),
+        remedy: format!("Unless a third one is being repaired, add one with {}.", survey.started_as.add("ID")),
+    })
+}
+
+fn no_answer(survey: &Survey, id: NodeId) -> Problem {
+    if survey.is_heard_by_leader(id) {
+        let what = format!("Node {id} does not answer this page, but the leader hears it.");
+        return Problem::warning(id, what, "Check its load, its certificate, and the network between the two nodes.");
+    }
+    let (running, all) = survey.voters();
+    let margin = if running == all / 2 + 1 && running < all { " If another voter fails, writes stop." } else { "" };
+    let replace = match survey.started_as {
+        StartedAs::Program => {
+            format!(" If its disk is lost, give it a new one and run `raft-node member replace {id}`.")
+        }
+        way => format!(" If its disk is lost: {}.", way.replace(id)),
+    };
+    let remedy = format!(
+        "Start it, or check the network. If it has stopped by itself, the last line of its log says why.{}",
+        // That takes a leader.
+        if survey.leader().is_some() { &replace } else { "" }
+    );
+    Problem::warning(id, format!("Node {id} does not answer.{margin}"), remedy)
+}
+
+fn behind(survey: &Survey, id: NodeId) -> Option<Problem> {
+    let lag = survey.lag(id)?;
+    let remedy = if let Some(why) = survey.of_leader()?.unsent_snapshots.get(&id) {
+        format!("Remove what keeps it from getting a snapshot: {why}.")
+    } else if lag.silent_ms > 0 {
+        "Check the network between it and the leader, and its log.".to_owned()
+    } else if lag.needs_snapshot {
+        "Wait: it gets a snapshot from the leader.".to_owned()
+    } else if lag.entries > BEHIND {
+        "If that number does not shrink, check its disk and its link to the leader.".to_owned()
+    } else {
+        return None;
+    };
+    Some(Problem::warning(id, format!("Node {id} does not keep up with the leader: {}.", lacks(&lag)), remedy))
+}
+
+fn differs(status: &NodeStatus, way: StartedAs) -> Option<Problem> {
+    let id = status.node;
+    let what = format!("Node {id} has applied other entries than {}.", words::differing(status)?);
+    let remedy = format!(
+        "Delete nothing: each side may have the only copy of acknowledged writes. {} shows the nodes that differ.",
+        way.verify()
+    );
+    Some(Problem::critical(Some(id), what, remedy))
+}
+
+fn repair(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
+    let (id, finished) = (status.node, counter(status, "repair.finished"));
+    if counter(status, "repair.running") > 0 {
+        let what = format!("Node {id} has found damage, and is being rebuilt from the others.");
+        return Some(Problem::warning(id, what, "Keep the other nodes running until that is done."));
+    }
+    let what = format!("Node {id} was rebuilt {}, after it had found damage.", words::ago(finished, now));
+    let remedy = format!(
+        "Its log says what was damaged. Check its disk, and delete the files that it has set aside once {} shows no \
+         difference.",
+        way.verify()
+    );
+    (finished > 0 && now.saturating_sub(finished) < REPAIRED_LATELY).then(|| Problem::warning(id, what, remedy))
+}
+
+/// The reason includes what to do, if the node knows.
+fn not_ready(survey: &Survey, status: &NodeStatus) -> Option<Problem> {
+    let (id, why) = (status.node, &status.not_ready);
+    let severity = if survey.leader() == Some(id) { Severity::Critical } else { Severity::Warning };
+    let (what, remedy) = (format!("Node {id} cannot serve clients."), format!("The reason: {why}."));
+    (!why.is_empty()).then(|| Problem { severity, ..Problem::warning(id, what, remedy) })
+}
+
+fn disk(status: &NodeStatus) -> Option<Problem> {
+    let (id, free, reserve) = (status.node, counter(status, "disk.free_bytes"), counter(status, "disk.reserved_bytes"));
+    let what = format!("Node {id} is short of space: {} are free, and {} must stay so.", size(free), size(reserve));
+    (free < reserve.saturating_mul(2)).then(|| Problem::warning(id, what, "Enlarge its disk, or delete data."))
+}
+
+fn certificate(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
+    let id = status.node;
+    let what = format!("The certificate of node {id} {}.", words::certificate(status, now)?);
+    let remedy = renewal(way, &format!("raft-node cert node --ca DIR --id {id} --out new"));
+    (counter(status, "certificate.expires") < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
+}
+
+fn port_certificate(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
+    let id = status.node;
+    let end = *status.metrics.get("etcd.certificate.expires")?;
+    let what = format!("The certificate of the etcd port of node {id} {}.", words::expiry(end, now));
+    let remedy = renewal(way, "raft-node cert etcd --ca DIR --host HOST --out new");
+    (end < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
+}
+
+/// How to renew a certificate. `command` makes one with the program's own authority.
+fn renewal(way: StartedAs, command: &str) -> String {
+    match way {
+        StartedAs::Program => {
+            format!("Make a new one with `{command}`, and replace its two files. It needs no restart.")
+        }
+        StartedAs::Etcd => {
+            "Have its authority issue a new one, and replace its two files. It needs no restart.".to_owned()
+        }
+        StartedAs::Library | StartedAs::Replica => {
+            "Have its authority issue a new one, and pass that to `renewed_tls`.".to_owned()
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Asks the other members for their status, with this node's certificate.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_core::NodeId;
+use raft_net::TlsIdentity;
+use raft_node_api::protocol::{Lag, NodeStatus};
+use raft_node_client::Forwarder;
+use raft_node_runtime::StartedAs;
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
+
+use crate::Miss;
+use crate::status::fetch;
+
+/// How long a member may take to answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// For so long answers are used again. Anybody may ask for the page, and must not keep the members busy with that.
+const FRESH_FOR: Duration = Duration::from_secs(1);
+
+/// Why a member's status is not known.
+#[derive(Clone, Debug)]
+pub(super) enum Unknown {
+    /// It runs version 0.1.0, which tells its status to clients only.
+    OldVersion,
+    NoAnswer(String),
+}
+
+type Answers = BTreeMap<NodeId, Result<NodeStatus, Unknown>>;
+
+/// What this node and the members that it knows say of themselves.
+pub(super) struct Survey {
+    pub(super) own: NodeStatus,
+    pub(super) others: Answers,
+    /// How this node was started. The others are taken to be started in the same way.
+    pub(super) started_as: StartedAs,
+}
+
+impl Survey {
+    /// All nodes, by id.
+    pub(super) fn nodes(&self) -> BTreeMap<NodeId, Result<&NodeStatus, &Unknown>> {
+        let others = self.others.iter().map(|(id, answer)| (*id, answer.as_ref()));
+        others.chain([(self.own.node, Ok(&self.own))]).collect()
+    }
+
+    pub(super) fn statuses(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes().into_values().flatten()
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.statuses().map(|status| status.term).max().unwrap_or(0)
+    }
+
+    /// The leader of the newest term. A node that answers is believed about itself rather than its followers.
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        let (term, nodes) = (self.term(), self.nodes());
+        let mut named = self.statuses().filter(|status| status.term == term).filter_map(|status| status.leader);
+        named.find(|id| !matches!(nodes.get(id), Some(Ok(status)) if status.leader != Some(*id)))
+    }
+
+    /// The leader's status, if it has answered.
+    pub(super) fn of_leader(&self) -> Option<&NodeStatus> {
+        self.nodes().get(&self.leader()?)?.ok()
+    }
+
+    /// What the leader knows of a follower.
+    pub(super) fn lag(&self, id: NodeId) -> Option<Lag> {
+        self.of_leader()?.lags.get(&id).copied()
+    }
+
+    /// How many voters are known to run, and how many there are.
+    pub(super) fn voters(&self) -> (usize, usize) {
+        let voters: Vec<_> = self.own.members.iter().filter(|(_, member)| !member.is_learner()).collect();
+        let runs = |id: NodeId| {
+            !matches!(self.others.get(&id), Some(Err(Unknown::NoAnswer(_)))) || self.is_heard_by_leader(id)
+        };
+        (voters.iter().filter(|(id, _)| runs(**id)).count(), voters.len())
+    }
+
+    pub(super) fn is_heard_by_leader(&self, id: NodeId) -> bool {
+        self.lag(id).is_some_and(|lag| lag.silent_ms == 0)
+    }
+}
+
+pub(super) struct Surveyor {
+    tls: watch::Receiver<TlsIdentity>,
+    /// The last answers, and when they were complete. Locked while the members are asked.
+    last: Arc<Mutex<Option<(Instant, Answers)>>>,
+}
+
+impl Surveyor {
+    pub(super) fn new(tls: watch::Receiver<TlsIdentity>) -> Self {
+        Surveyor { tls, last: Arc::default() }
+    }
+
+    pub(super) async fn survey(&self, own: NodeStatus, started_as: StartedAs) -> Survey {
+        let others = own.members.iter().filter(|(id, _)| **id != own.node);
+        let addresses: BTreeMap<_, _> = others.map(|(id, member)| (*id, member.address.clone())).collect();
+        let tls = self.tls.borrow().clone();
+        let mut last = self.last.clone().lock_owned().await;
+        // A task of its own goes on when the browser gives up, so the limit holds then, too.
+        let asking = tokio::spawn(async move {
+            last.take_if(|(at, answers)| at.elapsed() > FRESH_FOR || !answers.keys().eq(addresses.keys()));
+            if let Some((_, answers)) = &*last {
+                return answers.clone();
+            }
+            let answers = ask_all(&tls, addresses).await;
+            *last = Some((Instant::now(), answers.clone()));
+            answers
+        });
+        // It fails only when the process ends.
+        Survey { own, others: asking.await.unwrap_or_default(), started_as }
+    }
+}
+
+/// Connects anew each time, so that a page which nobody looks at costs nothing. States no founding id, because the page
+/// is to show a node of another cluster, too.
+async fn ask_all(tls: &TlsIdentity, addresses: BTreeMap<NodeId, String>) -> Answers {
+    let forwarder = match Forwarder::new(tls) {
+        Ok(forwarder) => forwarder,
+        Err(error) => return addresses.into_keys().map(|id| (id, Err(Unknown::NoAnswer(error.to_string())))).collect(),
+    };
+    let answers = join_all(addresses.into_iter().map(|(id, address)| {
+        forwarder.locate(id, address);
+        let forwarder = &forwarder;
+        async move { (id, ask(forwarder, id).await) }
+    }));
+    let answers = answers.await.into_iter().collect();
+    tokio::spawn(async move { forwarder.close().await });
+    answers
+}
+
+async fn ask(forwarder: &Forwarder, id: NodeId) -> Result<NodeStatus, Unknown> {
+    fetch(forwarder, id, Instant::now() + PATIENCE).await.map_err(|miss| match miss {
+        Miss::Unsupported(_) => Unknown::OldVersion,
+        // The page shows the reason under the node's name.
+        Miss::Stopping(_) => Unknown::NoAnswer("it is stopping".to_owned()),
+        Miss::NotSent(_, why) => Unknown::NoAnswer(why),
+        other => Unknown::NoAnswer(other.to_string()),
+    })
+}

@@ -1,0 +1,110 @@
+//! Figures and counters in words.
+
+use raft_node_api::protocol::NodeStatus;
+
+use crate::monitoring::text::size;
+use crate::status::{DIGEST_INDEX, differing_peers};
+
+/// One of the node's counters. One that it does not have is 0.
+pub(super) fn counter(status: &NodeStatus, key: &str) -> u64 {
+    status.metrics.get(key).copied().unwrap_or(0)
+}
+
+/// Like "1 day" and "2 days".
+fn count(count: u64, thing: &str) -> String {
+    format!("{count} {thing}{}", if count == 1 { "" } else { "s" })
+}
+
+pub(super) fn span(seconds: u64) -> String {
+    match seconds {
+        0..120 => format!("{seconds} s"),
+        120..7200 => format!("{} min", seconds / 60),
+        7200..172_800 => format!("{} h", seconds / 3600),
+        _ => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// Both times are in seconds since 1970.
+pub(super) fn ago(then: u64, now: u64) -> String {
+    format!("{} ago", span(now.saturating_sub(then)))
+}
+
+pub(super) fn latency(seconds: f64) -> String {
+    if seconds < 1.0 { format!("{} ms", short(seconds * 1e3)) } else { format!("{} s", short(seconds)) }
+}
+
+pub(super) fn per_second(rate: f64) -> String {
+    format!("{}/s", short(rate))
+}
+
+pub(super) fn bytes_per_second(rate: f64) -> String {
+    format!("{}/s", size(rate as u64))
+}
+
+/// With the decimals that matter.
+fn short(value: f64) -> String {
+    let scale = match value {
+        ..1.0 => 100.0,
+        1.0..10.0 => 10.0,
+        _ => 1.0,
+    };
+    ((value * scale).round() / scale).to_string()
+}
+
+pub(super) fn disk(status: &NodeStatus) -> Option<String> {
+    Some(match *status.metrics.get("disk.size_bytes")? {
+        u64::MAX => "its size is not known".to_owned(),
+        all => format!("{} of {} free", size(counter(status, "disk.free_bytes")), size(all)),
+    })
+}
+
+pub(super) fn certificate(status: &NodeStatus, now: u64) -> Option<String> {
+    Some(expiry(*status.metrics.get("certificate.expires")?, now))
+}
+
+pub(super) fn expiry(end: u64, now: u64) -> String {
+    if end > now { format!("expires in {}", span(end - now)) } else { format!("expired {}", ago(end, now)) }
+}
+
+/// The nodes that have applied other entries than this one, if there are any.
+pub(super) fn differing(status: &NodeStatus) -> Option<String> {
+    let named: Vec<_> = differing_peers(status).map(|id| format!("node {id}")).collect();
+    match counter(status, "digest.differing_peers") {
+        0 => None,
+        all if named.is_empty() => Some(count(all, "node")),
+        _ => Some(named.join(" and ")),
+    }
+}
+
+pub(super) fn comparison(status: &NodeStatus) -> String {
+    let found = match (differing(status), counter(status, DIGEST_INDEX)) {
+        (Some(others), _) => format!("differs from {others}"),
+        (None, 0) => return "not compared with any node".to_owned(),
+        (None, index) => format!("equal up to entry {index}"),
+    };
+    match counter(status, "digest.uncompared_peers") {
+        0 => found,
+        others => format!("{found}; not compared with {}", count(others, "node")),
+    }
+}
+
+pub(super) fn scrub(status: &NodeStatus, now: u64) -> String {
+    match (counter(status, "scrub.finished"), counter(status, "scrub.bytes")) {
+        (0, 0) => "none yet".to_owned(),
+        (0, bytes) => format!("under way, {} read", size(bytes)),
+        (finished, _) => format!("finished {}", ago(finished, now)),
+    }
+}
+
+pub(super) fn repair(status: &NodeStatus, now: u64) -> String {
+    let [running, started, finished, all, set_aside] = ["running", "started", "finished", "count", "set_aside_bytes"]
+        .map(|key| counter(status, &format!("repair.{key}")));
+    let mut parts = vec![match (running, finished) {
+        (0, 0) => "none".to_owned(),
+        (0, _) => format!("finished {}", ago(finished, now)),
+        _ => format!("under way, begun {}", ago(started, now)),
+    }];
+    parts.extend((all > 1).then(|| format!("{all} in all")));
+    parts.extend((set_aside > 0).then(|| format!("{} set aside", size(set_aside))));
+    parts.join("; ")
+}

@@ -1,0 +1,118 @@
+//! What monitoring adds to the status of a node: its counters, and why it cannot serve.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use raft_node_runtime::server::Service;
+use raft_node_runtime::{Checks, Metrics, Raft};
+
+use super::findings::Findings;
+use crate::repair::Repair;
+use crate::status::{DIFFERS_FROM, DIGEST_INDEX};
+
+type Counters = BTreeMap<String, u64>;
+
+/// Has the `service` of `raft` tell the findings to those who ask for its status.
+pub fn with_findings(service: Service, raft: &Raft, findings: Arc<Findings>) -> Service {
+    let metrics = raft.metrics().clone();
+    let found = findings.clone();
+    service.metrics(Arc::new(move || counters(&metrics, &found))).not_ready(move || not_ready(&findings))
+}
+
+/// Why the node cannot serve, beside what its Raft knows.
+fn not_ready(findings: &Findings) -> Option<String> {
+    let is_repaired = findings.node.repair.as_ref().is_some_and(Repair::is_running);
+    let repair = is_repaired.then(|| "it is being repaired, and comes back by itself".to_owned());
+    repair.into_iter().chain(findings.problems().first).reduce(|first, second| format!("{first}; {second}"))
+}
+
+pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
+    // First, so that the checks are no older than what the application has concluded from them.
+    let of_application = findings.node.application.counters();
+    let mut counters = of_last_look(findings);
+    let mut add = |name: &str, value: u64| {
+        counters.insert(name.to_owned(), value);
+    };
+    of_application.into_iter().for_each(|(name, value)| add(name, value));
+    findings.node.repair.iter().flat_map(Repair::counters).for_each(|(name, value)| add(name, value));
+    if let Some(log) = &metrics.storage {
+        add("log.writes", log.writes());
+        add("log.syncs", log.syncs());
+        add("log.entries", log.entries());
+        add("log.bytes_written", log.bytes_written());
+    }
+    let snapshots = metrics.snapshots.snapshot();
+    add("snapshot.made", snapshots.made);
+    add("snapshot.sent", snapshots.sent);
+    add("snapshot.failed", snapshots.failed);
+    add("snapshot.received", snapshots.received);
+    add("snapshot.restored", snapshots.restored);
+    add("snapshot.newest", snapshots.newest);
+    add("log.compactions", snapshots.compactions);
+    for (way, transfers) in [("to", snapshots.outgoing), ("from", snapshots.incoming)] {
+        for (id, (done, total)) in transfers {
+            add(&format!("snapshot.{way}.{id}.bytes"), done);
+            add(&format!("snapshot.{way}.{id}.total"), total);
+        }
+    }
+    for (stage, times) in metrics.timings.iter().flat_map(|timings| timings.snapshot()) {
+        let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        for (what, value) in [
+            ("count", times.count),
+            ("p50_ns", nanos(times.p50)),
+            ("p99_ns", nanos(times.p99)),
+            ("max_ns", nanos(times.max)),
+        ] {
+            add(&format!("timings.{}.{what}", stage.name()), value);
+        }
+    }
+    if let Some(net) = &metrics.net {
+        let net = net.snapshot();
+        let [sent, received] = [net.sent, net.received].map(|both| both.iter().map(|t| t.frames).sum());
+        add("net.frames_sent", sent);
+        add("net.frames_received", received);
+        let dropped = net.dropped_unconnected + net.dropped_full + net.dropped_oversized + net.dropped_disconnected;
+        add("net.frames_dropped", dropped);
+        add("net.peers_connected", net.peers_connected);
+        add("net.clients_connected", net.clients_connected);
+        add("net.rejected", net.rejected.iter().sum());
+        add("net.udp_bytes_sent", net.udp_bytes_sent);
+        add("net.udp_bytes_received", net.udp_bytes_received);
+        add("net.udp_datagrams_sent", net.udp_datagrams_sent);
+        add("net.udp_datagrams_received", net.udp_datagrams_received);
+        add("net.udp_sends", net.udp_sends);
+    }
+    counters
+}
+
+fn of_last_look(findings: &Findings) -> Counters {
+    let last = findings.last.lock();
+    let mut counters = of_checks(&last.checks);
+    let mut add = |name: &str, value: u64| {
+        counters.insert(name.to_owned(), value);
+    };
+    if let Some((disk, reserve)) = last.disk {
+        add("disk.size_bytes", disk.size);
+        add("disk.free_bytes", disk.free);
+        add("disk.reserved_bytes", reserve);
+    }
+    if let Some(expires) = last.certificate_expires {
+        add("certificate.expires", expires);
+    }
+    counters
+}
+
+fn of_checks(checks: &Checks) -> Counters {
+    let finished = checks.scrub_finished.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+    let always = [
+        ("scrub.passes", checks.scrub_passes),
+        ("scrub.bytes", checks.scrub_bytes),
+        ("scrub.finished", finished.unwrap_or_default().as_secs()),
+        (DIGEST_INDEX, checks.equal.values().max().map_or(0, |index| index.0)),
+        ("digest.differing_peers", checks.differing.len() as u64),
+        ("digest.uncompared_peers", checks.uncompared.len() as u64),
+    ];
+    let differing = checks.differing.iter().map(|(id, index)| (format!("{DIFFERS_FROM}{id}"), index.0));
+    always.into_iter().map(|(name, value)| (name.to_owned(), value)).chain(differing).collect()
+}

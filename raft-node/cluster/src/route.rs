@@ -1,0 +1,297 @@
+//! The way to the leader, which may be this node, and when a request that has failed is tried again.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raft_core::{GroupId, NodeId};
+use raft_net::TlsIdentity;
+use raft_node_api::protocol::{Request, Response};
+use raft_node_api::sessions::Route;
+use raft_node_api::{Consistency, RequestError};
+use raft_node_client::Forwarder;
+use raft_node_runtime::Raft;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::miss::{Miss, judge};
+
+/// The first pause between two attempts. It doubles up to the longest, which a failover may take in addition.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+pub const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+
+/// How the requests of one router are treated.
+#[derive(Clone, Copy, Debug)]
+pub struct Policy {
+    /// How long a request is tried.
+    pub timeout: Duration,
+    /// How long a node that has ceased to lead may take to say what became of a request.
+    pub last_answer: Duration,
+    /// Whether a request is tried again after [`Miss::RefusedForNow`].
+    pub waits_out_refusals: bool,
+}
+
+/// What a second copy of a request would do. That decides what follows an attempt whose outcome is in doubt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repeat {
+    /// It would count twice, so the request ends.
+    Never,
+    /// It is recognised, for example by its session. The request is repeated, and the doubt remembered.
+    Recognised,
+    /// The effect does not matter, as with a read. The request is repeated, and the doubt forgotten.
+    Harmless,
+}
+
+/// How the leader takes a command from its own node.
+pub trait Proposer: Sync {
+    fn propose_here(&self, command: Bytes) -> impl Future<Output = Response> + Send;
+}
+
+impl Proposer for Raft {
+    async fn propose_here(&self, command: Bytes) -> Response {
+        response(self.propose(command).await.map(|applied| applied.reply))
+    }
+}
+
+/// Makes one attempt. The session decides what is sent again.
+impl Route for Attempts<'_> {
+    type Error = Miss;
+
+    async fn send(&self, command: Bytes) -> Result<Bytes, Miss> {
+        self.ask_leader(&Request::Write { group: GroupId::FIRST, command }, &self.router.raft).await
+    }
+}
+
+/// Why a request has ended without success.
+#[derive(Clone, Debug)]
+pub struct GivenUp {
+    /// Of the last attempt.
+    pub miss: Miss,
+    /// Whether there would have been another attempt, given time.
+    pub is_out_of_time: bool,
+    /// Why this node could not serve clients when the time was up, if it knew a reason.
+    not_ready: Option<String>,
+    /// Why an attempt may have an effect, if one may.
+    pub doubt: Option<String>,
+}
+
+impl fmt::Display for GivenUp {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.not_ready {
+            Some(why) => write!(f, "{}; this node is not ready: {why}", self.miss),
+            None => self.miss.fmt(f),
+        }
+    }
+}
+
+/// This node, and its connections to the others.
+pub struct Router {
+    pub raft: Raft,
+    pub policy: Policy,
+    /// Replaced together, when the certificate is renewed.
+    forwarder: Mutex<(Forwarder, TlsIdentity)>,
+}
+
+impl Router {
+    pub fn new(raft: Raft, policy: Policy, forwarder: Forwarder, tls: TlsIdentity) -> Self {
+        Router { raft, policy, forwarder: Mutex::new((forwarder, tls)) }
+    }
+
+    pub fn forwarder(&self) -> Forwarder {
+        self.forwarder.lock().0.clone()
+    }
+
+    pub fn tls(&self) -> TlsIdentity {
+        self.forwarder.lock().1.clone()
+    }
+
+    /// Begins a request, whose timeout runs from now.
+    pub fn begin(&self, repeat: Repeat) -> Attempts<'_> {
+        Attempts { router: self, end: Instant::now() + self.policy.timeout, repeat, pause: FIRST_PAUSE, doubt: None }
+    }
+
+    /// Keeps the forwarder's addresses, certificate and founding id up to date until the node stops, and then closes it.
+    pub async fn maintain(&self, mut renewed: watch::Receiver<TlsIdentity>) {
+        let mut addresses = self.raft.addresses();
+        let mut founding = self.raft.foundings().own();
+        loop {
+            // New connections are made, because the present ones may lead to nodes of another founding.
+            let own = *founding.borrow_and_update();
+            if own.id() != self.forwarder().founding().id() {
+                let forwarder = self.forwarder().stating(own);
+                self.forwarder.lock().0 = forwarder;
+            }
+            let (forwarder, known) = (self.forwarder(), addresses.borrow_and_update().clone());
+            known.into_iter().for_each(|(node, address)| forwarder.locate(node, address));
+            tokio::select! {
+                _ = self.raft.stopped() => return forwarder.close().await,
+                Ok(()) = addresses.changed() => {}
+                Ok(()) = founding.changed() => {}
+                Ok(()) = renewed.changed() => self.renew(renewed.borrow_and_update().clone()),
+            }
+        }
+    }
+
+    fn renew(&self, tls: TlsIdentity) {
+        // The node warns of another one's certificate.
+        if tls.name() == self.tls().name() {
+            match self.forwarder().renewed(&tls) {
+                Ok(forwarder) => *self.forwarder.lock() = (forwarder, tls),
+                Err(error) => {
+                    tracing::warn!(%error, "requests are still forwarded with the old certificate");
+                }
+            }
+        }
+    }
+}
+
+/// The attempts of one request.
+pub struct Attempts<'a> {
+    pub router: &'a Router,
+    pub end: Instant,
+    repeat: Repeat,
+    pause: Duration,
+    doubt: Option<String>,
+}
+
+impl Attempts<'_> {
+    /// Attempts with the same deadline, for a step whose effect does not concern the caller.
+    #[must_use]
+    pub fn aside(&self) -> Self {
+        Attempts { repeat: Repeat::Harmless, pause: FIRST_PAUSE, doubt: None, ..*self }
+    }
+
+    /// Why an earlier attempt may have an effect, if one may.
+    pub fn doubt(&self) -> Option<&str> {
+        self.doubt.as_deref()
+    }
+
+    /// Has the leader carry out a command, a query or a change of the membership.
+    pub async fn at_leader(&mut self, request: &Request, here: &impl Proposer) -> Result<Bytes, GivenUp> {
+        loop {
+            match self.ask_leader(request, here).await {
+                Ok(reply) => return Ok(reply),
+                Err(miss) => self.after(miss).await?,
+            }
+        }
+    }
+
+    /// Has this node answer a query.
+    pub async fn read(&mut self, query: Bytes, consistency: Consistency) -> Result<Bytes, GivenUp> {
+        loop {
+            let miss = match timeout_at(self.end, self.router.raft.read(query.clone(), consistency)).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(RequestError::ShuttingDown)) => Miss::Stopped,
+                Ok(Err(RequestError::Busy { retry_after })) => Miss::Busy(retry_after),
+                Ok(Err(_)) => Miss::Unconfirmed,
+                Err(_) => Miss::Unanswered,
+            };
+            self.after(miss).await?;
+        }
+    }
+
+    /// Waits until it is time for another attempt, or ends the request.
+    pub async fn after(&mut self, miss: Miss) -> Result<(), GivenUp> {
+        if let Miss::InDoubt(why) = &miss
+            && self.repeat != Repeat::Harmless
+        {
+            self.doubt = Some(why.clone());
+        }
+        let is_repeated = self.is_repeated_after(&miss);
+        let demanded = if let Miss::Busy(retry_after) = miss { retry_after } else { Duration::ZERO };
+        if is_repeated && self.pause(demanded).await {
+            return Ok(());
+        }
+        let not_ready = if is_repeated { Box::pin(self.not_ready()).await } else { None };
+        Err(GivenUp { miss, is_out_of_time: is_repeated, not_ready, doubt: self.doubt.clone() })
+    }
+
+    fn is_repeated_after(&self, miss: &Miss) -> bool {
+        match miss {
+            Miss::NoLeader | Miss::NotLeader(_) | Miss::Stopping(_) | Miss::NotSent(..) => true,
+            Miss::Unconfirmed | Miss::Unanswered | Miss::Busy(_) => true,
+            Miss::InDoubt(_) => self.repeat != Repeat::Never,
+            Miss::RefusedForNow(_) => self.router.policy.waits_out_refusals,
+            Miss::Refused(_) | Miss::BadRequest(_) | Miss::TooLarge { .. } => false,
+            Miss::Unsupported(_) | Miss::Stopped => false,
+        }
+    }
+
+    /// Waits for the next attempt, for `more` than the usual time. Returns `false` at once if there is no time for one.
+    pub async fn pause(&mut self, more: Duration) -> bool {
+        let pause = self.pause + more;
+        self.pause = (2 * self.pause).min(LONGEST_PAUSE);
+        // The last attempt needs time for an answer, or it would only add doubt.
+        let has_time = 2 * pause < self.end.saturating_duration_since(Instant::now());
+        if has_time {
+            sleep(pause).await;
+        }
+        has_time
+    }
+
+    async fn not_ready(&self) -> Option<String> {
+        tokio::time::timeout(LONGEST_PAUSE, self.router.raft.not_ready()).await.ok()?.ok()?
+    }
+
+    /// One attempt of [`at_leader`](Self::at_leader).
+    pub async fn ask_leader(&self, request: &Request, here: &impl Proposer) -> Result<Bytes, Miss> {
+        let mut leaders = self.router.raft.leader();
+        if leaders.has_changed().is_err() {
+            return Err(Miss::Stopped);
+        }
+        let leader = leaders.borrow_and_update().ok_or(Miss::NoLeader)?;
+        if leader == self.router.raft.id() {
+            return match timeout_at(self.end, self.lead(request, here)).await {
+                Ok(response) => judge(leader, Ok(response)),
+                Err(_) => Err(Miss::InDoubt("it was not committed in time".to_owned())),
+            };
+        }
+        // Boxed, since it is larger than all the rest.
+        Box::pin(async move {
+            let forwarder = self.router.forwarder();
+            let asked = forwarder.ask(leader, request, self.end);
+            match while_it_leads(asked, leaders, self.router.policy.last_answer).await {
+                Some(response) => judge(leader, response),
+                None => Err(Miss::InDoubt(format!("node {leader} has not answered while it led"))),
+            }
+        })
+        .await
+    }
+
+    async fn lead(&self, request: &Request, here: &impl Proposer) -> Response {
+        let raft = &self.router.raft;
+        match request {
+            Request::Write { command, .. } => here.propose_here(command.clone()).await,
+            Request::Read { query, consistency, .. } => response(raft.read(query.clone(), *consistency).await),
+            Request::Member { change, .. } => {
+                response(raft.change_membership((**change).clone().into()).await.map(|_| Bytes::new()))
+            }
+            _ => unreachable!("only commands, queries and changes go to the leader"),
+        }
+    }
+}
+
+/// Waits for an `answer`, but for no more than `last_answer` once the leader has changed.
+async fn while_it_leads<T>(
+    answer: impl Future<Output = T>,
+    mut leaders: watch::Receiver<Option<NodeId>>,
+    last_answer: Duration,
+) -> Option<T> {
+    let deposed = async {
+        let _ = leaders.changed().await;
+        sleep(last_answer).await;
+    };
+    tokio::select! {
+        biased;
+        answer = answer => Some(answer),
+        () = deposed => None,
+    }
+}
+
+fn response(outcome: Result<Bytes, RequestError>) -> Response {
+    outcome.map_or_else(|error| Response::from_error(&error, |_| None), Response::Done)
+}
+
+#[cfg(test)]
+mod tests;
