@@ -152,19 +152,15 @@ pub mod etcd_files;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod kv;
-mod replica;
 #[doc(hidden)]
 pub mod service;
 pub mod sessions;
-pub mod testing;
 
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
-#[doc(hidden)]
-pub use replica::checksum_request;
-pub use replica::{
+pub use raft_node_replica::{
     App, AppError, DiskApp, OnDisk, Record, Replica, ReplicaBuilder, ReplicaError, Replicated, SnapshotWriter,
-    VerifyError, View, checksum,
+    VerifyError, View, checksum, testing,
 };
 // So that this crate is the only one to depend on.
 pub use {bytes, raft_core, raft_net, raft_storage};

@@ -36,21 +36,38 @@ fn cluster_imports_point_one_way() {
 }
 
 #[test]
-fn node_imports_point_one_way() {
+fn replica_imports_point_one_way() {
     let layers = [
-        "client",
+        "disk",
+        "error",
+        "format",
+        "marker",
+        "view",
+        "app",
+        "events",
+        "records",
+        "route",
+        "replicated",
+        "shared",
+        "exporter",
+        "machine",
+        "members",
         "sessions",
-        "kv",
-        "config",
-        "replica",
+        "survey",
+        "admission",
+        "verify",
+        "versions",
+        "handle",
+        "builder",
         "testing",
-        "service",
-        "etcd_files",
-        "etcd",
         "fuzzing",
-        "daemon",
-        "cli",
     ];
+    check("raft-node/replica", &layers);
+}
+
+#[test]
+fn node_imports_point_one_way() {
+    let layers = ["client", "sessions", "kv", "config", "service", "etcd_files", "etcd", "fuzzing", "daemon", "cli"];
     check("raft-node", &layers);
 }
 

@@ -63,7 +63,7 @@ async fn request(client: &Client, id: u32) -> Result<Bytes> {
         return Err(error).context(NOT_ASKED);
     }
     if statuses.iter().any(|status| app_version(status).is_some()) {
-        Ok(raft_node::checksum_request(id))
+        Ok(raft_node_replica::checksum_request(id))
     } else if statuses.iter().any(computes_checksums) {
         Ok(Checksum::request(id))
     } else {

@@ -14,6 +14,7 @@ pub use config::config;
 pub use frames::{requests, responses};
 pub use raft_core::fuzzing::Target;
 pub use raft_node_cluster::repair::fuzzing::member;
+pub use raft_node_replica::fuzzing::typed;
 pub use raft_node_runtime::fuzzing::{digest, snapshots};
 pub use states::states;
 pub use transactions::history;
@@ -22,7 +23,6 @@ pub use transactions::history;
 pub use crate::etcd::fuzzing::{authority, gateway, grpc};
 #[cfg(feature = "etcd")]
 pub use crate::etcd_files::fuzzing::{etcd_files, etcd_members};
-pub use crate::replica::fuzzing::typed;
 
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[

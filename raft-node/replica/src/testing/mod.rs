@@ -1,6 +1,7 @@
 //! A cluster in one process, to test an [`App`] or a [`DiskApp`](crate::DiskApp).
 //!
 //! ```
+//! # use raft_node_replica as raft_node;
 //! use raft_node::testing::TestCluster;
 //! # #[derive(Default, PartialEq, serde::Serialize, serde::Deserialize)]
 //! # struct Counter(u64);
@@ -41,7 +42,7 @@ use tokio::task::JoinSet;
 
 pub use self::conformance::check_disk_app;
 use self::network::Network;
-use crate::replica::{App, Replica, ReplicaBuilder, ReplicaError, Replicated, VerifyError};
+use crate::{App, Replica, ReplicaBuilder, ReplicaError, Replicated, VerifyError};
 
 const CLUSTER: &str = "test";
 
@@ -255,7 +256,7 @@ impl<A: Replicated> TestCluster<A> {
     }
 
     /// Crashes a node, deletes its directory, and starts an empty one in its place, which gets its vote or stays a learner.
-    /// It is sent a snapshot if the others have [compacted](crate::Raft::snapshot) their logs.
+    /// It is sent a snapshot if the others have [compacted](raft_node_runtime::Raft::snapshot) their logs.
     ///
     /// # Errors
     /// There is no such node, the others are no majority, or the new node does not catch up.

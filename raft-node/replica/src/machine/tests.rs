@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
-use crate::replica::disk::{DiskApp, OnDisk, Record, SnapshotWriter};
+use crate::disk::{DiskApp, OnDisk, Record, SnapshotWriter};
 
 #[derive(Clone, Debug, Default)]
 struct Tables {

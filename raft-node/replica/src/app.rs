@@ -44,6 +44,7 @@ use super::format;
 ///     Limit(u64), // since version 1
 /// }
 ///
+/// # use raft_node_replica as raft_node;
 /// impl raft_node::App for Counter {
 ///     type Command = Command;
 ///     type Reply = u64;

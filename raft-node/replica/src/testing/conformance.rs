@@ -10,9 +10,9 @@ use raft_core::{EntryKind, LogIndex, Segment, Term};
 use raft_node_api::sessions::{Route, Session, SessionLimits, Sessions};
 use raft_node_api::{Replies, conformance};
 
-use crate::replica::format::{self, Entry};
-use crate::replica::machine::Machine;
-use crate::replica::{AppError, DiskApp, OnDisk};
+use crate::format::Entry;
+use crate::machine::Machine;
+use crate::{AppError, DiskApp, OnDisk, format};
 
 /// Checks that a [`DiskApp`] keeps its contract, without a cluster.
 ///

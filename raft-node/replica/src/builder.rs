@@ -93,7 +93,7 @@ impl<A: Replicated> Replica<A> {
     /// Starts the node that `builder` describes. If its files are damaged and a majority works without it, sets them aside,
     /// and starts a new node in its place, which gets its vote once it has caught up. `builder` is called for each start.
     ///
-    /// All nodes must be started this way. When [`stopped`](Self::stopped) reports [damage](crate::Fatal::is_damage), call
+    /// All nodes must be started this way. When [`stopped`](Self::stopped) reports [damage](raft_node_runtime::Fatal::is_damage), call
     /// this again.
     ///
     /// # Errors

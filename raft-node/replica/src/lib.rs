@@ -1,10 +1,14 @@
 //! The typed layer: an [`App`] or a [`DiskApp`] with sessions, on a node that forwards to the leader.
 //!
+//! Start with [`Replica`]. The crate `raft-node` re-exports all of this, and opens with a complete example. Depend on this
+//! crate instead to compile neither the key-value store nor etcd's server.
+//!
 //! The modules are declared in the order of their layers: each imports only those above it.
+#![forbid(unsafe_code)]
 
 mod disk;
 mod error;
-pub(crate) mod format;
+mod format;
 mod marker;
 mod view;
 
@@ -18,7 +22,7 @@ mod shared;
 
 #[cfg(feature = "monitoring")]
 mod exporter;
-pub(crate) mod machine;
+mod machine;
 mod members;
 mod sessions;
 mod survey;
@@ -31,15 +35,22 @@ mod handle;
 
 mod builder;
 
+pub mod testing;
+
 #[cfg(feature = "fuzzing")]
-pub(crate) mod fuzzing;
+#[doc(hidden)]
+pub mod fuzzing;
 
 pub use app::App;
 pub use builder::ReplicaBuilder;
 pub use disk::{AppError, DiskApp, OnDisk, Record, SnapshotWriter};
 pub use error::ReplicaError;
 pub use format::checksum;
-pub use handle::{Replica, checksum_request};
+pub use handle::Replica;
+#[doc(hidden)]
+pub use handle::checksum_request;
+pub use raft_core::{LogIndex, NodeId, Role};
+pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use replicated::Replicated;
 pub use verify::VerifyError;
 pub use view::View;

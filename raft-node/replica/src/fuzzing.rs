@@ -1,4 +1,4 @@
-//! The fuzz target for the commands, snapshots and replies of the typed layer. [`crate::fuzzing`] lists it.
+//! The fuzz target for the commands, snapshots and replies of the typed layer. `raft_node::fuzzing` lists it.
 
 use std::collections::BTreeMap;
 
