@@ -141,7 +141,6 @@
 #![forbid(unsafe_code)]
 
 pub mod client;
-pub mod config;
 #[cfg(feature = "etcd")]
 #[doc(hidden)]
 pub mod etcd;
@@ -152,12 +151,11 @@ pub mod etcd_files;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod kv;
-#[doc(hidden)]
-pub mod service;
 pub mod sessions;
 
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
+pub use raft_node_kv::config;
 pub use raft_node_replica::{
     App, AppError, DiskApp, OnDisk, Record, Replica, ReplicaBuilder, ReplicaError, Replicated, SnapshotWriter,
     VerifyError, View, checksum, testing,

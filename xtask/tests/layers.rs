@@ -66,23 +66,35 @@ fn replica_imports_point_one_way() {
 }
 
 #[test]
-fn node_imports_point_one_way() {
-    let layers = ["client", "sessions", "kv", "config", "service", "etcd_files", "etcd", "fuzzing", "daemon", "cli"];
-    check("raft-node", &layers);
+fn kv_imports_point_one_way() {
+    let layers = [
+        "commands",
+        "auth",
+        "base",
+        "buffer",
+        "db",
+        "backend",
+        "mvcc",
+        "store",
+        "golden",
+        "simulated",
+        "config",
+        "service",
+    ];
+    check("raft-node/kv", &layers);
 }
 
 #[test]
-fn kv_imports_point_one_way() {
-    let layers = ["commands", "auth", "base", "buffer", "db", "backend", "mvcc", "store", "golden", "simulated"];
-    let found = violations(&sources("raft-node"), Scope::Folder("kv"), &layers);
-    assert_none(&format!("raft-node/src/kv has the layers {layers:?}"), found);
+fn node_imports_point_one_way() {
+    let layers = ["client", "sessions", "kv", "etcd_files", "etcd", "fuzzing", "daemon", "cli"];
+    check("raft-node", &layers);
 }
 
 #[test]
 fn mvcc_stores_only_through_the_backend() {
     let forbidden = ["buffer", "db", "rocksdb"];
-    let found = mentions(&sources("raft-node"), "kv", "mvcc", &forbidden);
-    assert_none(&format!("raft-node/src/kv/mvcc may name none of {forbidden:?}"), found);
+    let found = mentions(&sources("raft-node/kv"), Scope::Crate("raft_node_kv"), "mvcc", &forbidden);
+    assert_none(&format!("raft-node/kv/src/mvcc may name none of {forbidden:?}"), found);
 }
 
 #[test]
@@ -176,12 +188,12 @@ fn violations(files: &Sources, scope: Scope<'_>, layers: &[&str]) -> BTreeSet<St
     found
 }
 
-/// Where a `layer` of a `folder` has one of the `forbidden` words in its code, or imports what the folder's `mod.rs`
+/// Where a `layer` of `scope` has one of the `forbidden` words in its code, or imports what the root of the scope
 /// re-exports from a module of that name.
-fn mentions(files: &Sources, folder: &str, layer: &str, forbidden: &[&str]) -> BTreeSet<String> {
-    let mut imports = imports(files, Scope::Folder(folder));
+fn mentions(files: &Sources, scope: Scope<'_>, layer: &str, forbidden: &[&str]) -> BTreeSet<String> {
+    let mut imports = imports(files, scope);
     imports.retain(|_, (own, _)| own == layer);
-    assert!(!imports.is_empty(), "{folder} has no {layer}");
+    assert!(!imports.is_empty(), "there is no layer {layer}");
     let mut found = BTreeSet::new();
     for (path, (_, names)) in imports {
         let code = parse(&files[path]);
@@ -453,8 +465,9 @@ fn the_layers_of_a_folder_are_checked() {
 
 #[test]
 fn a_forbidden_name_is_found_also_behind_a_re_export() {
-    let found =
-        |code| Vec::from_iter(mentions(&with_folder("part/top/a.rs", code), "part", "top", &["low", "rocksdb"]));
+    let found = |code| {
+        Vec::from_iter(mentions(&with_folder("part/top/a.rs", code), Scope::Folder("part"), "top", &["low", "rocksdb"]))
+    };
     assert_eq!(found("use crate::part::low::A;"), ["part/top/a.rs names `low`"]);
     assert_eq!(found("use crate::part::Low;"), ["part/top/a.rs names `low`"]);
     assert_eq!(found("fn f(_: &rocksdb::DB) {}"), ["part/top/a.rs names `rocksdb`"]);

@@ -10,10 +10,10 @@ use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{self, Client};
 use raft_node::config::NodeConfig;
-use raft_node::kv::commands::{Phase, new_cluster_id};
-use raft_node::kv::convert_snapshot;
 use raft_node::{Backup, Consistency};
 use raft_node_cluster::repair::Repair;
+use raft_node_kv::commands::{Phase, new_cluster_id};
+use raft_node_kv::convert_snapshot;
 use serde_json::json;
 
 #[cfg(feature = "etcd")]
@@ -164,7 +164,7 @@ fn restore_native(
     config: &NodeConfig,
     file: &Path,
     bump: Option<i64>,
-) -> Result<(Backup, raft_node::kv::commands::Progress)> {
+) -> Result<(Backup, raft_node_kv::commands::Progress)> {
     let store = offline::store(config)?;
     let stored = store.monitor().progress();
     // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.

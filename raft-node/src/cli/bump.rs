@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use clap::Args;
-use raft_node::kv::commands;
-use raft_node::kv::commands::Command;
+use raft_node_kv::commands;
+use raft_node_kv::commands::Command;
 use serde_json::json;
 
 use super::{OfflineArgs, output};

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use raft_node::Consistency;
 use raft_node::client::{self, Client};
-use raft_node::kv::commands::{
+use raft_node_kv::commands::{
     Command, Failure, MAX_OPERATIONS, MAX_TTL, MIN_TTL, Phase, Query, Response, State, encode, is_marked,
 };
 use serde::de::DeserializeOwned;
@@ -142,7 +142,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(i64, T)> {
     if !is_marked(bytes) {
         bail!(TooOld);
     }
-    let response: Response<T> = raft_node::kv::commands::decode(bytes)?;
+    let response: Response<T> = raft_node_kv::commands::decode(bytes)?;
     match response.result {
         Err(Failure::Malformed) => bail!(TooOld),
         result => Ok((response.revision, result?)),

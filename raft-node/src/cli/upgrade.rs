@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 use clap::Subcommand;
 use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
-use raft_node::kv::commands::{Command, Phase, Query};
+use raft_node_kv::commands::{Command, Phase, Query};
 use serde_json::json;
 
 use super::history::{TooOld, read, wait_until_on, write};

@@ -10,9 +10,9 @@ use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
-use raft_node::kv::Checksum;
 use raft_node_cluster::status::{app_version, checksum, compares_entries, computes_checksums, differing_peers};
 use raft_node_cluster::verify::{Checksums, OLDER_VERSION, against, await_checksum, groups, list};
+use raft_node_kv::Checksum;
 use serde_json::json;
 
 use super::arguments::parse_duration;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use raft_node::client::{Client, ClientConfig};
-use raft_node::kv::commands::{Change, Changes, Failure, KeyRange, Phase, Query};
+use raft_node_kv::commands::{Change, Changes, Failure, KeyRange, Phase, Query};
 
 use super::history::{self, PAUSE};
 use super::{ClientArgs, Done, commands, output};

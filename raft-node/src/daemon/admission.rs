@@ -8,10 +8,11 @@ use raft_net::{ClientConnection, Protocol};
 use raft_node::Raft;
 use raft_node::client::protocol::{Request, Response};
 use raft_node::config::{Access, Right};
-use raft_node::kv::commands::{Progress, Query};
-use raft_node::kv::{Command, KvMonitor, Refusal, auth, commands};
-use raft_node::service::{FreeSpace, Room, member_without};
+use raft_node::kv::{Command, KvMonitor, Refusal};
 use raft_node_cluster::monitoring::Disk;
+use raft_node_kv::commands::{Progress, Query};
+use raft_node_kv::service::{FreeSpace, Room, member_without};
+use raft_node_kv::{auth, commands};
 use tokio::sync::watch;
 
 use super::application::{ALARM, KvApplication};

@@ -8,10 +8,10 @@ use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
 use raft_node::kv::KvMonitor;
-use raft_node::kv::commands::{Phase, Progress};
-use raft_node::service::History;
 use raft_node::{Checks, Raft};
 use raft_node_cluster::monitoring::{Application, UsedUp};
+use raft_node_kv::commands::{Phase, Progress};
+use raft_node_kv::service::History;
 use tokio::sync::watch;
 
 use super::checks::StoreComparison;

@@ -11,12 +11,12 @@ use raft_node::config::drop_in::DropIn;
 #[cfg(feature = "etcd")]
 use raft_node::etcd;
 use raft_node::kv::KvMonitor;
-#[cfg(feature = "etcd")]
-use raft_node::kv::commands::Failure;
-use raft_node::kv::commands::Phase;
-use raft_node::service::{Announcement, Duties, History};
 use raft_node_cluster::monitoring::Findings;
 use raft_node_cluster::repair::Repair;
+#[cfg(feature = "etcd")]
+use raft_node_kv::commands::Failure;
+use raft_node_kv::commands::Phase;
+use raft_node_kv::service::{Announcement, Duties, History};
 use tokio::sync::{Notify, watch};
 
 use super::admission::Disks;

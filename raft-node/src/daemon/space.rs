@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use raft_node::client::protocol::Response;
-use raft_node::kv::{Command, auth, commands};
+use raft_node::kv::Command;
 use raft_node_cluster::monitoring::UsedUp;
+use raft_node_kv::{auth, commands};
 use tokio::sync::watch;
 
 /// Room that a byte of a put takes at most: twice in the log, in the store, and in a compaction of that.

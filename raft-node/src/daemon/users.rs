@@ -6,9 +6,10 @@ use futures_util::future::BoxFuture;
 use raft_core::GroupId;
 use raft_net::{ClientConnection, harmless};
 use raft_node::client::protocol::{Request, Response};
-use raft_node::kv::auth::{Caller, Need};
-use raft_node::kv::commands::{AuthFailure, Failure, Phase};
-use raft_node::kv::{KvMonitor, commands};
+use raft_node::kv::KvMonitor;
+use raft_node_kv::auth::{Caller, Need};
+use raft_node_kv::commands;
+use raft_node_kv::commands::{AuthFailure, Failure, Phase};
 
 use super::application::KvApplication;
 

@@ -11,6 +11,12 @@ use futures_util::stream::BoxStream;
 use raft_node_cluster::monitoring::{Findings, Health};
 use raft_node_cluster::repair::Repair;
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
+use raft_node_kv::auth;
+use raft_node_kv::auth::{Caller, Need};
+use raft_node_kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
+use raft_node_kv::config::drop_in::{DropIn, PortOptions};
+use raft_node_kv::config::{Access, Right};
+use raft_node_kv::service::{Done, Error, History};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;
@@ -20,11 +26,6 @@ use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
 use super::passwords::Passwords;
 use crate::Consistency;
-use crate::config::drop_in::{DropIn, PortOptions};
-use crate::config::{Access, Right};
-use crate::kv::auth::{self, Caller, Need};
-use crate::kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
-use crate::service::{Done, Error, History};
 
 /// Messages up to this size do not count as buffered. The number of requests in progress limits them.
 pub(super) const SMALL_BYTES: usize = 8 << 10;

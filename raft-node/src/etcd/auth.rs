@@ -6,14 +6,14 @@ use hyper::HeaderMap;
 use raft_node_etcd_proto::authpb::permission::Type;
 use raft_node_etcd_proto::authpb::{self};
 use raft_node_etcd_proto::etcdserverpb::{self as pb, ResponseHeader};
+use raft_node_kv::auth::{Auth, Caller, Change, Command, Need, PasswordHash, Permission, ROOT, Tokens};
+use raft_node_kv::commands::{AuthFailure, KeyRange};
+use raft_node_kv::service::Error;
 use tonic::{Code, Status};
 
 use super::api::Client;
 use super::errors::status;
 use super::token::{self, Secret};
-use crate::kv::auth::{Auth, Caller, Change, Command, Need, PasswordHash, Permission, ROOT, Tokens};
-use crate::kv::commands::{AuthFailure, KeyRange};
-use crate::service::Error;
 
 /// The client of one call: that of its connection, or the one whom its token names. With authentication off a token is
 /// ignored.

@@ -14,11 +14,11 @@ use raft_core::{LogIndex, Status, Term};
 use raft_node_api::protocol::NodeStatus;
 use raft_node_cluster::repair::Repair;
 use raft_node_cluster::status;
+use raft_node_kv::service::History;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::api::Node;
-use crate::service::History;
 use crate::{Raft, RequestError};
 
 /// Time between two checks.

@@ -1,8 +1,7 @@
 //! Work on large messages, away from the threads that serve all calls.
 
+use raft_node_kv::service::Error;
 use tokio::sync::Semaphore;
-
-use crate::service::Error;
 
 /// Bytes of a reply beyond which sorting or encoding it would hold up other calls.
 pub(super) const LARGE_BYTES: usize = 1 << 20;

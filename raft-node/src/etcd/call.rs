@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::body::{Frame, Incoming};
+use raft_node_kv::service::Error;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -16,7 +17,6 @@ use super::format::{Format, Message, Response};
 use super::grpc_metrics::Started;
 use super::reply::{self, Reply, Unsent};
 use super::request::{Compression, Reader};
-use crate::service::Error;
 
 /// How long a client may pause in the middle of a request.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);

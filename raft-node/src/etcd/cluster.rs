@@ -8,6 +8,10 @@ use std::time::Duration;
 use raft_core::{Membership, NodeId};
 use raft_node_api::protocol::MemberChange;
 use raft_node_etcd_proto::etcdserverpb as pb;
+use raft_node_kv::auth::Need;
+use raft_node_kv::commands::{Command, Member, MemberEdit, Members, Phase, Query, State};
+use raft_node_kv::config::flags::is_same_address;
+use raft_node_kv::service::Error;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -15,10 +19,6 @@ use super::api::Client;
 use super::errors::status;
 use super::url::{address_of, member_id};
 use crate::MemberInfo;
-use crate::config::flags::is_same_address;
-use crate::kv::auth::Need;
-use crate::kv::commands::{Command, Member, MemberEdit, Members, Phase, Query, State};
-use crate::service::Error;
 
 /// Most peer URLs of a member. Only the first is dialled.
 const MAX_URLS: usize = 16;

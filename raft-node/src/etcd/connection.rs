@@ -9,6 +9,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use raft_net::tcp::{NotAClient, client_name};
+use raft_node_kv::auth::Caller;
+use raft_node_kv::config::Access;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -21,8 +23,6 @@ use super::executor::Executor;
 use super::gather::gather;
 use super::routes;
 use super::tls::{Tls, TlsRefusal};
-use crate::config::Access;
-use crate::kv::auth::Caller;
 
 /// Most requests and streams in progress.
 const MAX_STREAMS: u32 = 1 << 14;

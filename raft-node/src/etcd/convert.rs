@@ -1,12 +1,12 @@
 //! etcd's messages about keys as ours, and back.
 
 use raft_node_etcd_proto::{etcdserverpb as pb, mvccpb};
+use raft_node_kv::commands::{
+    Compare, Failure, Field, KeyRange, KeyValue, Op, OpReply, Put, Range, RangeReply, Relation, Txn, TxnReply,
+};
 use tonic::{Code, Status};
 
 use super::errors::status;
-use crate::kv::commands::{
-    Compare, Failure, Field, KeyRange, KeyValue, Op, OpReply, Put, Range, RangeReply, Relation, Txn, TxnReply,
-};
 
 pub(super) fn range(request: pb::RangeRequest) -> Result<Range, Status> {
     use pb::range_request::{SortOrder, SortTarget};

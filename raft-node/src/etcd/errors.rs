@@ -1,9 +1,8 @@
 //! Errors as etcd words them. Its clients compare the whole text.
 
+use raft_node_kv::commands::{AuthFailure, Failure};
+use raft_node_kv::service::Error;
 use tonic::{Code, Status};
-
-use crate::kv::commands::{AuthFailure, Failure};
-use crate::service::Error;
 
 pub(super) fn status(code: Code, text: impl std::fmt::Display) -> Status {
     Status::new(code, format!("etcdserver: {text}"))

@@ -5,12 +5,11 @@
 
 use std::borrow::Cow;
 
+use raft_node_kv::commands::MAX_TOTAL;
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, Error as _, IntoDeserializer, Visitor};
 use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::Value;
-
-use crate::kv::commands::MAX_TOTAL;
 
 /// Most objects in a request. Each operation of a transaction takes two.
 const MAX_OBJECTS: usize = 2 * MAX_TOTAL + 1;

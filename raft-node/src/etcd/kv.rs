@@ -6,6 +6,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_etcd_proto::etcdserverpb::response_op::Response;
+use raft_node_kv::auth::Caller;
+use raft_node_kv::commands::{
+    Command, Failure, KeyRange, KeyValue, OpReply, Query, Range, RangeReply, Reading, Slice, Txn, TxnReply,
+};
+use raft_node_kv::config::Right;
+use raft_node_kv::service::{Done, Error};
 use tonic::{Code, Status};
 
 use super::api::{Client, SMALL_BYTES};
@@ -15,12 +21,6 @@ use super::convert;
 use super::errors::status;
 use super::reply::{KEY_BYTES, List, Unsent, WithKeys, check_size};
 use crate::Consistency;
-use crate::config::Right;
-use crate::kv::auth::Caller;
-use crate::kv::commands::{
-    Command, Failure, KeyRange, KeyValue, OpReply, Query, Range, RangeReply, Reading, Slice, Txn, TxnReply,
-};
-use crate::service::{Done, Error};
 
 /// Attempts to read a range whose revision is removed while it is read.
 const ATTEMPTS: usize = 3;

@@ -7,13 +7,13 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{self, StreamExt as _};
 use raft_node_etcd_proto::etcdserverpb as pb;
+use raft_node_kv::commands::{Command, Lease, MAX_LEASES, Query, new_lease_id};
+use raft_node_kv::service::Error;
 use tonic::Status;
 
 use super::api::{Client, Messages};
 use super::budget::Charge;
 use crate::Consistency::Linearizable;
-use crate::kv::commands::{Command, Lease, MAX_LEASES, Query, new_lease_id};
-use crate::service::Error;
 
 /// Most keep-alives of a stream that go into one request to the leader.
 const RENEWED_AT_ONCE: usize = 1024;

@@ -6,6 +6,11 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use raft_node_etcd_proto::{v3electionpb as election, v3lockpb as lock};
+use raft_node_kv::commands::{
+    Command, Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Query, Range, Relation, Txn, TxnReply, new_lease_id,
+};
+use raft_node_kv::service::queue::{Place, Turn};
+use raft_node_kv::service::{Done, Error, queue};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -14,11 +19,6 @@ use super::convert::key_value;
 use super::hub::{Delivery, Subscription};
 use super::kv;
 use crate::Consistency::{self, Linearizable, Stale};
-use crate::kv::commands::{
-    Command, Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Query, Range, Relation, Txn, TxnReply, new_lease_id,
-};
-use crate::service::queue::{Place, Turn};
-use crate::service::{Done, Error, queue};
 
 /// Time to live of the lease that a client gets who names none, in seconds.
 const DEFAULT_TTL: i64 = 60;

@@ -9,6 +9,10 @@ use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use raft_core::NodeId;
 use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
+use raft_node_kv::auth::Need;
+use raft_node_kv::commands::{Alarm, Command, KeyRange, Query, Range, Slice, State};
+use raft_node_kv::config::Right;
+use raft_node_kv::service::{Done, Error, History};
 use raft_node_runtime::{StartedAs, open_newest_snapshot, read_state};
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
@@ -16,11 +20,7 @@ use tonic::{Code, Status};
 use super::api::{Client, Messages};
 use super::errors::status;
 use crate::Consistency::Linearizable;
-use crate::config::Right;
 use crate::etcd_files::{Export, Hashed};
-use crate::kv::auth::Need;
-use crate::kv::commands::{Alarm, Command, KeyRange, Query, Range, Slice, State};
-use crate::service::{Done, Error, History};
 
 /// The version of etcd whose behaviour clients may count on. They read it as three numbers.
 pub const VERSION: &str = "3.6.0";

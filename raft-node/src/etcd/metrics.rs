@@ -9,13 +9,13 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
+use raft_node_kv::service::History;
 use tokio::sync::watch;
 use tonic::Code;
 
 use super::budget::Budget;
 use super::grpc_metrics::{CODES, GrpcMetrics};
 use super::server_metrics::ServerMetrics;
-use crate::service::History;
 
 type Labels<const N: usize> = [(&'static str, &'static str); N];
 

@@ -1,5 +1,5 @@
 //! etcd's v3 API, as gRPC and as JSON on one TCP port. It translates requests, whose meaning is up to
-//! [`commands`](crate::kv::commands), and hands changes to watchers.
+//! [`commands`](raft_node_kv::commands), and hands changes to watchers.
 //!
 //! It serves the program, and is no part of the library's interface.
 #![allow(missing_docs, clippy::missing_errors_doc, reason = "hidden; what a name does not say is documented")]

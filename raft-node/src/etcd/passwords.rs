@@ -4,12 +4,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use raft_node_kv::auth::PasswordHash;
+use raft_node_kv::service::Error;
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use super::errors::status;
-use crate::kv::auth::PasswordHash;
-use crate::service::Error;
 
 /// bcrypt looks at no more.
 const MAX_BYTES: usize = 72;

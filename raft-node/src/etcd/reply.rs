@@ -8,6 +8,8 @@ use hyper::body::Frame;
 use prost::Message as _;
 use raft_node_etcd_proto::etcdserverpb::RangeResponse;
 use raft_node_etcd_proto::mvccpb::KeyValue;
+use raft_node_kv::commands::Failure;
+use raft_node_kv::service::Error;
 use tonic::{Code, Status};
 
 use super::api::{Client, SMALL_BYTES};
@@ -15,8 +17,6 @@ use super::blocking::{self, LARGE_BYTES};
 use super::budget::{Budget, Charge};
 use super::errors::status;
 use super::format::{Format, Message, PREFIX, Response, put_prefix};
-use crate::kv::commands::Failure;
-use crate::service::Error;
 
 /// Memory that a key in a reply takes besides its bytes: its fields, the allocator's share, and room to sort it.
 pub(super) const KEY_BYTES: usize = 192;

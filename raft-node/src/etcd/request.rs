@@ -9,12 +9,12 @@ use flate2::bufread::MultiGzDecoder;
 use hyper::HeaderMap;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
 use raft_node_etcd_proto::etcdserverpb::TxnRequest;
+use raft_node_kv::commands::{Failure, MAX_DEPTH, MAX_TOTAL};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use super::format::{Format, Message, PREFIX};
 use super::json::{self, Splitter};
-use crate::kv::commands::{Failure, MAX_DEPTH, MAX_TOTAL};
 
 /// Memory that a decoded operation or comparison takes besides its bytes, roughly.
 const OPERATION_BYTES: usize = 192;

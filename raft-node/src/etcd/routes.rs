@@ -13,6 +13,9 @@ use hyper::{HeaderMap, Method, Request, StatusCode, Uri};
 use raft_node_cluster::monitoring;
 use raft_node_cluster::monitoring::probes::Probe;
 use raft_node_cluster::monitoring::{OPEN_METRICS, probes};
+use raft_node_kv::auth::Need;
+use raft_node_kv::config::Right;
+use raft_node_kv::service::Error;
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -26,9 +29,6 @@ use super::probes::health_document;
 use super::reply::{Reply, Unsent};
 use super::request::Compression;
 use super::{auth, cluster, health, kv, lease, lock, maintenance, token, watch};
-use crate::config::Right;
-use crate::kv::auth::Need;
-use crate::service::Error;
 
 /// How long the body of a request is read that is answered without it.
 const DISCARD_WITHIN: Duration = Duration::from_secs(1);

@@ -10,10 +10,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_net::tcp::ServerIdentity;
+use raft_node_kv::config::EtcdConfig;
+use raft_node_kv::config::drop_in::Listen;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::runtime::{self, Runtime};
 use tokio::sync::Semaphore;
-use tokio::sync::watch::{self, error::RecvError};
+use tokio::sync::watch::error::RecvError;
+use tokio::sync::watch::{self};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
@@ -27,8 +30,6 @@ use super::metrics::Metrics;
 use super::passwords::Passwords;
 use super::tls::{Tls, TlsRefusal};
 use super::{farewell, routes, url};
-use crate::config::EtcdConfig;
-use crate::config::drop_in::Listen;
 
 /// Most requests and streams in progress.
 const MAX_CALLS: usize = 1 << 16;

@@ -13,9 +13,9 @@ use prometheus_client::registry::Registry;
 use raft_core::{NodeId, Status};
 use raft_net::PeerTraffic;
 use raft_node_cluster::monitoring::DurationHistogram;
+use raft_node_kv::service::History;
 
 use crate::Raft;
-use crate::service::History;
 
 /// Time between two samples of the round trips.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);

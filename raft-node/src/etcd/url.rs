@@ -3,9 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 
 use raft_core::NodeId;
+use raft_node_kv::config::flags::{parse_listen_address, parse_peer_address};
 use ring::digest::{SHA256, digest};
-
-use crate::config::flags::{parse_listen_address, parse_peer_address};
 
 /// Most bytes of a URL. Its address must fit into a membership.
 const MAX_BYTES: usize = 270;

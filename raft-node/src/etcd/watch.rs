@@ -12,6 +12,10 @@ use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use raft_node_etcd_proto::mvccpb::Event;
 use raft_node_etcd_proto::mvccpb::event::EventType;
+use raft_node_kv::MAX_KEY_BYTES;
+use raft_node_kv::auth::{Access, Auth, Need};
+use raft_node_kv::commands::{AuthFailure, Change, Failure, KeyRange};
+use raft_node_kv::service::{Error, until_answered};
 use tokio::sync::watch::Receiver;
 use tokio::time::{Instant, Sleep, sleep};
 use tonic::Status;
@@ -20,10 +24,6 @@ use super::api::{Client, Messages};
 use super::budget::Charge;
 use super::convert::key_value;
 use super::hub::{Delivery, Mark, Subscription, Token};
-use crate::kv::MAX_KEY_BYTES;
-use crate::kv::auth::{Access, Auth, Need};
-use crate::kv::commands::{AuthFailure, Change, Failure, KeyRange};
-use crate::service::{Error, until_answered};
 
 /// Stands for no watcher, or for all of a stream.
 const NO_ID: i64 = -1;

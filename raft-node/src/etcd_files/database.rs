@@ -9,14 +9,14 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft_node_etcd_proto::etcdserverpb::{AlarmMember, AlarmType};
 use raft_node_etcd_proto::mvccpb;
+use raft_node_kv::commands::{ChangeId, KeyValue, MAX_LEASES};
+use raft_node_kv::foreign::{Index, MAX_REVISION, Rest};
+use raft_node_kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES, commands};
 
 use super::bolt::{Reader, has_magic};
 use super::error::{Error, damaged};
 use super::schema::{self, ALARMS, COMPACTION_MARKS, KEYS, LEASES, META, decode_change};
 use super::{hash, users};
-use crate::kv::commands::{ChangeId, KeyValue, MAX_LEASES};
-use crate::kv::foreign::{Index, MAX_REVISION, Rest};
-use crate::kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES, commands};
 
 /// A database that has been read once, and found sound.
 pub struct Database<R = File> {
@@ -88,7 +88,7 @@ impl<R: Read + Seek> Database<R> {
     }
 
     pub fn keys(&self) -> usize {
-        self.index.len()
+        self.index.key_count()
     }
 
     pub fn revision(&self) -> i64 {
@@ -112,7 +112,7 @@ impl<R: Read + Seek> Database<R> {
         Ok(())
     }
 
-    /// Writes what [`KvStore`](crate::kv::KvStore) restores.
+    /// Writes what [`KvStore`](raft_node_kv::KvStore) restores.
     pub fn write_state(mut self, cluster_id: u64, out: &mut dyn Write) -> io::Result<()> {
         self.rest.cluster_id = cluster_id;
         let mut values = self.index.write(&self.rest, out)?;

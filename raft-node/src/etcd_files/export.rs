@@ -7,14 +7,14 @@ use std::path::Path;
 
 use prost::Message as _;
 use raft_node_etcd_proto::mvccpb;
+use raft_node_kv::commands::{ChangeId, KeyValue};
+use raft_node_kv::export::{Exported, export};
 use raft_node_runtime::Reserve;
 
 use super::bolt::{Entries, Writer};
 use super::hash::Hashed;
 use super::schema::{self, COMPACTION_MARKS, EMPTY, KEYS, LEASES, META, encode_change};
 use super::users;
-use crate::kv::commands::{ChangeId, KeyValue};
-use crate::kv::export::{Exported, export};
 
 const PAGE_SIZE: usize = 4096;
 /// Bytes after which the free space is checked again.

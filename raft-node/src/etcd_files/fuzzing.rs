@@ -5,14 +5,14 @@ use std::io::{self, Cursor};
 
 use bytes::Bytes;
 use prost::Message as _;
+use raft_node_kv::export::export;
+use raft_node_kv::foreign;
 
 use super::bolt::{Reader, seal};
 use super::database::Database;
 use super::members::{ConfChange, Members};
 use super::snap;
 use super::wal::Summary;
-use crate::kv::export::export;
-use crate::kv::foreign;
 
 /// Takes the bytes for etcd's database. They do not make the reader panic, and a database that
 /// it accepts becomes a state that a store accepts, with as many keys. Returns whether it is accepted.

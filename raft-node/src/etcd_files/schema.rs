@@ -16,8 +16,7 @@
 
 use prost::Message;
 use raft_node_etcd_proto::authpb::{Permission, UserAddOptions};
-
-use crate::kv::commands::ChangeId;
+use raft_node_kv::commands::ChangeId;
 
 pub(super) const KEYS: &str = "key";
 pub(super) const META: &str = "meta";

@@ -6,13 +6,13 @@ use std::io::Cursor;
 use bytes::Bytes;
 use prost::Message as _;
 use raft_node_etcd_proto::mvccpb;
+use raft_node_kv::commands::{ChangeId, KeyValue};
+use raft_node_kv::export::export;
 
 use super::bolt::{Entries, Pairs, Reader, Writer};
 use super::schema::{KEYS, LEASES, META, encode_change};
 use super::wal::Summary;
 use super::{Database, Error, Export};
-use crate::kv::commands::{ChangeId, KeyValue};
-use crate::kv::export::export;
 
 const PAGE: usize = 256;
 

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use prost::Message as _;
 use raft_node_etcd_proto::authpb::permission::Type;
 use raft_node_etcd_proto::authpb::{self, UserAddOptions};
+use raft_node_kv::auth::{Auth, PasswordHash, Permission, Role, User};
+use raft_node_kv::commands::KeyRange;
 
 use super::bolt::{Pairs, Reader};
 use super::error::{Error, damaged};
 use super::schema::{self, AUTH, AUTH_ENABLED, AUTH_REVISION, ROLES, USERS};
-use crate::kv::auth::{Auth, PasswordHash, Permission, Role, User};
-use crate::kv::commands::KeyRange;
 
 /// Most bytes of all records. The store's own limit, which is lower, is checked afterwards.
 const MAX_BYTES: usize = 8 << 20;

@@ -2,9 +2,10 @@
 
 use bytes::{Bytes, BytesMut};
 use raft_core::{EntryKind, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
+use raft_node_kv::auth;
+use raft_node_kv::auth::Caller;
+use raft_node_kv::commands::{Command, KeyRange, Put, Query, decode, encode};
 
-use crate::kv::auth::{self, Caller};
-use crate::kv::commands::{Command, KeyRange, Put, Query, decode, encode};
 use crate::kv::{KvIdentity, KvOptions, KvStore};
 use crate::{Replies, StateMachine};
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use raft_core::{GroupId, NodeId};
-use raft_node::kv::commands::{Command, Query, encode};
 use raft_node::{Consistency, TlsIdentity};
 use raft_node_api::protocol::{Request, Response};
 use raft_node_client::Forwarder;
 use raft_node_etcd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, StatusRequest,
 };
+use raft_node_kv::commands::{Command, Query, encode};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 use xtask_cluster::Signal;

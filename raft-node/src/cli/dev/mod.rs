@@ -15,7 +15,7 @@ use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::{Client, ClientConfig};
 use raft_node::config::ClientFile;
-use raft_node::kv::commands::{Command, Phase, Query, State};
+use raft_node_kv::commands::{Command, Phase, Query, State};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use self::folder::{Addresses, Folder};
@@ -123,7 +123,7 @@ async fn serves(client: &Client, addresses: &Addresses, etcd: bool) -> Result<()
         if history::state(client).await?.phase == Phase::Off {
             history::write::<()>(client, &Command::Prepare).await?;
         }
-        let query = raft_node::kv::commands::encode(&Query::State);
+        let query = raft_node_kv::commands::encode(&Query::State);
         for id in addresses.keys() {
             let answer = client.read_at(NodeId(*id), query.clone(), Consistency::Linearizable).await?;
             let (_, State { urls, .. }) = history::decode(&answer)?;

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::stream::{self, StreamExt as _};
-use raft_node::kv::commands::{KeyRange, KeyValue};
-use raft_node::kv::{Import, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use raft_node::kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use raft_node_etcd_proto::etcdserverpb::kv_client::KvClient;
 use raft_node_etcd_proto::etcdserverpb::lease_client::LeaseClient;
 use raft_node_etcd_proto::etcdserverpb::watch_client::WatchClient;
@@ -13,6 +12,8 @@ use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
 use raft_node_etcd_proto::etcdserverpb::{self as pb};
 use raft_node_etcd_proto::mvccpb::event::EventType;
 use raft_node_etcd_proto::mvccpb::{self};
+use raft_node_kv::Import;
+use raft_node_kv::commands::{KeyRange, KeyValue};
 
 use super::Summary;
 use super::connection::{Connection, Member};

@@ -18,9 +18,9 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use raft_node::client::Client;
-use raft_node::kv::commands::{Command, Query, new_lease_id};
-use raft_node::service::queue;
-use raft_node::service::queue::{Place, Turn};
+use raft_node_kv::commands::{Command, Query, new_lease_id};
+use raft_node_kv::service::queue;
+use raft_node_kv::service::queue::{Place, Turn};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::orders::{Order, Signals};

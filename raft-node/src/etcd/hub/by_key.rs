@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-
-use crate::kv::commands::{Change, KeyRange};
+use raft_node_kv::commands::{Change, KeyRange};
 
 pub(super) struct ByKey {
     pub(super) changes: Vec<Arc<Change>>,

@@ -13,6 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raft_node_kv::Detail;
+use raft_node_kv::commands::{ChangeId, ChangeSlice, Changes, KeyRange, Query};
+use raft_node_kv::service::{History, until_answered};
 pub(super) use subscription::{Delivery, Subscription};
 pub(super) use synced::Mark;
 use synced::Synced;
@@ -21,9 +24,6 @@ use unsynced::Unsynced;
 
 use super::budget::Budget;
 use super::metrics::Metrics;
-use crate::kv::Detail;
-use crate::kv::commands::{ChangeId, ChangeSlice, Changes, KeyRange, Query};
-use crate::service::{History, until_answered};
 
 /// Bytes of changes in the queues of all synced watchers.
 const ALL_QUEUES_BYTES: usize = 128 << 20;

@@ -6,14 +6,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use raft_node_kv::commands::{Change, Failure, KeyRange};
+use raft_node_kv::service::Error;
 use tokio::sync::mpsc;
 
 use super::synced::{self, Mark, Queue};
 use super::unsynced::{self, Backlog};
 use super::{Hub, PAUSE, Token};
 use crate::etcd::budget::{Budget, Charge};
-use crate::kv::commands::{Change, Failure, KeyRange};
-use crate::service::Error;
 
 /// Most watchers of a node.
 const MAX_WATCHERS: i64 = 1 << 18;

@@ -4,13 +4,13 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raft_node_kv::Detail;
+use raft_node_kv::commands::{Change, Changes, KeyRange};
 use tokio::sync::mpsc;
 
 use super::Token;
 use super::by_key::{ByKey, bytes_of};
 use crate::etcd::budget::{Budget, Charge};
-use crate::kv::Detail;
-use crate::kv::commands::{Change, Changes, KeyRange};
 
 /// Bytes of the last changes that are kept. Without them a watcher that catches up under load would always come a moment
 /// too late.

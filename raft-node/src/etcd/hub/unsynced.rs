@@ -6,13 +6,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use raft_node_kv::commands::{Change, ChangeId, ChangeSlice, Failure, KeyRange, Query};
+use raft_node_kv::service::{Done, Error};
 use tokio::sync::mpsc;
 
 use super::Token;
 use super::by_key::{ByKey, bytes_of};
 use crate::etcd::budget::{Budget, Charge};
-use crate::kv::commands::{Change, ChangeId, ChangeSlice, Failure, KeyRange, Query};
-use crate::service::{Done, Error};
 
 /// Most watchers that share one read.
 const SHARING: usize = 4096;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_node::Consistency;
 use raft_node::client::{Client, ClientConfig, Error};
 use raft_node::config::ClientFile;
-use raft_node::kv::commands::{Command, KeyRange, Put, Query, Range, Txn};
-use raft_node::kv::{self, auth, commands};
+use raft_node::{Consistency, kv};
+use raft_node_kv::commands::{Command, KeyRange, Put, Query, Range, Txn};
+use raft_node_kv::{auth, commands};
 use serde_json::json;
 
 use super::{BAD_TOKEN, DENIED, NO_USER, User, key, secured};
@@ -106,7 +106,7 @@ async fn walk_the_native_port(client: &Client) {
         Command::PrepareUpgrade,
     ];
     let commands = native.iter().map(kv::Command::encode).chain(of_history.iter().map(commands::encode));
-    for command in commands.chain([put.clone(), kv::Checksum::request(1)]) {
+    for command in commands.chain([put.clone(), raft_node_kv::Checksum::request(1)]) {
         denied(client.write(command).await.map(drop));
     }
     let (get, keys) = (kv::Query::Get { key: b"a" }.encode(), KeyRange::one("a"));

@@ -1,7 +1,7 @@
 use bytes::Bytes;
+use raft_node_kv::commands::KeyValue;
 
 use super::*;
-use crate::kv::commands::KeyValue;
 
 /// Changes in a slice.
 const SLICE: usize = 10;

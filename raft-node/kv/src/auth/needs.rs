@@ -1,0 +1,148 @@
+//! What each command and query needs of its caller. No `match` here has a default arm, so a new one needs a rule.
+
+use bytes::Bytes;
+
+use super::{Command, is_marked};
+use crate::commands::{KeyRange, MemberEdit, Op, Put, Txn};
+use crate::{Command as NativeCommand, Query as NativeQuery, commands};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    Read,
+    Write,
+}
+
+/// All but [`Own`](Self::Own) need a user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Need {
+    /// Nodes ask this bare, and no port passes it on without a caller. A client needs the role `root`.
+    Own,
+    Root,
+    User,
+    Keys(Access, KeyRange),
+    /// All keys of this lease. Only the store can tell.
+    Lease(Access, i64),
+    /// To read the keys of all leases. Only the store can tell.
+    AllLeases,
+    /// That the session is not another user's. Only the store can tell.
+    Session(u64),
+}
+
+/// For a command without its wrapper. One that cannot be decoded needs nothing, since it does nothing.
+pub fn needs_of_command(command: &[u8]) -> Vec<Need> {
+    let mut needs = Vec::new();
+    if is_marked(command) {
+        needs.extend(Command::decode(command).map(|command| match command {
+            Command::Change(_) => Need::Root,
+            Command::LogIn { .. } => Need::Own,
+        }));
+    } else if let Ok(command) = commands::decode(command) {
+        add_history(&mut needs, &command);
+    } else if let Ok(command) = NativeCommand::decode(command) {
+        add_native(&mut needs, command);
+    }
+    needs
+}
+
+fn add_history(needs: &mut Vec<Need>, command: &commands::Command) {
+    use commands::Command;
+    match command {
+        Command::Put(put) => add_put(needs, put),
+        Command::Txn(txn) => add_txn(needs, txn),
+        Command::Grant { .. } => needs.push(Need::User),
+        Command::Revoke { lease } => needs.push(Need::Lease(Access::Write, *lease)),
+        Command::Renew { leases } => {
+            needs.push(Need::User);
+            needs.extend(leases.iter().map(|lease| Need::Lease(Access::Write, *lease)));
+        }
+        Command::Compact { .. } | Command::Bump { .. } | Command::Alarm { .. } => needs.push(Need::Root),
+        Command::Member { edit: MemberEdit::Add { .. } | MemberEdit::Move { .. }, .. } => needs.push(Need::Root),
+        Command::Member { edit: MemberEdit::Announce { .. } | MemberEdit::Promoted, .. }
+        | Command::Prepare
+        | Command::Enable { .. }
+        | Command::Expire { .. }
+        | Command::Publish { .. }
+        | Command::PrepareUpgrade
+        | Command::Upgrade { .. }
+        | Command::SetClusterId { .. } => needs.push(Need::Own),
+    }
+}
+
+fn add_put(needs: &mut Vec<Need>, put: &Put) {
+    needs.push(Need::Keys(Access::Write, KeyRange::one(put.key.clone())));
+    if put.with_previous {
+        needs.push(Need::Keys(Access::Read, KeyRange::one(put.key.clone())));
+    }
+    if put.lease != 0 {
+        needs.push(Need::Lease(Access::Write, put.lease));
+    }
+}
+
+/// Both branches count, whichever is taken.
+fn add_txn(needs: &mut Vec<Need>, txn: &Txn) {
+    needs.push(Need::User);
+    needs.extend(txn.compare.iter().map(|compare| Need::Keys(Access::Read, compare.keys.clone())));
+    for op in txn.ops() {
+        match op {
+            Op::Range(range) => needs.push(Need::Keys(Access::Read, range.keys.clone())),
+            Op::Put(put) => add_put(needs, put),
+            Op::Delete { keys, with_previous } => {
+                needs.push(Need::Keys(Access::Write, keys.clone()));
+                needs.extend(with_previous.then(|| Need::Keys(Access::Read, keys.clone())));
+            }
+            Op::Txn(nested) => add_txn(needs, nested),
+        }
+    }
+}
+
+fn one(access: Access, key: &[u8]) -> Need {
+    Need::Keys(access, KeyRange::one(Bytes::copy_from_slice(key)))
+}
+
+fn add_native(needs: &mut Vec<Need>, command: NativeCommand<'_>) {
+    use NativeCommand as Command;
+    match command {
+        Command::Put { key, .. } | Command::Delete { key } => needs.push(one(Access::Write, key)),
+        Command::Cas { key, .. } => needs.extend([one(Access::Read, key), one(Access::Write, key)]),
+        Command::Register => needs.push(Need::User),
+        Command::EndSession { session: commands::FIRST_CHECKSUM_SESSION.. } => needs.push(Need::Own),
+        Command::EndSession { session } => needs.push(Need::Session(session)),
+        Command::InSession { session, command, .. } => {
+            needs.push(Need::Session(session));
+            if let Ok(command) = Command::decode_inner(command) {
+                add_native(needs, command);
+            }
+        }
+    }
+}
+
+/// For a query without its wrapper. One that cannot be decoded needs nothing, since it learns nothing.
+pub fn needs_of_query(query: &[u8]) -> Vec<Need> {
+    use commands::Query;
+    let mut needs = Vec::new();
+    if let Ok(query) = commands::decode(query) {
+        match query {
+            // Like a node's status.
+            Query::State | Query::Upgrade => {}
+            Query::Slice { range: commands::Range { keys, .. }, .. } | Query::Changes { keys, .. } => {
+                needs.push(Need::Keys(Access::Read, keys));
+            }
+            Query::Txn(txn) | Query::LongTxn(txn) => add_txn(&mut needs, &txn),
+            Query::Lease { lease, with_keys: true } => needs.push(Need::Lease(Access::Read, lease)),
+            Query::Lease { with_keys: false, .. } => needs.push(Need::User),
+            Query::Leases => needs.push(Need::AllLeases),
+            Query::Cost { .. } | Query::Sweep { .. } | Query::ChangeSlice { .. } | Query::Members => {
+                needs.push(Need::Own);
+            }
+        }
+    } else if let Ok(query) = NativeQuery::decode(query) {
+        needs.push(match query {
+            NativeQuery::Get { key } => one(Access::Read, key),
+            NativeQuery::Scan { start, end, .. } => {
+                let or_open = |bound: &[u8]| Bytes::copy_from_slice(if bound.is_empty() { &[0] } else { bound });
+                Need::Keys(Access::Read, KeyRange { start: or_open(start), end: or_open(end.map_or(&[], |end| end)) })
+            }
+        });
+    }
+    needs
+}

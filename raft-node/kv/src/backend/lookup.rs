@@ -1,0 +1,199 @@
+//! Finding a key: in the buffers, among what was read lately, in what RocksDB has in memory, or on the disk.
+
+use rocksdb::{ErrorKind, ReadOptions, ReadTier};
+
+use super::Backend;
+use super::record::{Record, Value};
+use crate::base::error::KvError;
+use crate::buffer::records::Change;
+use crate::db::layout::{DATA, data_key};
+
+/// Where a key is looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// The buffers, the values read lately, and what RocksDB has in memory: the thread of the node's loop need not wait
+    /// for these.
+    Memory,
+    Disk,
+}
+
+/// In bytes.
+const SHORT_RECORD: usize = 16 << 10;
+
+pub(super) fn at_hand() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_read_tier(ReadTier::BlockCache);
+    options
+}
+
+pub(super) fn is_out_of_reach(error: &rocksdb::Error) -> bool {
+    error.kind() == ErrorKind::Incomplete
+}
+
+fn joined((first, rest): (u64, &[u8])) -> Vec<u8> {
+    [&first.to_be_bytes(), rest].concat()
+}
+
+impl Backend {
+    /// [`look_up`](Self::look_up) for a client that reads the key. `found` gets a record with its value inline.
+    pub(crate) fn read<T>(
+        &mut self,
+        key: &[u8],
+        reach: Reach,
+        mut found: impl FnMut(Option<Record<'_>>) -> T,
+    ) -> Result<Option<T>, KvError> {
+        let outcome = self.look_up_record(key, reach, true, |record| match record {
+            Some(Record {
+                value: Value::Separate { number, length },
+                mod_revision,
+                create_revision,
+                version,
+                lease,
+            }) => {
+                Err(Record { value: Value::Separate { number, length }, mod_revision, create_revision, version, lease })
+            }
+            _ => Ok(found(record)),
+        })?;
+        let record = match outcome.transpose() {
+            Ok(done) => return Ok(done),
+            Err(record) => record,
+        };
+        let value = self.read_value(record, reach)?;
+        Ok(value.map(|value| found(Some(Record { value: Value::Inline(&value), ..record }))))
+    }
+
+    /// [`look_up`](Self::look_up), with the record decoded.
+    pub(crate) fn look_up_record<T>(
+        &mut self,
+        key: &[u8],
+        reach: Reach,
+        is_read: bool,
+        found: impl FnOnce(Option<Record<'_>>) -> T,
+    ) -> Result<Option<T>, KvError> {
+        let decoded = self.look_up(key, reach, is_read, |parts| match parts {
+            None => Some(found(None)),
+            Some((first, rest)) => Record::of_parts(first, rest).map(|record| found(Some(record))),
+        })?;
+        decoded.map(|decoded| decoded.ok_or_else(|| self.damaged("a value without a revision"))).transpose()
+    }
+
+    /// Finds the newest record of a key, as its first number and the rest, and returns what `found` makes of them. `None`: they are beyond
+    /// `reach`, which never happens with [`Reach::Disk`].
+    ///
+    /// `is_read`: a client reads the key, and may do so again, so the value is remembered.
+    fn look_up<T>(
+        &mut self,
+        key: &[u8],
+        reach: Reach,
+        is_read: bool,
+        found: impl FnOnce(Option<(u64, &[u8])>) -> T,
+    ) -> Result<Option<T>, KvError> {
+        if let Some(change) = self.changed(key) {
+            return Ok(Some(found(change.map(|stored| self.split(stored)).transpose()?)));
+        }
+        if let Some(known) = self.recent.get(key) {
+            return Ok(Some(found(known.value())));
+        }
+        data_key(self.space, key, &mut self.key);
+        let stored = match reach {
+            Reach::Disk => self.db.get_pinned(&self.key),
+            Reach::Memory => self.db.get_pinned_opt(&self.key, &self.at_hand),
+        };
+        match stored {
+            Err(error) if reach == Reach::Memory && is_out_of_reach(&error) => Ok(None),
+            Err(error) => Err(self.database("reading a key", error)),
+            Ok(stored) => {
+                let value = stored.as_deref().map(|stored| self.split(stored)).transpose()?;
+                if is_read {
+                    self.recent.remember(key, value);
+                }
+                Ok(Some(found(value)))
+            }
+        }
+    }
+
+    /// The newest change of a key, if it is in one of the buffers.
+    fn changed(&self, key: &[u8]) -> Option<Change<'_>> {
+        self.active.get(key).or_else(|| self.flushing.as_ref()?.get(key))
+    }
+
+    /// Whether a key can be found without a look at the disk.
+    pub(crate) fn is_key_at_hand(&self, key: &[u8]) -> bool {
+        self.cached(key, |_| true)
+    }
+
+    /// Whether history can copy a key's record in microseconds, and `with_value` also a value that is separate.
+    pub(crate) fn is_short_and_cached(&self, key: &[u8], with_value: bool) -> bool {
+        self.cached(key, |record| match record.value {
+            Value::Separate { .. } if !with_value => true,
+            _ if record.value_len() > SHORT_RECORD => false,
+            Value::Separate { .. } => self.value_within(record, Reach::Memory).is_ok_and(|value| value.is_some()),
+            Value::Inline(_) => true,
+        })
+    }
+
+    /// Whether it is known without the disk that there is no such key, or that its record `suits`.
+    fn cached(&self, key: &[u8], suits: impl FnOnce(Record<'_>) -> bool) -> bool {
+        if let Some(change) = self.changed(key) {
+            return change.and_then(Record::decode).is_none_or(suits);
+        }
+        if let Some(known) = self.recent.get(key) {
+            return known.value().and_then(|(first, rest)| Record::of_parts(first, rest)).is_none_or(suits);
+        }
+        match self.db.get_pinned_opt(self.stored_key(DATA, key), &self.at_hand) {
+            Err(error) if is_out_of_reach(&error) => false,
+            found => found.ok().flatten().as_deref().and_then(Record::decode).is_none_or(suits),
+        }
+    }
+
+    /// A copy of a key's present record.
+    pub(crate) fn stored(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        if let Some(change) = self.changed(key) {
+            return Ok(change.map(<[u8]>::to_vec));
+        }
+        match self.recent.get(key) {
+            Some(known) => Ok(known.value().map(joined)),
+            None => self.flushed_record(key),
+        }
+    }
+
+    /// The same for a key that is likely to be needed again.
+    pub(crate) fn remembered(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        Ok(self.look_up(key, Reach::Disk, true, |found| found.map(joined))?.flatten())
+    }
+
+    /// Decodes a record, if there is one.
+    pub(crate) fn decode<'a>(&self, stored: Option<&'a [u8]>) -> Result<Option<Record<'a>>, KvError> {
+        stored.map(|stored| self.record(stored)).transpose()
+    }
+
+    /// The record of a user's key as it was last written out, whatever the buffers have.
+    pub(crate) fn flushed_record(&self, key: &[u8]) -> Result<Option<Vec<u8>>, KvError> {
+        let stored = self.db.get_pinned(self.stored_key(DATA, key)).map_err(|e| self.database("reading a key", e))?;
+        Ok(stored.as_deref().map(<[u8]>::to_vec))
+    }
+
+    fn split<'v>(&self, stored: &'v [u8]) -> Result<(u64, &'v [u8]), KvError> {
+        let (revision, value) = stored.split_first_chunk().ok_or_else(|| self.damaged("a value without a revision"))?;
+        Ok((u64::from_be_bytes(*revision), value))
+    }
+
+    /// Decodes a record. If that fails, so does the store.
+    pub(crate) fn record<'v>(&self, stored: &'v [u8]) -> Result<Record<'v>, KvError> {
+        Record::decode(stored).ok_or_else(|| self.damaged("a value without a revision"))
+    }
+
+    /// Brings the changes of these keys into the processor's cache, for commands that are applied next.
+    pub(crate) fn prefetch_for_writes<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.active.prefetch(keys);
+    }
+
+    /// Brings the records of `keys` into the processor's cache, for so many `queries`.
+    pub(crate) fn prefetch_for_reads<'k, I: Iterator<Item = &'k [u8]>>(&self, queries: usize, keys: impl Fn() -> I) {
+        let changed = if self.active.is_empty() { 0 } else { self.active.prefetch(keys()) };
+        // Which of the keys have changed is not kept: for the few, the cache is asked in vain.
+        if changed * 2 < queries {
+            self.recent.prefetch(keys());
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! Which clients may do what.
+
+use std::collections::BTreeSet;
+
+use raft_net::CertifiedName;
+use raft_node_api::protocol::{Request, Response};
+use serde::Deserialize;
+
+use super::{ConfigError, Source};
+
+/// Rights of clients, by the names in their certificates. All may read, and ask for a node's status.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Access {
+    /// Clients that may change the membership, transfer leadership and have snapshots made. Absent: all that may write.
+    pub administrators: Option<BTreeSet<String>>,
+    /// Clients that may neither write nor administer the cluster.
+    pub readers: BTreeSet<String>,
+}
+
+/// What a client may do. Each right includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+#[non_exhaustive]
+pub enum Right {
+    Read,
+    Write,
+    Administer,
+}
+
+impl Access {
+    /// Refuses names that no certificate can have: the reader that is meant by one would be allowed to write. If the
+    /// port of etcd's API `has_other_authority` than the cluster's, a certificate there may have nearly any name.
+    pub(super) fn validate(
+        &self,
+        source: &Source<'_>,
+        cluster: &str,
+        has_other_authority: bool,
+    ) -> Result<(), ConfigError> {
+        for (key, name) in self.names() {
+            let Err(error) = CertifiedName::client(cluster, name).dns_name() else { continue };
+            if CertifiedName::from_dns_name(&name.trim().to_ascii_lowercase()).is_some() {
+                let problem = format!(
+                    "has a name that no client can have: `{name}`. Write only what was given to `cert client --name`, \
+                     which is the part before `.client`"
+                );
+                return Err(source.invalid(key, problem));
+            }
+            if !has_other_authority {
+                return Err(source.invalid(key, format!("has a name that no client can have: {error}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// A warning for each name that only a certificate of another authority than the cluster's can have.
+    #[doc(hidden)]
+    pub fn warnings(&self, cluster: &str) -> Vec<String> {
+        let foreign = self.names().filter(|(_, name)| CertifiedName::client(cluster, *name).dns_name().is_err());
+        let warning = |(key, name): (&str, &String)| {
+            let name = raft_net::harmless(name);
+            format!(
+                "`{key}` has `{name}`, which no certificate from `raft-node cert client` can have: it applies only at \
+                 the etcd port, to exactly this common name"
+            )
+        };
+        foreign.map(warning).collect()
+    }
+
+    /// All names, each with the key of its list.
+    fn names(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let administrators = self.administrators.iter().flatten().map(|name| ("access.administrators", name));
+        administrators.chain(self.readers.iter().map(|name| ("access.readers", name)))
+    }
+
+    /// The most that `client` may do.
+    #[doc(hidden)]
+    pub fn right(&self, client: &str) -> Right {
+        if self.readers.contains(client) {
+            Right::Read
+        } else if self.administrators.as_ref().is_none_or(|all| all.contains(client)) {
+            Right::Administer
+        } else {
+            Right::Write
+        }
+    }
+
+    /// Checks whether `client` may make this request.
+    ///
+    /// # Errors
+    /// The response that the client gets instead.
+    pub fn admit(&self, client: &str, request: &Request) -> Result<(), Response> {
+        let needed = match request {
+            Request::Read { .. } | Request::Status { .. } => Right::Read,
+            Request::Write { .. } => Right::Write,
+            Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } => Right::Administer,
+        };
+        self.require(client, needed)
+    }
+
+    /// Checks whether `client` has the right that is `needed`. An error is the response that it gets instead.
+    #[doc(hidden)]
+    pub fn require(&self, client: &str, needed: Right) -> Result<(), Response> {
+        let what = match needed {
+            // Every client has this right.
+            Right::Read => return Ok(()),
+            _ if self.right(client) >= needed => return Ok(()),
+            Right::Write => "write",
+            Right::Administer => "administer the cluster",
+        };
+        Err(Response::BadRequest(format!(
+            "the client `{client}` may not {what}: see `[access]` in the file of the node"
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::GroupId;
+    use raft_node_api::Consistency;
+
+    use super::*;
+
+    #[test]
+    fn each_client_may_do_what_the_file_says() {
+        let group = GroupId::FIRST;
+        let read = Request::Read { group, consistency: Consistency::default(), query: "k".into() };
+        let all = [
+            read,
+            Request::Status { group },
+            Request::Write { group, command: "c".into() },
+            Request::Snapshot { group },
+        ];
+        let may = |access: &Access, client: &str| all.each_ref().map(|request| access.admit(client, request).is_ok());
+        assert_eq!(may(&Access::default(), "anybody"), [true; 4]);
+        let access: Access = toml::from_str("administrators = ['admin']\nreaders = ['dashboard']").unwrap();
+        assert_eq!(may(&access, "admin"), [true; 4]);
+        assert_eq!(may(&access, "shop"), [true, true, true, false]);
+        assert_eq!(may(&access, "dashboard"), [true, true, false, false]);
+        assert!(toml::from_str::<Access>("writers = []").is_err());
+    }
+
+    #[test]
+    fn a_reader_stays_one_although_it_is_among_the_administrators() {
+        let access: Access = toml::from_str("administrators = ['admin', 'both']\nreaders = ['both']").unwrap();
+        let rights = ["admin", "shop", "both"].map(|client| access.right(client));
+        assert_eq!(rights, [Right::Administer, Right::Write, Right::Read]);
+    }
+}

@@ -1,0 +1,124 @@
+//! The settings that only etcd's flags can make. They serve the program, and are no part of the library's interface.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use raft_net::TlsIdentity;
+use raft_net::hosts::{Holder, HostFiles};
+use raft_net::pki::PkiError;
+use raft_net::tcp::ServerSettings;
+
+/// The variable with the secret of peers that have no certificates. With `_FILE` behind it, it names a file.
+pub const PEER_SECRET: &str = "RAFT_NODE_PEER_SECRET";
+
+/// A TCP address to listen at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Listen {
+    pub address: SocketAddr,
+    pub has_tls: bool,
+    pub serves_grpc: bool,
+}
+
+/// How etcd's API is served.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PortOptions {
+    /// At least one.
+    pub listeners: Vec<Listen>,
+    /// For all listeners with TLS.
+    pub tls: Option<ServerSettings>,
+    /// Whether a client is the user that its certificate names.
+    pub certificates_name_users: bool,
+    pub serves_gateway: bool,
+    pub bcrypt_cost: u32,
+    /// Time after its login at which a token ends, however often it is used.
+    pub token_lifetime: Option<Duration>,
+}
+
+impl PortOptions {
+    /// As the section `[etcd]` has them.
+    pub fn new(address: SocketAddr, tls: Option<ServerSettings>) -> Self {
+        PortOptions {
+            listeners: vec![Listen { address, has_tls: tls.is_some(), serves_grpc: true }],
+            tls,
+            certificates_name_users: true,
+            serves_gateway: true,
+            // That of etcd.
+            bcrypt_cost: 10,
+            token_lifetime: None,
+        }
+    }
+}
+
+/// A node that is started in place of etcd. Its id and its cluster follow from this and from its data directory.
+#[derive(Clone, Debug)]
+pub struct DropIn {
+    /// As it was given. Not empty.
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    pub client_urls: Vec<String>,
+    /// `host:port` of its first peer URL.
+    pub address: String,
+    /// The same for the other members at its first start; or why these are not known, which matters only then.
+    pub initial_peers: Result<Vec<String>, String>,
+    pub token: String,
+    /// Whether its first start joins a running cluster.
+    pub joins: bool,
+    /// Whether it is to go on as the only member.
+    pub forces_new_cluster: bool,
+    /// Whether its first start has begun a cluster without data and without others. That may be after the loss of its disk.
+    pub has_begun_alone: bool,
+    pub peer_trust: PeerTrust,
+    pub metrics: Vec<Listen>,
+    /// All but so many revisions are compacted.
+    pub kept_revisions: Option<i64>,
+}
+
+/// How peers recognise each other.
+#[derive(Clone, Debug)]
+pub enum PeerTrust {
+    Certificates(HostFiles),
+    Secret(Secret),
+    /// There can be no peers.
+    Nobody,
+}
+
+#[derive(Clone)]
+pub struct Secret(pub String);
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("(hidden)")
+    }
+}
+
+impl PeerTrust {
+    pub fn identity(&self, holder: Holder) -> Result<TlsIdentity, PkiError> {
+        match self {
+            PeerTrust::Certificates(files) => Ok(TlsIdentity::of_hosts(holder, files)?),
+            PeerTrust::Secret(secret) => TlsIdentity::from_secret(holder, &secret.0),
+            PeerTrust::Nobody => TlsIdentity::from_secret(holder, &format!("{:x?}", rand::random::<[u128; 2]>())),
+        }
+    }
+
+    /// What to set, if there can be no peers.
+    pub fn check(&self) -> Result<(), String> {
+        match self {
+            PeerTrust::Nobody => Err(format!(
+                "members of raft-node always speak TLS with each other: give all of them the same {PEER_SECRET} \
+                 (`openssl rand -hex 32`), or https peer URLs with --peer-cert-file, --peer-key-file and \
+                 --peer-trusted-ca-file"
+            )),
+            PeerTrust::Certificates(_) | PeerTrust::Secret(_) => Ok(()),
+        }
+    }
+}
+
+impl DropIn {
+    /// This node as a member of `cluster`, if its peers find it at `listen`.
+    pub fn holder(&self, cluster: &str, id: raft_core::NodeId, listen: SocketAddr) -> Holder {
+        let mut holder = Holder::new(cluster.to_owned(), id, self.address.clone());
+        holder.source = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
+        holder
+    }
+}

@@ -1,0 +1,152 @@
+//! The section `[etcd]` of a node's file.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use raft_net::tcp::ServerSettings;
+use raft_node_cluster::address::{parse_listen_address, parse_peer_address};
+use serde::Deserialize;
+
+use super::drop_in::PortOptions;
+use super::value::{count, millis, size, switch};
+use super::{ConfigError, Source, TlsFiles};
+use crate::commands::{MAX_OPERATIONS, MAX_TOTAL};
+
+/// Most bytes of a request. Its command may be twice as long, and must fit into an entry.
+pub const MAX_REQUEST_BYTES: usize = 4 << 20;
+
+/// Where and how a node serves etcd's v3 API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EtcdConfig {
+    /// TCP address to listen at.
+    pub listen: SocketAddr,
+    /// The URL at which clients reach the port.
+    pub advertise: String,
+    /// The port's certificate, and the authority of its clients. `None`: plain TCP.
+    pub tls: Option<TlsFiles>,
+    /// Whether a client may connect with TLS and no certificate, and then log in with a password.
+    pub client_cert_optional: bool,
+    /// Time without use after which a token ends.
+    pub token_ttl: Duration,
+    /// Longest request, in bytes.
+    pub max_request_bytes: usize,
+    /// Most comparisons of a transaction, and operations in one of its branches.
+    pub max_txn_ops: usize,
+    /// Connections at a time.
+    pub max_connections: usize,
+    /// Bytes of large requests and replies in progress. One connection may have half of them.
+    pub max_buffered_bytes: usize,
+    /// Time between two notifications of progress, for a watcher that wants them and has had no events.
+    pub progress_interval: Duration,
+    /// What the port goes by. It includes `listen`, `tls` and `client_cert_optional`.
+    #[doc(hidden)]
+    pub options: PortOptions,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct EtcdSection {
+    listen: Option<String>,
+    advertise: Option<String>,
+    ca: Option<PathBuf>,
+    cert: Option<PathBuf>,
+    key: Option<PathBuf>,
+    #[serde(default, deserialize_with = "switch")]
+    insecure: bool,
+    #[serde(default, deserialize_with = "switch")]
+    client_cert_optional: bool,
+    #[serde(default, deserialize_with = "millis")]
+    token_ttl_ms: Option<u64>,
+    #[serde(default, deserialize_with = "size")]
+    max_request_bytes: Option<usize>,
+    #[serde(default, deserialize_with = "count")]
+    max_txn_ops: Option<usize>,
+    #[serde(default, deserialize_with = "count")]
+    max_connections: Option<usize>,
+    #[serde(default, deserialize_with = "size")]
+    max_buffered_bytes: Option<usize>,
+    #[serde(default, deserialize_with = "millis")]
+    progress_interval_ms: Option<u64>,
+}
+
+impl EtcdSection {
+    /// `own` is where the other nodes reach this one, if that is known.
+    pub(super) fn validate(self, source: &Source<'_>, own: Option<&str>) -> Result<EtcdConfig, ConfigError> {
+        let listen = self
+            .listen
+            .ok_or_else(|| source.invalid("etcd.listen", "is missing: a TCP address, like \"0.0.0.0:2379\""))?;
+        let listen = source.address("etcd.listen", &listen, parse_listen_address)?;
+        let file = |key: &str, path: Option<PathBuf>| match (path, self.insecure) {
+            (Some(path), false) => source.file(key, &path).map(Some),
+            (None, true) => Ok(None),
+            (Some(_), true) => Err(source.invalid(key, "contradicts `etcd.insecure`, which means plain TCP")),
+            (None, false) => Err(source.invalid(
+                key,
+                "is missing: the port needs `ca`, `cert` and `key` (see `raft-node cert etcd`), or `insecure = true`",
+            )),
+        };
+        let (ca, cert, key) = (file("etcd.ca", self.ca)?, file("etcd.cert", self.cert)?, file("etcd.key", self.key)?);
+        let tls = ca.zip(cert).zip(key).map(|((ca, cert), key)| TlsFiles { ca, cert, key });
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let address = match (self.advertise.as_deref().map(str::trim), own.and_then(|own| own.rsplit_once(':'))) {
+            (Some(url), _) => {
+                let (given, address) = url.split_once("://").unwrap_or((scheme, url));
+                if !given.eq_ignore_ascii_case(scheme) {
+                    return Err(source
+                        .invalid("etcd.advertise", format!("must begin with {scheme}://, as the port speaks that")));
+                }
+                source.address("etcd.advertise", address.trim_end_matches('/'), parse_peer_address)?
+            }
+            _ if !listen.ip().is_unspecified() => listen.to_string(),
+            (None, Some((host, _))) => format!("{host}:{}", listen.port()),
+            (None, None) => {
+                let problem =
+                    format!("is missing: where clients reach this node, like \"{scheme}://HOST:{}\"", listen.port());
+                return Err(source.invalid("etcd.advertise", problem));
+            }
+        };
+        let within = |key: &str, value: Option<usize>, default, range: std::ops::RangeInclusive<usize>| {
+            let (value, least, most) = (value.unwrap_or(default), range.start(), range.end());
+            let wrong = || source.invalid(key, format!("is {value}, but must be from {least} to {most}"));
+            Some(value).filter(|value| range.contains(value)).ok_or_else(wrong)
+        };
+        let max_request_bytes =
+            within("etcd.max_request_bytes", self.max_request_bytes, 3 << 19, 1 << 10..=MAX_REQUEST_BYTES)?;
+        // A reply has at most half of them, and gRPC counts its length in 32 bits.
+        let buffered = 4 * max_request_bytes..=usize::try_from(4u64 << 30).unwrap_or(usize::MAX);
+        let progress_interval = Duration::from_millis(self.progress_interval_ms.unwrap_or(5000));
+        if !(Duration::from_millis(100)..=Duration::from_hours(24)).contains(&progress_interval) {
+            let problem = "must be from 100 ms to 24 h; write its unit, like \"5s\"";
+            return Err(source.invalid("etcd.progress_interval_ms", problem));
+        }
+        if self.client_cert_optional && self.insecure {
+            return Err(
+                source.invalid("etcd.client_cert_optional", "contradicts `etcd.insecure`, which means plain TCP")
+            );
+        }
+        let token_ttl = Duration::from_millis(self.token_ttl_ms.unwrap_or(300_000));
+        if token_ttl < Duration::from_secs(1) {
+            return Err(source.invalid("etcd.token_ttl_ms", "must be at least 1 s; write its unit, like \"300s\""));
+        }
+        let settings = tls.clone().map(|TlsFiles { ca, cert, key }| {
+            let mut settings = ServerSettings::new(Some(ca), cert, key);
+            settings.is_client_cert_optional = self.client_cert_optional;
+            settings
+        });
+        Ok(EtcdConfig {
+            options: PortOptions::new(listen, settings),
+            client_cert_optional: self.client_cert_optional,
+            token_ttl,
+            listen,
+            advertise: format!("{scheme}://{address}"),
+            tls,
+            max_request_bytes,
+            max_txn_ops: within("etcd.max_txn_ops", self.max_txn_ops, MAX_OPERATIONS, 1..=MAX_TOTAL)?,
+            max_connections: within("etcd.max_connections", self.max_connections, 8192, 1..=1 << 20)?,
+            max_buffered_bytes: within("etcd.max_buffered_bytes", self.max_buffered_bytes, 1 << 30, buffered)?,
+            progress_interval,
+        })
+    }
+}

@@ -1,0 +1,227 @@
+//! The configuration files of a node and of a client.
+//!
+//! Both are TOML. Relative paths in a file are relative to the file. A key that does not exist is an error, as is a
+//! value that cannot work: the message names the file, the key, and what to do about it. Sizes and times are plain numbers
+//! (bytes, milliseconds) or have units (`"32MiB"`, `"1.5s"`).
+//!
+//! A node's file must have these sections:
+//!
+//! - `[node]`: `id`, `cluster`, `data_dir`, `listen`, and `join = true` for a node that is added to a running cluster.
+//!   Optional: `name`; `advertise`, the address at which the others reach the node, if `[peers]` does not say so;
+//!   `congestion_control` (`"cubic"` or `"bbr"`); and `repair = false`, so that a damaged node is not rebuilt without a person;
+//! - `[peers]`: `id = "host:port"` for every initial voter. A node that is added later lists the nodes that it is to
+//!   find, and need not list itself;
+//! - `[tls]`: `ca`, `cert`, `key`.
+//!
+//! The others are optional. Their defaults are those of [`raft_core::Config`] (but `max_append_bytes` 256 KiB,
+//! `max_inflight_bytes` 8 MiB, `catch_up_bytes_per_second` 16 000 000 and `thrift` `"auto"`) and
+//! [`ServiceLimits`](raft_node_runtime::server::ServiceLimits):
+//!
+//! - `[raft]`: `election_timeout_ms`, `heartbeat_interval_ms`, `max_write_stall_ms` (how long a write to the leader's
+//!   own disk may take before it steps down; absent: two election timeouts), `pre_vote`, `check_quorum`,
+//!   `no_op_on_election`, `priority` (0 to 255: the node with the highest one should lead), `lease_drift_per_mille`
+//!   (reads by a lease, for clocks whose rates differ by no more; absent: no leases), `max_promotion_lag` (entries),
+//!   `max_append_bytes`, `max_inflight_appends`, `max_inflight_bytes`, `max_uncommitted_bytes`, `max_unapplied_bytes`,
+//!   `max_cached_bytes`, `catch_up_bytes_per_second`, `thrift` (`"auto"`, `"always"` or `"never"`: see
+//!   [`raft_core::Config::thrift`]), `thrift_patience_ms` (no effect);
+//! - `[limits]`: `max_value_bytes`, `max_client_connections`, `max_requests_per_client`,
+//!   `max_reply_bytes_per_connection`;
+//! - `[access]`: `administrators`, `readers` (which clients may do what: see [`Access`]);
+//! - `[snapshot]`, with the defaults of [`SnapshotPolicy`](raft_node_runtime::SnapshotPolicy): the log is compacted after so many
+//!   `entries` or `bytes` were applied since the last time (0: not counted). It keeps entries for followers that are a
+//!   little behind (`keep_entries`, `keep_bytes`), that lack more (`lag_bytes`), or that are getting a snapshot
+//!   (`hold_bytes`). A snapshot is sent with `max_bytes_per_second` at most; with 0, the default, with 16 MB a
+//!   second beside clients, but at least 4.5 times as fast as the log grows, and without a limit while there are none.
+//!   Beside clients, the rate also holds for making snapshots, down to 16 MB a second;
+//! - `[storage]`: `engine` (keeps the log in a new data directory: `rocksdb`, the default, or `journal`; an existing
+//!   directory stays with the engine that made it), `direct_io` (whether a journal's writes bypass the page cache; by
+//!   default they do), and the memory for the state: `write_buffer_bytes`, `block_cache_bytes`, `value_cache_bytes`,
+//!   with the defaults of [`KvOptions`](crate::KvOptions); and `history_retention_ms`, after which old revisions are
+//!   compacted where history is on (absent: only on request);
+//! - `[etcd]`: `listen`, `advertise`, `ca`, `cert`, `key` or else `insecure`, `client_cert_optional`, `token_ttl_ms`,
+//!   `max_request_bytes`, `max_txn_ops`, `max_connections`, `max_buffered_bytes`, `progress_interval_ms` (etcd's v3 API:
+//!   see [`EtcdConfig`]; without the section there is no such port);
+//! - `[log]`: `level` (a level, or directives), `format` (`text` or `json`);
+//! - `[metrics]`: `listen` (address at which Prometheus reads the node's metrics; absent: none), `timings` (whether to
+//!   measure where the time of writes goes, for `raft-node status --timings`; by default not).
+//!
+//! A client's file must have `cluster`, `[nodes]` (`id = "host:port"`) and `[tls]`; `timeout_ms` is optional.
+
+mod access;
+mod client;
+#[doc(hidden)]
+pub mod drop_in;
+mod etcd;
+mod node;
+mod path;
+mod text;
+mod value;
+mod variables;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+
+pub use access::Access;
+#[doc(hidden)]
+pub use access::Right;
+pub use client::ClientFile;
+pub use etcd::EtcdConfig;
+pub use node::{EngineName, Limits, LogFormat, LogSettings, NodeConfig, Overrides};
+use raft_core::NodeId;
+use raft_net::TlsIdentity;
+use raft_node_cluster::address;
+pub use raft_node_cluster::address::is_address;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use self::variables::{Naming, Variables};
+
+/// What the flags of the program `raft-node` share with the files. No part of the library's interface.
+#[doc(hidden)]
+pub mod flags {
+    pub use raft_node_cluster::address::{is_same as is_same_address, parse_listen_address, parse_peer_address};
+
+    pub use super::etcd::MAX_REQUEST_BYTES;
+    pub use super::node::NEW_CLUSTER;
+    pub use super::path::{check_path, is_descriptor, is_stream};
+    pub use super::text::{is_key_material, read as read_text, visible};
+    pub use super::value::parse_time;
+    pub use super::variables::Variables;
+}
+
+/// Why a configuration cannot be used.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConfigError {
+    /// The file cannot be read.
+    #[error("{}: {source}", path.display())]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// What the operating system says.
+        source: io::Error,
+    },
+    /// The file is not TOML of the expected shape.
+    #[error("{}: {message}", path.display())]
+    Parse {
+        /// The file.
+        path: PathBuf,
+        /// Line, key and problem.
+        message: String,
+    },
+    /// A value cannot work.
+    #[error("{}: `{key}` {problem}", path.display())]
+    Invalid {
+        /// The file.
+        path: PathBuf,
+        /// The key, with its section.
+        key: String,
+        /// What is wrong, and what to do about it.
+        problem: String,
+    },
+}
+
+/// Paths of the certificates and the key.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TlsFiles {
+    /// Certificate of the authority, PEM.
+    pub ca: PathBuf,
+    /// Own certificate, PEM.
+    pub cert: PathBuf,
+    /// Key of the own certificate, PEM.
+    pub key: PathBuf,
+}
+
+impl TlsFiles {
+    /// Loads the files.
+    ///
+    /// # Errors
+    /// A file is missing, or is not valid.
+    pub fn load(&self) -> Result<TlsIdentity, raft_net::TlsError> {
+        TlsIdentity::load(&self.ca, &self.cert, &self.key)
+    }
+
+    fn validate(self, source: &Source<'_>) -> Result<Self, ConfigError> {
+        Ok(TlsFiles {
+            ca: source.file("tls.ca", &self.ca)?,
+            cert: source.file("tls.cert", &self.cert)?,
+            key: source.file("tls.key", &self.key)?,
+        })
+    }
+}
+
+/// The content of a node's file, or of a client's. The two are easily mixed up.
+trait Content: DeserializeOwned {
+    /// A section that this kind of file must have, and the other must not.
+    const SECTION: &str;
+    /// The same for the other kind.
+    const OTHER_SECTION: &str;
+    /// What to say about a file of the other kind.
+    const MIXED_UP: &str;
+    /// The names of the variables that set its keys.
+    const NAMING: Naming;
+}
+
+/// Where the settings come from: a file, variables that override its keys, or both.
+struct Source<'a> {
+    file: Option<&'a Path>,
+    variables: Variables,
+}
+
+impl<'a> Source<'a> {
+    fn of_file(path: &'a Path) -> Self {
+        Source { file: Some(path), variables: Variables::default() }
+    }
+
+    /// What a message begins with, unless it is about one variable.
+    fn origin(&self) -> PathBuf {
+        self.file.unwrap_or(Path::new("the environment")).to_owned()
+    }
+
+    fn invalid(&self, key: impl AsRef<str>, problem: impl Into<String>) -> ConfigError {
+        let problem = text::visible(&text::with_cause(problem.into()));
+        let path = self.variables.setting(key.as_ref()).map_or_else(|| self.origin(), PathBuf::from);
+        ConfigError::Invalid { path, key: text::visible(key.as_ref()), problem }
+    }
+
+    fn read<T: Content>(&self) -> Result<T, ConfigError> {
+        let text = self.file.map(text::read).transpose();
+        self.parse(&text.map_err(|source| ConfigError::Read { path: self.origin(), source })?.unwrap_or_default())
+    }
+
+    fn address<T>(&self, key: &str, text: &str, parse: fn(&str) -> Result<T, String>) -> Result<T, ConfigError> {
+        parse(text).map_err(|problem| self.invalid(key, format!("{}, but {problem}", address::quoted(text))))
+    }
+
+    /// Parses a table of node ids and addresses.
+    fn addresses(
+        &self,
+        section: &str,
+        table: BTreeMap<String, String>,
+    ) -> Result<BTreeMap<NodeId, String>, ConfigError> {
+        let mut addresses = BTreeMap::<_, String>::new();
+        for (id, address) in table {
+            let key = format!("{section}.{id}");
+            let id = match id.trim().parse() {
+                Ok(0) | Err(_) => return Err(self.invalid(key, "must be a node id, a number from 1 on")),
+                Ok(id) => NodeId(id),
+            };
+            let address = self.address(&key, &address, address::parse_peer_address)?;
+            if let Some((other, _)) = addresses.iter().find(|(_, other)| address::is_same(other, &address)) {
+                return Err(self.invalid(key, format!("is `{address}`, which is the address of node {other}")));
+            }
+            if addresses.insert(id, address).is_some() {
+                return Err(self.invalid(key, format!("names node {id} a second time")));
+            }
+        }
+        if addresses.is_empty() {
+            return Err(self.invalid(section, "must name at least one node, like 1 = \"127.0.0.1:7401\""));
+        }
+        Ok(addresses)
+    }
+}
+
+#[cfg(test)]
+mod tests;

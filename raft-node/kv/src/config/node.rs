@@ -1,0 +1,658 @@
+//! The configuration file of a node.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_core::{Lease, NodeId, Thrift};
+use raft_net::CongestionControl;
+use raft_node_api::MemberInfo;
+use raft_node_cluster::address::{is_same, parse_listen_address, parse_peer_address};
+use raft_node_runtime::server::ServiceLimits;
+use raft_node_runtime::{INFLIGHT_BYTES, SnapshotPolicy, layout, suited};
+use raft_storage::{Engine, JournalOptions};
+use serde::Deserialize;
+
+use super::drop_in::DropIn;
+use super::etcd::{EtcdConfig, EtcdSection};
+use super::value::{Id, count, millis, optional_word, rate, size, switch, word};
+use super::{Access, ConfigError, Content, Naming, Source, TlsFiles, Variables};
+use crate::{KvOptions, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+
+/// With this file in its data directory, the program begins a cluster in spite of `node.join`.
+pub const NEW_CLUSTER: &str = layout::NEW_CLUSTER;
+
+/// Bytes that a command needs besides its key and value, at most.
+const COMMAND_OVERHEAD: usize = 64;
+
+/// Smallest write buffer, in bytes: each time that it is full a file is made.
+const MIN_WRITE_BUFFER: usize = 1 << 20;
+
+/// Most bytes of entries in one AppendEntries. It must fit into a frame of the network, whose length has 32 bits.
+const MAX_APPEND_BYTES: usize = 1 << 30;
+
+/// Everything that `raft-node serve` needs to know, validated.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct NodeConfig {
+    /// This node.
+    pub id: NodeId,
+    /// Name of the cluster.
+    pub cluster: String,
+    /// Name of this node for humans; may be empty.
+    pub name: String,
+    /// Directory for log and state.
+    pub data_dir: PathBuf,
+    /// UDP address to listen at.
+    pub listen: SocketAddr,
+    /// For all that this node sends over QUIC.
+    pub congestion_control: CongestionControl,
+    /// Whether this node joins a running cluster.
+    pub join: bool,
+    /// Whether a damaged node is rebuilt from the others without a person.
+    pub repair: bool,
+    /// Addresses (`host:port`) of all nodes with which the cluster begins, this one included, as others reach them. A
+    /// node that joins needs none: the members that are to add it know its address, and introduce themselves.
+    pub peers: BTreeMap<NodeId, String>,
+    /// Certificates.
+    pub tls: TlsFiles,
+    /// Settings of the protocol.
+    pub raft: raft_core::Config,
+    /// Limits for clients.
+    pub limits: Limits,
+    /// Which clients may do what.
+    pub access: Access,
+    /// When the log is compacted, and what is kept of it.
+    pub snapshot: SnapshotPolicy,
+    /// Most bytes a second with which each snapshot is sent; 0: 16 MB beside clients, and otherwise no limit.
+    pub snapshot_bytes_per_second: u64,
+    /// Storage engine of the log. Absent: the one that made the data directory; in a new one, RocksDB.
+    pub engine: Option<Engine>,
+    /// Whether the writes of a journal bypass the kernel's page cache.
+    pub direct_io: bool,
+    /// Memory for the key-value store.
+    pub kv: KvOptions,
+    /// Bytes a second that the scrub reads; 0: there is none.
+    pub scrub_bytes_per_second: u64,
+    /// Time before each pass of the scrub.
+    pub scrub_pause: Duration,
+    /// Whether it is measured where the time of writes goes.
+    pub timings: bool,
+    /// Address at which Prometheus reads the node's metrics (HTTP, `/metrics`); absent: none.
+    pub metrics_listen: Option<SocketAddr>,
+    /// What is logged, and how.
+    pub log: LogSettings,
+    /// Where and how etcd's API is served; absent: not at all.
+    pub etcd: Option<EtcdConfig>,
+    /// Where history is on, the age from which revisions are compacted; absent: only on request.
+    pub history_retention: Option<Duration>,
+    /// There if the node is started in place of etcd. Then `tls` is not used.
+    #[doc(hidden)]
+    pub drop_in: Option<DropIn>,
+}
+
+/// Limits for clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Longest value, in bytes.
+    pub max_value_bytes: usize,
+    /// Limits of the client service.
+    pub service: ServiceLimits,
+}
+
+/// What is logged, and how.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LogSettings {
+    /// `error`, `warn`, `info`, `debug`, `trace`, or directives such as `info,raft_net=debug`.
+    pub level: String,
+    /// For people, or for programs.
+    #[serde(deserialize_with = "word")]
+    pub format: LogFormat,
+}
+
+impl Default for LogSettings {
+    fn default() -> Self {
+        LogSettings { level: "info".into(), format: LogFormat::Text }
+    }
+}
+
+/// Form of a log line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// Plain text, for people.
+    #[default]
+    Text,
+    /// One JSON object a line.
+    Json,
+}
+
+/// Storage engine of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "clap", derive(clap::ValueEnum))]
+#[serde(rename_all = "lowercase")]
+pub enum EngineName {
+    /// RocksDB.
+    #[cfg_attr(feature = "clap", value(name = "rocksdb"))]
+    RocksDb,
+    /// A journal: small writes are durable sooner, with less work.
+    Journal,
+}
+
+impl From<EngineName> for Engine {
+    fn from(name: EngineName) -> Engine {
+        match name {
+            EngineName::RocksDb => Engine::RocksDb,
+            EngineName::Journal => Engine::Journal,
+        }
+    }
+}
+
+/// Settings from the command line, which override the file.
+#[derive(Clone, Debug, Default)]
+pub struct Overrides {
+    /// Instead of `node.data_dir`.
+    pub data_dir: Option<PathBuf>,
+    /// Instead of `node.listen`.
+    pub listen: Option<SocketAddr>,
+    /// As if `node.join` were set.
+    pub join: bool,
+    /// Instead of `storage.engine`.
+    pub engine: Option<EngineName>,
+    /// Instead of `log.level`.
+    pub log_level: Option<String>,
+    /// Instead of `log.format`.
+    pub log_format: Option<LogFormat>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    node: NodeSection,
+    #[serde(default)]
+    peers: BTreeMap<String, String>,
+    tls: TlsFiles,
+    #[serde(default)]
+    raft: RaftSection,
+    #[serde(default)]
+    limits: LimitsSection,
+    #[serde(default)]
+    access: Access,
+    #[serde(default)]
+    snapshot: SnapshotSection,
+    #[serde(default)]
+    log: LogSettings,
+    #[serde(default)]
+    metrics: MetricsSection,
+    #[serde(default)]
+    storage: StorageSection,
+    etcd: Option<EtcdSection>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NodeSection {
+    id: Id,
+    cluster: String,
+    name: Option<String>,
+    data_dir: PathBuf,
+    listen: String,
+    advertise: Option<String>,
+    #[serde(default, deserialize_with = "switch")]
+    join: bool,
+    #[serde(default, deserialize_with = "switch")]
+    repair: Option<bool>,
+    #[serde(default, deserialize_with = "word")]
+    congestion_control: CongestionName,
+}
+
+#[derive(Clone, Copy, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum CongestionName {
+    #[default]
+    Cubic,
+    Bbr,
+}
+
+impl From<CongestionName> for CongestionControl {
+    fn from(name: CongestionName) -> Self {
+        match name {
+            CongestionName::Cubic => CongestionControl::Cubic,
+            CongestionName::Bbr => CongestionControl::Bbr,
+        }
+    }
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct MetricsSection {
+    #[serde(deserialize_with = "switch")]
+    timings: bool,
+    listen: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct StorageSection {
+    #[serde(deserialize_with = "optional_word")]
+    engine: Option<EngineName>,
+    #[serde(deserialize_with = "switch")]
+    direct_io: Option<bool>,
+    #[serde(deserialize_with = "size")]
+    write_buffer_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
+    block_cache_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
+    value_cache_bytes: Option<usize>,
+    #[serde(deserialize_with = "millis")]
+    history_retention_ms: Option<u64>,
+    #[serde(deserialize_with = "rate")]
+    scrub_bytes_per_second: Option<u64>,
+    #[serde(deserialize_with = "millis")]
+    scrub_pause_ms: Option<u64>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RaftSection {
+    #[serde(deserialize_with = "millis")]
+    election_timeout_ms: Option<u64>,
+    #[serde(deserialize_with = "millis")]
+    heartbeat_interval_ms: Option<u64>,
+    #[serde(deserialize_with = "millis")]
+    max_write_stall_ms: Option<u64>,
+    #[serde(deserialize_with = "switch")]
+    pre_vote: Option<bool>,
+    #[serde(deserialize_with = "switch")]
+    check_quorum: Option<bool>,
+    #[serde(deserialize_with = "switch")]
+    no_op_on_election: Option<bool>,
+    #[serde(deserialize_with = "count")]
+    priority: Option<u8>,
+    #[serde(deserialize_with = "count")]
+    lease_drift_per_mille: Option<u32>,
+    #[serde(deserialize_with = "count")]
+    max_promotion_lag: Option<u64>,
+    #[serde(deserialize_with = "size")]
+    max_append_bytes: Option<usize>,
+    #[serde(deserialize_with = "count")]
+    max_inflight_appends: Option<usize>,
+    #[serde(deserialize_with = "size")]
+    max_inflight_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
+    max_uncommitted_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
+    max_unapplied_bytes: Option<usize>,
+    #[serde(deserialize_with = "size")]
+    max_cached_bytes: Option<usize>,
+    #[serde(deserialize_with = "rate")]
+    catch_up_bytes_per_second: Option<usize>,
+    #[serde(deserialize_with = "word")]
+    thrift: ThriftMode,
+    #[serde(deserialize_with = "millis")]
+    thrift_patience_ms: Option<u64>,
+}
+
+/// Whether [`raft_core::Config::thrift`] is set. `Auto` and `Always` have the same effect.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ThriftMode {
+    #[default]
+    Auto,
+    Always,
+    Never,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct SnapshotSection {
+    #[serde(deserialize_with = "count")]
+    entries: Option<u64>,
+    #[serde(deserialize_with = "size")]
+    bytes: Option<u64>,
+    #[serde(deserialize_with = "count")]
+    keep_entries: Option<u64>,
+    #[serde(deserialize_with = "size")]
+    keep_bytes: Option<u64>,
+    #[serde(deserialize_with = "size")]
+    lag_bytes: Option<u64>,
+    #[serde(deserialize_with = "size")]
+    hold_bytes: Option<u64>,
+    #[serde(deserialize_with = "rate")]
+    max_bytes_per_second: Option<u64>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[expect(clippy::struct_field_names, reason = "the names are the keys of the file")]
+struct LimitsSection {
+    #[serde(deserialize_with = "size")]
+    max_value_bytes: Option<usize>,
+    #[serde(deserialize_with = "count")]
+    max_client_connections: Option<usize>,
+    #[serde(deserialize_with = "count")]
+    max_requests_per_client: Option<usize>,
+    #[serde(deserialize_with = "size")]
+    max_reply_bytes_per_connection: Option<usize>,
+}
+
+impl Content for File {
+    const SECTION: &str = "node";
+    const OTHER_SECTION: &str = "nodes";
+    const MIXED_UP: &str = "looks like a client's file, but a node's is needed, with `[node]`";
+    const NAMING: Naming = Naming {
+        prefix: "RAFT_NODE_",
+        sections: &["tls", "raft", "limits", "access", "snapshot", "log", "metrics", "storage", "etcd"],
+        plain: Some("node"),
+    };
+}
+
+impl Variables {
+    /// The variables of an environment that set keys of a node's file.
+    pub fn of_node(environment: impl IntoIterator<Item = (OsString, OsString)>) -> Self {
+        Self::of::<File>(environment)
+    }
+}
+
+impl NodeConfig {
+    /// Reads and validates the file at `path`.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names the file, the key and the fix.
+    pub fn load(path: &Path, overrides: Overrides) -> Result<Self, ConfigError> {
+        let source = Source::of_file(path);
+        Self::validate(&source, source.read()?, overrides, |_| false)
+    }
+
+    /// The same from a text; `path` is for messages, and relative paths are relative to it.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names the file, the key and the fix.
+    pub fn parse(path: &Path, text: &str, overrides: Overrides) -> Result<Self, ConfigError> {
+        let source = Source::of_file(path);
+        Self::validate(&source, source.parse(text)?, overrides, |_| false)
+    }
+
+    /// The settings of the program: variables override the file, if there is one, and [`NEW_CLUSTER`] counts.
+    #[doc(hidden)]
+    pub fn of_program(file: Option<&Path>, variables: Variables, overrides: Overrides) -> Result<Self, ConfigError> {
+        let source = Source { file, variables: variables.checked(file)? };
+        Self::validate(&source, source.read()?, overrides, |data_dir| data_dir.join(NEW_CLUSTER).exists())
+    }
+
+    /// Like [`of_program`](Self::of_program), with the `text` of a file that has been read.
+    #[doc(hidden)]
+    pub fn of_program_text(
+        file: Option<&Path>,
+        text: &str,
+        variables: Variables,
+        overrides: Overrides,
+    ) -> Result<Self, ConfigError> {
+        let source = Source { file, variables: variables.checked(file)? };
+        Self::validate(&source, source.parse(text)?, overrides, |data_dir| data_dir.join(NEW_CLUSTER).exists())
+    }
+
+    /// The limits of the network that follow from these settings.
+    pub fn net_limits(&self) -> raft_net::Limits {
+        let limits = raft_net::Limits {
+            max_clients: self.limits.service.connections,
+            // The service uses one, and closes the connection if there is a second. QUIC keeps memory for each.
+            max_client_streams: 2,
+            snapshot_bytes_per_second: self.snapshot_bytes_per_second,
+            ..raft_net::Limits::default()
+        };
+        let inflight = self.raft.max_inflight_bytes;
+        if inflight > INFLIGHT_BYTES { limits.with_stream_window(inflight) } else { limits }
+    }
+
+    fn validate(
+        source: &Source<'_>,
+        file: File,
+        overrides: Overrides,
+        is_new_cluster: fn(&Path) -> bool,
+    ) -> Result<Self, ConfigError> {
+        let File { node, peers, tls, raft, limits, access, snapshot, log, metrics, storage, etcd } = file;
+        if node.id.0 == 0 {
+            return Err(source.invalid("node.id", "must be at least 1; 0 is no node"));
+        }
+        let (id, cluster) = (NodeId(node.id.0), node.cluster.trim().to_owned());
+        if let Err(error) = raft_net::CertifiedName::node(cluster.as_str(), id).dns_name() {
+            return Err(source.invalid("node.cluster", format!("cannot be used: {error}")));
+        }
+        let listen = match overrides.listen {
+            Some(listen) => listen,
+            None => source.address("node.listen", &node.listen, parse_listen_address)?,
+        };
+        let data_dir = overrides.data_dir.map_or_else(|| source.data_dir(&node.data_dir), Ok)?;
+        let join = overrides.join || node.join && !is_new_cluster(&data_dir);
+        let mut peers = match peers.is_empty() {
+            true if join => BTreeMap::new(),
+            true if node.join => {
+                let problem = format!(
+                    "must name every node with which the cluster begins, since the data directory has the file {NEW_CLUSTER}"
+                );
+                return Err(source.invalid("peers", problem));
+            }
+            true => {
+                let problem = "must name every node with which the cluster begins; one that is added later needs `join = true` in `[node]` instead";
+                return Err(source.invalid("peers", problem));
+            }
+            false => source.addresses("peers", peers)?,
+        };
+        if let Some(address) = node.advertise {
+            let own = source.address("node.advertise", &address, parse_peer_address)?;
+            if let Some((other, _)) = peers.iter().find(|(other, address)| **other != id && is_same(address, &own)) {
+                let problem = format!("is `{own}`, which is the address of node {other}");
+                return Err(source.invalid("node.advertise", problem));
+            }
+            if let Some(other) = peers.insert(id, own.clone()).filter(|other| !is_same(other, &own)) {
+                let problem = format!("is `{own}`, but `peers.{id}` is `{other}`: the others are told one address");
+                return Err(source.invalid("node.advertise", problem));
+            }
+        }
+        let name = node.name.unwrap_or_default().trim().to_owned();
+        if !name.is_empty() {
+            MemberInfo::check_name(&name)
+                .map_err(|problem| source.invalid("node.name", format!("is `{name}`, but {problem}")))?;
+        }
+        // The address of a node that joins is told to `member add`.
+        if !join && !peers.contains_key(&id) {
+            let problem = format!("must also name this node: add {id} = \"host:port\", as the others reach it");
+            return Err(source.invalid("peers", problem));
+        }
+        let limits = limits.validate(source)?;
+        let raft = raft.validate(source, id, &limits)?;
+        let log = LogSettings {
+            level: plain_level(&overrides.log_level.unwrap_or(log.level)),
+            format: overrides.log_format.unwrap_or(log.format),
+        };
+        let metrics_listen = metrics.listen.map(|text| source.address("metrics.listen", &text, parse_listen_address));
+        let etcd = etcd.map(|etcd| etcd.validate(source, peers.get(&id).map(String::as_str))).transpose()?;
+        if storage.history_retention_ms.is_some_and(|ms| ms < 1000) {
+            let problem = "must be at least a second; write its unit, like \"1h\", or leave it out to keep everything";
+            return Err(source.invalid("storage.history_retention_ms", problem));
+        }
+        let tls = tls.validate(source)?;
+        let port = etcd.as_ref().and_then(|etcd| etcd.tls.as_ref());
+        let has_other_authority = port.is_some_and(|port| !raft_net::tcp::is_among(&port.ca, &tls.ca));
+        access.validate(source, &cluster, has_other_authority)?;
+        Ok(NodeConfig {
+            etcd,
+            drop_in: None,
+            history_retention: storage.history_retention_ms.map(Duration::from_millis),
+            id,
+            cluster,
+            name,
+            data_dir,
+            listen,
+            congestion_control: node.congestion_control.into(),
+            join,
+            repair: node.repair.unwrap_or(true),
+            peers,
+            tls,
+            raft,
+            limits,
+            access,
+            snapshot_bytes_per_second: snapshot.max_bytes_per_second.unwrap_or(0),
+            snapshot: snapshot.or_default(),
+            kv: storage.validate(source)?,
+            engine: overrides.engine.or(storage.engine).map(Engine::from),
+            direct_io: storage.direct_io.unwrap_or(JournalOptions::default().direct_io),
+            scrub_bytes_per_second: storage.scrub_bytes_per_second.unwrap_or(2_000_000),
+            scrub_pause: storage.scrub_pause_ms.map_or(Duration::from_mins(1), Duration::from_millis),
+            timings: metrics.timings,
+            metrics_listen: metrics_listen.transpose()?,
+            log,
+        })
+    }
+}
+
+impl RaftSection {
+    fn validate(self, source: &Source<'_>, id: NodeId, limits: &Limits) -> Result<raft_core::Config, ConfigError> {
+        let mut config = suited(id, 0);
+        let millis = |key: &str, value: Option<u64>, default: Duration| match value {
+            None => Ok(default),
+            Some(ms @ 1..=3_600_000) => Ok(Duration::from_millis(ms)),
+            Some(ms) => {
+                Err(source.invalid(format!("raft.{key}"), format!("is {ms}, but must be from 1 to 3600000 (ms)")))
+            }
+        };
+        config.election_timeout = millis("election_timeout_ms", self.election_timeout_ms, config.election_timeout)?;
+        config.heartbeat_interval =
+            millis("heartbeat_interval_ms", self.heartbeat_interval_ms, config.heartbeat_interval)?;
+        if self.max_write_stall_ms.is_some() {
+            // If absent, it follows the election timeout.
+            config.max_write_stall = Some(millis("max_write_stall_ms", self.max_write_stall_ms, Duration::ZERO)?);
+        }
+        if config.heartbeat_interval * 2 > config.election_timeout {
+            let problem = format!(
+                "is {}, but must be at most half of `raft.election_timeout_ms` ({}), so that one lost heartbeat does not cost the leader its office",
+                config.heartbeat_interval.as_millis(),
+                config.election_timeout.as_millis()
+            );
+            return Err(source.invalid("raft.heartbeat_interval_ms", problem));
+        }
+        for (switch, value) in [
+            (&mut config.pre_vote, self.pre_vote),
+            (&mut config.check_quorum, self.check_quorum),
+            (&mut config.no_op_on_election, self.no_op_on_election),
+        ] {
+            *switch = value.unwrap_or(*switch);
+        }
+        let usual = config.thrift.unwrap_or_default();
+        let patience = millis("thrift_patience_ms", self.thrift_patience_ms, usual.patience)?;
+        let thrift = Thrift { patience, only_if_quicker: self.thrift == ThriftMode::Auto, ..usual };
+        config.thrift = (self.thrift != ThriftMode::Never).then_some(thrift);
+        config.priority = self.priority.unwrap_or(config.priority);
+        config.max_promotion_lag = self.max_promotion_lag.unwrap_or(config.max_promotion_lag);
+        if let Some(drift_per_mille) = self.lease_drift_per_mille {
+            if drift_per_mille >= 1000 {
+                let problem = format!("is {drift_per_mille}, but must be below 1000: nothing would be left of a lease");
+                return Err(source.invalid("raft.lease_drift_per_mille", problem));
+            }
+            if !config.check_quorum {
+                let problem = "needs `raft.check_quorum`: without it nobody keeps the promise that a lease rests on";
+                return Err(source.invalid("raft.lease_drift_per_mille", problem.to_owned()));
+            }
+            config.lease = Some(Lease { drift_per_mille });
+        }
+        for (key, setting, value) in [
+            ("max_append_bytes", &mut config.max_append_bytes, self.max_append_bytes),
+            ("max_inflight_appends", &mut config.max_inflight_appends, self.max_inflight_appends),
+            ("max_inflight_bytes", &mut config.max_inflight_bytes, self.max_inflight_bytes),
+            ("max_uncommitted_bytes", &mut config.max_uncommitted_bytes, self.max_uncommitted_bytes),
+            ("max_unapplied_bytes", &mut config.max_unapplied_bytes, self.max_unapplied_bytes),
+            ("catch_up_bytes_per_second", &mut config.catch_up_bytes_per_second, self.catch_up_bytes_per_second),
+        ] {
+            *setting = positive(source, &format!("raft.{key}"), value, *setting)?;
+        }
+        if config.max_append_bytes > MAX_APPEND_BYTES {
+            let problem = format!("is {}, but must be at most {MAX_APPEND_BYTES}", config.max_append_bytes);
+            return Err(source.invalid("raft.max_append_bytes", problem));
+        }
+        config.max_cached_bytes = self.max_cached_bytes.unwrap_or(config.max_cached_bytes);
+        config.max_entry_bytes = limits.max_value_bytes + MAX_KEY_BYTES + COMMAND_OVERHEAD;
+        Ok(config)
+    }
+}
+
+impl SnapshotSection {
+    /// Fills in the defaults. Every number is valid: with 0, entries or bytes are not counted, or none are kept.
+    fn or_default(self) -> SnapshotPolicy {
+        let default = SnapshotPolicy::default();
+        SnapshotPolicy {
+            entries: self.entries.unwrap_or(default.entries),
+            bytes: self.bytes.unwrap_or(default.bytes),
+            keep_entries: self.keep_entries.unwrap_or(default.keep_entries),
+            keep_bytes: self.keep_bytes.unwrap_or(default.keep_bytes),
+            lag_bytes: self.lag_bytes.unwrap_or(default.lag_bytes),
+            hold_bytes: self.hold_bytes.unwrap_or(default.hold_bytes),
+        }
+    }
+}
+
+impl StorageSection {
+    fn validate(&self, source: &Source<'_>) -> Result<KvOptions, ConfigError> {
+        let default = KvOptions::default();
+        let bytes = |key: &str, value, default| positive(source, &format!("storage.{key}"), value, default);
+        let write_buffer_bytes = bytes("write_buffer_bytes", self.write_buffer_bytes, default.write_buffer_bytes)?;
+        if write_buffer_bytes < MIN_WRITE_BUFFER {
+            let problem = format!("is {write_buffer_bytes}, but must be at least {MIN_WRITE_BUFFER}");
+            return Err(source.invalid("storage.write_buffer_bytes", problem));
+        }
+        Ok(KvOptions {
+            write_buffer_bytes,
+            // With less, the buffer would be written out before it is full.
+            max_replay_bytes: default.max_replay_bytes.max(write_buffer_bytes.saturating_mul(2)),
+            block_cache_bytes: bytes("block_cache_bytes", self.block_cache_bytes, default.block_cache_bytes)?,
+            value_cache_bytes: bytes("value_cache_bytes", self.value_cache_bytes, default.value_cache_bytes)?,
+        })
+    }
+}
+
+impl LimitsSection {
+    fn validate(self, source: &Source<'_>) -> Result<Limits, ConfigError> {
+        let max_value_bytes = positive(source, "limits.max_value_bytes", self.max_value_bytes, 1 << 20)?;
+        if max_value_bytes > MAX_VALUE_BYTES {
+            let problem = format!("is {max_value_bytes}, but must be at most {MAX_VALUE_BYTES}");
+            return Err(source.invalid("limits.max_value_bytes", problem));
+        }
+        let default = ServiceLimits::default();
+        let limit = |key: &str, value, default| positive(source, &format!("limits.{key}"), value, default);
+        let service = ServiceLimits {
+            connections: limit("max_client_connections", self.max_client_connections, default.connections)?,
+            in_flight: limit("max_requests_per_client", self.max_requests_per_client, default.in_flight)?,
+            // A value somewhat over the limit is to be refused with a message, not with a broken connection.
+            request_bytes: (2 * max_value_bytes).max(MAX_VALUE_BYTES) + MAX_KEY_BYTES + COMMAND_OVERHEAD,
+            query_bytes: default.query_bytes,
+            reply_bytes: limit(
+                "max_reply_bytes_per_connection",
+                self.max_reply_bytes_per_connection,
+                default.reply_bytes,
+            )?,
+        };
+        Ok(Limits { max_value_bytes, service })
+    }
+}
+
+/// Log directives without blanks around them, and with `warn` for the `warning` of other programs.
+fn plain_level(level: &str) -> String {
+    let directives = level.split(',').map(str::trim).filter(|directive| !directive.is_empty());
+    let plain = directives.map(|word| if word.eq_ignore_ascii_case("warning") { "warn" } else { word });
+    plain.collect::<Vec<_>>().join(",")
+}
+
+fn positive(source: &Source<'_>, key: &str, value: Option<usize>, default: usize) -> Result<usize, ConfigError> {
+    match value {
+        None => Ok(default),
+        Some(0) => Err(source.invalid(key, "is 0, but must be at least 1; leave it out for the default")),
+        Some(value) => Ok(value),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,35 @@
+//! What the unit tests of the database share with those of the store.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rand::rngs::SmallRng;
+use rand::{RngCore, SeedableRng};
+
+use crate::buffer::LARGE_VALUE_BYTES;
+
+/// The length of a [`value`].
+pub(crate) const VALUE: u64 = 4 * LARGE_VALUE_BYTES as u64;
+
+/// Waits for RocksDB's threads or the store's. Fails after a minute.
+pub(crate) fn wait_until(what: &str, mut is_so: impl FnMut() -> bool) {
+    let begin = Instant::now();
+    while !is_so() {
+        assert!(begin.elapsed() < Duration::from_mins(1), "never: {what}");
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}
+
+/// It cannot be compressed.
+pub(crate) fn value(key: u64, version: u64) -> Vec<u8> {
+    let mut value = vec![0; VALUE as usize];
+    SmallRng::seed_from_u64(key << 16 | version).fill_bytes(&mut value);
+    value
+}
+
+pub(crate) fn blob_files(dir: &Path) -> BTreeSet<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|ext| ext == "blob")).collect()
+}

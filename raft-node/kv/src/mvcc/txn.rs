@@ -1,0 +1,315 @@
+//! The interpreter of transactions. It first chooses the branches and checks them, and only then changes anything.
+//!
+//! The verdict is the same on every node. Reads serve only the reply, so a node where nobody waits leaves them out.
+
+use std::cmp::Ordering;
+use std::ops::ControlFlow::{Break, Continue};
+
+use super::work::Work;
+use super::{Mvcc, Stop};
+use crate::backend::{Backend, Record, Visited};
+use crate::base::error::KvError;
+use crate::commands::{
+    Compare, Failure, Field, KEY_WORK, KeyRange, KeyValue, MAX_WORK, Op, OpReply, Put, Range, RangeReply, Reading,
+    Relation, SEARCH_WORK, Txn, TxnReply, change_bytes,
+};
+
+/// Most bytes of keys that a transaction compares, replaces and deletes. A separate value counts only if it is read. Every
+/// node keeps the others in memory for a while, and writes them once more: so it is less while the disks are full.
+pub(super) const MAX_TOUCHED: u64 = 256 << 20;
+const MAX_TOUCHED_WHEN_FULL: u64 = 16 << 20;
+/// So many puts cannot replace too much, which spares them a lookup.
+const FEW_PUTS: usize = 16;
+/// Most bytes of a reply. It may have to go to another node, and those take 64 MiB.
+pub(super) const MAX_REPLY: usize = 60 << 20;
+/// Most bytes of the replies of one batch of entries, beyond which only short ones are made.
+const MAX_REPLIES: usize = 256 << 20;
+const SHORT_REPLY: usize = 64 << 10;
+
+/// The branches that a transaction takes.
+#[derive(Default)]
+struct Plan<'a> {
+    /// The outcome of each transaction, in the order in which they begin.
+    outcomes: Vec<bool>,
+    ops: Vec<&'a Op>,
+    touched: u64,
+}
+
+/// The reply that is being made.
+struct Reply {
+    /// `false`: there will be none, since nobody waits or it is too large.
+    is_made: bool,
+    bytes: usize,
+    most_bytes: usize,
+}
+
+impl Reply {
+    /// Returns whether there is still a reply.
+    fn add(&mut self, bytes: usize) -> bool {
+        self.bytes += bytes;
+        self.is_made &= self.bytes <= self.most_bytes;
+        self.is_made
+    }
+}
+
+fn holds(backend: &Backend, compare: &Compare, key: &[u8], record: Record<'_>) -> Result<bool, KvError> {
+    let order = match compare.field {
+        Field::Key => key.cmp(&compare.bytes),
+        Field::Value => backend.value(record)?.cmp(&compare.bytes),
+        Field::Version => record.version.cmp(&compare.number),
+        Field::CreateRevision => record.create_revision.cmp(&compare.number),
+        Field::ModRevision => record.mod_revision.cmp(&compare.number),
+        Field::Lease => record.lease.cmp(&compare.number),
+    };
+    Ok(match compare.relation {
+        Relation::Equal => order == Ordering::Equal,
+        Relation::Greater => order == Ordering::Greater,
+        Relation::Less => order == Ordering::Less,
+        Relation::NotEqual => order != Ordering::Equal,
+    })
+}
+
+impl Mvcc {
+    /// Outside a transaction, etcd looks for the lease before the key.
+    pub(super) fn lone_put(&mut self, backend: &mut Backend, put: Put, is_wanted: bool) -> Result<TxnReply, Stop> {
+        self.check_lease(put.lease)?;
+        self.txn(backend, &Txn::of(Op::Put(put)), is_wanted, Work::unlimited())
+    }
+
+    /// Answers a transaction that is a query, with no more than so much work.
+    pub(super) fn read_txn(&mut self, backend: &mut Backend, txn: &Txn, most_work: u64) -> Result<TxnReply, Stop> {
+        if txn.may_write() {
+            return Err(Failure::Malformed.into());
+        }
+        txn.check(self.max_operations())?;
+        self.txn(backend, txn, true, Work::up_to(most_work))
+    }
+
+    /// Carries out a transaction that has been [checked](Txn::check). If it is in the log, its `work` must be unlimited:
+    /// that differs between nodes.
+    pub(super) fn txn(
+        &mut self,
+        backend: &mut Backend,
+        txn: &Txn,
+        is_wanted: bool,
+        mut work: Work,
+    ) -> Result<TxnReply, Stop> {
+        let mut plan = Plan::default();
+        self.plan(backend, txn, &mut plan, &mut work)?;
+        for op in &plan.ops {
+            match op {
+                Op::Put(put) if (put.keeps_value || put.keeps_lease) && backend.stored(&put.key)?.is_none() => {
+                    return Err(Failure::KeyNotFound.into());
+                }
+                Op::Put(put) => {
+                    self.check_lease(put.lease)?;
+                    if plan.ops.len() > FEW_PUTS {
+                        let keys = KeyRange::one(put.key.clone());
+                        self.touch(backend, &keys, put.keeps_value, &mut plan.touched, &mut work)?;
+                    }
+                }
+                Op::Delete { keys, .. } => self.touch(backend, keys, false, &mut plan.touched, &mut work)?,
+                Op::Range(_) | Op::Txn(_) => {}
+            }
+        }
+        for op in &plan.ops {
+            if let Op::Range(range) = op
+                && range.revision != 0
+            {
+                self.check_revision(range.revision, self.state.compacted)?;
+            }
+        }
+        let most_bytes = MAX_REPLIES.saturating_sub(self.reply_bytes).clamp(SHORT_REPLY, MAX_REPLY);
+        let mut reply = Reply { is_made: is_wanted, bytes: 0, most_bytes };
+        // From here on the limit only ends the reads.
+        work.allow(MAX_WORK);
+        let done = self.run(backend, txn, &mut plan.outcomes.into_iter(), &mut reply, &mut work)?;
+        if txn.may_write() {
+            self.reply_bytes += reply.bytes;
+        } else {
+            work.left()?;
+        }
+        if reply.is_made == is_wanted { Ok(done) } else { Err(Failure::ReplyTooLarge.into()) }
+    }
+
+    fn check_lease(&self, lease: i64) -> Result<(), Failure> {
+        if lease == 0 || self.monitor.leases().ttl(lease).is_some() { Ok(()) } else { Err(Failure::LeaseNotFound) }
+    }
+
+    fn plan<'a>(&self, backend: &mut Backend, txn: &'a Txn, plan: &mut Plan<'a>, work: &mut Work) -> Result<(), Stop> {
+        let mut succeeded = true;
+        for compare in &txn.compare {
+            succeeded = succeeded && self.compare(backend, compare, &mut plan.touched, work)?;
+        }
+        plan.outcomes.push(succeeded);
+        for op in txn.branch(succeeded) {
+            match op {
+                Op::Txn(nested) => self.plan(backend, nested, plan, work)?,
+                _ => plan.ops.push(op),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn compare(
+        &self,
+        backend: &mut Backend,
+        compare: &Compare,
+        touched: &mut u64,
+        work: &mut Work,
+    ) -> Result<bool, Stop> {
+        let mut is_empty = true;
+        let reads_values = compare.field == Field::Value;
+        let fails = self.each_key(backend, &compare.keys, reads_values, touched, work, |backend, key, record| {
+            is_empty = false;
+            Ok(if holds(backend, compare, key, record)? { Continue(()) } else { Break(()) })
+        })?;
+        Ok(if is_empty { !reads_values && holds(backend, compare, &[], Record::default())? } else { !fails })
+    }
+
+    /// Adds the bytes of the present keys of a range to `touched`.
+    pub(super) fn touch(
+        &self,
+        backend: &mut Backend,
+        keys: &KeyRange,
+        reads_values: bool,
+        touched: &mut u64,
+        work: &mut Work,
+    ) -> Result<(), Stop> {
+        self.each_key(backend, keys, reads_values, touched, work, |_, _, _| Ok(Continue(()))).map(drop)
+    }
+
+    /// The same, and it shows these keys to `visit`. Returns whether that broke off.
+    fn each_key(
+        &self,
+        backend: &mut Backend,
+        keys: &KeyRange,
+        reads_values: bool,
+        touched: &mut u64,
+        work: &mut Work,
+        mut visit: impl FnMut(&Backend, &[u8], Record<'_>) -> Visited<()>,
+    ) -> Result<bool, Stop> {
+        let most = if self.is_full() { MAX_TOUCHED_WHEN_FULL } else { MAX_TOUCHED };
+        let most_seen = work.left()?;
+        let mut seen = 0;
+        let mut count = |backend: &Backend, key: &[u8], stored: &[u8]| {
+            let record = backend.record(stored)?;
+            let searches = reads_values && record.value_id().is_some();
+            let length = if searches { record.value_len() } else { record.inline_value().len() };
+            *touched += change_bytes(key.len(), length);
+            seen += KEY_WORK + (key.len() + length) as u64 + if searches { SEARCH_WORK } else { 0 };
+            if *touched > most || seen > most_seen { Ok(Break(())) } else { visit(backend, key, record) }
+        };
+        let broke_off = if keys.is_one() {
+            work.add(SEARCH_WORK);
+            // The transaction is likely to change it.
+            let stored = backend.remembered(&keys.start)?;
+            stored.map(|stored| count(backend, &keys.start, &stored)).transpose()?.is_some_and(|flow| flow.is_break())
+        } else {
+            work.walk(backend, (&keys.start, keys.bound()), |key, stored| count(backend, key, stored))?.is_some()
+        };
+        work.add(seen);
+        work.left()?;
+        if *touched > most { Err(Failure::RangeTooLarge.into()) } else { Ok(broke_off) }
+    }
+
+    fn run(
+        &mut self,
+        backend: &mut Backend,
+        txn: &Txn,
+        outcomes: &mut impl Iterator<Item = bool>,
+        reply: &mut Reply,
+        work: &mut Work,
+    ) -> Result<TxnReply, KvError> {
+        let mut all = TxnReply { succeeded: outcomes.next() == Some(true), replies: Vec::new() };
+        for op in txn.branch(all.succeeded) {
+            let done = match op {
+                Op::Range(range) => OpReply::Range(self.read(backend, range, reply, work)?),
+                Op::Put(put) => self.put(backend, put, reply, work)?,
+                Op::Delete { keys, with_previous } => self.delete(backend, keys, *with_previous, reply, work)?,
+                Op::Txn(nested) => OpReply::Txn(self.run(backend, nested, outcomes, reply, work)?),
+            };
+            if reply.is_made {
+                all.replies.push((self.state.revision, done));
+            }
+        }
+        Ok(all)
+    }
+
+    fn read(
+        &self,
+        backend: &Backend,
+        range: &Range,
+        reply: &mut Reply,
+        work: &mut Work,
+    ) -> Result<RangeReply, KvError> {
+        let (mut reading, mut counted) = (Reading::new(range.clone()), 0);
+        while let Some(rest) = reading.rest().filter(|_| reply.is_made) {
+            reading.add(self.slice(backend, rest, work)?);
+            if range.limit > 0 && !range.is_in_key_order() {
+                // What is kept is sorted again with each slice.
+                work.add((reading.count_kept() * KeyValue::OVERHEAD) as u64);
+            }
+            reply.bytes -= std::mem::replace(&mut counted, reading.bytes());
+            reply.add(counted);
+            reply.is_made &= work.left().is_ok();
+        }
+        Ok(reading.finish())
+    }
+
+    fn put(
+        &mut self,
+        backend: &mut Backend,
+        put: &Put,
+        reply: &mut Reply,
+        work: &mut Work,
+    ) -> Result<OpReply, KvError> {
+        let stored = backend.stored(&put.key)?;
+        let old = backend.decode(stored.as_deref())?;
+        let kept = old.filter(|_| put.keeps_value).map(|old| backend.value(old)).transpose()?;
+        let value = kept.as_ref().unwrap_or(&put.value);
+        let lease = old.filter(|_| put.keeps_lease).map_or(put.lease, |old| old.lease);
+        self.change(backend, &put.key, stored.as_deref(), Some((value, lease)))?;
+        work.has_put(&put.key);
+        Ok(OpReply::Put { previous: previous(backend, &put.key, old.filter(|_| put.with_previous), reply)? })
+    }
+
+    fn delete(
+        &mut self,
+        backend: &mut Backend,
+        keys: &KeyRange,
+        with_previous: bool,
+        reply: &mut Reply,
+        work: &mut Work,
+    ) -> Result<OpReply, KvError> {
+        let mut found = Vec::new();
+        if keys.is_one() {
+            found.extend(backend.stored(&keys.start)?.map(|stored| (keys.start.to_vec(), stored)));
+        } else {
+            work.walk::<()>(backend, (&keys.start, keys.bound()), |key, stored| {
+                found.push((key.to_vec(), stored.to_vec()));
+                Ok(Continue(()))
+            })?;
+        }
+        let (deleted, mut all) = (found.len() as u64, Vec::new());
+        for (key, stored) in found {
+            self.change(backend, &key, Some(&stored), None)?;
+            let old = Some(backend.record(&stored)?).filter(|_| with_previous);
+            all.extend(previous(backend, &key, old, reply)?);
+        }
+        Ok(OpReply::Delete { deleted, previous: all })
+    }
+}
+
+/// Adds a key's old record to the reply, if there is still one.
+fn previous(
+    backend: &Backend,
+    key: &[u8],
+    record: Option<Record<'_>>,
+    reply: &mut Reply,
+) -> Result<Option<KeyValue>, KvError> {
+    let Some(record) = record.filter(|record| reply.add(key.len() + record.value_len() + KeyValue::OVERHEAD)) else {
+        return Ok(None);
+    };
+    backend.key_value(key, record).map(Some)
+}

@@ -1,0 +1,107 @@
+//! What a running node knows of [users and roles](crate::auth), and how it refuses a request early.
+//!
+//! The store has the last word. But a command that it refuses has taken an entry by then, and the leader renews and ends
+//! leases in memory first.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_node_api::Consistency;
+use raft_node_api::protocol::Response;
+use raft_node_cluster::route::Repeat;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use super::leader::BUSY;
+use super::leases::CONFIRMED_WITHIN;
+use super::{Done, Error, History};
+use crate::auth::{Auth, Caller, Need};
+use crate::commands::{AuthFailure, Command, MAX_RENEWALS, Phase};
+use crate::{auth, commands};
+
+impl History {
+    /// The users and roles as this node has applied them.
+    pub fn auth(&self) -> Arc<Auth> {
+        self.store().auth()
+    }
+
+    /// The same as of now, unless there is no leader to ask.
+    pub async fn recent_auth(&self) -> Result<Arc<Auth>, Error> {
+        if self.raft().leader().borrow().is_some() {
+            Box::pin(self.state()).await?;
+        }
+        Ok(self.auth())
+    }
+
+    /// Checks needs that do not come before the store. A refusal is never for being behind, and nor is the role `root` granted.
+    pub async fn authorize(&self, caller: Option<&Caller>, needs: &[Need]) -> Result<(), Error> {
+        let auth = self.auth();
+        if !auth.is_used() || (auth.check(caller, needs).is_ok() && !needs.contains(&Need::Root)) {
+            return Ok(());
+        }
+        Ok(self.recent_auth().await?.check(caller, needs)?)
+    }
+
+    /// Has the leader carry out a command for users and roles. Returns when this node has applied it.
+    pub async fn write_auth<T: DeserializeOwned>(
+        &self,
+        caller: Option<&Caller>,
+        command: &auth::Command,
+    ) -> Result<Done<T>, Error> {
+        let attempts = self.router.begin(Repeat::Never);
+        // No hash goes into a log that older versions may read.
+        if self.wait_until_on(&attempts).await?.upgrade != Phase::On {
+            self.state().await?;
+            if self.progress().upgrade != Phase::On {
+                return Err(AuthFailure::NotUpgraded.into());
+            }
+        }
+        let done = self.submit(attempts, self.wrap(caller, command.encode())).await?;
+        // It has taken effect, whether this node hears of it or not.
+        let _ = self.catch_up().await;
+        Ok(done)
+    }
+
+    /// A cluster that has never had a user gets the same bytes as before there were any.
+    pub fn wrap(&self, caller: Option<&Caller>, message: Bytes) -> Bytes {
+        match caller {
+            Some(caller) if self.auth().is_used() => auth::wrap(caller, &message),
+            _ => message,
+        }
+    }
+
+    /// Refuses a command before it is proposed. It comes `encoded` with its wrapper, and decoded if it is one of history. An
+    /// error is its response.
+    pub(super) async fn refuse_early(&self, encoded: &Bytes, command: Option<&Command>) -> Result<(), Response> {
+        let (caller, wrapped) = auth::unwrap(encoded);
+        let is_limited =
+            self.auth().rights(caller.as_ref(), &auth::needs_of_command(wrapped)).map(|rights| rights.is_some());
+        match (is_limited, command) {
+            (Err(_), _) => self.dry_run(encoded, Consistency::Linearizable).await,
+            (Ok(true), Some(Command::Revoke { .. })) => self.dry_run_as_leader(encoded).await,
+            // The lease must not expire while other queries hold up the store. An entry overtakes them.
+            (Ok(true), Some(Command::Renew { leases })) if leases.len() <= MAX_RENEWALS => {
+                match timeout(CONFIRMED_WITHIN, self.dry_run_as_leader(encoded)).await {
+                    Ok(verdict) => verdict,
+                    Err(_) => Err(self.leader.propose(encoded.clone(), None).await),
+                }
+            }
+            (Ok(_), _) => Ok(()),
+        }
+    }
+
+    /// A leader has applied all that was acknowledged.
+    async fn dry_run_as_leader(&self, command: &[u8]) -> Result<(), Response> {
+        self.leader.own_term().await?;
+        self.dry_run(command, Consistency::Stale).await
+    }
+
+    async fn dry_run(&self, command: &[u8], consistency: Consistency) -> Result<(), Response> {
+        let leader = &self.leader;
+        let _turn = leader.brief_turn().await.ok_or(BUSY)?;
+        let answer =
+            leader.raft.read(auth::dry_run(command), consistency).await.map_err(|error| leader.failed(&error))?;
+        let verdict = commands::decode::<commands::Response<()>>(&answer).and_then(|response| response.result);
+        verdict.map_err(|failure| leader.reply::<()>(Err(failure)))
+    }
+}

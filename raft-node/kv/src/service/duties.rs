@@ -1,0 +1,231 @@
+//! What a node does for history by itself. Each duty looks at the node again and again, so a failure needs no handling.
+//!
+//! History is switched on in two entries, because version 0.1.0 would pass over its commands and diverge in silence:
+//!
+//! 1. [`Command::Prepare`] is proposed when all members speak `raft/9`. A node that applies it gives its directory a
+//!    format that 0.1.0 refuses, and from then on refuses peers that do not speak that.
+//! 2. [`Command::Enable`] follows when all members say that they are prepared.
+//!
+//! A new cluster [switches to format 4](upgrade) before that. One whose peers cannot be released builds makes both
+//! switches at once, with a majority.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use raft_core::Status;
+use raft_net::Protocol;
+use raft_node_api::{Consistency, kv};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::leading::{INTERVAL, ask_member, leading, propose};
+use super::leases::{self, Expiry};
+use super::members::{self, Announcement};
+use super::upgrade::{self, least_protocol, member_without};
+use super::{History, until_answered};
+use crate::commands::{Alarm, Command, Phase, Query, State, new_cluster_id};
+
+/// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.
+const FIRST_COMPACTION: Duration = Duration::from_secs(5);
+const COMPACT_EVERY: Duration = Duration::from_mins(5);
+/// Compacted history stays for so long, for watches and reads that are under way.
+const SWEEP_AFTER: Duration = Duration::from_secs(1);
+const WARN_EVERY: Duration = Duration::from_mins(1);
+
+/// The settings that the duties depend on.
+#[derive(Clone, Debug)]
+pub struct Duties {
+    /// Where this node serves etcd's API. Such a node switches history on in a cluster that it has `founded`, or that
+    /// has no keys.
+    pub url: Option<String>,
+    /// Whether this process has begun the cluster.
+    pub founded: bool,
+    /// Revisions that are older are compacted.
+    pub retention: Option<Duration>,
+    /// All but so many revisions are compacted.
+    pub kept_revisions: Option<i64>,
+    /// Whether its peers speak a protocol that no released build has.
+    pub has_only_new_peers: bool,
+    pub announcement: Announcement,
+    pub election_timeout: Duration,
+    /// For the requests that this node forwards.
+    pub congestion_control: raft_net::CongestionControl,
+}
+
+impl Duties {
+    pub(super) async fn run(&self, history: &History) {
+        tokio::join!(self.serve(history), finish_upgrade(history));
+    }
+
+    async fn serve(&self, history: &History) {
+        while history.progress().phase != Phase::On {
+            if self.has_only_new_peers {
+                switch_at_once(history).await;
+            } else {
+                self.switch(history).await;
+            }
+            let mut progress = history.progress.clone();
+            let _ = timeout(INTERVAL / 4, progress.wait_for(|progress| progress.phase == Phase::On)).await;
+        }
+        require_upgraded_peers(history);
+        // From then on the node answers stale reads, also without a majority.
+        let catch_up = async { drop(until_answered(|| history.state()).await) };
+        tokio::join!(
+            catch_up,
+            expire(history),
+            sweep(history),
+            self.keep_state(history),
+            self.retain(history),
+            self.keep_revisions(history),
+            members::announce(history, &self.announcement),
+            members::promote(history)
+        );
+    }
+
+    async fn switch(&self, history: &History) -> Option<()> {
+        let is_prepared = history.progress().phase == Phase::Prepared;
+        if is_prepared {
+            require_upgraded_peers(history);
+        } else {
+            let is_wanted = self.url.is_some() && (self.founded || has_no_keys(history).await?);
+            history.is_switching.send_replace(is_wanted);
+            is_wanted.then_some(())?;
+        }
+        let status = leading(history).await?;
+        let members = status.membership.members();
+        // A founder in its first process. A node that has joined with an empty directory has an identity.
+        let is_new = self.founded && status.identity == 0;
+        if is_new && member_without(history.raft(), members.clone(), Protocol::Raft10).is_none() {
+            // With history, clients would know the cluster's id already.
+            while history.progress().upgrade != Phase::On {
+                upgrade::advance(history).await.then_some(())?;
+                require_upgraded_peers(history);
+            }
+        }
+        if member_without(history.raft(), members.clone(), Protocol::Raft9).is_some() {
+            return None;
+        }
+        let mut least = history.progress().phase;
+        for member in members.into_iter().filter(|id| *id != status.id) {
+            least = least.min(ask_member::<State>(history, member, &Query::State).await?.phase);
+        }
+        // A member may have passed over the first `Prepare`, while it ran the older version once more.
+        let enable = Command::Enable { is_new: history.progress().is_untouched };
+        propose(history, if is_prepared && least > Phase::Off { &enable } else { &Command::Prepare }).await?;
+        if history.progress().phase == Phase::On {
+            tracing::info!("history is on");
+        }
+        Some(())
+    }
+
+    /// Keeps this node's URL up to date in the replicated state, and the leader's alarm.
+    async fn keep_state(&self, history: &History) {
+        let (node, url) = (history.raft().id().0, self.url.clone().unwrap_or_default());
+        loop {
+            if let Ok(state) = history.peek::<State>(None, &Query::State).await.map(|state| state.value) {
+                if state.urls.get(&node).map_or("", String::as_str) != url {
+                    let _ = history.write::<()>(None, &Command::Publish { node, url: url.clone() }).await;
+                }
+                let is_full = history.room.is_full();
+                if (is_full || !state.alarms.is_empty()) && leading(history).await.is_some() {
+                    let stale = state.alarms.iter().find(|(_, alarm)| **alarm == Alarm::Automatic && !is_full);
+                    if let Some((&node, _)) = stale {
+                        propose(history, &Command::Alarm { node, alarm: None }).await;
+                    } else if state.alarms.is_empty() {
+                        propose(history, &Command::Alarm { node, alarm: Some(Alarm::Automatic) }).await;
+                    }
+                }
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+
+    /// Every node notes the revision now and then, so that a new leader knows their ages, too.
+    async fn retain(&self, history: &History) {
+        let Some(retention) = self.retention else { return };
+        let mut noted = VecDeque::new();
+        loop {
+            noted.push_back((Instant::now(), history.progress().revision));
+            sleep((retention / 10).max(INTERVAL)).await;
+            let old = noted.partition_point(|(at, _)| at.elapsed() >= retention);
+            if let Some((_, revision)) = noted.drain(..old).next_back()
+                && revision > history.progress().compacted
+                && leading(history).await.is_some()
+            {
+                propose(history, &Command::Compact { revision }).await;
+            }
+        }
+    }
+
+    async fn keep_revisions(&self, history: &History) {
+        let Some(kept) = self.kept_revisions else { return };
+        sleep(FIRST_COMPACTION).await;
+        loop {
+            let revision = history.progress().revision.saturating_sub(kept);
+            if revision > history.progress().compacted.max(0) && leading(history).await.is_some() {
+                propose(history, &Command::Compact { revision }).await;
+            }
+            sleep(COMPACT_EVERY).await;
+        }
+    }
+}
+
+/// For a cluster that takes no native clients, and so has no keys yet.
+async fn switch_at_once(history: &History) -> Option<()> {
+    leading(history).await?;
+    propose(history, &Command::Upgrade { cluster_id: new_cluster_id() }).await?;
+    propose(history, &Command::Enable { is_new: true }).await
+}
+
+fn require_upgraded_peers(history: &History) {
+    history.raft().reports().inspect(|reports| reports.require(least_protocol(&history.progress())));
+}
+
+/// Takes the switch to format 4 to its end, once somebody has begun it.
+async fn finish_upgrade(history: &History) {
+    loop {
+        let phase = history.progress().upgrade;
+        require_upgraded_peers(history);
+        match phase {
+            Phase::Off => {}
+            Phase::Prepared => _ = upgrade::advance(history).await,
+            Phase::On => return,
+        }
+        sleep(INTERVAL / 2).await;
+    }
+}
+
+async fn has_no_keys(history: &History) -> Option<bool> {
+    let scan = kv::Query::Scan { start: b"", end: None, limit: 0 }.encode();
+    let answer = history.raft().read(scan, Consistency::Linearizable).await.ok()?;
+    Some(matches!(kv::Answer::decode(&answer), Ok(kv::Answer::Items { more: false, .. })))
+}
+
+async fn expire(history: &History) {
+    let mut warned = None::<Instant>;
+    loop {
+        sleep(INTERVAL).await;
+        while let Some(Status { current_term, .. }) = leading(history).await {
+            match leases::expire(&history.leader, current_term).await {
+                Expiry::Ended => continue,
+                Expiry::NoSpace if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) => {
+                    warned = Some(Instant::now());
+                    tracing::warn!("leases that have expired wait for free space; if that lasts, compact history");
+                }
+                Expiry::NoSpace | Expiry::Nothing => {}
+            }
+            break;
+        }
+    }
+}
+
+async fn sweep(history: &History) {
+    let mut swept = 0;
+    loop {
+        let compacted = history.progress().compacted;
+        // What is removed before it is flushed never takes room on the disk.
+        sleep(if history.store().is_short_of_space() { INTERVAL / 10 } else { SWEEP_AFTER }).await;
+        if compacted > swept && history.sweep(compacted, history.store().is_short_of_space()).await.is_ok() {
+            swept = compacted;
+        }
+    }
+}

@@ -1,0 +1,450 @@
+//! The [history](crate::commands) of a running node: requests that any node takes, and the [`Duties`] beside them.
+//!
+//! It serves the program, uses only the node's public handle, and is no part of the library's interface.
+
+mod auth;
+mod duties;
+mod leader;
+mod leading;
+mod leases;
+mod members;
+mod peers;
+pub mod queue;
+mod space;
+mod upgrade;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use bytes::Bytes;
+pub use duties::Duties;
+use leader::Leader;
+pub use members::Announcement;
+use peers::Peers;
+pub use peers::Room;
+use raft_core::GroupId;
+use raft_net::TlsIdentity;
+use raft_node_api::Consistency;
+use raft_node_api::protocol::{self, Request};
+use raft_node_client::Forwarder;
+use raft_node_cluster::Miss;
+use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
+use raft_node_runtime::Raft;
+use serde::de::DeserializeOwned;
+pub use space::FreeSpace;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+pub use upgrade::{least_protocol, member_without};
+
+use crate::auth::Caller;
+use crate::commands::{AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, State};
+use crate::{KvMonitor, commands};
+
+/// How long a request may take, besides two election timeouts. It waits out an election, because some clients repeat a
+/// write that has failed.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// etcd's election timeout. Its clients are made for the timeouts that follow from it, so a shorter one does not count.
+const LEAST_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a stale read at a node without a leader waits for the writes that were answered through that node.
+const OWN_WRITES_WITHIN: Duration = Duration::from_secs(3);
+/// How long a node that has ceased to lead may take to say what became of a request.
+const LAST_ANSWER: Duration = Duration::from_secs(1);
+/// How long a change of the membership is tried that the leader refuses for now.
+const CHANGE_WITHIN: Duration = Duration::from_secs(2);
+
+/// Why a request has failed. Only after [`TimedOut`](Self::TimedOut) may it still take effect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Refused(#[from] Failure),
+    #[error("no leader")]
+    NoLeader,
+    #[error("request timed out")]
+    TimedOut,
+    #[error("too many requests")]
+    Busy,
+    #[error("mvcc: database space exceeded")]
+    NoSpace,
+    #[error("server stopped")]
+    Stopped,
+    /// By the leader, for this reason.
+    #[error("{0}")]
+    Rejected(String),
+    /// Likewise, but the same change of the membership may be made later.
+    #[error("{0}")]
+    NotYet(String),
+}
+
+impl From<AuthFailure> for Error {
+    fn from(failure: AuthFailure) -> Self {
+        Error::Refused(failure.into())
+    }
+}
+
+impl Error {
+    /// For a request whose last attempt has ended with `miss`.
+    fn of(miss: Miss) -> Self {
+        match miss {
+            Miss::NoLeader | Miss::NotLeader(_) | Miss::Stopping(_) | Miss::NotSent(..) => Error::NoLeader,
+            Miss::Unconfirmed | Miss::Unsupported(_) => Error::NoLeader,
+            // This node was removed. With this error, clients try another.
+            Miss::BadRequest(_) => Error::NoLeader,
+            Miss::Unanswered | Miss::InDoubt(_) => Error::TimedOut,
+            Miss::Busy(_) => Error::Busy,
+            Miss::RefusedForNow(_) => Error::NoSpace,
+            Miss::Refused(why) => Error::Rejected(why),
+            Miss::TooLarge { .. } => Failure::TooLarge.into(),
+            Miss::Stopped => Error::Stopped,
+        }
+    }
+
+    /// Whether the same request may succeed later at this node.
+    pub fn is_passing(&self) -> bool {
+        matches!(self, Error::NoLeader | Error::TimedOut | Error::Busy)
+    }
+}
+
+/// Repeats a read for as long as its failures are [passing](Error::is_passing). For watches, which outlast any outage.
+pub async fn until_answered<T, F: Future<Output = Result<T, Error>>>(mut read: impl FnMut() -> F) -> Result<T, Error> {
+    loop {
+        match read().await {
+            Err(error) if error.is_passing() => sleep(LONGEST_PAUSE).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// The result of a request, and the revision and term that the store had then.
+#[derive(Debug)]
+pub struct Done<T> {
+    pub revision: i64,
+    pub term: u64,
+    pub value: T,
+}
+
+pub struct History {
+    router: Router,
+    leader: Leader,
+    peers: Peers,
+    progress: watch::Receiver<Progress>,
+    room: Arc<dyn Room>,
+    /// Index of the last write that was answered through this node. A follower may not have applied it yet.
+    answered: AtomicU64,
+    /// Whether this node has been up to date once. After a crash its store begins far behind.
+    has_caught_up: AtomicBool,
+    /// Whether this node would switch history on by itself.
+    is_switching: watch::Sender<bool>,
+    /// Whether the list of members has had this node's [`Announcement`].
+    is_announced: AtomicBool,
+    pub proposals: Proposals,
+}
+
+/// Counts the writes through this node.
+#[derive(Debug, Default)]
+pub struct Proposals {
+    /// Those that wait for the leader's answer.
+    pub pending: AtomicU64,
+    /// Those that have got none. A refusal by the store is an answer.
+    pub failed: AtomicU64,
+}
+
+/// A write counts as pending until this is dropped.
+struct Pending<'a>(&'a AtomicU64);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
+    }
+}
+
+impl History {
+    /// Needs a Tokio runtime that lives as long as the node.
+    pub fn start(
+        raft: Raft,
+        store: KvMonitor,
+        tls: watch::Receiver<TlsIdentity>,
+        room: Arc<dyn Room>,
+        duties: Duties,
+    ) -> Result<Arc<History>, raft_node_client::Error> {
+        let timeout = TIMEOUT + 2 * duties.election_timeout.max(LEAST_ELECTION_TIMEOUT);
+        // etcd's clients expect a full disk to fail at once.
+        let policy = Policy { timeout, last_answer: LAST_ANSWER, waits_out_refusals: false };
+        let identity = tls.borrow().clone();
+        let founding = *raft.foundings().own().borrow();
+        let forwarder = Forwarder::with_congestion_control(&identity, duties.congestion_control)?.stating(founding);
+        let router = Router::new(raft.clone(), policy, forwarder, identity);
+        let (progress, answered) = (store.progress(), AtomicU64::new(0));
+        let is_switching = watch::Sender::new(duties.url.is_some());
+        let history = Arc::new(History {
+            router,
+            leader: Leader::new(raft, store),
+            peers: Peers::default(),
+            progress,
+            room,
+            answered,
+            has_caught_up: false.into(),
+            is_switching,
+            is_announced: false.into(),
+            proposals: Proposals::default(),
+        });
+        let own = history.clone();
+        // The first two end with the node.
+        tokio::spawn(async move {
+            tokio::select! {
+                () = own.router.maintain(tls) => {}
+                () = own.peers.run(&own.leader, &own.room) => {}
+                () = duties.run(&own) => {}
+            }
+        });
+        Ok(history)
+    }
+
+    pub fn raft(&self) -> &Raft {
+        &self.router.raft
+    }
+
+    /// The connections on which this node asks the others.
+    pub fn forwarder(&self) -> Forwarder {
+        self.router.forwarder()
+    }
+
+    pub fn store(&self) -> &KvMonitor {
+        &self.leader.store
+    }
+
+    /// Whether this node has been listed with its name and URLs.
+    pub fn is_announced(&self) -> bool {
+        self.is_announced.load(Relaxed)
+    }
+
+    /// What this node has applied.
+    pub fn progress(&self) -> Progress {
+        *self.progress.borrow()
+    }
+
+    /// Has the leader carry out a command. It is repeated only where that cannot make it count twice.
+    pub async fn write<T: DeserializeOwned>(
+        &self,
+        caller: Option<&Caller>,
+        command: &Command,
+    ) -> Result<Done<T>, Error> {
+        command.check(MAX_TOTAL)?;
+        let repeat = if matches!(command, Command::Renew { .. }) { Repeat::Harmless } else { Repeat::Never };
+        let attempts = self.router.begin(repeat);
+        if self.wait_until_on(&attempts).await?.has_alarm && command.longest_value().is_some() {
+            return Err(Error::NoSpace);
+        }
+        self.submit(attempts, self.wrap(caller, commands::encode(command))).await
+    }
+
+    async fn submit<T: DeserializeOwned>(&self, mut attempts: Attempts<'_>, command: Bytes) -> Result<Done<T>, Error> {
+        let request = Request::Write { group: GroupId::FIRST, command };
+        self.proposals.pending.fetch_add(1, Relaxed);
+        let _pending = Pending(&self.proposals.pending);
+        let reply = attempts.at_leader(&request, self).await.map_err(|given_up| {
+            self.proposals.failed.fetch_add(1, Relaxed);
+            Error::of(given_up.miss)
+        })?;
+        let response: commands::Response<T> = commands::decode(&reply)?;
+        self.answered.fetch_max(response.index, Relaxed);
+        done(response)
+    }
+
+    /// Answers a query at this node. Even a stale read sees the writes that were answered through it.
+    pub async fn read<T: DeserializeOwned>(
+        &self,
+        caller: Option<&Caller>,
+        query: &Query,
+        consistency: Consistency,
+    ) -> Result<Done<T>, Error> {
+        let attempts = self.begin_read();
+        if consistency == Consistency::Stale {
+            self.catch_up().await?;
+        } else {
+            self.wait_until_on(&attempts).await?;
+        }
+        let brief_turn = match query {
+            Query::Txn(_) | Query::Leases => Some(self.leader.brief_turn().await.ok_or(Error::Busy)?),
+            _ => None,
+        };
+        let outcome = self.ask_here(caller, query, consistency, &attempts).await;
+        drop(brief_turn);
+        match (outcome, query) {
+            (Err(Error::Refused(Failure::TooMuchWork)), Query::Txn(txn)) => {
+                let _turn = self.leader.turn().await.ok_or(Error::Busy)?;
+                // The first attempt has brought this node up to date.
+                self.ask_here(caller, &Query::LongTxn(txn.clone()), Consistency::Stale, &attempts).await
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    /// A linearizable read at the leader, for an answer that depends on its clock.
+    pub async fn read_at_leader<T: DeserializeOwned>(
+        &self,
+        caller: Option<&Caller>,
+        query: &Query,
+    ) -> Result<Done<T>, Error> {
+        let mut attempts = self.begin_read();
+        self.wait_until_on(&attempts).await?;
+        let is_long = |lease| self.store().leases().bytes(lease) > Some(BRIEF_WORK);
+        let _turn = match *query {
+            Query::Lease { lease, with_keys: true } if is_long(lease) => {
+                Some(self.leader.turn().await.ok_or(Error::Busy)?)
+            }
+            Query::Lease { with_keys: true, .. } => Some(self.leader.brief_turn().await.ok_or(Error::Busy)?),
+            _ => None,
+        };
+        let consistency = Consistency::Linearizable;
+        let request =
+            Request::Read { group: GroupId::FIRST, consistency, query: self.wrap(caller, commands::encode(query)) };
+        let answer = attempts.at_leader(&request, self).await.map_err(|given_up| Error::of(given_up.miss))?;
+        done(commands::decode(&answer)?)
+    }
+
+    /// Like a stale [`read`](Self::read), but whatever this node has applied will do, and history may be off.
+    pub async fn peek<T: DeserializeOwned>(&self, caller: Option<&Caller>, query: &Query) -> Result<Done<T>, Error> {
+        self.ask_here(caller, query, Consistency::Stale, &self.begin_read()).await
+    }
+
+    /// The state as of now, also while history is off.
+    pub async fn state(&self) -> Result<Done<State>, Error> {
+        self.ask_here(None, &Query::State, Consistency::Linearizable, &self.begin_read()).await
+    }
+
+    /// Waits until this node has applied the writes that were answered through it, unless it has no leader to tell it of
+    /// them.
+    pub async fn catch_up(&self) -> Result<Progress, Error> {
+        let attempts = self.begin_read();
+        if !self.has_caught_up.load(Relaxed) {
+            Box::pin(self.state()).await?;
+        }
+        let (progress, answered) = (self.wait_until_on(&attempts).await?, self.answered.load(Relaxed));
+        if progress.index >= answered {
+            return Ok(progress);
+        }
+        let mut progress = self.progress.clone();
+        let leaderless = async {
+            sleep(OWN_WRITES_WITHIN).await;
+            self.raft().leader().wait_for(Option::is_none).await.map(drop)
+        };
+        tokio::select! {
+            reached = timeout_at(attempts.end, progress.wait_for(|progress| progress.index >= answered)) => {
+                reached.map_err(|_| Error::TimedOut)?.map(|progress| *progress).map_err(|_| Error::Stopped)
+            }
+            Ok(()) = leaderless => {
+                let _ = self.answered.compare_exchange(answered, 0, Relaxed, Relaxed);
+                Ok(self.progress())
+            }
+        }
+    }
+
+    /// Carries out a write as the leader. It has been [admitted](Room::admit).
+    pub async fn carry_out(&self, encoded: Bytes) -> protocol::Response {
+        let command = leader::decode(&encoded);
+        if self.auth().is_enabled()
+            && let Err(refusal) = Box::pin(self.refuse_early(&encoded, command.as_ref())).await
+        {
+            return refusal;
+        }
+        let outcome = match command {
+            // Boxed, since puts are more frequent and need less.
+            Some(Command::Renew { leases }) => {
+                Box::pin(leases::renew(&self.leader, &leases, encoded, !self.peers.all_report())).await
+            }
+            Some(Command::Revoke { lease }) => Box::pin(leases::revoke(&self.leader, lease, encoded)).await,
+            Some(command) => self.leader.write(command, encoded).await,
+            None => Ok(self.leader.propose(encoded, None).await),
+        };
+        outcome.unwrap_or_else(|refusal| refusal)
+    }
+
+    /// Answers an encoded query at this node.
+    pub async fn answer(&self, query: Bytes, consistency: Consistency) -> protocol::Response {
+        self.raft()
+            .read(query, consistency)
+            .await
+            .map_or_else(|error| self.leader.failed(&error), protocol::Response::Done)
+    }
+
+    /// Has the leader change the membership. Nodes make changes of their own, so one that is under way is waited for.
+    pub async fn change_members(&self, change: protocol::MemberChange) -> Result<(), Error> {
+        let request = Request::Member { group: GroupId::FIRST, change: Box::new(change) };
+        let end = Instant::now() + CHANGE_WITHIN;
+        loop {
+            match self.router.begin(Repeat::Never).at_leader(&request, self).await.map_err(|given_up| given_up.miss) {
+                Ok(_) => return Ok(()),
+                Err(Miss::RefusedForNow(_)) if Instant::now() < end => sleep(LONGEST_PAUSE).await,
+                Err(Miss::RefusedForNow(why)) => return Err(Error::NotYet(why)),
+                Err(Miss::BadRequest(why)) => return Err(Error::Rejected(why)),
+                Err(miss) => return Err(Error::of(miss)),
+            }
+        }
+    }
+
+    /// Has this node remove what is compacted, and returns when it has.
+    pub async fn sweep(&self, below: i64, frees_space: bool) -> Result<(), Error> {
+        while self.peek::<bool>(None, &Query::Sweep { below, frees_space }).await?.value {
+            sleep(Duration::from_millis(1)).await;
+        }
+        Ok(())
+    }
+
+    fn begin_read(&self) -> Attempts<'_> {
+        self.router.begin(Repeat::Harmless)
+    }
+
+    async fn wait_until_on(&self, attempts: &Attempts<'_>) -> Result<Progress, Error> {
+        let progress = self.progress();
+        if progress.phase == Phase::On {
+            return Ok(progress);
+        }
+        // Seldom needed, and so kept out of the future of every request.
+        Box::pin(self.wait_for_switch(attempts.aside())).await
+    }
+
+    /// This node may be behind, or the switch under way.
+    async fn wait_for_switch(&self, mut attempts: Attempts<'_>) -> Result<Progress, Error> {
+        loop {
+            let phase =
+                self.ask_here::<State>(None, &Query::State, Consistency::Linearizable, &attempts).await?.value.phase;
+            if phase == Phase::On {
+                return Ok(self.progress());
+            }
+            let is_coming = phase == Phase::Prepared || *self.is_switching.borrow();
+            if !is_coming || !attempts.pause(Duration::ZERO).await {
+                return Err(Failure::Off.into());
+            }
+        }
+    }
+
+    async fn ask_here<T: DeserializeOwned>(
+        &self,
+        caller: Option<&Caller>,
+        query: &Query,
+        consistency: Consistency,
+        attempts: &Attempts<'_>,
+    ) -> Result<Done<T>, Error> {
+        let answer = attempts.aside().read(self.wrap(caller, commands::encode(query)), consistency).await;
+        let answer = answer.map_err(|given_up| Error::of(given_up.miss))?;
+        if consistency == Consistency::Linearizable && !self.has_caught_up.load(Relaxed) {
+            self.has_caught_up.store(true, Relaxed);
+        }
+        done(commands::decode(&answer)?)
+    }
+}
+
+impl Proposer for History {
+    async fn propose_here(&self, command: Bytes) -> protocol::Response {
+        match self.room.admit(&command) {
+            Ok(()) => self.carry_out(command).await,
+            Err(refusal) => refusal,
+        }
+    }
+}
+
+fn done<T>(response: commands::Response<T>) -> Result<Done<T>, Error> {
+    Ok(Done { revision: response.revision, term: response.term, value: response.result? })
+}
