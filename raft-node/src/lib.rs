@@ -141,12 +141,6 @@
 #![forbid(unsafe_code)]
 
 pub mod client;
-#[cfg(feature = "etcd")]
-#[doc(hidden)]
-pub mod etcd;
-#[cfg(feature = "etcd")]
-#[doc(hidden)]
-pub mod etcd_files;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -86,7 +86,7 @@ fn kv_imports_point_one_way() {
 
 #[test]
 fn node_imports_point_one_way() {
-    let layers = ["client", "sessions", "kv", "etcd_files", "etcd", "fuzzing", "daemon", "cli"];
+    let layers = ["client", "sessions", "kv", "fuzzing", "daemon", "cli"];
     check("raft-node", &layers);
 }
 
@@ -102,6 +102,15 @@ fn a_client_needs_no_rocksdb() {
     assert!(depends_on("raft-storage", "rocksdb"));
     assert!(!depends_on("raft-node-api", "rocksdb"));
     assert!(!depends_on("raft-node-client", "rocksdb"));
+}
+
+#[test]
+fn a_replica_needs_neither_the_store_nor_etcd() {
+    assert!(depends_on("raft-node-etcd", "raft-node-kv"));
+    assert!(!depends_on("raft-node-replica", "raft-node-kv"));
+    for package in ["raft-node-cluster", "raft-node-replica", "raft-node-kv"] {
+        assert!(!depends_on(package, "etcd"), "{package}");
+    }
 }
 
 #[test]

@@ -16,7 +16,7 @@ use h2::{RecvStream, SendStream};
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri};
 use prost::Message;
-use raft_node::etcd::gather;
+use raft_node_etcd::gather;
 use raft_node_etcd_proto::etcdserverpb::RangeResponse;
 use tokio::net::TcpStream;
 use tokio::sync::Notify;

@@ -144,7 +144,7 @@ pub(super) fn restore(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) 
     let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
     let (backup, stored) = Progress::new(args.node.json).of_reading(&steps, || {
         #[cfg(feature = "etcd")]
-        if raft_node::etcd_files::Database::is_snapshot(&args.file) {
+        if raft_node_etcd::files::Database::is_snapshot(&args.file) {
             return etcd_snapshot::restore(&config, &args.file, bump.by);
         }
         restore_native(&config, &args.file, bump.by)

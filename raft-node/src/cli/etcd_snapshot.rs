@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use raft_node::Backup;
 use raft_node::config::NodeConfig;
-use raft_node::etcd_files::{Database, Export};
+use raft_node_etcd::files::{Database, Export};
 use raft_node_kv::commands;
 use raft_node_runtime::{NewBackup, Reserve, open_newest_snapshot, read_state};
 

@@ -30,7 +30,7 @@ pub(super) struct KvApplication {
     /// The certificate of `[etcd]`, if there is one.
     pub(super) port_certificate: Option<watch::Receiver<ServerIdentity>>,
     #[cfg(feature = "etcd")]
-    pub(super) port_metrics: Option<std::sync::Arc<raft_node::etcd::Metrics>>,
+    pub(super) port_metrics: Option<std::sync::Arc<raft_node_etcd::Metrics>>,
     #[cfg(feature = "etcd")]
     pub(super) is_drop_in: bool,
     /// There once the node runs.

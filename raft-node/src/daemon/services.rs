@@ -8,11 +8,11 @@ use raft_net::tcp::ServerIdentity;
 use raft_node::Raft;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
-#[cfg(feature = "etcd")]
-use raft_node::etcd;
 use raft_node::kv::KvMonitor;
 use raft_node_cluster::monitoring::Findings;
 use raft_node_cluster::repair::Repair;
+#[cfg(feature = "etcd")]
+use raft_node_etcd as etcd;
 #[cfg(feature = "etcd")]
 use raft_node_kv::commands::Failure;
 use raft_node_kv::commands::Phase;

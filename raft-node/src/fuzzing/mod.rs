@@ -14,15 +14,14 @@ pub use config::config;
 pub use frames::{requests, responses};
 pub use raft_core::fuzzing::Target;
 pub use raft_node_cluster::repair::fuzzing::member;
+#[cfg(feature = "etcd")]
+pub use raft_node_etcd::files::fuzzing::{etcd_files, etcd_members};
+#[cfg(feature = "etcd")]
+pub use raft_node_etcd::fuzzing::{authority, gateway, grpc};
 pub use raft_node_replica::fuzzing::typed;
 pub use raft_node_runtime::fuzzing::{digest, snapshots};
 pub use states::states;
 pub use transactions::history;
-
-#[cfg(feature = "etcd")]
-pub use crate::etcd::fuzzing::{authority, gateway, grpc};
-#[cfg(feature = "etcd")]
-pub use crate::etcd_files::fuzzing::{etcd_files, etcd_members};
 
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[

@@ -14,9 +14,9 @@ use std::path::Path;
 use anyhow::{Context as _, Result, anyhow, bail};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
-use raft_node::etcd::url::address_of;
-use raft_node::etcd_files::{Database, Directory, FOLDER};
 use raft_node_cluster::repair::Repair;
+use raft_node_etcd::files::{Database, Directory, FOLDER};
+use raft_node_etcd::url::address_of;
 use raft_node_runtime::layout::{self, CONVERTING, IDENTITY, IDENTITY_UNFINISHED, KEPT_FOR_ETCD};
 
 use super::identity::Identity;

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, anyhow};
 use raft_core::NodeId;
 use raft_net::durable;
 use raft_node::config::NodeConfig;
-use raft_node::etcd::url::{hash, member_id};
+use raft_node_etcd::url::{hash, member_id};
 use raft_node_runtime::layout::IDENTITY;
 use raft_node_runtime::small_file;
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,7 @@ use raft_net::{ClientEndpoint, Limits, harmless};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node::config::flags::is_same_address;
-use raft_node::etcd::url::{address_of, member_id};
+use raft_node_etcd::url::{address_of, member_id};
 use tokio::time::{Instant, sleep};
 
 use super::identity::Identity;

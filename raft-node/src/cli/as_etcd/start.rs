@@ -7,7 +7,7 @@ use std::thread;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
-use raft_node::etcd_files::FOLDER;
+use raft_node_etcd::files::FOLDER;
 use raft_node_runtime::layout;
 use tokio::sync::oneshot;
 

@@ -1,6 +1,6 @@
 //! `--help` and `--version`.
 
-use raft_node::etcd::VERSION;
+use raft_node_etcd::VERSION;
 
 use super::table::{self, Class, Flag};
 

@@ -14,7 +14,7 @@ use raft_node::MemberInfo;
 use raft_node::config::drop_in::{DropIn, Listen, PEER_SECRET, PortOptions};
 use raft_node::config::flags::{MAX_REQUEST_BYTES, Variables, is_same_address, parse_time};
 use raft_node::config::{NodeConfig, Overrides};
-use raft_node::etcd::url::{Url, address_of};
+use raft_node_etcd::url::{Url, address_of};
 use raft_node_kv::commands::MAX_TOTAL;
 
 use super::given::Given;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use raft_node::etcd::url::member_id;
+use raft_node_etcd::url::member_id;
 use raft_node_etcd_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberUpdateRequest};
 use tonic::Code;
 use xtask_cluster::free_tcp_address;

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
-use raft_node::etcd::url::member_id;
+use raft_node_etcd::url::member_id;
 use rustix::process::{Pid, Signal, kill_process};
 use xtask_cluster::free_tcp_address;
 

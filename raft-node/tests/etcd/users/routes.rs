@@ -19,7 +19,7 @@ const FOR_ANY_USER: [&str; 3] = ["LeaseGrant", "MemberList", "Maintenance/Status
 
 /// Each path of gRPC with those of the gateway, from the source, so that a new route is walked too.
 fn routes() -> Vec<(&'static str, Vec<&'static str>)> {
-    let table = include_str!("../../../src/etcd/routes.rs").split_once("= routes! {\n").unwrap().1;
+    let table = include_str!("../../../etcd/src/routes.rs").split_once("= routes! {\n").unwrap().1;
     let paths = |line: &'static str| line.split('"').skip(1).step_by(2);
     let lines = table.lines().take_while(|line| *line != "};");
     lines.map(|line| (paths(line).next().unwrap(), paths(line).skip(1).collect())).collect()

@@ -1,0 +1,187 @@
+//! What the services share, and what they know of a client.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::BoxStream;
+use raft_node_api::Consistency;
+use raft_node_cluster::monitoring::{Findings, Health};
+use raft_node_cluster::repair::Repair;
+use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
+use raft_node_kv::auth;
+use raft_node_kv::auth::{Caller, Need};
+use raft_node_kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
+use raft_node_kv::config::drop_in::{DropIn, PortOptions};
+use raft_node_kv::config::{Access, Right};
+use raft_node_kv::service::{Done, Error, History};
+use serde::de::DeserializeOwned;
+use tokio::sync::{Semaphore, watch};
+
+use super::budget::{Budget, Charge};
+use super::errors::Status;
+use super::hub::{Hub, Subscription};
+use super::metrics::Metrics;
+use super::passwords::Passwords;
+
+/// Messages up to this size do not count as buffered. The number of requests in progress limits them.
+pub(super) const SMALL_BYTES: usize = 8 << 10;
+
+/// The messages of a stream.
+pub(super) type Messages<T> = BoxStream<'static, Result<T, Status>>;
+
+/// The node whose API is served.
+pub struct Node {
+    pub history: Arc<History>,
+    pub cluster: String,
+    pub data_dir: PathBuf,
+    pub access: Access,
+    pub election_timeout: Duration,
+    pub health: Health,
+    pub findings: Arc<Findings>,
+    pub repair: Option<Repair>,
+    /// There if it is started in place of etcd.
+    pub drop_in: Option<DropIn>,
+}
+
+/// What the connections share, from when the port opens until it closes.
+pub(super) struct Api {
+    pub(super) node: Arc<Node>,
+    /// The id of a cluster whose store has none.
+    pub(super) id_by_name: u64,
+    pub(super) max_txn_ops: usize,
+    pub(super) max_request_bytes: usize,
+    /// Time between two notifications of progress, for a watcher that wants them and has had no events.
+    pub(super) progress_interval: Duration,
+    pub(super) token_ttl: Duration,
+    pub(super) options: PortOptions,
+    /// Permits for snapshots in etcd's format, each of which takes memory and a temporary file.
+    pub(super) exports: Arc<Semaphore>,
+    pub(super) passwords: Arc<Passwords>,
+    pub(super) hub: Arc<Hub>,
+    pub(super) metrics: Arc<Metrics>,
+    /// Counts the requests and streams in progress.
+    pub(super) calls: Arc<Budget>,
+    /// For the revision and the end of a list: a key, and the number of keys from there on. Counting them anew for each
+    /// page would take quadratic time.
+    pub(super) counts: quick_cache::sync::Cache<(i64, Bytes), (Bytes, u64)>,
+    /// Whether a client has opened a watch stream that needs a leader.
+    pub(super) has_leader_watches: AtomicBool,
+    /// Its sender is dropped when the port closes.
+    pub(super) open: watch::Receiver<()>,
+}
+
+/// One connection, or one call on it that has a token.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) api: Arc<Api>,
+    /// The name in its certificate. A client without one is let in only where `[access]` does not apply.
+    pub(super) name: Option<String>,
+    /// The user of its token, or else that name.
+    pub(super) caller: Option<Caller>,
+    /// Then it has no caller.
+    pub(super) has_bad_token: bool,
+    pub(super) from: SocketAddr,
+    /// Whether its listener serves gRPC.
+    pub(super) has_grpc: bool,
+    pub(super) buffered: Arc<Budget>,
+}
+
+impl Client {
+    pub(super) fn history(&self) -> &History {
+        &self.api.node.history
+    }
+
+    pub(super) fn subscription(&self) -> Subscription {
+        Subscription::new(self.api.hub.clone(), self.buffered.clone())
+    }
+
+    pub(super) fn may(&self, needed: Right) -> Result<(), Status> {
+        let right = self.name.as_deref().map_or(Right::Administer, |name| self.api.node.access.right(name));
+        if right >= needed { Ok(()) } else { Err(AuthFailure::Denied.into()) }
+    }
+
+    /// Checks a need that does not come before the store, or does so only later.
+    pub(super) async fn authorize(&self, need: Need) -> Result<(), Error> {
+        if self.has_bad_token && self.history().auth().is_enabled() {
+            return Err(AuthFailure::InvalidToken.into());
+        }
+        self.history().authorize(self.caller.as_ref(), &[need]).await
+    }
+
+    /// Checks a route's need again after a wait. The node may have been behind before, or have had no leader.
+    pub(super) fn confirm(&self, need: Need) -> Result<(), AuthFailure> {
+        self.history().auth().check(self.caller.as_ref(), &[need])
+    }
+
+    /// Returns when the client may not read these keys.
+    pub(super) async fn loses(&self, keys: KeyRange) -> AuthFailure {
+        let (mut changes, needs) = (self.history().store().auth_changes(), [Need::Keys(auth::Access::Read, keys)]);
+        loop {
+            if let Err(failure) = changes.borrow_and_update().check(self.caller.as_ref(), &needs) {
+                return failure;
+            }
+            // The sender lives as long as `self`.
+            let _ = changes.changed().await;
+        }
+    }
+
+    /// [`History::write`] as this client.
+    pub(super) fn write<T: DeserializeOwned>(&self, command: &Command) -> impl Future<Output = Result<Done<T>, Error>> {
+        self.history().write(self.caller.as_ref(), command)
+    }
+
+    /// [`History::read`] as this client.
+    pub(super) fn read<T: DeserializeOwned>(
+        &self,
+        query: &Query,
+        consistency: Consistency,
+    ) -> impl Future<Output = Result<Done<T>, Error>> {
+        self.history().read(self.caller.as_ref(), query, consistency)
+    }
+
+    /// [`History::peek`] as this client.
+    pub(super) fn peek<T: DeserializeOwned>(&self, query: &Query) -> impl Future<Output = Result<Done<T>, Error>> {
+        self.history().peek(self.caller.as_ref(), query)
+    }
+
+    /// Counts a message as buffered, or refuses it.
+    pub(super) fn charge(&self, bytes: usize) -> Result<Option<Charge>, Error> {
+        (bytes > SMALL_BYTES).then(|| self.buffered.charge(bytes).ok_or(Error::Busy)).transpose()
+    }
+
+    #[expect(clippy::unnecessary_wraps, reason = "that is the type of the field in every response")]
+    fn header_with(&self, revision: i64, raft_term: u64) -> Option<ResponseHeader> {
+        let Progress { cluster_id, phase, .. } = self.history().progress();
+        Some(ResponseHeader {
+            // Before history is on, the id may yet be chosen.
+            cluster_id: cluster_id.unwrap_or(if phase == Phase::On { self.api.id_by_name } else { 0 }),
+            member_id: self.history().raft().id().0,
+            revision,
+            raft_term,
+        })
+    }
+
+    pub(super) fn header_of<T>(&self, done: &Done<T>) -> Option<ResponseHeader> {
+        self.header_with(done.revision, done.term)
+    }
+
+    pub(super) fn header_at(&self, revision: i64) -> Option<ResponseHeader> {
+        self.header_with(revision, self.history().progress().term)
+    }
+
+    /// With what this node has applied.
+    pub(super) fn header(&self) -> Option<ResponseHeader> {
+        self.header_at(self.history().progress().revision)
+    }
+}
+
+impl Api {
+    /// Returns when the clients are to leave: the node stops, or cannot serve them.
+    pub(super) async fn stopping(&self) {
+        let _ = self.open.clone().changed().await;
+    }
+}

@@ -1,0 +1,366 @@
+//! Which path leads to which service, in gRPC and in the JSON gateway, and which right that needs.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::header::{CONTENT_TYPE, HeaderValue, ORIGIN};
+use hyper::{HeaderMap, Method, Request, StatusCode, Uri};
+use raft_node_cluster::monitoring;
+use raft_node_cluster::monitoring::probes::Probe;
+use raft_node_cluster::monitoring::{OPEN_METRICS, probes};
+use raft_node_kv::auth::Need;
+use raft_node_kv::config::Right;
+use raft_node_kv::service::Error;
+use serde_json::json;
+use tokio::time::timeout;
+use tonic::Code;
+
+use super::api::{Client, Messages};
+use super::call::Call;
+use super::errors::Status;
+use super::format::{Format, Message, Response, document};
+use super::grpc_metrics::UNARY;
+use super::maintenance::VERSION;
+use super::probes::health_document;
+use super::reply::{Reply, Unsent};
+use super::request::Compression;
+use super::{auth, cluster, health, kv, lease, lock, maintenance, token, watch};
+
+/// How long the body of a request is read that is answered without it.
+const DISCARD_WITHIN: Duration = Duration::from_secs(1);
+
+const PLAIN: &str = "text/plain; charset=utf-8";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+
+/// Who may call a route while authentication is on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Callers {
+    Anybody,
+    /// Anybody may open the stream. Each watch on it is checked.
+    Watcher,
+    User,
+    Root,
+}
+
+struct Route {
+    grpc: &'static str,
+    /// Paths in the gateway, behind the version.
+    json: &'static [&'static str],
+    /// What `[access]` must grant.
+    right: Right,
+    callers: Callers,
+    /// Its `grpc_type` in the metrics.
+    kind: &'static str,
+    handler: fn(Call, Incoming) -> BoxFuture<'static, Result<Response, Status>>,
+}
+
+macro_rules! kind {
+    (stream) => {
+        "server_stream"
+    };
+    (both_streams) => {
+        "bidi_stream"
+    };
+    ($other:ident) => {
+        UNARY
+    };
+}
+
+macro_rules! routes {
+    ($($grpc:literal $json:tt $right:ident $callers:ident $kind:ident $handler:path;)*) => {
+        &[$(Route {
+            grpc: $grpc,
+            json: &$json,
+            right: Right::$right,
+            callers: Callers::$callers,
+            kind: kind!($kind),
+            handler: |call, body| Box::pin($kind(call, body, $handler)),
+        }),*]
+    };
+}
+
+/// A call may need more than what stands here, depending on its request.
+const ROUTES: &[Route] = routes! {
+    "/etcdserverpb.KV/Range" ["kv/range"] Read User read kv::range;
+    "/etcdserverpb.KV/Put" ["kv/put"] Write User write kv::put;
+    "/etcdserverpb.KV/Txn" ["kv/txn"] Read User write kv::txn;
+    "/etcdserverpb.KV/DeleteRange" ["kv/deleterange"] Write User write kv::delete;
+    "/etcdserverpb.KV/Compact" ["kv/compaction"] Write Root write kv::compact;
+    "/etcdserverpb.Watch/Watch" ["watch"] Read Watcher both_streams watch::watch;
+    "/etcdserverpb.Lease/LeaseGrant" ["lease/grant"] Write User write lease::grant;
+    "/etcdserverpb.Lease/LeaseRevoke" ["lease/revoke", "kv/lease/revoke"] Write User write lease::revoke;
+    "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] Write User both_streams lease::keep_alive;
+    "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] Read User read lease::time_to_live;
+    "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] Read User read lease::list;
+    "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] Read User read cluster::list;
+    "/etcdserverpb.Cluster/MemberAdd" ["cluster/member/add"] Administer Root write cluster::add;
+    "/etcdserverpb.Cluster/MemberUpdate" ["cluster/member/update"] Administer Root write cluster::update;
+    "/etcdserverpb.Cluster/MemberRemove" ["cluster/member/remove"] Administer Root write cluster::remove;
+    "/etcdserverpb.Cluster/MemberPromote" ["cluster/member/promote"] Administer Root write cluster::promote;
+    "/etcdserverpb.Maintenance/Status" ["maintenance/status"] Read User read maintenance::node_status;
+    "/etcdserverpb.Maintenance/Alarm" ["maintenance/alarm"] Read User write maintenance::alarm;
+    "/etcdserverpb.Maintenance/Defragment" ["maintenance/defragment"] Administer Root write maintenance::defragment;
+    "/etcdserverpb.Maintenance/Hash" ["maintenance/hash"] Read Root read maintenance::hash;
+    "/etcdserverpb.Maintenance/HashKV" ["maintenance/hashkv"] Read Root read maintenance::hash_kv;
+    "/etcdserverpb.Maintenance/Snapshot" ["maintenance/snapshot"] Administer Root stream maintenance::snapshot;
+    "/etcdserverpb.Maintenance/MoveLeader" ["maintenance/transfer-leadership"] Administer Root write maintenance::move_leader;
+    "/etcdserverpb.Auth/AuthStatus" ["auth/status"] Read Anybody read auth::status_of;
+    "/etcdserverpb.Auth/Authenticate" ["auth/authenticate"] Read Anybody secret auth::authenticate;
+    "/etcdserverpb.Auth/AuthEnable" ["auth/enable"] Administer Root write auth::enable;
+    "/etcdserverpb.Auth/AuthDisable" ["auth/disable"] Administer Root write auth::disable;
+    "/etcdserverpb.Auth/UserAdd" ["auth/user/add"] Administer Root secret auth::add_user;
+    "/etcdserverpb.Auth/UserGet" ["auth/user/get"] Read User read auth::get_user;
+    "/etcdserverpb.Auth/UserList" ["auth/user/list"] Read Root read auth::list_users;
+    "/etcdserverpb.Auth/UserDelete" ["auth/user/delete"] Administer Root write auth::delete_user;
+    "/etcdserverpb.Auth/UserChangePassword" ["auth/user/changepw"] Administer Root secret auth::change_password;
+    "/etcdserverpb.Auth/UserGrantRole" ["auth/user/grant"] Administer Root write auth::grant_role;
+    "/etcdserverpb.Auth/UserRevokeRole" ["auth/user/revoke"] Administer Root write auth::revoke_role;
+    "/etcdserverpb.Auth/RoleAdd" ["auth/role/add"] Administer Root write auth::add_role;
+    "/etcdserverpb.Auth/RoleGet" ["auth/role/get"] Read User read auth::get_role;
+    "/etcdserverpb.Auth/RoleList" ["auth/role/list"] Read Root read auth::list_roles;
+    "/etcdserverpb.Auth/RoleDelete" ["auth/role/delete"] Administer Root write auth::delete_role;
+    "/etcdserverpb.Auth/RoleGrantPermission" ["auth/role/grant"] Administer Root write auth::grant_permission;
+    "/etcdserverpb.Auth/RoleRevokePermission" ["auth/role/revoke"] Administer Root write auth::revoke_permission;
+    "/v3lockpb.Lock/Lock" ["lock/lock"] Write User write lock::lock;
+    "/v3lockpb.Lock/Unlock" ["lock/unlock"] Write User write lock::unlock;
+    "/v3electionpb.Election/Campaign" ["election/campaign"] Write User write lock::campaign;
+    "/v3electionpb.Election/Proclaim" ["election/proclaim"] Write User write lock::proclaim;
+    "/v3electionpb.Election/Leader" ["election/leader"] Read User read lock::leader;
+    "/v3electionpb.Election/Observe" ["election/observe"] Read User stream lock::observe;
+    "/v3electionpb.Election/Resign" ["election/resign"] Write User write lock::resign;
+    "/grpc.health.v1.Health/Check" [] Read Anybody read health::check;
+    "/grpc.health.v1.Health/Watch" [] Read Anybody stream health::watch;
+};
+
+/// The path and the type of each method, by its position.
+pub(super) fn methods() -> impl Iterator<Item = (&'static str, &'static str)> {
+    ROUTES.iter().map(|route| (route.grpc, route.kind))
+}
+
+impl Route {
+    /// Its label in the metrics.
+    fn method(&self) -> &'static str {
+        match self.grpc {
+            "/grpc.health.v1.Health/Check" => "HealthCheck",
+            "/grpc.health.v1.Health/Watch" => "HealthWatch",
+            path => path.rsplit('/').next().unwrap_or_default(),
+        }
+    }
+}
+
+/// The beginnings of paths that etcd has and we do not, in gRPC and in the gateway, and what to do instead.
+const UNSUPPORTED: [(&str, &str, &str); 2] = [
+    (
+        "/etcdserverpb.Maintenance/Downgrade",
+        "maintenance/downgrade",
+        "a cluster with history cannot return to a version without it",
+    ),
+    ("/etcdserverpb.KV/RangeStream", "kv/rangestream", "use Range, in pages"),
+];
+
+async fn read<Q: Message, R: Reply, F>(
+    call: Call,
+    body: Incoming,
+    handler: fn(Arc<Client>, Q) -> F,
+) -> Result<Response, Status>
+where
+    F: Future<Output = Result<R, Status>>,
+{
+    let (request, _charge) = call.request(body).await?;
+    let reply = handler(call.client.clone(), request).await?;
+    Ok(call.response(reply).await?)
+}
+
+/// If there is no room for the response, the client must not think that nothing was done.
+async fn write<Q: Message, R: Reply, F>(
+    call: Call,
+    body: Incoming,
+    handler: fn(Arc<Client>, Q) -> F,
+) -> Result<Response, Status>
+where
+    F: Future<Output = Result<R, Status>>,
+{
+    let (request, _charge) = call.request(body).await?;
+    let reply = handler(call.client.clone(), request).await?;
+    let refusal = if reply.is_read_only() { Status::from } else { Unsent::after_write };
+    call.response(reply).await.map_err(refusal)
+}
+
+/// For a request with a password. Why that cannot be decoded is not told, since the reason may quote it.
+async fn secret<Q: Message, R: Reply, F>(
+    call: Call,
+    body: Incoming,
+    handler: fn(Arc<Client>, Q) -> F,
+) -> Result<Response, Status>
+where
+    F: Future<Output = Result<R, Status>>,
+{
+    let (request, _charge) = call.request(body).await.map_err(|status| match status.code() {
+        Code::InvalidArgument | Code::Internal => Status::new(status.code(), "the request is malformed or too large"),
+        _ => status,
+    })?;
+    let reply = handler(call.client.clone(), request).await?;
+    call.response(reply).await.map_err(Unsent::after_write)
+}
+
+async fn stream<Q: Message, R: Message>(
+    call: Call,
+    body: Incoming,
+    handler: fn(Arc<Client>, Q) -> Messages<R>,
+) -> Result<Response, Status> {
+    let messages = handler(call.client.clone(), call.request(body).await?.0);
+    Ok(call.responses(messages))
+}
+
+async fn both_streams<Q: Message, R: Message>(
+    call: Call,
+    body: Incoming,
+    handler: fn(Arc<Client>, Messages<Q>) -> Messages<R>,
+) -> Result<Response, Status> {
+    let messages = handler(call.client.clone(), call.requests(body));
+    Ok(call.responses(messages))
+}
+
+pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> Response {
+    let (head, body) = request.into_parts();
+    let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+    let (format, path) = (if is_grpc { Format::Grpc } else { Format::Json }, head.uri.path());
+    let in_gateway = ["/v3/", "/v3beta/"].iter().find_map(|version| path.strip_prefix(version));
+    let in_gateway = in_gateway.filter(|_| !is_grpc && client.api.options.serves_gateway);
+    let is_meant = |route: &Route| {
+        in_gateway.map_or(is_grpc && client.has_grpc && route.grpc == path, |path| route.json.contains(&path))
+    };
+    let Some(position) = ROUTES.iter().position(is_meant) else {
+        Box::pin(discard(body, format)).await;
+        return Box::pin(respond_otherwise(&client, format, &head.uri, in_gateway)).await;
+    };
+    let (route, api, began) = (&ROUTES[position], client.api.clone(), Instant::now());
+    let started = Arc::new(api.metrics.grpc.start(position));
+    let is_stream = route.kind != UNARY;
+    let admit = || {
+        if head.method != Method::POST {
+            return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));
+        }
+        // Otherwise any page in a browser could write to a port on the user's machine.
+        if head.headers.contains_key(ORIGIN) {
+            return Err(Status::new(Code::PermissionDenied, "requests from web pages are not served"));
+        }
+        client.may(route.right)?;
+        let needs_leader = needs_leader(&head.headers, format);
+        if needs_leader && route.grpc == WATCH {
+            api.has_leader_watches.store(true, Ordering::Relaxed);
+        }
+        if needs_leader && client.history().raft().leader().borrow().is_none() {
+            return Err(Error::NoLeader.into());
+        }
+        let place = api.calls.charge(1).ok_or(Error::Busy)?;
+        let compression = Compression::of(&head.headers);
+        Ok(Call {
+            client,
+            format,
+            compression,
+            needs_leader,
+            _place: place,
+            started: is_stream.then(|| started.clone()),
+        })
+    };
+    let admitted = match admit() {
+        Ok(call) => authorized(call, route.callers, &head.headers).await,
+        refused => refused,
+    };
+    let outcome = match admitted {
+        Ok(call) => (route.handler)(call, body).await,
+        Err(refusal) => {
+            Box::pin(discard(body, format)).await;
+            Err(refusal)
+        }
+    };
+    let code = outcome.as_ref().map_or_else(Status::code, |_| Code::Ok);
+    api.metrics.count(route.method(), code, began.elapsed());
+    if !is_stream || outcome.is_err() {
+        started.end_with(code);
+    }
+    outcome.unwrap_or_else(|status| format.failure(&status))
+}
+
+/// Gives a call its caller, unless that may not make it.
+async fn authorized(mut call: Call, callers: Callers, headers: &HeaderMap) -> Result<Call, Status> {
+    // The waits are boxed, since most clusters have no users.
+    if callers != Callers::Anybody && token::find(headers).is_some() {
+        call.client = Box::pin(auth::identify(call.client, headers)).await?;
+    }
+    let need = match callers {
+        Callers::Anybody | Callers::Watcher => return Ok(call),
+        Callers::User => Need::User,
+        Callers::Root => Need::Root,
+    };
+    if call.client.history().auth().is_used() {
+        Box::pin(call.client.authorize(need)).await?;
+    }
+    Ok(call)
+}
+
+fn needs_leader(headers: &HeaderMap, format: Format) -> bool {
+    let name = if format == Format::Grpc { "hasleader" } else { "grpc-metadata-hasleader" };
+    headers.get(name).is_some_and(|value| value == "true")
+}
+
+/// The response of a node that cannot serve, if the request is for a watch stream that needs a leader.
+pub(super) async fn refuse_leader_watch(request: Request<Incoming>) -> Option<Response> {
+    if request.uri().path() != WATCH || !needs_leader(request.headers(), Format::Grpc) {
+        return None;
+    }
+    discard(request.into_body(), Format::Grpc).await;
+    Some(Format::Grpc.failure(&Error::NoLeader.into()))
+}
+
+/// Reads a body that is not needed. If it were dropped, HTTP/2 would reset its stream. Then some clients lose the
+/// response, and the frames that are still on their way count as errors, of which a connection may have only so many.
+async fn discard(mut body: Incoming, format: Format) {
+    let read = timeout(DISCARD_WITHIN, async move { while let Some(Ok(_)) = body.frame().await {} });
+    match format {
+        // A stream of requests does not end before the response.
+        Format::Grpc => drop(tokio::spawn(read)),
+        Format::Json => drop(read.await),
+    }
+}
+
+async fn respond_otherwise(client: &Client, format: Format, uri: &Uri, in_gateway: Option<&str>) -> Response {
+    let (path, health) = (uri.path(), &client.api.node.health);
+    let is_meant = |(grpc, json, _): &&(&str, &str, &str)| {
+        in_gateway.map_or(path.starts_with(grpc), |path| path.starts_with(json))
+    };
+    let text = |value: serde_json::Value| Bytes::from(value.to_string());
+    match (format, path, UNSUPPORTED.iter().find(is_meant)) {
+        (_, _, Some((_, _, instead))) => {
+            format.failure(&Status::new(Code::Unimplemented, format!("not supported: {instead}")))
+        }
+        (Format::Grpc, ..) => format.failure(&Status::new(Code::Unimplemented, "unknown service or method")),
+        (_, "/version", _) => document(StatusCode::OK, text(json!({ "etcdserver": VERSION, "etcdcluster": VERSION }))),
+        (_, "/health", _) => {
+            let found = probes::health(health, uri.query()).await;
+            let code = if found.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+            document(code, health_document(&found).into())
+        }
+        (_, "/metrics", _) => match monitoring::metrics(&client.api.node.findings).await {
+            Ok(metrics) => page(StatusCode::OK, OPEN_METRICS, metrics),
+            Err(why) => page(StatusCode::SERVICE_UNAVAILABLE, PLAIN, why),
+        },
+        _ => {
+            let Some(probe) = Probe::of(uri) else { return format.failure(&Status::new(Code::NotFound, "Not Found")) };
+            let (code, lines) = probe.answer(health).await;
+            page(code, PLAIN, lines)
+        }
+    }
+}
+
+fn page(code: StatusCode, kind: &'static str, text: String) -> Response {
+    let mut response = document(code, text.into());
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
