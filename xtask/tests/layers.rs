@@ -85,6 +85,14 @@ fn kv_imports_point_one_way() {
 }
 
 #[test]
+fn etcd_imports_point_one_way() {
+    check(
+        "raft-node/etcd",
+        &["files", "base", "metrics", "hub", "api", "rpc", "services", "routes", "port", "fuzzing"],
+    );
+}
+
+#[test]
 fn node_imports_point_one_way() {
     let layers = ["client", "sessions", "kv", "fuzzing", "daemon", "cli"];
     check("raft-node", &layers);

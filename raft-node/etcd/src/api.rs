@@ -21,11 +21,11 @@ use raft_node_kv::service::{Done, Error, History};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 
-use super::budget::{Budget, Charge};
-use super::errors::Status;
+use super::base::budget::{Budget, Charge};
+use super::base::errors::Status;
+use super::base::passwords::Passwords;
 use super::hub::{Hub, Subscription};
 use super::metrics::Metrics;
-use super::passwords::Passwords;
 
 /// Messages up to this size do not count as buffered. The number of requests in progress limits them.
 pub(super) const SMALL_BYTES: usize = 8 << 10;

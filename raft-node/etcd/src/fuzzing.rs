@@ -13,10 +13,10 @@ use raft_node_etcd_proto::etcdserverpb::{
 use tokio::io::AsyncReadExt as _;
 use tonic::Code;
 
-use super::authority::{AnyAuthority, CONTINUATION, END_HEADERS, HEAD, HEADERS, MAX_FRAME, PREFACE};
-use super::errors::Status;
-use super::format::{Format, Message, PREFIX};
-use super::request::{Compression, Reader};
+use super::base::errors::Status;
+use super::port::authority::{AnyAuthority, CONTINUATION, END_HEADERS, HEAD, HEADERS, MAX_FRAME, PREFACE};
+use super::rpc::format::{Format, Message, PREFIX};
+use super::rpc::request::{Compression, Reader};
 
 /// How a body is read.
 #[derive(Clone, Copy)]

@@ -8,67 +8,29 @@
 // Each module imports only those above it.
 pub mod files;
 
-mod authority;
-mod blocking;
-mod budget;
-
-mod convert;
-mod json;
-
-mod errors;
-
-mod format;
-
-mod request;
-
-mod grpc_metrics;
-mod server_metrics;
+mod base;
 
 mod metrics;
-mod passwords;
-mod token;
-
-mod tls;
-
-mod probes;
-
-pub mod url;
 
 mod hub;
 
 mod api;
 
-mod reply;
+mod rpc;
 
-mod auth;
-mod cluster;
-mod health;
-mod kv;
-mod lease;
-mod maintenance;
-mod watch;
-
-mod lock;
-
-mod call;
+mod services;
 
 mod routes;
 
-mod availability;
-mod executor;
-mod gather;
-
-mod connection;
-mod farewell;
-
-mod server;
+mod port;
 
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 
 pub use api::Node;
-pub use gather::{Gathered, gather};
-pub use maintenance::VERSION;
+pub use base::url;
 pub use metrics::Metrics;
-pub use probes::serve_probes;
-pub use server::{Port, Server, StartError};
+pub use port::gather::{Gathered, gather};
+pub use port::probes::serve_probes;
+pub use port::server::{Port, Server, StartError};
+pub use services::maintenance::VERSION;

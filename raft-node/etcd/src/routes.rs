@@ -21,15 +21,16 @@ use tokio::time::timeout;
 use tonic::Code;
 
 use super::api::{Client, Messages};
-use super::call::Call;
-use super::errors::Status;
-use super::format::{Format, Message, Response, document};
-use super::grpc_metrics::UNARY;
-use super::maintenance::VERSION;
-use super::probes::health_document;
-use super::reply::{Reply, Unsent};
-use super::request::Compression;
-use super::{auth, cluster, health, kv, lease, lock, maintenance, token, watch};
+use super::base::errors::Status;
+use super::base::token;
+use super::metrics::grpc::UNARY;
+use super::rpc::call::Call;
+use super::rpc::format::{Format, Message, Response, document};
+use super::rpc::reply::{Reply, Unsent};
+use super::rpc::request::Compression;
+use super::services::health::health_document;
+use super::services::maintenance::VERSION;
+use super::services::{auth, cluster, health, kv, lease, lock, maintenance, watch};
 
 /// How long the body of a request is read that is answered without it.
 const DISCARD_WITHIN: Duration = Duration::from_secs(1);

@@ -22,8 +22,8 @@ use synced::Synced;
 use tokio::sync::Notify;
 use unsynced::Unsynced;
 
-use super::budget::Budget;
-use super::metrics::Metrics;
+use crate::base::budget::Budget;
+use crate::metrics::Metrics;
 
 /// Bytes of changes in the queues of all synced watchers.
 const ALL_QUEUES_BYTES: usize = 128 << 20;

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::synced::{self, Mark, Queue};
 use super::unsynced::{self, Backlog};
 use super::{Hub, PAUSE, Token};
-use crate::budget::{Budget, Charge};
+use crate::base::budget::{Budget, Charge};
 
 /// Most watchers of a node.
 const MAX_WATCHERS: i64 = 1 << 18;

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::Token;
 use super::by_key::{ByKey, bytes_of};
-use crate::budget::{Budget, Charge};
+use crate::base::budget::{Budget, Charge};
 
 /// Bytes of the last changes that are kept. Without them a watcher that catches up under load would always come a moment
 /// too late.

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::Token;
 use super::by_key::{ByKey, bytes_of};
-use crate::budget::{Budget, Charge};
+use crate::base::budget::{Budget, Charge};
 
 /// Most watchers that share one read.
 const SHARING: usize = 4096;

@@ -1,0 +1,11 @@
+//! What the other folders share: limits on memory, errors, conversions, passwords, tokens and URLs.
+
+// Each module imports only those above it.
+pub(crate) mod blocking;
+pub(crate) mod budget;
+pub(crate) mod errors;
+pub(crate) mod token;
+pub mod url;
+
+pub(crate) mod convert;
+pub(crate) mod passwords;

@@ -1,0 +1,37 @@
+//! Tokens as clients have them: 128 random bits in hexadecimal, a dot, and the index of the entry that has their digest.
+
+use hyper::HeaderMap;
+use hyper::header::HeaderValue;
+use ring::digest::{SHA256, digest};
+
+pub(crate) struct Secret(u128);
+
+impl Secret {
+    pub(crate) fn random() -> Secret {
+        Secret(rand::random())
+    }
+
+    pub(crate) fn digest(&self) -> [u8; 32] {
+        digest(&SHA256, &self.0.to_be_bytes()).as_ref().try_into().expect("that is the length of a SHA-256")
+    }
+
+    pub(crate) fn token(&self, index: u64) -> String {
+        format!("{:032x}.{index}", self.0)
+    }
+}
+
+/// The token of a request, if it has one.
+pub(crate) fn find(headers: &HeaderMap) -> Option<&[u8]> {
+    let values = ["token", "authorization", "grpc-metadata-token"].into_iter().filter_map(|name| headers.get(name));
+    let token = values.map(HeaderValue::as_bytes).find(|value| !value.is_empty())?;
+    match token.split_at_checked("Bearer ".len()) {
+        Some((scheme, token)) if scheme.eq_ignore_ascii_case(b"Bearer ") => Some(token),
+        _ => Some(token),
+    }
+}
+
+/// Its secret, and its index.
+pub(crate) fn parse(token: &[u8]) -> Option<(Secret, u64)> {
+    let (secret, index) = str::from_utf8(token).ok()?.split_once('.')?;
+    Some((Secret(u128::from_str_radix(secret, 16).ok()?), index.parse().ok()?))
+}

@@ -1,0 +1,114 @@
+//! What the API counts, for Prometheus.
+
+pub(crate) mod grpc;
+mod server;
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+use raft_core::Status;
+use raft_net::tcp::ServerIdentity;
+use raft_node_kv::service::History;
+use tokio::sync::watch;
+use tonic::Code;
+
+use self::grpc::{CODES, GrpcMetrics};
+use self::server::ServerMetrics;
+use crate::base::budget::Budget;
+
+type Labels<const N: usize> = [(&'static str, &'static str); N];
+
+#[derive(Debug)]
+pub struct Metrics {
+    requests: Family<Labels<2>, Counter>,
+    seconds: Family<Labels<1>, Histogram, fn() -> Histogram>,
+    pub(crate) connections: Gauge,
+    pub(crate) refused_connections: Counter,
+    pub(crate) watchers: Gauge,
+    pub(crate) events: Counter,
+    pub(crate) overflows: Counter,
+    pub(crate) is_open: Gauge,
+    certificate: Option<watch::Receiver<ServerIdentity>>,
+    pub(crate) buffered: std::sync::Arc<Budget>,
+    pub(crate) grpc: GrpcMetrics,
+    pub(crate) server: ServerMetrics,
+}
+
+impl Metrics {
+    pub(crate) fn new(buffered: std::sync::Arc<Budget>, grpc: GrpcMetrics) -> Self {
+        Metrics {
+            requests: Family::default(),
+            seconds: Family::new_with_constructor(|| Histogram::new(exponential_buckets(0.000_25, 2.0, 16))),
+            connections: Gauge::default(),
+            refused_connections: Counter::default(),
+            watchers: Gauge::default(),
+            events: Counter::default(),
+            overflows: Counter::default(),
+            is_open: Gauge::default(),
+            certificate: None,
+            buffered,
+            grpc,
+            server: ServerMetrics::new(),
+        }
+    }
+
+    pub(crate) fn with_certificate(self, certificate: Option<watch::Receiver<ServerIdentity>>) -> Self {
+        Metrics { certificate, ..self }
+    }
+
+    /// Counts a request that was answered, or a stream that has begun.
+    pub(crate) fn count(&self, method: &'static str, code: Code, took: Duration) {
+        self.requests.get_or_create(&[("method", method), ("code", CODES[code as usize])]).inc();
+        self.seconds.get_or_create(&[("method", method)]).observe(took.as_secs_f64());
+    }
+
+    /// Whether the port takes connections.
+    pub fn is_open(&self) -> bool {
+        self.is_open.get() == 1
+    }
+
+    /// Adds the metrics that have etcd's names. `free_bytes` is of the data directory's disk.
+    pub fn register_as_etcd(
+        &self,
+        registry: &mut Registry,
+        history: &History,
+        status: &Status,
+        free_bytes: Option<u64>,
+    ) {
+        self.server.register(registry, history, status, free_bytes);
+        self.grpc.register(registry);
+        registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.watchers.clone());
+    }
+
+    pub fn register(&self, registry: &mut Registry) {
+        let etcd = registry.sub_registry_with_prefix("etcd");
+        etcd.register("requests", "Requests that were answered, and streams that have begun", self.requests.clone());
+        etcd.register("request_seconds", "How long that has taken", self.seconds.clone());
+        etcd.register("port_open", "Whether the port takes connections: 1 or 0", self.is_open.clone());
+        etcd.register("connections", "Connections of clients", self.connections.clone());
+        let refused = self.refused_connections.clone();
+        etcd.register("refused_connections", "Connections beyond the limit, or without a valid certificate", refused);
+        etcd.register("watchers", "Watchers, those of waiting locks and elections included", self.watchers.clone());
+        etcd.register("watch_events", "Events sent to watchers", self.events.clone());
+        let overflows = self.overflows.clone();
+        etcd.register(
+            "watch_overflows",
+            "How often a watcher's queue was full, so that it read history instead",
+            overflows,
+        );
+        let buffered = ConstGauge::new(self.buffered.used().cast_signed() as i64);
+        etcd.register("buffered_bytes", "Bytes of large requests and replies in progress", buffered);
+        if let Some(certificate) = &self.certificate {
+            let expires = certificate.borrow().valid_until().duration_since(UNIX_EPOCH).unwrap_or_default();
+            etcd.register(
+                "certificate_expiry_timestamp_seconds",
+                "When the port's certificate expires",
+                ConstGauge::new(expires.as_secs().cast_signed()),
+            );
+        }
+    }
+}

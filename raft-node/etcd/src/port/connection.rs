@@ -1,0 +1,118 @@
+//! One connection: who is at its other end, and HTTP on it.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::server::conn::auto;
+use raft_net::tcp::{NotAClient, client_name};
+use raft_node_kv::auth::Caller;
+use raft_node_kv::config::Access;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
+
+use super::authority::AnyAuthority;
+use super::executor::Executor;
+use super::gather::gather;
+use super::tls::{Tls, TlsRefusal};
+use crate::api::Client;
+use crate::routes;
+
+/// Most requests and streams in progress.
+const MAX_STREAMS: u32 = 1 << 14;
+/// Bytes that a client may send ahead of what has been read: on one stream, and on all.
+///
+/// The library for HTTP/2 counts each unread frame as up to 256 bytes, and ends the connection if they come to half of
+/// its window. A keep-alive has 7 to 16 bytes. So a stream's window is small enough to hold a client back before that.
+const STREAM_WINDOW: u32 = 128 << 10;
+const CONNECTION_WINDOW: u32 = 128 * STREAM_WINDOW;
+/// How long a client may take for its handshake. Servers of gRPC allow as much.
+const HANDSHAKE_WITHIN: Duration = Duration::from_mins(2);
+/// A connection that is silent for so long is probed.
+const KEEP_ALIVE: Duration = Duration::from_mins(1);
+/// A client that takes none of its large replies for so long is cut off, if others need the memory.
+const STUCK_AFTER: Duration = Duration::from_secs(15);
+/// How long a connection may outlast the port, besides two election timeouts. A request times out sooner.
+const LEAVE_WITHIN: Duration = Duration::from_secs(8);
+
+/// Why a connection is not served. "It" is the client.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("there are too many: see `etcd.max_connections`")]
+    TooMany,
+    #[error(transparent)]
+    Tls(#[from] TlsRefusal),
+    #[error(transparent)]
+    NotAClient(#[from] NotAClient),
+    #[error(
+        "its certificate has no common name, so `[access]` cannot tell its rights: issue it with one (`-subj /CN=NAME`, \
+         or `raft-node cert client --name NAME`), or leave `[access]` empty"
+    )]
+    Unnamed,
+    #[error("it has no certificate, so `[access]` cannot tell its rights: give it one, or leave `[access]` empty")]
+    NoCertificate,
+}
+
+/// Finds out who the client is, and serves it.
+pub(crate) async fn admit(client: Client, stream: TcpStream, tls: Option<Tls>) -> Result<(), Refusal> {
+    // A connection that is gone already fails below.
+    let _ = stream.set_nodelay(true);
+    let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
+    let Some(tls) = tls else {
+        serve(client, stream).await;
+        return Ok(());
+    };
+    tls.serve(stream, HANDSHAKE_WITHIN, |stream| identify(client, stream)).await?
+}
+
+async fn identify(mut client: Client, stream: TlsStream<TcpStream>) -> Result<(), Refusal> {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    if let Some(certificate) = certificate.filter(|_| client.api.options.certificates_name_users) {
+        client.name = client_name(certificate, &client.api.node.cluster)?;
+    }
+    // It may be meant as a reader.
+    if client.name.is_none() && client.api.node.access != Access::default() {
+        return Err(if certificate.is_some() { Refusal::Unnamed } else { Refusal::NoCertificate });
+    }
+    client.caller = client.name.clone().map(Caller::Certificate);
+    serve(client, stream).await;
+    Ok(())
+}
+
+async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
+    let (stream, flusher) = gather(client.api.metrics.grpc.count_bytes(stream));
+    let executor = Executor::default();
+    // An error means that the client is gone.
+    let _ = flusher.run(executor.run(serve_http(client, stream, executor.clone()))).await;
+}
+
+async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, executor: Executor) {
+    let client = Arc::new(client);
+    let (api, buffered) = (client.api.clone(), client.buffered.clone());
+    let service = service_fn(move |request| {
+        let response = routes::respond(client.clone(), request);
+        async move { Ok::<_, Infallible>(response.await) }
+    });
+    let mut http = auto::Builder::new(executor);
+    // Clients cancel many calls at once, when they time out together.
+    http.http2().max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
+    http.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
+    http.http2().timer(TokioTimer::new()).auto_date_header(false);
+    let mut connection = pin!(http.serve_connection(TokioIo::new(AnyAuthority::new(stream)), service));
+    // Errors are the client's: it is gone, or does not speak HTTP.
+    tokio::select! {
+        _ = &mut connection => return,
+        () = buffered.is_stuck(STUCK_AFTER) => {
+            return tracing::warn!(bytes = buffered.used(), "closing a connection of the etcd API: its client does not read");
+        }
+        () = api.stopping() => connection.as_mut().graceful_shutdown(),
+    }
+    // A client that does not read would keep its streams open for ever.
+    let _ = timeout(LEAVE_WITHIN + 2 * api.node.election_timeout, connection).await;
+}

@@ -1,0 +1,14 @@
+//! The TCP port: sockets, TLS and HTTP/2, and when it is open.
+
+// Each module imports only those above it.
+pub(crate) mod authority;
+mod availability;
+mod executor;
+pub(crate) mod gather;
+mod tls;
+
+mod connection;
+mod farewell;
+pub(crate) mod probes;
+
+pub(crate) mod server;

@@ -1,0 +1,341 @@
+//! The port: its threads, and its socket, which listens while the node can serve.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use raft_net::tcp::ServerIdentity;
+use raft_node_kv::config::EtcdConfig;
+use raft_node_kv::config::drop_in::Listen;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio::runtime::{self, Runtime};
+use tokio::sync::Semaphore;
+use tokio::sync::watch::error::RecvError;
+use tokio::sync::watch::{self};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use super::availability::Unavailable;
+use super::connection::Refusal;
+use super::tls::{Tls, TlsRefusal};
+use super::{availability, connection, farewell};
+use crate::api::{Api, Client, Node};
+use crate::base::budget::Budget;
+use crate::base::passwords::Passwords;
+use crate::base::url;
+use crate::hub::Hub;
+use crate::metrics::Metrics;
+use crate::metrics::grpc::GrpcMetrics;
+use crate::routes;
+
+/// Most requests and streams in progress.
+const MAX_CALLS: usize = 1 << 16;
+/// Most snapshots in etcd's format at a time.
+const MAX_EXPORTS: usize = 4;
+/// Most threads. More would only wait for the node's loop.
+const MAX_THREADS: usize = 8;
+/// Connections that wait to be accepted.
+const BACKLOG: u32 = 4096;
+/// Lists whose counts are remembered.
+const COUNTS: usize = 1024;
+/// How long the requests in progress get when the node stops.
+const STOP_WITHIN: Duration = Duration::from_secs(1);
+/// Pause after the port could not listen or accept, because there are too many open files, say.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Time before a warning is repeated, and the most different ones in that time.
+const WARN_AGAIN_AFTER: Duration = Duration::from_secs(10);
+const MAX_WARNINGS: usize = 16;
+
+const OPEN_TO_ALL: &str = "whoever reaches this port may read, write and administer";
+
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    #[error("cannot listen for clients of etcd's API (`etcd.listen`, or --listen-client-urls) at {0}")]
+    Listen(SocketAddr, #[source] io::Error),
+    #[error("cannot start the threads of the etcd API")]
+    Threads(#[source] io::Error),
+}
+
+/// Threads that are not waited for, so that they can be dropped within another runtime.
+struct Threads(Option<Runtime>);
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+/// A port that is bound. It refuses connections until it [serves](Self::serve), so clients turn to another node.
+pub struct Port {
+    config: EtcdConfig,
+    /// One for each of the listeners in `config`.
+    sockets: Vec<TcpSocket>,
+    tls: Option<watch::Receiver<ServerIdentity>>,
+    metrics: Arc<Metrics>,
+    runtime: runtime::Handle,
+    threads: Threads,
+}
+
+/// A port that serves whenever its node can. Dropping it closes all connections.
+pub struct Server {
+    listening: JoinHandle<()>,
+    calls: Arc<Budget>,
+    _threads: Threads,
+}
+
+fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+impl Port {
+    /// `tls` has what the files in `config` hold, as that changes.
+    pub fn bind(config: &EtcdConfig, tls: Option<watch::Receiver<ServerIdentity>>) -> Result<Port, StartError> {
+        let metrics = Metrics::new(Budget::new(config.max_buffered_bytes), GrpcMetrics::new(routes::methods()));
+        let metrics = Arc::new(metrics.with_certificate(tls.clone()));
+        let bind = |listen: &Listen| bind(listen.address).map_err(|error| StartError::Listen(listen.address, error));
+        let sockets = config.options.listeners.iter().map(bind).collect::<Result<_, _>>()?;
+        // TLS, HTTP/2 and protobuf must not hold up the node's loop, which needs a processor, too.
+        let count = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, MAX_THREADS));
+        let threads =
+            runtime::Builder::new_multi_thread().worker_threads(count).thread_name("etcd-api").enable_all().build();
+        let threads = threads.map_err(StartError::Threads)?;
+        Ok(Port {
+            config: config.clone(),
+            sockets,
+            tls,
+            metrics,
+            runtime: threads.handle().clone(),
+            threads: Threads(Some(threads)),
+        })
+    }
+
+    pub fn metrics(&self) -> Arc<Metrics> {
+        self.metrics.clone()
+    }
+
+    /// The URL that the other nodes and the clients are told.
+    pub fn url(&self) -> String {
+        let port = self.sockets.first().and_then(|socket| socket.local_addr().ok()).map_or(0, |address| address.port());
+        let url = &self.config.advertise;
+        url.strip_suffix(":0").map_or_else(|| url.clone(), |host| format!("{host}:{port}"))
+    }
+
+    pub fn serve(self, node: Node) -> Server {
+        let url = self.url();
+        let Port { config, sockets, tls, metrics, runtime, threads } = self;
+        let _inside = runtime.enter();
+        let node = Arc::new(node);
+        let (hub, calls) = (Hub::new(node.history.clone(), metrics.clone()), Budget::new(MAX_CALLS));
+        for listen in config.options.listeners.iter().filter(|it| !it.has_tls && !it.address.ip().is_loopback()) {
+            let what = if node.history.auth().is_enabled() {
+                "passwords and tokens are sent in the clear"
+            } else {
+                OPEN_TO_ALL
+            };
+            let setting = if node.drop_in.is_some() { "a client URL has http://" } else { "`etcd.insecure`" };
+            tracing::warn!(address = %listen.address, "{setting}: {what}");
+        }
+        let (followed, raft) = (metrics.clone(), node.history.raft().clone());
+        runtime.spawn(async move { followed.server.follow(&raft).await });
+        let (verdicts, verdict) = watch::channel(Some(Unavailable::Starting));
+        runtime.spawn(availability::follow(node.clone(), verdicts));
+        let listener = Listener {
+            passwords: Passwords::new(config.options.bcrypt_cost),
+            exports: Arc::new(Semaphore::new(MAX_EXPORTS)),
+            config,
+            url,
+            reserved: sockets,
+            tls,
+            node,
+            hub: hub.clone(),
+            metrics,
+            calls: calls.clone(),
+            warnings: Arc::default(),
+        };
+        runtime.spawn(async move { hub.run().await });
+        Server { listening: runtime.spawn(listener.run(verdict)), calls, _threads: threads }
+    }
+}
+
+impl Server {
+    /// Sends the clients to other nodes, and waits a moment for the requests in progress.
+    pub async fn stop(&self) {
+        self.listening.abort();
+        let end = Instant::now() + STOP_WITHIN;
+        while self.calls.used() > 0 && Instant::now() < end {
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+/// Opens and closes the port.
+struct Listener {
+    config: EtcdConfig,
+    url: String,
+    /// They never listen. They keep the system from giving the addresses away while the port is closed.
+    reserved: Vec<TcpSocket>,
+    tls: Option<watch::Receiver<ServerIdentity>>,
+    node: Arc<Node>,
+    hub: Arc<Hub>,
+    metrics: Arc<Metrics>,
+    calls: Arc<Budget>,
+    passwords: Arc<Passwords>,
+    exports: Arc<Semaphore>,
+    warnings: Arc<Warnings>,
+}
+
+impl Listener {
+    async fn run(self, mut verdict: watch::Receiver<Option<Unavailable>>) {
+        loop {
+            let current = *verdict.borrow_and_update();
+            let changed = match current {
+                None => self.open(&mut verdict).await,
+                Some(Unavailable::Starting) => verdict.changed().await,
+                Some(why) => {
+                    tracing::warn!("the etcd port is closed, so that its clients turn to other nodes: {why}");
+                    verdict.changed().await
+                }
+            };
+            if changed.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Serves until the `verdict` changes, or this is dropped. Then the streams end, and each connection closes once
+    /// its requests are answered.
+    async fn open(&self, verdict: &mut watch::Receiver<Option<Unavailable>>) -> Result<(), RecvError> {
+        let listeners = self.reserved.iter().zip(&self.config.options.listeners);
+        let listeners: Vec<_> = listeners.map(|(reserved, listen)| self.listen(reserved, listen.has_tls)).collect();
+        let listeners = tokio::select! {
+            listeners = join_all(listeners) => listeners,
+            changed = verdict.changed() => return changed,
+        };
+        let open = watch::Sender::new(());
+        let api = Arc::new(Api {
+            max_txn_ops: self.config.max_txn_ops,
+            id_by_name: url::hash(&self.node.cluster),
+            node: self.node.clone(),
+            max_request_bytes: self.config.max_request_bytes,
+            progress_interval: self.config.progress_interval,
+            token_ttl: self.config.token_ttl,
+            options: self.config.options.clone(),
+            exports: self.exports.clone(),
+            passwords: self.passwords.clone(),
+            hub: self.hub.clone(),
+            metrics: self.metrics.clone(),
+            calls: self.calls.clone(),
+            counts: quick_cache::sync::Cache::new(COUNTS),
+            has_leader_watches: false.into(),
+            open: open.subscribe(),
+        });
+        self.metrics.is_open.set(1);
+        tracing::info!(url = self.url, "etcd's API is served");
+        let takes_any_client =
+            self.config.options.tls.as_ref().is_some_and(|tls| tls.is_client_cert_optional || tls.ca.is_none());
+        let accepting: Vec<_> = listeners
+            .iter()
+            .zip(&self.config.options.listeners)
+            .map(|((listener, tls), listen)| self.accept(listener, tls.as_ref(), listen.serves_grpc, &api))
+            .collect();
+        tokio::select! {
+            changed = verdict.changed() => changed?,
+            _ = join_all(accepting) => {}
+            () = self.warn_while_open_to_all(), if takes_any_client => {}
+        }
+        drop(open);
+        self.metrics.is_open.set(0);
+        if api.has_leader_watches.load(Ordering::Relaxed) {
+            let closing: Vec<_> =
+                listeners.into_iter().map(|(listener, tls)| farewell::close(listener, tls, BACKLOG)).collect();
+            join_all(closing).await;
+        }
+        Ok(())
+    }
+
+    /// Warns whenever authentication is off. Never returns.
+    async fn warn_while_open_to_all(&self) {
+        // The sender lives as long as `self`.
+        let mut auth = self.node.history.store().auth_changes();
+        loop {
+            drop(auth.wait_for(|auth| !auth.is_enabled()).await);
+            let setting =
+                if self.node.drop_in.is_some() { "no --trusted-ca-file" } else { "`etcd.client_cert_optional`" };
+            tracing::warn!(address = %self.config.listen, "{setting}, and authentication is off: {OPEN_TO_ALL}");
+            drop(auth.wait_for(|auth| auth.is_enabled()).await);
+        }
+    }
+
+    async fn listen(&self, reserved: &TcpSocket, has_tls: bool) -> (TcpListener, Option<Tls>) {
+        loop {
+            match reserved.local_addr().and_then(bind).and_then(|socket| socket.listen(BACKLOG)) {
+                Ok(listener) => return (listener, self.tls.clone().filter(|_| has_tls).map(Tls)),
+                Err(error) => self.pause_after("cannot listen at `etcd.listen`", &error).await,
+            }
+        }
+    }
+
+    async fn accept(&self, listener: &TcpListener, tls: Option<&Tls>, has_grpc: bool, api: &Arc<Api>) {
+        loop {
+            let (stream, from) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    self.pause_after("cannot take a connection to the etcd API", &error).await;
+                    continue;
+                }
+            };
+            let tls = tls.cloned();
+            let (metrics, warnings) = (self.metrics.clone(), self.warnings.clone());
+            let is_beyond = metrics.connections.inc() as usize >= self.config.max_connections;
+            // One client cannot take all.
+            let buffered = metrics.buffered.part(self.config.max_buffered_bytes / 2);
+            let client =
+                Client { api: api.clone(), name: None, caller: None, has_bad_token: false, from, has_grpc, buffered };
+            tokio::spawn(async move {
+                let served =
+                    if is_beyond { Err(Refusal::TooMany) } else { connection::admit(client, stream, tls).await };
+                if let Err(refusal) = served {
+                    metrics.refused_connections.inc();
+                    let why = raft_net::harmless(&refusal.to_string());
+                    // Load balancers probe the port by connecting.
+                    if refusal != Refusal::Tls(TlsRefusal::Gone) && warnings.is_due(&why) {
+                        tracing::warn!(why = format!("{from}: {why}"), "a connection to the etcd API is refused");
+                    }
+                }
+                metrics.connections.dec();
+            });
+        }
+    }
+
+    async fn pause_after(&self, failure: &str, error: &io::Error) {
+        if self.warnings.is_due(failure) {
+            tracing::warn!(address = %self.config.listen, %error, "{failure}");
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// The recent warnings. Clients may be many and connect again at once, and one's mistake must not hide another's.
+#[derive(Default)]
+struct Warnings(Mutex<HashMap<String, Instant>>);
+
+impl Warnings {
+    fn is_due(&self, text: &str) -> bool {
+        let mut recent = self.0.lock();
+        recent.retain(|_, at| at.elapsed() < WARN_AGAIN_AFTER);
+        let is_due = recent.len() < MAX_WARNINGS && !recent.contains_key(text);
+        if is_due {
+            recent.insert(text.to_owned(), Instant::now());
+        }
+        is_due
+    }
+}

@@ -1,0 +1,168 @@
+//! One call: how its requests are awaited, and how long its responses go on.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt as _};
+use http_body_util::BodyExt as _;
+use hyper::body::{Frame, Incoming};
+use raft_node_kv::service::Error;
+use tokio::time::timeout;
+use tonic::Code;
+
+use super::format::{Format, Message, Response};
+use super::reply;
+use super::reply::{Reply, Unsent};
+use super::request::{Compression, Reader};
+use crate::api::{Client, Messages, SMALL_BYTES};
+use crate::base::blocking;
+use crate::base::budget::Charge;
+use crate::base::errors::Status;
+use crate::metrics::grpc::Started;
+
+/// How long a client may pause in the middle of a request.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// Most bytes of a request in a stream. These are all short, and there may be many streams.
+const MAX_STREAMED: usize = 8 * SMALL_BYTES;
+/// Election timeouts without a leader after which a stream ends that needs one.
+const LEADERLESS_TIMEOUTS: u32 = 3;
+/// The least time for that. With its default timeout of a second, etcd takes one to miss its leader, and then counts three.
+const MIN_LEADERLESS: Duration = Duration::from_secs(4);
+
+pub(crate) struct Call {
+    pub(crate) client: Arc<Client>,
+    pub(crate) format: Format,
+    pub(crate) compression: Compression,
+    /// The client wants an error, and no wait, at a node without a leader.
+    pub(crate) needs_leader: bool,
+    /// Counts the call as in progress.
+    pub(crate) _place: Charge,
+    /// For a stream, which counts as ended when it is over, and not with its first response.
+    pub(crate) started: Option<Arc<Started>>,
+}
+
+/// Hands the next data of a body to the reader. Returns `false` at its end.
+async fn read_more(body: &mut Incoming, reader: &mut Reader) -> Result<bool, Status> {
+    let Some(frame) = body.frame().await else { return Ok(false) };
+    let frame = frame.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?;
+    reader.push(frame.data_ref().map_or(&[], |data| data));
+    Ok(true)
+}
+
+struct Requests {
+    body: Incoming,
+    reader: Reader,
+    /// Bytes that were read and decoded since the stream last let other calls run.
+    work: usize,
+}
+
+impl Requests {
+    async fn next<T: Message>(&mut self) -> Result<Option<T>, Status> {
+        // What has arrived at once may unpack to a thousand times its length.
+        if self.work > MAX_STREAMED {
+            self.work = 0;
+            tokio::task::yield_now().await;
+        }
+        loop {
+            if let Some(request) = self.reader.take()? {
+                self.work += request.length();
+                let decoded = blocking::run(request.is_slow(), move || request.decode()).await??;
+                self.work += decoded.bytes;
+                return Ok(Some(decoded.message));
+            }
+            if !read_more(&mut self.body, &mut self.reader).await? {
+                return self.reader.finish().map(|()| None);
+            }
+        }
+    }
+}
+
+impl Call {
+    /// Reads the one request of a call. It counts as buffered from its first byte on, which tonic's reader would not allow.
+    pub(crate) async fn request<T: Message>(&self, mut body: Incoming) -> Result<(T, Option<Charge>), Status> {
+        let mut reader = Reader::new(self.format, self.compression, self.client.api.max_request_bytes);
+        let mut charge = None;
+        while timeout(READ_TIMEOUT, read_more(&mut body, &mut reader)).await.map_err(|_| Error::TimedOut)?? {
+            drop(charge.take());
+            let length = reader.buffered();
+            match reader.check_length(length).and_then(|()| Ok(self.client.charge(length)?)) {
+                Ok(new) => charge = new,
+                Err(refusal) => {
+                    drop(reader);
+                    Box::pin(self.skip_rest(body)).await;
+                    return Err(refusal);
+                }
+            }
+        }
+        let request = reader.only()?;
+        let decoded = blocking::run(request.is_slow(), move || {
+            let _charge = charge;
+            request.decode()
+        });
+        let decoded = decoded.await??;
+        // A request within its own limit is served by an idle node, however low the limit of the buffers is.
+        let charge = self.client.charge(decoded.bytes.min(self.client.buffered.limit()))?;
+        Ok((decoded.message, charge))
+    }
+
+    /// Reads a refused request to its end. Clients of the gateway lose a response that comes while they still send.
+    async fn skip_rest(&self, mut body: Incoming) {
+        if self.format == Format::Json {
+            let _ = timeout(READ_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+        }
+    }
+
+    /// Reads a stream of requests.
+    pub(crate) fn requests<T: Message>(&self, body: Incoming) -> Messages<T> {
+        let requests = Requests { body, reader: Reader::new(self.format, self.compression, MAX_STREAMED), work: 0 };
+        stream::try_unfold(requests, |mut requests| async move { Ok(requests.next().await?.map(|it| (it, requests))) })
+            .boxed()
+    }
+
+    /// Fails if the reply is too large, or too much is buffered already.
+    pub(crate) async fn response(&self, reply: impl Reply) -> Result<Response, Unsent> {
+        reply.into_response(&self.client, self.format).await
+    }
+
+    /// Sends messages until they end or fail, the node stops, or it has no leader that the client needs.
+    pub(crate) fn responses<T: Message>(self, messages: Messages<T>) -> Response {
+        let (format, client, needs_leader) = (self.format, self.client.clone(), self.needs_leader);
+        let ended = Box::pin(async move {
+            tokio::select! {
+                () = client.api.stopping() => Error::Stopped,
+                () = leaderless(&client), if needs_leader => Error::NoLeader,
+            }
+        });
+        let frames = stream::unfold(Some((self, messages, ended)), move |state| async move {
+            let (call, mut messages, mut ended) = state?;
+            let next = tokio::select! {
+                biased;
+                error = &mut ended => Err(error.into()),
+                next = messages.next() => next.unwrap_or_else(|| Err(Status::new(Code::Ok, ""))),
+            };
+            let encoded = match next {
+                Ok(message) => reply::streamed(&call.client, format, message).await.map_err(Status::from),
+                Err(status) => Err(status),
+            };
+            match encoded {
+                Ok(bytes) => Some((Frame::data(bytes), Some((call, messages, ended)))),
+                Err(status) => {
+                    call.started.inspect(|started| started.end_with(status.code()));
+                    Some((format.end(&status)?, None))
+                }
+            }
+        });
+        format.respond(frames)
+    }
+}
+
+/// Returns when the node has been without a leader for long.
+pub(crate) async fn leaderless(client: &Client) {
+    let mut leader = client.history().raft().leader();
+    let longest = MIN_LEADERLESS.max(LEADERLESS_TIMEOUTS * client.api.node.election_timeout);
+    while leader.wait_for(Option::is_none).await.is_ok() {
+        if !timeout(longest, leader.wait_for(Option::is_some)).await.is_ok_and(|found| found.is_ok()) {
+            break;
+        }
+    }
+}

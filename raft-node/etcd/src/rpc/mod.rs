@@ -1,0 +1,10 @@
+//! One call, as gRPC or as JSON: how its requests are decoded, and how its replies are sent.
+
+// Each module imports only those above it.
+pub(crate) mod format;
+mod json;
+
+pub(crate) mod reply;
+pub(crate) mod request;
+
+pub(crate) mod call;

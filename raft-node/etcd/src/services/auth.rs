@@ -1,0 +1,253 @@
+//! The service Auth, and how a call finds its caller.
+
+use std::sync::Arc;
+
+use hyper::HeaderMap;
+use raft_node_etcd_proto::authpb::permission::Type;
+use raft_node_etcd_proto::authpb::{self};
+use raft_node_etcd_proto::etcdserverpb::{self as pb, ResponseHeader};
+use raft_node_kv::auth::{Auth, Caller, Change, Command, Need, PasswordHash, Permission, ROOT, Tokens};
+use raft_node_kv::commands::{AuthFailure, KeyRange};
+use raft_node_kv::service::Error;
+use tonic::Code;
+
+use crate::api::Client;
+use crate::base::errors::{Status, status};
+use crate::base::token;
+use crate::base::token::Secret;
+
+/// The client of one call: that of its connection, or the one whom its token names. With authentication off a token is
+/// ignored.
+pub(crate) async fn identify(connection: Arc<Client>, headers: &HeaderMap) -> Result<Arc<Client>, Error> {
+    let Some(token) = token::find(headers) else { return Ok(connection) };
+    let (history, token) = (connection.history(), token::parse(token));
+    let mut auth = history.auth();
+    if token.as_ref().is_some_and(|(_, index)| *index > history.progress().index) {
+        // The login was at another node a moment ago.
+        auth = history.recent_auth().await?;
+    }
+    let find = |auth: &Auth| {
+        let digest = token.as_ref()?.0.digest();
+        let (tokens, now) = (history.store().tokens(), Tokens::now());
+        if connection.api.options.token_lifetime.is_some_and(|lifetime| tokens.is_older(&digest, lifetime, now)) {
+            return None;
+        }
+        tokens.present(&digest, auth, connection.api.token_ttl, now)
+    };
+    let mut caller = find(&auth);
+    if caller.is_none() && auth.is_used() {
+        // `auth` may be older than the progress, or this node has yet to hear that authentication is off.
+        auth = if auth.is_enabled() { history.recent_auth().await? } else { history.auth() };
+        caller = find(&auth);
+    }
+    if caller.is_none() && !auth.is_enabled() {
+        return Ok(connection);
+    }
+    let has_bad_token = caller.is_none();
+    Ok(Arc::new(Client { caller, has_bad_token, ..Client::clone(&connection) }))
+}
+
+/// The users and roles as of now, if the client may look at them.
+async fn current(client: &Client, need: impl FnOnce(&Auth) -> Need) -> Result<Arc<Auth>, Error> {
+    client.history().state().await?;
+    let auth = client.history().auth();
+    auth.check(client.caller.as_ref(), &[need(&auth)])?;
+    Ok(auth)
+}
+
+/// A cluster that has never had a user answers at once, with or without a majority.
+async fn recent(client: &Client) -> Result<Arc<Auth>, Error> {
+    let auth = client.history().auth();
+    if auth.is_used() { client.history().recent_auth().await } else { Ok(auth) }
+}
+
+async fn change(client: &Client, change: Change) -> Result<Option<ResponseHeader>, Status> {
+    let done = client.history().write_auth::<()>(client.caller.as_ref(), &Command::Change(change)).await?;
+    Ok(client.header_of(&done))
+}
+
+pub(crate) async fn status_of(client: Arc<Client>, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse, Status> {
+    let auth = recent(&client).await?;
+    Ok(pb::AuthStatusResponse { header: client.header(), enabled: auth.is_enabled(), auth_revision: auth.revision() })
+}
+
+pub(crate) async fn authenticate(
+    client: Arc<Client>,
+    request: pb::AuthenticateRequest,
+) -> Result<pb::AuthenticateResponse, Status> {
+    let history = client.history();
+    // A flood is refused before it costs a read.
+    let place = history.auth().is_enabled().then(|| client.api.passwords.enter(client.from)).transpose()?;
+    let auth = recent(&client).await?;
+    if !auth.is_enabled() {
+        // A client that has a password then goes on without a token.
+        return Err(AuthFailure::NotEnabled.into());
+    }
+    let place = place.map_or_else(|| client.api.passwords.enter(client.from), Ok)?;
+    let user = auth.users().get(&request.name);
+    let matches = place.matches(request.password, user.and_then(|user| user.hash.clone())).await?;
+    let generation = user.filter(|_| matches).ok_or(AuthFailure::WrongPassword)?.generation;
+    let secret = Secret::random();
+    let login = Command::LogIn { digest: secret.digest(), user: request.name, generation, time: Tokens::now() };
+    let done = history.write_auth(None, &login).await?;
+    Ok(pb::AuthenticateResponse { header: client.header_of(&done), token: secret.token(done.value) })
+}
+
+pub(crate) async fn enable(client: Arc<Client>, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse, Status> {
+    Ok(pb::AuthEnableResponse { header: change(&client, Change::Enable).await? })
+}
+
+pub(crate) async fn disable(client: Arc<Client>, _: pb::AuthDisableRequest) -> Result<pb::AuthDisableResponse, Status> {
+    Ok(pb::AuthDisableResponse { header: change(&client, Change::Disable).await? })
+}
+
+/// A hash from a client could have any cost.
+async fn hash(client: &Client, password: String, hashed_password: &str) -> Result<PasswordHash, Status> {
+    if !hashed_password.is_empty() {
+        return Err(status(Code::InvalidArgument, "`hashedPassword` is not supported: send the password"));
+    }
+    client.api.passwords.enter(client.from)?.hash(password).await
+}
+
+pub(crate) async fn add_user(
+    client: Arc<Client>,
+    request: pb::AuthUserAddRequest,
+) -> Result<pb::AuthUserAddResponse, Status> {
+    let hash = if request.options.is_some_and(|options| options.no_password) {
+        None
+    } else {
+        Some(hash(&client, request.password, &request.hashed_password).await?)
+    };
+    Ok(pb::AuthUserAddResponse { header: change(&client, Change::AddUser { user: request.name, hash }).await? })
+}
+
+pub(crate) async fn change_password(
+    client: Arc<Client>,
+    request: pb::AuthUserChangePasswordRequest,
+) -> Result<pb::AuthUserChangePasswordResponse, Status> {
+    // As in etcd, an empty one locks the user out.
+    let hash = if request.password.is_empty() && request.hashed_password.is_empty() {
+        PasswordHash(String::new())
+    } else {
+        hash(&client, request.password, &request.hashed_password).await?
+    };
+    Ok(pb::AuthUserChangePasswordResponse {
+        header: change(&client, Change::SetPassword { user: request.name, hash }).await?,
+    })
+}
+
+pub(crate) async fn delete_user(
+    client: Arc<Client>,
+    request: pb::AuthUserDeleteRequest,
+) -> Result<pb::AuthUserDeleteResponse, Status> {
+    Ok(pb::AuthUserDeleteResponse { header: change(&client, Change::DeleteUser { user: request.name }).await? })
+}
+
+pub(crate) async fn grant_role(
+    client: Arc<Client>,
+    request: pb::AuthUserGrantRoleRequest,
+) -> Result<pb::AuthUserGrantRoleResponse, Status> {
+    let grant = Change::GrantRole { user: request.user, role: request.role };
+    Ok(pb::AuthUserGrantRoleResponse { header: change(&client, grant).await? })
+}
+
+pub(crate) async fn revoke_role(
+    client: Arc<Client>,
+    request: pb::AuthUserRevokeRoleRequest,
+) -> Result<pb::AuthUserRevokeRoleResponse, Status> {
+    let revoke = Change::RevokeRole { user: request.name, role: request.role };
+    Ok(pb::AuthUserRevokeRoleResponse { header: change(&client, revoke).await? })
+}
+
+pub(crate) async fn add_role(
+    client: Arc<Client>,
+    request: pb::AuthRoleAddRequest,
+) -> Result<pb::AuthRoleAddResponse, Status> {
+    Ok(pb::AuthRoleAddResponse { header: change(&client, Change::AddRole { role: request.name }).await? })
+}
+
+pub(crate) async fn delete_role(
+    client: Arc<Client>,
+    request: pb::AuthRoleDeleteRequest,
+) -> Result<pb::AuthRoleDeleteResponse, Status> {
+    Ok(pb::AuthRoleDeleteResponse { header: change(&client, Change::DeleteRole { role: request.role }).await? })
+}
+
+pub(crate) async fn grant_permission(
+    client: Arc<Client>,
+    request: pb::AuthRoleGrantPermissionRequest,
+) -> Result<pb::AuthRoleGrantPermissionResponse, Status> {
+    let given = request.perm.ok_or_else(|| status(Code::InvalidArgument, "permission not given"))?;
+    let permission = match Type::try_from(given.perm_type).map_err(|_| AuthFailure::InvalidManagement)? {
+        Type::Read => Permission::Read,
+        Type::Write => Permission::Write,
+        Type::Readwrite => Permission::ReadWrite,
+    };
+    let grant = Change::GrantPermission {
+        role: request.name,
+        keys: KeyRange { start: given.key, end: given.range_end },
+        permission,
+    };
+    Ok(pb::AuthRoleGrantPermissionResponse { header: change(&client, grant).await? })
+}
+
+pub(crate) async fn revoke_permission(
+    client: Arc<Client>,
+    request: pb::AuthRoleRevokePermissionRequest,
+) -> Result<pb::AuthRoleRevokePermissionResponse, Status> {
+    let revoke =
+        Change::RevokePermission { role: request.role, keys: KeyRange { start: request.key, end: request.range_end } };
+    Ok(pb::AuthRoleRevokePermissionResponse { header: change(&client, revoke).await? })
+}
+
+pub(crate) async fn list_users(
+    client: Arc<Client>,
+    _: pb::AuthUserListRequest,
+) -> Result<pb::AuthUserListResponse, Status> {
+    let users = current(&client, |_| Need::Root).await?.users().keys().cloned().collect();
+    Ok(pb::AuthUserListResponse { header: client.header(), users })
+}
+
+pub(crate) async fn list_roles(
+    client: Arc<Client>,
+    _: pb::AuthRoleListRequest,
+) -> Result<pb::AuthRoleListResponse, Status> {
+    let roles = current(&client, |_| Need::Root).await?.roles().keys().cloned().collect();
+    Ok(pb::AuthRoleListResponse { header: client.header(), roles })
+}
+
+pub(crate) async fn get_user(
+    client: Arc<Client>,
+    request: pb::AuthUserGetRequest,
+) -> Result<pb::AuthUserGetResponse, Status> {
+    let is_own = client.caller.as_ref().and_then(Caller::name) == Some(&request.name);
+    let auth = current(&client, |_| if is_own { Need::User } else { Need::Root }).await?;
+    let user = auth.users().get(&request.name).ok_or(AuthFailure::UserNotFound)?;
+    Ok(pb::AuthUserGetResponse { header: client.header(), roles: user.roles.iter().cloned().collect() })
+}
+
+pub(crate) async fn get_role(
+    client: Arc<Client>,
+    request: pb::AuthRoleGetRequest,
+) -> Result<pb::AuthRoleGetResponse, Status> {
+    let name = client.caller.as_ref().and_then(Caller::name);
+    let is_own = |auth: &Auth| {
+        name.and_then(|name| auth.users().get(name)).is_some_and(|user| user.roles.contains(&request.role))
+    };
+    let auth = current(&client, |auth| if is_own(auth) { Need::User } else { Need::Root }).await?;
+    let role = auth.roles().get(&request.role).ok_or(AuthFailure::RoleNotFound)?;
+    let perm = if request.role == ROOT {
+        vec![authpb::Permission { perm_type: Type::Readwrite.into(), key: "".into(), range_end: KeyRange::ALL.end }]
+    } else {
+        let described = role.iter().map(|((start, end), permission)| {
+            let kind = match permission {
+                Permission::Read => Type::Read,
+                Permission::Write => Type::Write,
+                Permission::ReadWrite => Type::Readwrite,
+            };
+            authpb::Permission { perm_type: kind.into(), key: start.clone(), range_end: end.clone() }
+        });
+        described.collect()
+    };
+    Ok(pb::AuthRoleGetResponse { header: client.header(), perm })
+}

@@ -1,0 +1,228 @@
+//! The service Maintenance.
+
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
+use raft_core::NodeId;
+use raft_node_api::Consistency::Linearizable;
+use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
+use raft_node_kv::auth::Need;
+use raft_node_kv::commands::{Alarm, Command, KeyRange, Query, Range, Slice, State};
+use raft_node_kv::config::Right;
+use raft_node_kv::service::{Done, Error, History};
+use raft_node_runtime::{StartedAs, open_newest_snapshot, read_state};
+use tokio::sync::mpsc;
+use tonic::Code;
+
+use crate::api::{Client, Messages};
+use crate::base::errors::{Status, status};
+use crate::files::{Export, Hashed};
+
+/// The version of etcd whose behaviour clients may count on. They read it as three numbers.
+pub const VERSION: &str = "3.6.0";
+/// Bytes of a backup in one message.
+const PIECE: usize = 256 << 10;
+
+pub(crate) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
+    let history = client.history();
+    let node = history.raft().status().await.map_err(|_| Error::Stopped)?;
+    let State { alarms, .. } = history.peek(None, &Query::State).await?.value;
+    let alarms = alarms.into_keys().map(|node| format!("memberID:{node} alarm:NOSPACE "));
+    let no_leader = node.leader.is_none().then(|| format!("etcdserver: {}", Error::NoLeader));
+    let size = history.store().size().cast_signed();
+    Ok(pb::StatusResponse {
+        header: client.header_of(&Done { revision: history.progress().revision, term: node.current_term.0, value: () }),
+        version: VERSION.to_owned(),
+        db_size: size,
+        leader: node.leader.map_or(0, |leader| leader.0),
+        raft_index: node.commit_index.0,
+        raft_term: node.current_term.0,
+        raft_applied_index: node.applied_index.0,
+        errors: no_leader.into_iter().chain(alarms).chain(client.api.node.health.problem()).collect(),
+        db_size_in_use: history.store().size_in_use().cast_signed().min(size),
+        is_learner: node.membership.learners().contains(&node.id),
+    })
+}
+
+pub(crate) async fn alarm(client: Arc<Client>, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Status> {
+    if request.action != i32::from(AlarmAction::Get) {
+        client.authorize(Need::Root).await?;
+    }
+    let invalid = |_| status(Code::InvalidArgument, "invalid alarm option");
+    let (action, kind) = (request.action.try_into().map_err(invalid)?, request.alarm.try_into().map_err(invalid)?);
+    let node = request.member_id;
+    let nodes = match (action, kind) {
+        (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => {
+            let state = client.history().state().await?;
+            client.confirm(Need::User)?;
+            state.value.alarms.into_keys().collect()
+        }
+        (AlarmAction::Activate, AlarmType::Corrupt) => {
+            return Err(Status::new(
+                Code::Unimplemented,
+                "there is no alarm CORRUPT: a node that finds damage stops serving",
+            ));
+        }
+        (AlarmAction::Activate | AlarmAction::Deactivate, AlarmType::Nospace) => {
+            client.may(Right::Administer)?;
+            let alarm = (action == AlarmAction::Activate).then_some(Alarm::Manual);
+            let had_one: bool = client.write(&Command::Alarm { node, alarm }).await?.value;
+            Vec::from_iter((had_one || alarm.is_some()).then_some(node))
+        }
+        _ => Vec::new(),
+    };
+    let alarms =
+        nodes.into_iter().map(|member_id| pb::AlarmMember { member_id, alarm: AlarmType::Nospace.into() }).collect();
+    Ok(pb::AlarmResponse { header: client.header(), alarms })
+}
+
+/// Returns when the files are being rewritten. The node serves meanwhile.
+pub(crate) async fn defragment(
+    client: Arc<Client>,
+    _: pb::DefragmentRequest,
+) -> Result<pb::DefragmentResponse, Status> {
+    client.history().catch_up().await?;
+    client.confirm(Need::Root)?;
+    super::kv::sweep(&client, true).await?;
+    Ok(pb::DefragmentResponse { header: client.header() })
+}
+
+pub(crate) async fn hash(client: Arc<Client>, _: pb::HashRequest) -> Result<pb::HashResponse, Status> {
+    let pb::HashKvResponse { header, hash, .. } = hash_kv(client, pb::HashKvRequest::default()).await?;
+    Ok(pb::HashResponse { header, hash })
+}
+
+/// A checksum of all keys at one revision.
+pub(crate) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
+    let history = client.history();
+    let mut range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
+    let first = client.read::<Slice>(&Query::Slice { range: range.clone(), continues: false }, Linearizable).await?;
+    let (header, compact_revision) = (client.header_of(&first), history.progress().compacted);
+    let (mut slice, mut hash) = (first.value, 0);
+    loop {
+        hash = slice.items.iter().fold(hash, |hash, item| item.checksum(hash));
+        let Some(next) = slice.next else {
+            return Ok(pb::HashKvResponse { header, hash, compact_revision, hash_revision: slice.revision });
+        };
+        (range.keys.start, range.revision) = (next, slice.revision);
+        slice = client.peek(&Query::Slice { range: range.clone(), continues: true }).await?.value;
+    }
+}
+
+pub(crate) async fn move_leader(
+    client: Arc<Client>,
+    request: pb::MoveLeaderRequest,
+) -> Result<pb::MoveLeaderResponse, Status> {
+    let (raft, to) = (client.history().raft(), NodeId(request.target_id));
+    let node = raft.status().await.map_err(|_| Error::Stopped)?;
+    if node.leader != Some(node.id) {
+        return Err(status(Code::FailedPrecondition, "not leader"));
+    }
+    if !node.membership.is_voter(to) {
+        return Err(status(Code::FailedPrecondition, "bad leader transferee"));
+    }
+    if to != node.id
+        && raft.transfer_leadership(Some(to)).await.map_err(|error| status(Code::Unavailable, error))? != to
+    {
+        return Err(status(Code::Unavailable, "leader changed"));
+    }
+    Ok(pb::MoveLeaderResponse { header: client.header() })
+}
+
+/// Makes a snapshot, and sends it: in etcd's format if the node is started as etcd, and otherwise as a backup.
+pub(crate) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<pb::SnapshotResponse> {
+    let begin = async move {
+        let header = client.header_of(&state_to_back_up(client.history()).await?);
+        client.confirm(Need::Root)?;
+        let node = client.api.node.clone();
+        let permit = node.drop_in.as_ref().map(|_| client.api.exports.clone().try_acquire_owned());
+        let permit = permit.transpose().map_err(|_| Error::Busy)?;
+        client.history().raft().snapshot().await.map_err(|error| status(Code::Unavailable, error))?;
+        let ((messages, mut received), data_dir) = (mpsc::channel(2), node.data_dir.clone());
+        tokio::task::spawn_blocking(move || {
+            if let Err(error) =
+                send_newest(&data_dir, permit.is_some(), &Pieces { messages: &messages, header, left: 0 })
+            {
+                let _ = messages.blocking_send(Err(status(Code::Unavailable, error)));
+            }
+        });
+        Ok::<_, Status>(stream::poll_fn(move |context| received.poll_recv(context)))
+    };
+    stream::once(begin).try_flatten().boxed()
+}
+
+fn send_newest(data_dir: &Path, as_etcd: bool, pieces: &Pieces<'_>) -> io::Result<()> {
+    let file = open_newest_snapshot(data_dir).map_err(io::Error::other)?;
+    let mut file = file.ok_or_else(|| io::Error::other("the snapshot has been removed; try again"))?;
+    let of_size = |left| BufWriter::with_capacity(PIECE, Pieces { left, ..*pieces });
+    if as_etcd {
+        let export = Export::prepare(&mut read_state(file, data_dir).map_err(io::Error::other)?.1, data_dir)?;
+        return export.write(&mut of_size(export.size()));
+    }
+    // `etcdctl` takes a backup only with a hash.
+    let mut hashed = Hashed::new(of_size(Hashed::size(file.metadata()?.len())));
+    io::copy(&mut file, &mut hashed)?;
+    hashed.finish()
+}
+
+/// Makes messages of what is written.
+struct Pieces<'a> {
+    messages: &'a mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
+    header: Option<pb::ResponseHeader>,
+    /// Bytes that are still to come.
+    left: u64,
+}
+
+impl Write for Pieces<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let blob = Bytes::copy_from_slice(&bytes[..bytes.len().min(PIECE)]);
+        let length = blob.len();
+        self.left = self.left.saturating_sub(length as u64);
+        let piece =
+            pb::SnapshotResponse { header: self.header, remaining_bytes: self.left, blob, version: VERSION.to_owned() };
+        self.messages.blocking_send(Ok(piece)).map_err(|_| io::Error::other("the client is gone"))?;
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Waits until the node has applied every write that has been acknowledged.
+///
+/// Without a leader it cannot know of all, and what it has will do, as in etcd. But it must have applied its whole log:
+/// the rest may have been acknowledged, and after a restart that rest can be long.
+async fn state_to_back_up(history: &History) -> Result<Done<State>, Status> {
+    let error = match history.state().await {
+        Ok(state) => return Ok(state),
+        Err(error) => error,
+    };
+    let node = history.raft().status().await.map_err(|_| Error::Stopped)?;
+    if node.leader.is_some() {
+        return Err(error.into());
+    }
+    let unapplied = node.last_log.index.0.saturating_sub(node.applied_index.0);
+    if unapplied > 0 {
+        let (id, way) = (node.id, history.raft().started_as());
+        // A node in place of etcd takes no native clients.
+        let without_them = match way {
+            StartedAs::Etcd => String::new(),
+            _ => format!(
+                ". For a backup without them, run `raft-node snapshot --node {id} --stale`, and then `raft-node backup --stale`"
+            ),
+        };
+        let why = format!(
+            "no leader, and a backup would lack the last {unapplied} entries of this node's log, which may have been \
+             acknowledged. If the majority is lost for good, {} keeps them{without_them}",
+            way.recover()
+        );
+        return Err(status(Code::FailedPrecondition, why));
+    }
+    tracing::warn!("sending a backup without a leader: it lacks what the other nodes may have written since");
+    Ok(history.peek(None, &Query::State).await?)
+}

@@ -1,0 +1,330 @@
+//! The service Watch. A stream does nothing while its client does not read.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, StreamExt as _};
+use prost::Message as _;
+use raft_node_etcd_proto::etcdserverpb::watch_create_request::FilterType;
+use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
+use raft_node_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use raft_node_etcd_proto::mvccpb::Event;
+use raft_node_etcd_proto::mvccpb::event::EventType;
+use raft_node_kv::MAX_KEY_BYTES;
+use raft_node_kv::auth::{Access, Auth, Need};
+use raft_node_kv::commands::{AuthFailure, Change, Failure, KeyRange};
+use raft_node_kv::service::{Error, until_answered};
+use tokio::sync::watch::Receiver;
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::api::{Client, Messages};
+use crate::base::budget::Charge;
+use crate::base::convert::key_value;
+use crate::base::errors::Status;
+use crate::hub::{Delivery, Mark, Subscription, Token};
+
+/// Stands for no watcher, or for all of a stream.
+const NO_ID: i64 = -1;
+/// First and longest pause before a request for progress is looked at again.
+const FIRST_PAUSE: Duration = Duration::from_millis(1);
+const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+
+struct Watcher {
+    id: i64,
+    /// To read its keys.
+    need: Need,
+    with_previous: bool,
+    /// Whether it wants puts, and deletes.
+    wants: [bool; 2],
+    takes_fragments: bool,
+    wants_progress: bool,
+    /// It has had no events since the last notification was due.
+    is_quiet: bool,
+}
+
+struct Watch {
+    client: Arc<Client>,
+    /// `None` once the client has closed its half. The watchers go on.
+    requests: Option<Messages<WatchRequest>>,
+    subscription: Subscription,
+    watchers: HashMap<Token, Watcher>,
+    tokens: HashMap<i64, Token>,
+    /// Has changed if the watchers must be checked again.
+    auth: Receiver<Arc<Auth>>,
+    next_id: i64,
+    ready: VecDeque<WatchResponse>,
+    /// Counts the events in `ready`.
+    charge: Option<Charge>,
+    /// The revision that a request for progress waits for, and the next pause.
+    asked: Option<(i64, Duration)>,
+    notify_at: Instant,
+    /// When the subscription is to get a mark, unless one is under way.
+    timer: std::pin::Pin<Box<Sleep>>,
+    is_marked: bool,
+}
+
+pub(crate) fn watch(client: Arc<Client>, requests: Messages<WatchRequest>) -> Messages<WatchResponse> {
+    let interval = client.api.progress_interval;
+    let watch = Watch {
+        subscription: client.subscription(),
+        auth: client.history().store().auth_changes(),
+        client,
+        requests: Some(requests),
+        watchers: HashMap::new(),
+        tokens: HashMap::new(),
+        next_id: 0,
+        ready: VecDeque::new(),
+        charge: None,
+        asked: None,
+        notify_at: Instant::now() + interval,
+        timer: Box::pin(sleep(interval)),
+        is_marked: false,
+    };
+    // Boxed, or it would be moved for each response.
+    stream::try_unfold(Box::new(watch), |mut watch| async move { Ok(Some((watch.next().await?, watch))) }).boxed()
+}
+
+/// As Go prints a status. etcd's client compares the whole text, and then logs in again.
+fn cancel_reason(failure: AuthFailure) -> String {
+    let status = Status::from(failure);
+    format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
+}
+
+impl Watch {
+    async fn next(&mut self) -> Result<WatchResponse, Status> {
+        loop {
+            if let Some(response) = self.ready.pop_front() {
+                self.charge.take_if(|_| self.ready.is_empty());
+                return Ok(response);
+            }
+            self.charge = None;
+            let Watch { requests, subscription, timer, auth, .. } = self;
+            let has_requests = requests.is_some();
+            tokio::select! {
+                request = async { requests.as_mut()?.next().await }, if has_requests => match request {
+                    Some(request) => self.handle(request?).await?,
+                    None => self.requests = None,
+                },
+                delivery = subscription.next() => match delivery? {
+                    Delivery::Changes(token, changes, charge) => {
+                        self.charge = Some(charge);
+                        if self.auth.has_changed().unwrap_or(true) {
+                            self.check_rights();
+                        }
+                        self.send_events(token, &changes);
+                    }
+                    Delivery::Compacted(token) => {
+                        if let Some(id) = self.forget(token) {
+                            self.send_compacted(id);
+                        }
+                    }
+                    Delivery::TooLarge(token, revision) => {
+                        if let Some(id) = self.forget(token) {
+                            self.send_too_large(id, revision);
+                        }
+                    }
+                    Delivery::Mark(mark) => self.send_progress(mark),
+                },
+                Ok(()) = auth.changed() => self.check_rights(),
+                () = timer, if !self.is_marked => self.mark(),
+            }
+        }
+    }
+
+    async fn handle(&mut self, request: WatchRequest) -> Result<(), Status> {
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(request)) => self.create(request).await?,
+            Some(RequestUnion::CancelRequest(request)) => {
+                if let Some(watch_id) = self.tokens.get(&request.watch_id).copied().and_then(|token| self.forget(token))
+                {
+                    self.ready.push_back(WatchResponse { canceled: true, ..self.response(watch_id) });
+                }
+            }
+            Some(RequestUnion::ProgressRequest(_)) => {
+                let progress = until_answered(|| self.client.history().catch_up()).await?;
+                self.asked = Some((progress.revision, FIRST_PAUSE));
+                self.mark();
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
+        // etcd's Go client takes `no leader` as the end of all its watches.
+        let progress = until_answered(|| self.client.history().catch_up()).await?;
+        let created = WatchResponse {
+            header: self.client.header_at(progress.revision),
+            created: true,
+            ..WatchResponse::default()
+        };
+        let start = if request.key.is_empty() { Bytes::from_static(&[0]) } else { request.key };
+        let keys = KeyRange { start, end: request.range_end };
+        let from = if request.start_revision == 0 { progress.revision + 1 } else { request.start_revision };
+        // A copy, since the request may be part of a larger buffer.
+        let [start, end] = [&keys.start, &keys.end].map(|key| Bytes::copy_from_slice(key));
+        let need = Need::Keys(Access::Read, KeyRange { start, end });
+        let refusal = match until_answered(|| self.client.authorize(need.clone())).await {
+            Err(Error::Refused(Failure::Auth(failure))) => Some(cancel_reason(failure)),
+            outcome => outcome.map(|()| None)?,
+        };
+        let added = match request.watch_id {
+            _ if refusal.is_some() => Err(refusal.unwrap_or_default()),
+            _ if keys.is_empty() => Err("mvcc: watcher range is empty".to_owned()),
+            _ if keys.start.len().max(keys.end.len()) > MAX_KEY_BYTES + 1 => {
+                Err(format!("etcdserver: {}", Failure::KeyTooLong))
+            }
+            id if id != 0 && self.tokens.contains_key(&id) => {
+                Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned())
+            }
+            _ if from < progress.compacted => Ok(None),
+            _ => {
+                // -1 is not below the mark of a cluster that was never compacted.
+                let from = if from < 0 { progress.revision + 1 } else { from };
+                self.subscription
+                    .add(&keys, from, request.prev_kv)
+                    .map(Some)
+                    .map_err(|error| format!("etcdserver: {error}"))
+            }
+        };
+        let token = match added {
+            Ok(token) => token,
+            Err(cancel_reason) => {
+                self.ready.push_back(WatchResponse { watch_id: NO_ID, canceled: true, cancel_reason, ..created });
+                return Ok(());
+            }
+        };
+        let id = if request.watch_id == 0 { self.new_id() } else { request.watch_id };
+        self.ready.push_back(WatchResponse { watch_id: id, ..created });
+        let Some(token) = token else {
+            self.send_compacted(id);
+            return Ok(());
+        };
+        let wants = [FilterType::Noput, FilterType::Nodelete].map(|filter| !request.filters.contains(&filter.into()));
+        let WatchCreateRequest {
+            prev_kv: with_previous,
+            fragment: takes_fragments,
+            progress_notify: wants_progress,
+            ..
+        } = request;
+        self.watchers
+            .insert(token, Watcher { id, need, with_previous, wants, takes_fragments, wants_progress, is_quiet: true });
+        self.tokens.insert(id, token);
+        Ok(())
+    }
+
+    /// Cancels the watchers whose client has lost the right to them.
+    fn check_rights(&mut self) {
+        let (auth, caller) = (self.auth.borrow_and_update().clone(), self.client.caller.as_ref());
+        let failure = |watcher: &Watcher| auth.check(caller, std::slice::from_ref(&watcher.need)).err();
+        let lost: Vec<_> =
+            self.watchers.iter().filter_map(|(token, watcher)| Some((*token, failure(watcher)?))).collect();
+        for (token, failure) in lost {
+            if let Some(id) = self.forget(token) {
+                // No revision, behind which a client might resume.
+                let (header, cancel_reason) = (self.client.header_at(0), cancel_reason(failure));
+                self.ready.push_back(WatchResponse { header, canceled: true, cancel_reason, ..self.response(id) });
+            }
+        }
+    }
+
+    fn new_id(&mut self) -> i64 {
+        while self.tokens.contains_key(&self.next_id) {
+            self.next_id += 1;
+        }
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    /// Ends a watcher, and returns its id.
+    fn forget(&mut self, token: Token) -> Option<i64> {
+        self.subscription.remove(token);
+        let id = self.watchers.remove(&token)?.id;
+        self.tokens.remove(&id);
+        Some(id)
+    }
+
+    fn response(&self, watch_id: i64) -> WatchResponse {
+        WatchResponse { header: self.client.header(), watch_id, ..WatchResponse::default() }
+    }
+
+    fn send_compacted(&mut self, id: i64) {
+        let compact_revision = self.client.history().progress().compacted;
+        // No revision, behind which a client might resume.
+        let header = self.client.header_at(0);
+        self.ready.push_back(WatchResponse { header, canceled: true, compact_revision, ..self.response(id) });
+    }
+
+    /// Clients know what to do after a compaction: they read the keys anew, and watch from a later revision.
+    fn send_too_large(&mut self, id: i64, revision: i64) {
+        self.ready.push_back(WatchResponse {
+            header: self.client.header_at(0),
+            canceled: true,
+            compact_revision: revision + 1,
+            cancel_reason: format!("etcdserver: the events of revision {revision} are too large for one response"),
+            ..self.response(id)
+        });
+    }
+
+    fn send_events(&mut self, token: Token, changes: &[Arc<Change>]) {
+        let Some(watcher) = self.watchers.get_mut(&token) else { return };
+        let event = |change: &Arc<Change>| Event {
+            r#type: if change.is_delete() { EventType::Delete } else { EventType::Put }.into(),
+            kv: Some(key_value(change.current.clone())),
+            prev_kv: change.previous.as_ref().filter(|_| watcher.with_previous).cloned().map(key_value),
+        };
+        let wanted = || changes.iter().filter(|change| watcher.wants[usize::from(change.is_delete())]);
+        let Some(last) = wanted().next_back() else { return };
+        // Not the current revision: some clients resume behind that of the header.
+        let header = self.client.header_at(last.current.mod_revision);
+        let empty = || WatchResponse { header, watch_id: watcher.id, ..WatchResponse::default() };
+        let (mut response, mut bytes) = (empty(), 0);
+        for event in wanted().map(event) {
+            let size = if watcher.takes_fragments { event.encoded_len() } else { 0 };
+            if bytes > 0 && bytes + size > self.client.api.max_request_bytes {
+                self.ready.push_back(WatchResponse { fragment: true, ..std::mem::replace(&mut response, empty()) });
+                bytes = 0;
+            }
+            bytes += size;
+            response.events.push(event);
+        }
+        self.client.api.metrics.events.inc_by(wanted().count() as u64);
+        self.ready.push_back(response);
+        watcher.is_quiet = false;
+    }
+
+    fn mark(&mut self) {
+        if !std::mem::replace(&mut self.is_marked, true) {
+            self.subscription.mark();
+        }
+    }
+
+    /// Progress at a revision says that all events up to there have been sent.
+    fn send_progress(&mut self, mark: Mark) {
+        let (now, header) = (Instant::now(), self.client.header_at(mark.revision));
+        let progress = |watch_id| WatchResponse { header, watch_id, ..WatchResponse::default() };
+        let has_reached = |token: &Token| self.subscription.has_reached(*token, mark);
+        if now >= self.notify_at {
+            self.notify_at = now + self.client.api.progress_interval;
+            for (token, watcher) in &mut self.watchers {
+                if std::mem::replace(&mut watcher.is_quiet, true) && watcher.wants_progress && has_reached(token) {
+                    self.ready.push_back(progress(watcher.id));
+                }
+            }
+        }
+        let mut next = self.notify_at;
+        match self.asked.take().filter(|_| !self.watchers.is_empty()) {
+            Some((revision, _)) if mark.revision >= revision && self.watchers.keys().all(has_reached) => {
+                self.ready.push_back(progress(NO_ID));
+            }
+            Some((revision, pause)) => {
+                (self.asked, next) = (Some((revision, (2 * pause).min(LONGEST_PAUSE))), now + pause);
+            }
+            None => {}
+        }
+        self.timer.as_mut().reset(next);
+        self.is_marked = false;
+    }
+}
