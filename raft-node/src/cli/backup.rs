@@ -22,7 +22,7 @@ use super::progress::{Progress, SNAPSHOT};
 use super::{
     BackupArgs, BackupFormat, Done, MakeBackupArgs, RestoreArgs, SnapshotArgs, bump, commands, offline, output, stale,
 };
-use crate::daemon::refuse_etcd_data;
+use crate::daemon::{refuse_etcd_data, stopped};
 
 pub(super) fn snapshot(args: &SnapshotArgs) -> Result<Done> {
     commands::with_client(&args.client, false, async |client| {
@@ -165,13 +165,13 @@ fn restore_native(
     file: &Path,
     bump: Option<i64>,
 ) -> Result<(Backup, raft_node_kv::commands::Progress)> {
-    let store = offline::store(config)?;
+    let store = stopped::store(config)?;
     let stored = store.monitor().progress();
     // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.
     let cluster_id = new_cluster_id();
     let restored =
-        offline::node(config, store)?.restore_with(file, |data, out| convert_snapshot(data, out, cluster_id, bump));
-    let backup = restored.map_err(|error| offline::explain(config, error))?;
+        stopped::node(config, store)?.restore_with(file, |data, out| convert_snapshot(data, out, cluster_id, bump));
+    let backup = restored.map_err(|error| stopped::explain(config, error))?;
     Ok((backup, *stored.borrow()))
 }
 

@@ -10,8 +10,8 @@ use raft_node_etcd::files::{Database, Export};
 use raft_node_kv::commands;
 use raft_node_runtime::{NewBackup, Reserve, open_newest_snapshot, read_state};
 
-use super::offline;
 use super::progress::{Progress, SNAPSHOT};
+use crate::daemon::stopped;
 
 /// Writes the newest snapshot of a node in etcd's format. `None` if there is none.
 pub(super) fn write(data_dir: &Path, to: &Path, progress: Progress) -> Result<Option<Backup>> {
@@ -33,10 +33,10 @@ pub(super) fn restore(config: &NodeConfig, file: &Path, bump: Option<i64>) -> Re
     let unusable = || format!("{}, a snapshot of etcd, cannot be restored, and nothing was changed", file.display());
     let mut database = Database::of_snapshot(file).with_context(unusable)?;
     bump.map_or(Ok(()), |by| database.bump(by)).with_context(unusable)?;
-    let store = offline::store(config)?;
+    let store = stopped::store(config)?;
     let stored = store.monitor().progress();
     let restored =
-        offline::node(config, store)?.restore_state(|out| database.write_state(commands::new_cluster_id(), out));
-    let last = restored.map_err(|error| offline::explain(config, error))?;
+        stopped::node(config, store)?.restore_state(|out| database.write_state(commands::new_cluster_id(), out));
+    let last = restored.map_err(|error| stopped::explain(config, error))?;
     Ok((Backup { last, bytes: file.metadata()?.len() }, *stored.borrow()))
 }

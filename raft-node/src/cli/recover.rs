@@ -1,10 +1,8 @@
 //! `raft-node recover`: one node goes on alone when a majority of the others is lost for good.
 
 use anyhow::{Context as _, Result, bail};
-use bytes::Bytes;
 use raft_core::{EntryKind, LogIndex, NodeId, Status};
-use raft_node::config::NodeConfig;
-use raft_node::{Replies, StateMachine as _, Survivor};
+use raft_node::Survivor;
 use raft_node_cluster::repair::Repair;
 use raft_node_kv::auth::{Caller, Change};
 use raft_node_kv::commands::{Command, Phase, Progress};
@@ -14,9 +12,7 @@ use raft_storage::{Engine, StorageError};
 use serde_json::json;
 
 use super::{Done, RecoverArgs, bump, offline, output};
-use crate::daemon::refuse_beside_leader;
-
-const UNKNOWN: &str = "it is not known whether that was written: look again";
+use crate::daemon::{UNKNOWN, recover_with, refuse_beside_leader, stopped};
 
 pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
@@ -25,16 +21,16 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     if Engine::found_in(config.data_dir.join(layout::LOG)).is_none() {
         bail!("there is no log of a node in {dir}");
     }
-    let store = offline::store(&config)?;
+    let store = stopped::store(&config)?;
     let stored = store.monitor().progress();
-    let survivor = offline::node(&config, store)?.survivor().map_err(|error| offline::explain(&config, error))?;
+    let survivor = stopped::node(&config, store)?.survivor().map_err(|error| stopped::explain(&config, error))?;
     let status = survivor.status().clone();
     if status.last_log.index == LogIndex::ZERO {
         bail!("node {id} remembers nothing in {dir}: there is nothing to begin with");
     }
     let stored = *stored.borrow();
     let Switches { has_history, is_upgraded } =
-        switches(&stored, &survivor).map_err(|error| offline::explain(&config, error.into()))?;
+        switches(&stored, &survivor).map_err(|error| stopped::explain(&config, error.into()))?;
     if args.bump.by.is_some() && !has_history {
         bail!("history is off at node {id}, so its revision cannot be raised: leave out --bump-revision");
     }
@@ -89,25 +85,6 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     Ok(done)
 }
 
-/// `--force-new-cluster`, for a node in place of etcd. Returns whether there were other members.
-#[cfg(feature = "etcd")]
-pub(super) fn force(config: &NodeConfig) -> Result<bool> {
-    let survivor = offline::node(config, offline::store(config)?)?.survivor();
-    let survivor = survivor.map_err(|error| offline::explain(config, error))?;
-    if survivor.status().last_log.index == LogIndex::ZERO {
-        bail!("--force-new-cluster: this member remembers nothing, so there is nothing to begin with");
-    }
-    refuse_beside_leader(config, &survivor).context("--force-new-cluster is refused")?;
-    Repair::forget(&config.data_dir, &config.cluster, config.id)
-        .context("cannot give up the repair that was under way")?;
-    if survivor.is_alone() && survivor.status().membership.learners().is_empty() {
-        // The directory may be a copy from before the cluster grew. Clients keep seeing the same cluster id.
-        return survivor.recover().context(UNKNOWN).map(|()| false);
-    }
-    let new_id = commands::encode(&Command::SetClusterId { cluster_id: commands::new_cluster_id() });
-    recover_with(survivor, config, &[new_id]).map(|_| true)
-}
-
 /// What a store has switched on at the end of its node's log.
 struct Switches {
     has_history: bool,
@@ -126,22 +103,6 @@ fn switches(stored: &Progress, survivor: &Survivor) -> Result<Switches, StorageE
         }
     }
     Ok(found)
-}
-
-/// Returns the new revision. The write that makes the node the only voter also logs the `commands`, so nodes that join
-/// apply them, too. They are applied here, because a node answers stale reads before it has applied its log.
-fn recover_with(survivor: Survivor, config: &NodeConfig, commands: &[Bytes]) -> Result<i64> {
-    let mut store = offline::store(config)?;
-    let unapplied = survivor.recover_with(commands).context(UNKNOWN)?;
-    let apply = || {
-        for entries in unapplied {
-            store.apply(&entries?, &mut Replies::new(false))?;
-        }
-        anyhow::Ok(store.flush()?)
-    };
-    apply().context("the node is the only voter now, but its log cannot be applied: repeat the command")?;
-    let revision = store.monitor().progress().borrow().revision;
-    Ok(revision)
 }
 
 /// The other members, as far as this node knows.

@@ -13,6 +13,8 @@ mod users;
 mod application;
 pub(crate) mod remedy;
 
+pub(crate) mod stopped;
+
 mod admission;
 mod damage;
 mod drop_in;
@@ -23,12 +25,11 @@ mod services;
 
 mod node;
 
+#[cfg(feature = "etcd")]
+pub(crate) mod bootstrap;
+
 pub(crate) use application::UNFINISHED_UPGRADE;
-#[cfg(feature = "etcd")]
-pub(crate) use drop_in::status_as_member;
 pub(crate) use errors::told;
-#[cfg(feature = "etcd")]
-pub(crate) use node::check_certificates;
 pub(crate) use node::{check, refuse_etcd_data, refuse_replica, run};
-pub(crate) use recovery::refuse_beside_leader;
+pub(crate) use recovery::{UNKNOWN, recover_with, refuse_beside_leader};
 pub(crate) use repair::End;

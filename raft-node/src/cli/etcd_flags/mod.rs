@@ -16,5 +16,5 @@ mod tests;
 
 pub(super) use given::{CommandLine, Usage};
 pub(super) use help::{help, version};
-pub(super) use translate::{DEFAULT_ADDRESS, Translated, translate};
+pub(super) use translate::{Translated, translate};
 pub(super) use yaml::read as read_yaml;

@@ -19,9 +19,7 @@ use raft_node_kv::commands::MAX_TOTAL;
 
 use super::given::Given;
 use super::tls;
-
-/// That of the default peer URL.
-pub(crate) const DEFAULT_ADDRESS: &str = "localhost:2380";
+use crate::daemon::bootstrap::DEFAULT_ADDRESS;
 
 /// The variables, behind `RAFT_NODE_`, whose keys are up to etcd's flags. One that ends in `_` stands for its section.
 const TAKEN: [&str; 18] = [

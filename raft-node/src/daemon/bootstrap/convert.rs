@@ -20,12 +20,17 @@ use raft_node_etcd::url::address_of;
 use raft_node_runtime::layout::{self, CONVERTING, IDENTITY, IDENTITY_UNFINISHED, KEPT_FOR_ETCD};
 
 use super::identity::Identity;
-use crate::cli::offline;
-use crate::cli::progress::{Progress, SNAPSHOT};
+use crate::daemon::stopped;
 
 const THROUGH_A_SNAPSHOT: &str = "run `etcdctl snapshot save FILE` against etcd, and stop all members. On each, move the \
     data directory aside, make a new one with `etcdutl snapshot restore FILE` and the member's --name, --data-dir, \
     --initial-cluster and --initial-advertise-peer-urls, and start this program on that";
+
+/// Shows how far a conversion has come.
+pub(crate) trait ShowProgress: Send + 'static {
+    /// Runs `work`, which reads etcd's database or a snapshot from beginning to end.
+    fn while_reading<T>(&self, work: impl FnOnce() -> T) -> T;
+}
 
 fn sync(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
@@ -81,7 +86,7 @@ fn both(dir: &Path, other: &str) -> anyhow::Error {
 }
 
 /// Converts the data directory, which has etcd's folder.
-pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn) -> Result<()> {
+pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl ShowProgress) -> Result<()> {
     let dir = config.data_dir.clone();
     if let Some(name) = own_names().chain([KEPT_FOR_ETCD]).find(|name| exists(&dir, name)) {
         return Err(both(&dir, name));
@@ -91,13 +96,12 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn) -> Result<()> {
     let (address, others) = founders(&found, drop_in).with_context(unusable)?;
     let cluster_id = found.cluster_id;
     tracing::info!(dir = %dir.display(), "converting etcd's data");
-    let steps = [(&b"db"[..], "reading etcd's data"), (SNAPSHOT, "loading the state")];
-    let (database, _lock) = Progress::new(false).of_reading(&steps, || found.read()).with_context(unusable)?;
+    let (database, _lock) = progress.while_reading(|| found.read()).with_context(unusable)?;
     let identity = Identity::of_founder(&address, &others, &format!("data {cluster_id} {}", database.checksum()));
     let (keys, revision) = (database.keys(), database.revision());
     identity.apply(&mut config);
 
-    if let Err(error) = Progress::new(false).of_reading(&steps, || build(&config, &identity, database, cluster_id)) {
+    if let Err(error) = progress.while_reading(|| build(&config, &identity, database, cluster_id)) {
         settle(&dir)?;
         return Err(error.context(unusable()));
     }
@@ -134,5 +138,5 @@ fn build(config: &NodeConfig, identity: &Identity, database: Database, cluster_i
         .and_then(|()| sync(dir))
         .with_context(|| format!("cannot write in {}", dir.display()))?;
     identity.write(dir)?;
-    Ok(offline::node(config, offline::store(config)?)?.found_with(|out| database.write_state(cluster_id, out))?)
+    Ok(stopped::node(config, stopped::store(config)?)?.found_with(|out| database.write_state(cluster_id, out))?)
 }

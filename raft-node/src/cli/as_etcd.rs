@@ -1,13 +1,5 @@
-//! `raft-node etcd`, and the program under the name `etcd`: finds out which member of which cluster the node is, and
-//! serves.
-
-// Each module imports only those above it.
-mod identity;
-
-mod convert;
-mod join;
-
-mod start;
+//! `raft-node etcd`, and the program under the name `etcd`: reads etcd's settings, has the data directory
+//! [prepared](bootstrap), and serves.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -19,8 +11,10 @@ use anyhow::{Context as _, Result};
 use raft_node::config::flags::visible;
 
 use super::etcd_flags::{self, CommandLine, Translated, Usage};
+use super::progress::{Progress, SNAPSHOT};
 use super::settings::Settings;
 use super::{Done, VERSION, output, report, serve};
+use crate::daemon::bootstrap::{self, ShowProgress};
 
 /// The words that are etcd's flags, if the program is called as etcd.
 pub(super) fn flags(line: &[OsString]) -> Option<&[OsString]> {
@@ -67,8 +61,18 @@ fn run(flags: &[OsString]) -> Result<Done> {
             tracing::info!(settings = ignored.join(", "), "these settings of etcd do not apply, and are ignored");
         }
         warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        start::prepare(config).await
+        bootstrap::prepare(config, serve::is_restart(), ProgressBar).await
     })
+}
+
+/// Shows a conversion on the terminal.
+struct ProgressBar;
+
+impl ShowProgress for ProgressBar {
+    fn while_reading<T>(&self, work: impl FnOnce() -> T) -> T {
+        let steps = [(&b"db"[..], "reading etcd's data"), (SNAPSHOT, "loading the state")];
+        Progress::new(false).of_reading(&steps, work)
+    }
 }
 
 /// Where the log goes.

@@ -14,7 +14,7 @@ use raft_node_etcd::url::{address_of, member_id};
 use tokio::time::{Instant, sleep};
 
 use super::identity::Identity;
-use crate::daemon::status_as_member;
+use crate::daemon::drop_in::status_as_member;
 
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long members may answer that this node is none. They may be behind, or it is added just now.

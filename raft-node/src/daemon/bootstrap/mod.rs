@@ -1,4 +1,12 @@
-//! What a start does with its data directory, before the node runs.
+//! What a start in place of etcd does with its data directory, before the node runs: it converts etcd's data, founds a
+//! cluster or joins one, and so finds out which member of which cluster the node is.
+
+// Each module imports only those above it.
+mod identity;
+
+mod convert;
+mod force;
+mod join;
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -11,18 +19,25 @@ use raft_node_etcd::files::FOLDER;
 use raft_node_runtime::layout;
 use tokio::sync::oneshot;
 
-use super::identity::Identity;
-use super::{convert, join};
-use crate::cli::etcd_flags::DEFAULT_ADDRESS;
-use crate::cli::{recover, serve};
-use crate::daemon::{self, founding};
+pub(crate) use self::convert::ShowProgress;
+use self::identity::Identity;
+use super::founding;
+use super::node::check_certificates;
 
-/// Returns the settings with the node's id, cluster and peers.
-pub(super) async fn prepare(mut config: NodeConfig) -> Result<NodeConfig> {
+/// The address in etcd's default peer URL.
+pub(crate) const DEFAULT_ADDRESS: &str = "localhost:2380";
+
+/// Returns the settings with the node's id, cluster and peers. `is_restart`: the process has started itself again, for a
+/// repair, and so `--force-new-cluster` does not apply.
+pub(crate) async fn prepare(
+    mut config: NodeConfig,
+    is_restart: bool,
+    progress: impl ShowProgress,
+) -> Result<NodeConfig> {
     let dir = config.data_dir.clone();
     let mut drop_in = config.drop_in.clone().context("these are not the settings of etcd")?;
     // A wrong certificate must not leave a cluster founded, or etcd's data converted.
-    daemon::check_certificates(&config)?;
+    check_certificates(&config)?;
     if !dir.is_dir() {
         raft_node::prepare_data_dir(&dir)?;
     }
@@ -37,7 +52,7 @@ pub(super) async fn prepare(mut config: NodeConfig) -> Result<NodeConfig> {
     );
     if folder.is_dir() {
         let (config, drop_in) = (config.clone(), drop_in.clone());
-        in_thread(move || convert::convert(config, &drop_in)).await?;
+        in_thread(move || convert::convert(config, &drop_in, &progress)).await?;
     }
     let has_data = [layout::LOG, layout::KV].iter().any(|name| dir.join(name).exists());
     if has_data && !folder.exists() {
@@ -62,11 +77,11 @@ pub(super) async fn prepare(mut config: NodeConfig) -> Result<NodeConfig> {
     if let Some(own) = identity.peers.get(&identity.id).filter(|_| drop_in.address == DEFAULT_ADDRESS) {
         drop_in.address.clone_from(own);
     }
-    let is_forced = drop_in.forces_new_cluster && founding::has_log(&config) && !serve::is_restart();
+    let is_forced = drop_in.forces_new_cluster && founding::has_log(&config) && !is_restart;
     config.drop_in = Some(drop_in);
     if is_forced {
         let config = config.clone();
-        if in_thread(move || recover::force(&config)).await? {
+        if in_thread(move || force::new_cluster(&config)).await? {
             tracing::warn!("this is the only member now: take --force-new-cluster away before others are added");
         }
     }
