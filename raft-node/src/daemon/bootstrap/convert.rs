@@ -85,8 +85,8 @@ fn both(dir: &Path, other: &str) -> anyhow::Error {
     )
 }
 
-/// Converts the data directory, which has etcd's folder.
-pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl ShowProgress) -> Result<()> {
+/// Converts the data directory, which has etcd's folder. Returns the identity that the node has from then on.
+pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl ShowProgress) -> Result<Identity> {
     let dir = config.data_dir.clone();
     if let Some(name) = own_names().chain([KEPT_FOR_ETCD]).find(|name| exists(&dir, name)) {
         return Err(both(&dir, name));
@@ -113,7 +113,7 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
         revision,
         "etcd's data are converted; its files are kept in `{KEPT_FOR_ETCD}`, until you delete them"
     );
-    Ok(())
+    Ok(identity)
 }
 
 /// This node's address, and those of the other founders. As in etcd, the directory says who these are, and not the flags.

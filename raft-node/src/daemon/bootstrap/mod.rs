@@ -5,6 +5,7 @@
 mod identity;
 
 mod convert;
+mod data_dir;
 mod force;
 mod join;
 
@@ -20,6 +21,7 @@ use raft_node_runtime::layout;
 use tokio::sync::oneshot;
 
 pub(crate) use self::convert::ShowProgress;
+use self::data_dir::DataDir;
 use self::identity::Identity;
 use super::founding;
 use super::node::check_certificates;
@@ -43,32 +45,33 @@ pub(crate) async fn prepare(
     }
     let _lock = lock(&dir)?;
     convert::settle(&dir)?;
-    let folder = dir.join(FOLDER);
-    ensure!(folder.exists() || !folder.is_symlink(), "{} is a link to nothing: is its disk mounted?", folder.display());
-    ensure!(
-        !dir.join("snap/db").exists(),
-        "{} is etcd's folder `{FOLDER}`: --data-dir is the one above it",
-        dir.display()
-    );
-    if folder.is_dir() {
-        let (config, drop_in) = (config.clone(), drop_in.clone());
-        in_thread(move || convert::convert(config, &drop_in, &progress)).await?;
-    }
-    let has_data = [layout::LOG, layout::KV].iter().any(|name| dir.join(name).exists());
-    if has_data && !folder.exists() {
-        tracing::warn!(
-            "`{FOLDER}` is gone, but the data are not in it: to begin without them, move all of {} aside",
-            dir.display()
-        );
-    }
-    // Until a founder has any data, its flags may be corrected.
-    let stored = Identity::read(&dir)?.filter(|_| has_data || !dir.join(layout::NEW_CLUSTER).exists());
-    let identity = match stored {
-        Some(identity) => identity,
-        None if has_data => {
+    let identity = match data_dir::classify(&dir)? {
+        DataDir::Empty => begin(&config, &drop_in).await?,
+        DataDir::OfMember { identity, lacks_record } => {
+            if lacks_record {
+                tracing::warn!(
+                    "`{FOLDER}` is gone, but the data are not in it: to begin without them, move all of {} aside",
+                    dir.display()
+                );
+            }
+            identity
+        }
+        DataDir::OfEtcd => {
+            let config = config.clone();
+            let drop_in = drop_in.clone();
+            in_thread(move || convert::convert(config, &drop_in, &progress)).await?
+        }
+        DataDir::BrokenLink => bail!("{} is a link to nothing: is its disk mounted?", dir.join(FOLDER).display()),
+        DataDir::EtcdsFolder => bail!("{} is etcd's folder `{FOLDER}`: --data-dir is the one above it", dir.display()),
+        DataDir::WithoutIdentity => {
             bail!("{} has data, but lacks the file `identity`: is it a directory of `raft-node serve`?", dir.display())
         }
-        None => begin(&config, &drop_in).await?,
+        DataDir::OnlyFormerFiles => bail!(
+            "{} has etcd's former files in `{}`, and no other data. To begin with those, delete the file `member` and give \
+             the folder that name. To begin empty, move it out of the directory",
+            dir.display(),
+            layout::KEPT_FOR_ETCD
+        ),
     };
     identity.apply(&mut config);
     config.join = !dir.join(layout::NEW_CLUSTER).exists();
@@ -96,23 +99,16 @@ fn lock(dir: &Path) -> Result<File> {
     Ok(file)
 }
 
-/// So that signals are answered meanwhile.
+/// Runs `work` on its own thread, so that signals are still handled.
 async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let (done, result) = oneshot::channel();
     thread::Builder::new().name("prepare".into()).spawn(move || drop(done.send(work())))?;
     result.await.context("the thread that prepares the data directory is gone")?
 }
 
-/// The first start.
+/// The first start: joins a cluster or founds one, and stores the identity that the node has there.
 async fn begin(config: &NodeConfig, drop_in: &DropIn) -> Result<Identity> {
     let dir = &config.data_dir;
-    ensure!(
-        !dir.join(layout::KEPT_FOR_ETCD).exists(),
-        "{} has etcd's former files in `{}`, and no other data. To begin with those, delete the file `member` and give \
-         the folder that name. To begin empty, move it out of the directory",
-        dir.display(),
-        layout::KEPT_FOR_ETCD
-    );
     let others = drop_in.initial_peers.as_ref().map_err(|why| anyhow!("{why}"))?;
     if !others.is_empty() {
         drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;
