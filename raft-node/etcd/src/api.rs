@@ -17,7 +17,7 @@ use raft_node_kv::auth::{Caller, Need};
 use raft_node_kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
 use raft_node_kv::config::drop_in::{DropIn, PortOptions};
 use raft_node_kv::config::{Access, Right};
-use raft_node_kv::service::{Done, Error, History};
+use raft_node_kv::service::{Done, Error, KvService};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 
@@ -35,7 +35,7 @@ pub(super) type Messages<T> = BoxStream<'static, Result<T, Status>>;
 
 /// The node whose API is served.
 pub struct Node {
-    pub history: Arc<History>,
+    pub kv_service: Arc<KvService>,
     pub cluster: String,
     pub data_dir: PathBuf,
     pub access: Access,
@@ -91,8 +91,8 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn history(&self) -> &History {
-        &self.api.node.history
+    pub(super) fn kv_service(&self) -> &KvService {
+        &self.api.node.kv_service
     }
 
     pub(super) fn subscription(&self) -> Subscription {
@@ -106,20 +106,20 @@ impl Client {
 
     /// Checks a need that does not come before the store, or does so only later.
     pub(super) async fn authorize(&self, need: Need) -> Result<(), Error> {
-        if self.has_bad_token && self.history().auth().is_enabled() {
+        if self.has_bad_token && self.kv_service().auth().is_enabled() {
             return Err(AuthFailure::InvalidToken.into());
         }
-        self.history().authorize(self.caller.as_ref(), &[need]).await
+        self.kv_service().authorize(self.caller.as_ref(), &[need]).await
     }
 
     /// Checks a route's need again after a wait. The node may have been behind before, or have had no leader.
     pub(super) fn confirm(&self, need: Need) -> Result<(), AuthFailure> {
-        self.history().auth().check(self.caller.as_ref(), &[need])
+        self.kv_service().auth().check(self.caller.as_ref(), &[need])
     }
 
     /// Returns when the client may not read these keys.
     pub(super) async fn loses(&self, keys: KeyRange) -> AuthFailure {
-        let (mut changes, needs) = (self.history().store().auth_changes(), [Need::Keys(auth::Access::Read, keys)]);
+        let (mut changes, needs) = (self.kv_service().store().auth_changes(), [Need::Keys(auth::Access::Read, keys)]);
         loop {
             if let Err(failure) = changes.borrow_and_update().check(self.caller.as_ref(), &needs) {
                 return failure;
@@ -129,23 +129,23 @@ impl Client {
         }
     }
 
-    /// [`History::write`] as this client.
+    /// [`KvService::write`] as this client.
     pub(super) fn write<T: DeserializeOwned>(&self, command: &Command) -> impl Future<Output = Result<Done<T>, Error>> {
-        self.history().write(self.caller.as_ref(), command)
+        self.kv_service().write(self.caller.as_ref(), command)
     }
 
-    /// [`History::read`] as this client.
+    /// [`KvService::read`] as this client.
     pub(super) fn read<T: DeserializeOwned>(
         &self,
         query: &Query,
         consistency: Consistency,
     ) -> impl Future<Output = Result<Done<T>, Error>> {
-        self.history().read(self.caller.as_ref(), query, consistency)
+        self.kv_service().read(self.caller.as_ref(), query, consistency)
     }
 
-    /// [`History::peek`] as this client.
+    /// [`KvService::peek`] as this client.
     pub(super) fn peek<T: DeserializeOwned>(&self, query: &Query) -> impl Future<Output = Result<Done<T>, Error>> {
-        self.history().peek(self.caller.as_ref(), query)
+        self.kv_service().peek(self.caller.as_ref(), query)
     }
 
     /// Counts a message as buffered, or refuses it.
@@ -155,11 +155,11 @@ impl Client {
 
     #[expect(clippy::unnecessary_wraps, reason = "that is the type of the field in every response")]
     fn header_with(&self, revision: i64, raft_term: u64) -> Option<ResponseHeader> {
-        let Progress { cluster_id, phase, .. } = self.history().progress();
+        let Progress { cluster_id, phase, .. } = self.kv_service().progress();
         Some(ResponseHeader {
             // Before history is on, the id may yet be chosen.
             cluster_id: cluster_id.unwrap_or(if phase == Phase::On { self.api.id_by_name } else { 0 }),
-            member_id: self.history().raft().id().0,
+            member_id: self.kv_service().raft().id().0,
             revision,
             raft_term,
         })
@@ -170,12 +170,12 @@ impl Client {
     }
 
     pub(super) fn header_at(&self, revision: i64) -> Option<ResponseHeader> {
-        self.header_with(revision, self.history().progress().term)
+        self.header_with(revision, self.kv_service().progress().term)
     }
 
     /// With what this node has applied.
     pub(super) fn header(&self) -> Option<ResponseHeader> {
-        self.header_at(self.history().progress().revision)
+        self.header_at(self.kv_service().progress().revision)
     }
 }
 

@@ -256,7 +256,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         if needs_leader && route.grpc == WATCH {
             api.has_leader_watches.store(true, Ordering::Relaxed);
         }
-        if needs_leader && client.history().raft().leader().borrow().is_none() {
+        if needs_leader && client.kv_service().raft().leader().borrow().is_none() {
             return Err(Error::NoLeader.into());
         }
         let place = api.calls.charge(1).ok_or(Error::Busy)?;
@@ -300,7 +300,7 @@ async fn authorized(mut call: Call, callers: Callers, headers: &HeaderMap) -> Re
         Callers::User => Need::User,
         Callers::Root => Need::Root,
     };
-    if call.client.history().auth().is_used() {
+    if call.client.kv_service().auth().is_used() {
         Box::pin(call.client.authorize(need)).await?;
     }
     Ok(call)

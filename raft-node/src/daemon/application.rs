@@ -11,7 +11,7 @@ use raft_node::kv::KvMonitor;
 use raft_node::{Checks, Raft};
 use raft_node_cluster::monitoring::{Application, UsedUp};
 use raft_node_kv::commands::{Phase, Progress};
-use raft_node_kv::service::History;
+use raft_node_kv::service::KvService;
 use tokio::sync::watch;
 
 use super::checks::StoreComparison;
@@ -35,7 +35,7 @@ pub(super) struct KvApplication {
     pub(super) is_drop_in: bool,
     /// There once the node runs.
     pub(super) store: OnceLock<KvMonitor>,
-    pub(super) history: OnceLock<Weak<History>>,
+    pub(super) kv_service: OnceLock<Weak<KvService>>,
     pub(super) quota: Quota,
     pub(super) comparison: StoreComparison,
 }
@@ -96,7 +96,8 @@ impl Application for KvApplication {
     #[cfg(feature = "etcd")]
     fn lacks(&self) -> Option<String> {
         let is_open = self.port_metrics.as_ref().is_some_and(|port| port.is_open());
-        let is_listed = self.history.get().and_then(Weak::upgrade).is_some_and(|history| history.is_announced());
+        let is_listed =
+            self.kv_service.get().and_then(Weak::upgrade).is_some_and(|kv_service| kv_service.is_announced());
         (self.is_drop_in && !(is_open && is_listed)).then(|| "it does not serve clients yet".to_owned())
     }
 
@@ -107,10 +108,11 @@ impl Application for KvApplication {
         status: &Status,
         counters: &std::collections::BTreeMap<String, u64>,
     ) {
-        if let Some((port, history)) = self.port_metrics.as_ref().zip(self.history.get().and_then(Weak::upgrade)) {
+        if let Some((port, kv_service)) = self.port_metrics.as_ref().zip(self.kv_service.get().and_then(Weak::upgrade))
+        {
             let reserve = counters.get("disk.reserved_bytes").copied().unwrap_or(0);
             let room = counters.get("disk.free_bytes").map(|free| free.saturating_sub(reserve));
-            port.register_as_etcd(registry, &history, status, room);
+            port.register_as_etcd(registry, &kv_service, status, room);
         }
     }
 

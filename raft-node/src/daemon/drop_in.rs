@@ -198,11 +198,11 @@ fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
 /// The statuses of the others whose membership is committed, if this node may have missed a change.
 async fn ask_others_in_doubt(raft: &Raft, application: &KvApplication, own: &Status) -> Vec<NodeStatus> {
     let is_in_doubt = own.leader.is_none() || !own.membership.contains(own.id);
-    let Some(history) = application.history.get().and_then(Weak::upgrade).filter(|_| is_in_doubt) else {
+    let Some(kv_service) = application.kv_service.get().and_then(Weak::upgrade).filter(|_| is_in_doubt) else {
         return Vec::new();
     };
     let others: Vec<_> = raft.addresses().borrow().keys().copied().filter(|id| *id != own.id).collect();
-    let (forwarder, end) = (history.forwarder(), Instant::now() + ASK_TIMEOUT);
+    let (forwarder, end) = (kv_service.forwarder(), Instant::now() + ASK_TIMEOUT);
     let answers = join_all(others.into_iter().map(|id| status::fetch(&forwarder, id, end))).await;
     answers.into_iter().flatten().filter(|other| other.commit_index >= other.membership_index).collect()
 }

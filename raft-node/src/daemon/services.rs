@@ -16,7 +16,7 @@ use raft_node_etcd as etcd;
 #[cfg(feature = "etcd")]
 use raft_node_kv::commands::Failure;
 use raft_node_kv::commands::Phase;
-use raft_node_kv::service::{Announcement, Duties, History};
+use raft_node_kv::service::{Announcement, Duties, KvService};
 use tokio::sync::{Notify, watch};
 
 use super::admission::Disks;
@@ -159,17 +159,17 @@ impl Services {
         let health = raft_node_cluster::monitoring::Health::new(raft.clone(), findings.clone());
         let (raft, room, duties) = (raft.clone(), Arc::new(disks), self.duties.clone());
         let start = move || {
-            let history =
-                History::start(raft, store, tls, room, duties).context("cannot start the duties of history")?;
-            application.history.get_or_init(|| Arc::downgrade(&history));
-            anyhow::Ok(history)
+            let kv_service =
+                KvService::start(raft, store, tls, room, duties).context("cannot start the duties of history")?;
+            application.kv_service.get_or_init(|| Arc::downgrade(&kv_service));
+            anyhow::Ok(kv_service)
         };
         #[cfg(feature = "etcd")]
         if let Some(port) = self.port.take() {
             let NodeConfig { cluster, data_dir, access, raft, drop_in, .. } = self.config.clone();
             let lacks_history = move || (progress.borrow().phase != Phase::On).then(|| Failure::Off.to_string());
             self.server = Some(port.serve(etcd::Node {
-                history: start()?,
+                kv_service: start()?,
                 cluster,
                 data_dir,
                 access,

@@ -41,26 +41,27 @@ pub(super) fn through_history(
     name: &str,
     request: &Request,
 ) -> Option<BoxFuture<'static, Response>> {
-    let history = || application.history.get()?.upgrade().filter(|history| history.progress().phase == Phase::On);
+    let kv_service =
+        || application.kv_service.get()?.upgrade().filter(|kv_service| kv_service.progress().phase == Phase::On);
     let is_client = || ClientConnection::node_named(name).is_none();
     let has_users = application.store.get().is_some_and(|store| store.auth().is_used());
     let caller = (has_users && is_client()).then(|| Caller::Certificate(name.to_owned()));
     match request {
-        Request::Write { .. } | Request::Read { .. } if caller.is_some() && history().is_none() => {
+        Request::Write { .. } | Request::Read { .. } if caller.is_some() && kv_service().is_none() => {
             Some(Box::pin(std::future::ready(STARTING)))
         }
         Request::Write { command, .. } => {
-            let (history, is_client) = (history()?, is_client());
-            let command = history.wrap(caller.as_ref(), command.clone());
+            let (kv_service, is_client) = (kv_service()?, is_client());
+            let command = kv_service.wrap(caller.as_ref(), command.clone());
             Some(Box::pin(async move {
-                let response = history.carry_out(command).await;
+                let response = kv_service.carry_out(command).await;
                 if is_client { explained(caller.as_ref(), response) } else { response }
             }))
         }
         Request::Read { group: GroupId::FIRST, consistency, query } => {
-            let (caller, history, consistency) = (caller?, history()?, *consistency);
-            let query = history.wrap(Some(&caller), query.clone());
-            Some(Box::pin(async move { explained(Some(&caller), history.answer(query, consistency).await) }))
+            let (caller, kv_service, consistency) = (caller?, kv_service()?, *consistency);
+            let query = kv_service.wrap(Some(&caller), query.clone());
+            Some(Box::pin(async move { explained(Some(&caller), kv_service.answer(query, consistency).await) }))
         }
         _ => None,
     }

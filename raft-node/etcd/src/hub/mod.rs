@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft_node_kv::Detail;
 use raft_node_kv::commands::{ChangeId, ChangeSlice, Changes, KeyRange, Query};
-use raft_node_kv::service::{History, until_answered};
+use raft_node_kv::service::{KvService, until_answered};
 pub(super) use subscription::{Delivery, Subscription};
 pub(super) use synced::Mark;
 use synced::Synced;
@@ -34,7 +34,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(super) type Token = u64;
 
 pub(super) struct Hub {
-    history: Arc<History>,
+    kv_service: Arc<KvService>,
     metrics: Arc<Metrics>,
     queues: Arc<Budget>,
     synced: Mutex<Synced>,
@@ -46,9 +46,9 @@ pub(super) struct Hub {
 }
 
 impl Hub {
-    pub(super) fn new(history: Arc<History>, metrics: Arc<Metrics>) -> Arc<Hub> {
+    pub(super) fn new(kv_service: Arc<KvService>, metrics: Arc<Metrics>) -> Arc<Hub> {
         Arc::new(Hub {
-            history,
+            kv_service,
             metrics,
             queues: Budget::new(ALL_QUEUES_BYTES),
             synced: Mutex::default(),
@@ -69,7 +69,7 @@ impl Hub {
     }
 
     async fn serve_synced(&self) {
-        let store = self.history.store();
+        let store = self.kv_service.store();
         let mut progress = store.progress();
         loop {
             let wanted = self.synced.lock().wanted();
@@ -98,7 +98,7 @@ impl Hub {
     async fn read_gap(&self, from: i64, detail: Detail) -> Option<Changes> {
         let (from, with_previous) = (ChangeId::first_of(from), detail == Detail::WithPrevious);
         let query = Query::ChangeSlice { ranges: vec![KeyRange::ALL], from, with_previous };
-        let slice = self.history.peek::<ChangeSlice>(None, &query).await.ok()?.value;
+        let slice = self.kv_service.peek::<ChangeSlice>(None, &query).await.ok()?.value;
         (!slice.is_partial()).then_some(Changes { changes: slice.changes, next: slice.next.revision })
     }
 
@@ -125,7 +125,7 @@ impl Hub {
                 }
                 continue;
             };
-            let outcome = until_answered(|| self.history.peek::<ChangeSlice>(None, &read.query)).await;
+            let outcome = until_answered(|| self.kv_service.peek::<ChangeSlice>(None, &read.query)).await;
             self.unsynced.lock().dispatch(&read, outcome);
         }
     }

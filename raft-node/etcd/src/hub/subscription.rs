@@ -99,7 +99,7 @@ impl Subscription {
             self.hub.synced_changed.notify_one();
         }
         let added = synced::Watcher { keys: watcher.keys.clone(), from, queue: self.queue.clone() };
-        let is_synced = synced.add(token, added, self.hub.history.progress().revision);
+        let is_synced = synced.add(token, added, self.hub.kv_service.progress().revision);
         drop(synced);
         if is_synced {
             watcher.synced = Some((self.marks, from));

@@ -12,7 +12,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
-use raft_node_kv::service::History;
+use raft_node_kv::service::KvService;
 use tokio::sync::watch;
 use tonic::Code;
 
@@ -75,11 +75,11 @@ impl Metrics {
     pub fn register_as_etcd(
         &self,
         registry: &mut Registry,
-        history: &History,
+        kv_service: &KvService,
         status: &Status,
         free_bytes: Option<u64>,
     ) {
-        self.server.register(registry, history, status, free_bytes);
+        self.server.register(registry, kv_service, status, free_bytes);
         self.grpc.register(registry);
         registry.register("etcd_debugging_mvcc_watcher_total", "Watchers", self.watchers.clone());
     }

@@ -13,7 +13,7 @@ use prometheus_client::registry::Registry;
 use raft_core::{NodeId, Status};
 use raft_net::PeerTraffic;
 use raft_node_cluster::monitoring::DurationHistogram;
-use raft_node_kv::service::History;
+use raft_node_kv::service::KvService;
 use raft_node_runtime::Raft;
 
 /// Time between two samples of the round trips.
@@ -82,17 +82,17 @@ impl ServerMetrics {
     pub(crate) fn register(
         &self,
         registry: &mut Registry,
-        history: &History,
+        kv_service: &KvService,
         status: &Status,
         free_bytes: Option<u64>,
     ) {
-        let (store, progress) = (history.store(), history.progress());
+        let (store, progress) = (kv_service.store(), kv_service.progress());
         let (size, is_learner) = (store.size(), status.membership.learners().contains(&status.id));
         let gauges = [
             ("server_has_leader", "Whether the node knows who leads: 1 or 0", status.leader.is_some().into()),
             ("server_is_leader", "Whether it leads: 1 or 0", (status.leader == Some(status.id)).into()),
             ("server_is_learner", "Whether it is a learner: 1 or 0", is_learner.into()),
-            ("server_proposals_pending", "Writes that wait for the leader", history.proposals.pending.load(Relaxed)),
+            ("server_proposals_pending", "Writes that wait for the leader", kv_service.proposals.pending.load(Relaxed)),
             ("mvcc_db_total_size_in_bytes", "Size of the store's files and buffers", size),
             ("mvcc_db_total_size_in_use_in_bytes", "The same without obsolete values", store.size_in_use().min(size)),
             ("debugging_mvcc_current_revision", "The current revision", progress.revision.max(0).cast_unsigned()),
@@ -112,7 +112,7 @@ impl ServerMetrics {
             (
                 "server_proposals_failed",
                 "Writes that no leader has carried out in time",
-                history.proposals.failed.load(Relaxed),
+                kv_service.proposals.failed.load(Relaxed),
             ),
         ] {
             etcd.register(name, help, ConstCounter::new(value));
@@ -120,11 +120,11 @@ impl ServerMetrics {
         let id = Family::<Label, Gauge>::default();
         id.get_or_create(&label("server_id", status.id)).set(1);
         etcd.register("server_id", "1, with the node's id", id);
-        let syncs = DurationHistogram(history.raft().metrics().syncs.clone());
+        let syncs = DurationHistogram(kv_service.raft().metrics().syncs.clone());
         etcd.register("disk_wal_fsync_duration_seconds", "How long a sync of the log takes", syncs);
         let batches = DurationHistogram(store.batches().clone());
         etcd.register("disk_backend_commit_duration_seconds", "How long it takes to apply a batch of entries", batches);
-        self.register_peers(etcd.sub_registry_with_prefix("network_peer"), history.raft());
+        self.register_peers(etcd.sub_registry_with_prefix("network_peer"), kv_service.raft());
         register_process(registry.sub_registry_with_prefix("process"));
     }
 

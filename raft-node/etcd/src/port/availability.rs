@@ -14,7 +14,7 @@ use raft_core::{LogIndex, Status, Term};
 use raft_node_api::protocol::NodeStatus;
 use raft_node_cluster::repair::Repair;
 use raft_node_cluster::status;
-use raft_node_kv::service::History;
+use raft_node_kv::service::KvService;
 use raft_node_runtime::{Raft, RequestError};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
@@ -56,7 +56,7 @@ fn is_barred(standing: &raft_node_runtime::Standing) -> bool {
 /// Keeps `verdict` up to date until the node stops.
 pub(crate) async fn follow(node: Arc<Node>, verdict: watch::Sender<Option<Unavailable>>) {
     let publish = |new| verdict.send_if_modified(|old| std::mem::replace(old, new) != new);
-    let raft = node.history.raft();
+    let raft = node.kv_service.raft();
     let mut availability = Availability::default();
     let mut members = raft.addresses();
     let mut asked_at = None::<Instant>;
@@ -70,7 +70,7 @@ pub(crate) async fn follow(node: Arc<Node>, verdict: watch::Sender<Option<Unavai
         };
         publish(availability.judge(&own, now));
         if availability.needs_others(now) && asked_at.is_none_or(|at| now >= at + ASK_AFTER) {
-            let others = ask_others(&node.history).await;
+            let others = ask_others(&node.kv_service).await;
             availability.hear(&own.status, &others, Instant::now());
             asked_at = Some(now);
         } else {
@@ -95,8 +95,8 @@ async fn own_status(raft: &Raft, blocked: impl FnOnce() -> bool) -> Result<Statu
 }
 
 /// The statuses of the other nodes that answer. They also answer a node that is no member.
-async fn ask_others(history: &History) -> Vec<Peer> {
-    let (raft, forwarder) = (history.raft(), history.forwarder());
+async fn ask_others(kv_service: &KvService) -> Vec<Peer> {
+    let (raft, forwarder) = (kv_service.raft(), kv_service.forwarder());
     let others: Vec<_> = raft.addresses().borrow().keys().copied().filter(|id| *id != raft.id()).collect();
     let end = Instant::now() + ASK_TIMEOUT;
     let answers = join_all(others.iter().map(|id| status::fetch(&forwarder, *id, end))).await;

@@ -134,9 +134,9 @@ impl Port {
         let Port { config, sockets, tls, metrics, runtime, threads } = self;
         let _inside = runtime.enter();
         let node = Arc::new(node);
-        let (hub, calls) = (Hub::new(node.history.clone(), metrics.clone()), Budget::new(MAX_CALLS));
+        let (hub, calls) = (Hub::new(node.kv_service.clone(), metrics.clone()), Budget::new(MAX_CALLS));
         for listen in config.options.listeners.iter().filter(|it| !it.has_tls && !it.address.ip().is_loopback()) {
-            let what = if node.history.auth().is_enabled() {
+            let what = if node.kv_service.auth().is_enabled() {
                 "passwords and tokens are sent in the clear"
             } else {
                 OPEN_TO_ALL
@@ -144,7 +144,7 @@ impl Port {
             let setting = if node.drop_in.is_some() { "a client URL has http://" } else { "`etcd.insecure`" };
             tracing::warn!(address = %listen.address, "{setting}: {what}");
         }
-        let (followed, raft) = (metrics.clone(), node.history.raft().clone());
+        let (followed, raft) = (metrics.clone(), node.kv_service.raft().clone());
         runtime.spawn(async move { followed.server.follow(&raft).await });
         let (verdicts, verdict) = watch::channel(Some(Unavailable::Starting));
         runtime.spawn(availability::follow(node.clone(), verdicts));
@@ -265,7 +265,7 @@ impl Listener {
     /// Warns whenever authentication is off. Never returns.
     async fn warn_while_open_to_all(&self) {
         // The sender lives as long as `self`.
-        let mut auth = self.node.history.store().auth_changes();
+        let mut auth = self.node.kv_service.store().auth_changes();
         loop {
             drop(auth.wait_for(|auth| !auth.is_enabled()).await);
             let setting =

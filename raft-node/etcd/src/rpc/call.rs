@@ -158,7 +158,7 @@ impl Call {
 
 /// Returns when the node has been without a leader for long.
 pub(crate) async fn leaderless(client: &Client) {
-    let mut leader = client.history().raft().leader();
+    let mut leader = client.kv_service().raft().leader();
     let longest = MIN_LEADERLESS.max(LEADERLESS_TIMEOUTS * client.api.node.election_timeout);
     while leader.wait_for(Option::is_none).await.is_ok() {
         if !timeout(longest, leader.wait_for(Option::is_some)).await.is_ok_and(|found| found.is_ok()) {

@@ -20,15 +20,15 @@ use crate::base::token::Secret;
 /// ignored.
 pub(crate) async fn identify(connection: Arc<Client>, headers: &HeaderMap) -> Result<Arc<Client>, Error> {
     let Some(token) = token::find(headers) else { return Ok(connection) };
-    let (history, token) = (connection.history(), token::parse(token));
-    let mut auth = history.auth();
-    if token.as_ref().is_some_and(|(_, index)| *index > history.progress().index) {
+    let (kv_service, token) = (connection.kv_service(), token::parse(token));
+    let mut auth = kv_service.auth();
+    if token.as_ref().is_some_and(|(_, index)| *index > kv_service.progress().index) {
         // The login was at another node a moment ago.
-        auth = history.recent_auth().await?;
+        auth = kv_service.recent_auth().await?;
     }
     let find = |auth: &Auth| {
         let digest = token.as_ref()?.0.digest();
-        let (tokens, now) = (history.store().tokens(), Tokens::now());
+        let (tokens, now) = (kv_service.store().tokens(), Tokens::now());
         if connection.api.options.token_lifetime.is_some_and(|lifetime| tokens.is_older(&digest, lifetime, now)) {
             return None;
         }
@@ -37,7 +37,7 @@ pub(crate) async fn identify(connection: Arc<Client>, headers: &HeaderMap) -> Re
     let mut caller = find(&auth);
     if caller.is_none() && auth.is_used() {
         // `auth` may be older than the progress, or this node has yet to hear that authentication is off.
-        auth = if auth.is_enabled() { history.recent_auth().await? } else { history.auth() };
+        auth = if auth.is_enabled() { kv_service.recent_auth().await? } else { kv_service.auth() };
         caller = find(&auth);
     }
     if caller.is_none() && !auth.is_enabled() {
@@ -49,20 +49,20 @@ pub(crate) async fn identify(connection: Arc<Client>, headers: &HeaderMap) -> Re
 
 /// The users and roles as of now, if the client may look at them.
 async fn current(client: &Client, need: impl FnOnce(&Auth) -> Need) -> Result<Arc<Auth>, Error> {
-    client.history().state().await?;
-    let auth = client.history().auth();
+    client.kv_service().state().await?;
+    let auth = client.kv_service().auth();
     auth.check(client.caller.as_ref(), &[need(&auth)])?;
     Ok(auth)
 }
 
 /// A cluster that has never had a user answers at once, with or without a majority.
 async fn recent(client: &Client) -> Result<Arc<Auth>, Error> {
-    let auth = client.history().auth();
-    if auth.is_used() { client.history().recent_auth().await } else { Ok(auth) }
+    let auth = client.kv_service().auth();
+    if auth.is_used() { client.kv_service().recent_auth().await } else { Ok(auth) }
 }
 
 async fn change(client: &Client, change: Change) -> Result<Option<ResponseHeader>, Status> {
-    let done = client.history().write_auth::<()>(client.caller.as_ref(), &Command::Change(change)).await?;
+    let done = client.kv_service().write_auth::<()>(client.caller.as_ref(), &Command::Change(change)).await?;
     Ok(client.header_of(&done))
 }
 
@@ -75,9 +75,9 @@ pub(crate) async fn authenticate(
     client: Arc<Client>,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, Status> {
-    let history = client.history();
+    let kv_service = client.kv_service();
     // A flood is refused before it costs a read.
-    let place = history.auth().is_enabled().then(|| client.api.passwords.enter(client.from)).transpose()?;
+    let place = kv_service.auth().is_enabled().then(|| client.api.passwords.enter(client.from)).transpose()?;
     let auth = recent(&client).await?;
     if !auth.is_enabled() {
         // A client that has a password then goes on without a token.
@@ -89,7 +89,7 @@ pub(crate) async fn authenticate(
     let generation = user.filter(|_| matches).ok_or(AuthFailure::WrongPassword)?.generation;
     let secret = Secret::random();
     let login = Command::LogIn { digest: secret.digest(), user: request.name, generation, time: Tokens::now() };
-    let done = history.write_auth(None, &login).await?;
+    let done = kv_service.write_auth(None, &login).await?;
     Ok(pb::AuthenticateResponse { header: client.header_of(&done), token: secret.token(done.value) })
 }
 

@@ -32,11 +32,11 @@ struct Roll {
 
 impl Roll {
     async fn read(client: &Client, is_linearizable: bool) -> Result<Roll, Error> {
-        let history = client.history();
+        let kv_service = client.kv_service();
         let state =
-            if is_linearizable { history.state().await } else { history.peek(None, &Query::State).await }?.value;
-        let records = history.member_records().await?;
-        let membership = history.raft().status().await.map_err(|_| Error::Stopped)?.membership;
+            if is_linearizable { kv_service.state().await } else { kv_service.peek(None, &Query::State).await }?.value;
+        let records = kv_service.member_records().await?;
+        let membership = kv_service.raft().status().await.map_err(|_| Error::Stopped)?.membership;
         let members = membership.members().into_iter().map(|id| describe(client, id, &membership, &state, &records));
         Ok(Roll { members: members.collect(), membership, records })
     }
@@ -82,7 +82,7 @@ fn describe(client: &Client, id: NodeId, membership: &Membership, state: &State,
     let drop_in = client.api.node.drop_in.as_ref();
     // To etcd's clients, a member without a name has not started.
     let (name, client_ur_ls) = match drop_in {
-        Some(own) if id == client.history().raft().id() => (own.name.clone(), own.client_urls.clone()),
+        Some(own) if id == client.kv_service().raft().id() => (own.name.clone(), own.client_urls.clone()),
         Some(_) => (announced, client_urls),
         None if is_current && is_learner && announced.is_empty() => (String::new(), Vec::new()),
         None => {
@@ -114,7 +114,7 @@ async fn edit(client: &Client, node: u64, edit: MemberEdit) -> Result<(), Status
 
 /// To be called after a linearizable read.
 fn check_format(client: &Client) -> Result<(), Status> {
-    if client.history().progress().upgrade == Phase::On {
+    if client.kv_service().progress().upgrade == Phase::On {
         return Ok(());
     }
     Err(status(Code::FailedPrecondition, "this needs the store's format 4: run `raft-node upgrade finish`"))
@@ -144,7 +144,7 @@ pub(crate) async fn add(client: Arc<Client>, request: pb::MemberAddRequest) -> R
     let present = roll.members.iter().map(|member| member.id).collect();
     edit(&client, id.0, MemberEdit::Add { peer_urls: peer_urls.clone(), wants_vote: !is_learner, present }).await?;
     let info = vec![(id, MemberInfo::at(&addresses[0]))];
-    client.history().change_members(MemberChange { learners: vec![id], info, ..MemberChange::default() }).await?;
+    client.kv_service().change_members(MemberChange { learners: vec![id], info, ..MemberChange::default() }).await?;
     let member = pb::Member { id: id.0, peer_ur_ls: peer_urls, is_learner, ..pb::Member::default() };
     roll.members.push(member.clone());
     roll.members.sort_by_key(|member| member.id);
@@ -166,7 +166,7 @@ pub(crate) async fn update(
     // This comes last, since this node may be the one that is not heard at its present host afterwards.
     if known.address != addresses[0] {
         let info = vec![(NodeId(id), MemberInfo { address: addresses[0].clone(), ..known })];
-        let changed = client.history().change_members(MemberChange { info, ..MemberChange::default() }).await;
+        let changed = client.kv_service().change_members(MemberChange { info, ..MemberChange::default() }).await;
         if changed.is_err() && !has_moved(&client, NodeId(id), &addresses[0]).await {
             changed?;
         }
@@ -179,7 +179,7 @@ pub(crate) async fn update(
 /// answer is lost with the connection to its former address.
 async fn has_moved(client: &Client, id: NodeId, address: &str) -> bool {
     let end = Instant::now() + client.api.node.election_timeout;
-    while let Ok(status) = client.history().raft().status().await {
+    while let Ok(status) = client.kv_service().raft().status().await {
         let is_there = MemberInfo::decode(&status.membership.info(id)).is_some_and(|info| info.address == address);
         if is_there && status.membership_index <= status.commit_index {
             return true;
@@ -199,7 +199,7 @@ pub(crate) async fn remove(
     let mut roll = Roll::read_as_root(&client).await?;
     roll.members.remove(roll.position(request.id)?);
     let change = MemberChange { removed: vec![NodeId(request.id)], ..MemberChange::default() };
-    client.history().change_members(change).await?;
+    client.kv_service().change_members(change).await?;
     Ok(pb::MemberRemoveResponse { header: client.header(), members: roll.members })
 }
 
@@ -213,7 +213,7 @@ pub(crate) async fn promote(
         return Err(status(Code::FailedPrecondition, "can only promote a learner member"));
     }
     let change = MemberChange { voters: vec![NodeId(request.id)], ..MemberChange::default() };
-    client.history().change_members(change).await.map_err(|error| match error {
+    client.kv_service().change_members(change).await.map_err(|error| match error {
         Error::NotYet(why) => {
             tracing::info!(node = request.id, why, "a learner is not promoted yet");
             status(Code::FailedPrecondition, "can only promote a learner member which is in sync with leader")

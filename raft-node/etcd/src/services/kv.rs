@@ -128,7 +128,8 @@ async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Result<
     let between = KeyRange { start, end: keys.start.clone() };
     let mut reading = Reading::new(Range { revision, count_only: true, ..Range::of(between) });
     while let Some(range) = reading.rest().filter(|rest| !rest.keys.is_empty()).cloned() {
-        reading.add(client.history().peek(Some(&Caller::Node), &Query::Slice { range, continues: true }).await?.value);
+        reading
+            .add(client.kv_service().peek(Some(&Caller::Node), &Query::Slice { range, continues: true }).await?.value);
     }
     Ok(Some(count - reading.finish().count))
 }
@@ -218,10 +219,10 @@ pub(crate) async fn compact(
 
 /// Has this node remove now what is compacted.
 pub(crate) async fn sweep(client: &Client, frees_space: bool) -> Result<(), Error> {
-    let compacted = client.history().catch_up().await?.compacted;
+    let compacted = client.kv_service().catch_up().await?.compacted;
     let end = Instant::now() + WATCHERS_WITHIN;
     while client.api.hub.next_revision().is_some_and(|next| next < compacted) && Instant::now() < end {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    client.history().sweep(compacted, frees_space).await
+    client.kv_service().sweep(compacted, frees_space).await
 }

@@ -126,7 +126,7 @@ pub(crate) async fn time_to_live(
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
     let query = Query::Lease { lease: request.id, with_keys: request.keys };
-    let done = client.history().read_at_leader::<Option<Lease>>(client.caller.as_ref(), &query).await?;
+    let done = client.kv_service().read_at_leader::<Option<Lease>>(client.caller.as_ref(), &query).await?;
     let header = client.header_of(&done);
     let Lease { ttl, remaining, keys } = done.value.unwrap_or(Lease { ttl: 0, remaining: -1, keys: Vec::new() });
     Ok(pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: remaining, granted_ttl: ttl, keys })

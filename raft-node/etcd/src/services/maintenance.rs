@@ -13,7 +13,7 @@ use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
 use raft_node_kv::auth::Need;
 use raft_node_kv::commands::{Alarm, Command, KeyRange, Query, Range, Slice, State};
 use raft_node_kv::config::Right;
-use raft_node_kv::service::{Done, Error, History};
+use raft_node_kv::service::{Done, Error, KvService};
 use raft_node_runtime::{StartedAs, open_newest_snapshot, read_state};
 use tokio::sync::mpsc;
 use tonic::Code;
@@ -28,14 +28,18 @@ pub const VERSION: &str = "3.6.0";
 const PIECE: usize = 256 << 10;
 
 pub(crate) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
-    let history = client.history();
-    let node = history.raft().status().await.map_err(|_| Error::Stopped)?;
-    let State { alarms, .. } = history.peek(None, &Query::State).await?.value;
+    let kv_service = client.kv_service();
+    let node = kv_service.raft().status().await.map_err(|_| Error::Stopped)?;
+    let State { alarms, .. } = kv_service.peek(None, &Query::State).await?.value;
     let alarms = alarms.into_keys().map(|node| format!("memberID:{node} alarm:NOSPACE "));
     let no_leader = node.leader.is_none().then(|| format!("etcdserver: {}", Error::NoLeader));
-    let size = history.store().size().cast_signed();
+    let size = kv_service.store().size().cast_signed();
     Ok(pb::StatusResponse {
-        header: client.header_of(&Done { revision: history.progress().revision, term: node.current_term.0, value: () }),
+        header: client.header_of(&Done {
+            revision: kv_service.progress().revision,
+            term: node.current_term.0,
+            value: (),
+        }),
         version: VERSION.to_owned(),
         db_size: size,
         leader: node.leader.map_or(0, |leader| leader.0),
@@ -43,7 +47,7 @@ pub(crate) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Re
         raft_term: node.current_term.0,
         raft_applied_index: node.applied_index.0,
         errors: no_leader.into_iter().chain(alarms).chain(client.api.node.health.problem()).collect(),
-        db_size_in_use: history.store().size_in_use().cast_signed().min(size),
+        db_size_in_use: kv_service.store().size_in_use().cast_signed().min(size),
         is_learner: node.membership.learners().contains(&node.id),
     })
 }
@@ -57,7 +61,7 @@ pub(crate) async fn alarm(client: Arc<Client>, request: pb::AlarmRequest) -> Res
     let node = request.member_id;
     let nodes = match (action, kind) {
         (AlarmAction::Get, AlarmType::None | AlarmType::Nospace) => {
-            let state = client.history().state().await?;
+            let state = client.kv_service().state().await?;
             client.confirm(Need::User)?;
             state.value.alarms.into_keys().collect()
         }
@@ -85,7 +89,7 @@ pub(crate) async fn defragment(
     client: Arc<Client>,
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Status> {
-    client.history().catch_up().await?;
+    client.kv_service().catch_up().await?;
     client.confirm(Need::Root)?;
     super::kv::sweep(&client, true).await?;
     Ok(pb::DefragmentResponse { header: client.header() })
@@ -98,10 +102,10 @@ pub(crate) async fn hash(client: Arc<Client>, _: pb::HashRequest) -> Result<pb::
 
 /// A checksum of all keys at one revision.
 pub(crate) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
-    let history = client.history();
+    let kv_service = client.kv_service();
     let mut range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
     let first = client.read::<Slice>(&Query::Slice { range: range.clone(), continues: false }, Linearizable).await?;
-    let (header, compact_revision) = (client.header_of(&first), history.progress().compacted);
+    let (header, compact_revision) = (client.header_of(&first), kv_service.progress().compacted);
     let (mut slice, mut hash) = (first.value, 0);
     loop {
         hash = slice.items.iter().fold(hash, |hash, item| item.checksum(hash));
@@ -117,7 +121,7 @@ pub(crate) async fn move_leader(
     client: Arc<Client>,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, Status> {
-    let (raft, to) = (client.history().raft(), NodeId(request.target_id));
+    let (raft, to) = (client.kv_service().raft(), NodeId(request.target_id));
     let node = raft.status().await.map_err(|_| Error::Stopped)?;
     if node.leader != Some(node.id) {
         return Err(status(Code::FailedPrecondition, "not leader"));
@@ -136,12 +140,12 @@ pub(crate) async fn move_leader(
 /// Makes a snapshot, and sends it: in etcd's format if the node is started as etcd, and otherwise as a backup.
 pub(crate) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<pb::SnapshotResponse> {
     let begin = async move {
-        let header = client.header_of(&state_to_back_up(client.history()).await?);
+        let header = client.header_of(&state_to_back_up(client.kv_service()).await?);
         client.confirm(Need::Root)?;
         let node = client.api.node.clone();
         let permit = node.drop_in.as_ref().map(|_| client.api.exports.clone().try_acquire_owned());
         let permit = permit.transpose().map_err(|_| Error::Busy)?;
-        client.history().raft().snapshot().await.map_err(|error| status(Code::Unavailable, error))?;
+        client.kv_service().raft().snapshot().await.map_err(|error| status(Code::Unavailable, error))?;
         let ((messages, mut received), data_dir) = (mpsc::channel(2), node.data_dir.clone());
         tokio::task::spawn_blocking(move || {
             if let Err(error) =
@@ -197,18 +201,18 @@ impl Write for Pieces<'_> {
 ///
 /// Without a leader it cannot know of all, and what it has will do, as in etcd. But it must have applied its whole log:
 /// the rest may have been acknowledged, and after a restart that rest can be long.
-async fn state_to_back_up(history: &History) -> Result<Done<State>, Status> {
-    let error = match history.state().await {
+async fn state_to_back_up(kv_service: &KvService) -> Result<Done<State>, Status> {
+    let error = match kv_service.state().await {
         Ok(state) => return Ok(state),
         Err(error) => error,
     };
-    let node = history.raft().status().await.map_err(|_| Error::Stopped)?;
+    let node = kv_service.raft().status().await.map_err(|_| Error::Stopped)?;
     if node.leader.is_some() {
         return Err(error.into());
     }
     let unapplied = node.last_log.index.0.saturating_sub(node.applied_index.0);
     if unapplied > 0 {
-        let (id, way) = (node.id, history.raft().started_as());
+        let (id, way) = (node.id, kv_service.raft().started_as());
         // A node in place of etcd takes no native clients.
         let without_them = match way {
             StartedAs::Etcd => String::new(),
@@ -224,5 +228,5 @@ async fn state_to_back_up(history: &History) -> Result<Done<State>, Status> {
         return Err(status(Code::FailedPrecondition, why));
     }
     tracing::warn!("sending a backup without a leader: it lacks what the other nodes may have written since");
-    Ok(history.peek(None, &Query::State).await?)
+    Ok(kv_service.peek(None, &Query::State).await?)
 }

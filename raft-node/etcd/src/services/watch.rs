@@ -69,7 +69,7 @@ pub(crate) fn watch(client: Arc<Client>, requests: Messages<WatchRequest>) -> Me
     let interval = client.api.progress_interval;
     let watch = Watch {
         subscription: client.subscription(),
-        auth: client.history().store().auth_changes(),
+        auth: client.kv_service().store().auth_changes(),
         client,
         requests: Some(requests),
         watchers: HashMap::new(),
@@ -143,7 +143,7 @@ impl Watch {
                 }
             }
             Some(RequestUnion::ProgressRequest(_)) => {
-                let progress = until_answered(|| self.client.history().catch_up()).await?;
+                let progress = until_answered(|| self.client.kv_service().catch_up()).await?;
                 self.asked = Some((progress.revision, FIRST_PAUSE));
                 self.mark();
             }
@@ -154,7 +154,7 @@ impl Watch {
 
     async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Status> {
         // etcd's Go client takes `no leader` as the end of all its watches.
-        let progress = until_answered(|| self.client.history().catch_up()).await?;
+        let progress = until_answered(|| self.client.kv_service().catch_up()).await?;
         let created = WatchResponse {
             header: self.client.header_at(progress.revision),
             created: true,
@@ -251,7 +251,7 @@ impl Watch {
     }
 
     fn send_compacted(&mut self, id: i64) {
-        let compact_revision = self.client.history().progress().compacted;
+        let compact_revision = self.client.kv_service().progress().compacted;
         // No revision, behind which a client might resume.
         let header = self.client.header_at(0);
         self.ready.push_back(WatchResponse { header, canceled: true, compact_revision, ..self.response(id) });

@@ -14,12 +14,12 @@ use tokio::time::timeout;
 
 use super::leader::BUSY;
 use super::leases::CONFIRMED_WITHIN;
-use super::{Done, Error, History};
+use super::{Done, Error, KvService};
 use crate::auth::{Auth, Caller, Need};
 use crate::commands::{AuthFailure, Command, MAX_RENEWALS, Phase};
 use crate::{auth, commands};
 
-impl History {
+impl KvService {
     /// The users and roles as this node has applied them.
     pub fn auth(&self) -> Arc<Auth> {
         self.store().auth()

@@ -21,7 +21,7 @@ use super::leading::{INTERVAL, ask_member, leading, propose};
 use super::leases::{self, Expiry};
 use super::members::{self, Announcement};
 use super::upgrade::{self, least_protocol, member_without};
-use super::{History, until_answered};
+use super::{KvService, until_answered};
 use crate::commands::{Alarm, Command, Phase, Query, State, new_cluster_id};
 
 /// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.
@@ -52,86 +52,86 @@ pub struct Duties {
 }
 
 impl Duties {
-    pub(super) async fn run(&self, history: &History) {
-        tokio::join!(self.serve(history), finish_upgrade(history));
+    pub(super) async fn run(&self, service: &KvService) {
+        tokio::join!(self.serve(service), finish_upgrade(service));
     }
 
-    async fn serve(&self, history: &History) {
-        while history.progress().phase != Phase::On {
+    async fn serve(&self, service: &KvService) {
+        while service.progress().phase != Phase::On {
             if self.has_only_new_peers {
-                switch_at_once(history).await;
+                switch_at_once(service).await;
             } else {
-                self.switch(history).await;
+                self.switch(service).await;
             }
-            let mut progress = history.progress.clone();
+            let mut progress = service.progress.clone();
             let _ = timeout(INTERVAL / 4, progress.wait_for(|progress| progress.phase == Phase::On)).await;
         }
-        require_upgraded_peers(history);
+        require_upgraded_peers(service);
         // From then on the node answers stale reads, also without a majority.
-        let catch_up = async { drop(until_answered(|| history.state()).await) };
+        let catch_up = async { drop(until_answered(|| service.state()).await) };
         tokio::join!(
             catch_up,
-            expire(history),
-            sweep(history),
-            self.keep_state(history),
-            self.retain(history),
-            self.keep_revisions(history),
-            members::announce(history, &self.announcement),
-            members::promote(history)
+            expire(service),
+            sweep(service),
+            self.keep_state(service),
+            self.retain(service),
+            self.keep_revisions(service),
+            members::announce(service, &self.announcement),
+            members::promote(service)
         );
     }
 
-    async fn switch(&self, history: &History) -> Option<()> {
-        let is_prepared = history.progress().phase == Phase::Prepared;
+    async fn switch(&self, service: &KvService) -> Option<()> {
+        let is_prepared = service.progress().phase == Phase::Prepared;
         if is_prepared {
-            require_upgraded_peers(history);
+            require_upgraded_peers(service);
         } else {
-            let is_wanted = self.url.is_some() && (self.founded || has_no_keys(history).await?);
-            history.is_switching.send_replace(is_wanted);
+            let is_wanted = self.url.is_some() && (self.founded || has_no_keys(service).await?);
+            service.is_switching.send_replace(is_wanted);
             is_wanted.then_some(())?;
         }
-        let status = leading(history).await?;
+        let status = leading(service).await?;
         let members = status.membership.members();
         // A founder in its first process. A node that has joined with an empty directory has an identity.
         let is_new = self.founded && status.identity == 0;
-        if is_new && member_without(history.raft(), members.clone(), Protocol::Raft10).is_none() {
+        if is_new && member_without(service.raft(), members.clone(), Protocol::Raft10).is_none() {
             // With history, clients would know the cluster's id already.
-            while history.progress().upgrade != Phase::On {
-                upgrade::advance(history).await.then_some(())?;
-                require_upgraded_peers(history);
+            while service.progress().upgrade != Phase::On {
+                upgrade::advance(service).await.then_some(())?;
+                require_upgraded_peers(service);
             }
         }
-        if member_without(history.raft(), members.clone(), Protocol::Raft9).is_some() {
+        if member_without(service.raft(), members.clone(), Protocol::Raft9).is_some() {
             return None;
         }
-        let mut least = history.progress().phase;
+        let mut least = service.progress().phase;
         for member in members.into_iter().filter(|id| *id != status.id) {
-            least = least.min(ask_member::<State>(history, member, &Query::State).await?.phase);
+            least = least.min(ask_member::<State>(service, member, &Query::State).await?.phase);
         }
         // A member may have passed over the first `Prepare`, while it ran the older version once more.
-        let enable = Command::Enable { is_new: history.progress().is_untouched };
-        propose(history, if is_prepared && least > Phase::Off { &enable } else { &Command::Prepare }).await?;
-        if history.progress().phase == Phase::On {
+        let enable = Command::Enable { is_new: service.progress().is_untouched };
+        propose(service, if is_prepared && least > Phase::Off { &enable } else { &Command::Prepare }).await?;
+        if service.progress().phase == Phase::On {
             tracing::info!("history is on");
         }
         Some(())
     }
 
     /// Keeps this node's URL up to date in the replicated state, and the leader's alarm.
-    async fn keep_state(&self, history: &History) {
-        let (node, url) = (history.raft().id().0, self.url.clone().unwrap_or_default());
+    async fn keep_state(&self, service: &KvService) {
+        let (node, url) = (service.raft().id().0, self.url.clone().unwrap_or_default());
         loop {
-            if let Ok(state) = history.peek::<State>(None, &Query::State).await.map(|state| state.value) {
+            if let Ok(state) = service.peek::<State>(None, &Query::State).await.map(|state| state.value) {
                 if state.urls.get(&node).map_or("", String::as_str) != url {
-                    let _ = history.write::<()>(None, &Command::Publish { node, url: url.clone() }).await;
+                    let _ = service.write::<()>(None, &Command::Publish { node, url: url.clone() }).await;
                 }
-                let is_full = history.room.is_full();
-                if (is_full || !state.alarms.is_empty()) && leading(history).await.is_some() {
+                let is_full = service.room.is_full();
+                if (is_full || !state.alarms.is_empty()) && leading(service).await.is_some() {
                     let stale = state.alarms.iter().find(|(_, alarm)| **alarm == Alarm::Automatic && !is_full);
                     if let Some((&node, _)) = stale {
-                        propose(history, &Command::Alarm { node, alarm: None }).await;
+                        propose(service, &Command::Alarm { node, alarm: None }).await;
                     } else if state.alarms.is_empty() {
-                        propose(history, &Command::Alarm { node, alarm: Some(Alarm::Automatic) }).await;
+                        propose(service, &Command::Alarm { node, alarm: Some(Alarm::Automatic) }).await;
                     }
                 }
             }
@@ -140,29 +140,29 @@ impl Duties {
     }
 
     /// Every node notes the revision now and then, so that a new leader knows their ages, too.
-    async fn retain(&self, history: &History) {
+    async fn retain(&self, service: &KvService) {
         let Some(retention) = self.retention else { return };
         let mut noted = VecDeque::new();
         loop {
-            noted.push_back((Instant::now(), history.progress().revision));
+            noted.push_back((Instant::now(), service.progress().revision));
             sleep((retention / 10).max(INTERVAL)).await;
             let old = noted.partition_point(|(at, _)| at.elapsed() >= retention);
             if let Some((_, revision)) = noted.drain(..old).next_back()
-                && revision > history.progress().compacted
-                && leading(history).await.is_some()
+                && revision > service.progress().compacted
+                && leading(service).await.is_some()
             {
-                propose(history, &Command::Compact { revision }).await;
+                propose(service, &Command::Compact { revision }).await;
             }
         }
     }
 
-    async fn keep_revisions(&self, history: &History) {
+    async fn keep_revisions(&self, service: &KvService) {
         let Some(kept) = self.kept_revisions else { return };
         sleep(FIRST_COMPACTION).await;
         loop {
-            let revision = history.progress().revision.saturating_sub(kept);
-            if revision > history.progress().compacted.max(0) && leading(history).await.is_some() {
-                propose(history, &Command::Compact { revision }).await;
+            let revision = service.progress().revision.saturating_sub(kept);
+            if revision > service.progress().compacted.max(0) && leading(service).await.is_some() {
+                propose(service, &Command::Compact { revision }).await;
             }
             sleep(COMPACT_EVERY).await;
         }
@@ -170,42 +170,42 @@ impl Duties {
 }
 
 /// For a cluster that takes no native clients, and so has no keys yet.
-async fn switch_at_once(history: &History) -> Option<()> {
-    leading(history).await?;
-    propose(history, &Command::Upgrade { cluster_id: new_cluster_id() }).await?;
-    propose(history, &Command::Enable { is_new: true }).await
+async fn switch_at_once(service: &KvService) -> Option<()> {
+    leading(service).await?;
+    propose(service, &Command::Upgrade { cluster_id: new_cluster_id() }).await?;
+    propose(service, &Command::Enable { is_new: true }).await
 }
 
-fn require_upgraded_peers(history: &History) {
-    history.raft().reports().inspect(|reports| reports.require(least_protocol(&history.progress())));
+fn require_upgraded_peers(service: &KvService) {
+    service.raft().reports().inspect(|reports| reports.require(least_protocol(&service.progress())));
 }
 
 /// Takes the switch to format 4 to its end, once somebody has begun it.
-async fn finish_upgrade(history: &History) {
+async fn finish_upgrade(service: &KvService) {
     loop {
-        let phase = history.progress().upgrade;
-        require_upgraded_peers(history);
+        let phase = service.progress().upgrade;
+        require_upgraded_peers(service);
         match phase {
             Phase::Off => {}
-            Phase::Prepared => _ = upgrade::advance(history).await,
+            Phase::Prepared => _ = upgrade::advance(service).await,
             Phase::On => return,
         }
         sleep(INTERVAL / 2).await;
     }
 }
 
-async fn has_no_keys(history: &History) -> Option<bool> {
+async fn has_no_keys(service: &KvService) -> Option<bool> {
     let scan = kv::Query::Scan { start: b"", end: None, limit: 0 }.encode();
-    let answer = history.raft().read(scan, Consistency::Linearizable).await.ok()?;
+    let answer = service.raft().read(scan, Consistency::Linearizable).await.ok()?;
     Some(matches!(kv::Answer::decode(&answer), Ok(kv::Answer::Items { more: false, .. })))
 }
 
-async fn expire(history: &History) {
+async fn expire(service: &KvService) {
     let mut warned = None::<Instant>;
     loop {
         sleep(INTERVAL).await;
-        while let Some(Status { current_term, .. }) = leading(history).await {
-            match leases::expire(&history.leader, current_term).await {
+        while let Some(Status { current_term, .. }) = leading(service).await {
+            match leases::expire(&service.leader, current_term).await {
                 Expiry::Ended => continue,
                 Expiry::NoSpace if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) => {
                     warned = Some(Instant::now());
@@ -218,13 +218,13 @@ async fn expire(history: &History) {
     }
 }
 
-async fn sweep(history: &History) {
+async fn sweep(service: &KvService) {
     let mut swept = 0;
     loop {
-        let compacted = history.progress().compacted;
+        let compacted = service.progress().compacted;
         // What is removed before it is flushed never takes room on the disk.
-        sleep(if history.store().is_short_of_space() { INTERVAL / 10 } else { SWEEP_AFTER }).await;
-        if compacted > swept && history.sweep(compacted, history.store().is_short_of_space()).await.is_ok() {
+        sleep(if service.store().is_short_of_space() { INTERVAL / 10 } else { SWEEP_AFTER }).await;
+        if compacted > swept && service.sweep(compacted, service.store().is_short_of_space()).await.is_ok() {
             swept = compacted;
         }
     }

@@ -8,7 +8,7 @@ use raft_node_api::protocol::{self, Request};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout};
 
-use super::History;
+use super::KvService;
 use crate::auth::Caller;
 use crate::commands;
 use crate::commands::{Command, Query, Response};
@@ -17,23 +17,23 @@ use crate::commands::{Command, Query, Response};
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 
 /// What another member answers to a query, as far as it has applied the log.
-pub(super) async fn ask_member<T: DeserializeOwned>(history: &History, member: NodeId, query: &Query) -> Option<T> {
+pub(super) async fn ask_member<T: DeserializeOwned>(service: &KvService, member: NodeId, query: &Query) -> Option<T> {
     let (consistency, query) = (Consistency::Stale, commands::encode(query));
     let (request, end) =
-        (Request::Read { group: GroupId::FIRST, consistency, query }, Instant::now() + history.router.policy.timeout);
-    let Ok(protocol::Response::Done(answer)) = history.router.forwarder().ask(member, &request, end).await else {
+        (Request::Read { group: GroupId::FIRST, consistency, query }, Instant::now() + service.router.policy.timeout);
+    let Ok(protocol::Response::Done(answer)) = service.router.forwarder().ask(member, &request, end).await else {
         return None;
     };
     commands::decode::<Response<T>>(&answer).ok()?.result.ok()
 }
 
 /// This node's status, if it leads.
-pub(super) async fn leading(history: &History) -> Option<Status> {
-    history.raft().status().await.ok().filter(|status| status.role == Role::Leader)
+pub(super) async fn leading(service: &KvService) -> Option<Status> {
+    service.raft().status().await.ok().filter(|status| status.role == Role::Leader)
 }
 
 /// Never forwards: what a leader has decided does not hold for the next one.
-pub(super) async fn propose(history: &History, command: &Command) -> Option<()> {
-    let command = history.wrap(Some(&Caller::Node), commands::encode(command));
-    timeout(history.router.policy.timeout, history.raft().propose(command)).await.ok()?.ok().map(drop)
+pub(super) async fn propose(service: &KvService, command: &Command) -> Option<()> {
+    let command = service.wrap(Some(&Caller::Node), commands::encode(command));
+    timeout(service.router.policy.timeout, service.raft().propose(command)).await.ok()?.ok().map(drop)
 }

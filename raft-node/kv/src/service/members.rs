@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use raft_core::{MembershipChange, NodeId};
 use tokio::time::sleep;
 
-use super::History;
+use super::KvService;
 use super::leading::{INTERVAL, leading, propose};
 use crate::commands::{Command, MemberEdit, Members, Query};
 
@@ -19,7 +19,7 @@ pub struct Announcement {
     pub peer_urls: Vec<String>,
 }
 
-impl History {
+impl KvService {
     /// The records that this node has applied.
     pub async fn member_records(&self) -> Result<Members, super::Error> {
         Ok(self.peek(None, &Query::Members).await?.value)
@@ -27,44 +27,44 @@ impl History {
 }
 
 /// Never returns.
-pub(super) async fn announce(history: &History, own: &Announcement) {
+pub(super) async fn announce(service: &KvService, own: &Announcement) {
     let Announcement { name, client_urls, peer_urls } = own.clone();
-    let node = history.raft().id().0;
+    let node = service.raft().id().0;
     let command = Command::Member { node, edit: MemberEdit::Announce { name, client_urls, peer_urls } };
     loop {
         let mut is_announced = false;
-        if let Ok(records) = history.member_records().await {
+        if let Ok(records) = service.member_records().await {
             is_announced = match records.get(&node) {
                 Some(record) => (&record.name, &record.client_urls) == (&own.name, &own.client_urls),
                 None => own.peer_urls.is_empty(),
             };
         }
         if !is_announced {
-            match history.write::<()>(None, &command).await {
+            match service.write::<()>(None, &command).await {
                 Ok(_) => is_announced = true,
                 Err(error) => tracing::debug!(%error, "this node's name and URLs are not listed yet"),
             }
         }
         if is_announced {
-            history.is_announced.store(true, Relaxed);
+            service.is_announced.store(true, Relaxed);
         }
         sleep(INTERVAL).await;
     }
 }
 
 /// Never returns.
-pub(super) async fn promote(history: &History) {
+pub(super) async fn promote(service: &KvService) {
     loop {
         sleep(INTERVAL).await;
-        let records = history.member_records().await.unwrap_or_default();
+        let records = service.member_records().await.unwrap_or_default();
         for (node, _) in records.into_iter().filter(|(_, record)| record.wants_vote) {
-            let Some(status) = leading(history).await else { break };
+            let Some(status) = leading(service).await else { break };
             let (id, membership) = (NodeId(node), &status.membership);
             if membership.is_voter(id) && !membership.is_joint() && status.membership_index <= status.commit_index {
-                propose(history, &Command::Member { node, edit: MemberEdit::Promoted }).await;
+                propose(service, &Command::Member { node, edit: MemberEdit::Promoted }).await;
             } else if membership.learners().contains(&id) && membership.identity(id) == 0 {
                 // The core refuses until the node has caught up. One with an identity was added in another way.
-                match history.raft().change_membership(MembershipChange::new().voter(id)).await {
+                match service.raft().change_membership(MembershipChange::new().voter(id)).await {
                     Ok(_) => tracing::info!(node, "a new member has caught up, and votes now"),
                     Err(error) => tracing::debug!(node, %error, "a new member does not vote yet"),
                 }

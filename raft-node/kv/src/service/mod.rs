@@ -1,4 +1,5 @@
-//! The [history](crate::commands) of a running node: requests that any node takes, and the [`Duties`] beside them.
+//! The store of a running node: [`KvService`] takes [commands and queries](crate::commands) at any node, and runs the
+//! [`Duties`] beside them.
 //!
 //! It serves the program, uses only the node's public handle, and is no part of the library's interface.
 
@@ -124,7 +125,8 @@ pub struct Done<T> {
     pub value: T,
 }
 
-pub struct History {
+/// Brings commands to the leader and queries to this node's store, and waits for their replies.
+pub struct KvService {
     router: Router,
     leader: Leader,
     peers: Peers,
@@ -159,7 +161,7 @@ impl Drop for Pending<'_> {
     }
 }
 
-impl History {
+impl KvService {
     /// Needs a Tokio runtime that lives as long as the node.
     pub fn start(
         raft: Raft,
@@ -167,7 +169,7 @@ impl History {
         tls: watch::Receiver<TlsIdentity>,
         room: Arc<dyn Room>,
         duties: Duties,
-    ) -> Result<Arc<History>, raft_node_client::Error> {
+    ) -> Result<Arc<KvService>, raft_node_client::Error> {
         let timeout = TIMEOUT + 2 * duties.election_timeout.max(LEAST_ELECTION_TIMEOUT);
         // etcd's clients expect a full disk to fail at once.
         let policy = Policy { timeout, last_answer: LAST_ANSWER, waits_out_refusals: false };
@@ -177,7 +179,7 @@ impl History {
         let router = Router::new(raft.clone(), policy, forwarder, identity);
         let (progress, answered) = (store.progress(), AtomicU64::new(0));
         let is_switching = watch::Sender::new(duties.url.is_some());
-        let history = Arc::new(History {
+        let service = Arc::new(KvService {
             router,
             leader: Leader::new(raft, store),
             peers: Peers::default(),
@@ -189,7 +191,7 @@ impl History {
             is_announced: false.into(),
             proposals: Proposals::default(),
         });
-        let own = history.clone();
+        let own = service.clone();
         // The first two end with the node.
         tokio::spawn(async move {
             tokio::select! {
@@ -198,7 +200,7 @@ impl History {
                 () = duties.run(&own) => {}
             }
         });
-        Ok(history)
+        Ok(service)
     }
 
     pub fn raft(&self) -> &Raft {
@@ -436,7 +438,7 @@ impl History {
     }
 }
 
-impl Proposer for History {
+impl Proposer for KvService {
     async fn propose_here(&self, command: Bytes) -> protocol::Response {
         match self.room.admit(&command) {
             Ok(()) => self.carry_out(command).await,

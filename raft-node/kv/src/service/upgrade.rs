@@ -10,7 +10,7 @@ use raft_core::{NodeId, Status};
 use raft_net::Protocol;
 use raft_node_runtime::Raft;
 
-use super::History;
+use super::KvService;
 use super::leading::{ask_member, leading, propose};
 use crate::commands;
 use crate::commands::{Command, Phase, Progress, Query};
@@ -31,15 +31,15 @@ pub fn member_without(raft: &Raft, members: impl IntoIterator<Item = NodeId>, pr
 }
 
 /// Proposes the next entry of the switch, if this node leads and all members can follow. Returns whether it is applied.
-pub(super) async fn advance(history: &History) -> bool {
-    let Some(status) = leading(history).await else { return false };
-    let Some(least) = least_phase(history, &status).await else { return false };
+pub(super) async fn advance(service: &KvService) -> bool {
+    let Some(status) = leading(service).await else { return false };
+    let Some(least) = least_phase(service, &status).await else { return false };
     // A member may have passed over the first entry, while it ran an older version once more.
     let command = match least {
         Phase::Off => Command::PrepareUpgrade,
         Phase::Prepared | Phase::On => Command::Upgrade { cluster_id: commands::new_cluster_id() },
     };
-    let is_applied = propose(history, &command).await.is_some();
+    let is_applied = propose(service, &command).await.is_some();
     if is_applied && least != Phase::Off {
         tracing::info!("the store has switched to format 4");
     }
@@ -47,13 +47,13 @@ pub(super) async fn advance(history: &History) -> bool {
 }
 
 /// How far the member has come that is furthest behind. `None`: one is down, or runs an older version.
-async fn least_phase(history: &History, status: &Status) -> Option<Phase> {
-    if member_without(history.raft(), status.membership.members(), Protocol::Raft10).is_some() {
+async fn least_phase(service: &KvService, status: &Status) -> Option<Phase> {
+    if member_without(service.raft(), status.membership.members(), Protocol::Raft10).is_some() {
         return None;
     }
-    let mut least = history.progress().upgrade;
+    let mut least = service.progress().upgrade;
     for member in status.membership.members().into_iter().filter(|id| *id != status.id) {
-        least = least.min(ask_member(history, member, &Query::Upgrade).await?);
+        least = least.min(ask_member(service, member, &Query::Upgrade).await?);
     }
     Some(least)
 }
