@@ -14,11 +14,10 @@ use raft_node_cluster::repair::Repair;
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use raft_node_kv::auth;
 use raft_node_kv::auth::{Caller, Need};
-use raft_node_kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query};
+use raft_node_kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query, Request};
 use raft_node_kv::config::drop_in::{DropIn, PortOptions};
 use raft_node_kv::config::{Access, Right};
 use raft_node_kv::service::{Done, Error, KvService};
-use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, watch};
 
 use super::base::budget::{Budget, Charge};
@@ -130,21 +129,27 @@ impl Client {
     }
 
     /// [`KvService::write`] as this client.
-    pub(super) fn write<T: DeserializeOwned>(&self, command: &Command) -> impl Future<Output = Result<Done<T>, Error>> {
+    pub(super) fn write<R: Request<Message = Command>>(
+        &self,
+        command: R,
+    ) -> impl Future<Output = Result<Done<R::Reply>, Error>> {
         self.kv_service().write(self.caller.as_ref(), command)
     }
 
     /// [`KvService::read`] as this client.
-    pub(super) fn read<T: DeserializeOwned>(
+    pub(super) fn read<R: Request<Message = Query>>(
         &self,
-        query: &Query,
+        query: R,
         consistency: Consistency,
-    ) -> impl Future<Output = Result<Done<T>, Error>> {
+    ) -> impl Future<Output = Result<Done<R::Reply>, Error>> {
         self.kv_service().read(self.caller.as_ref(), query, consistency)
     }
 
     /// [`KvService::peek`] as this client.
-    pub(super) fn peek<T: DeserializeOwned>(&self, query: &Query) -> impl Future<Output = Result<Done<T>, Error>> {
+    pub(super) fn peek<R: Request<Message = Query>>(
+        &self,
+        query: R,
+    ) -> impl Future<Output = Result<Done<R::Reply>, Error>> {
         self.kv_service().peek(self.caller.as_ref(), query)
     }
 

@@ -14,7 +14,7 @@ use raft_node::client::{self, CasOutcome, Client, ClientConfig, Page};
 use raft_node::config::ClientFile;
 use raft_node::config::flags::{Variables, is_descriptor};
 use raft_node::kv::MAX_VALUE_BYTES;
-use raft_node_kv::commands::{Command, Put, TxnReply, new_lease_id};
+use raft_node_kv::commands::{Command, Put, new_lease_id, request};
 use rustix::fs::{OFlags, Stat, fcntl_getfl, fstat, stat};
 use serde_json::json;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -43,10 +43,10 @@ pub(super) fn put(args: &PutArgs) -> Result<Done> {
 /// A lease that is left without its key ends by itself.
 async fn put_with_lease(client: &Client, put: Put, ttl: i64) -> Result<u64> {
     let lease = new_lease_id();
-    let put = Command::Put(Put { lease, ..put });
-    put.check(raft_node_kv::commands::MAX_OPERATIONS)?;
-    history::write::<i64>(client, &Command::Grant { lease, ttl }).await?;
-    Ok(history::write::<TxnReply>(client, &put).await?.0.cast_unsigned())
+    let put = Put { lease, ..put };
+    Command::Put(put.clone()).check(raft_node_kv::commands::MAX_OPERATIONS)?;
+    history::write(client, request::Grant { lease, ttl }).await?;
+    Ok(history::write(client, put).await?.0.cast_unsigned())
 }
 
 pub(super) fn get(args: &GetArgs) -> Result<Done> {

@@ -7,7 +7,8 @@ use clap::{Args, Subcommand};
 use raft_node::Consistency;
 use raft_node::client::{self, Client};
 use raft_node_kv::commands::{
-    Command, Failure, MAX_OPERATIONS, MAX_TTL, MIN_TTL, Phase, Query, Response, State, encode, is_marked,
+    Command, Failure, MAX_OPERATIONS, MAX_TTL, MIN_TTL, Phase, Query, Request, Response, State, encode, is_marked,
+    request,
 };
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -78,9 +79,9 @@ pub(super) fn run(command: &HistoryCommand) -> Result<Done> {
             HistoryCommand::Compact(args) => {
                 let revision =
                     if let Some(revision) = args.revision { revision } else { state(&client).await?.revision };
-                write::<()>(&client, &Command::Compact { revision }).await?;
+                write(&client, request::Compact { revision }).await?;
             }
-            HistoryCommand::Bump(args) => write::<()>(&client, &Command::Bump { by: args.by }).await?.1,
+            HistoryCommand::Bump(args) => write(&client, request::Bump { by: args.by }).await?.1,
         }
         let State { phase, revision, compacted, .. } = state(&client).await?;
         let oldest = compacted.max(1);
@@ -102,7 +103,7 @@ pub(super) fn run(command: &HistoryCommand) -> Result<Done> {
 
 async fn enable(client: &Client) -> Result<()> {
     if state(client).await?.phase == Phase::Off {
-        write::<()>(client, &Command::Prepare).await?;
+        write(client, request::Prepare).await?;
     }
     wait_until_on(client, "history is switched on", async || Ok(state(client).await?.phase)).await
 }
@@ -121,11 +122,12 @@ pub(super) async fn wait_until_on(client: &Client, what: &str, phase: impl Async
 }
 
 pub(super) async fn state(client: &Client) -> Result<State> {
-    Ok(read(client, &Query::State).await?.1)
+    Ok(read(client, request::State).await?.1)
 }
 
 /// Returns the revision after the command, and its reply.
-pub(super) async fn write<T: DeserializeOwned>(client: &Client, command: &Command) -> Result<(i64, T)> {
+pub(super) async fn write<R: Request<Message = Command>>(client: &Client, command: R) -> Result<(i64, R::Reply)> {
+    let command = &command.into_message();
     command.check(MAX_OPERATIONS)?;
     match client.write(encode(command)).await {
         Err(client::Error::BadRequest(why)) if why == Failure::Malformed.to_string() => bail!(TooOld),
@@ -134,7 +136,8 @@ pub(super) async fn write<T: DeserializeOwned>(client: &Client, command: &Comman
 }
 
 /// Returns the current revision, and the answer.
-pub(super) async fn read<T: DeserializeOwned>(client: &Client, query: &Query) -> Result<(i64, T)> {
+pub(super) async fn read<R: Request<Message = Query>>(client: &Client, query: R) -> Result<(i64, R::Reply)> {
+    let query = &query.into_message();
     decode(&client.read(encode(query), Consistency::Linearizable).await?)
 }
 

@@ -4,7 +4,7 @@ use anyhow::{Result, bail};
 use clap::Subcommand;
 use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
-use raft_node_kv::commands::{Command, Phase, Query};
+use raft_node_kv::commands::{Phase, request};
 use serde_json::json;
 
 use super::history::{TooOld, read, wait_until_on, write};
@@ -38,9 +38,9 @@ pub(super) fn run(command: &UpgradeCommand) -> Result<Done> {
 }
 
 async fn finish(client: &Client) -> Result<()> {
-    let phase = async || Ok(read::<Phase>(client, &Query::Upgrade).await?.1);
+    let phase = async || Ok(read(client, request::Upgrade).await?.1);
     if phase().await? == Phase::Off {
-        write::<()>(client, &Command::PrepareUpgrade).await?;
+        write(client, request::PrepareUpgrade).await?;
     }
     wait_until_on(client, "the upgrade is finished", phase).await
 }

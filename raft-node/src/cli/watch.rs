@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use raft_node::client::{Client, ClientConfig};
-use raft_node_kv::commands::{Change, Changes, Failure, KeyRange, Phase, Query};
+use raft_node_kv::commands::{Change, Changes, Failure, KeyRange, Phase, request};
 
 use super::history::{self, PAUSE};
 use super::{ClientArgs, Done, commands, output};
@@ -51,7 +51,7 @@ pub(super) fn run(args: &WatchArgs) -> Result<Done> {
         let mut newest = state.revision;
         loop {
             let (revision, Changes { changes, next }) =
-                match read(&client, &Query::Changes { keys: keys.clone(), from }).await {
+                match read(&client, request::Changes { keys: keys.clone(), from }).await {
                     Ok(answer) => answer,
                     Err(error) if history::may_pass(&error) => {
                         if std::mem::take(&mut is_connected) {
@@ -87,8 +87,8 @@ pub(super) fn run(args: &WatchArgs) -> Result<Done> {
 }
 
 /// Reads changes. If they do not come in time although the cluster serves, they are taken to be large.
-async fn read(client: &Client, query: &Query) -> Result<(i64, Changes)> {
-    match history::read(client, query).await {
+async fn read(client: &Client, query: request::Changes) -> Result<(i64, Changes)> {
+    match history::read(client, query.clone()).await {
         Err(error) if history::may_pass(&error) => {
             history::state(client).await?;
             history::read(&client.with_timeout(LARGE_WITHIN.max(client.timeout())), query).await

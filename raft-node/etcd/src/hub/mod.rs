@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_node_kv::Detail;
-use raft_node_kv::commands::{ChangeId, ChangeSlice, Changes, KeyRange, Query};
+use raft_node_kv::commands::{ChangeId, Changes, KeyRange, request};
 use raft_node_kv::service::{KvService, until_answered};
 pub(super) use subscription::{Delivery, Subscription};
 pub(super) use synced::Mark;
@@ -97,8 +97,8 @@ impl Hub {
     /// Reads changes that the feed lacks. `None`: they are gone, or a revision is too large to be read for everybody.
     async fn read_gap(&self, from: i64, detail: Detail) -> Option<Changes> {
         let (from, with_previous) = (ChangeId::first_of(from), detail == Detail::WithPrevious);
-        let query = Query::ChangeSlice { ranges: vec![KeyRange::ALL], from, with_previous };
-        let slice = self.kv_service.peek::<ChangeSlice>(None, &query).await.ok()?.value;
+        let query = request::ChangeSlice { ranges: vec![KeyRange::ALL], from, with_previous };
+        let slice = self.kv_service.peek(None, query).await.ok()?.value;
         (!slice.is_partial()).then_some(Changes { changes: slice.changes, next: slice.next.revision })
     }
 
@@ -125,7 +125,7 @@ impl Hub {
                 }
                 continue;
             };
-            let outcome = until_answered(|| self.kv_service.peek::<ChangeSlice>(None, &read.query)).await;
+            let outcome = until_answered(|| self.kv_service.peek(None, read.query.clone())).await;
             self.unsynced.lock().dispatch(&read, outcome);
         }
     }

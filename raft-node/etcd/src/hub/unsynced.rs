@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use raft_node_kv::commands::{Change, ChangeId, ChangeSlice, Failure, KeyRange, Query};
+use raft_node_kv::commands::{Change, ChangeId, ChangeSlice, Failure, KeyRange, request};
 use raft_node_kv::service::{Done, Error};
 use tokio::sync::mpsc;
 
@@ -74,7 +74,7 @@ impl Watcher {
 
 /// One read of history, and the watchers that it is for.
 pub(super) struct Read {
-    pub(super) query: Query,
+    pub(super) query: request::ChangeSlice,
     from: ChangeId,
     tokens: Vec<Token>,
 }
@@ -127,7 +127,7 @@ impl Unsynced {
         let with_previous = ready.iter().any(|(_, watcher)| watcher.with_previous);
         let tokens = ready.iter().map(|(token, _)| **token).collect();
         self.reads += 1;
-        Some(Read { query: Query::ChangeSlice { ranges, from, with_previous }, from, tokens })
+        Some(Read { query: request::ChangeSlice { ranges, from, with_previous }, from, tokens })
     }
 
     pub(super) fn dispatch(&mut self, read: &Read, outcome: Result<Done<ChangeSlice>, Error>) {

@@ -6,7 +6,7 @@ use hyper::HeaderMap;
 use raft_node_etcd_proto::authpb::permission::Type;
 use raft_node_etcd_proto::authpb::{self};
 use raft_node_etcd_proto::etcdserverpb::{self as pb, ResponseHeader};
-use raft_node_kv::auth::{Auth, Caller, Change, Command, Need, PasswordHash, Permission, ROOT, Tokens};
+use raft_node_kv::auth::{Auth, Caller, Change, LogIn, Need, PasswordHash, Permission, ROOT, Tokens};
 use raft_node_kv::commands::{AuthFailure, KeyRange};
 use raft_node_kv::service::Error;
 use tonic::Code;
@@ -62,7 +62,7 @@ async fn recent(client: &Client) -> Result<Arc<Auth>, Error> {
 }
 
 async fn change(client: &Client, change: Change) -> Result<Option<ResponseHeader>, Status> {
-    let done = client.kv_service().write_auth::<()>(client.caller.as_ref(), &Command::Change(change)).await?;
+    let done = client.kv_service().write_auth(client.caller.as_ref(), change).await?;
     Ok(client.header_of(&done))
 }
 
@@ -88,8 +88,8 @@ pub(crate) async fn authenticate(
     let matches = place.matches(request.password, user.and_then(|user| user.hash.clone())).await?;
     let generation = user.filter(|_| matches).ok_or(AuthFailure::WrongPassword)?.generation;
     let secret = Secret::random();
-    let login = Command::LogIn { digest: secret.digest(), user: request.name, generation, time: Tokens::now() };
-    let done = kv_service.write_auth(None, &login).await?;
+    let login = LogIn { digest: secret.digest(), user: request.name, generation, time: Tokens::now() };
+    let done = kv_service.write_auth(None, login).await?;
     Ok(pb::AuthenticateResponse { header: client.header_of(&done), token: secret.token(done.value) })
 }
 

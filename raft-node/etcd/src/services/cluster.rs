@@ -10,7 +10,7 @@ use raft_node_api::MemberInfo;
 use raft_node_api::protocol::MemberChange;
 use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_kv::auth::Need;
-use raft_node_kv::commands::{Command, Member, MemberEdit, Members, Phase, Query, State};
+use raft_node_kv::commands::{Member, MemberEdit, Members, Phase, State, request};
 use raft_node_kv::config::flags::is_same_address;
 use raft_node_kv::service::Error;
 use tokio::time::{Instant, sleep};
@@ -34,7 +34,7 @@ impl Roll {
     async fn read(client: &Client, is_linearizable: bool) -> Result<Roll, Error> {
         let kv_service = client.kv_service();
         let state =
-            if is_linearizable { kv_service.state().await } else { kv_service.peek(None, &Query::State).await }?.value;
+            if is_linearizable { kv_service.state().await } else { kv_service.peek(None, request::State).await }?.value;
         let records = kv_service.member_records().await?;
         let membership = kv_service.raft().status().await.map_err(|_| Error::Stopped)?.membership;
         let members = membership.members().into_iter().map(|id| describe(client, id, &membership, &state, &records));
@@ -109,7 +109,7 @@ fn addresses(urls: &[String]) -> Result<Vec<String>, Status> {
 
 /// Writes a member's record.
 async fn edit(client: &Client, node: u64, edit: MemberEdit) -> Result<(), Status> {
-    Ok(client.write::<()>(&Command::Member { node, edit }).await.map(drop)?)
+    Ok(client.write(request::Member { node, edit }).await.map(drop)?)
 }
 
 /// To be called after a linearizable read.

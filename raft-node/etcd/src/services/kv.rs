@@ -9,7 +9,7 @@ use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_etcd_proto::etcdserverpb::response_op::Response;
 use raft_node_kv::auth::Caller;
 use raft_node_kv::commands::{
-    Command, Failure, KeyRange, KeyValue, OpReply, Query, Range, RangeReply, Reading, Slice, Txn, TxnReply,
+    Command, Failure, KeyRange, KeyValue, OpReply, Range, RangeReply, Reading, Request, Slice, Txn, TxnReply, request,
 };
 use raft_node_kv::config::Right;
 use raft_node_kv::service::{Done, Error};
@@ -96,8 +96,8 @@ impl CountedReading {
 }
 
 async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> Result<Counted, Unsent> {
-    let first = Query::Slice { range: range.clone(), continues: false };
-    let Done { revision, term, value: slice } = client.read::<Slice>(&first, consistency).await?;
+    let first = request::Slice { range: range.clone(), continues: false };
+    let Done { revision, term, value: slice } = client.read(first, consistency).await?;
     let (counts, at) = (&client.api.counts, slice.revision);
     let is_page =
         range.limit > 0 && range.is_in_key_order() && !range.has_filter() && range.keys.end.len() <= SMALL_BYTES;
@@ -106,8 +106,8 @@ async fn read_once(client: &Client, range: &Range, consistency: Consistency) -> 
     let known =
         if is_page && list.reading.rest().is_some() { known_count(client, &range.keys, at).await? } else { None };
     while let Some(rest) = list.reading.rest().filter(|_| known.is_none() || !list.reading.is_full()) {
-        let next = Query::Slice { range: rest.clone(), continues: true };
-        list.add(client, client.peek(&next).await?.value)?;
+        let next = request::Slice { range: rest.clone(), continues: true };
+        list.add(client, client.peek(next).await?.value)?;
     }
     let CountedReading { reading, charge, .. } = list;
     let sorts_much = !range.is_in_key_order() && reading.bytes() > LARGE_BYTES;
@@ -129,7 +129,7 @@ async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Result<
     let mut reading = Reading::new(Range { revision, count_only: true, ..Range::of(between) });
     while let Some(range) = reading.rest().filter(|rest| !rest.keys.is_empty()).cloned() {
         reading
-            .add(client.kv_service().peek(Some(&Caller::Node), &Query::Slice { range, continues: true }).await?.value);
+            .add(client.kv_service().peek(Some(&Caller::Node), request::Slice { range, continues: true }).await?.value);
     }
     Ok(Some(count - reading.finish().count))
 }
@@ -137,14 +137,14 @@ async fn known_count(client: &Client, keys: &KeyRange, revision: i64) -> Result<
 /// Carries out a command with one operation, and returns the response to that.
 async fn write_one(
     client: &Client,
-    command: &Command,
+    command: impl Request<Message = Command, Reply = TxnReply>,
 ) -> Result<(Option<pb::ResponseHeader>, Option<Response>), Status> {
-    let done = client.write::<TxnReply>(command).await?;
+    let done = client.write(command).await?;
     Ok((client.header_of(&done), convert::txn_response(None, done.value).responses.pop().and_then(|op| op.response)))
 }
 
 pub(crate) async fn put(client: Arc<Client>, request: pb::PutRequest) -> Result<pb::PutResponse, Status> {
-    match write_one(&client, &Command::Put(convert::put(request))).await? {
+    match write_one(&client, convert::put(request)).await? {
         (header, Some(Response::ResponsePut(response))) => Ok(pb::PutResponse { header, ..response }),
         _ => Err(Failure::Malformed.into()),
     }
@@ -154,7 +154,7 @@ pub(crate) async fn delete(
     client: Arc<Client>,
     request: pb::DeleteRangeRequest,
 ) -> Result<WithKeys<pb::DeleteRangeResponse>, Status> {
-    match write_one(&client, &Command::Txn(Txn::of(convert::delete(request)))).await? {
+    match write_one(&client, Txn::of(convert::delete(request))).await? {
         (header, Some(Response::ResponseDeleteRange(response))) => {
             let keys = response.prev_kvs.len();
             Ok(WithKeys { message: pb::DeleteRangeResponse { header, ..response }, keys, is_read_only: false })
@@ -190,9 +190,9 @@ pub(crate) async fn txn(client: Arc<Client>, request: pb::TxnRequest) -> Result<
     }
     txn.check_limits(client.api.max_txn_ops)?;
     let outcome = if may_write {
-        client.write::<TxnReply>(&Command::Txn(txn)).await
+        client.write(txn).await
     } else {
-        client.read(&Query::Txn(txn), consistency(is_serializable)).await
+        client.read(request::ReadTxn(txn), consistency(is_serializable)).await
     };
     let done = outcome.map_err(|error| match error {
         Error::Refused(failure @ Failure::TooManyOperations) => {
@@ -210,7 +210,7 @@ pub(crate) async fn compact(
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, Status> {
     let pb::CompactionRequest { revision, physical } = request;
-    let done = client.write::<()>(&Command::Compact { revision }).await?;
+    let done = client.write(request::Compact { revision }).await?;
     if physical {
         sweep(&client, false).await?;
     }

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{self, StreamExt as _};
 use raft_node_api::Consistency::Linearizable;
 use raft_node_etcd_proto::etcdserverpb as pb;
-use raft_node_kv::commands::{Command, Lease, MAX_LEASES, Query, new_lease_id};
+use raft_node_kv::commands::{Lease, MAX_LEASES, new_lease_id, request};
 use raft_node_kv::service::Error;
 
 use crate::api::{Client, Messages};
@@ -25,7 +25,7 @@ pub(crate) async fn grant(
     request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, Status> {
     let id = if request.id == 0 { new_lease_id() } else { request.id };
-    let done = client.write(&Command::Grant { lease: id, ttl: request.ttl }).await?;
+    let done = client.write(request::Grant { lease: id, ttl: request.ttl }).await?;
     Ok(pb::LeaseGrantResponse { header: client.header_of(&done), id, ttl: done.value, error: String::new() })
 }
 
@@ -33,7 +33,7 @@ pub(crate) async fn revoke(
     client: Arc<Client>,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, Status> {
-    let done = client.write::<()>(&Command::Revoke { lease: request.id }).await?;
+    let done = client.write(request::Revoke { lease: request.id }).await?;
     Ok(pb::LeaseRevokeResponse { header: client.header_of(&done) })
 }
 
@@ -115,8 +115,8 @@ impl KeepAlive {
 }
 
 async fn renew(client: Arc<Client>, leases: Vec<i64>) -> Result<Vec<pb::LeaseKeepAliveResponse>, Error> {
-    let command = Command::Renew { leases: leases.clone() };
-    let done = client.write::<Vec<i64>>(&command).await?;
+    let command = request::Renew { leases: leases.clone() };
+    let done = client.write(command).await?;
     let header = client.header_of(&done);
     Ok(leases.into_iter().zip(done.value).map(|(id, ttl)| pb::LeaseKeepAliveResponse { header, id, ttl }).collect())
 }
@@ -125,15 +125,15 @@ pub(crate) async fn time_to_live(
     client: Arc<Client>,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
-    let query = Query::Lease { lease: request.id, with_keys: request.keys };
-    let done = client.kv_service().read_at_leader::<Option<Lease>>(client.caller.as_ref(), &query).await?;
+    let query = request::Lease { lease: request.id, with_keys: request.keys };
+    let done = client.kv_service().read_at_leader(client.caller.as_ref(), query).await?;
     let header = client.header_of(&done);
     let Lease { ttl, remaining, keys } = done.value.unwrap_or(Lease { ttl: 0, remaining: -1, keys: Vec::new() });
     Ok(pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: remaining, granted_ttl: ttl, keys })
 }
 
 pub(crate) async fn list(client: Arc<Client>, _: pb::LeaseLeasesRequest) -> Result<pb::LeaseLeasesResponse, Status> {
-    let done = client.read::<Vec<i64>>(&Query::Leases, Linearizable).await?;
+    let done = client.read(request::Leases, Linearizable).await?;
     let header = client.header_of(&done);
     Ok(pb::LeaseLeasesResponse { header, leases: done.value.into_iter().map(|id| pb::LeaseStatus { id }).collect() })
 }

@@ -9,7 +9,7 @@ use raft_node_api::Consistency::{Linearizable, Stale};
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use raft_node_etcd_proto::{v3electionpb as election, v3lockpb as lock};
 use raft_node_kv::commands::{
-    Command, Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Query, Range, Relation, Txn, TxnReply, new_lease_id,
+    Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Range, Relation, Txn, TxnReply, new_lease_id, request,
 };
 use raft_node_kv::service::queue::{Place, Turn};
 use raft_node_kv::service::{Done, Error, queue};
@@ -31,12 +31,12 @@ type Won = (Option<ResponseHeader>, KeyValue);
 async fn take_turn(client: Arc<Client>, name: Bytes, mut lease: i64, value: Bytes) -> Result<Won, Status> {
     if lease == 0 {
         lease = new_lease_id();
-        client.write::<i64>(&Command::Grant { lease, ttl: DEFAULT_TTL }).await?;
+        client.write(request::Grant { lease, ttl: DEFAULT_TTL }).await?;
     }
     let (mut told, outcome) = oneshot::channel();
     // In a task of its own, since this future is dropped with the call.
     tokio::spawn(async move {
-        let joined = client.write::<TxnReply>(&Command::Txn(queue::join(&name, lease, value))).await;
+        let joined = client.write(queue::join(&name, lease, value)).await;
         let place = match joined.and_then(|joined| Ok(Place::of(&joined.value).ok_or(Failure::Malformed)?)) {
             Ok(place) => place,
             Err(error) => return drop(told.send(Err(error.into()))),
@@ -51,7 +51,7 @@ async fn take_turn(client: Arc<Client>, name: Bytes, mut lease: i64, value: Byte
         let has_won = won.is_ok();
         if !(told.send(won).is_ok() && has_won) && may_leave {
             // If this fails, the key ends with its lease.
-            let _ = client.write::<TxnReply>(&Command::Txn(place.leave())).await;
+            let _ = client.write(place.leave()).await;
         }
     });
     outcome.await.map_err(|_| Error::Stopped)?
@@ -59,7 +59,7 @@ async fn take_turn(client: Arc<Client>, name: Bytes, mut lease: i64, value: Byte
 
 async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool) -> Result<Won, Status> {
     loop {
-        let seen = client.read::<TxnReply>(&Query::Txn(place.look(name)), Linearizable).await?;
+        let seen = client.read(request::ReadTxn(place.look(name)), Linearizable).await?;
         let before = match Place::turn(&seen.value) {
             Turn::First => return Ok((client.header_of(&seen), place.0.clone())),
             Turn::Lost => return Err(Status::new(Code::Unknown, "mutex: session is expired")),
@@ -84,7 +84,7 @@ pub(crate) async fn lock(client: Arc<Client>, request: lock::LockRequest) -> Res
 
 pub(crate) async fn unlock(client: Arc<Client>, request: lock::UnlockRequest) -> Result<lock::UnlockResponse, Status> {
     let delete = Txn::of(Op::Delete { keys: KeyRange::one(request.key), with_previous: false });
-    let done = client.write::<TxnReply>(&Command::Txn(delete)).await?;
+    let done = client.write(delete).await?;
     Ok(lock::UnlockResponse { header: client.header_of(&done) })
 }
 
@@ -110,7 +110,7 @@ async fn as_leader(
     let compare =
         |relation, revision| Compare::new(KeyRange::one(leader.key.clone()), Field::CreateRevision, relation, revision);
     let compare = vec![compare(Relation::Equal, leader.rev), compare(Relation::Greater, 0)];
-    Ok(client.write(&Command::Txn(Txn { compare, ..Txn::of(op(leader.key, leader.lease)) })).await?)
+    Ok(client.write(Txn { compare, ..Txn::of(op(leader.key, leader.lease)) }).await?)
 }
 
 pub(crate) async fn proclaim(

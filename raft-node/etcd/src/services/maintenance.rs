@@ -11,7 +11,7 @@ use raft_node_api::Consistency::Linearizable;
 use raft_node_etcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
 use raft_node_kv::auth::Need;
-use raft_node_kv::commands::{Alarm, Command, KeyRange, Query, Range, Slice, State};
+use raft_node_kv::commands::{Alarm, KeyRange, Range, State, request};
 use raft_node_kv::config::Right;
 use raft_node_kv::service::{Done, Error, KvService};
 use raft_node_runtime::{StartedAs, open_newest_snapshot, read_state};
@@ -30,7 +30,7 @@ const PIECE: usize = 256 << 10;
 pub(crate) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
     let kv_service = client.kv_service();
     let node = kv_service.raft().status().await.map_err(|_| Error::Stopped)?;
-    let State { alarms, .. } = kv_service.peek(None, &Query::State).await?.value;
+    let State { alarms, .. } = kv_service.peek(None, request::State).await?.value;
     let alarms = alarms.into_keys().map(|node| format!("memberID:{node} alarm:NOSPACE "));
     let no_leader = node.leader.is_none().then(|| format!("etcdserver: {}", Error::NoLeader));
     let size = kv_service.store().size().cast_signed();
@@ -74,7 +74,7 @@ pub(crate) async fn alarm(client: Arc<Client>, request: pb::AlarmRequest) -> Res
         (AlarmAction::Activate | AlarmAction::Deactivate, AlarmType::Nospace) => {
             client.may(Right::Administer)?;
             let alarm = (action == AlarmAction::Activate).then_some(Alarm::Manual);
-            let had_one: bool = client.write(&Command::Alarm { node, alarm }).await?.value;
+            let had_one: bool = client.write(request::Alarm { node, alarm }).await?.value;
             Vec::from_iter((had_one || alarm.is_some()).then_some(node))
         }
         _ => Vec::new(),
@@ -104,7 +104,7 @@ pub(crate) async fn hash(client: Arc<Client>, _: pb::HashRequest) -> Result<pb::
 pub(crate) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Status> {
     let kv_service = client.kv_service();
     let mut range = Range { revision: request.revision, ..Range::of(KeyRange::ALL) };
-    let first = client.read::<Slice>(&Query::Slice { range: range.clone(), continues: false }, Linearizable).await?;
+    let first = client.read(request::Slice { range: range.clone(), continues: false }, Linearizable).await?;
     let (header, compact_revision) = (client.header_of(&first), kv_service.progress().compacted);
     let (mut slice, mut hash) = (first.value, 0);
     loop {
@@ -113,7 +113,7 @@ pub(crate) async fn hash_kv(client: Arc<Client>, request: pb::HashKvRequest) -> 
             return Ok(pb::HashKvResponse { header, hash, compact_revision, hash_revision: slice.revision });
         };
         (range.keys.start, range.revision) = (next, slice.revision);
-        slice = client.peek(&Query::Slice { range: range.clone(), continues: true }).await?.value;
+        slice = client.peek(request::Slice { range: range.clone(), continues: true }).await?.value;
     }
 }
 
@@ -228,5 +228,5 @@ async fn state_to_back_up(kv_service: &KvService) -> Result<Done<State>, Status>
         return Err(status(Code::FailedPrecondition, why));
     }
     tracing::warn!("sending a backup without a leader: it lacks what the other nodes may have written since");
-    Ok(kv_service.peek(None, &Query::State).await?)
+    Ok(kv_service.peek(None, request::State).await?)
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::commands::KeyRange;
+use crate::commands::{KeyRange, Request};
 
 /// Each variant names the type of its reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +14,33 @@ pub enum Command {
     /// Makes a token known, by its SHA-256. The proposer has compared the password of this generation, at a `time` in
     /// seconds since 1970. The index of the entry, as `u64`.
     LogIn { digest: [u8; 32], user: String, generation: u64, time: u64 },
+}
+
+impl Request for Change {
+    type Message = Command;
+    type Reply = ();
+
+    fn into_message(self) -> Command {
+        Command::Change(self)
+    }
+}
+
+/// The request for [`Command::LogIn`].
+pub struct LogIn {
+    pub digest: [u8; 32],
+    pub user: String,
+    pub generation: u64,
+    pub time: u64,
+}
+
+impl Request for LogIn {
+    type Message = Command;
+    type Reply = u64;
+
+    fn into_message(self) -> Command {
+        let LogIn { digest, user, generation, time } = self;
+        Command::LogIn { digest, user, generation, time }
+    }
 }
 
 /// None of them makes a revision of keys.

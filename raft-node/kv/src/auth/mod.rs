@@ -13,7 +13,7 @@ mod state;
 mod tokens;
 
 use bytes::Bytes;
-pub use command::{Change, Command, PasswordHash, Permission};
+pub use command::{Change, Command, LogIn, PasswordHash, Permission};
 pub use needs::{Access, Need, needs_of_command, needs_of_query};
 use serde::{Deserialize, Serialize};
 pub(crate) use state::Rights;

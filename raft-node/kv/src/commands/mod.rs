@@ -13,6 +13,7 @@ mod key_set;
 mod leases;
 mod members;
 mod range;
+pub mod request;
 mod txn;
 
 use std::collections::BTreeMap;
@@ -25,6 +26,7 @@ pub(crate) use key_set::{End, KeySet};
 pub(crate) use leases::{Expired, Leases};
 pub use members::{Member, MemberEdit, Members};
 pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
+pub use request::Request;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 pub use txn::{Compare, MAX_DEPTH, MAX_OPERATIONS, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};

@@ -9,14 +9,13 @@ use bytes::Bytes;
 use raft_node_api::Consistency;
 use raft_node_api::protocol::Response;
 use raft_node_cluster::route::Repeat;
-use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use super::leader::BUSY;
 use super::leases::CONFIRMED_WITHIN;
 use super::{Done, Error, KvService};
 use crate::auth::{Auth, Caller, Need};
-use crate::commands::{AuthFailure, Command, MAX_RENEWALS, Phase};
+use crate::commands::{AuthFailure, Command, MAX_RENEWALS, Phase, Request};
 use crate::{auth, commands};
 
 impl KvService {
@@ -43,11 +42,12 @@ impl KvService {
     }
 
     /// Has the leader carry out a command for users and roles. Returns when this node has applied it.
-    pub async fn write_auth<T: DeserializeOwned>(
+    pub async fn write_auth<R: Request<Message = auth::Command>>(
         &self,
         caller: Option<&Caller>,
-        command: &auth::Command,
-    ) -> Result<Done<T>, Error> {
+        command: R,
+    ) -> Result<Done<R::Reply>, Error> {
+        let command = &command.into_message();
         let attempts = self.router.begin(Repeat::Never);
         // No hash goes into a log that older versions may read.
         if self.wait_until_on(&attempts).await?.upgrade != Phase::On {

@@ -22,7 +22,7 @@ use super::leases::{self, Expiry};
 use super::members::{self, Announcement};
 use super::upgrade::{self, least_protocol, member_without};
 use super::{KvService, until_answered};
-use crate::commands::{Alarm, Command, Phase, Query, State, new_cluster_id};
+use crate::commands::{Alarm, Command, Phase, new_cluster_id, request};
 
 /// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.
 const FIRST_COMPACTION: Duration = Duration::from_secs(5);
@@ -106,7 +106,7 @@ impl Duties {
         }
         let mut least = service.progress().phase;
         for member in members.into_iter().filter(|id| *id != status.id) {
-            least = least.min(ask_member::<State>(service, member, &Query::State).await?.phase);
+            least = least.min(ask_member(service, member, request::State).await?.phase);
         }
         // A member may have passed over the first `Prepare`, while it ran the older version once more.
         let enable = Command::Enable { is_new: service.progress().is_untouched };
@@ -121,9 +121,9 @@ impl Duties {
     async fn keep_state(&self, service: &KvService) {
         let (node, url) = (service.raft().id().0, self.url.clone().unwrap_or_default());
         loop {
-            if let Ok(state) = service.peek::<State>(None, &Query::State).await.map(|state| state.value) {
+            if let Ok(state) = service.peek(None, request::State).await.map(|state| state.value) {
                 if state.urls.get(&node).map_or("", String::as_str) != url {
-                    let _ = service.write::<()>(None, &Command::Publish { node, url: url.clone() }).await;
+                    let _ = service.write(None, request::Publish { node, url: url.clone() }).await;
                 }
                 let is_full = service.room.is_full();
                 if (is_full || !state.alarms.is_empty()) && leading(service).await.is_some() {

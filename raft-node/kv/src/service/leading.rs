@@ -3,28 +3,33 @@
 use std::time::Duration;
 
 use raft_core::{GroupId, NodeId, Role, Status};
-use raft_node_api::Consistency;
-use raft_node_api::protocol::{self, Request};
-use serde::de::DeserializeOwned;
+use raft_node_api::{Consistency, protocol};
 use tokio::time::{Instant, timeout};
 
 use super::KvService;
 use crate::auth::Caller;
 use crate::commands;
-use crate::commands::{Command, Query, Response};
+use crate::commands::{Command, Query, Request, Response};
 
 /// Time between two checks of a duty. A lease outlives its time to live by about as much.
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 
 /// What another member answers to a query, as far as it has applied the log.
-pub(super) async fn ask_member<T: DeserializeOwned>(service: &KvService, member: NodeId, query: &Query) -> Option<T> {
+pub(super) async fn ask_member<R: Request<Message = Query>>(
+    service: &KvService,
+    member: NodeId,
+    query: R,
+) -> Option<R::Reply> {
+    let query = &query.into_message();
     let (consistency, query) = (Consistency::Stale, commands::encode(query));
-    let (request, end) =
-        (Request::Read { group: GroupId::FIRST, consistency, query }, Instant::now() + service.router.policy.timeout);
+    let (request, end) = (
+        protocol::Request::Read { group: GroupId::FIRST, consistency, query },
+        Instant::now() + service.router.policy.timeout,
+    );
     let Ok(protocol::Response::Done(answer)) = service.router.forwarder().ask(member, &request, end).await else {
         return None;
     };
-    commands::decode::<Response<T>>(&answer).ok()?.result.ok()
+    commands::decode::<Response<R::Reply>>(&answer).ok()?.result.ok()
 }
 
 /// This node's status, if it leads.

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::KvService;
 use super::leading::{INTERVAL, leading, propose};
-use crate::commands::{Command, MemberEdit, Members, Query};
+use crate::commands::{Command, MemberEdit, Members, request};
 
 /// What a node says of itself in etcd's list of members.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub struct Announcement {
 impl KvService {
     /// The records that this node has applied.
     pub async fn member_records(&self) -> Result<Members, super::Error> {
-        Ok(self.peek(None, &Query::Members).await?.value)
+        Ok(self.peek(None, request::Members).await?.value)
     }
 }
 
@@ -30,7 +30,7 @@ impl KvService {
 pub(super) async fn announce(service: &KvService, own: &Announcement) {
     let Announcement { name, client_urls, peer_urls } = own.clone();
     let node = service.raft().id().0;
-    let command = Command::Member { node, edit: MemberEdit::Announce { name, client_urls, peer_urls } };
+    let command = request::Member { node, edit: MemberEdit::Announce { name, client_urls, peer_urls } };
     loop {
         let mut is_announced = false;
         if let Ok(records) = service.member_records().await {
@@ -40,7 +40,7 @@ pub(super) async fn announce(service: &KvService, own: &Announcement) {
             };
         }
         if !is_announced {
-            match service.write::<()>(None, &command).await {
+            match service.write(None, command.clone()).await {
                 Ok(_) => is_announced = true,
                 Err(error) => tracing::debug!(%error, "this node's name and URLs are not listed yet"),
             }

@@ -27,8 +27,7 @@ use peers::Peers;
 pub use peers::Room;
 use raft_core::GroupId;
 use raft_net::TlsIdentity;
-use raft_node_api::Consistency;
-use raft_node_api::protocol::{self, Request};
+use raft_node_api::{Consistency, protocol};
 use raft_node_client::Forwarder;
 use raft_node_cluster::Miss;
 use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
@@ -40,7 +39,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub use upgrade::{least_protocol, member_without};
 
 use crate::auth::Caller;
-use crate::commands::{AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, State};
+use crate::commands::{
+    AuthFailure, BRIEF_WORK, Command, Failure, MAX_TOTAL, Phase, Progress, Query, Request, State, request,
+};
 use crate::{KvMonitor, commands};
 
 /// How long a request may take, besides two election timeouts. It waits out an election, because some clients repeat a
@@ -227,11 +228,12 @@ impl KvService {
     }
 
     /// Has the leader carry out a command. It is repeated only where that cannot make it count twice.
-    pub async fn write<T: DeserializeOwned>(
+    pub async fn write<R: Request<Message = Command>>(
         &self,
         caller: Option<&Caller>,
-        command: &Command,
-    ) -> Result<Done<T>, Error> {
+        command: R,
+    ) -> Result<Done<R::Reply>, Error> {
+        let command = &command.into_message();
         command.check(MAX_TOTAL)?;
         let repeat = if matches!(command, Command::Renew { .. }) { Repeat::Harmless } else { Repeat::Never };
         let attempts = self.router.begin(repeat);
@@ -242,7 +244,7 @@ impl KvService {
     }
 
     async fn submit<T: DeserializeOwned>(&self, mut attempts: Attempts<'_>, command: Bytes) -> Result<Done<T>, Error> {
-        let request = Request::Write { group: GroupId::FIRST, command };
+        let request = protocol::Request::Write { group: GroupId::FIRST, command };
         self.proposals.pending.fetch_add(1, Relaxed);
         let _pending = Pending(&self.proposals.pending);
         let reply = attempts.at_leader(&request, self).await.map_err(|given_up| {
@@ -255,12 +257,13 @@ impl KvService {
     }
 
     /// Answers a query at this node. Even a stale read sees the writes that were answered through it.
-    pub async fn read<T: DeserializeOwned>(
+    pub async fn read<R: Request<Message = Query>>(
         &self,
         caller: Option<&Caller>,
-        query: &Query,
+        query: R,
         consistency: Consistency,
-    ) -> Result<Done<T>, Error> {
+    ) -> Result<Done<R::Reply>, Error> {
+        let query = &query.into_message();
         let attempts = self.begin_read();
         if consistency == Consistency::Stale {
             self.catch_up().await?;
@@ -284,11 +287,12 @@ impl KvService {
     }
 
     /// A linearizable read at the leader, for an answer that depends on its clock.
-    pub async fn read_at_leader<T: DeserializeOwned>(
+    pub async fn read_at_leader<R: Request<Message = Query>>(
         &self,
         caller: Option<&Caller>,
-        query: &Query,
-    ) -> Result<Done<T>, Error> {
+        query: R,
+    ) -> Result<Done<R::Reply>, Error> {
+        let query = &query.into_message();
         let mut attempts = self.begin_read();
         self.wait_until_on(&attempts).await?;
         let is_long = |lease| self.store().leases().bytes(lease) > Some(BRIEF_WORK);
@@ -300,14 +304,22 @@ impl KvService {
             _ => None,
         };
         let consistency = Consistency::Linearizable;
-        let request =
-            Request::Read { group: GroupId::FIRST, consistency, query: self.wrap(caller, commands::encode(query)) };
+        let request = protocol::Request::Read {
+            group: GroupId::FIRST,
+            consistency,
+            query: self.wrap(caller, commands::encode(query)),
+        };
         let answer = attempts.at_leader(&request, self).await.map_err(|given_up| Error::of(given_up.miss))?;
         done(commands::decode(&answer)?)
     }
 
     /// Like a stale [`read`](Self::read), but whatever this node has applied will do, and history may be off.
-    pub async fn peek<T: DeserializeOwned>(&self, caller: Option<&Caller>, query: &Query) -> Result<Done<T>, Error> {
+    pub async fn peek<R: Request<Message = Query>>(
+        &self,
+        caller: Option<&Caller>,
+        query: R,
+    ) -> Result<Done<R::Reply>, Error> {
+        let query = &query.into_message();
         self.ask_here(caller, query, Consistency::Stale, &self.begin_read()).await
     }
 
@@ -373,7 +385,7 @@ impl KvService {
 
     /// Has the leader change the membership. Nodes make changes of their own, so one that is under way is waited for.
     pub async fn change_members(&self, change: protocol::MemberChange) -> Result<(), Error> {
-        let request = Request::Member { group: GroupId::FIRST, change: Box::new(change) };
+        let request = protocol::Request::Member { group: GroupId::FIRST, change: Box::new(change) };
         let end = Instant::now() + CHANGE_WITHIN;
         loop {
             match self.router.begin(Repeat::Never).at_leader(&request, self).await.map_err(|given_up| given_up.miss) {
@@ -388,7 +400,7 @@ impl KvService {
 
     /// Has this node remove what is compacted, and returns when it has.
     pub async fn sweep(&self, below: i64, frees_space: bool) -> Result<(), Error> {
-        while self.peek::<bool>(None, &Query::Sweep { below, frees_space }).await?.value {
+        while self.peek(None, request::Sweep { below, frees_space }).await?.value {
             sleep(Duration::from_millis(1)).await;
         }
         Ok(())

@@ -13,7 +13,7 @@ use raft_node_runtime::Raft;
 use super::KvService;
 use super::leading::{ask_member, leading, propose};
 use crate::commands;
-use crate::commands::{Command, Phase, Progress, Query};
+use crate::commands::{Command, Phase, Progress, request};
 
 /// The oldest protocol whose builds understand the log of a store that has come so far.
 pub fn least_protocol(progress: &Progress) -> Protocol {
@@ -53,7 +53,7 @@ async fn least_phase(service: &KvService, status: &Status) -> Option<Phase> {
     }
     let mut least = service.progress().upgrade;
     for member in status.membership.members().into_iter().filter(|id| *id != status.id) {
-        least = least.min(ask_member(service, member, &Query::Upgrade).await?);
+        least = least.min(ask_member(service, member, request::Upgrade).await?);
     }
     Some(least)
 }

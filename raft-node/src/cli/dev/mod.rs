@@ -15,7 +15,7 @@ use raft_core::NodeId;
 use raft_node::Consistency;
 use raft_node::client::{Client, ClientConfig};
 use raft_node::config::ClientFile;
-use raft_node_kv::commands::{Command, Phase, Query, State};
+use raft_node_kv::commands::{Phase, Query, State, request};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use self::folder::{Addresses, Folder};
@@ -121,7 +121,7 @@ async fn serves(client: &Client, addresses: &Addresses, etcd: bool) -> Result<()
     if etcd {
         // The folder may have keys from a run without history.
         if history::state(client).await?.phase == Phase::Off {
-            history::write::<()>(client, &Command::Prepare).await?;
+            history::write(client, request::Prepare).await?;
         }
         let query = raft_node_kv::commands::encode(&Query::State);
         for id in addresses.keys() {

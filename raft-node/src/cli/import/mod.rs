@@ -13,10 +13,9 @@ use clap::Args;
 use raft_core::NodeId;
 use raft_node::StateMachine as _;
 use raft_node::kv::{KvIdentity, KvOptions, KvStore};
-use raft_node_kv::commands::{KeyRange, KeyValue, Query, Range, Response, Slice};
+use raft_node_kv::commands::{KeyRange, KeyValue, Query, Range, Request, Response, Slice, request};
 use raft_node_kv::{Import, commands};
 use raft_node_runtime::NewBackup;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use self::access::{Access, AccessArgs};
@@ -99,10 +98,11 @@ pub(super) fn run(args: &ImportArgs) -> Result<Done> {
 
 /// Loads the copy into a store beside it, as a node would, and reads everything.
 fn verify(backup: &NewBackup, file: &Path, total: u64, progress: &Progress) -> Result<Summary> {
-    fn ask<T: DeserializeOwned>(store: &mut KvStore, query: &Query) -> Result<T> {
+    fn ask<R: Request<Message = Query>>(store: &mut KvStore, query: R) -> Result<R::Reply> {
+        let query = &query.into_message();
         let mut answer = BytesMut::new();
         store.query(&commands::encode(query), &mut answer)?;
-        Ok(commands::decode::<Response<T>>(&answer)?.result?)
+        Ok(commands::decode::<Response<R::Reply>>(&answer)?.result?)
     }
     progress.show("verifying the copy", Amount::Keys { done: 0, total });
     let dir = Scratch::create(file.with_added_extension("verify"))?;
@@ -110,10 +110,10 @@ fn verify(backup: &NewBackup, file: &Path, total: u64, progress: &Progress) -> R
         KvStore::open(&dir.0, &KvIdentity { cluster: "import".into(), node: NodeId(1) }, &KvOptions::default())?;
     let (meta, mut state) = backup.read()?;
     store.restore(&meta, &mut state)?;
-    let mut found = Summary { leases: ask::<Vec<i64>>(&mut store, &Query::Leases)?.len(), ..Summary::default() };
+    let mut found = Summary { leases: ask(&mut store, request::Leases)?.len(), ..Summary::default() };
     let mut keys = Some(KeyRange::ALL);
     while let Some(rest) = keys {
-        let slice: Slice = ask(&mut store, &Query::Slice { range: Range::of(rest), continues: false })?;
+        let slice: Slice = ask(&mut store, request::Slice { range: Range::of(rest), continues: false })?;
         slice.items.iter().for_each(|item| found.add(item));
         (found.revision, keys) = (slice.revision, slice.next.map(|start| KeyRange { start, ..KeyRange::ALL }));
         progress.show("verifying the copy", Amount::Keys { done: found.keys, total });

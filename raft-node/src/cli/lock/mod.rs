@@ -18,7 +18,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use clap::Args;
 use raft_node::client::Client;
-use raft_node_kv::commands::{Command, Query, new_lease_id};
+use raft_node_kv::commands::{new_lease_id, request};
 use raft_node_kv::service::queue;
 use raft_node_kv::service::queue::{Place, Turn};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -72,7 +72,7 @@ pub(super) fn run(args: &LockArgs) -> Result<Done> {
         if let Some(running) = running {
             running.end().await;
         }
-        if let Err(error) = history::write::<()>(&client, &Command::Revoke { lease: claim.lease }).await
+        if let Err(error) = history::write(&client, request::Revoke { lease: claim.lease }).await
             && outcome.is_ok()
         {
             output::notice(
@@ -94,7 +94,7 @@ impl<'a> Claim<'a> {
     async fn new(client: &'a Client, args: &'a LockArgs) -> Result<Self> {
         let lease = new_lease_id();
         let renewed = Cell::new(Instant::now());
-        history::write::<i64>(client, &Command::Grant { lease, ttl: args.ttl }).await?;
+        history::write(client, request::Grant { lease, ttl: args.ttl }).await?;
         let ttl = Duration::from_secs(args.ttl.unsigned_abs());
         Ok(Claim { client, args, lease, ttl, renewed, place: OnceCell::new() })
     }
@@ -106,8 +106,8 @@ impl<'a> Claim<'a> {
 
     /// Waits for the lock, and then runs the command. Its exit code becomes ours.
     async fn hold(&self, signals: &mut Signals, running: &mut Option<Running>) -> Result<Done> {
-        let join = Command::Txn(queue::join(self.args.name.as_bytes(), self.lease, Bytes::new()));
-        let (_, joined) = history::write(self.client, &join).await?;
+        let join = queue::join(self.args.name.as_bytes(), self.lease, Bytes::new());
+        let (_, joined) = history::write(self.client, join.clone()).await?;
         let place = Place::of(&joined).context("the lock's key is missing in the reply")?;
         let place = self.place.get_or_init(|| place);
         loop {
@@ -134,7 +134,7 @@ impl<'a> Claim<'a> {
     }
 
     async fn turn(&self, place: &Place) -> Result<Turn> {
-        let (_, seen) = history::read(self.client, &Query::Txn(place.look(self.args.name.as_bytes()))).await?;
+        let (_, seen) = history::read(self.client, request::ReadTxn(place.look(self.args.name.as_bytes()))).await?;
         Ok(Place::turn(&seen))
     }
 
@@ -163,7 +163,7 @@ impl<'a> Claim<'a> {
 
     /// Whether the lease and its key are still there.
     async fn renew(&self) -> Result<bool> {
-        let (_, ttls) = history::write::<Vec<i64>>(self.client, &Command::Renew { leases: vec![self.lease] }).await?;
+        let (_, ttls) = history::write(self.client, request::Renew { leases: vec![self.lease] }).await?;
         let has_key = if let Some(place) = self.place.get() { self.turn(place).await? != Turn::Lost } else { true };
         Ok(ttls != [0] && has_key)
     }
