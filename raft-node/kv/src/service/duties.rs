@@ -1,4 +1,4 @@
-//! What a node does for history by itself. Each duty looks at the node again and again, so a failure needs no handling.
+//! What a node does for history by itself. Each duty checks the node again and again, so a failure is only logged.
 //!
 //! History is switched on in two entries, because version 0.1.0 would pass over its commands and diverge in silence:
 //!
@@ -17,12 +17,12 @@ use raft_net::Protocol;
 use raft_node_api::{Consistency, kv};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::leading::{INTERVAL, ask_member, leading, propose};
+use super::leading::{INTERVAL, Setback, SetbackLog, ask_member, leading, propose};
 use super::leases::{self, Expiry};
 use super::members::{self, Announcement};
 use super::upgrade::{self, least_protocol, member_without};
-use super::{KvService, until_answered};
-use crate::commands::{Alarm, Command, Phase, new_cluster_id, request};
+use super::{Done, KvService, until_answered};
+use crate::commands::{Alarm, Command, Phase, State, new_cluster_id, request};
 
 /// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.
 const FIRST_COMPACTION: Duration = Duration::from_secs(5);
@@ -57,12 +57,11 @@ impl Duties {
     }
 
     async fn serve(&self, service: &KvService) {
+        let mut log = SetbackLog::default();
         while service.progress().phase != Phase::On {
-            if self.has_only_new_peers {
-                switch_at_once(service).await;
-            } else {
-                self.switch(service).await;
-            }
+            let outcome =
+                if self.has_only_new_peers { switch_at_once(service).await } else { self.switch(service).await };
+            log.note(outcome, "history is not switched on yet");
             let mut progress = service.progress.clone();
             let _ = timeout(INTERVAL / 4, progress.wait_for(|progress| progress.phase == Phase::On)).await;
         }
@@ -81,28 +80,31 @@ impl Duties {
         );
     }
 
-    async fn switch(&self, service: &KvService) -> Option<()> {
+    /// Proposes the next entry of the switch to history, if the switch is wanted and this node leads.
+    async fn switch(&self, service: &KvService) -> Result<(), Setback> {
         let is_prepared = service.progress().phase == Phase::Prepared;
         if is_prepared {
             require_upgraded_peers(service);
         } else {
             let is_wanted = self.url.is_some() && (self.founded || has_no_keys(service).await?);
             service.is_switching.send_replace(is_wanted);
-            is_wanted.then_some(())?;
+            if !is_wanted {
+                return Ok(());
+            }
         }
-        let status = leading(service).await?;
+        let Some(status) = leading(service).await else { return Ok(()) };
         let members = status.membership.members();
         // A founder in its first process. A node that has joined with an empty directory has an identity.
         let is_new = self.founded && status.identity == 0;
         if is_new && member_without(service.raft(), members.clone(), Protocol::Raft10).is_none() {
             // With history, clients would know the cluster's id already.
             while service.progress().upgrade != Phase::On {
-                upgrade::advance(service).await.then_some(())?;
+                upgrade::advance(service).await?;
                 require_upgraded_peers(service);
             }
         }
-        if member_without(service.raft(), members.clone(), Protocol::Raft9).is_some() {
-            return None;
+        if let Some(member) = member_without(service.raft(), members.clone(), Protocol::Raft9) {
+            return Err(Setback::Unable(member));
         }
         let mut least = service.progress().phase;
         for member in members.into_iter().filter(|id| *id != status.id) {
@@ -114,29 +116,29 @@ impl Duties {
         if service.progress().phase == Phase::On {
             tracing::info!("history is on");
         }
-        Some(())
+        Ok(())
     }
 
     /// Keeps this node's URL up to date in the replicated state, and the leader's alarm.
     async fn keep_state(&self, service: &KvService) {
-        let (node, url) = (service.raft().id().0, self.url.clone().unwrap_or_default());
+        let mut url_log = SetbackLog::default();
+        let mut alarm_log = SetbackLog::default();
         loop {
-            if let Ok(state) = service.peek(None, request::State).await.map(|state| state.value) {
-                if state.urls.get(&node).map_or("", String::as_str) != url {
-                    let _ = service.write(None, request::Publish { node, url: url.clone() }).await;
-                }
-                let is_full = service.room.is_full();
-                if (is_full || !state.alarms.is_empty()) && leading(service).await.is_some() {
-                    let stale = state.alarms.iter().find(|(_, alarm)| **alarm == Alarm::Automatic && !is_full);
-                    if let Some((&node, _)) = stale {
-                        propose(service, &Command::Alarm { node, alarm: None }).await;
-                    } else if state.alarms.is_empty() {
-                        propose(service, &Command::Alarm { node, alarm: Some(Alarm::Automatic) }).await;
-                    }
-                }
+            if let Ok(Done { value: state, .. }) = service.peek(None, request::State).await {
+                url_log.note(self.publish_url(service, &state).await, "this node's URL is not listed yet");
+                alarm_log.note(update_alarm(service, &state).await, "the alarm for lack of space is not up to date");
             }
             sleep(INTERVAL).await;
         }
+    }
+
+    async fn publish_url(&self, service: &KvService, state: &State) -> Result<(), Setback> {
+        let node = service.raft().id().0;
+        let url = self.url.as_deref().unwrap_or_default();
+        if state.urls.get(&node).map_or("", String::as_str) != url {
+            service.write(None, request::Publish { node, url: url.to_owned() }).await?;
+        }
+        Ok(())
     }
 
     /// Every node notes the revision now and then, so that a new leader knows their ages, too.
@@ -151,7 +153,7 @@ impl Duties {
                 && revision > service.progress().compacted
                 && leading(service).await.is_some()
             {
-                propose(service, &Command::Compact { revision }).await;
+                compact(service, revision).await;
             }
         }
     }
@@ -162,16 +164,39 @@ impl Duties {
         loop {
             let revision = service.progress().revision.saturating_sub(kept);
             if revision > service.progress().compacted.max(0) && leading(service).await.is_some() {
-                propose(service, &Command::Compact { revision }).await;
+                compact(service, revision).await;
             }
             sleep(COMPACT_EVERY).await;
         }
     }
 }
 
+/// On the leader, raises the alarm when the disks are full, and clears an automatic alarm when they no longer are.
+async fn update_alarm(service: &KvService, state: &State) -> Result<(), Setback> {
+    let is_full = service.room.is_full();
+    if (is_full || !state.alarms.is_empty()) && leading(service).await.is_some() {
+        let stale = state.alarms.iter().find(|(_, alarm)| **alarm == Alarm::Automatic && !is_full);
+        if let Some((&node, _)) = stale {
+            propose(service, &Command::Alarm { node, alarm: None }).await?;
+        } else if state.alarms.is_empty() {
+            let node = service.raft().id().0;
+            propose(service, &Command::Alarm { node, alarm: Some(Alarm::Automatic) }).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn compact(service: &KvService, revision: i64) {
+    if let Err(cause) = propose(service, &Command::Compact { revision }).await {
+        tracing::info!(revision, %cause, "old revisions are not compacted this time");
+    }
+}
+
 /// For a cluster that takes no native clients, and so has no keys yet.
-async fn switch_at_once(service: &KvService) -> Option<()> {
-    leading(service).await?;
+async fn switch_at_once(service: &KvService) -> Result<(), Setback> {
+    if leading(service).await.is_none() {
+        return Ok(());
+    }
     propose(service, &Command::Upgrade { cluster_id: new_cluster_id() }).await?;
     propose(service, &Command::Enable { is_new: true }).await
 }
@@ -182,22 +207,23 @@ fn require_upgraded_peers(service: &KvService) {
 
 /// Takes the switch to format 4 to its end, once somebody has begun it.
 async fn finish_upgrade(service: &KvService) {
+    let mut log = SetbackLog::default();
     loop {
         let phase = service.progress().upgrade;
         require_upgraded_peers(service);
         match phase {
             Phase::Off => {}
-            Phase::Prepared => _ = upgrade::advance(service).await,
+            Phase::Prepared => log.note(upgrade::advance(service).await, "the switch to format 4 is not finished yet"),
             Phase::On => return,
         }
         sleep(INTERVAL / 2).await;
     }
 }
 
-async fn has_no_keys(service: &KvService) -> Option<bool> {
+async fn has_no_keys(service: &KvService) -> Result<bool, Setback> {
     let scan = kv::Query::Scan { start: b"", end: None, limit: 0 }.encode();
-    let answer = service.raft().read(scan, Consistency::Linearizable).await.ok()?;
-    Some(matches!(kv::Answer::decode(&answer), Ok(kv::Answer::Items { more: false, .. })))
+    let answer = service.raft().read(scan, Consistency::Linearizable).await?;
+    Ok(matches!(kv::Answer::decode(&answer), Ok(kv::Answer::Items { more: false, .. })))
 }
 
 async fn expire(service: &KvService) {

@@ -107,12 +107,12 @@ impl Leader {
         Leader { raft, space: Space::new(store.progress()), store, turns, brief_queries, unmeasured_reads }
     }
 
-    /// For a request that takes long. `None` if others take too long.
+    /// Waits for the one permit to run a request that takes long. `None` after 3 s.
     pub(super) async fn turn(&self) -> Option<OwnedSemaphorePermit> {
         acquire(&self.turns).await
     }
 
-    /// The same for a query that may take milliseconds.
+    /// Waits for a permit to run a short query. `None` after 3 s.
     pub(super) async fn brief_turn(&self) -> Option<OwnedSemaphorePermit> {
         acquire(&self.brief_queries).await
     }

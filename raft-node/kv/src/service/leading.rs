@@ -1,9 +1,10 @@
-//! What the duties of a leader share. A step that fails is tried again at the next look.
+//! What the duties of a leader share. A step that fails is tried again at the next check.
 
 use std::time::Duration;
 
 use raft_core::{GroupId, NodeId, Role, Status};
 use raft_node_api::{Consistency, protocol};
+use raft_node_runtime::RequestError;
 use tokio::time::{Instant, timeout};
 
 use super::KvService;
@@ -14,22 +15,56 @@ use crate::commands::{Command, Query, Request, Response};
 /// Time between two checks of a duty. A lease outlives its time to live by about as much.
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 
+/// Why a step of a duty was not taken.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Setback {
+    #[error("this node does not lead")]
+    NotLeader,
+    #[error("node {0} is not connected, or runs an older version")]
+    Unable(NodeId),
+    #[error("node {0} has not said how far it has come")]
+    Unanswered(NodeId),
+    #[error("the command was not applied in time")]
+    TimedOut,
+    #[error(transparent)]
+    Node(#[from] RequestError),
+    #[error(transparent)]
+    Service(#[from] super::Error),
+}
+
+/// Logs why a duty fails. Duties try several times a second, so a cause that lasts is logged only once.
+#[derive(Default)]
+pub(super) struct SetbackLog {
+    last_cause: Option<String>,
+}
+
+impl SetbackLog {
+    /// `consequence` says what a failure means.
+    pub(super) fn note(&mut self, outcome: Result<(), Setback>, consequence: &str) {
+        let cause = outcome.err().map(|setback| setback.to_string());
+        if let Some(cause) = &cause
+            && self.last_cause.as_ref() != Some(cause)
+        {
+            tracing::info!(cause, "{consequence}");
+        }
+        self.last_cause = cause;
+    }
+}
+
 /// What another member answers to a query, as far as it has applied the log.
 pub(super) async fn ask_member<R: Request<Message = Query>>(
     service: &KvService,
     member: NodeId,
     query: R,
-) -> Option<R::Reply> {
-    let query = &query.into_message();
-    let (consistency, query) = (Consistency::Stale, commands::encode(query));
-    let (request, end) = (
-        protocol::Request::Read { group: GroupId::FIRST, consistency, query },
-        Instant::now() + service.router.policy.timeout,
-    );
+) -> Result<R::Reply, Setback> {
+    let query = commands::encode(&query.into_message());
+    let request = protocol::Request::Read { group: GroupId::FIRST, consistency: Consistency::Stale, query };
+    let end = Instant::now() + service.router.policy.timeout;
     let Ok(protocol::Response::Done(answer)) = service.router.forwarder().ask(member, &request, end).await else {
-        return None;
+        return Err(Setback::Unanswered(member));
     };
-    commands::decode::<Response<R::Reply>>(&answer).ok()?.result.ok()
+    let reply = commands::decode::<Response<R::Reply>>(&answer).and_then(|response| response.result);
+    reply.map_err(|_| Setback::Unanswered(member))
 }
 
 /// This node's status, if it leads.
@@ -38,7 +73,8 @@ pub(super) async fn leading(service: &KvService) -> Option<Status> {
 }
 
 /// Never forwards: what a leader has decided does not hold for the next one.
-pub(super) async fn propose(service: &KvService, command: &Command) -> Option<()> {
+pub(super) async fn propose(service: &KvService, command: &Command) -> Result<(), Setback> {
     let command = service.wrap(Some(&Caller::Node), commands::encode(command));
-    timeout(service.router.policy.timeout, service.raft().propose(command)).await.ok()?.ok().map(drop)
+    timeout(service.router.policy.timeout, service.raft().propose(command)).await.map_err(|_| Setback::TimedOut)??;
+    Ok(())
 }

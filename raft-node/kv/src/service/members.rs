@@ -61,7 +61,9 @@ pub(super) async fn promote(service: &KvService) {
             let Some(status) = leading(service).await else { break };
             let (id, membership) = (NodeId(node), &status.membership);
             if membership.is_voter(id) && !membership.is_joint() && status.membership_index <= status.commit_index {
-                propose(service, &Command::Member { node, edit: MemberEdit::Promoted }).await;
+                if let Err(error) = propose(service, &Command::Member { node, edit: MemberEdit::Promoted }).await {
+                    tracing::debug!(node, %error, "a new member votes, but its record does not say so yet");
+                }
             } else if membership.learners().contains(&id) && membership.identity(id) == 0 {
                 // The core refuses until the node has caught up. One with an identity was added in another way.
                 match service.raft().change_membership(MembershipChange::new().voter(id)).await {

@@ -178,7 +178,7 @@ impl KvService {
         let founding = *raft.foundings().own().borrow();
         let forwarder = Forwarder::with_congestion_control(&identity, duties.congestion_control)?.stating(founding);
         let router = Router::new(raft.clone(), policy, forwarder, identity);
-        let (progress, answered) = (store.progress(), AtomicU64::new(0));
+        let progress = store.progress();
         let is_switching = watch::Sender::new(duties.url.is_some());
         let service = Arc::new(KvService {
             router,
@@ -186,7 +186,7 @@ impl KvService {
             peers: Peers::default(),
             progress,
             room,
-            answered,
+            answered: AtomicU64::new(0),
             has_caught_up: false.into(),
             is_switching,
             is_announced: false.into(),
@@ -335,7 +335,8 @@ impl KvService {
         if !self.has_caught_up.load(Relaxed) {
             Box::pin(self.state()).await?;
         }
-        let (progress, answered) = (self.wait_until_on(&attempts).await?, self.answered.load(Relaxed));
+        let progress = self.wait_until_on(&attempts).await?;
+        let answered = self.answered.load(Relaxed);
         if progress.index >= answered {
             return Ok(progress);
         }

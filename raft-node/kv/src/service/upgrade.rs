@@ -11,7 +11,7 @@ use raft_net::Protocol;
 use raft_node_runtime::Raft;
 
 use super::KvService;
-use super::leading::{ask_member, leading, propose};
+use super::leading::{Setback, ask_member, leading, propose};
 use crate::commands;
 use crate::commands::{Command, Phase, Progress, request};
 
@@ -30,30 +30,31 @@ pub fn member_without(raft: &Raft, members: impl IntoIterator<Item = NodeId>, pr
     members.into_iter().find(|id| *id != raft.id() && !able.contains(id))
 }
 
-/// Proposes the next entry of the switch, if this node leads and all members can follow. Returns whether it is applied.
-pub(super) async fn advance(service: &KvService) -> bool {
-    let Some(status) = leading(service).await else { return false };
-    let Some(least) = least_phase(service, &status).await else { return false };
+/// Proposes the next entry of the switch, if this node leads and all members can follow.
+/// Returns when the entry is applied.
+pub(super) async fn advance(service: &KvService) -> Result<(), Setback> {
+    let status = leading(service).await.ok_or(Setback::NotLeader)?;
+    let least = least_phase(service, &status).await?;
     // A member may have passed over the first entry, while it ran an older version once more.
     let command = match least {
         Phase::Off => Command::PrepareUpgrade,
         Phase::Prepared | Phase::On => Command::Upgrade { cluster_id: commands::new_cluster_id() },
     };
-    let is_applied = propose(service, &command).await.is_some();
-    if is_applied && least != Phase::Off {
+    propose(service, &command).await?;
+    if least != Phase::Off {
         tracing::info!("the store has switched to format 4");
     }
-    is_applied
+    Ok(())
 }
 
-/// How far the member has come that is furthest behind. `None`: one is down, or runs an older version.
-async fn least_phase(service: &KvService, status: &Status) -> Option<Phase> {
-    if member_without(service.raft(), status.membership.members(), Protocol::Raft10).is_some() {
-        return None;
+/// How far the member has come that is furthest behind. Fails if a member is down, or runs an older version.
+async fn least_phase(service: &KvService, status: &Status) -> Result<Phase, Setback> {
+    if let Some(member) = member_without(service.raft(), status.membership.members(), Protocol::Raft10) {
+        return Err(Setback::Unable(member));
     }
     let mut least = service.progress().upgrade;
     for member in status.membership.members().into_iter().filter(|id| *id != status.id) {
         least = least.min(ask_member(service, member, request::Upgrade).await?);
     }
-    Some(least)
+    Ok(least)
 }
