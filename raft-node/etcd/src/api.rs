@@ -15,9 +15,9 @@ use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use raft_node_kv::auth;
 use raft_node_kv::auth::{Caller, Need};
 use raft_node_kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query, Request};
-use raft_node_kv::config::drop_in::{DropIn, PortOptions};
+use raft_node_kv::config::drop_in::PortOptions;
 use raft_node_kv::config::{Access, Right};
-use raft_node_kv::service::{Done, Error, KvService};
+use raft_node_kv::service::{Announcement, Done, Error, KvService};
 use tokio::sync::{Semaphore, watch};
 
 use super::base::budget::{Budget, Charge};
@@ -42,8 +42,30 @@ pub struct Node {
     pub health: Health,
     pub findings: Arc<Findings>,
     pub repair: Option<Repair>,
-    /// There if it is started in place of etcd.
-    pub drop_in: Option<DropIn>,
+    /// This node's name and URLs, if all members are listed as they announce themselves. With `None`, the names are those
+    /// in the membership, and the client URLs those that the members have published.
+    pub announcement: Option<Announcement>,
+    /// The scheme of the peer URL that is listed for a member without a record of its URLs.
+    pub peer_scheme: String,
+    /// What must be set before a member can be added, if anything.
+    pub obstacle_to_peers: Option<String>,
+    /// Whether snapshots are sent in etcd's format. Otherwise they are backups of this program.
+    pub exports_snapshots: bool,
+    pub setting_names: SettingNames,
+}
+
+/// How warnings name the settings that leave the port unprotected: as etcd's flags, or as keys of `[etcd]`.
+#[derive(Clone, Copy, Debug)]
+pub struct SettingNames {
+    pub without_tls: &'static str,
+    pub without_client_certificates: &'static str,
+}
+
+impl SettingNames {
+    pub const FLAGS: Self =
+        Self { without_tls: "a client URL has http://", without_client_certificates: "no --trusted-ca-file" };
+    pub const KEYS: Self =
+        Self { without_tls: "`etcd.insecure`", without_client_certificates: "`etcd.client_cert_optional`" };
 }
 
 /// What the connections share, from when the port opens until it closes.
@@ -81,7 +103,7 @@ pub(super) struct Client {
     pub(super) name: Option<String>,
     /// The user of its token, or else that name.
     pub(super) caller: Option<Caller>,
-    /// Then it has no caller.
+    /// The token was invalid or has expired; `caller` is then `None`.
     pub(super) has_bad_token: bool,
     pub(super) from: SocketAddr,
     /// Whether its listener serves gRPC.

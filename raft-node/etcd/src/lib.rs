@@ -27,7 +27,7 @@ mod port;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 
-pub use api::Node;
+pub use api::{Node, SettingNames};
 pub use base::url;
 pub use metrics::Metrics;
 pub use port::gather::{Gathered, gather};

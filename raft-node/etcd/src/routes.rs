@@ -230,7 +230,8 @@ async fn both_streams<Q: Message, R: Message>(
 pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> Response {
     let (head, body) = request.into_parts();
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
-    let (format, path) = (if is_grpc { Format::Grpc } else { Format::Json }, head.uri.path());
+    let format = if is_grpc { Format::Grpc } else { Format::Json };
+    let path = head.uri.path();
     let in_gateway = ["/v3/", "/v3beta/"].iter().find_map(|version| path.strip_prefix(version));
     let in_gateway = in_gateway.filter(|_| !is_grpc && client.api.options.serves_gateway);
     let is_meant = |route: &Route| {

@@ -31,8 +31,9 @@ pub(super) struct KvApplication {
     pub(super) port_certificate: Option<watch::Receiver<ServerIdentity>>,
     #[cfg(feature = "etcd")]
     pub(super) port_metrics: Option<std::sync::Arc<raft_node_etcd::Metrics>>,
+    /// Whether the node is not ready until its port is open and the list of members has its name.
     #[cfg(feature = "etcd")]
-    pub(super) is_drop_in: bool,
+    pub(super) is_ready_only_when_listed: bool,
     /// There once the node runs.
     pub(super) store: OnceLock<KvMonitor>,
     pub(super) kv_service: OnceLock<Weak<KvService>>,
@@ -98,7 +99,7 @@ impl Application for KvApplication {
         let is_open = self.port_metrics.as_ref().is_some_and(|port| port.is_open());
         let is_listed =
             self.kv_service.get().and_then(Weak::upgrade).is_some_and(|kv_service| kv_service.is_announced());
-        (self.is_drop_in && !(is_open && is_listed)).then(|| "it does not serve clients yet".to_owned())
+        (self.is_ready_only_when_listed && !(is_open && is_listed)).then(|| "it does not serve clients yet".to_owned())
     }
 
     #[cfg(feature = "etcd")]

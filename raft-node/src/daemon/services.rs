@@ -111,7 +111,7 @@ impl Services {
             #[cfg(feature = "etcd")]
             port_metrics: port.as_ref().map(etcd::Port::metrics),
             #[cfg(feature = "etcd")]
-            is_drop_in: config.drop_in.is_some(),
+            is_ready_only_when_listed: config.drop_in.is_some(),
             ..KvApplication::default()
         };
         Ok(Services {
@@ -167,6 +167,7 @@ impl Services {
         #[cfg(feature = "etcd")]
         if let Some(port) = self.port.take() {
             let NodeConfig { cluster, data_dir, access, raft, drop_in, .. } = self.config.clone();
+            let peer_scheme = drop_in.as_ref().and_then(|own| own.peer_urls.first()?.split_once("://"));
             let lacks_history = move || (progress.borrow().phase != Phase::On).then(|| Failure::Off.to_string());
             self.server = Some(port.serve(etcd::Node {
                 kv_service: start()?,
@@ -177,7 +178,11 @@ impl Services {
                 health: health.with_condition(lacks_history),
                 findings,
                 repair: Some(repair),
-                drop_in,
+                announcement: drop_in.is_some().then(|| announcement(&self.config)),
+                peer_scheme: peer_scheme.map_or("quic", |(scheme, _)| scheme).to_owned(),
+                obstacle_to_peers: drop_in.as_ref().and_then(|own| own.peer_trust.check().err()),
+                exports_snapshots: drop_in.is_some(),
+                setting_names: if drop_in.is_some() { etcd::SettingNames::FLAGS } else { etcd::SettingNames::KEYS },
             }));
             return Ok(());
         }

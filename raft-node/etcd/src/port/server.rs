@@ -141,7 +141,7 @@ impl Port {
             } else {
                 OPEN_TO_ALL
             };
-            let setting = if node.drop_in.is_some() { "a client URL has http://" } else { "`etcd.insecure`" };
+            let setting = node.setting_names.without_tls;
             tracing::warn!(address = %listen.address, "{setting}: {what}");
         }
         let (followed, raft) = (metrics.clone(), node.kv_service.raft().clone());
@@ -268,8 +268,7 @@ impl Listener {
         let mut auth = self.node.kv_service.store().auth_changes();
         loop {
             drop(auth.wait_for(|auth| !auth.is_enabled()).await);
-            let setting =
-                if self.node.drop_in.is_some() { "no --trusted-ca-file" } else { "`etcd.client_cert_optional`" };
+            let setting = self.node.setting_names.without_client_certificates;
             tracing::warn!(address = %self.config.listen, "{setting}, and authentication is off: {OPEN_TO_ALL}");
             drop(auth.wait_for(|auth| auth.is_enabled()).await);
         }

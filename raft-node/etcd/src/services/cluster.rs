@@ -79,9 +79,8 @@ fn describe(client: &Client, id: NodeId, membership: &Membership, state: &State,
     let Member { peer_urls, wants_vote, name: announced, client_urls } = record.cloned().unwrap_or_default();
     let is_current =
         peer_urls.first().and_then(|url| address_of(url).ok()).is_some_and(|it| is_same_address(&it, &address));
-    let drop_in = client.api.node.drop_in.as_ref();
     // To etcd's clients, a member without a name has not started.
-    let (name, client_ur_ls) = match drop_in {
+    let (name, client_ur_ls) = match &client.api.node.announcement {
         Some(own) if id == client.kv_service().raft().id() => (own.name.clone(), own.client_urls.clone()),
         Some(_) => (announced, client_urls),
         None if is_current && is_learner && announced.is_empty() => (String::new(), Vec::new()),
@@ -90,7 +89,7 @@ fn describe(client: &Client, id: NodeId, membership: &Membership, state: &State,
             (name, state.urls.get(&id.0).cloned().into_iter().collect())
         }
     };
-    let scheme = drop_in.and_then(|own| own.peer_urls.first()?.split_once("://")).map_or("quic", |(scheme, _)| scheme);
+    let scheme = &client.api.node.peer_scheme;
     pb::Member {
         id: id.0,
         name,
@@ -135,8 +134,8 @@ pub(crate) async fn add(client: Arc<Client>, request: pb::MemberAddRequest) -> R
     let addresses = addresses(&peer_urls)?;
     let mut roll = Roll::read_as_root(&client).await?;
     check_format(&client)?;
-    if let Some(own) = &client.api.node.drop_in {
-        own.peer_trust.check().map_err(|why| status(Code::FailedPrecondition, why))?;
+    if let Some(why) = &client.api.node.obstacle_to_peers {
+        return Err(status(Code::FailedPrecondition, why));
     }
     roll.check_unused(&addresses, None)?;
     let id = roll.unused_id(&addresses[0]);

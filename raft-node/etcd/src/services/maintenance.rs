@@ -143,7 +143,7 @@ pub(crate) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<
         let header = client.header_of(&state_to_back_up(client.kv_service()).await?);
         client.confirm(Need::Root)?;
         let node = client.api.node.clone();
-        let permit = node.drop_in.as_ref().map(|_| client.api.exports.clone().try_acquire_owned());
+        let permit = node.exports_snapshots.then(|| client.api.exports.clone().try_acquire_owned());
         let permit = permit.transpose().map_err(|_| Error::Busy)?;
         client.kv_service().raft().snapshot().await.map_err(|error| status(Code::Unavailable, error))?;
         let ((messages, mut received), data_dir) = (mpsc::channel(2), node.data_dir.clone());
@@ -159,11 +159,11 @@ pub(crate) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<
     stream::once(begin).try_flatten().boxed()
 }
 
-fn send_newest(data_dir: &Path, as_etcd: bool, pieces: &Pieces<'_>) -> io::Result<()> {
+fn send_newest(data_dir: &Path, is_export: bool, pieces: &Pieces<'_>) -> io::Result<()> {
     let file = open_newest_snapshot(data_dir).map_err(io::Error::other)?;
     let mut file = file.ok_or_else(|| io::Error::other("the snapshot has been removed; try again"))?;
     let of_size = |left| BufWriter::with_capacity(PIECE, Pieces { left, ..*pieces });
-    if as_etcd {
+    if is_export {
         let export = Export::prepare(&mut read_state(file, data_dir).map_err(io::Error::other)?.1, data_dir)?;
         return export.write(&mut of_size(export.size()));
     }
