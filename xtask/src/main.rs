@@ -46,7 +46,18 @@ enum Cli {
 }
 
 fn main() -> ExitCode {
-    let outcome = match &Cli::parse() {
+    let outcome = rocksdb::recorder::act_as_compiler().unwrap_or_else(|| run(&Cli::parse()).map(|()| 0));
+    match outcome {
+        Ok(code) => ExitCode::from(code),
+        Err(error) => {
+            report::say(&format!("\nerror: {error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn run(cli: &Cli) -> anyhow::Result<()> {
+    match cli {
         Cli::Setup(args) => setup::command(args),
         Cli::Test(args) => test::run(args),
         Cli::Ci(args) => ci::run(args),
@@ -59,13 +70,6 @@ fn main() -> ExitCode {
         Cli::Mutants(args) => mutants::run(args),
         Cli::Explore(args) => explore::run(args),
         Cli::Fuzz(args) => fuzz::run(args),
-    };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            report::say(&format!("\nerror: {error:#}"));
-            ExitCode::FAILURE
-        }
     }
 }
 

@@ -1,18 +1,22 @@
 //! RocksDB, compiled once per machine, version and flags instead of once per profile and clone.
 //!
-//! A release build of RocksDB takes a quarter of an hour on two cores, and cargo would repeat it for every profile and every
+//! Cargo's own build of RocksDB takes a quarter of an hour on two cores, and cargo repeats it for every profile and every
 //! clone. So one static library is kept in a cache outside of `target/`, and `.cargo/rocksdb.toml` (included by
 //! `.cargo/config.toml`, never committed) tells the build script of `librocksdb-sys` where it is. Every cargo call in this clone
 //! then uses it, through xtask or not. Without that file a plain `cargo build` compiles RocksDB itself; nothing else changes.
 
+pub(crate) mod recorder;
+mod units;
+
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 
-use crate::report::Task;
+use self::units::Sources;
+use crate::report::{Task, say};
 use crate::workspace;
 
 /// The crate whose build script compiles RocksDB.
@@ -23,7 +27,9 @@ const LIBRARY: &str = "librocksdb.a";
 const TYPICAL_OBJECTS: u64 = 344;
 /// Most levels of folders below the target directory that are searched for the build script's output.
 const DEEPEST: usize = 6;
-/// Part of the key: raise it when the way the library is built changes.
+/// Gigabytes of memory that the compiler may need for one of the large [`units`].
+const UNIT_GIGABYTES: usize = 2;
+/// Part of the key: raise it when a library that was built the former way must no longer be used.
 const RECIPE: &str = "1";
 
 /// Makes sure that cargo in this clone finds a compiled RocksDB, compiling it when this machine has none yet.
@@ -77,6 +83,10 @@ fn config_path() -> PathBuf {
 struct Entry {
     dir: PathBuf,
     version: String,
+    /// The platform that the library is for.
+    triple: String,
+    /// The C++ compiler, as in the variable `CXX`.
+    compiler: String,
 }
 
 impl Entry {
@@ -90,15 +100,17 @@ impl Entry {
         };
         let version = locked_version(&read("Cargo.lock")?)?;
         let host = workspace::rustc_says("host")?;
+        let compiler = std::env::var("CXX").unwrap_or_default();
         let ingredients = [
             RECIPE.to_owned(),
             rustflags(&read(".cargo/config.toml")?),
             dependency_line(&read("Cargo.toml")?),
-            compiler_version(),
+            compiler_version(&compiler),
             std::env::var("CXXFLAGS").unwrap_or_default(),
         ];
         let hash = short_hash(&ingredients);
-        Ok(Some(Entry { dir: cache.join("rocksdb").join(format!("{version}-{host}-{hash}")), version }))
+        let dir = cache.join("rocksdb").join(format!("{version}-{host}-{hash}"));
+        Ok(Some(Entry { dir, version, triple: host, compiler }))
     }
 
     fn library(&self) -> PathBuf {
@@ -112,8 +124,7 @@ impl Entry {
             return Ok(());
         }
         let target = self.dir.join("build");
-        self.compile(&target)?;
-        let built = newest_library(&target).with_context(|| format!("no {LIBRARY} below {}", target.display()))?;
+        let built = self.compile(&target)?;
         // Renaming makes it appear whole or not at all: an entry that exists is complete.
         let temporary = self.dir.join(format!("{LIBRARY}.tmp"));
         fs::copy(&built, &temporary).with_context(|| format!("cannot copy to {}", temporary.display()))?;
@@ -126,21 +137,62 @@ impl Entry {
         Ok(())
     }
 
-    fn compile(&self, target: &Path) -> Result<()> {
-        let mut task = Task::bar(
-            format!(
-                "RocksDB {}: compiling, once on this machine (15 minutes on 2 cores, 26 CPU minutes)",
-                self.version
-            ),
-            TYPICAL_OBJECTS,
-        );
-        // Cargo would compile everything again beside what an interrupted run has left, and the bar would count both.
-        let _ = fs::remove_dir_all(target);
+    /// Compiles the library below `target`, and returns its path.
+    fn compile(&self, target: &Path) -> Result<PathBuf> {
+        let label = format!("RocksDB {} for {}: compiling, once on this machine", self.version, self.triple);
+        let mut task = Task::bar(label, TYPICAL_OBJECTS);
         let log_path = self.dir.join("build.log");
         let log = File::create(&log_path).with_context(|| format!("cannot create {}", log_path.display()))?;
+        let built = match self.sources(target, &log) {
+            Ok(sources) => compile_in_units(&sources, target, &log, &mut task),
+            Err(error) => {
+                say(&format!("RocksDB: {error:#}; falling back to the plain build, which is slower"));
+                self.compile_plainly(target, &log, &mut task)
+            }
+        };
+        let built = built.map_err(|error| {
+            let log = fs::read_to_string(&log_path).unwrap_or_default();
+            let path = log_path.display();
+            anyhow::anyhow!("RocksDB did not compile: {error:#}; the whole output is in {path}\n{}", tail(&log, 30))
+        })?;
+        task.finish("compiled");
+        Ok(built)
+    }
+
+    /// Asks the build script for its sources and flags. Fails if they cannot be compiled in units on this machine.
+    fn sources(&self, target: &Path, log: &File) -> Result<Sources> {
+        let has_memory = free_gigabytes().is_none_or(|free| free >= UNIT_GIGABYTES);
+        ensure!(has_memory, "large units need {UNIT_GIGABYTES} GiB of free memory");
+        let mut cargo = self.build_script(target, log)?;
+        let records = target.join("records");
+        recorder::attach(&mut cargo, &self.triple, &self.compiler, &records)?;
+        let status = cargo.status().context("cannot start cargo")?;
+        ensure!(status.success(), "cannot learn the flags of the build script ({status})");
+        Sources::new(&self.compiler, recorder::calls(&records)?)
+    }
+
+    /// Lets the build script compile each source by itself.
+    fn compile_plainly(&self, target: &Path, log: &File, task: &mut Task) -> Result<PathBuf> {
+        let mut child = self.build_script(target, log)?.spawn().context("cannot start cargo")?;
+        let status = loop {
+            if let Some(status) = child.try_wait()? {
+                break status;
+            }
+            task.progress(count_objects(target), TYPICAL_OBJECTS);
+            std::thread::sleep(Duration::from_millis(500));
+        };
+        ensure!(status.success(), "cargo failed ({status})");
+        newest_library(target).with_context(|| format!("no {LIBRARY} below {}", target.display()))
+    }
+
+    /// Empties `target`, and returns the call of cargo that runs the crate's build script there.
+    fn build_script(&self, target: &Path, log: &File) -> Result<Command> {
+        // An earlier run may have left empty objects, or real ones that the bar would count twice.
+        let _ = fs::remove_dir_all(target);
         let mut command = workspace::cargo();
         command
-            .args(["build", "--release", "-p", CRATE, "--jobs", &jobs().to_string(), "--target-dir"])
+            .args(["build", "--release", "-p", CRATE, "--jobs", &jobs(1).to_string(), "--target", &self.triple])
+            .arg("--target-dir")
             .arg(target)
             // The user's configuration may set another build directory for all builds.
             .env("CARGO_BUILD_BUILD_DIR", target)
@@ -151,44 +203,45 @@ impl Entry {
             // These would replace the flags of .cargo/config.toml, which are part of the key.
             .env_remove("RUSTFLAGS")
             .env_remove("CARGO_ENCODED_RUSTFLAGS")
-            .env_remove("CARGO_BUILD_TARGET")
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log);
-        let mut child = command.spawn().context("cannot start cargo")?;
-        let status = loop {
-            if let Some(status) = child.try_wait()? {
-                break status;
-            }
-            task.progress(count_objects(target), TYPICAL_OBJECTS);
-            std::thread::sleep(Duration::from_millis(500));
-        };
-        if !status.success() {
-            drop(task);
-            let log = fs::read_to_string(&log_path).unwrap_or_default();
-            bail!(
-                "RocksDB did not compile ({status}); the whole output is in {}\n{}",
-                log_path.display(),
-                tail(&log, 30)
-            );
-        }
-        task.finish("compiled");
-        Ok(())
+            .stderr(log.try_clone()?);
+        Ok(command)
     }
 }
 
-/// Number of compilers that run at a time: one for each processor, but no more than there are gigabytes of memory,
-/// since each may need one, and no more than `CARGO_BUILD_JOBS`.
-fn jobs() -> usize {
+/// Compiles the library below `target` in a few large units, and returns its path.
+fn compile_in_units(sources: &Sources, target: &Path, log: &File, task: &mut Task) -> Result<PathBuf> {
+    let objects = sources.compile(&target.join("units"), jobs(UNIT_GIGABYTES), log, task)?;
+    let library = target.join(LIBRARY);
+    let archiver = std::env::var_os("AR").unwrap_or_else(|| "ar".into());
+    workspace::read(Command::new(archiver).arg("crs").arg(&library).args(objects))?;
+    Ok(library)
+}
+
+/// Number of compilers that run at a time: one for each processor, but no more than fit into the memory if each needs
+/// `gigabytes`, and no more than `CARGO_BUILD_JOBS`.
+fn jobs(gigabytes: usize) -> usize {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let wanted = std::env::var("CARGO_BUILD_JOBS").ok().and_then(|jobs| jobs.parse::<usize>().ok());
+    let fitting = free_gigabytes().map(|free| free / gigabytes);
+    [fitting, wanted].into_iter().flatten().fold(processors, usize::min).max(1)
+}
+
+/// The memory that compilers may use, if the system tells.
+fn free_gigabytes() -> Option<usize> {
     // A container may have less than the machine.
     let limit = fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
     let limit = limit.and_then(|bytes| bytes.trim().parse::<usize>().ok()).map(|bytes| bytes >> 30);
     let memory = fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let available = memory.lines().find_map(|line| line.strip_prefix("MemAvailable:")?.split_whitespace().next());
-    let gigabytes = available.and_then(|kib| kib.parse::<usize>().ok()).map(|kib| kib >> 20);
-    [gigabytes, limit, wanted].into_iter().flatten().fold(processors, usize::min).max(1)
+    let available = available.and_then(|kib| kib.parse::<usize>().ok()).map(|kib| kib >> 20);
+    // A Mac tells only how much memory it has. Half of it is left to other programs.
+    let of_mac = || {
+        let bytes = workspace::read(Command::new("sysctl").args(["-n", "hw.memsize"])).ok()?;
+        Some((bytes.trim().parse::<usize>().ok()? / 2) >> 30)
+    };
+    [available.or_else(of_mac), limit].into_iter().flatten().min()
 }
 
 /// The version of `librocksdb-sys` in a `Cargo.lock`.
@@ -222,9 +275,9 @@ fn dependency_line(manifest: &str) -> String {
     manifest.lines().find(|line| line.starts_with("rocksdb ")).unwrap_or_default().trim().to_owned()
 }
 
-/// The C++ compiler that the build script would use, and its version; empty when there is none.
-fn compiler_version() -> String {
-    let version = workspace::read(workspace::cxx().arg("--version")).unwrap_or_default();
+/// The name and version of a C++ compiler; empty when it is missing.
+fn compiler_version(compiler: &str) -> String {
+    let version = workspace::read(workspace::compiler(compiler).arg("--version")).unwrap_or_default();
     version.lines().next().unwrap_or_default().to_owned()
 }
 

@@ -10,7 +10,7 @@ use crate::{prerequisites, rocksdb};
 /// Makes this machine ready to build: C++ compiler, libclang, pkg-config, and a compiled RocksDB.
 ///
 /// Installs what is missing with apt-get when this user may (root, or sudo without a password), otherwise prints the line to type. Compiles
-/// RocksDB once for this machine into ~/.cache/raft-xtask (15 minutes on 2 cores the first time, nothing after that) and writes
+/// RocksDB once for this machine into ~/.cache/raft-xtask (minutes the first time, nothing after that) and writes
 /// .cargo/rocksdb.toml, so that every cargo call in this clone uses it. All other commands do this first.
 #[derive(clap::Args)]
 pub(crate) struct Args {

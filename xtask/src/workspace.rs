@@ -57,7 +57,8 @@ pub(crate) fn cxx() -> Command {
     compiler(&std::env::var("CXX").unwrap_or_default())
 }
 
-fn compiler(named: &str) -> Command {
+/// The C++ compiler that is `named` as in the variable `CXX`; the system's if the name is empty.
+pub(crate) fn compiler(named: &str) -> Command {
     if Path::new(named).is_file() {
         return Command::new(named);
     }
