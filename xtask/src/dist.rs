@@ -10,10 +10,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
+use crate::cross::Cross;
 use crate::report::Task;
-use crate::{prerequisites, setup, workspace};
+use crate::{prerequisites, rocksdb, setup, workspace};
 
 const DOC: &str = "share/doc/raft-node";
 
@@ -42,16 +43,28 @@ pub(crate) struct Args {
     /// Package this build of raft-node, such as target/pgo/raft-node, instead of compiling one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
+    /// Make the packages for this platform, by cross-compiling: aarch64-unknown-linux-gnu
+    #[arg(long, value_name = "TRIPLE")]
+    target: Option<String>,
 }
 
 /// Entry point of the subcommand.
 pub(crate) fn run(args: &Args) -> Result<()> {
+    ensure!(cfg!(target_os = "linux"), "the packages can be made on Linux only");
+    let cross = match &args.target {
+        Some(triple) => Cross::to(triple, &workspace::rustc_says("host")?)?,
+        None => None,
+    };
+    if let Some(cross) = cross {
+        cross.require_tools(args.program.is_none())?;
+    }
     let program = match &args.program {
         Some(path) => path.canonicalize().with_context(|| format!("no program {}", path.display()))?,
-        None => build()?,
+        None => build(cross)?,
     };
-    let said = workspace::read(Command::new(&program).arg("--version"))?;
-    let version = version(&said).with_context(|| format!("{} is no build of raft-node", program.display()))?;
+    let wrong = || format!("{} is no build of raft-node for {}", program.display(), processor(cross));
+    let said = workspace::read(command(&program, cross).arg("--version")).with_context(wrong)?;
+    let version = version(&said).with_context(wrong)?;
     prerequisites::ensure_programs(&["strip"], "binutils", "")?;
 
     let (target, task) = (workspace::target_dir(), Task::spinner("dist: collecting the files"));
@@ -62,19 +75,41 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         fs::remove_dir_all(&source).with_context(|| format!("cannot remove {}", source.display()))?;
     }
     fs::create_dir_all(&out).with_context(|| format!("cannot create {}", out.display()))?;
-    collect(&program, &source.join("usr"))?;
+    collect(&program, &source.join("usr"), cross)?;
     task.finish("done");
 
-    println!("{}", workspace::shorten(&tarball(&source, version, &out)?));
-    println!("{}", workspace::shorten(&debian::package(&source, version, &out)?));
-    println!("{}", workspace::shorten(&image::archive(&source, version, &out)?));
+    println!("{}", workspace::shorten(&tarball(&source, version, &out, cross)?));
+    println!("{}", workspace::shorten(&debian::package(&source, version, &out, cross)?));
+    println!("{}", workspace::shorten(&image::archive(&source, version, &out, cross)?));
     Ok(())
 }
 
-fn build() -> Result<PathBuf> {
-    setup::run(false)?;
-    let arguments = ["build", "--release", "--locked", "-p", "raft-node", "--bin", "raft-node"];
-    let messages = workspace::messages(workspace::cargo().args(arguments))?;
+/// The processor that the packages are for, as their names have it.
+fn processor(cross: Option<&Cross>) -> &'static str {
+    cross.map_or(std::env::consts::ARCH, |cross| cross.processor)
+}
+
+/// Runs a program that goes into the packages.
+fn command(program: &Path, cross: Option<&Cross>) -> Command {
+    cross.map_or_else(|| Command::new(program), |cross| cross.emulate(program))
+}
+
+fn build(cross: Option<&Cross>) -> Result<PathBuf> {
+    let mut cargo = workspace::cargo();
+    cargo.args(["build", "--release", "--locked", "-p", "raft-node", "--bin", "raft-node"]);
+    if let Some(cross) = cross {
+        prerequisites::ensure()?;
+        cross.select(&mut cargo);
+        let compiled = if setup::is_cache_refused() { None } else { rocksdb::compiled(Some(cross))? };
+        // Either variable outranks .cargo/rocksdb.toml, which names the library for this machine.
+        match compiled {
+            Some(dir) => cargo.env("ROCKSDB_LIB_DIR", dir).env("ROCKSDB_STATIC", "1"),
+            None => cargo.env("ROCKSDB_COMPILE", "1"),
+        };
+    } else {
+        setup::run(false)?;
+    }
+    let messages = workspace::messages(&mut cargo)?;
     let program = messages.iter().find_map(|message| message["executable"].as_str());
     program.map(PathBuf::from).context("cargo names no program")
 }
@@ -86,13 +121,14 @@ fn version(said: &str) -> Option<&str> {
 }
 
 /// Fills `usr` with what the packages have in common.
-fn collect(program: &Path, usr: &Path) -> Result<()> {
+fn collect(program: &Path, usr: &Path, cross: Option<&Cross>) -> Result<()> {
     let (root, stripped) = (workspace::root(), usr.join("bin/raft-node"));
     create_parent(&stripped)?;
-    workspace::read(Command::new("strip").arg("--remove-section=.comment").arg("-o").args([&stripped, program]))?;
-    workspace::read(Command::new(&stripped).args(["man", "--out"]).arg(usr.join("share/man/man1")))?;
+    let strip = cross.map_or_else(|| "strip".to_owned(), |cross| cross.tool("strip"));
+    workspace::read(Command::new(strip).arg("--remove-section=.comment").arg("-o").args([&stripped, program]))?;
+    workspace::read(command(&stripped, cross).args(["man", "--out"]).arg(usr.join("share/man/man1")))?;
     for (shell, path) in COMPLETIONS {
-        write(&usr.join(path), &workspace::read(Command::new(&stripped).args(["completions", shell]))?)?;
+        write(&usr.join(path), &workspace::read(command(&stripped, cross).args(["completions", shell]))?)?;
     }
     for name in ["alerts.yml", "dashboard.json"] {
         copy(&template("monitoring").join(name), &usr.join("share/raft-node").join(name))?;
@@ -102,17 +138,17 @@ fn collect(program: &Path, usr: &Path) -> Result<()> {
     for file in pages.iter().chain(&others) {
         copy(file, &usr.join(DOC).join(file.strip_prefix(&root)?))?;
     }
-    write(&usr.join(DOC).join("THIRD-PARTY"), &licences::of_libraries()?)
+    write(&usr.join(DOC).join("THIRD-PARTY"), &licences::of_libraries(cross)?)
 }
 
 /// Writes a tarball that can be unpacked into `/usr/local`, and returns its path.
-fn tarball(source: &Path, version: &str, out: &Path) -> Result<PathBuf> {
+fn tarball(source: &Path, version: &str, out: &Path, cross: Option<&Cross>) -> Result<PathBuf> {
     let task = Task::spinner("dist: the tarball");
     for (name, path) in SYSTEMD {
         write(&source.join("local").join(path), &read(&template(name))?.replace("/usr/", "/usr/local/"))?;
     }
 
-    let name = format!("raft-node-{version}-{}-linux", std::env::consts::ARCH);
+    let name = format!("raft-node-{version}-{}-linux", processor(cross));
     let (unfinished, finished) = (source.join("tarball"), out.join(format!("{name}.tar.gz")));
     let mut tar = Command::new("tar");
     tar.current_dir(source).args(["--create", "--gzip", "--file=tarball", "--sort=name"]);

@@ -9,6 +9,7 @@ mod bench;
 mod chaos;
 mod ci;
 mod cluster;
+mod cross;
 mod dist;
 mod explore;
 mod fuzz;

@@ -98,19 +98,22 @@ pub(crate) fn ensure_programs(programs: &[&str], package: &str, others: &str) ->
     rights.install(&[package]).with_context(|| format!("`{names}` is missing{others}"))
 }
 
-/// The instructions that `.cargo/config.toml` asks for and the processor lacks, if any. Known from Linux on x86-64
-/// only.
+/// The instructions that `.cargo/config.toml` asks for and the processor lacks, if any. Known from Linux only.
 fn lacks(cpuinfo: &str) -> Option<&'static str> {
-    let flags = cpuinfo.lines().find(|line| line.starts_with("flags"))?;
-    let has = |name: &str| flags.split_whitespace().any(|flag| flag == name);
-    [("sse4_2", "SSE4.2"), ("pclmulqdq", "PCLMULQDQ")].into_iter().find(|(name, _)| !has(name)).map(|(_, what)| what)
+    // The line is called `flags` on x86-64, and `Features` on ARM.
+    let needs = [("flags", "sse4_2", "SSE4.2"), ("flags", "pclmulqdq", "PCLMULQDQ"), ("Features", "crc32", "CRC32")];
+    needs.into_iter().find_map(|(heading, name, what)| {
+        let line = cpuinfo.lines().find(|line| line.starts_with(heading))?;
+        line.split_whitespace().all(|flag| flag != name).then_some(what)
+    })
 }
 
 fn missing() -> Vec<&'static Prerequisite> {
     PREREQUISITES.iter().filter(|prerequisite| !(prerequisite.present)()).collect()
 }
 
-fn debian_line(packages: &[&str]) -> String {
+/// The command that installs Debian's `packages`, as this user has to type it.
+pub(crate) fn debian_line(packages: &[&str]) -> String {
     let packages = packages.join(" ");
     as_root(&format!("sh -c 'apt-get update && apt-get install -y --no-install-recommends {packages}'"))
 }
@@ -298,7 +301,9 @@ mod tests {
         assert_eq!(lacks("processor : 0\nflags\t\t: fpu sse4_1 sse4_2 aes pclmulqdq avx\n"), None);
         assert_eq!(lacks("flags : sse4_2 aes"), Some("PCLMULQDQ"));
         assert_eq!(lacks("flags : aes pclmulqdq"), Some("SSE4.2"));
-        assert_eq!(lacks("Features : fp asimd aes pmull crc32"), None, "another kind of processor");
+        assert_eq!(lacks("Features : fp asimd aes pmull crc32"), None);
+        assert_eq!(lacks("Features : fp asimd evtstrm"), Some("CRC32"));
+        assert_eq!(lacks("isa : rv64imafdc"), None, "another kind of processor");
     }
 
     #[test]

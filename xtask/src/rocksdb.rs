@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result, ensure};
 
 use self::units::Sources;
+use crate::cross::Cross;
 use crate::report::{Task, say};
 use crate::workspace;
 
@@ -36,11 +37,22 @@ const RECIPE: &str = "1";
 ///
 /// A cache that cannot be written is no error: the builds then compile RocksDB themselves, and a warning says so.
 pub(crate) fn setup() -> Result<()> {
-    let Some(entry) = Entry::for_this_machine()? else {
+    let Some(dir) = compiled(None)? else { return disable() };
+    if write_if_changed(&config_path(), &config(&dir)?)? {
+        eprintln!("RocksDB: this clone uses {}", dir.join(LIBRARY).display());
+    }
+    Ok(())
+}
+
+/// The folder with the library for this machine, or for a `cross` build. Compiles the library if it is missing.
+///
+/// Returns `None` after a warning if there is no cache that can be written.
+pub(crate) fn compiled(cross: Option<&Cross>) -> Result<Option<PathBuf>> {
+    let Some(entry) = Entry::find(cross)? else {
         eprintln!(
             "warning: neither XDG_CACHE_HOME nor HOME is set: no place to keep a compiled RocksDB, each profile compiles its own"
         );
-        return disable();
+        return Ok(None);
     };
     if !entry.library().is_file() {
         if let Err(error) = fs::create_dir_all(&entry.dir).and_then(|()| File::create(entry.dir.join("lock"))) {
@@ -48,15 +60,11 @@ pub(crate) fn setup() -> Result<()> {
                 "warning: cannot write {}: {error}; going on without a cache, each profile compiles RocksDB",
                 entry.dir.display()
             );
-            return disable();
+            return Ok(None);
         }
         entry.build()?;
     }
-    let setting = config(&entry.dir)?;
-    if write_if_changed(&config_path(), &setting)? {
-        eprintln!("RocksDB: this clone uses {}", entry.library().display());
-    }
-    Ok(())
+    Ok(Some(entry.dir))
 }
 
 /// Makes cargo in this clone compile RocksDB itself again.
@@ -72,7 +80,7 @@ pub(crate) fn disable() -> Result<()> {
 
 /// Is the library there for this machine? (Then no C++ compiler has to be tried out.)
 pub(crate) fn is_built() -> bool {
-    matches!(Entry::for_this_machine(), Ok(Some(entry)) if entry.library().is_file())
+    matches!(Entry::find(None), Ok(Some(entry)) if entry.library().is_file())
 }
 
 fn config_path() -> PathBuf {
@@ -87,11 +95,13 @@ struct Entry {
     triple: String,
     /// The C++ compiler, as in the variable `CXX`.
     compiler: String,
+    /// The program that puts object files into a library.
+    archiver: String,
 }
 
 impl Entry {
-    /// The entry that fits this workspace and this machine; `None` when there is no cache directory at all.
-    fn for_this_machine() -> Result<Option<Entry>> {
+    /// The entry that fits this workspace, and this machine or a `cross` build; `None` when there is no cache directory at all.
+    fn find(cross: Option<&Cross>) -> Result<Option<Entry>> {
         let Some(cache) = xtask_cluster::cache_dir() else { return Ok(None) };
         let root = workspace::root();
         let read = |name: &str| {
@@ -99,18 +109,24 @@ impl Entry {
             fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))
         };
         let version = locked_version(&read("Cargo.lock")?)?;
-        let host = workspace::rustc_says("host")?;
-        let compiler = std::env::var("CXX").unwrap_or_default();
+        let (triple, compiler, archiver) = match cross {
+            Some(cross) => (cross.triple.to_owned(), cross.tool("g++"), cross.tool("ar")),
+            None => (
+                workspace::rustc_says("host")?,
+                std::env::var("CXX").unwrap_or_default(),
+                std::env::var("AR").unwrap_or_else(|_| "ar".to_owned()),
+            ),
+        };
         let ingredients = [
             RECIPE.to_owned(),
-            rustflags(&read(".cargo/config.toml")?),
+            processor_flags(&read(".cargo/config.toml")?, &triple),
             dependency_line(&read("Cargo.toml")?),
             compiler_version(&compiler),
             std::env::var("CXXFLAGS").unwrap_or_default(),
         ];
         let hash = short_hash(&ingredients);
-        let dir = cache.join("rocksdb").join(format!("{version}-{host}-{hash}"));
-        Ok(Some(Entry { dir, version, triple: host, compiler }))
+        let dir = cache.join("rocksdb").join(format!("{version}-{triple}-{hash}"));
+        Ok(Some(Entry { dir, version, triple, compiler, archiver }))
     }
 
     fn library(&self) -> PathBuf {
@@ -144,7 +160,7 @@ impl Entry {
         let log_path = self.dir.join("build.log");
         let log = File::create(&log_path).with_context(|| format!("cannot create {}", log_path.display()))?;
         let built = match self.sources(target, &log) {
-            Ok(sources) => compile_in_units(&sources, target, &log, &mut task),
+            Ok(sources) => compile_in_units(&sources, &self.archiver, target, &log, &mut task),
             Err(error) => {
                 say(&format!("RocksDB: {error:#}; falling back to the plain build, which is slower"));
                 self.compile_plainly(target, &log, &mut task)
@@ -211,10 +227,9 @@ impl Entry {
 }
 
 /// Compiles the library below `target` in a few large units, and returns its path.
-fn compile_in_units(sources: &Sources, target: &Path, log: &File, task: &mut Task) -> Result<PathBuf> {
+fn compile_in_units(sources: &Sources, archiver: &str, target: &Path, log: &File, task: &mut Task) -> Result<PathBuf> {
     let objects = sources.compile(&target.join("units"), jobs(UNIT_GIGABYTES), log, task)?;
     let library = target.join(LIBRARY);
-    let archiver = std::env::var_os("AR").unwrap_or_else(|| "ar".into());
     workspace::read(Command::new(archiver).arg("crs").arg(&library).args(objects))?;
     Ok(library)
 }
@@ -256,13 +271,19 @@ fn locked_version(lock: &str) -> Result<String> {
         .with_context(|| format!("Cargo.lock does not name a version of {CRATE}"))
 }
 
-/// The code-generation flags of `.cargo/config.toml`: the build script passes CPU features on to the C++ compiler.
-fn rustflags(config: &str) -> String {
+/// The lines of `.cargo/config.toml` that choose instructions for the processor of `triple`: the build script passes them
+/// on to the C++ compiler. A change for one processor leaves the libraries of the others valid.
+fn processor_flags(config: &str, triple: &str) -> String {
+    let processor = triple.split('-').next().unwrap_or(triple);
     let mut flags = String::new();
+    let mut table = "";
     let mut inside = false;
     for line in config.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
-        inside |= line.starts_with("rustflags");
-        if inside {
+        if line.starts_with('[') {
+            table = line;
+        }
+        inside |= line.starts_with("rustflags") && (table == "[build]" || table.contains(processor));
+        if inside || line.starts_with("CXXFLAGS") && line.contains(processor) {
             flags.push_str(line);
         }
         inside &= !line.ends_with(']');
@@ -350,6 +371,15 @@ fn tail(text: &str, count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_key_has_only_the_flags_of_its_own_processor() {
+        let config = fs::read_to_string(workspace::root().join(".cargo/config.toml")).unwrap();
+        let of_x86 = processor_flags(&config, "x86_64-unknown-linux-gnu");
+        assert_eq!(of_x86, r#"rustflags = ["-Ctarget-feature=+sse4.2,+pclmulqdq"]"#);
+        let of_arm = processor_flags(&config, crate::cross::LINUX_ARM64);
+        assert!(of_arm.contains("=+crc") && of_arm.contains("-march=") && !of_arm.contains("sse"), "{of_arm}");
+    }
 
     #[test]
     fn the_library_is_found_wherever_cargo_puts_it() {

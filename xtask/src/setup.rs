@@ -30,6 +30,10 @@ pub(crate) fn command(args: &Args) -> Result<()> {
 /// Makes this machine ready to build. Prints nothing when there is nothing to do.
 pub(crate) fn run(no_cache: bool) -> Result<()> {
     prerequisites::ensure()?;
-    // The variable may be set for one command or for good: without the cache everything still works, only slower.
-    if no_cache || std::env::var_os("RAFT_XTASK_NO_CACHE").is_some() { rocksdb::disable() } else { rocksdb::setup() }
+    if no_cache || is_cache_refused() { rocksdb::disable() } else { rocksdb::setup() }
+}
+
+/// The variable may be set for one command or for good: without the cache everything still works, only slower.
+pub(crate) fn is_cache_refused() -> bool {
+    std::env::var_os("RAFT_XTASK_NO_CACHE").is_some()
 }

@@ -28,11 +28,18 @@ pub fn install() -> Result<PathBuf> {
         return Path::new(&folder).canonicalize().with_context(|| format!("{OWN_FOLDER} names no folder"));
     }
     let cache = cache_dir().context("neither XDG_CACHE_HOME nor HOME is set");
-    cache.and_then(|cache| once(&cache.join("etcd-3.5"), unpack)).with_context(|| {
+    cache.and_then(|cache| once(&cache.join("etcd-3.5"), |work| unpack(work, None))).with_context(|| {
         format!(
             "cannot install etcd 3.5 from Debian 13; or set {OWN_FOLDER} to a folder with etcd, etcdctl and etcdutl"
         )
     })
+}
+
+/// Like [`install`], but for another processor, which is named as Debian does: `arm64`.
+pub fn install_for(architecture: &str) -> Result<PathBuf> {
+    let cache = cache_dir().context("neither XDG_CACHE_HOME nor HOME is set")?;
+    once(&cache.join(format!("etcd-3.5-{architecture}")), |work| unpack(work, Some(architecture)))
+        .with_context(|| format!("cannot fetch etcd 3.5 for {architecture} from Debian 13"))
 }
 
 /// Makes `folder` unless it exists. `make` gets an empty folder to work in, and returns the part of it that is to stay.
@@ -54,7 +61,8 @@ fn once(folder: &Path, make: impl FnOnce(&Path) -> Result<PathBuf>) -> Result<Pa
     Ok(folder.to_owned())
 }
 
-fn unpack(work: &Path) -> Result<PathBuf> {
+/// Without an `architecture`, unpacks the programs for this machine and tries them.
+fn unpack(work: &Path, architecture: Option<&str>) -> Result<PathBuf> {
     let format = "$(RELEASE) $(COMPONENT) $(REPO_URI)";
     let sources = output(Command::new("apt-get").args(["indextargets", "--no-release-info", "--format", format]))?;
     let mirror = mirror(&sources).context("apt's sources name no mirror of Debian")?;
@@ -72,7 +80,10 @@ fn unpack(work: &Path) -> Result<PathBuf> {
         "#,
         work = work.display()
     );
-    fs::write(work.join("apt.conf"), settings)?;
+    let processor = architecture.map(|name| {
+        format!("#clear APT::Architectures;\nAPT {{ Architecture \"{name}\"; Architectures {{ \"{name}\"; }}; }};\n")
+    });
+    fs::write(work.join("apt.conf"), settings + &processor.unwrap_or_default())?;
     for arguments in [&["update", "--error-on=any"][..], &["download", "etcd-server", "etcd-client"]] {
         output(Command::new("apt-get").current_dir(work).args(["-q", "-c", "apt.conf"]).args(arguments))?;
     }
@@ -84,6 +95,9 @@ fn unpack(work: &Path) -> Result<PathBuf> {
     }
     let programs = work.join("root/usr/bin");
     fs::copy(work.join("root/usr/share/doc/etcd-client/copyright"), programs.join("copyright"))?;
+    if architecture.is_some() {
+        return Ok(programs);
+    }
     let version = output(Command::new(programs.join("etcd")).env_clear().arg("--version"))?;
     ensure!(version.starts_with("etcd Version: 3.5."), "the package has another version: {version}");
     output(Command::new(programs.join("etcdctl")).env_clear().arg("version"))?;

@@ -6,6 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::{SYSTEMD, copy, files, read, rename, template, write};
+use crate::cross::Cross;
 use crate::report::Task;
 use crate::{prerequisites, workspace};
 
@@ -13,7 +14,7 @@ use crate::{prerequisites, workspace};
 const UNKNOWN: &str = "Unknown maintainer <unknown@example.org>";
 
 /// Packages the folder `usr` in `source`, and returns the path of the package in `out`.
-pub(super) fn package(source: &Path, version: &str, out: &Path) -> Result<PathBuf> {
+pub(super) fn package(source: &Path, version: &str, out: &Path, cross: Option<&Cross>) -> Result<PathBuf> {
     prerequisites::ensure_programs(&["dh", "dpkg-buildpackage"], "debhelper", " (only the .deb needs it)")?;
     let maintainer = maintainer(setting).unwrap_or_else(|| {
         eprintln!("note: the package names no maintainer: set DEBFULLNAME, and DEBEMAIL to a public address");
@@ -35,9 +36,14 @@ pub(super) fn package(source: &Path, version: &str, out: &Path) -> Result<PathBu
         copy(&template(name), &debian.join(name))?;
     }
 
+    let mut build = Command::new("dpkg-buildpackage");
     // The check would ask for compilers.
-    let arguments = ["--build=binary", "--no-sign", "--no-check-builddeps"];
-    workspace::read(Command::new("dpkg-buildpackage").args(arguments).current_dir(source))?;
+    build.args(["--build=binary", "--no-sign", "--no-check-builddeps"]).current_dir(source);
+    if let Some(cross) = cross {
+        build.args(["--host-arch", cross.architecture]).env("CC", cross.tool("gcc"));
+        build.env("DEB_BUILD_OPTIONS", "nocheck");
+    }
+    workspace::read(&mut build)?;
     let made = read(&debian.join("files"))?;
     let name = made.split_whitespace().find(|word| Path::new(word).extension().is_some_and(|it| it == "deb"));
     let name = name.context("dpkg-buildpackage has made no package")?;

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::Result;
+use xtask_cluster::etcd;
 
-use super::{DOC, copy, files, rename, write};
+use super::{DOC, copy, files, processor, rename, write};
+use crate::cross::Cross;
 use crate::report::Task;
 use crate::{prerequisites, workspace};
 
@@ -16,12 +18,12 @@ const BIN: &str = "usr/local/bin";
 const LIBRARIES: [&str; 3] = ["libc6", "libgcc-s1", "libstdc++6"];
 
 /// Makes the image of the files in `source/usr`, and returns its path.
-pub(super) fn archive(source: &Path, version: &str, out: &Path) -> Result<PathBuf> {
+pub(super) fn archive(source: &Path, version: &str, out: &Path, cross: Option<&Cross>) -> Result<PathBuf> {
     for tool in ["umoci", "skopeo"] {
         prerequisites::ensure_programs(&[tool], tool, "")?;
     }
     let task = Task::spinner("dist: the container image");
-    fill(&source.join("usr"), &source.join("rootfs"))?;
+    fill(&source.join("usr"), &source.join("rootfs"), cross)?;
     let run = |line: &str| {
         let mut words = line.split_whitespace();
         workspace::read(Command::new(words.next().unwrap_or_default()).args(words).current_dir(source))
@@ -34,24 +36,25 @@ pub(super) fn archive(source: &Path, version: &str, out: &Path) -> Result<PathBu
         "umoci config --image oci:new --config.cmd /{BIN}/etcd --config.env PATH=/{BIN} --config.workingdir /var/lib/etcd \
          --config.exposedports 2379/tcp --config.exposedports 2380/udp --config.label org.opencontainers.image.version={version}"
     ))?;
+    if let Some(cross) = cross {
+        run(&format!("umoci config --image oci:new --architecture {}", cross.architecture))?;
+    }
     // A tag cannot have a plus.
     run(&format!(
         "skopeo --insecure-policy copy oci:oci:new oci-archive:image.tar:raft-node:{}",
         version.replace('+', "_")
     ))?;
-    let finished = out.join(format!("raft-node-{version}-{}-linux.oci.tar", std::env::consts::ARCH));
+    let finished = out.join(format!("raft-node-{version}-{}-linux.oci.tar", processor(cross)));
     rename(&source.join("image.tar"), &finished)?;
     task.finish("done");
     Ok(finished)
 }
 
-fn fill(usr: &Path, root: &Path) -> Result<()> {
-    let tools = xtask_cluster::etcd::install()?;
+fn fill(usr: &Path, root: &Path, cross: Option<&Cross>) -> Result<()> {
+    let tools = cross.map_or_else(etcd::install, |cross| etcd::install_for(cross.architecture))?;
     for program in [usr.join("bin/raft-node"), tools.join("etcdctl"), tools.join("etcdutl")] {
         copy(&program, &root.join(BIN).join(program.file_name().unwrap_or_default()))?;
-        for library in libraries(&workspace::read(Command::new("ldd").arg(&program))?) {
-            copy(&Path::new("/").join(library), &root.join(library))?;
-        }
+        copy_libraries(&program, root, cross)?;
     }
     symlink("raft-node", root.join(BIN).join("etcd"))?;
     write(&root.join("etc/passwd"), "root:x:0:0::/:\nnobody:x:65534:65534::/:\n")?;
@@ -62,16 +65,35 @@ fn fill(usr: &Path, root: &Path) -> Result<()> {
         fs::create_dir_all(&dir)?;
         fs::set_permissions(dir, Permissions::from_mode(0o1777))?;
     }
-    copy_licences(usr, &tools, &root.join("usr/share"))
+    copy_licences(usr, &tools, &root.join("usr/share"), cross)
+}
+
+/// Copies the shared libraries of a program, and their loader.
+fn copy_libraries(program: &Path, root: &Path, cross: Option<&Cross>) -> Result<()> {
+    let system = PathBuf::from(cross.map_or_else(|| "/".to_owned(), Cross::root));
+    let listing = match cross {
+        // This is how `ldd` asks the loader.
+        Some(cross) => {
+            let mut list = cross.emulate(&system.join(cross.loader));
+            workspace::read(list.args(["--inhibit-cache", "--library-path", "/lib", "--list"]).arg(program))?
+        }
+        None => workspace::read(Command::new("ldd").arg(program))?,
+    };
+    // A loader that is started by its path lists that path, too.
+    for library in libraries(&listing).filter(|library| system.join(library).exists()) {
+        copy(&system.join(library), &root.join(library))?;
+    }
+    Ok(())
 }
 
 /// Those of the system's packages are where Debian has them.
-fn copy_licences(usr: &Path, tools: &Path, share: &Path) -> Result<()> {
+fn copy_licences(usr: &Path, tools: &Path, share: &Path, cross: Option<&Cross>) -> Result<()> {
     for name in ["LICENSE-APACHE", "LICENSE-MIT", "THIRD-PARTY"] {
         copy(&usr.join(DOC).join(name), &share.join("doc/raft-node").join(name))?;
     }
     let system = Path::new("/usr/share");
-    let folders = LIBRARIES.map(|package| (package, system.join("doc").join(package)));
+    let ending = cross.map(|cross| format!("-{}-cross", cross.architecture)).unwrap_or_default();
+    let folders = LIBRARIES.map(|package| (package, system.join(format!("doc/{package}{ending}"))));
     for (package, folder) in folders.into_iter().chain([("etcd-client", tools.to_owned())]) {
         if folder.join("copyright").exists() {
             copy(&folder.join("copyright"), &share.join("doc").join(package).join("copyright"))?;

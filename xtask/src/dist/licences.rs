@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use super::{files, read};
+use crate::cross::Cross;
 use crate::workspace;
 
 /// The licences of C and C++ code in subfolders of crates. Those folders also hold code that is not compiled.
@@ -17,11 +18,12 @@ const BUNDLED: [(&str, &str); 3] = [
 ];
 
 /// Lists the libraries, and then each distinct text of a licence with the libraries that have it.
-pub(super) fn of_libraries() -> Result<String> {
+pub(super) fn of_libraries(cross: Option<&Cross>) -> Result<String> {
+    let triple = cross.map_or_else(|| workspace::rustc_says("host"), |cross| Ok(cross.triple.to_owned()))?;
     let tree = ["tree", "--locked", "-p", "raft-node", "--edges=normal,no-proc-macro", "--prefix=none"];
-    let tree = workspace::read(workspace::cargo().args(tree))?;
+    let tree = workspace::read(workspace::cargo().args(tree).args(["--target", &triple]))?;
     let linked: BTreeSet<&str> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
-    let metadata = ["metadata", "--locked", "--format-version=1", "--filter-platform", &workspace::rustc_says("host")?];
+    let metadata = ["metadata", "--locked", "--format-version=1", "--filter-platform", &triple];
     let metadata: serde_json::Value = serde_json::from_str(&workspace::read(workspace::cargo().args(metadata))?)?;
 
     let mut notice = String::from("raft-node includes Rust's standard library (MIT OR Apache-2.0) and these:\n\n");
