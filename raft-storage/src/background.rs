@@ -14,7 +14,12 @@ use std::time::Duration;
 const NICENESS: i32 = 10;
 
 /// Lowers the priority of the calling thread for good, so that a snapshot of gigabytes does not delay a write.
+///
+/// Does nothing on macOS, where the same call would slow down the whole process.
 pub fn yield_to_others() {
+    if cfg!(not(target_os = "linux")) {
+        return;
+    }
     // The whole process may have a higher niceness already.
     let own = rustix::process::getpriority_process(None).unwrap_or(NICENESS);
     if let Err(error) = rustix::process::setpriority_process(None, own.max(NICENESS)) {
@@ -62,7 +67,7 @@ pub fn free_bytes(path: &Path) -> io::Result<u64> {
     Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
 }
 
-#[cfg(test)]
+#[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
 

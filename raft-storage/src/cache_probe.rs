@@ -25,6 +25,7 @@ pub fn cache_can_be_watched() -> bool {
     let probe = tempfile::NamedTempFile::new().unwrap();
     fs::write(probe.path(), vec![0; BYTES]).unwrap();
     probe.as_file().sync_all().unwrap();
+    #[cfg(target_os = "linux")]
     let _ = rustix::fs::fadvise(&probe, 0, None, rustix::fs::Advice::DontNeed);
     let is_counted = uncached(probe.path()) >= BYTES as u64;
     if !is_counted {

@@ -127,11 +127,16 @@
 //! **Not noticed** is the loss of what was written in the last half second before a crash, plus the time of a sync (a
 //! second, if a copy of the mark is damaged, too). Nor is it noticed if log and mark are lost or set back together, as
 //! when a virtual machine is reverted.
+//!
+//! # macOS
+//!
+//! The crate compiles for macOS, for development only. `RocksDB`'s syncs do not empty the disk's cache there, so a power
+//! failure can lose writes, in either store. Opening a store logs a warning about that.
 
 #![forbid(unsafe_code)]
 
-#[cfg(not(target_os = "linux"))]
-compile_error!("raft-storage runs on Linux only: it relies on how Linux syncs, caches and allocates files");
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!("raft-storage needs Linux, or macOS for development: it relies on how they sync and allocate files");
 
 #[doc(hidden)]
 pub mod background;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result};
 
 use crate::report::{human, table};
-use crate::{explore, mutants, setup, test, workspace};
+use crate::{cross, explore, mutants, setup, test, workspace};
 
-/// Checks everything: format, lints, documentation, licences, the tests with the simulation, and a short exploration.
+/// Checks everything: format, lints, other platforms, documentation, licences, the tests with the simulation, and a short exploration.
 ///
 /// Stops at the first failure and prints what each step took.
 #[derive(clap::Args)]
@@ -28,6 +28,8 @@ const STEPS: &[Step] = &[
     ("the library with monitoring", || {
         cargo(&["check", "--package", "raft-node", "--lib", "--no-default-features", "--features", "monitoring"])
     }),
+    ("Linux on ARM64", || other_platform(cross::LINUX_ARM64)),
+    ("macOS", || other_platform(cross::MACOS_ARM64)),
     ("documentation", documentation),
     ("licences and bans", deny),
     ("mutants apply", || passed(mutants::check())),
@@ -73,6 +75,14 @@ fn passed(result: Result<()>) -> Result<Outcome> {
 
 fn cargo(arguments: &[&str]) -> Result<Outcome> {
     passed(workspace::run(workspace::cargo().args(arguments)))
+}
+
+fn other_platform(triple: &str) -> Result<Outcome> {
+    if !cross::has_rust_library(triple) {
+        eprintln!("Rust's library for this platform is not installed (`rustup target add {triple}`): skipped");
+        return Ok(Outcome::Skipped("skipped: target not installed"));
+    }
+    passed(cross::check(triple))
 }
 
 fn documentation() -> Result<Outcome> {

@@ -120,7 +120,7 @@ pub(crate) fn debian_line(packages: &[&str]) -> String {
 
 fn other_systems() -> String {
     format!(
-        "Fedora: `{}`; Arch: `{}`; Alpine: `{}`.",
+        "Fedora: `{}`; Arch: `{}`; Alpine: `{}`; macOS: `xcode-select --install`.",
         as_root("dnf install gcc-c++ clang-devel pkgconf"),
         as_root("pacman -S --needed base-devel clang"),
         as_root("apk add g++ clang-dev pkgconf linux-headers"),
@@ -240,18 +240,27 @@ fn has_compiler() -> bool {
     succeeded && matches!(written, Some(Ok(())))
 }
 
+/// No build script asks it on a Mac.
 fn has_pkg_config() -> bool {
-    std::env::var_os("PKG_CONFIG").is_some() || workspace::on_path("pkg-config") || workspace::on_path("pkgconf")
+    cfg!(target_os = "macos")
+        || std::env::var_os("PKG_CONFIG").is_some()
+        || workspace::on_path("pkg-config")
+        || workspace::on_path("pkgconf")
 }
 
+/// A Mac has no strace to install.
 fn has_strace() -> bool {
-    workspace::on_path("strace")
+    cfg!(target_os = "macos") || workspace::on_path("strace")
 }
 
 /// Looks where bindgen looks: `LIBCLANG_PATH`, what `llvm-config` says, the usual folders, the linker's cache.
 fn has_libclang() -> bool {
     if let Some(path) = std::env::var_os("LIBCLANG_PATH").map(PathBuf::from) {
         return path.is_file() || holds_libclang(&path);
+    }
+    if cfg!(target_os = "macos") {
+        // Apple's developer tools bring it.
+        return workspace::read(Command::new("xcode-select").arg("--print-path")).is_ok();
     }
     let mut folders: Vec<PathBuf> = Vec::new();
     if let Ok(prefix) = workspace::read(Command::new("llvm-config").arg("--libdir")) {

@@ -136,6 +136,7 @@ enum Command {
     /// holder: pass that on to whatever must refuse a holder that was paused for too long. If the lock is about to be
     /// lost, the command and the processes that it has started get SIGTERM, then SIGKILL, and the exit code is 1. They
     /// also end if `lock` is killed. What a command leaves running is ended too, unless that has a session of its own.
+    #[cfg_attr(not(target_os = "linux"), command(hide = true))]
     Lock(lock::LockArgs),
     /// Show, switch on or compact the history of the keys, which watches, locks and etcd's API need
     #[command(subcommand)]

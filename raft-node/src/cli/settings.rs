@@ -4,15 +4,13 @@
 //! file in memory.
 
 use std::fs::File;
-use std::io::{self, Write as _};
-use std::os::fd::AsRawFd as _;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, bail};
 use raft_node::config::flags::{Variables, is_stream, read_text};
 use raft_node::config::{ConfigError, NodeConfig, Overrides};
-use rustix::fs::{MemfdFlags, memfd_create};
 
 /// Names the file in memory, after a repair.
 const HANDED_OVER: &str = "RAFT_REPAIR_CONFIG";
@@ -45,7 +43,13 @@ impl Settings {
     }
 
     /// Gives the text to a new start of the program. The file that is returned must be open until then.
+    #[cfg(target_os = "linux")]
     pub(super) fn hand_over(&self, program: &mut Command) -> io::Result<Option<File>> {
+        use std::io::Write as _;
+        use std::os::fd::AsRawFd as _;
+
+        use rustix::fs::{MemfdFlags, memfd_create};
+
         // What was handed over to this start is inherited by the next one.
         if self.file.is_none() || std::env::var_os(HANDED_OVER).is_some() {
             return Ok(None);
@@ -54,6 +58,15 @@ impl Settings {
         file.write_all(self.text.as_bytes())?;
         program.env(HANDED_OVER, format!("/proc/self/fd/{}", file.as_raw_fd()));
         Ok(Some(file))
+    }
+
+    /// Only Linux has files in memory. Elsewhere the new start reads the file again, which a pipe does not allow.
+    #[cfg(not(target_os = "linux"))]
+    pub(super) fn hand_over(&self, _program: &mut Command) -> io::Result<Option<File>> {
+        if self.file.as_deref().is_some_and(is_stream) {
+            return Err(io::Error::other("the settings came from a pipe, and cannot be read again"));
+        }
+        Ok(None)
     }
 }
 

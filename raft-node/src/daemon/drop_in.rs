@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::net::SocketAddr;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{self, UnixDatagram};
@@ -223,8 +224,9 @@ fn follow_moves(raft: &Raft, own: &Status, others: &[NodeStatus]) {
 fn notify_systemd() {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     let address = match socket.as_bytes().strip_prefix(b"@") {
+        #[cfg(target_os = "linux")]
         Some(name) => net::SocketAddr::from_abstract_name(name),
-        None => net::SocketAddr::from_pathname(&socket),
+        _ => net::SocketAddr::from_pathname(&socket),
     };
     let send = |address| {
         let socket = UnixDatagram::unbound()?;

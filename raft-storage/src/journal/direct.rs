@@ -16,6 +16,12 @@ use rustix::fs::{Mode, OFlags};
 use super::file::{self, PAGE, SegmentFile};
 use super::pages::Pages;
 
+/// The flag for direct I/O, if the system has one.
+#[cfg(target_os = "linux")]
+const DIRECT: Option<OFlags> = Some(OFlags::DIRECT);
+#[cfg(not(target_os = "linux"))]
+const DIRECT: Option<OFlags> = None;
+
 /// A segment that is open for direct writes. Nothing else may write to its file meanwhile.
 #[derive(Debug)]
 pub(super) struct Direct {
@@ -30,7 +36,8 @@ impl Direct {
     /// # Errors
     /// The file system has no direct I/O, or the process may open no more files.
     pub(super) fn open(segment: &SegmentFile, mut pages: Pages) -> io::Result<Direct> {
-        let file = rustix::fs::open(segment.path(), OFlags::WRONLY | OFlags::DIRECT | OFlags::CLOEXEC, Mode::empty())?;
+        let direct = DIRECT.ok_or(io::ErrorKind::Unsupported)?;
+        let file = rustix::fs::open(segment.path(), OFlags::WRONLY | direct | OFlags::CLOEXEC, Mode::empty())?;
         // The kernel looks for a huge page now, and not during the first write, which may be a vote.
         pages.bytes()[0] = 0;
         Ok(Direct { file: file.into(), pages, last_page: None })

@@ -240,12 +240,18 @@ impl SegmentFile {
     }
 
     /// Without a `length`: up to the end.
+    #[cfg(target_os = "linux")]
     fn forget(&self, offset: u64, length: Option<NonZero<u64>>) {
         // This is only advice: the kernel may keep pages even if it succeeds.
         if let Err(error) = rustix::fs::fadvise(&self.file, offset, length, rustix::fs::Advice::DontNeed) {
             tracing::debug!(path = %self.path.display(), %error, "the kernel keeps a segment in memory");
         }
     }
+
+    /// Only Linux takes such advice.
+    #[cfg(not(target_os = "linux"))]
+    #[expect(clippy::unused_self, reason = "the signature is that of Linux")]
+    fn forget(&self, _offset: u64, _length: Option<NonZero<u64>>) {}
 
     /// Renames the file to that of segment `number`, durably, to reuse it. Frames that it still holds are not valid
     /// there.

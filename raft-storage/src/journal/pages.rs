@@ -54,6 +54,12 @@ fn setting() -> String {
     std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").unwrap_or_default()
 }
 
+#[cfg(not(target_os = "linux"))]
+fn advise_huge_page(_map: &MmapMut, _start: usize) -> bool {
+    false
+}
+
+#[cfg(target_os = "linux")]
 fn advise_huge_page(map: &MmapMut, start: usize) -> bool {
     map.advise_range(memmap2::Advice::HugePage, start, HUGE_PAGE).is_ok()
 }

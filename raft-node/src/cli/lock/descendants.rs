@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper, test_kill_process};
+use rustix::process::{Pid, Signal, getpid, kill_process, test_kill_process};
 
 /// Time between two checks whether processes have ended.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -47,9 +47,15 @@ impl Process {
 }
 
 /// From now on, a descendant whose parent ends becomes a child of this process, and so stays a descendant.
+#[cfg(target_os = "linux")]
 pub(super) fn adopt_orphans() -> Result<()> {
     Process::own()?;
-    set_child_subreaper(Some(getpid())).context("cannot adopt the command's processes")
+    rustix::process::set_child_subreaper(Some(getpid())).context("cannot adopt the command's processes")
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn adopt_orphans() -> Result<()> {
+    anyhow::bail!("`lock` needs Linux")
 }
 
 /// The descendants that run, and that this process may signal. Parents come before their children.

@@ -1,6 +1,6 @@
 //! The process between `lock` and its command. It ends the command in time, also if `lock` is killed or stopped.
 
-use std::ffi::{CStr, OsString};
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::PathBuf;
@@ -19,7 +19,6 @@ use crate::cli::Done;
 
 /// The program is a supervisor if it is started under this name. A `pkill raft-node` does not match it.
 pub(in crate::cli) const NAME: &str = "lock-supervisor";
-const THREAD_NAME: &CStr = c"lock-supervisor";
 /// Time between two checks of the command.
 const INTERVAL: Duration = Duration::from_millis(10);
 /// The exit code if the command was ended for lack of a lock. `lock` says why.
@@ -42,7 +41,8 @@ pub(in crate::cli) struct Args {
 /// Returns when the command and its processes have ended, with the command's exit code.
 pub(in crate::cli) fn run(args: &Args) -> Result<Done> {
     // Only for people who list the processes.
-    let _ = rustix::thread::set_name(THREAD_NAME);
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::set_name(c"lock-supervisor");
     let mut signals = Signals::catch().context("cannot catch signals")?;
     descendants::adopt_orphans()?;
     let caller = Process::own()?;
