@@ -16,6 +16,7 @@ mod fuzz;
 mod mutants;
 mod pgo;
 mod prerequisites;
+mod project;
 mod report;
 mod rocksdb;
 mod setup;
@@ -33,6 +34,7 @@ use clap::Parser;
 #[command(name = "cargo xtask", bin_name = "cargo xtask", max_term_width = 100)]
 enum Cli {
     Setup(setup::Args),
+    New(project::Args),
     Test(test::Args),
     Ci(ci::Args),
     Bench(bench::Args),
@@ -60,6 +62,7 @@ fn main() -> ExitCode {
 fn run(cli: &Cli) -> anyhow::Result<()> {
     match cli {
         Cli::Setup(args) => setup::command(args),
+        Cli::New(args) => project::new(args),
         Cli::Test(args) => test::run(args),
         Cli::Ci(args) => ci::run(args),
         Cli::Bench(args) => bench::run(args),

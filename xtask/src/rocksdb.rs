@@ -21,7 +21,9 @@ use crate::report::{Task, say};
 use crate::workspace;
 
 /// The crate whose build script compiles RocksDB.
-const CRATE: &str = "librocksdb-sys";
+pub(crate) const CRATE: &str = "librocksdb-sys";
+/// How each `.cargo/rocksdb.toml` begins.
+pub(crate) const SIGNATURE: &str = "# Written by `cargo xtask setup`";
 /// The result that is worth keeping.
 const LIBRARY: &str = "librocksdb.a";
 /// Object files of a whole build, for the progress bar only: about right for any recent version.
@@ -260,7 +262,7 @@ fn free_gigabytes() -> Option<usize> {
 }
 
 /// The version of `librocksdb-sys` in a `Cargo.lock`.
-fn locked_version(lock: &str) -> Result<String> {
+pub(crate) fn locked_version(lock: &str) -> Result<String> {
     let mut lines = lock.lines();
     lines
         .by_ref()
@@ -341,23 +343,28 @@ fn newest_library(target: &Path) -> Option<PathBuf> {
 }
 
 /// What `.cargo/rocksdb.toml` says.
-fn config(dir: &Path) -> Result<String> {
+pub(crate) fn config(dir: &Path) -> Result<String> {
     let dir = dir.to_str().with_context(|| format!("the cache path is not UTF-8: {}", dir.display()))?;
     // A JSON string is a TOML basic string.
     let dir = serde_json::to_string(dir)?;
     Ok(format!(
-        "# Written by `cargo xtask setup`; `cargo xtask setup --no-cache` removes it.\n[env]\nROCKSDB_LIB_DIR = {dir}\nROCKSDB_STATIC = \"1\"\n"
+        "{SIGNATURE}, for this machine. Without this file, cargo compiles RocksDB.\n[env]\nROCKSDB_LIB_DIR = {dir}\nROCKSDB_STATIC = \"1\"\n"
     ))
 }
 
 /// Writes a file, and returns whether that was needed. One that has this content already is left alone: a new
 /// modification time could make others rebuild.
-fn write_if_changed(path: &Path, content: &str) -> Result<bool> {
+pub(crate) fn write_if_changed(path: &Path, content: &str) -> Result<bool> {
     if fs::read_to_string(path).is_ok_and(|old| old == content) {
         return Ok(false);
     }
-    let temporary = path.with_extension(format!("toml.{}.tmp", std::process::id()));
+    // A link stays a link, and the file keeps its permissions: the configuration of a project may have secrets.
+    let path = &path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let temporary = path.with_added_extension(format!("{}.tmp", std::process::id()));
     fs::write(&temporary, content).with_context(|| format!("cannot write {}", temporary.display()))?;
+    if let Ok(old) = fs::metadata(path) {
+        fs::set_permissions(&temporary, old.permissions())?;
+    }
     fs::rename(&temporary, path).with_context(|| format!("cannot write {}", path.display()))?;
     Ok(true)
 }
@@ -371,6 +378,19 @@ fn tail(text: &str, count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_that_is_rewritten_keeps_its_link_and_its_permissions() {
+        use std::os::unix::fs::{PermissionsExt as _, symlink};
+        let dir = tempfile::tempdir().unwrap();
+        let [file, link] = ["file", "link"].map(|name| dir.path().join(name));
+        fs::write(&file, "old").unwrap();
+        fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+        symlink(&file, &link).unwrap();
+        assert!(write_if_changed(&link, "new").unwrap());
+        assert_eq!(fs::read_to_string(&file).unwrap(), "new");
+        assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
+    }
 
     #[test]
     fn the_key_has_only_the_flags_of_its_own_processor() {

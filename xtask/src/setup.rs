@@ -1,11 +1,12 @@
 //! `cargo xtask setup`: makes this machine and this clone ready to build.
 
+use std::path::PathBuf;
 use std::time::Instant;
 
 use anyhow::Result;
 
 use crate::report::human;
-use crate::{prerequisites, rocksdb};
+use crate::{prerequisites, project, rocksdb};
 
 /// Makes this machine ready to build: C++ compiler, libclang, pkg-config, and a compiled RocksDB.
 ///
@@ -17,12 +18,18 @@ pub(crate) struct Args {
     /// Do not use the compiled RocksDB: remove .cargo/rocksdb.toml, cargo then compiles RocksDB for each profile
     #[arg(long)]
     no_cache: bool,
+    /// Make the project in this folder use the compiled RocksDB, instead of this clone; its other settings stay
+    #[arg(long = "for", value_name = "DIR", conflicts_with = "no_cache")]
+    project: Option<PathBuf>,
 }
 
 /// Entry point of the subcommand.
 pub(crate) fn command(args: &Args) -> Result<()> {
     let started = Instant::now();
-    run(args.no_cache)?;
+    match &args.project {
+        Some(dir) => project::adapt(dir)?,
+        None => run(args.no_cache)?,
+    }
     eprintln!("ready to build ({})", human(started.elapsed()));
     Ok(())
 }
