@@ -356,10 +356,16 @@ fn program(pgo: bool) -> PathBuf {
 
 /// Builds the release programs.
 pub(crate) fn build() -> Result<()> {
+    build_only(&["--bins"])
+}
+
+/// Builds the release programs that these flags of cargo select. Each program costs minutes, because link-time
+/// optimisation compiles all its libraries again.
+fn build_only(programs: &[&str]) -> Result<()> {
     let started = Instant::now();
     eprintln!("bench: building release binaries (minutes the first time)");
     let mut command = workspace::cargo();
-    command.args(["build", "--release", "-p", "raft-node", "-p", "raft-benches", "--bins"]);
+    command.args(["build", "--release", "-p", "raft-node", "-p", "raft-benches"]).args(programs);
     workspace::run(&mut command)?;
     eprintln!("bench: built in {}", human(started.elapsed()));
     signals::catch()
@@ -379,7 +385,7 @@ fn load(load: &Load) -> Result<()> {
     if load.against.contains(&Rival::Etcd) {
         needs::ensure_etcd()?;
     }
-    build()?;
+    build_only(&["--bin=raft-node", "--bin=raft-load"])?;
     let load = &mut load.clone();
     if load.pgo {
         pgo::build(|| Ok(()))?;
