@@ -4,48 +4,10 @@
 //! value that cannot work: the message names the file, the key, and what to do about it. Sizes and times are plain numbers
 //! (bytes, milliseconds) or have units (`"32MiB"`, `"1.5s"`).
 //!
-//! A node's file must have these sections:
+//! A node's file must have `[node]` and `[tls]`. An initial voter also needs `[peers]`, and a node that joins a running
+//! cluster does not. A client's file must have `cluster`, `[nodes]` and `[tls]`.
 //!
-//! - `[node]`: `id`, `cluster`, `data_dir`, `listen`, and `join = true` for a node that is added to a running cluster.
-//!   Optional: `name`; `advertise`, the address at which the others reach the node, if `[peers]` does not say so;
-//!   `congestion_control` (`"cubic"` or `"bbr"`); and `repair = false`, so that a damaged node is not rebuilt without a person;
-//! - `[peers]`: `id = "host:port"` for every initial voter. A node that is added later lists the nodes that it is to
-//!   find, and need not list itself;
-//! - `[tls]`: `ca`, `cert`, `key`.
-//!
-//! The others are optional. Their defaults are those of [`raft_core::Config`] (but `max_append_bytes` 256 KiB,
-//! `max_inflight_bytes` 8 MiB, `catch_up_bytes_per_second` 16 000 000 and `thrift` `"auto"`) and
-//! [`ServiceLimits`](raft_node_runtime::server::ServiceLimits):
-//!
-//! - `[raft]`: `election_timeout_ms`, `heartbeat_interval_ms`, `max_write_stall_ms` (how long a write to the leader's
-//!   own disk may take before it steps down; absent: two election timeouts), `pre_vote`, `check_quorum`,
-//!   `no_op_on_election`, `priority` (0 to 255: the node with the highest one should lead), `lease_drift_per_mille`
-//!   (reads by a lease, for clocks whose rates differ by no more; absent: no leases), `max_promotion_lag` (entries),
-//!   `max_append_bytes`, `max_inflight_appends`, `max_inflight_bytes`, `max_uncommitted_bytes`, `max_unapplied_bytes`,
-//!   `max_cached_bytes`, `catch_up_bytes_per_second`, `thrift` (`"auto"`, `"always"` or `"never"`: see
-//!   [`raft_core::Config::thrift`]), `thrift_patience_ms` (no effect);
-//! - `[limits]`: `max_value_bytes`, `max_client_connections`, `max_requests_per_client`,
-//!   `max_reply_bytes_per_connection`;
-//! - `[access]`: `administrators`, `readers` (which clients may do what: see [`Access`]);
-//! - `[snapshot]`, with the defaults of [`SnapshotPolicy`](raft_node_runtime::SnapshotPolicy): the log is compacted after so many
-//!   `entries` or `bytes` were applied since the last time (0: not counted). It keeps entries for followers that are a
-//!   little behind (`keep_entries`, `keep_bytes`), that lack more (`lag_bytes`), or that are getting a snapshot
-//!   (`hold_bytes`). A snapshot is sent with `max_bytes_per_second` at most; with 0, the default, with 16 MB a
-//!   second beside clients, but at least 4.5 times as fast as the log grows, and without a limit while there are none.
-//!   Beside clients, the rate also holds for making snapshots, down to 16 MB a second;
-//! - `[storage]`: `engine` (keeps the log in a new data directory: `rocksdb`, the default, or `journal`; an existing
-//!   directory stays with the engine that made it), `direct_io` (whether a journal's writes bypass the page cache; by
-//!   default they do), and the memory for the state: `write_buffer_bytes`, `block_cache_bytes`, `value_cache_bytes`,
-//!   with the defaults of [`KvOptions`](crate::KvOptions); and `history_retention_ms`, after which old revisions are
-//!   compacted where history is on (absent: only on request);
-//! - `[etcd]`: `listen`, `advertise`, `ca`, `cert`, `key` or else `insecure`, `client_cert_optional`, `token_ttl_ms`,
-//!   `max_request_bytes`, `max_txn_ops`, `max_connections`, `max_buffered_bytes`, `progress_interval_ms` (etcd's v3 API:
-//!   see [`EtcdConfig`]; without the section there is no such port);
-//! - `[log]`: `level` (a level, or directives), `format` (`text` or `json`);
-//! - `[metrics]`: `listen` (address at which Prometheus reads the node's metrics; absent: none), `timings` (whether to
-//!   measure where the time of writes goes, for `raft-node status --timings`; by default not).
-//!
-//! A client's file must have `cluster`, `[nodes]` (`id = "host:port"`) and `[tls]`; `timeout_ms` is optional.
+//! `docs/configuration.md` in the repository lists every key, with its meaning and its default.
 
 mod access;
 mod client;
