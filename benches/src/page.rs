@@ -44,8 +44,8 @@ struct Figures {
     /// The README shows only the first.
     tables: Vec<String>,
     notes: Vec<String>,
-    /// What the README says about its table.
-    caveat: String,
+    /// Whether the notes have a warning. The README only says that the machine was noisy.
+    is_disturbed: bool,
 }
 
 impl Figures {
@@ -78,8 +78,9 @@ impl Figures {
             sum(Repetition::failures)
         ));
         let warnings = table::warnings(report);
-        notes.extend(warnings.iter().cloned());
-        Figures { begin: BEGIN.to_owned(), machine: report.machine.clone(), tables, notes, caveat: warnings.join("; ") }
+        let is_disturbed = !warnings.is_empty();
+        notes.extend(warnings);
+        Figures { begin: BEGIN.to_owned(), machine: report.machine.clone(), tables, notes, is_disturbed }
     }
 
     fn of_trial(trial: &str, outcome: &Outcome) -> Self {
@@ -88,13 +89,13 @@ impl Figures {
             _ => vec![unpadded(&outcome.table())],
         };
         let steal = outcome.stolen_percent.filter(|steal| steal.disturbs());
-        let other_warning = || outcome.notes().into_iter().find(|note| note.starts_with("warning: "));
+        let has_warning = outcome.notes().iter().any(|note| note.starts_with("warning: "));
         Figures {
             begin: format!("{BEGIN_OF_TRIAL}{trial} -->"),
             machine: outcome.machine.clone(),
             tables,
             notes: outcome.notes(),
-            caveat: steal.map(|steal| format!("warning: {steal}")).or_else(other_warning).unwrap_or_default(),
+            is_disturbed: steal.is_some() || has_warning,
         }
     }
 
@@ -107,8 +108,8 @@ impl Figures {
 
     fn for_readme(&self) -> String {
         let table = self.tables.first().map_or("", String::as_str);
-        let separator = if self.caveat.is_empty() { "" } else { "; " };
-        format!("{table}\n\nMeasured on {} cores{separator}{}.", self.machine.cores, self.caveat)
+        let noise = if self.is_disturbed { " of a noisy machine" } else { "" };
+        format!("{table}\n\nMeasured on {} cores{noise}.", self.machine.cores)
     }
 }
 
@@ -311,7 +312,7 @@ mod tests {
         let figures = Figures::of_run(&report);
         assert_eq!(figures.for_page(Some(&report.machine.to_string())), expected);
         let readme = figures.for_readme();
-        assert!(readme.contains("; warning: in 1 of 6") && !readme.contains("journal"), "{readme}");
+        assert!(readme.ends_with(" cores of a noisy machine.") && !readme.contains("journal"), "{readme}");
     }
 
     #[test]
@@ -331,7 +332,7 @@ mod tests {
         let [page, readme] = ["performance.md", "README.md"].map(|name| read(&dir.path().join(name)).unwrap());
         let header = page.lines().find(|line| line.starts_with("| load |")).unwrap();
         assert!([PAGE, README, &readme].iter().all(|text| text.contains(header)), "{header}");
-        assert!(page.contains("the host took 9.0 %") && readme.contains("the host took 9.0 %"));
+        assert!(page.contains("the host took 9.0 %") && !readme.contains("the host took"));
         assert_eq!(page.matches("another processor").count(), 1);
         for trial in ["log", "core"] {
             let figures = marked(&page, &format!("{BEGIN_OF_TRIAL}{trial} -->")).unwrap();
