@@ -161,5 +161,5 @@ pub(super) fn may_pass(error: &anyhow::Error) -> bool {
 pub(super) fn parse_ttl(text: &str) -> Result<i64, String> {
     let seconds = super::parse_duration(text)?.as_nanos().div_ceil(1_000_000_000);
     let ttl = i64::try_from(seconds).ok().filter(|ttl| (MIN_TTL..=MAX_TTL).contains(ttl));
-    ttl.ok_or_else(|| format!("must be at least {} s", MIN_TTL))
+    ttl.ok_or_else(|| format!("must be at least {MIN_TTL} s"))
 }
