@@ -18,7 +18,7 @@ pub enum StartedAs {
 
 impl StartedAs {
     /// How to add a node that runs. `id` is its id, or a placeholder.
-    pub fn add(self, id: impl std::fmt::Display) -> String {
+    pub fn add_member(self, id: impl std::fmt::Display) -> String {
         match self {
             StartedAs::Library => "`Raft::change_membership`".to_owned(),
             StartedAs::Replica => "`Replica::add_voter`".to_owned(),
@@ -40,11 +40,11 @@ impl StartedAs {
                     .to_owned();
             }
         };
-        format!("move its data directory aside, start it with {start}, then {}", self.add(id))
+        format!("move its data directory aside, start it with {start}, then {}", self.add_member(id))
     }
 
     /// How to remove a member.
-    pub fn remove(self, id: NodeId) -> String {
+    pub fn remove_member(self, id: NodeId) -> String {
         match self {
             StartedAs::Library => "remove it with `Raft::change_membership`".to_owned(),
             StartedAs::Replica => "`Replica::remove_member`".to_owned(),
@@ -55,7 +55,7 @@ impl StartedAs {
 
     /// How a member gets another data directory.
     pub fn replace(self, id: NodeId) -> String {
-        format!("{}, {}", self.remove(id), self.join(id))
+        format!("{}, {}", self.remove_member(id), self.join(id))
     }
 
     /// How one node goes on without the others.
@@ -92,12 +92,13 @@ mod tests {
             (StartedAs::Etcd, "etcdctl "),
         ];
         for (way, _) in ways {
-            let all = [way.replace(NodeId(26)), way.add(26), way.recover().into(), way.verify().into()].join(" ");
+            let all =
+                [way.replace(NodeId(26)), way.add_member(26), way.recover().into(), way.verify().into()].join(" ");
             for (other, word) in ways {
                 assert_eq!(all.contains(word), other == way, "{all}");
             }
             assert!(all.contains("move its data directory aside") && !all.contains("empty"), "{all}");
         }
-        assert_eq!(StartedAs::Etcd.remove(NodeId(26)), "`etcdctl member remove 1a`");
+        assert_eq!(StartedAs::Etcd.remove_member(NodeId(26)), "`etcdctl member remove 1a`");
     }
 }

@@ -298,7 +298,7 @@ impl<T: Transport> Host<T> {
             Happened::Internal(News::Gone(group)) => drop(self.taken.remove(&group)),
             Happened::Internal(News::Fatal(fatal)) => return Err(fatal),
             Happened::Internal(News::Answered { peer, address, answer }) => {
-                self.answered(now, peer, address, answer)?
+                self.answered(now, peer, address, answer)?;
             }
             Happened::Network(Inbound::Messages { group, data_dir, messages }) => {
                 self.deliver(now, group, data_dir, messages);

@@ -185,11 +185,7 @@ pub(crate) fn open<M: StateMachine>(
     let state = state_of(machine.applied(), &log, restored.as_ref(), &founders);
     let digest = open_digest(tools, &log, state.last)?;
     let durable = machine.durable();
-    if let Some(directory) = &directory {
-        directory.log_begins_after(log.log_start.index);
-        directory.has_applied(machine.applied());
-        directory.tidy();
-    }
+    tidy(directory.as_deref(), &log, machine.applied());
     let ledger = Ledger::new(policy, log.log_start.index, machine.applied(), log.bytes)
         .ahead_by(head_start(tools.id, life.group));
     let recovered = log.into_recovered(founders, machine.applied(), restored);
@@ -276,6 +272,15 @@ pub(crate) fn open<M: StateMachine>(
         over: false,
     };
     Ok(Opened { group, shelf, published, reservation, digest })
+}
+
+/// Removes the snapshots that neither this log nor the state machine needs.
+fn tidy(directory: Option<&Directory>, log: &RecoveredLog, applied: LogIndex) {
+    if let Some(directory) = directory {
+        directory.log_begins_after(log.log_start.index);
+        directory.has_applied(applied);
+        directory.tidy();
+    }
 }
 
 fn warn_of_unreachable(tools: &Tools, group: GroupId, founders: &[NodeId]) {

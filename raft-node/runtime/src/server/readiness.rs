@@ -71,7 +71,11 @@ fn refused(status: &Status, standing: &Standing, way: StartedAs) -> Option<Strin
     let lost = |peer: &NodeId| {
         // As etcd, a node that was added again gets another id, which its directory does not have.
         let is_addable = is_joining && way != StartedAs::Etcd;
-        let remedy = if is_addable { format!("{}, then {}", way.remove(id), way.add(id)) } else { way.replace(id) };
+        let remedy = if is_addable {
+            format!("{}, then {}", way.remove_member(id), way.add_member(id))
+        } else {
+            way.replace(id)
+        };
         format!(
             "node {peer} knows node {id} with another data directory (is its disk mounted?). If that is lost: {remedy}"
         )
@@ -107,12 +111,12 @@ fn refused(status: &Status, standing: &Standing, way: StartedAs) -> Option<Strin
 fn membership(status: &Status, way: StartedAs) -> Option<String> {
     let (id, membership) = (status.id, &status.membership);
     if membership.members().is_empty() {
-        return Some(format!("it belongs to no cluster yet: {}", way.add(id)));
+        return Some(format!("it belongs to no cluster yet: {}", way.add_member(id)));
     }
     if !membership.contains(id) {
         return Some(format!(
             "it is no member of the cluster any more: it can be stopped, or added again: {}",
-            way.add(id)
+            way.add_member(id)
         ));
     }
     (membership.identity(id) != status.identity)

@@ -101,7 +101,7 @@ fn two_voters(survey: &Survey) -> Option<Problem> {
         severity: Severity::Warning,
         node: None,
         what: "The cluster has only two voters. If either fails, writes stop.".to_owned(),
-        remedy: format!("Unless a third one is being repaired, add one with {}.", survey.started_as.add("ID")),
+        remedy: format!("Unless a third one is being repaired, add one with {}.", survey.started_as.add_member("ID")),
     })
 }
 
