@@ -70,8 +70,12 @@ impl ServerMetrics {
             for gone in before.into_keys().filter(|peer| !now.contains_key(peer)) {
                 self.round_trips.remove(&label("To", gone));
             }
-            for (peer, round_trip) in now.iter().filter_map(|(peer, traffic)| Some((*peer, traffic.round_trip?))) {
-                self.round_trips.get_or_create(&label("To", peer)).observe(round_trip.as_secs_f64());
+            for (peer, traffic) in &now {
+                // Also a peer that is not connected yet has a histogram, so the metric is there from the start.
+                let histogram = self.round_trips.get_or_create(&label("To", *peer));
+                if let Some(round_trip) = traffic.round_trip {
+                    histogram.observe(round_trip.as_secs_f64());
+                }
             }
             before = now;
             tokio::time::sleep(SAMPLE_EVERY).await;

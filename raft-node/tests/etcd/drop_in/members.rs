@@ -31,6 +31,8 @@ async fn a_majority_of_the_founders_serves_and_says_that_the_third_is_silent_ove
     two.ready().await;
     assert_eq!(two.api().put("a", "").await.unwrap(), 2);
     assert_eq!(two.listing(&folder, one).await, Some(unstarted(one)));
+    let round_trips = format!("etcd_network_peer_round_trip_time_seconds_count{{To=\"{}\"}}", one.id());
+    assert_eq!(two.metric(&round_trips).await, Some(0));
     // These two wait to be dialled.
     running[0].prints("a peer cannot be reached over UDP").await;
     let _late = one.serve(&folder, &founders).await;
