@@ -201,10 +201,15 @@ async fn secret<Q: Message, R: Reply, F>(
 where
     F: Future<Output = Result<R, Status>>,
 {
-    let (request, _charge) = call.request(body).await.map_err(|status| match status.code() {
-        Code::InvalidArgument | Code::Internal => Status::new(status.code(), "the request is malformed or too large"),
+    const MALFORMED: &str = "the request is malformed or too large";
+    let (request, charge) = call.request(body).await.map_err(|status| match status.code() {
+        Code::InvalidArgument | Code::Internal => Status::new(status.code(), MALFORMED),
         _ => status,
     })?;
+    // The request may wait for long, and must not keep buffers from other clients meanwhile.
+    if charge.is_some() {
+        return Err(Status::new(Code::InvalidArgument, MALFORMED));
+    }
     let reply = handler(call.client.clone(), request).await?;
     call.response(reply).await.map_err(Unsent::after_write)
 }

@@ -65,16 +65,18 @@ async fn a_token_works_at_once_at_every_node_and_ends_without_use_but_not_its_st
 }
 
 #[tokio::test]
-async fn a_flood_of_wrong_passwords_is_refused_and_takes_no_entries() {
+async fn a_burst_of_logins_waits_and_wrong_passwords_take_no_entries() {
     let (_nodes, root) = secured(1, "").await;
     let index =
         async || root.ok("maintenance/status", json!({})).await["raftIndex"].as_str().unwrap().parse::<u64>().unwrap();
     let before = index().await;
-    let guesses = (0..200).map(|_| root.call("auth/authenticate", json!({ "name": "nobody", "password": "guess" })));
+    let guesses = (0..70).map(|_| root.call("auth/authenticate", json!({ "name": "nobody", "password": "guess" })));
     let (refusals, served) = tokio::join!(join_all(guesses), root.put("a"));
     let refusals: Vec<_> = refusals.into_iter().map(Result::unwrap_err).collect();
-    assert!(served.is_ok() && refusals.contains(&"etcdserver: too many logins at once".to_owned()));
-    assert!(refusals.contains(&"etcdserver: authentication failed, invalid user ID or password".to_owned()));
+    served.unwrap();
+    assert_eq!(refusals, ["etcdserver: authentication failed, invalid user ID or password"; 70]);
+    let long = root.call("auth/authenticate", json!({ "name": "app", "password": "x".repeat(9000) })).await;
+    assert!(long.unwrap_err().contains("too large"));
     assert_eq!(index().await, before + 1);
 }
 
