@@ -12,9 +12,8 @@ use raft_node_api::Consistency;
 use raft_node_cluster::monitoring::{Findings, Health};
 use raft_node_cluster::repair::Repair;
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
-use raft_node_kv::auth;
-use raft_node_kv::auth::{Caller, Need};
-use raft_node_kv::commands::{AuthFailure, Command, KeyRange, Phase, Progress, Query, Request};
+use raft_node_kv::auth::{Auth, Caller, Need};
+use raft_node_kv::commands::{AuthFailure, Command, Phase, Progress, Query, Request};
 use raft_node_kv::config::drop_in::PortOptions;
 use raft_node_kv::config::{Access, Right};
 use raft_node_kv::service::{Announcement, Done, Error, KvService};
@@ -95,6 +94,16 @@ pub(super) struct Api {
     pub(super) open: watch::Receiver<()>,
 }
 
+/// What a call has shown as its token.
+#[derive(Clone, Copy)]
+pub(super) enum Token {
+    None,
+    /// The token was invalid or had expired, so the call has no caller.
+    Bad,
+    /// The token was valid when the call began. The entry with this index has its login.
+    IssuedAt(u64),
+}
+
 /// One connection, or one call on it that has a token.
 #[derive(Clone)]
 pub(super) struct Client {
@@ -103,8 +112,7 @@ pub(super) struct Client {
     pub(super) name: Option<String>,
     /// The user of its token, or else that name.
     pub(super) caller: Option<Caller>,
-    /// The token was invalid or has expired; `caller` is then `None`.
-    pub(super) has_bad_token: bool,
+    pub(super) token: Token,
     pub(super) from: SocketAddr,
     /// Whether its listener serves gRPC.
     pub(super) has_grpc: bool,
@@ -127,22 +135,36 @@ impl Client {
 
     /// Checks a need that does not come before the store, or does so only later.
     pub(super) async fn authorize(&self, need: Need) -> Result<(), Error> {
-        if self.has_bad_token && self.kv_service().auth().is_enabled() {
-            return Err(AuthFailure::InvalidToken.into());
-        }
+        self.check_token(&self.kv_service().auth())?;
         self.kv_service().authorize(self.caller.as_ref(), &[need]).await
     }
 
     /// Checks a route's need again after a wait. The node may have been behind before, or have had no leader.
     pub(super) fn confirm(&self, need: Need) -> Result<(), AuthFailure> {
-        self.kv_service().auth().check(self.caller.as_ref(), &[need])
+        self.check(&self.kv_service().auth(), &[need])
     }
 
-    /// Returns when the client may not read these keys.
-    pub(super) async fn loses(&self, keys: KeyRange) -> AuthFailure {
-        let (mut changes, needs) = (self.kv_service().store().auth_changes(), [Need::Keys(auth::Access::Read, keys)]);
+    /// Checks needs against these users and roles.
+    pub(super) fn check(&self, auth: &Auth, needs: &[Need]) -> Result<(), AuthFailure> {
+        self.check_token(auth)?;
+        auth.check(self.caller.as_ref(), needs)
+    }
+
+    /// Disabling authentication ends all tokens. The caller alone does not show that, once authentication is on again.
+    fn check_token(&self, auth: &Auth) -> Result<(), AuthFailure> {
+        let is_valid = match self.token {
+            Token::None => true,
+            Token::Bad => false,
+            Token::IssuedAt(index) => auth.is_enabled_since(index),
+        };
+        if is_valid || !auth.is_enabled() { Ok(()) } else { Err(AuthFailure::InvalidToken) }
+    }
+
+    /// Returns when the client lacks one of these needs.
+    pub(super) async fn loses(&self, needs: &[Need]) -> AuthFailure {
+        let mut changes = self.kv_service().store().auth_changes();
         loop {
-            if let Err(failure) = changes.borrow_and_update().check(self.caller.as_ref(), &needs) {
+            if let Err(failure) = self.check(&changes.borrow_and_update(), needs) {
                 return failure;
             }
             // The sender lives as long as `self`.

@@ -272,6 +272,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             format,
             compression,
             needs_leader,
+            need: None,
             _place: place,
             started: is_stream.then(|| started.clone()),
         })
@@ -306,6 +307,7 @@ async fn authorized(mut call: Call, callers: Callers, headers: &HeaderMap) -> Re
         Callers::User => Need::User,
         Callers::Root => Need::Root,
     };
+    call.need = Some(need.clone());
     if call.client.kv_service().auth().is_used() {
         Box::pin(call.client.authorize(need)).await?;
     }

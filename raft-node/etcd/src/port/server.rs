@@ -24,7 +24,7 @@ use super::availability::Unavailable;
 use super::connection::Refusal;
 use super::tls::{Tls, TlsRefusal};
 use super::{availability, connection, farewell};
-use crate::api::{Api, Client, Node};
+use crate::api::{Api, Client, Node, Token};
 use crate::base::budget::Budget;
 use crate::base::passwords::Passwords;
 use crate::base::url;
@@ -298,7 +298,7 @@ impl Listener {
             // One client cannot take all.
             let buffered = metrics.buffered.part(self.config.max_buffered_bytes / 2);
             let client =
-                Client { api: api.clone(), name: None, caller: None, has_bad_token: false, from, has_grpc, buffered };
+                Client { api: api.clone(), name: None, caller: None, token: Token::None, from, has_grpc, buffered };
             tokio::spawn(async move {
                 let served =
                     if is_beyond { Err(Refusal::TooMany) } else { connection::admit(client, stream, tls).await };

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt as _};
 use http_body_util::BodyExt as _;
 use hyper::body::{Frame, Incoming};
+use raft_node_kv::auth::Need;
 use raft_node_kv::service::Error;
 use tokio::time::timeout;
 use tonic::Code;
@@ -35,6 +36,8 @@ pub(crate) struct Call {
     pub(crate) compression: Compression,
     /// The client wants an error, and no wait, at a node without a leader.
     pub(crate) needs_leader: bool,
+    /// What the route needs of the client. A stream ends when the client loses that.
+    pub(crate) need: Option<Need>,
     /// Counts the call as in progress.
     pub(crate) _place: Charge,
     /// For a stream, which counts as ended when it is over, and not with its first response.
@@ -124,13 +127,16 @@ impl Call {
         reply.into_response(&self.client, self.format).await
     }
 
-    /// Sends messages until they end or fail, the node stops, or it has no leader that the client needs.
+    /// Sends messages until they end or fail, the node stops, the client loses its right, or the node has no leader that the
+    /// client needs.
     pub(crate) fn responses<T: Message>(self, messages: Messages<T>) -> Response {
         let (format, client, needs_leader) = (self.format, self.client.clone(), self.needs_leader);
+        let need = self.need.clone();
         let ended = Box::pin(async move {
             tokio::select! {
                 () = client.api.stopping() => Error::Stopped,
                 () = leaderless(&client), if needs_leader => Error::NoLeader,
+                failure = client.loses(need.as_slice()), if need.is_some() => failure.into(),
             }
         });
         let frames = stream::unfold(Some((self, messages, ended)), move |state| async move {

@@ -11,7 +11,7 @@ use raft_node_kv::commands::{AuthFailure, KeyRange};
 use raft_node_kv::service::Error;
 use tonic::Code;
 
-use crate::api::Client;
+use crate::api::{Client, Token};
 use crate::base::errors::{Status, status};
 use crate::base::token;
 use crate::base::token::Secret;
@@ -34,17 +34,17 @@ pub(crate) async fn identify(connection: Arc<Client>, headers: &HeaderMap) -> Re
         }
         tokens.present(&digest, auth, connection.api.token_ttl, now)
     };
-    let mut caller = find(&auth);
-    if caller.is_none() && auth.is_used() {
+    let mut login = find(&auth);
+    if login.is_none() && auth.is_used() {
         // `auth` may be older than the progress, or this node has yet to hear that authentication is off.
         auth = if auth.is_enabled() { kv_service.recent_auth().await? } else { kv_service.auth() };
-        caller = find(&auth);
+        login = find(&auth);
     }
-    if caller.is_none() && !auth.is_enabled() {
+    if login.is_none() && !auth.is_enabled() {
         return Ok(connection);
     }
-    let has_bad_token = caller.is_none();
-    Ok(Arc::new(Client { caller, has_bad_token, ..Client::clone(&connection) }))
+    let token = login.as_ref().map_or(Token::Bad, |login| Token::IssuedAt(login.index));
+    Ok(Arc::new(Client { caller: login.map(|login| login.caller), token, ..Client::clone(&connection) }))
 }
 
 /// The users and roles as of now, if the client may look at them.

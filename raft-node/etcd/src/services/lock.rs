@@ -8,6 +8,7 @@ use raft_node_api::Consistency;
 use raft_node_api::Consistency::{Linearizable, Stale};
 use raft_node_etcd_proto::etcdserverpb::ResponseHeader;
 use raft_node_etcd_proto::{v3electionpb as election, v3lockpb as lock};
+use raft_node_kv::auth::{Access, Caller, Need};
 use raft_node_kv::commands::{
     Compare, Failure, Field, KeyRange, KeyValue, Op, Put, Range, Relation, Txn, TxnReply, new_lease_id, request,
 };
@@ -50,16 +51,20 @@ async fn take_turn(client: Arc<Client>, name: Bytes, mut lease: i64, value: Byte
         };
         let has_won = won.is_ok();
         if !(told.send(won).is_ok() && has_won) && may_leave {
-            // If this fails, the key ends with its lease.
-            let _ = client.write(place.leave()).await;
+            // The node deletes the key, since the client may have lost its right. If this fails, the key ends with its lease.
+            let _ = client.kv_service().write(Some(&Caller::Node), place.leave()).await;
         }
     });
     outcome.await.map_err(|_| Error::Stopped)?
 }
 
 async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool) -> Result<Won, Status> {
+    // A winner who may not delete its key could not release the lock.
+    let own_key = KeyRange::one(place.0.key.clone());
+    let needs = [Need::Keys(Access::Read, queue::keys(name)), Need::Keys(Access::Write, own_key)];
     loop {
         let seen = client.read(request::ReadTxn(place.look(name)), Linearizable).await?;
+        client.check(&client.kv_service().auth(), &needs)?;
         let before = match Place::turn(&seen.value) {
             Turn::First => return Ok((client.header_of(&seen), place.0.clone())),
             Turn::Lost => return Err(Status::new(Code::Unknown, "mutex: session is expired")),
@@ -72,7 +77,7 @@ async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool
         }
         tokio::select! {
             delivery = subscription.next() => drop(delivery?),
-            failure = client.loses(queue::keys(name)) => return Err(failure.into()),
+            failure = client.loses(&needs) => return Err(failure.into()),
         }
     }
 }
@@ -190,9 +195,10 @@ impl Observer {
                     then => (revision, then?.value),
                 },
                 (Some(subscription), None) => {
+                    let needs = [Need::Keys(Access::Read, queue::keys(&self.name))];
                     let delivery = tokio::select! {
                         delivery = subscription.next() => delivery?,
-                        failure = self.client.loses(queue::keys(&self.name)) => return Err(failure.into()),
+                        failure = self.client.loses(&needs) => return Err(failure.into()),
                     };
                     match delivery {
                         Delivery::Changes(_, changes, _) => {

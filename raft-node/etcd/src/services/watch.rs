@@ -217,8 +217,8 @@ impl Watch {
 
     /// Cancels the watchers whose client has lost the right to them.
     fn check_rights(&mut self) {
-        let (auth, caller) = (self.auth.borrow_and_update().clone(), self.client.caller.as_ref());
-        let failure = |watcher: &Watcher| auth.check(caller, std::slice::from_ref(&watcher.need)).err();
+        let auth = self.auth.borrow_and_update().clone();
+        let failure = |watcher: &Watcher| self.client.check(&auth, std::slice::from_ref(&watcher.need)).err();
         let lost: Vec<_> =
             self.watchers.iter().filter_map(|(token, watcher)| Some((*token, failure(watcher)?))).collect();
         for (token, failure) in lost {

@@ -18,7 +18,7 @@ pub use needs::{Access, Need, needs_of_command, needs_of_query};
 use serde::{Deserialize, Serialize};
 pub(crate) use state::Rights;
 pub use state::{Auth, ROOT, Role, User};
-pub use tokens::Tokens;
+pub use tokens::{Login, Tokens};
 
 /// The first byte of a wrapped command or query. The [`Caller`] follows, and then the bytes that are wrapped.
 const WRAPPED: u8 = 0x41;

@@ -22,6 +22,14 @@ struct Token {
     last_used: AtomicU64,
 }
 
+/// Who has got a token, and when.
+#[derive(Debug)]
+pub struct Login {
+    pub caller: Caller,
+    /// The index of the login's entry.
+    pub index: u64,
+}
+
 /// Tokens by their SHA-256.
 #[derive(Debug)]
 pub struct Tokens(Cache<[u8; 32], Arc<Token>>);
@@ -48,8 +56,8 @@ impl Tokens {
         self.0.peek(digest).is_none_or(|token| now.saturating_sub(token.issued) > lifetime.as_secs())
     }
 
-    /// Whose token this is, unless it has ended, or was not used at this node for its time to live.
-    pub fn present(&self, digest: &[u8; 32], auth: &Auth, ttl: Duration, now: u64) -> Option<Caller> {
+    /// The login of this token, unless the token has ended, or was not used at this node for its time to live.
+    pub fn present(&self, digest: &[u8; 32], auth: &Auth, ttl: Duration, now: u64) -> Option<Login> {
         let token = self.0.get(digest)?;
         let is_fresh = now.saturating_sub(token.last_used.load(Relaxed)) <= ttl.as_secs();
         if !is_fresh || !auth.is_enabled_since(token.index) {
@@ -57,7 +65,8 @@ impl Tokens {
         }
         auth.logged_in(&token.user, token.generation)?;
         token.last_used.store(now, Relaxed);
-        Some(Caller::Token { name: token.user.clone(), generation: token.generation })
+        let caller = Caller::Token { name: token.user.clone(), generation: token.generation };
+        Some(Login { caller, index: token.index })
     }
 }
 

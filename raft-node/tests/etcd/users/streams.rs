@@ -1,14 +1,18 @@
 //! Watches, elections and locks that are open while rights change.
 
-use futures_util::stream;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
+use raft_node_etcd_proto::etcdserverpb::lease_client::LeaseClient;
 use raft_node_etcd_proto::etcdserverpb::watch_client::WatchClient;
 use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
-use raft_node_etcd_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use raft_node_etcd_proto::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
 use serde_json::{Value, json};
 use tonic::transport::Endpoint;
 
-use super::{DENIED, NO_USER, User, key, secured, with_token};
+use super::{BAD_TOKEN, DENIED, NO_USER, User, key, secured, with_token};
 use crate::client::{Api, Http, next};
+use crate::cluster::eventually;
 
 async fn watch(user: &User, start: &str, end: &str) -> (Http, Value) {
     let mut stream =
@@ -51,6 +55,59 @@ async fn what_is_open_ends_with_its_right_and_shows_nothing_later() {
     let (mut stream, _) = watch(&anybody, "a", "").await;
     anybody.ok("auth/enable", json!({})).await;
     assert!(stream.json().await["result"]["cancel_reason"].as_str().unwrap().ends_with(NO_USER));
+}
+
+#[tokio::test]
+async fn what_is_open_ends_with_its_token_when_authentication_was_disabled() {
+    let (nodes, root) = secured(1, "").await;
+    let app = User::log_in(root.address, "app").await;
+    let (mut stream, _) = watch(&app, "app/", "app0").await;
+    let name = json!({ "name": key("app/election") });
+    root.ok("election/campaign", name.clone()).await;
+    assert!(stream.json().await["result"]["events"].is_array());
+    let mut observer = app.open("election/observe", &name).await;
+    assert!(observer.json().await["result"]["kv"].is_object());
+    app.ok("lease/grant", json!({ "ID": 7, "TTL": 600 })).await;
+    let requests = stream::iter([LeaseKeepAliveRequest { id: 7 }]).chain(stream::pending());
+    let requests = with_token(requests, app.token.as_ref().unwrap());
+    let mut renewals = LeaseClient::new(nodes.api(1).0).lease_keep_alive(requests).await.unwrap().into_inner();
+    assert_eq!(next(&mut renewals).await.ttl, 600);
+    let waiter = tokio::spawn(async move { app.call("election/campaign", name).await });
+    assert!(stream.json().await["result"]["events"].is_array());
+
+    root.ok("auth/disable", json!({})).await;
+    root.put("app/a").await.unwrap();
+    assert!(stream.json().await["result"]["events"].is_array(), "without authentication everybody may read");
+    root.ok("auth/enable", json!({})).await;
+    User::log_in(root.address, "root").await.put("app/b").await.unwrap();
+    assert!(stream.json().await["result"]["cancel_reason"].as_str().unwrap().ends_with(BAD_TOKEN));
+    assert_eq!(observer.json().await["error"]["message"], BAD_TOKEN);
+    assert_eq!(waiter.await.unwrap().unwrap_err(), BAD_TOKEN);
+    let ended = tokio::time::timeout(Duration::from_mins(1), renewals.message()).await.unwrap();
+    assert_eq!(ended.unwrap_err().message(), BAD_TOKEN);
+}
+
+#[tokio::test]
+async fn a_waiter_that_may_only_read_leaves_the_queue() {
+    let (_nodes, root) = secured(1, "").await;
+    let app = User::log_in(root.address, "app").await;
+    let name = json!({ "name": key("app/lock") });
+    let held = root.ok("lock/lock", name.clone()).await;
+    let waiter = tokio::spawn(async move { app.call("lock/lock", name).await });
+    let queue = json!({ "key": key("app/lock/"), "range_end": key("app/lock0") });
+    eventually("two are in the queue", async || {
+        (root.ok("kv/range", queue.clone()).await["count"] == "2").then_some(())
+    })
+    .await;
+
+    let permission = json!({ "permType": "READ", "key": key("app/"), "range_end": key("app0") });
+    root.ok("auth/role/grant", json!({ "name": "app", "perm": permission })).await;
+    root.ok("lock/unlock", json!({ "key": held["key"] })).await;
+    assert_eq!(waiter.await.unwrap().unwrap_err(), DENIED);
+    eventually("the queue is empty", async || root.ok("kv/range", queue.clone()).await["kvs"].is_null().then_some(()))
+        .await;
+    let leases = root.ok("lease/leases", json!({})).await;
+    assert_eq!(leases["leases"].as_array().unwrap().len(), 2, "the waiter's key has not ended with its lease");
 }
 
 /// A stream whose client has not read finds the revocation and the later event at once.
