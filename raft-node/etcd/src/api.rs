@@ -77,6 +77,7 @@ pub(super) struct Api {
     /// Time between two notifications of progress, for a watcher that wants them and has had no events.
     pub(super) progress_interval: Duration,
     pub(super) token_ttl: Duration,
+    pub(super) has_public_member_list: bool,
     pub(super) options: PortOptions,
     /// Permits for snapshots in etcd's format, each of which takes memory and a temporary file.
     pub(super) exports: Arc<Semaphore>,

@@ -44,6 +44,8 @@ enum Callers {
     Anybody,
     /// Anybody may open the stream. Each watch on it is checked.
     Watcher,
+    /// Anybody with `etcd.public_member_list`, and otherwise any user.
+    Lister,
     User,
     Root,
 }
@@ -98,7 +100,7 @@ const ROUTES: &[Route] = routes! {
     "/etcdserverpb.Lease/LeaseKeepAlive" ["lease/keepalive"] Write User both_streams lease::keep_alive;
     "/etcdserverpb.Lease/LeaseTimeToLive" ["lease/timetolive", "kv/lease/timetolive"] Read User read lease::time_to_live;
     "/etcdserverpb.Lease/LeaseLeases" ["lease/leases", "kv/lease/leases"] Read User read lease::list;
-    "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] Read User read cluster::list;
+    "/etcdserverpb.Cluster/MemberList" ["cluster/member/list"] Read Lister read cluster::list;
     "/etcdserverpb.Cluster/MemberAdd" ["cluster/member/add"] Administer Root write cluster::add;
     "/etcdserverpb.Cluster/MemberUpdate" ["cluster/member/update"] Administer Root write cluster::update;
     "/etcdserverpb.Cluster/MemberRemove" ["cluster/member/remove"] Administer Root write cluster::remove;
@@ -304,7 +306,8 @@ async fn authorized(mut call: Call, callers: Callers, headers: &HeaderMap) -> Re
     }
     let need = match callers {
         Callers::Anybody | Callers::Watcher => return Ok(call),
-        Callers::User => Need::User,
+        Callers::Lister if call.client.api.has_public_member_list => return Ok(call),
+        Callers::Lister | Callers::User => Need::User,
         Callers::Root => Need::Root,
     };
     call.need = Some(need.clone());

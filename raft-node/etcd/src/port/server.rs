@@ -228,6 +228,7 @@ impl Listener {
             max_request_bytes: self.config.max_request_bytes,
             progress_interval: self.config.progress_interval,
             token_ttl: self.config.token_ttl,
+            has_public_member_list: self.config.public_member_list,
             options: self.config.options.clone(),
             exports: self.exports.clone(),
             passwords: self.passwords.clone(),

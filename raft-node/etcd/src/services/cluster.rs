@@ -124,7 +124,9 @@ pub(crate) async fn list(
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, Status> {
     let Roll { members, .. } = Roll::read(&client, request.linearizable).await?;
-    client.confirm(Need::User)?;
+    if !client.api.has_public_member_list {
+        client.confirm(Need::User)?;
+    }
     Ok(pb::MemberListResponse { header: client.header(), members })
 }
 

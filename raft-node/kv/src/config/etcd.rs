@@ -28,6 +28,8 @@ pub struct EtcdConfig {
     pub tls: Option<TlsFiles>,
     /// Whether a client may connect with TLS and no certificate, and then log in with a password.
     pub client_cert_optional: bool,
+    /// Whether clients may list the members before they log in.
+    pub public_member_list: bool,
     /// Time without use after which a token ends.
     pub token_ttl: Duration,
     /// Longest request, in bytes.
@@ -57,6 +59,8 @@ pub(super) struct EtcdSection {
     insecure: bool,
     #[serde(default, deserialize_with = "switch")]
     client_cert_optional: bool,
+    #[serde(default, deserialize_with = "switch")]
+    public_member_list: bool,
     #[serde(default, deserialize_with = "millis")]
     token_ttl_ms: Option<u64>,
     #[serde(default, deserialize_with = "size")]
@@ -138,6 +142,7 @@ impl EtcdSection {
         Ok(EtcdConfig {
             options: PortOptions::new(listen, settings),
             client_cert_optional: self.client_cert_optional,
+            public_member_list: self.public_member_list,
             token_ttl,
             listen,
             advertise: format!("{scheme}://{address}"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::{BAD_TOKEN, User, key, password, secured, serves};
+use super::{BAD_TOKEN, NO_USER, User, key, password, secured, serves};
 use crate::client::Http;
 use crate::cluster::{Nodes, eventually};
 
@@ -97,6 +97,20 @@ async fn a_lost_password_of_root_is_replaced_after_a_recovery() {
     assert_eq!((revision, keys.len()), (102, 1));
     // An old token is ignored now.
     assert_eq!(root.ok("auth/user/list", json!({})).await["users"], json!(["admin", "app", "guest", "root"]));
+}
+
+#[tokio::test]
+async fn a_public_list_of_members_needs_no_login_and_opens_nothing_else() {
+    let (_nodes, root) = secured(1, "public_member_list = true\n").await;
+    let expired = User { address: root.address, token: Some("1.1".to_owned()) };
+    let anybody = User::anonymous(root.address);
+    for (client, request) in [(&anybody, json!({})), (&anybody, json!({ "linearizable": true })), (&expired, json!({}))]
+    {
+        assert!(client.ok("cluster/member/list", request).await["members"][0]["peerURLs"].is_array());
+    }
+    for path in ["maintenance/status", "cluster/member/remove", "lease/leases"] {
+        assert_eq!(anybody.call(path, json!({})).await.unwrap_err(), NO_USER);
+    }
 }
 
 #[tokio::test]
