@@ -27,7 +27,8 @@ pub(crate) async fn identify(connection: Arc<Client>, headers: &HeaderMap) -> Re
         auth = kv_service.recent_auth().await?;
     }
     let find = |auth: &Auth| {
-        let digest = token.as_ref()?.0.digest();
+        // Other members may issue tokens, although this one takes none.
+        let digest = token.as_ref().filter(|_| connection.api.options.has_tokens)?.0.digest();
         let (tokens, now) = (kv_service.store().tokens(), Tokens::now());
         if connection.api.options.token_lifetime.is_some_and(|lifetime| tokens.is_older(&digest, lifetime, now)) {
             return None;
@@ -82,6 +83,9 @@ pub(crate) async fn authenticate(
     if !auth.is_enabled() {
         // A client that has a password then goes on without a token.
         return Err(AuthFailure::NotEnabled.into());
+    }
+    if !client.api.options.has_tokens {
+        return Err(AuthFailure::WrongPassword.into());
     }
     let place = place.map_or_else(|| client.api.passwords.enter(client.from), Ok)?;
     let user = auth.users().get(&request.name);

@@ -31,6 +31,8 @@ pub struct PortOptions {
     pub certificates_name_users: bool,
     pub serves_gateway: bool,
     pub bcrypt_cost: u32,
+    /// Without tokens no password opens anything, and only certificates name users.
+    pub has_tokens: bool,
     /// Time after its login at which a token ends, however often it is used.
     pub token_lifetime: Option<Duration>,
 }
@@ -45,6 +47,7 @@ impl PortOptions {
             serves_gateway: true,
             // That of etcd.
             bcrypt_cost: 10,
+            has_tokens: true,
             token_lifetime: None,
         }
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use raft_node::config::flags::{check_path, is_key_material, parse_time, visible};
 
-use super::table::{self, Class, Flag, Kind};
+use super::table::{self, Class, Flag, Kind, MAY_BE_EMPTY};
 
 /// A flag is unknown or malformed, so the exit code is 2.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,7 @@ struct Value {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Given {
-    /// By the names in the table. None is empty.
+    /// By the names in the table. Only that of [`MAY_BE_EMPTY`] is ever empty.
     values: BTreeMap<&'static str, Value>,
     /// The variables or keys that no flag has.
     pub(super) unknown: Vec<String>,
@@ -93,10 +93,10 @@ impl Given {
         Ok(given)
     }
 
-    /// An empty value is none.
+    /// An empty value is none, except for [`MAY_BE_EMPTY`].
     pub(super) fn set(&mut self, flag: Flag, text: &str, origin: String) -> Result<(), Usage> {
         let text = match (text.trim(), flag.kind) {
-            ("", _) => {
+            ("", _) if flag.name != MAY_BE_EMPTY => {
                 self.values.remove(flag.name);
                 return Ok(());
             }

@@ -1,5 +1,8 @@
 //! The flags of etcd 3.5 and later. This one table drives the parser, `--help` and the manual.
 
+/// The one flag whose empty value does not stand for its default: it switches passwords off.
+pub(super) const MAY_BE_EMPTY: &str = "auth-token";
+
 /// What becomes of a flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Class {
@@ -84,7 +87,7 @@ const HEEDED: &[Flag] = &[
     used("peer-cert-allowed-cn", List, "", "A peer's certificate needs one of these common names"),
     used("peer-cert-allowed-hostname", List, "", "It must name one of these hosts"),
     used("peer-skip-client-san-verification", Switch, "false", "Do not check the address that a peer sends from"),
-    used("auth-token", Text, "simple", "Of jwt only ttl counts: all tokens work at every member"),
+    used("auth-token", Text, "simple", "Of jwt only ttl counts. An empty value switches passwords off"),
     used("auth-token-ttl", Text, "300", "Seconds without use after which a token ends"),
     used("bcrypt-cost", Text, "10", "For new passwords"),
     used("log-level", Text, "info", "debug, info, warn, error, panic or fatal"),

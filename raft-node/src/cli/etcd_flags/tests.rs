@@ -121,6 +121,16 @@ fn a_restriction_that_would_not_hold_is_refused() {
 }
 
 #[test]
+fn only_an_auth_token_that_is_given_as_empty_switches_passwords_off() {
+    let has_tokens =
+        |translated: Result<Translated, String>| translated.unwrap().config.etcd.unwrap().options.has_tokens;
+    assert!(!has_tokens(parse("--auth-token=", "")) && !has_tokens(parse("--auth-token=", "ETCD_AUTH_TOKEN=simple")));
+    assert!(!has_tokens(of_yaml("auth-token: ''")));
+    // etcd passes over an empty variable, and a key without a value.
+    assert!(has_tokens(parse("", "ETCD_AUTH_TOKEN=")) && has_tokens(of_yaml("auth-token:")));
+}
+
+#[test]
 fn yaml_has_sections_for_tls_empty_keys_and_nanoseconds() {
     let flags = format!(
         "{CERTIFIED} --name 007 --watch-progress-notify-interval 5s --trusted-ca-file ca --client-cert-auth \

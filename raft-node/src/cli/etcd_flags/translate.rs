@@ -88,6 +88,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
             // As in etcd.
             _ => 10,
         },
+        has_tokens: !given.list("auth-token").is_empty(),
         token_lifetime: token_lifetime(given)?,
     };
     let drop_in = DropIn {
@@ -278,13 +279,13 @@ fn compaction(given: &Given, warnings: &mut Vec<String>) -> Result<(Option<Durat
 /// A JSON web token ends at a fixed time. Clients do not look into tokens, so ours can stand in for them.
 fn token_lifetime(given: &Given) -> Result<Option<Duration>> {
     match given.list("auth-token")[..] {
-        ["simple", ..] => Ok(None),
+        [] | ["simple", ..] => Ok(None),
         ["jwt", ref options @ ..] => {
             let ttl = options.iter().find_map(|option| option.strip_prefix("ttl=")).unwrap_or("5m");
             let ttl = parse_time(ttl).filter(|ttl| ttl.as_secs() > 0);
             ttl.map(Some).ok_or_else(|| given.invalid("auth-token", "its ttl must be a time like 10m"))
         }
-        _ => Err(given.invalid("auth-token", "must be simple or jwt")),
+        _ => Err(given.invalid("auth-token", "must be simple, jwt or empty")),
     }
 }
 

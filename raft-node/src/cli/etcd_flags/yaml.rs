@@ -9,7 +9,7 @@ use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
 use serde_saphyr::DuplicateKeyPolicy;
 
 use super::given::Given;
-use super::table::{self, Class, Flag, Kind};
+use super::table::{self, Class, Flag, Kind, MAY_BE_EMPTY};
 
 const CLIENT_SECTION: &str = "client-transport-security";
 const PEER_SECTION: &str = "peer-transport-security";
@@ -131,7 +131,9 @@ fn value<'de, A: MapAccess<'de>>(map: &mut A, flag: Flag) -> Result<String, A::E
             Some(Items::Many(items)) => items.join(","),
         });
     }
-    let text = map.next_value::<Option<String>>()?.unwrap_or_default();
+    // A key without a value leaves the default.
+    let unset = if flag.name == MAY_BE_EMPTY { flag.default } else { "" };
+    let text = map.next_value::<Option<String>>()?.unwrap_or_else(|| unset.to_owned());
     let is_nanoseconds = flag.kind == Kind::Duration && text.parse::<u64>().is_ok();
     Ok(if is_nanoseconds { format!("{text}ns") } else { text })
 }

@@ -165,6 +165,29 @@ async fn a_certificate_names_a_user_only_with_client_cert_auth() {
 }
 
 #[tokio::test]
+async fn a_member_with_an_empty_auth_token_takes_no_password_and_no_token_of_another_member() {
+    let (folder, [usual, strict]) = (Folder::new(), members());
+    let cluster = super::initial(&[&usual, &strict]);
+    let _running = [usual.start(&folder, &cluster), strict.start(&folder, &format!("{cluster} --auth-token="))];
+    usual.ready().await;
+    strict.ready().await;
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        strict.ctl(&folder, line).await;
+    }
+    let login = r#"{"name": "root", "password": "secret"}"#;
+    let refusal = Http::send(strict.client, "POST /v3/auth/authenticate", login).await.json().await;
+    assert!(refusal["message"].as_str().unwrap().contains("authentication failed"), "{refusal}");
+    let token = Http::send(usual.client, "POST /v3/auth/authenticate", login).await.json().await["token"].clone();
+    let headers = [("authorization", token.as_str().unwrap())];
+    for (member, status) in [(usual, 200), (strict, 401)] {
+        assert_eq!(
+            Http::send_with(member.client, "POST /v3/kv/range", &headers, r#"{"key": "YQ=="}"#).await.status,
+            status
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
     let (folder, [member]) = (Folder::new(), members());
     let _running = member.serve(&folder, "--auth-token jwt,priv-key=unread.pem,sign-method=RS256,ttl=3s").await;
