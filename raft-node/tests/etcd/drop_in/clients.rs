@@ -164,6 +164,30 @@ async fn a_certificate_names_a_user_only_with_client_cert_auth() {
     }
 }
 
+/// The steps of "A lost password of root" in `docs/users.md`.
+#[tokio::test]
+async fn a_certificate_of_ones_own_replaces_a_lost_password_of_root() {
+    let (folder, [member]) = (Folder::new(), members());
+    let running = member.serve(&folder, "").await;
+    for line in ["put kept 1", "user add root:lost", "user grant-role root root", "auth enable"] {
+        member.ctl(&folder, line).await;
+    }
+    drop(running);
+    let mut params = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    params.distinguished_name.push(rcgen::DnType::CommonName, "root");
+    let key = rcgen::KeyPair::generate().unwrap();
+    std::fs::write(folder.path("root.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
+    std::fs::write(folder.path("root.key"), key.serialize_pem()).unwrap();
+    let url = format!("https://{}", member.client);
+    let flags = "--cert-file root.pem --key-file root.key --trusted-ca-file root.pem --client-cert-auth";
+    let running = member.serve(&folder, &format!("--listen-client-urls {url} {flags}")).await;
+    let etcdctl = format!("etcdctl --endpoints {url} --cacert root.pem --cert root.pem --key root.key");
+    folder.says(&format!("{etcdctl} auth disable"), 0, "Disabled");
+    drop(running);
+    let _running = member.serve(&folder, "").await;
+    assert!(member.ctl(&folder, "get kept").await.contains("kept"));
+}
+
 #[tokio::test]
 async fn a_member_with_an_empty_auth_token_takes_no_password_and_no_token_of_another_member() {
     let (folder, [usual, strict]) = (Folder::new(), members());
