@@ -56,7 +56,13 @@ impl ControllerFactory for Factory {
                 Arc::new(bbr).build(now, current_mtu)
             }
         };
-        Box::new(Limited { inner, stream_window: self.stream_window, limit: LAN_WINDOW, in_flight: 0 })
+        Box::new(Limited {
+            inner,
+            stream_window: self.stream_window,
+            limit: LAN_WINDOW,
+            in_flight: 0,
+            answered_at: None,
+        })
     }
 }
 
@@ -67,6 +73,8 @@ struct Limited {
     limit: u64,
     /// Bytes in flight after the last acknowledgement.
     in_flight: u64,
+    /// When the first acknowledgement came.
+    answered_at: Option<Instant>,
 }
 
 impl Limited {
@@ -88,6 +96,7 @@ impl Controller for Limited {
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, app_limited: bool, rtt: &RttEstimator) {
+        self.answered_at.get_or_insert(now);
         let for_delay = f64::from(self.stream_window) * rtt.min().div_duration_f64(ROUND_TRIP_PER_WINDOW);
         self.limit = LAN_WINDOW.saturating_add(for_delay as u64);
         self.inner.on_ack(now, sent, bytes, self.is_wide_enough(app_limited, rtt), rtt);
@@ -99,7 +108,11 @@ impl Controller for Limited {
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost_bytes: u64) {
-        self.inner.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        // A node that is dialled before it runs misses the first packets. That says nothing about the path, and must not end
+        // slow start: at 200 ms, the window would then need a quarter of a minute to grow.
+        if self.answered_at.is_some_and(|answered_at| sent >= answered_at) {
+            self.inner.on_congestion_event(now, sent, is_persistent, lost_bytes);
+        }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {

@@ -62,6 +62,18 @@ async fn on_a_short_path_few_bytes_are_in_flight_however_large_the_windows() {
     assert!(path.cwnd <= (256 << 10) + for_delay as u64, "{path:?}");
 }
 
+/// Without slow start, the window of a long path would take many seconds to grow.
+#[tokio::test]
+async fn a_node_that_was_dialled_before_it_ran_is_served_with_a_slow_start() {
+    let pki = Pki::new();
+    let node = Node::start(pki.config(1));
+    let relay = Relay::losing(4, node.address, ONE_WAY, Duration::ZERO).await;
+    let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+    let dialled = endpoint.connect(NodeId(1), &relay.address.to_string()).await.unwrap();
+    assert!(dialled.stats().path.lost_packets > 0);
+    assert_eq!(dialled.congestion_state().metrics().ssthresh, Some(u64::MAX));
+}
+
 #[tokio::test]
 async fn each_end_sends_with_its_own_congestion_control() {
     use CongestionControl::{Bbr, Cubic};

@@ -22,6 +22,11 @@ pub(crate) struct Relay {
 impl Relay {
     /// Each packet takes `one_way`. Those to the `node` also queue, and take `per_byte`.
     pub(crate) async fn start(node: SocketAddr, one_way: Duration, per_byte: Duration) -> Relay {
+        Relay::losing(0, node, one_way, per_byte).await
+    }
+
+    /// Like [`start`](Self::start), but the `first` packets are lost, as if the node did not run yet.
+    pub(crate) async fn losing(first: usize, node: SocketAddr, one_way: Duration, per_byte: Duration) -> Relay {
         let socket = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
         let address = socket.local_addr().unwrap();
         let mut tasks = JoinSet::new();
@@ -32,6 +37,9 @@ impl Relay {
         });
         tasks.spawn(async move {
             let (mut buffer, mut dialler, mut free_at) = (vec![0; 1 << 16], None, Instant::now());
+            for _ in 0..first {
+                socket.recv_from(&mut buffer).await.unwrap();
+            }
             while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
                 let bytes = buffer[..length].to_vec();
                 if from != node {
