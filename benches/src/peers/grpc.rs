@@ -40,7 +40,10 @@ pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
-pub(super) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+pub(crate) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+pub(crate) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+pub(crate) const MEMBER_ADD: &str = "/etcdserverpb.Cluster/MemberAdd";
+pub(crate) const MEMBER_REMOVE: &str = "/etcdserverpb.Cluster/MemberRemove";
 
 /// Why a call did not succeed.
 #[derive(Debug)]
@@ -92,7 +95,16 @@ impl Channel {
 
     /// Opens a stream in both directions, and sends one request on it.
     pub(crate) async fn open(&self, method: &'static str, request: &impl Message) -> Result<Answers> {
-        let (response, requests) = self.send(method, messages::frame(request)?, false).await?;
+        self.answers(method, request, false).await
+    }
+
+    /// Sends the only request of a call that has a stream of answers.
+    pub(crate) async fn download(&self, method: &'static str, request: &impl Message) -> Result<Answers> {
+        self.answers(method, request, true).await
+    }
+
+    async fn answers(&self, method: &'static str, request: &impl Message, is_last: bool) -> Result<Answers> {
+        let (response, requests) = self.send(method, messages::frame(request)?, is_last).await?;
         let (head, body) = response.await.context("no answer")?.into_parts();
         if let Ok(status) = Status::read(&head.headers) {
             bail!("the stream was refused: {status}");
@@ -159,12 +171,18 @@ pub(crate) struct Answers {
 impl Answers {
     /// Waits for the next answer. The end of the stream is an error.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<A> {
+        self.try_next().await?.context("the stream ended")
+    }
+
+    /// Waits for the next answer. Returns `None` if the stream has ended with success.
+    pub(crate) async fn try_next<A: Message + Default>(&mut self) -> Result<Option<A>> {
         loop {
             if let Some(frame) = messages::split(&mut self.received) {
-                return messages::decode(&frame);
+                return messages::decode(&frame).map(Some);
             }
             if !receive(&mut self.body, &mut self.received).await? {
-                bail!("the stream ended: {}", Status::read(&self.body.trailers().await?.unwrap_or_default())?);
+                let status = Status::read(&self.body.trailers().await?.unwrap_or_default())?;
+                return if status.code == 0 { Ok(None) } else { bail!("the stream ended: {status}") };
             }
         }
     }

@@ -62,6 +62,23 @@ impl Members {
         Ok(())
     }
 
+    /// Removes the data of a member that was killed. Returns its peer URL.
+    pub(crate) fn wipe_member(&mut self, id: usize) -> Result<String> {
+        let (peer, _) = id.checked_sub(1).and_then(|at| self.addresses.get(at)).context("there is no such member")?;
+        fs::remove_dir_all(self.data_dir(id))?;
+        Ok(format!("http://{}", self.network.advertised(*peer)))
+    }
+
+    /// Starts a member that was wiped, and then added to the cluster again.
+    pub(crate) fn join_member(&mut self, id: usize) -> Result<()> {
+        *self.process(id)? = self.spawn(id, &["--initial-cluster-state=existing"])?;
+        Ok(())
+    }
+
+    fn data_dir(&self, id: usize) -> PathBuf {
+        self.dir.join(format!("member-{id}.data"))
+    }
+
     fn process(&mut self, id: usize) -> Result<&mut Child> {
         id.checked_sub(1).and_then(|at| self.processes.get_mut(at)).context("there is no such member")
     }
@@ -73,7 +90,7 @@ impl Members {
             numbered().map(|(id, (peer, _))| format!("n{id}=http://{}", self.network.advertised(*peer))).collect();
         let mut command = xtask_cluster::leashed(&self.program);
         command.args(flags(id, peer, self.network.advertised(peer), client, &initial.join(","))).args(more);
-        command.arg("--data-dir").arg(self.dir.join(format!("member-{id}.data")));
+        command.arg("--data-dir").arg(self.data_dir(id));
         let log = File::options().create(true).append(true).open(self.dir.join(format!("member-{id}.log")))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         without_settings(&mut command);

@@ -1,5 +1,6 @@
 //! A follower has to catch up while clients write or read, by a snapshot or by the log: how long it takes, and what the clients notice of it.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -13,6 +14,7 @@ use xtask_cluster::flags::{CatchupArgs, CatchupMode};
 
 use super::outcome::Outcome;
 use super::{Arena, GIB, LAG, SETTLED_WITHIN, check_room};
+use crate::cluster::Observer;
 use crate::lines::{Lanes, Loop};
 use crate::meter::{self, Latency, Meter, latency};
 use crate::network::Network;
@@ -228,7 +230,8 @@ impl Trial<'_> {
     async fn catch_up(&self) -> Result<()> {
         let caught_up = async {
             if self.args.mode == CatchupMode::Wiped {
-                add(&self.operator, &self.arena, self.follower, Network::of(self.args.delay)).await?;
+                let address = Network::of(self.args.delay).advertised(self.arena.nodes.address(self.follower)?);
+                add(&self.operator, &self.arena.observer, self.follower, address).await?;
             }
             let look = |id| tokio::time::timeout(LOOK_WITHIN, self.arena.observer.status_of(id));
             loop {
@@ -261,11 +264,10 @@ async fn phase(
 }
 
 /// As `raft-node member add` does it: a learner first, and a vote as soon as the leader agrees.
-async fn add(operator: &Client, arena: &Arena, id: NodeId, network: Network) -> Result<()> {
-    let address = network.advertised(arena.nodes.address(id)?).to_string();
+pub(super) async fn add(operator: &Client, observer: &Observer, id: NodeId, address: SocketAddr) -> Result<()> {
     let begin = Instant::now();
     let identity = loop {
-        match tokio::time::timeout(LOOK_WITHIN, arena.observer.status_of(id)).await {
+        match tokio::time::timeout(LOOK_WITHIN, observer.status_of(id)).await {
             Ok(Ok(status)) => break status.identity,
             _ if begin.elapsed() > SETTLED_WITHIN => bail!("node {id} does not answer"),
             _ => tokio::time::sleep(LOOK).await,
@@ -273,7 +275,7 @@ async fn add(operator: &Client, arena: &Arena, id: NodeId, network: Network) -> 
     };
     let learner = MemberChange {
         learners: vec![id],
-        info: vec![(id, MemberInfo::at(address))],
+        info: vec![(id, MemberInfo::at(address.to_string()))],
         identities: vec![(id, identity)],
         ..MemberChange::default()
     };

@@ -33,6 +33,9 @@ pub(crate) struct Outcome {
     settings: BTreeMap<String, String>,
     header: Vec<String>,
     rows: Vec<Vec<String>>,
+    /// Tables of figures that do not fit these columns, as Markdown.
+    #[serde(default)]
+    pub(super) more_tables: Vec<String>,
     /// What the columns mean.
     #[serde(default)]
     legend: Option<String>,
@@ -172,7 +175,8 @@ impl Outcome {
         let mut lines = vec![format!("machine: {}", self.machine)];
         lines.extend(self.legend.clone());
         lines.extend(self.notes());
-        format!("\n{}\n\n{}", self.table(), lines.join("\n"))
+        let tables = [&[self.table().to_string()], &self.more_tables[..]].concat();
+        format!("\n{}\n\n{}", tables.join("\n\n"), lines.join("\n"))
     }
 
     /// The figures of an earlier run beside those of this one, as text.

@@ -1,7 +1,7 @@
 //! etcd's v3 API: the same requests to etcd and to this build, in turn.
 //!
 //! `side` starts and fills the two clusters. `client` makes the requests and checks the answers, `loads` and `watch`
-//! make a round, `gauge` measures it, and `report` compares.
+//! make a round, `gauge` measures it, and `report` compares. `upkeep` measures disk space, restarts, backups and new members.
 
 mod client;
 mod gauge;
@@ -9,6 +9,7 @@ mod loads;
 mod page_cache;
 pub(crate) mod report;
 mod side;
+mod upkeep;
 mod watch;
 
 use std::path::Path;
@@ -68,6 +69,14 @@ async fn compare(
     let theirs = Side::etcd(etcd, &dir.join("etcd"), keys).await.context("etcd")?;
     let ours = Side::ours(&args.stage, &dir.join("ours"), keys).await.context("this build")?;
     let mut sides = [ours, theirs];
+    if args.only.is_empty() {
+        upkeep::measure(&mut sides, keys, outcome).await?;
+        let table = upkeep::table(&keys.to_string(), outcome);
+        outcome.more_tables.extend(table);
+        for side in &mut sides {
+            side.restart().await?;
+        }
+    }
     let pids: Vec<u32> = sides.iter().flat_map(Side::pids).collect();
     quiet_processes(&pids, sides.len(), QUIET_WITHIN.1).await;
     for &load in EtcdLoad::value_variants().iter().filter(|load| args.only.is_empty() || args.only.contains(load)) {

@@ -120,11 +120,12 @@ fn measurement(load: EtcdLoad, keys: &str, cluster: &str) -> String {
     format!("{}, {keys} keys, {cluster}", load.name())
 }
 
-/// For the documentation: a table for each number of keys, with the memory that both sides ended with.
+/// For the documentation: a table for each number of keys, with the memory that both sides ended with. The tables of
+/// [upkeep](super::upkeep) follow.
 pub(crate) fn comparisons(outcome: &Outcome) -> Vec<String> {
     let mut sizes = outcome.column("keys");
     sizes.dedup();
-    sizes.into_iter().filter_map(|keys| comparison_with(keys, outcome)).collect()
+    sizes.into_iter().filter_map(|keys| comparison_with(keys, outcome)).chain(outcome.more_tables.clone()).collect()
 }
 
 fn comparison_with(keys: &str, outcome: &Outcome) -> Option<String> {

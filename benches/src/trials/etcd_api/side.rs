@@ -1,4 +1,4 @@
-//! The two clusters: started, filled with keys, and started again.
+//! The two clusters: started, filled with keys, started again, and given new members.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -6,20 +6,27 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use prost::Message;
 use raft_core::NodeId;
+use raft_node_etcd_proto::etcdserverpb::{
+    MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse, StatusRequest, StatusResponse,
+};
 
 use super::client::{Client, Keys};
-use crate::cluster::Leadership;
+use crate::cluster::{Leadership, Observer};
 use crate::network::Network;
 use crate::peers::etcd::agreement;
+use crate::peers::grpc;
 use crate::peers::members::Members;
 use crate::report::{ETCD, OURS};
 use crate::trials::processes::Nodes;
-use crate::trials::{Stage, with_engine};
+use crate::trials::{Stage, catchup, with_engine};
 
-const NODES: usize = 3;
+pub(super) const NODES: usize = 3;
 /// Time limit for a cluster to have a leader, and to serve. etcd reads all its keys at a start.
 const READY_WITHIN: Duration = Duration::from_mins(3);
+/// Pause between two attempts. It is short beside the time of a restart.
+const RETRY: Duration = Duration::from_millis(10);
 /// etcd keeps the entries since its last snapshot in memory, by default up to 100 000. That would be all the large
 /// transactions that fill it. So it makes snapshots often meanwhile, and is then started with its defaults.
 const WHILE_FILLING: &str = "--snapshot-count=100";
@@ -73,37 +80,95 @@ impl Side {
         eprintln!("etcd-api: {name}: written in {:.1} s; starting it again", begin.elapsed().as_secs_f64());
         self.caught_up().await?;
         self.restart().await?;
-        self.caught_up().await?;
         Ok(self)
     }
 
     /// Both sides are treated alike, so that neither has the memory or the caches that filling has left.
-    async fn restart(&mut self) -> Result<()> {
+    pub(super) async fn restart(&mut self) -> Result<()> {
         match &mut self.servers {
-            Servers::Etcd(members) => members.restart(&[]),
+            Servers::Etcd(members) => members.restart(&[])?,
             Servers::Ours(nodes) => {
                 for id in nodes.ids() {
                     nodes.kill(id).await?;
                 }
-                nodes.ids().into_iter().try_for_each(|id| nodes.spawn(id, false))
+                nodes.ids().into_iter().try_for_each(|id| nodes.spawn(id, false))?;
             }
+        }
+        self.caught_up().await
+    }
+
+    /// Kills a follower. Returns the time from its start until it serves.
+    pub(super) async fn restart_follower(&mut self) -> Result<Duration> {
+        let follower = follower_of(self.leadership().await?.leader);
+        self.kill(follower).await?;
+        let begin = Instant::now();
+        match &mut self.servers {
+            Servers::Ours(nodes) => nodes.spawn(follower, false)?,
+            Servers::Etcd(members) => members.start_member(follower.0 as usize)?,
+        }
+        self.serves(follower).await?;
+        Ok(begin.elapsed())
+    }
+
+    /// Replaces a follower by an empty member at its address. Returns the time from that member's start until it serves.
+    pub(super) async fn replace_follower(&mut self) -> Result<Duration> {
+        let leader = self.leadership().await?.leader;
+        let follower = follower_of(leader);
+        let client = self.client(Some(leader), 0).await?;
+        let status: StatusResponse =
+            self.client(Some(follower), 0).await?.channel().ask(grpc::STATUS, &StatusRequest {}).await?;
+        let id = status.header.context("the status has no header")?.member_id;
+        self.kill(follower).await?;
+        change_members::<MemberRemoveResponse>(&client, grpc::MEMBER_REMOVE, &MemberRemoveRequest { id }).await?;
+        let begin = match &mut self.servers {
+            Servers::Ours(nodes) => {
+                nodes.wipe(follower).await?;
+                let operator = nodes.client(|_| {})?;
+                let observer = Observer::new(&nodes.description(), nodes.tls().clone())?;
+                let begin = Instant::now();
+                nodes.spawn(follower, true)?;
+                catchup::add(&operator, &observer, follower, nodes.address(follower)?).await?;
+                begin
+            }
+            Servers::Etcd(members) => {
+                let url = members.wipe_member(follower.0 as usize)?;
+                let request = MemberAddRequest { peer_ur_ls: vec![url], is_learner: false };
+                change_members::<MemberAddResponse>(&client, grpc::MEMBER_ADD, &request).await?;
+                let begin = Instant::now();
+                members.join_member(follower.0 as usize)?;
+                begin
+            }
+        };
+        self.serves(follower).await?;
+        Ok(begin.elapsed())
+    }
+
+    async fn kill(&mut self, node: NodeId) -> Result<()> {
+        match &mut self.servers {
+            Servers::Ours(nodes) => nodes.kill(node).await,
+            Servers::Etcd(members) => members.kill_member(node.0 as usize),
         }
     }
 
     /// Waits until each node serves a linearizable read, and so has applied all writes.
     async fn caught_up(&mut self) -> Result<()> {
-        let begin = Instant::now();
         for node in (1..=NODES as u64).map(NodeId) {
-            loop {
-                self.leadership().await?;
-                let client = self.client(Some(node), 0).await?;
-                let revision = tokio::time::timeout(READY_WITHIN, client.revision()).await;
-                let Err(error) = revision.with_context(|| format!("node {node} does not answer"))? else { break };
-                ensure!(begin.elapsed() < READY_WITHIN, "node {node} does not serve: {error:#}");
-                tokio::time::sleep(Duration::from_millis(100)).await;
-            }
+            self.leadership().await?;
+            self.serves(node).await?;
         }
         Ok(())
+    }
+
+    /// Waits until this node serves a linearizable read.
+    async fn serves(&self, node: NodeId) -> Result<()> {
+        let begin = Instant::now();
+        loop {
+            let read = async { self.client(Some(node), 0).await?.revision().await };
+            let revision = tokio::time::timeout(READY_WITHIN, read).await;
+            let Err(error) = revision.with_context(|| format!("node {node} does not answer"))? else { return Ok(()) };
+            ensure!(begin.elapsed() < READY_WITHIN, "node {node} does not serve: {error:#}");
+            tokio::time::sleep(RETRY).await;
+        }
     }
 
     /// Its name in tables.
@@ -142,4 +207,22 @@ impl Side {
         };
         Client::connect(addresses, self.keys.clone(), seed).await
     }
+}
+
+fn follower_of(leader: NodeId) -> NodeId {
+    NodeId(leader.0 % NODES as u64 + 1)
+}
+
+/// Repeats the request while it is refused: etcd changes its members only when they have been connected for some seconds.
+async fn change_members<A: Message + Default>(
+    client: &Client,
+    method: &'static str,
+    request: &impl Message,
+) -> Result<()> {
+    let begin = Instant::now();
+    while let Err(error) = client.channel().ask::<A>(method, request).await {
+        ensure!(begin.elapsed() < READY_WITHIN, "{method}: {:#}", anyhow::Error::from(error));
+        tokio::time::sleep(RETRY).await;
+    }
+    Ok(())
 }
