@@ -146,7 +146,7 @@ pub struct Limits {
     pub snapshot_stall: Duration,
     /// Most bytes a second for each snapshot that is sent. 0: no limit but the source, the network and the receiver.
     ///
-    /// While `raft-node` serves clients, it also limits all snapshots together: to this value, or with 0 to 16 MB/s, but
+    /// While `raft-node` serves clients, it also limits all snapshots together: to this value, or with 0 to 500 MB/s, but
     /// never to less than they need to outrun the log.
     pub snapshot_bytes_per_second: u64,
 }

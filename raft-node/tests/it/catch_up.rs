@@ -150,8 +150,8 @@ async fn a_follower_is_throttled_while_clients_write() {
 }
 
 #[tokio::test]
-async fn a_rate_below_the_default_holds_without_clients_too() {
-    assert!(is_throttled(Client::Rests, Lack::Much, |config| config.catch_up_bytes_per_second -= 1).await);
+async fn a_low_rate_holds_without_clients_too() {
+    assert!(is_throttled(Client::Rests, Lack::Much, |config| config.catch_up_bytes_per_second = 15_999_999).await);
 }
 
 /// The rest would fill the link for which the snapshot has just found a rate.

@@ -66,7 +66,7 @@ pub struct NodeConfig {
     pub access: Access,
     /// When the log is compacted, and what is kept of it.
     pub snapshot: SnapshotPolicy,
-    /// Most bytes a second with which each snapshot is sent; 0: 16 MB beside clients, and otherwise no limit.
+    /// Most bytes a second with which each snapshot is sent; 0: 500 MB beside clients, and otherwise no limit.
     pub snapshot_bytes_per_second: u64,
     /// Storage engine of the log. Absent: the one that made the data directory; in a new one, RocksDB.
     pub engine: Option<Engine>,

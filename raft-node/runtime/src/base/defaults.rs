@@ -23,9 +23,11 @@ const APPEND_BYTES: usize = 256 << 10;
 
 /// Bytes of entries a second for a follower that is far behind, while a majority does without it.
 ///
-/// That leaves a third of a link of 200 Mbit/s to others. The core lowers it for a slower link. It does not try a higher
-/// one, because to find out what a link can spare one has to fill it now and then.
-pub(crate) const CATCH_UP_RATE: usize = 16_000_000;
+/// That leaves a fifth of a link of 1 Gbit/s to others. The core begins with less, and lowers the rate for a slower link.
+const CATCH_UP_RATE: usize = 100_000_000;
+
+/// A configured rate of catch-up below this one also holds while the node has no clients: the link may have other users.
+pub(crate) const STRICT_CATCH_UP_BELOW: usize = 16_000_000;
 
 /// The core's default settings, with the delays and limits that suit a node.
 pub fn suited(id: NodeId, seed: u64) -> Config {

@@ -15,7 +15,7 @@ use super::alarms::Alarm;
 use super::commits::Commits;
 use super::handover::Handover;
 use super::ports::{Desk, GroupState, Outlets};
-use crate::base::defaults::CATCH_UP_RATE;
+use crate::base::defaults::STRICT_CATCH_UP_BELOW;
 use crate::base::error::{Fatal, SnapshotError};
 use crate::base::reply::Responder;
 use crate::base::request::{Batch, Life, ReadRequest, Request, Stopped, refuse};
@@ -347,8 +347,7 @@ impl Group {
             // If nobody can take over now, somebody may be able to before the time limit.
             let _ = self.driver.transfer_leadership(now, None);
         }
-        // A rate below the default is taken as a limit in its own right: the link may have other users.
-        let is_limited = self.driver.core().config().catch_up_bytes_per_second < CATCH_UP_RATE;
+        let is_limited = self.driver.core().config().catch_up_bytes_per_second < STRICT_CATCH_UP_BELOW;
         node.activity.look(now);
         self.driver.suspend_throttle(node.activity.is_idle(now) && !is_limited);
         self.carry_out(now, node);

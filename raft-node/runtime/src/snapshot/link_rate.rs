@@ -14,6 +14,8 @@
 //! 5. **The limit rises again** at once, by a quarter in a second: the delay may have had a passing cause. If that fills
 //!    the link at about the same rate, the limit first stays for 20 s; twice as long each time, up to 80 s.
 //! 6. **The least rate comes first**: a pause lasts only for as long as the bytes before it were ahead of that rate.
+//! 7. **Until the link was full once**, the limit begins low and doubles several times a second. The transport takes
+//!    megabytes at any rate, so a start at the highest rate would be mistaken for what the link carries.
 //!
 //! Entries that a follower lacks have a rule of their own, in the core. That one is slower to judge: all it sees are
 //! acknowledgements, which also wait for the follower's disk.
@@ -23,6 +25,10 @@ use std::time::Duration;
 
 /// Longest pause between two pieces of a snapshot.
 pub(super) const LONGEST: Duration = Duration::from_millis(200);
+/// Bytes a second with which a link is tried first.
+const FIRST_RATE: f64 = 16e6;
+/// Each byte that is sent raises that rate by so many bytes a second. It doubles in a third of a second.
+const FIRST_RISE: f64 = 2.0;
 /// Samples by which the link is judged.
 const SAMPLES: usize = 8;
 /// Least time between two samples.
@@ -79,6 +85,8 @@ pub(super) struct LinkRate {
     capacity: f64,
     /// The most that it carried at one of those `cuts`.
     most_carried: f64,
+    /// The limit while the link has never been full.
+    first_limit: f64,
     /// When the link was last full.
     full_at: Duration,
     /// How long after that the limit does not rise.
@@ -98,6 +106,7 @@ impl LinkRate {
             cuts: 0,
             capacity: f64::INFINITY,
             most_carried: 0.0,
+            first_limit: FIRST_RATE,
             full_at: Duration::ZERO,
             steady_for: Duration::ZERO,
             next: Duration::ZERO,
@@ -107,6 +116,9 @@ impl LinkRate {
 
     /// Bytes a second that leave room on the link. May be infinite.
     pub(super) fn limit(&self, now: Duration) -> f64 {
+        if self.capacity.is_infinite() {
+            return self.first_limit;
+        }
         let risen_for = now.saturating_sub(self.full_at + self.steady_for);
         SHARE * self.capacity * RISES.powf(risen_for.as_secs_f64())
     }
@@ -119,6 +131,7 @@ impl LinkRate {
     /// before the next ones. `least` bytes a second may be sent, whatever the link carries.
     pub(super) fn sends(&mut self, now: Duration, bytes: u64, round_trip: Duration, least: f64) -> Duration {
         self.sample(Sample { at: now, round_trip, bytes });
+        self.first_limit += FIRST_RISE * bytes as f64;
         let is_due = self.cuts == 0 || now.saturating_sub(self.full_at + SHOWS_WITHIN) / 2 > self.base;
         // If less cannot be sent, the queue stays, and must not pass for a longer route.
         if let Some(capacity) = self.carried_when_full().filter(|capacity| is_due && *capacity > least) {

@@ -20,8 +20,11 @@ use super::link_rate::{LONGEST, LinkRate};
 use crate::base::background::PIECE;
 use crate::base::clock::Clock;
 
-/// Bytes a second beside clients, unless a rate is configured. A lower configured rate only slows down sending.
-const DEFAULT_RATE: f64 = 16e6;
+/// Bytes a second beside clients, unless a rate is configured. Most disks and links carry less, and then set the pace: a
+/// cluster is short of a voter until the snapshot has arrived.
+const DEFAULT_RATE: f64 = 500e6;
+/// A configured rate below this one only slows down sending, and not the work on files.
+const LEAST_DISK_RATE: f64 = 16e6;
 /// Bytes a second that may be sent over any link. Keeping to a lower configured rate is left to the transport.
 const LEAST_RATE: f64 = 2e6;
 /// Lowest rate, as a multiple of the rate at which the log grows.
@@ -126,7 +129,7 @@ impl RateLimiter {
     }
 
     fn rate(&self, now: Instant, traffic: Traffic) -> f64 {
-        let fixed = if traffic == Traffic::Network { self.configured } else { self.configured.max(DEFAULT_RATE) };
+        let fixed = if traffic == Traffic::Network { self.configured } else { self.configured.max(LEAST_DISK_RATE) };
         fixed.max(self.least(now))
     }
 
@@ -147,9 +150,9 @@ impl RateLimiter {
 
 #[cfg(test)]
 impl RateLimiter {
-    /// A limiter of a node that has clients all the time.
+    /// A limiter of a node that has clients all the time, and is set to 16 MB/s.
     pub(crate) fn busy() -> std::sync::Arc<Self> {
-        let limiter = RateLimiter::default();
+        let limiter = RateLimiter::new(Clock::start(), 16_000_000);
         limiter.serves(Instant::NEVER);
         limiter.into()
     }
@@ -164,11 +167,11 @@ impl RateLimiter {
 mod tests {
     use super::*;
 
-    /// Megabytes that get through in the second after `begin`, if the work on each piece takes 0.1 ms.
+    /// Megabytes that get through in the second after `begin`, if the work on each piece takes 0.05 ms.
     fn megabytes(limiter: &RateLimiter, traffic: Traffic, begin: Instant) -> u64 {
         let (mut now, mut bytes) = (begin, 0);
         while now.since(begin) < Duration::from_secs(1) {
-            now = now + Duration::from_micros(100);
+            now = now + Duration::from_micros(50);
             now = now + limiter.count(now, traffic, 50_000);
             bytes += 50_000;
         }
@@ -178,7 +181,7 @@ mod tests {
     #[test]
     fn each_kind_of_traffic_has_the_fixed_rate_or_what_outruns_the_log() {
         for (configured, log_growth, expected) in [
-            (0, 0, [16, 16]),
+            (0, 0, [500, 500]),
             (50_000_000, 0, [50, 50]),
             (4_000_000, 0, [16, 4]),
             (1, 0, [16, 2]),
@@ -194,15 +197,15 @@ mod tests {
     #[test]
     fn there_is_no_limit_while_no_client_is_served() {
         let (limiter, at) = (RateLimiter::default(), Instant::from_millis);
-        assert_eq!(megabytes(&limiter, Traffic::Disk, at(2000)), 500);
+        assert_eq!(megabytes(&limiter, Traffic::Disk, at(2000)), 1000);
         limiter.serves(at(5000));
-        assert_eq!(megabytes(&limiter, Traffic::Disk, at(5000)), 16);
+        assert_eq!(megabytes(&limiter, Traffic::Disk, at(5000)), 500);
     }
 
     #[test]
     fn a_pause_saves_nothing_up_and_snapshots_share_the_rate() {
         let (limiter, now) = (RateLimiter::default(), Instant::from_millis(1000));
-        let waits = [0; 3].map(|_| limiter.count(now, Traffic::Disk, 160_000).as_millis());
+        let waits = [0; 3].map(|_| limiter.count(now, Traffic::Disk, 5_000_000).as_millis());
         assert_eq!(waits, [0, 10, 20]);
     }
 }

@@ -7,8 +7,6 @@ use super::*;
 
 /// Seconds between two steps of the model.
 const STEP: f64 = 2e-4;
-/// Bytes a second that the sender would like to send.
-const WANTED: f64 = 40e6;
 
 /// Times are in seconds, rates in bytes a second.
 #[derive(Clone, Copy)]
@@ -27,6 +25,8 @@ struct Model {
     /// When the first client comes.
     clients_from: f64,
     least: f64,
+    /// What the sender would like to send.
+    wanted: f64,
     seconds: f64,
 }
 
@@ -39,6 +39,7 @@ const LAN: Model = Model {
     buffer: 1.0,
     clients_from: 0.0,
     least: 2e6,
+    wanted: 500e6,
     seconds: 60.0,
 };
 
@@ -69,7 +70,7 @@ impl Model {
             if chunk <= 0.0 && now >= due {
                 let [at, round_trip] = [now, smoothed].map(Duration::from_secs_f64);
                 let least = if now < self.clients_from { f64::INFINITY } else { self.least };
-                rate = path.limit(at).max(least).min(WANTED);
+                rate = path.limit(at).max(least).min(self.wanted);
                 chunk = (rate * 5e-3).min(64e3);
                 due = now + path.sends(at, chunk as u64, round_trip, least).as_secs_f64();
             }
@@ -95,6 +96,12 @@ fn a_link_is_used_but_seldom_filled() {
             assert!(sent.rate > 0.78 * capacity && sent.waited < most, "{capacity}, {burst}: {sent:?}");
         }
     }
+}
+
+#[test]
+fn a_wide_link_is_soon_used_at_the_highest_rate() {
+    let sent = Model { window: 8e6, seconds: 10.0, ..LAN }.send();
+    assert!(sent.rate > 250e6, "{sent:?}");
 }
 
 /// Each try takes longer here: the delay must reach a quarter of the round trip.
@@ -179,8 +186,8 @@ fn stalls_jitter_and_a_longer_route_cost_little() {
         |now| if now < 10.0 { 2e-4 } else { 0.02 },
     ];
     for (case, round_trip) in round_trips.into_iter().enumerate() {
-        let sent = Model { round_trip, window: 8e6, ..LAN }.send();
-        assert!(sent.rate > 0.95 * WANTED, "{case}: {sent:?}");
+        let sent = Model { round_trip, window: 8e6, wanted: 40e6, ..LAN }.send();
+        assert!(sent.rate > 0.95 * 40e6, "{case}: {sent:?}");
     }
 }
 
@@ -212,7 +219,7 @@ fn a_delay_that_fades_is_no_queue() {
         for sample in 1..=12 {
             path.sends(Duration::from_millis(sample * 5), 100_000, Duration::from_millis(20 - sample * fades_by), 1.0);
         }
-        path.limit(Duration::ZERO).is_finite()
+        path.capacity.is_finite()
     });
     assert_eq!(is_limited, [true, false]);
 }
