@@ -77,14 +77,18 @@ async fn a_revision_that_exhausts_the_memory_of_a_connection_is_sent_all_the_sam
 }
 
 #[tokio::test]
-async fn a_watch_from_a_negative_revision_replays_nothing() {
+async fn a_watch_from_a_negative_revision_is_cancelled_as_compacted_and_its_stream_goes_on() {
     let nodes = Nodes::start(1).await;
     let api = nodes.api(1);
-    api.put("key", "before").await.unwrap();
-    let (mut from_now, mut cancelled) = (api.watch(watch_all(-1)).await, api.watch(watch_all(-2)).await);
+    let mut watches = api.watch(watch_all(0)).await;
+    for revision in [-1, -2, i64::MIN] {
+        watches.send(RequestUnion::CreateRequest(watch_all(revision)));
+        let refused = watches.next().await;
+        assert!(refused.created && refused.canceled && refused.watch_id == -1, "{refused:?}");
+        assert_eq!(refused.cancel_reason, "etcdserver: mvcc: required revision has been compacted");
+    }
     api.put("key", "after").await.unwrap();
-    assert_eq!(from_now.next().await.events[0].kv.as_ref().unwrap().value, "after");
-    assert!(cancelled.next().await.canceled);
+    assert_eq!(watches.next().await.events[0].kv.as_ref().unwrap().value, "after");
 }
 
 #[tokio::test]

@@ -173,6 +173,7 @@ impl Watch {
         let added = match request.watch_id {
             _ if refusal.is_some() => Err(refusal.unwrap_or_default()),
             _ if keys.is_empty() => Err("mvcc: watcher range is empty".to_owned()),
+            _ if from < 0 => Err(format!("etcdserver: {}", Failure::Compacted)),
             _ if keys.start.len().max(keys.end.len()) > MAX_KEY_BYTES + 1 => {
                 Err(format!("etcdserver: {}", Failure::KeyTooLong))
             }
@@ -180,14 +181,11 @@ impl Watch {
                 Err("mvcc: duplicate watch ID provided on the WatchStream".to_owned())
             }
             _ if from < progress.compacted => Ok(None),
-            _ => {
-                // -1 is not below the mark of a cluster that was never compacted.
-                let from = if from < 0 { progress.revision + 1 } else { from };
-                self.subscription
-                    .add(&keys, from, request.prev_kv)
-                    .map(Some)
-                    .map_err(|error| format!("etcdserver: {error}"))
-            }
+            _ => self
+                .subscription
+                .add(&keys, from, request.prev_kv)
+                .map(Some)
+                .map_err(|error| format!("etcdserver: {error}")),
         };
         let token = match added {
             Ok(token) => token,
