@@ -28,9 +28,8 @@ mod port;
 pub mod fuzzing;
 
 pub use api::{Node, SettingNames};
-pub use base::url;
+pub use base::{VERSION, url};
 pub use metrics::Metrics;
 pub use port::gather::{Gathered, gather};
 pub use port::probes::serve_probes;
 pub use port::server::{Port, Server, StartError};
-pub use services::maintenance::VERSION;

@@ -22,14 +22,13 @@ use tonic::Code;
 
 use super::api::{Client, Messages};
 use super::base::errors::Status;
-use super::base::token;
+use super::base::{VERSION, token};
 use super::metrics::grpc::UNARY;
 use super::rpc::call::Call;
 use super::rpc::format::{Format, Message, Response, document};
 use super::rpc::reply::{Reply, Unsent};
 use super::rpc::request::Compression;
 use super::services::health::health_document;
-use super::services::maintenance::VERSION;
 use super::services::{auth, cluster, health, kv, lease, lock, maintenance, watch};
 
 /// How long the body of a request is read that is answered without it.
@@ -251,6 +250,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     let (route, api, began) = (&ROUTES[position], client.api.clone(), Instant::now());
     let started = Arc::new(api.metrics.grpc.start(position));
     let is_stream = route.kind != UNARY;
+    api.metrics.grpc.count_client(head.headers.get("client-api-version").map_or(&[], HeaderValue::as_bytes), is_stream);
     let admit = || {
         if head.method != Method::POST {
             return Err(Status::new(Code::Unimplemented, "Method Not Allowed"));

@@ -41,6 +41,9 @@ pub(crate) const CODES: [&str; 17] = [
 /// Those of etcd.
 const SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
+/// The versions that clients may state. Any other counts as the first, so no client can add series without limit.
+const CLIENT_VERSIONS: [&str; 11] = ["unknown", "3.0", "3.1", "3.2", "3.3", "3.4", "3.5", "3.6", "3.7", "3.8", "3.9"];
+
 pub(crate) const UNARY: &str = "unary";
 
 type Labels = Vec<(&'static str, &'static str)>;
@@ -56,6 +59,8 @@ struct Method {
 #[derive(Debug)]
 pub(crate) struct GrpcMetrics {
     methods: Vec<Arc<Method>>,
+    /// Unary calls and streams, for each of [`CLIENT_VERSIONS`].
+    by_client: [[Counter; 2]; CLIENT_VERSIONS.len()],
     received: Counter,
     sent: Counter,
 }
@@ -69,7 +74,12 @@ impl GrpcMetrics {
             let (started, handled) = Default::default();
             Arc::new(Method { labels, started, handled, seconds: Histogram::new(SECONDS) })
         };
-        GrpcMetrics { methods: methods.map(method).collect(), received: Counter::default(), sent: Counter::default() }
+        GrpcMetrics {
+            methods: methods.map(method).collect(),
+            by_client: Default::default(),
+            received: Counter::default(),
+            sent: Counter::default(),
+        }
     }
 
     /// Counts a call of the method at this position.
@@ -77,6 +87,12 @@ impl GrpcMetrics {
         let method = self.methods[position].clone();
         method.started.inc();
         Started { method, began: Instant::now(), code: (Code::Cancelled as u8).into() }
+    }
+
+    /// Counts a call by the version of the API that its client states.
+    pub(crate) fn count_client(&self, version: &[u8], is_stream: bool) {
+        let position = CLIENT_VERSIONS.iter().position(|known| known.as_bytes() == version).unwrap_or(0);
+        self.by_client[position][usize::from(is_stream)].inc();
     }
 
     pub(crate) fn count_bytes<S>(&self, stream: S) -> Counted<S> {
@@ -98,6 +114,15 @@ impl GrpcMetrics {
         registry.register("grpc_server_started", "Calls that have begun", started);
         registry.register("grpc_server_handled", "Calls that have ended", handled);
         registry.register("grpc_server_handling_seconds", "How long they have taken", seconds);
+        let by_client = Family::<Labels, Counter>::default();
+        for (version, counts) in CLIENT_VERSIONS.into_iter().zip(&self.by_client) {
+            for (kind, count) in [UNARY, "stream"].into_iter().zip(counts) {
+                if count.get() > 0 || version == CLIENT_VERSIONS[0] {
+                    by_client.get_or_create(&vec![("client_api_version", version), ("type", kind)]).inc_by(count.get());
+                }
+            }
+        }
+        registry.register("etcd_server_client_requests", "Calls by the version that their clients state", by_client);
         let network = registry.sub_registry_with_prefix("etcd_network_client_grpc");
         network.register("received_bytes", "Bytes of HTTP from clients", self.received.clone());
         network.register("sent_bytes", "Bytes of HTTP to clients", self.sent.clone());

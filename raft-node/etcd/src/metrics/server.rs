@@ -16,6 +16,8 @@ use raft_node_cluster::monitoring::DurationHistogram;
 use raft_node_kv::service::KvService;
 use raft_node_runtime::Raft;
 
+use crate::base::VERSION;
+
 /// Time between two samples of the round trips.
 const SAMPLE_EVERY: Duration = Duration::from_secs(1);
 
@@ -118,12 +120,21 @@ impl ServerMetrics {
                 "Writes that no leader has carried out in time",
                 kv_service.proposals.failed.load(Relaxed),
             ),
+            ("mvcc_put", "Puts that the node has applied", store.operations().puts.load(Relaxed)),
+            ("mvcc_delete", "Deletes that the node has applied", store.operations().deletes.load(Relaxed)),
         ] {
             etcd.register(name, help, ConstCounter::new(value));
         }
-        let id = Family::<Label, Gauge>::default();
-        id.get_or_create(&label("server_id", status.id)).set(1);
-        etcd.register("server_id", "1, with the node's id", id);
+        let minor_version = VERSION.rsplit_once('.').map_or(VERSION, |(minor, _)| minor);
+        for (name, help, value) in [
+            ("server_id", "1, with the node's id", format!("{:x}", status.id.0)),
+            ("server_version", "1, with the version of etcd whose API is served", VERSION.to_owned()),
+            ("cluster_version", "1, with the first two numbers of that version", minor_version.to_owned()),
+        ] {
+            let family = Family::<Label, Gauge>::default();
+            family.get_or_create(&[(name, value)]).set(1);
+            etcd.register(name, help, family);
+        }
         let syncs = DurationHistogram(kv_service.raft().metrics().syncs.clone());
         etcd.register("disk_wal_fsync_duration_seconds", "How long a sync of the log takes", syncs);
         let batches = DurationHistogram(store.batches().clone());

@@ -19,11 +19,10 @@ use tokio::sync::mpsc;
 use tonic::Code;
 
 use crate::api::{Client, Messages};
+use crate::base::VERSION;
 use crate::base::errors::{Status, status};
 use crate::files::{Export, Hashed};
 
-/// The version of etcd whose behaviour clients may count on. They read it as three numbers.
-pub const VERSION: &str = "3.6.0";
 /// Bytes of a backup in one message.
 const PIECE: usize = 256 << 10;
 

@@ -41,6 +41,16 @@ struct Shared {
     auth: AssertUnwindSafe<watch::Sender<Arc<Auth>>>,
     tokens: AssertUnwindSafe<Tokens>,
     batches: Arc<Durations>,
+    operations: Operations,
+}
+
+/// Counts what the store has applied with history since it was opened.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Operations {
+    pub puts: AtomicU64,
+    /// As in etcd, a delete counts once however many keys it finds, and each key that ends with its lease counts too.
+    pub deletes: AtomicU64,
 }
 
 /// A checksum of a store's replicated content.
@@ -147,6 +157,19 @@ impl KvMonitor {
     #[doc(hidden)]
     pub fn batches(&self) -> &Arc<Durations> {
         &self.0.batches
+    }
+
+    #[doc(hidden)]
+    pub fn operations(&self) -> &Operations {
+        &self.0.operations
+    }
+
+    pub(crate) fn count_put(&self) {
+        self.0.operations.puts.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_delete(&self) {
+        self.0.operations.deletes.fetch_add(1, Ordering::Relaxed);
     }
 
     /// The checksum that was requested last since the store was opened, unless it could not be computed.

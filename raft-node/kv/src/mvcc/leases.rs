@@ -61,6 +61,7 @@ impl Mvcc {
         for key in keys_of(backend, id)? {
             let stored = backend.stored(&key)?.ok_or_else(|| backend.damaged("a key of a lease is missing"))?;
             self.change(backend, &key, Some(&stored), None)?;
+            self.monitor.count_delete();
         }
         Ok(())
     }

@@ -541,10 +541,12 @@ impl Mvcc {
             NativeCommand::Delete { .. } if stored.is_none() => Reply::Deleted { existed: false },
             NativeCommand::Delete { .. } => {
                 self.change(backend, key, stored.as_deref(), None)?;
+                self.monitor.count_delete();
                 Reply::Deleted { existed: true }
             }
             _ => {
                 self.change(backend, key, stored.as_deref(), Some((value, 0)))?;
+                self.monitor.count_put();
                 Reply::Written { revision: self.state.revision.cast_unsigned() }
             }
         })

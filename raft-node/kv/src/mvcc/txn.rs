@@ -264,6 +264,7 @@ impl Mvcc {
         reply: &mut Reply,
         work: &mut Work,
     ) -> Result<OpReply, KvError> {
+        self.monitor.count_put();
         let stored = backend.stored(&put.key)?;
         let old = backend.decode(stored.as_deref())?;
         let kept = old.filter(|_| put.keeps_value).map(|old| backend.value(old)).transpose()?;
@@ -297,6 +298,7 @@ impl Mvcc {
             let old = Some(backend.record(&stored)?).filter(|_| with_previous);
             all.extend(previous(backend, &key, old, reply)?);
         }
+        self.monitor.count_delete();
         Ok(OpReply::Delete { deleted, previous: all })
     }
 }

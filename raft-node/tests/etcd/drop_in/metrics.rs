@@ -1,7 +1,9 @@
 //! The metrics under etcd's names.
 
+use raft_node_etcd_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, PutRequest};
+
 use super::{found, members};
-use crate::client::{Http, watch_all};
+use crate::client::{Http, framed, put, watch_all};
 use crate::cluster::{Folder, Nodes, eventually};
 
 #[tokio::test]
@@ -56,4 +58,38 @@ async fn a_peer_that_is_down_shows_in_the_metrics_and_probes() {
     eventually("no leader", async || (one.metric("etcd_server_has_leader").await == Some(0)).then_some(())).await;
     assert_eq!(Http::send(one.metrics, "GET /health", "").await.json().await["reason"], "RAFT NO LEADER");
     assert_eq!((one.probe("/livez").await, one.probe("/health?serializable=true").await), (Some(200), Some(200)));
+}
+
+#[tokio::test]
+async fn puts_deletes_and_the_versions_of_clients_are_counted_as_in_etcd() {
+    let (folder, [ours, etcd]) = (Folder::new(), members());
+    let _running = (ours.serve(&folder, "").await, etcd.serve_etcd(&folder, "").await);
+    for member in [&ours, &etcd] {
+        let api = member.api();
+        api.grant(7, 1000).await;
+        for (key, lease) in [("a", 0), ("b", 0), ("c", 0), ("x", 7), ("y", 7)] {
+            api.kv().put(PutRequest { lease, ..put(key, "") }).await.unwrap();
+        }
+        // The second time there is nothing to delete.
+        for _ in 0..2 {
+            let range = DeleteRangeRequest { key: "a".into(), range_end: "d".into(), prev_kv: false };
+            api.kv().delete_range(range).await.unwrap();
+        }
+        api.lease().lease_revoke(LeaseRevokeRequest { id: 7 }).await.unwrap();
+        for version in ["3.4", "made up"] {
+            let headers = [("client-api-version", version)];
+            api.raw_with("/etcdserverpb.Lease/LeaseLeases", &headers, framed(&[])).await.unwrap();
+        }
+        for (series, expected) in [
+            ("etcd_mvcc_put_total", 5),
+            ("etcd_mvcc_delete_total", 4),
+            (r#"etcd_server_client_requests_total{client_api_version="3.4",type="unary"}"#, 1),
+        ] {
+            assert_eq!(member.metric(series).await, Some(expected), "{series} of {}", member.name);
+        }
+    }
+    let unknown = r#"etcd_server_client_requests_total{client_api_version="unknown",type="unary"}"#;
+    assert_eq!(ours.metric(unknown).await, Some(10));
+    assert_eq!(ours.metric(r#"etcd_server_version{server_version="3.6.0"}"#).await, Some(1));
+    assert_eq!(ours.metric(r#"etcd_cluster_version{cluster_version="3.6"}"#).await, Some(1));
 }
