@@ -86,6 +86,11 @@ pub(super) struct Api {
     pub(super) metrics: Arc<Metrics>,
     /// Counts the requests and streams in progress.
     pub(super) calls: Arc<Budget>,
+    /// Permits for the calls of the gateway, if they are limited. etcd passes them all over one connection of its own,
+    /// so the limit on the streams of a connection holds for them together.
+    pub(super) gateway_calls: Option<Arc<Semaphore>>,
+    /// Held while a learner is counted and added, so that two calls cannot both take the last place.
+    pub(super) adding_learner: tokio::sync::Mutex<()>,
     /// For the revision and the end of a list: a key, and the number of keys from there on. Counting them anew for each
     /// page would take quadratic time.
     pub(super) counts: quick_cache::sync::Cache<(i64, Bytes), (Bytes, u64)>,

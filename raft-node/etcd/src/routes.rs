@@ -276,6 +276,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
             needs_leader,
             need: None,
             _place: place,
+            turn: None,
             started: is_stream.then(|| started.clone()),
         })
     };
@@ -298,9 +299,12 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
     outcome.unwrap_or_else(|status| format.failure(&status))
 }
 
-/// Gives a call its caller, unless that may not make it.
+/// Lets a call wait for its turn, and gives it its caller, unless that may not make it.
 async fn authorized(mut call: Call, callers: Callers, headers: &HeaderMap) -> Result<Call, Status> {
-    // The waits are boxed, since most clusters have no users.
+    // The waits are boxed, since most clusters have no limit on streams and no users.
+    if call.client.api.gateway_calls.is_some() {
+        Box::pin(call.wait_for_turn()).await?;
+    }
     if callers != Callers::Anybody && token::find(headers).is_some() {
         call.client = Box::pin(auth::identify(call.client, headers)).await?;
     }

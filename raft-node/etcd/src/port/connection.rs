@@ -100,8 +100,9 @@ async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin 
         async move { Ok::<_, Infallible>(response.await) }
     });
     let mut http = auto::Builder::new(executor);
+    http.http2().max_concurrent_streams(api.options.max_streams.map_or(MAX_STREAMS, |most| most.min(MAX_STREAMS)));
     // Clients cancel many calls at once, when they time out together.
-    http.http2().max_concurrent_streams(MAX_STREAMS).max_pending_accept_reset_streams(MAX_STREAMS as usize);
+    http.http2().max_pending_accept_reset_streams(MAX_STREAMS as usize);
     http.http2().initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
     http.http2().timer(TokioTimer::new()).auto_date_header(false);
     let mut connection = pin!(http.serve_connection(TokioIo::new(AnyAuthority::new(stream)), service));

@@ -235,6 +235,9 @@ impl Listener {
             hub: self.hub.clone(),
             metrics: self.metrics.clone(),
             calls: self.calls.clone(),
+            gateway_calls: (self.config.options.max_streams)
+                .map(|most| Arc::new(Semaphore::new(MAX_CALLS.min(most as usize)))),
+            adding_learner: tokio::sync::Mutex::default(),
             counts: quick_cache::sync::Cache::new(COUNTS),
             has_leader_watches: false.into(),
             open: open.subscribe(),

@@ -8,6 +8,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Frame, Incoming};
 use raft_node_kv::auth::Need;
 use raft_node_kv::service::Error;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -40,6 +41,8 @@ pub(crate) struct Call {
     pub(crate) need: Option<Need>,
     /// Counts the call as in progress.
     pub(crate) _place: Charge,
+    /// See [`wait_for_turn`](Self::wait_for_turn).
+    pub(crate) turn: Option<OwnedSemaphorePermit>,
     /// For a stream, which counts as ended when it is over, and not with its first response.
     pub(crate) started: Option<Arc<Started>>,
 }
@@ -81,6 +84,17 @@ impl Requests {
 }
 
 impl Call {
+    /// Waits while the gateway has as many calls as it may have. A client of gRPC waits by itself.
+    pub(crate) async fn wait_for_turn(&mut self) -> Result<(), Error> {
+        let api = &self.client.api;
+        let Some(calls) = api.gateway_calls.clone().filter(|_| self.format == Format::Json) else { return Ok(()) };
+        self.turn = tokio::select! {
+            permit = calls.acquire_owned() => permit.ok(),
+            () = api.stopping() => return Err(Error::Stopped),
+        };
+        Ok(())
+    }
+
     /// Reads the one request of a call. It counts as buffered from its first byte on, which tonic's reader would not allow.
     pub(crate) async fn request<T: Message>(&self, mut body: Incoming) -> Result<(T, Option<Charge>), Status> {
         let mut reader = Reader::new(self.format, self.compression, self.client.api.max_request_bytes);

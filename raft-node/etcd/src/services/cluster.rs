@@ -62,6 +62,18 @@ impl Roll {
         id
     }
 
+    /// Refuses one more learner if there are `most`. A new voter that is catching up does not count, and neither does a
+    /// member that is being repaired, which has an identity.
+    fn check_learners(&self, most: u32) -> Result<(), Status> {
+        let was_added_as_learner = |id: &&NodeId| {
+            self.membership.identity(**id) == 0 && self.records.get(&id.0).is_some_and(|record| !record.wants_vote)
+        };
+        if self.membership.learners().iter().filter(was_added_as_learner).count() >= most as usize {
+            return Err(status(Code::FailedPrecondition, "too many learner members in cluster"));
+        }
+        Ok(())
+    }
+
     /// Refuses addresses that a member other than `except` has.
     fn check_unused(&self, addresses: &[String], except: Option<u64>) -> Result<(), Status> {
         let others = self.members.iter().filter(|member| Some(member.id) != except);
@@ -134,12 +146,17 @@ pub(crate) async fn list(
 pub(crate) async fn add(client: Arc<Client>, request: pb::MemberAddRequest) -> Result<pb::MemberAddResponse, Status> {
     let pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner } = request;
     let addresses = addresses(&peer_urls)?;
+    let max_learners = client.api.options.max_learners.filter(|_| is_learner);
+    let _adding = if max_learners.is_some() { Some(client.api.adding_learner.lock().await) } else { None };
     let mut roll = Roll::read_as_root(&client).await?;
     check_format(&client)?;
     if let Some(why) = &client.api.node.obstacle_to_peers {
         return Err(status(Code::FailedPrecondition, why));
     }
     roll.check_unused(&addresses, None)?;
+    if let Some(most) = max_learners {
+        roll.check_learners(most)?;
+    }
     let id = roll.unused_id(&addresses[0]);
     // The record comes first: without its member it means nothing.
     let present = roll.members.iter().map(|member| member.id).collect();

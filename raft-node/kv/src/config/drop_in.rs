@@ -35,6 +35,10 @@ pub struct PortOptions {
     pub has_tokens: bool,
     /// Time after its login at which a token ends, however often it is used.
     pub token_lifetime: Option<Duration>,
+    /// Most calls in progress on one connection, and on all connections to the gateway together.
+    pub max_streams: Option<u32>,
+    /// Most members that were added as learners and are not promoted yet.
+    pub max_learners: Option<u32>,
 }
 
 impl PortOptions {
@@ -49,6 +53,8 @@ impl PortOptions {
             bcrypt_cost: 10,
             has_tokens: true,
             token_lifetime: None,
+            max_streams: None,
+            max_learners: None,
         }
     }
 }

@@ -97,6 +97,22 @@ fn odd_values_with_which_etcd_starts_are_taken() {
 }
 
 #[test]
+fn streams_and_learners_are_limited_only_by_a_number_that_is_given() {
+    let limits = |line| {
+        let Translated { config, warnings, .. } = parse(line, "").unwrap();
+        let options = config.etcd.unwrap().options;
+        (options.max_streams, options.max_learners, warnings.len())
+    };
+    assert_eq!(limits(""), (None, None, 0));
+    assert_eq!(limits("--max-concurrent-streams 0 --max-learners 0"), (None, Some(0), 0));
+    assert_eq!(
+        limits("--max-concurrent-streams 4294967295 --experimental-max-learners 2"),
+        (Some(u32::MAX), Some(2), 0)
+    );
+    assert_eq!(limits("--max-concurrent-streams many --max-learners=-1"), (None, None, 2));
+}
+
+#[test]
 fn a_restriction_that_would_not_hold_is_refused() {
     for (line, why) in [
         ("--host-whitelist db.example", "Host is not checked"),

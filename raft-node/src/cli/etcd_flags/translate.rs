@@ -90,6 +90,9 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         },
         has_tokens: !given.list("auth-token").is_empty(),
         token_lifetime: token_lifetime(given)?,
+        // To etcd, 0 streams mean no limit.
+        max_streams: optional_limit(given, "max-concurrent-streams", &mut warnings).filter(|most| *most > 0),
+        max_learners: optional_limit(given, "max-learners", &mut warnings),
     };
     let drop_in = DropIn {
         name: name.to_owned(),
@@ -273,6 +276,20 @@ fn compaction(given: &Given, warnings: &mut Vec<String>) -> Result<(Option<Durat
         }
         ("revision", _) => Ok((None, Some(given.number(NAME, 1..=u64::MAX >> 1)?.cast_signed()))),
         _ => Err(given.invalid("auto-compaction-mode", "must be periodic or revision")),
+    }
+}
+
+/// A wrong value only gets a warning, since version 0.2.0 has started with any value.
+fn optional_limit(given: &Given, name: &str, warnings: &mut Vec<String>) -> Option<u32> {
+    if !given.has(name) {
+        return None;
+    }
+    match given.number(name, 0..=u64::MAX) {
+        Ok(most) => Some(most.try_into().unwrap_or(u32::MAX)),
+        Err(error) => {
+            warnings.push(format!("{error}, so it is ignored"));
+            None
+        }
     }
 }
 

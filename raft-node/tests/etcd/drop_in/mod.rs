@@ -3,6 +3,7 @@
 mod authority;
 mod clients;
 mod files;
+mod limits;
 mod members;
 mod metrics;
 mod peers;
