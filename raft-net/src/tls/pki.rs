@@ -51,7 +51,7 @@ pub enum PkiError {
 }
 
 /// A certificate and its private key, as PEM text.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// The certificate.
     pub cert_pem: String,

@@ -15,6 +15,8 @@ use crate::tls::explain::{malformed, out_of_date};
 use crate::tls::filter::{Excluded, Filter, Restrictions, common_name, names, parse};
 use crate::tls::identity::{TlsError, authorities, provider, read};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
+use crate::tls::pem::Source;
+use crate::tls::pki::Credentials;
 
 const CLOCK: &str = "this machine's clock";
 /// How to make a certificate that the port takes from a client.
@@ -31,6 +33,8 @@ pub struct ServerSettings {
     pub cert: PathBuf,
     /// Its key.
     pub key: PathBuf,
+    /// A certificate and a key in memory, which take the place of these two files.
+    pub in_memory: Option<Credentials>,
     /// Whether a client may also show no certificate. One that it shows is verified.
     pub is_client_cert_optional: bool,
     /// For the certificates of clients.
@@ -43,7 +47,20 @@ impl ServerSettings {
     /// Without restrictions.
     pub fn new(ca: Option<PathBuf>, cert: PathBuf, key: PathBuf) -> Self {
         let restrictions = Restrictions::default();
-        ServerSettings { ca, cert, key, is_client_cert_optional: false, restrictions, tls12_suites: None }
+        ServerSettings {
+            ca,
+            cert,
+            key,
+            in_memory: None,
+            is_client_cert_optional: false,
+            restrictions,
+            tls12_suites: None,
+        }
+    }
+
+    /// For a certificate and a key that are in no file.
+    pub fn with_credentials(ca: Option<PathBuf>, credentials: Credentials) -> Self {
+        ServerSettings { in_memory: Some(credentials), ..Self::new(ca, PathBuf::new(), PathBuf::new()) }
     }
 
     fn allows_for_tls12(&self, suite: CipherSuite) -> bool {
@@ -85,8 +102,11 @@ impl ServerIdentity {
     /// # Errors
     /// [`TlsError`] names the file and what is wrong with it.
     pub fn load_with(settings: &ServerSettings) -> Result<Self, TlsError> {
-        let (ca, cert, key) =
-            (settings.ca.as_deref().map(read).transpose()?, read(&settings.cert)?, read(&settings.key)?);
+        let ca = settings.ca.as_deref().map(read).transpose()?;
+        let (cert, key) = match &settings.in_memory {
+            Some(own) => (Source::in_memory(&own.cert_pem), Source::in_memory(&own.key_pem)),
+            None => (read(&settings.cert)?, read(&settings.key)?),
+        };
         let (authorities, roots) = ca.as_ref().map(authorities).transpose()?.unzip();
         let mut chain = cert.certificates("certificate")?;
         let (private_key, own) = key.key(&chain)?;
@@ -289,11 +309,10 @@ fn fault(error: &CertificateError) -> String {
 
 #[cfg(test)]
 mod tests {
-    use crate::tls::pem::Source;
     use raft_core::NodeId;
 
     use super::*;
-    use crate::tls::pki::{CertificateAuthority, Credentials, DEFAULT_VALIDITY};
+    use crate::tls::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 
     #[test]
     fn a_client_is_known_by_our_name_for_it_or_else_by_its_common_name() {

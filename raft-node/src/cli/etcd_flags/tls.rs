@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use raft_net::hosts::{HostFiles, Restrictions};
+use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 use raft_net::tcp::ServerSettings;
 use raft_node::config::drop_in::{PEER_SECRET, PeerTrust, Secret};
 use raft_node::config::flags::{is_stream, read_text};
@@ -54,19 +55,25 @@ fn first_set(given: &Given, names: &[&str]) -> Option<String> {
 pub(super) fn for_clients(given: &Given, is_used: bool, warnings: &mut Vec<String>) -> Result<Option<ServerSettings>> {
     let demands = first_set(given, &[&["client-cert-auth"][..], &OF_CLIENTS].concat());
     if !is_used {
-        if let Some(setting) = demands.or_else(|| first_set(given, &["trusted-ca-file", "cert-file"])) {
+        if let Some(setting) = demands.or_else(|| first_set(given, &["trusted-ca-file", "cert-file", "auto-tls"])) {
             warnings.push(format!("all client URLs ask for plain TCP with http://, so {setting} has no effect"));
         }
         return Ok(None);
     }
-    let (Some(cert), Some(key)) = (file(given, "cert-file")?, file(given, "key-file")?) else {
-        bail!("a client or metrics URL has https://, which needs --cert-file and --key-file");
-    };
     let ca = file(given, "trusted-ca-file")?;
-    if let (Some(setting), None) = (demands, &ca) {
+    let mut settings = match (file(given, "cert-file")?, file(given, "key-file")?) {
+        (Some(cert), Some(key)) => ServerSettings::new(ca, cert, key),
+        (None, None) if given.is_on("auto-tls") => {
+            let setting = given.origin("auto-tls");
+            warnings.push(format!("{setting}: clients cannot verify the certificate, which is new at each start"));
+            let authority = CertificateAuthority::generate(DEFAULT_VALIDITY)?;
+            ServerSettings::with_credentials(ca, authority.issue_server(&["localhost".to_owned()], DEFAULT_VALIDITY)?)
+        }
+        _ => bail!("a client or metrics URL asks for TLS, which needs --cert-file and --key-file, or else --auto-tls"),
+    };
+    if let (Some(setting), None) = (demands, &settings.ca) {
         bail!("{setting} needs --trusted-ca-file, the authority of the clients' certificates");
     }
-    let mut settings = ServerSettings::new(ca, cert, key);
     settings.restrictions = restrictions(given, OF_CLIENTS)?;
     settings.tls12_suites = tls12_suites(given, warnings)?;
     Ok(Some(settings))

@@ -147,6 +147,23 @@ async fn without_an_authority_clients_need_no_certificate_but_the_version_and_th
 }
 
 #[tokio::test]
+async fn auto_tls_makes_a_certificate_unless_one_is_given_and_keeps_the_demands_on_clients() {
+    let (folder, [member, secured]) = (Folder::new(), members());
+    let ca = Authority::new(&folder);
+    ca.issue("app", &[], BOTH);
+    let flags = format!("--auto-tls --listen-client-urls https://{} --trusted-ca-file ca.pem", secured.client);
+    let running = member.serve(&folder, &flags).await;
+    let ctl =
+        format!("etcdctl --endpoints https://{} --insecure-transport=false --insecure-skip-tls-verify", secured.client);
+    folder.says(&format!("{ctl} --cert app.pem --key app.key put a 1"), 0, "OK");
+    let _anonymous = folder.start(&format!("{ctl} get a"));
+    running.prints("it has shown no certificate").await;
+    drop(running);
+    let node = Secured::start(&folder, &ca, "--auto-tls --data-dir other").await;
+    assert!(is_served(&folder, node.listeners[0], None).await);
+}
+
+#[tokio::test]
 async fn a_certificate_names_a_user_only_with_client_cert_auth() {
     for (flag, expected) in [("--client-cert-auth", "OK"), ("", "user name is empty")] {
         let folder = Folder::new();
