@@ -33,3 +33,4 @@ pub use metrics::Metrics;
 pub use port::gather::{Gathered, gather};
 pub use port::probes::serve_probes;
 pub use port::server::{Port, Server, StartError};
+pub use port::sockets::CannotListen;

@@ -96,7 +96,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
         let listener = listener.with_context(|| format!("cannot listen at `metrics.listen`, {address}"))?;
         tokio::spawn(monitoring::serve(listener, findings.clone()));
     }
-    services.serve_probes(&findings).await?;
+    services.serve_probes(&findings)?;
     let starting = async {
         let store = open_store(&config).await?;
         let monitor = Monitor::new(findings.clone(), config.raft.priority);
@@ -125,6 +125,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
             Some(failure)
         }
         ended = in_place.watch(&raft, &application, &repair) => ended.err(),
+        failure = services.cannot_serve() => Some(failure),
         never = monitor.run(&raft) => match never {},
         _ = stop => None,
     };

@@ -127,14 +127,12 @@ impl Services {
     }
 
     /// Listens at `--listen-metrics-urls`.
-    #[cfg_attr(not(feature = "etcd"), expect(unused_variables, clippy::unused_async))]
-    pub(super) async fn serve_probes(&self, findings: &Arc<Findings>) -> Result<()> {
+    #[cfg_attr(not(feature = "etcd"), expect(unused_variables, clippy::unused_self, clippy::unnecessary_wraps))]
+    pub(super) fn serve_probes(&self, findings: &Arc<Findings>) -> Result<()> {
         #[cfg(feature = "etcd")]
-        for listen in self.config.drop_in.iter().flat_map(|drop_in| &drop_in.metrics) {
-            let listener = tokio::net::TcpListener::bind(listen.address).await;
-            let listener = listener.with_context(|| format!("cannot listen for metrics at {}", listen.address))?;
-            let tls = self.application.port_certificate.clone().filter(|_| listen.has_tls);
-            tokio::spawn(etcd::serve_probes(listener, findings.clone(), tls));
+        if let Some(drop_in) = &self.config.drop_in {
+            let served = etcd::serve_probes(&drop_in.metrics, findings, self.application.port_certificate.as_ref());
+            served.context("metrics cannot be served (--listen-metrics-urls)")?;
         }
         Ok(())
     }
@@ -215,6 +213,15 @@ impl Services {
                 for_port.notify_one();
             }
         });
+    }
+
+    /// Returns if the node is started as etcd, and its port cannot open. Such a node has no other way to serve clients.
+    pub(super) async fn cannot_serve(&mut self) -> anyhow::Error {
+        #[cfg(feature = "etcd")]
+        if let Some(server) = self.server.as_mut().filter(|_| self.config.drop_in.is_some()) {
+            return server.cannot_open().await.into();
+        }
+        std::future::pending().await
     }
 
     /// Before the node stops, so that the requests in progress get their answers.

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use std::{fmt, io};
 
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
@@ -25,7 +25,7 @@ use raft_node_api::protocol::NodeStatus;
 use raft_node_runtime::server::{Service, ServiceLimits};
 use raft_node_runtime::{Durations, Raft};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
 use super::application::Application;
@@ -180,7 +180,7 @@ async fn status_in_time(raft: &Raft) -> Result<Status, String> {
 
 /// Answers requests until it is dropped. Until the monitor runs, they are told that the node is starting.
 pub async fn serve(listener: TcpListener, findings: Arc<Findings>) {
-    Exporter::new(findings, None).accept(listener, Exporter::answer).await;
+    Exporter::new(findings, None).accept(|| listener.accept(), |exporter, (stream, _)| exporter.answer(stream)).await;
 }
 
 /// The parts of [`serve`], for a port with TLS or with another form of `/health`.
@@ -194,17 +194,17 @@ impl Exporter {
         Exporter(node)
     }
 
-    /// Has `serve` deal with each connection, in a task of its own.
-    pub async fn accept<F>(self, listener: TcpListener, serve: impl Fn(Self, TcpStream) -> F)
+    /// Has `serve` deal with each connection that comes `next`, in a task of its own.
+    pub async fn accept<S, N, F>(self, next: impl Fn() -> N, serve: impl Fn(Self, S) -> F)
     where
+        N: Future<Output = io::Result<S>>,
         F: Future<Output = ()> + Send + 'static,
     {
         let places = Arc::new(Semaphore::new(CONNECTIONS));
         // The semaphore is never closed.
         while let Ok(place) = places.clone().acquire_owned().await {
-            match listener.accept().await {
-                Ok((stream, _)) => {
-                    let served = serve(self.clone(), stream);
+            match next().await.map(|stream| serve(self.clone(), stream)) {
+                Ok(served) => {
                     tokio::spawn(async move {
                         served.await;
                         drop(place);

@@ -1,6 +1,7 @@
 //! The URLs of etcd's settings and members, and the ids that follow from them.
 
 use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
 
 use raft_core::NodeId;
 use raft_node_kv::config::flags::{parse_listen_address, parse_peer_address};
@@ -25,7 +26,7 @@ impl<'a> Url<'a> {
             _ if text.len() > MAX_BYTES => return Err(format!("may have at most {MAX_BYTES} bytes")),
             "http" => false,
             "https" | "quic" => true,
-            "unix" | "unixs" => return Err("Unix sockets are not supported".to_owned()),
+            "unix" | "unixs" => return Err("peers cannot use Unix sockets".to_owned()),
             _ => return Err("must be a URL like https://HOST:2380".to_owned()),
         };
         Ok(Url { has_tls, authority: rest.strip_suffix('/').unwrap_or(rest) })
@@ -43,6 +44,29 @@ impl<'a> Url<'a> {
     /// Whether its host is an IPv6 address.
     pub fn is_ipv6(self) -> bool {
         self.authority.starts_with('[')
+    }
+}
+
+/// `unix://` or `unixs://`, and a path. To etcd, `unix://localhost:2379` names the file `localhost:2379`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SocketUrl<'a> {
+    pub has_tls: bool,
+    pub path: &'a Path,
+}
+
+impl<'a> SocketUrl<'a> {
+    /// `None` for a URL with another scheme. An error is the rest of the sentence "it is so and so, but ...".
+    pub fn parse(text: &'a str) -> Result<Option<Self>, String> {
+        let (scheme, path) = text.trim().split_once("://").unwrap_or_default();
+        let has_tls = match &*scheme.to_ascii_lowercase() {
+            "unix" => false,
+            "unixs" => true,
+            _ => return Ok(None),
+        };
+        if path.is_empty() || text.len() > MAX_BYTES || path.contains(char::is_control) {
+            return Err(format!("must be like unix:///run/etcd.sock, with at most {MAX_BYTES} bytes"));
+        }
+        Ok(Some(SocketUrl { has_tls, path: Path::new(path) }))
     }
 }
 

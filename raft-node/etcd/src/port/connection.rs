@@ -11,15 +11,14 @@ use hyper_util::server::conn::auto;
 use raft_net::tcp::{NotAClient, client_name};
 use raft_node_kv::auth::Caller;
 use raft_node_kv::config::Access;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::server::TlsStream;
 
 use super::authority::AnyAuthority;
 use super::executor::Executor;
 use super::gather::gather;
+use super::sockets::{Accepted, Opened, Stream};
 use super::tls::{Tls, TlsRefusal};
 use crate::api::Client;
 use crate::routes;
@@ -34,8 +33,6 @@ const STREAM_WINDOW: u32 = 128 << 10;
 const CONNECTION_WINDOW: u32 = 128 * STREAM_WINDOW;
 /// How long a client may take for its handshake. Servers of gRPC allow as much.
 const HANDSHAKE_WITHIN: Duration = Duration::from_mins(2);
-/// A connection that is silent for so long is probed.
-const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// A client that takes none of its large replies for so long is cut off, if others need the memory.
 const STUCK_AFTER: Duration = Duration::from_secs(15);
 /// How long a connection may outlast the port, besides two election timeouts. A request times out sooner.
@@ -60,18 +57,17 @@ pub(crate) enum Refusal {
 }
 
 /// Finds out who the client is, and serves it.
-pub(crate) async fn admit(client: Client, stream: TcpStream, tls: Option<Tls>) -> Result<(), Refusal> {
-    // A connection that is gone already fails below.
-    let _ = stream.set_nodelay(true);
-    let _ = SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEP_ALIVE));
-    let Some(tls) = tls else {
+pub(crate) async fn admit(mut client: Client, accepted: Accepted, tls: Option<Tls>) -> Result<(), Refusal> {
+    let Some(Opened { stream, has_tls, serves_grpc }) = accepted.open(HANDSHAKE_WITHIN).await else { return Ok(()) };
+    client.has_grpc = serves_grpc;
+    let Some(tls) = tls.filter(|_| has_tls) else {
         serve(client, stream).await;
         return Ok(());
     };
     tls.serve(stream, HANDSHAKE_WITHIN, |stream| identify(client, stream)).await?
 }
 
-async fn identify(mut client: Client, stream: TlsStream<TcpStream>) -> Result<(), Refusal> {
+async fn identify(mut client: Client, stream: TlsStream<Stream>) -> Result<(), Refusal> {
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     if let Some(certificate) = certificate.filter(|_| client.api.options.certificates_name_users) {
         client.name = client_name(certificate, &client.api.node.cluster)?;

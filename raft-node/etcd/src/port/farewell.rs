@@ -13,11 +13,11 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::authority::AnyAuthority;
+use super::sockets::{Accepted, BACKLOG, Listener, Opened};
 use super::tls::Tls;
 use crate::routes;
 
@@ -28,17 +28,18 @@ const ACCEPT_WITHIN: Duration = Duration::from_millis(10);
 /// Longest life of a connection.
 const CLOSE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Lets connections wait, takes them (no more than `most`), and closes the port.
-pub(crate) async fn close(listener: TcpListener, tls: Option<Tls>, most: u32) {
+/// Lets connections wait, takes them, and closes the port.
+pub(crate) async fn close(listener: Listener, tls: Option<Tls>) {
     sleep(PAUSE).await;
-    for _ in 0..most {
-        let Ok(Ok((stream, _))) = timeout(ACCEPT_WITHIN, listener.accept()).await else { return };
-        tokio::spawn(timeout(CLOSE_WITHIN, admit(stream, tls.clone())));
+    for _ in 0..BACKLOG {
+        let Ok(Ok(accepted)) = timeout(ACCEPT_WITHIN, listener.accept()).await else { return };
+        tokio::spawn(timeout(CLOSE_WITHIN, admit(accepted, tls.clone())));
     }
 }
 
-async fn admit(stream: TcpStream, tls: Option<Tls>) {
-    let Some(tls) = tls else { return refuse(stream).await };
+async fn admit(accepted: Accepted, tls: Option<Tls>) {
+    let Some(Opened { stream, has_tls, .. }) = accepted.open(CLOSE_WITHIN).await else { return };
+    let Some(tls) = tls.filter(|_| has_tls) else { return refuse(stream).await };
     // A client that is refused has no watches here.
     let _ = tls.serve(stream, CLOSE_WITHIN, refuse).await;
 }

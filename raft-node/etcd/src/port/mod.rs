@@ -1,10 +1,12 @@
-//! The TCP port: sockets, TLS and HTTP/2, and when it is open.
+//! The port: sockets, TLS and HTTP/2, and when it is open.
 
 // Each module imports only those above it.
 pub(crate) mod authority;
 mod availability;
 mod executor;
 pub(crate) mod gather;
+pub(crate) mod sockets;
+
 mod tls;
 
 mod connection;

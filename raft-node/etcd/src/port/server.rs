@@ -1,33 +1,32 @@
-//! The port: its threads, and its socket, which listens while the node can serve.
+//! The port: its threads, and its sockets, which listen while the node can serve.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use raft_net::tcp::ServerIdentity;
 use raft_node_kv::config::EtcdConfig;
-use raft_node_kv::config::drop_in::Listen;
-use tokio::net::{TcpListener, TcpSocket};
+use raft_node_kv::config::drop_in::Address;
 use tokio::runtime::{self, Runtime};
-use tokio::sync::Semaphore;
 use tokio::sync::watch::error::RecvError;
 use tokio::sync::watch::{self};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use super::availability::Unavailable;
 use super::connection::Refusal;
+use super::sockets::{self, CannotListen, Reserved};
 use super::tls::{Tls, TlsRefusal};
 use super::{availability, connection, farewell};
 use crate::api::{Api, Client, Node, Token};
 use crate::base::budget::Budget;
 use crate::base::passwords::Passwords;
-use crate::base::url;
+use crate::base::url::{self, SocketUrl};
 use crate::hub::Hub;
 use crate::metrics::Metrics;
 use crate::metrics::grpc::GrpcMetrics;
@@ -39,8 +38,6 @@ const MAX_CALLS: usize = 1 << 16;
 const MAX_EXPORTS: usize = 4;
 /// Most threads. More would only wait for the node's loop.
 const MAX_THREADS: usize = 8;
-/// Connections that wait to be accepted.
-const BACKLOG: u32 = 4096;
 /// Lists whose counts are remembered.
 const COUNTS: usize = 1024;
 /// How long the requests in progress get when the node stops.
@@ -56,8 +53,8 @@ const OPEN_TO_ALL: &str = "whoever reaches this port may read, write and adminis
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    #[error("cannot listen for clients of etcd's API (`etcd.listen`, or --listen-client-urls) at {0}")]
-    Listen(SocketAddr, #[source] io::Error),
+    #[error("the clients of etcd's API cannot be served (`etcd.listen`, or --listen-client-urls)")]
+    Listen(#[from] CannotListen),
     #[error("cannot start the threads of the etcd API")]
     Threads(#[source] io::Error),
 }
@@ -74,8 +71,7 @@ impl Drop for Threads {
 /// A port that is bound. It refuses connections until it [serves](Self::serve), so clients turn to another node.
 pub struct Port {
     config: EtcdConfig,
-    /// One for each of the listeners in `config`.
-    sockets: Vec<TcpSocket>,
+    sockets: Vec<Reserved>,
     tls: Option<watch::Receiver<ServerIdentity>>,
     metrics: Arc<Metrics>,
     runtime: runtime::Handle,
@@ -86,14 +82,8 @@ pub struct Port {
 pub struct Server {
     listening: JoinHandle<()>,
     calls: Arc<Budget>,
+    failures: mpsc::Receiver<CannotListen>,
     _threads: Threads,
-}
-
-fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(socket)
 }
 
 impl Port {
@@ -101,8 +91,7 @@ impl Port {
     pub fn bind(config: &EtcdConfig, tls: Option<watch::Receiver<ServerIdentity>>) -> Result<Port, StartError> {
         let metrics = Metrics::new(Budget::new(config.max_buffered_bytes), GrpcMetrics::new(routes::methods()));
         let metrics = Arc::new(metrics.with_certificate(tls.clone()));
-        let bind = |listen: &Listen| bind(listen.address).map_err(|error| StartError::Listen(listen.address, error));
-        let sockets = config.options.listeners.iter().map(bind).collect::<Result<_, _>>()?;
+        let sockets = sockets::reserve(&config.options.listeners)?;
         // TLS, HTTP/2 and protobuf must not hold up the node's loop, which needs a processor, too.
         let count = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, MAX_THREADS));
         let threads =
@@ -124,9 +113,12 @@ impl Port {
 
     /// The URL that the other nodes and the clients are told.
     pub fn url(&self) -> String {
-        let port = self.sockets.first().and_then(|socket| socket.local_addr().ok()).map_or(0, |address| address.port());
         let url = &self.config.advertise;
-        url.strip_suffix(":0").map_or_else(|| url.clone(), |host| format!("{host}:{port}"))
+        let first = self.sockets.iter().find_map(|socket| socket.address().tcp());
+        match (url.strip_suffix(":0"), first, SocketUrl::parse(url)) {
+            (Some(host), Some(address), Ok(None)) => format!("{host}:{}", address.port()),
+            _ => url.clone(),
+        }
     }
 
     pub fn serve(self, node: Node) -> Server {
@@ -135,7 +127,8 @@ impl Port {
         let _inside = runtime.enter();
         let node = Arc::new(node);
         let (hub, calls) = (Hub::new(node.kv_service.clone(), metrics.clone()), Budget::new(MAX_CALLS));
-        for listen in config.options.listeners.iter().filter(|it| !it.has_tls && !it.address.ip().is_loopback()) {
+        let is_public = |address: &Address| address.tcp().is_some_and(|address| !address.ip().is_loopback());
+        for listen in config.options.listeners.iter().filter(|it| !it.has_tls && is_public(&it.address)) {
             let what = if node.kv_service.auth().is_enabled() {
                 "passwords and tokens are sent in the clear"
             } else {
@@ -148,13 +141,16 @@ impl Port {
         runtime.spawn(async move { followed.server.follow(&raft).await });
         let (verdicts, verdict) = watch::channel(Some(Unavailable::Starting));
         runtime.spawn(availability::follow(node.clone(), verdicts));
+        let (failed, failures) = mpsc::channel(1);
         let listener = Listener {
             passwords: Passwords::new(config.options.bcrypt_cost),
             exports: Arc::new(Semaphore::new(MAX_EXPORTS)),
             config,
             url,
             reserved: sockets,
-            tls,
+            has_opened: AtomicBool::new(false),
+            failed,
+            tls: tls.map(Tls),
             node,
             hub: hub.clone(),
             metrics,
@@ -162,16 +158,25 @@ impl Port {
             warnings: Arc::default(),
         };
         runtime.spawn(async move { hub.run().await });
-        Server { listening: runtime.spawn(listener.run(verdict)), calls, _threads: threads }
+        Server { listening: runtime.spawn(listener.run(verdict)), calls, failures, _threads: threads }
     }
 }
 
 impl Server {
+    /// Returns if the port cannot open for the first time, although it goes on trying. Another program may have taken
+    /// an address since it was reserved.
+    pub async fn cannot_open(&mut self) -> StartError {
+        match self.failures.recv().await {
+            Some(failure) => failure.into(),
+            None => std::future::pending().await,
+        }
+    }
+
     /// Sends the clients to other nodes, and waits a moment for the requests in progress.
     pub async fn stop(&self) {
         self.listening.abort();
         let end = Instant::now() + STOP_WITHIN;
-        while self.calls.used() > 0 && Instant::now() < end {
+        while (self.calls.used() > 0 || !self.listening.is_finished()) && Instant::now() < end {
             sleep(Duration::from_millis(5)).await;
         }
     }
@@ -181,9 +186,11 @@ impl Server {
 struct Listener {
     config: EtcdConfig,
     url: String,
-    /// They never listen. They keep the system from giving the addresses away while the port is closed.
-    reserved: Vec<TcpSocket>,
-    tls: Option<watch::Receiver<ServerIdentity>>,
+    reserved: Vec<Reserved>,
+    has_opened: AtomicBool,
+    /// Gets the reason why the port cannot open for the first time.
+    failed: mpsc::Sender<CannotListen>,
+    tls: Option<Tls>,
     node: Arc<Node>,
     hub: Arc<Hub>,
     metrics: Arc<Metrics>,
@@ -214,12 +221,12 @@ impl Listener {
     /// Serves until the `verdict` changes, or this is dropped. Then the streams end, and each connection closes once
     /// its requests are answered.
     async fn open(&self, verdict: &mut watch::Receiver<Option<Unavailable>>) -> Result<(), RecvError> {
-        let listeners = self.reserved.iter().zip(&self.config.options.listeners);
-        let listeners: Vec<_> = listeners.map(|(reserved, listen)| self.listen(reserved, listen.has_tls)).collect();
+        let listeners: Vec<_> = self.reserved.iter().map(|reserved| self.listen(reserved)).collect();
         let listeners = tokio::select! {
             listeners = join_all(listeners) => listeners,
             changed = verdict.changed() => return changed,
         };
+        self.has_opened.store(true, Ordering::Relaxed);
         let open = watch::Sender::new(());
         let api = Arc::new(Api {
             max_txn_ops: self.config.max_txn_ops,
@@ -246,11 +253,7 @@ impl Listener {
         tracing::info!(url = self.url, "etcd's API is served");
         let takes_any_client =
             self.config.options.tls.as_ref().is_some_and(|tls| tls.is_client_cert_optional || tls.ca.is_none());
-        let accepting: Vec<_> = listeners
-            .iter()
-            .zip(&self.config.options.listeners)
-            .map(|((listener, tls), listen)| self.accept(listener, tls.as_ref(), listen.serves_grpc, &api))
-            .collect();
+        let accepting: Vec<_> = listeners.iter().map(|listener| self.accept(listener, &api)).collect();
         tokio::select! {
             changed = verdict.changed() => changed?,
             _ = join_all(accepting) => {}
@@ -260,7 +263,7 @@ impl Listener {
         self.metrics.is_open.set(0);
         if api.has_leader_watches.load(Ordering::Relaxed) {
             let closing: Vec<_> =
-                listeners.into_iter().map(|(listener, tls)| farewell::close(listener, tls, BACKLOG)).collect();
+                listeners.into_iter().map(|listener| farewell::close(listener, self.tls.clone())).collect();
             join_all(closing).await;
         }
         Ok(())
@@ -273,39 +276,52 @@ impl Listener {
         loop {
             drop(auth.wait_for(|auth| !auth.is_enabled()).await);
             let setting = self.node.setting_names.without_client_certificates;
-            tracing::warn!(address = %self.config.listen, "{setting}, and authentication is off: {OPEN_TO_ALL}");
+            tracing::warn!(url = self.url, "{setting}, and authentication is off: {OPEN_TO_ALL}");
             drop(auth.wait_for(|auth| auth.is_enabled()).await);
         }
     }
 
-    async fn listen(&self, reserved: &TcpSocket, has_tls: bool) -> (TcpListener, Option<Tls>) {
+    async fn listen(&self, reserved: &Reserved) -> sockets::Listener {
         loop {
-            match reserved.local_addr().and_then(bind).and_then(|socket| socket.listen(BACKLOG)) {
-                Ok(listener) => return (listener, self.tls.clone().filter(|_| has_tls).map(Tls)),
-                Err(error) => self.pause_after("cannot listen at `etcd.listen`", &error).await,
+            let failure = match reserved.listen() {
+                Ok(listener) => return listener,
+                Err(failure) => failure,
+            };
+            self.pause_after(&failure.to_string(), &failure.source).await;
+            if !self.has_opened.load(Ordering::Relaxed) {
+                // The first reason is enough.
+                let _ = self.failed.try_send(failure);
             }
         }
     }
 
-    async fn accept(&self, listener: &TcpListener, tls: Option<&Tls>, has_grpc: bool, api: &Arc<Api>) {
+    async fn accept(&self, listener: &sockets::Listener, api: &Arc<Api>) {
         loop {
-            let (stream, from) = match listener.accept().await {
+            let accepted = match listener.accept().await {
                 Ok(accepted) => accepted,
                 Err(error) => {
                     self.pause_after("cannot take a connection to the etcd API", &error).await;
                     continue;
                 }
             };
-            let tls = tls.cloned();
+            let from = accepted.from;
+            let tls = self.tls.clone();
             let (metrics, warnings) = (self.metrics.clone(), self.warnings.clone());
             let is_beyond = metrics.connections.inc() as usize >= self.config.max_connections;
             // One client cannot take all.
             let buffered = metrics.buffered.part(self.config.max_buffered_bytes / 2);
-            let client =
-                Client { api: api.clone(), name: None, caller: None, token: Token::None, from, has_grpc, buffered };
+            let client = Client {
+                api: api.clone(),
+                name: None,
+                caller: None,
+                token: Token::None,
+                from,
+                has_grpc: false,
+                buffered,
+            };
             tokio::spawn(async move {
                 let served =
-                    if is_beyond { Err(Refusal::TooMany) } else { connection::admit(client, stream, tls).await };
+                    if is_beyond { Err(Refusal::TooMany) } else { connection::admit(client, accepted, tls).await };
                 if let Err(refusal) = served {
                     metrics.refused_connections.inc();
                     let why = raft_net::harmless(&refusal.to_string());
@@ -321,7 +337,7 @@ impl Listener {
 
     async fn pause_after(&self, failure: &str, error: &io::Error) {
         if self.warnings.is_due(failure) {
-            tracing::warn!(address = %self.config.listen, %error, "{failure}");
+            tracing::warn!(url = self.url, %error, "{failure}");
         }
         sleep(PAUSE).await;
     }

@@ -1,13 +1,14 @@
-//! The one way into a TCP port with TLS. Every listener takes it, so none misses a restriction or a revocation.
+//! The one way into a port with TLS. Every listener takes it, so none misses a restriction or a revocation.
 
 use std::time::Duration;
 
 use raft_net::tcp::{ServerIdentity, explain_handshake};
-use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
+
+use super::sockets::Stream;
 
 /// Why a client is not served, or not any more. "It" is the client.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -30,9 +31,9 @@ impl Tls {
     /// Has `serve` deal with a client that is admitted, and drops that when its certificate is revoked.
     pub(crate) async fn serve<F: Future>(
         mut self,
-        stream: TcpStream,
+        stream: Stream,
         handshake_timeout: Duration,
-        serve: impl FnOnce(TlsStream<TcpStream>) -> F,
+        serve: impl FnOnce(TlsStream<Stream>) -> F,
     ) -> Result<F::Output, TlsRefusal> {
         let acceptor = TlsAcceptor::from(self.0.borrow().config());
         let stream = timeout(handshake_timeout, acceptor.accept(stream)).await.map_err(|_| TlsRefusal::TooSlow)?;

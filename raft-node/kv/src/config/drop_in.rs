@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_net::TlsIdentity;
@@ -12,12 +13,51 @@ use raft_net::tcp::ServerSettings;
 /// The variable with the secret of peers that have no certificates. With `_FILE` behind it, it names a file.
 pub const PEER_SECRET: &str = "RAFT_NODE_PEER_SECRET";
 
-/// A TCP address to listen at.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Where a socket listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Address {
+    Tcp(SocketAddr),
+    Unix(PathBuf),
+}
+
+impl Address {
+    pub fn tcp(&self) -> Option<SocketAddr> {
+        match self {
+            Address::Tcp(address) => Some(*address),
+            Address::Unix(_) => None,
+        }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::Tcp(address) => address.fmt(formatter),
+            Address::Unix(path) => write!(formatter, "unix://{}", path.display()),
+        }
+    }
+}
+
+/// One URL to listen at, for clients or for metrics. It may overlap with others.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listen {
-    pub address: SocketAddr,
+    pub address: Address,
+    /// Whether the address is `0.0.0.0` or `[::]`, and stands for all addresses of both IPv4 and IPv6.
+    pub is_dual_stack: bool,
     pub has_tls: bool,
     pub serves_grpc: bool,
+}
+
+impl Listen {
+    /// Whether a socket for this URL would get all connections for `other`.
+    pub fn covers(&self, other: &Listen) -> bool {
+        let Some((own, theirs)) = self.address.tcp().zip(other.address.tcp()) else {
+            return self.address == other.address;
+        };
+        let has_family = own.is_ipv4() == theirs.is_ipv4() && !other.is_dual_stack;
+        let has_host = own == theirs || own.ip().is_unspecified();
+        own.port() == theirs.port() && (self.is_dual_stack || has_family && has_host)
+    }
 }
 
 /// How etcd's API is served.
@@ -45,7 +85,12 @@ impl PortOptions {
     /// As the section `[etcd]` has them.
     pub fn new(address: SocketAddr, tls: Option<ServerSettings>) -> Self {
         PortOptions {
-            listeners: vec![Listen { address, has_tls: tls.is_some(), serves_grpc: true }],
+            listeners: vec![Listen {
+                address: Address::Tcp(address),
+                is_dual_stack: false,
+                has_tls: tls.is_some(),
+                serves_grpc: true,
+            }],
             tls,
             certificates_name_users: true,
             serves_gateway: true,

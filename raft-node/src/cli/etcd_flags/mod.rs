@@ -7,6 +7,7 @@ mod given;
 mod yaml;
 
 mod help;
+mod listeners;
 mod tls;
 
 mod translate;

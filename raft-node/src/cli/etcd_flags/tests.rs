@@ -97,6 +97,25 @@ fn odd_values_with_which_etcd_starts_are_taken() {
 }
 
 #[test]
+fn metrics_and_clients_share_a_port_only_at_different_addresses() {
+    let with = |clients, metrics| parse(&format!("--listen-client-urls {clients} --listen-metrics-urls {metrics}"), "");
+    for (one, other) in [
+        ("http://localhost:1", "http://127.0.0.1:1"),
+        ("http://0.0.0.0:1", "http://127.0.0.1:1"),
+        ("http://[::]:1", "http://127.0.0.1:1"),
+        ("http://[::]:1", "http://0.0.0.0:1"),
+        ("unix://a", "unix://a"),
+    ] {
+        for refusal in [with(one, other).unwrap_err(), with(other, one).unwrap_err()] {
+            assert!(refusal.contains("where clients are served"), "{refusal}");
+        }
+    }
+    for (one, other) in [("http://0.0.0.0:1", "http://[::1]:1"), ("http://0.0.0.0:0", "http://0.0.0.0:0")] {
+        assert!(with(one, other).is_ok() && with(other, one).is_ok(), "{one} {other}");
+    }
+}
+
+#[test]
 fn streams_and_learners_are_limited_only_by_a_number_that_is_given() {
     let limits = |line| {
         let Translated { config, warnings, .. } = parse(line, "").unwrap();
@@ -124,7 +143,10 @@ fn a_restriction_that_would_not_hold_is_refused() {
         (&format!("{CERTIFIED} --client-crl-file crl"), "needs --trusted-ca-file"),
         (&format!("{CERTIFIED} --tls-min-version TLS1.1"), "TLS1.2 or TLS1.3"),
         ("--listen-client-urls https://0.0.0.0:2379", "--cert-file"),
-        ("--listen-client-urls unix://etcd.sock:0", "Unix sockets"),
+        ("--listen-client-urls unixs://etcd.sock:0", "--cert-file"),
+        ("--listen-client-urls unix://a,unixs://a", "one Unix socket"),
+        ("--listen-client-urls unix://", "like unix:///run"),
+        ("--listen-peer-urls unix://etcd.sock:0", "Unix sockets"),
         ("--listen-client-urls https://0.0.0.0:2379 --auto-tls --cert-file c", "--key-file"),
         ("--listen-client-urls https://0.0.0.0:2379 --auto-tls --client-cert-auth", "needs --trusted-ca-file"),
         ("--wal-dir /wal", "folder `log`"),

@@ -11,13 +11,14 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use raft_node::MemberInfo;
-use raft_node::config::drop_in::{DropIn, Listen, PEER_SECRET, PortOptions};
+use raft_node::config::drop_in::{DropIn, PEER_SECRET, PortOptions};
 use raft_node::config::flags::{MAX_REQUEST_BYTES, Variables, is_same_address, parse_time};
 use raft_node::config::{NodeConfig, Overrides};
-use raft_node_etcd::url::{Url, address_of};
+use raft_node_etcd::url::{SocketUrl, Url, address_of};
 use raft_node_kv::commands::MAX_TOTAL;
 
 use super::given::Given;
+use super::listeners::Listeners;
 use super::tls;
 use crate::daemon::bootstrap::DEFAULT_ADDRESS;
 
@@ -72,10 +73,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
     let InitialCluster { peer_urls, initial_peers } = initial_cluster(given, &mut warnings)?;
     let (listen, has_tls) = peer_listener(given, &peer_urls[0], &mut warnings)?;
     let client_urls = client_urls(given)?;
-    let is_ipv6 = client_urls.iter().any(|url| Url::parse(url).is_ok_and(Url::is_ipv6));
-    let listeners = listeners(given, &["listen-client-urls", "listen-client-http-urls"], is_ipv6)?;
-    let metrics = self::listeners(given, &["listen-metrics-urls"], is_ipv6)?;
-    let Some(first) = listeners.first().copied() else { return Err(given.invalid("listen-client-urls", "has no URL")) };
+    let Listeners { clients: listeners, metrics } = Listeners::read(given)?;
     let has_https = listeners.iter().chain(&metrics).any(|listen| listen.has_tls);
     let (retention, kept_revisions) = compaction(given, &mut warnings)?;
     let options = PortOptions {
@@ -120,7 +118,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
     // The log has this name once the member has run, so it must not be empty.
     config.name = String::from(if MemberInfo::check_name(name).is_ok() { name } else { "member" });
     if let Some(etcd) = &mut config.etcd {
-        etcd.listen = first.address;
+        etcd.listen = options.listeners.iter().find_map(|listen| listen.address.tcp()).unwrap_or(etcd.listen);
         etcd.advertise.clone_from(&drop_in.client_urls[0]);
         etcd.options = options;
     }
@@ -213,37 +211,24 @@ fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialC
     Ok(InitialCluster { peer_urls: advertised, initial_peers })
 }
 
-/// To Go, 0.0.0.0 stands for IPv6, too. That matters if the member `is_ipv6`.
-fn listeners(given: &Given, names: &[&str], is_ipv6: bool) -> Result<Vec<Listen>> {
-    let mut listeners = Vec::<Listen>::new();
-    for (name, url) in names.iter().flat_map(|name| given.list(name).into_iter().map(move |url| (name, url))) {
-        let serves_grpc = *name == "listen-client-urls";
-        let parse = |url: Url<'_>| Ok(Listen { address: url.listen_address()?, has_tls: url.has_tls, serves_grpc });
-        let mut listen = Url::parse(url).and_then(parse).map_err(|problem| given.invalid(name, problem))?;
-        if is_ipv6 && listen.address.ip() == Ipv4Addr::UNSPECIFIED {
-            listen.address.set_ip(Ipv6Addr::UNSPECIFIED.into());
-        }
-        match listeners.iter().find(|other| other.address == listen.address) {
-            Some(other) if other.has_tls == listen.has_tls => {}
-            Some(_) => return Err(given.invalid(name, "one address cannot serve both http and https")),
-            None => listeners.push(listen),
-        }
-    }
-    Ok(listeners)
-}
-
 /// The one address for QUIC, and whether its URL has https.
 fn peer_listener(given: &Given, own_url: &str, warnings: &mut Vec<String>) -> Result<(SocketAddr, bool)> {
     const NAME: &str = "listen-peer-urls";
     let own = Url::parse(own_url).map_err(|problem| given.invalid(NAME, problem))?;
-    let all = listeners(given, &[NAME], own.is_ipv6())?;
-    let advertised = all.iter().find(|listen| own.listen_address() == Ok(listen.address));
-    let chosen = advertised.or_else(|| all.iter().find(|listen| !listen.address.ip().is_loopback())).or(all.first());
-    let chosen = chosen.ok_or_else(|| given.invalid(NAME, "has no URL"))?;
-    if all.len() > 1 {
-        warnings.push(format!("peers are served at one address of {}: {}", given.origin(NAME), chosen.address));
+    let parse = |url| Url::parse(url).and_then(|url| Ok((url.listen_address()?, url.has_tls)));
+    let all = given.list(NAME).into_iter().map(parse).collect::<Result<Vec<_>, _>>();
+    let all = all.map_err(|problem| given.invalid(NAME, problem))?;
+    let advertised = all.iter().find(|(address, _)| own.listen_address() == Ok(*address));
+    let chosen = advertised.or_else(|| all.iter().find(|(address, _)| !address.ip().is_loopback())).or(all.first());
+    let &(mut address, has_tls) = chosen.ok_or_else(|| given.invalid(NAME, "has no URL"))?;
+    // To Go, 0.0.0.0 stands for IPv6, too.
+    if own.is_ipv6() && address.ip() == Ipv4Addr::UNSPECIFIED {
+        address.set_ip(Ipv6Addr::UNSPECIFIED.into());
     }
-    Ok((chosen.address, chosen.has_tls))
+    if all.len() > 1 {
+        warnings.push(format!("peers are served at one address of {}: {address}", given.origin(NAME)));
+    }
+    Ok((address, has_tls))
 }
 
 /// At least one. They are only listed, so they may be anything that has the form.
@@ -253,8 +238,13 @@ fn client_urls(given: &Given) -> Result<Vec<String>> {
     if urls.is_empty() || urls.len() > 64 {
         return Err(given.invalid(name, "must have 1 to 64 URLs"));
     }
-    let check = |url: &str| Url::parse(url).map(|_| url.to_owned()).map_err(|problem| given.invalid(name, problem));
-    urls.into_iter().map(check).collect()
+    for url in &urls {
+        let wrong = |problem| given.invalid(name, problem);
+        if SocketUrl::parse(url).map_err(wrong)?.is_none() {
+            Url::parse(url).map_err(wrong)?;
+        }
+    }
+    Ok(urls.into_iter().map(str::to_owned).collect())
 }
 
 /// The age of the revisions that are kept, or their number.

@@ -1,5 +1,6 @@
 //! The program in place of etcd, managed with etcd's flags and tools.
 
+mod addresses;
 mod authority;
 mod clients;
 mod files;

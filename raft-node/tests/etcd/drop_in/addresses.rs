@@ -1,0 +1,73 @@
+//! Where clients and metrics are served.
+
+use std::net::{Ipv6Addr, SocketAddr, TcpListener};
+
+use super::authority::{Authority, BOTH};
+use super::{members, terminate};
+use crate::client::{Api, Http};
+use crate::cluster::Folder;
+
+#[tokio::test]
+async fn urls_that_overlap_are_all_served_and_the_wildcard_takes_ipv6() {
+    let (folder, [member]) = (Folder::new(), members());
+    let both = |address: SocketAddr| format!("http://{address},http://0.0.0.0:{}", address.port());
+    let flags = format!("--listen-client-urls {} --listen-metrics-urls {}", both(member.client), both(member.metrics));
+    let _running = member.serve(&folder, &flags).await;
+    member.put("a").await;
+    if TcpListener::bind("[::1]:0").is_ok() {
+        let in_ipv6 = |address: SocketAddr| SocketAddr::from((Ipv6Addr::LOCALHOST, address.port()));
+        assert!(Api::new(in_ipv6(member.client)).get("a").await.is_some());
+        assert_eq!(Http::send(in_ipv6(member.metrics), "GET /livez", "").await.status, 200);
+    }
+}
+
+#[tokio::test]
+async fn clients_are_served_with_and_without_tls_at_one_address_and_at_unix_sockets() {
+    let (folder, [member]) = (Folder::new(), members());
+    Authority::new(&folder).issue("server", &["127.0.0.1", "localhost"], BOTH);
+    let absolute = folder.path("etcd.sock");
+    let urls = [
+        "unix://localhost:0".to_owned(),
+        "unixs://localhost:1".to_owned(),
+        format!("unix://{}", absolute.display()),
+        format!("http://{}", member.client),
+        format!("https://{}", member.client),
+    ];
+    let flags = format!(
+        "--listen-client-urls {} --advertise-client-urls {} --cert-file server.pem --key-file server.key",
+        urls.join(","),
+        urls[0]
+    );
+    // A process that is killed leaves the files of its sockets.
+    drop(member.serve(&folder, &flags).await);
+    assert!(absolute.exists());
+    let running = member.serve(&folder, &flags).await;
+    for url in &urls {
+        let tls = if url.contains("s://") { "--cacert ca.pem" } else { "" };
+        folder.says(&format!("etcdctl --endpoints {url} {tls} put a 1"), 0, "OK");
+    }
+    assert!(member.ctl(&folder, "member list").await.contains(", unix://localhost:0, "));
+    terminate(running).await;
+    assert!(!absolute.exists() && !folder.path("localhost:0").exists());
+}
+
+#[tokio::test]
+async fn an_address_that_is_taken_ends_the_start() {
+    let (folder, [member]) = (Folder::new(), members());
+    for (address, flag) in [(member.client, "--listen-client-urls"), (member.metrics, "--listen-metrics-urls")] {
+        let _taken = TcpListener::bind(address).unwrap();
+        member.refuses(&folder, "", &format!("{flag}): cannot listen at {address}: Address already in use")).await;
+    }
+}
+
+/// The node reserves its address for clients first, and listens there only when it has opened its data.
+#[tokio::test]
+async fn an_address_that_is_taken_after_it_was_reserved_ends_the_start() {
+    let (folder, [member]) = (Folder::new(), members());
+    let mut command = member.command(&folder, "");
+    command.env("RAFT_NODE_METRICS_LISTEN", member.client.to_string());
+    let mut running = folder.spawn(command);
+    assert_eq!(running.exit_code().await, Some(1));
+    let reason = format!("--listen-client-urls): cannot listen at {}: Address already in use", member.client);
+    assert!(running.output().contains(&reason));
+}
