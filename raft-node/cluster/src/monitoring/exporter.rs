@@ -218,7 +218,12 @@ impl Exporter {
         }
     }
 
-    /// Answers the requests on one connection.
+    /// The response to one request.
+    pub async fn respond(self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+        respond(request, &self.0).await
+    }
+
+    /// Answers the requests of HTTP/1 on one connection.
     pub async fn answer(self, stream: impl AsyncRead + AsyncWrite + Unpin) {
         let answer = service_fn(|request| respond(request, &self.0));
         let mut http = http1::Builder::new();

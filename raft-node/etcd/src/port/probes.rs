@@ -1,19 +1,30 @@
 //! The ports that serve nothing but probes, metrics and the status page.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use raft_net::tcp::ServerIdentity;
 use raft_node_cluster::monitoring::{Exporter, Findings};
 use raft_node_kv::config::drop_in::Listen;
 use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_rustls::server::TlsStream;
 
-use super::sockets::{self, Accepted, CannotListen, Opened};
+use super::sockets::{self, Accepted, CannotListen, Opened, Stream};
 use super::tls::Tls;
 use crate::services::health::health_document;
 
 /// Such a port takes few connections at a time.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+/// For the same reason, a connection of HTTP/2 takes new requests only for so long. Then those in progress get time to end.
+const HTTP2_OPEN_FOR: Duration = Duration::from_secs(5);
+const HTTP2_END_WITHIN: Duration = Duration::from_secs(10);
+/// Most requests in progress on such a connection.
+const HTTP2_STREAMS: u32 = 4;
 
 /// Serves `--listen-metrics-urls` as long as the present runtime lasts.
 ///
@@ -37,7 +48,23 @@ pub fn serve_probes(
 async fn admit(exporter: Exporter, accepted: Accepted, tls: Option<Tls>) {
     let Some(Opened { stream, has_tls, .. }) = accepted.open(HANDSHAKE_WITHIN).await else { return };
     let Some(tls) = tls.filter(|_| has_tls) else { return exporter.answer(stream).await };
-    if let Err(refusal) = tls.serve(stream, HANDSHAKE_WITHIN, |stream| exporter.answer(stream)).await {
+    if let Err(refusal) = tls.serve(stream, HANDSHAKE_WITHIN, |stream| answer(exporter, stream)).await {
         tracing::debug!(why = raft_net::harmless(&refusal.to_string()), "a connection for metrics is refused");
+    }
+}
+
+/// Speaks the version of HTTP on which the handshake has agreed.
+async fn answer(exporter: Exporter, stream: TlsStream<Stream>) {
+    if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
+        return exporter.answer(stream).await;
+    }
+    let service = service_fn(move |request| exporter.clone().respond(request));
+    let mut http = http2::Builder::new(TokioExecutor::new());
+    http.max_concurrent_streams(HTTP2_STREAMS);
+    let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+    // Errors are the client's: it is gone, or does not speak HTTP/2.
+    if timeout(HTTP2_OPEN_FOR, &mut connection).await.is_err() {
+        connection.as_mut().graceful_shutdown();
+        let _ = timeout(HTTP2_END_WITHIN, connection).await;
     }
 }

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use http_body_util::{BodyExt as _, Empty};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
@@ -44,13 +46,17 @@ async fn connect(
     name: Option<&str>,
     version: &'static SupportedProtocolVersion,
 ) -> Option<TlsStream<TcpStream>> {
+    connect_with(client_config(folder, name, version), address).await
+}
+
+fn client_config(folder: &Folder, name: Option<&str>, version: &'static SupportedProtocolVersion) -> ClientConfig {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(folder.path("ca.pem")).unwrap()).unwrap();
     #[allow(deprecated)] // As in `raft-net`.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[version]).unwrap();
     let config = config.with_root_certificates(roots);
-    let config = match name {
+    match name {
         None => config.with_no_client_auth(),
         Some(name) => {
             let cert = CertificateDer::from_pem_file(folder.path(&format!("{name}.pem"))).unwrap();
@@ -61,7 +67,10 @@ async fn connect(
                 )
                 .unwrap()
         }
-    };
+    }
+}
+
+async fn connect_with(config: ClientConfig, address: SocketAddr) -> Option<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(address).await.unwrap();
     TlsConnector::from(Arc::new(config)).connect(address.ip().into(), stream).await.ok()
 }
@@ -144,6 +153,22 @@ async fn without_an_authority_clients_need_no_certificate_but_the_version_and_th
     }
     node.member.put("a").await;
     assert_eq!(Http::send(node.member.client, "POST /v3/kv/range", r#"{"key": "YQ=="}"#).await.status, 404);
+}
+
+#[tokio::test]
+async fn the_metrics_port_speaks_the_http2_that_it_offers_and_closes_an_idle_connection() {
+    let folder = Folder::new();
+    let node = Secured::start(&folder, &Authority::new(&folder), "").await;
+    let [_, _, metrics] = node.listeners;
+    let mut config = client_config(&folder, None, &TLS13);
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    let stream = TokioIo::new(connect_with(config, metrics).await.unwrap());
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    let connection = tokio::spawn(connection);
+    let request = hyper::Request::get(format!("https://{metrics}/metrics")).body(Empty::<bytes::Bytes>::new());
+    let page = sender.send_request(request.unwrap()).await.unwrap().collect().await.unwrap().to_bytes();
+    assert!(String::from_utf8_lossy(&page).contains("etcd_server_has_leader 1"));
+    eventually("the connection ends", async || connection.is_finished().then_some(())).await;
 }
 
 #[tokio::test]
