@@ -1,4 +1,4 @@
-//! What a node does only in place of etcd: it tells systemd when it serves, and ends when it cannot be a member.
+//! What a node does only in place of etcd: it tells systemd and the log when it serves, and ends when it cannot be a member.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -35,6 +35,11 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a node without data is refused before it ends. A peer that is behind may refuse one that was added again.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
+
+/// Lines of etcd's log that wrappers wait for. The first is true here too. The others stand beside our own message.
+const READY: &str = "ready to serve client requests";
+const ACCEPTED: &str = "established TCP streaming connection with remote peer";
+const REMOVED: &str = "the member has been permanently removed from the cluster";
 
 /// Asks the node that has stated `other` for its status, as node `id` of that cluster.
 pub(crate) async fn status_as_member(
@@ -98,11 +103,15 @@ impl InPlaceOfEtcd {
             while application.lacks().is_some() {
                 sleep(INTERVAL / 10).await;
             }
+            tracing::info!("{READY}");
             notify_systemd();
+        };
+        let signs = async {
+            tokio::join!(ready, log_when_accepted(raft, application));
             std::future::pending().await
         };
         tokio::select! {
-            never = ready => never,
+            never = signs => never,
             ended = self.watch_membership(drop_in, raft, application, repair) => ended,
         }
     }
@@ -134,7 +143,10 @@ impl InPlaceOfEtcd {
                 let stated = *raft.foundings().own().borrow();
                 if rules::is_removed(&own, stated, &others) && !repair.is_running() {
                     let again = StartedAs::Etcd.join(own.id);
-                    tracing::warn!("this member has been removed, and ends; to add it again, {again}");
+                    tracing::warn!(
+                        etcd_msg = REMOVED,
+                        "this member has been removed, and ends; to add it again, {again}"
+                    );
                     return Ok(());
                 }
                 follow_moves(raft, &own, &others);
@@ -199,13 +211,35 @@ fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
 /// The statuses of the others whose membership is committed, if this node may have missed a change.
 async fn ask_others_in_doubt(raft: &Raft, application: &KvApplication, own: &Status) -> Vec<NodeStatus> {
     let is_in_doubt = own.leader.is_none() || !own.membership.contains(own.id);
-    let Some(kv_service) = application.kv_service.get().and_then(Weak::upgrade).filter(|_| is_in_doubt) else {
+    if !is_in_doubt {
         return Vec::new();
-    };
-    let others: Vec<_> = raft.addresses().borrow().keys().copied().filter(|id| *id != own.id).collect();
+    }
+    let mut others = ask_others(raft, application).await;
+    others.retain(|other| other.commit_index >= other.membership_index);
+    others
+}
+
+/// The statuses of the other members that answer.
+async fn ask_others(raft: &Raft, application: &KvApplication) -> Vec<NodeStatus> {
+    let Some(kv_service) = application.kv_service.get().and_then(Weak::upgrade) else { return Vec::new() };
+    let others: Vec<_> = raft.addresses().borrow().keys().copied().filter(|id| *id != raft.id()).collect();
     let (forwarder, end) = (kv_service.forwarder(), Instant::now() + ASK_TIMEOUT);
     let answers = join_all(others.into_iter().map(|id| status::fetch(&forwarder, id, end))).await;
-    answers.into_iter().flatten().filter(|other| other.commit_index >= other.membership_index).collect()
+    answers.into_iter().flatten().collect()
+}
+
+/// Returns once a peer is connected, and the newest membership among the others has this node. A connection alone is not
+/// enough: a peer that is behind admits a removed member too.
+async fn log_when_accepted(raft: &Raft, application: &KvApplication) {
+    loop {
+        if let Some(peer) = raft.reports().and_then(|reports| reports.upgraded_peers().pop_first()) {
+            let newest = ask_others(raft, application).await.into_iter().max_by_key(|other| other.membership_index);
+            if newest.is_some_and(|other| other.members.contains_key(&raft.id())) {
+                return tracing::info!(%peer, etcd_msg = ACCEPTED, "a peer has accepted this member");
+            }
+        }
+        sleep(INTERVAL).await;
+    }
 }
 
 /// A member that has moved while this node was away is refused at its new host, and it may be the leader.

@@ -5,6 +5,7 @@ mod authority;
 mod clients;
 mod files;
 mod limits;
+mod log;
 mod members;
 mod metrics;
 mod peers;
