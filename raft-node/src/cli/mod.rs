@@ -10,6 +10,7 @@ mod commands;
 mod dev;
 #[cfg(feature = "etcd")]
 mod etcd_flags;
+mod etcd_log;
 #[cfg(feature = "etcd")]
 mod etcd_snapshot;
 mod history;

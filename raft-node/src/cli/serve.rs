@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use raft_node::config::{LogFormat, LogSettings, NodeConfig, Overrides};
+use raft_node::config::{LogFormat, NodeConfig, Overrides};
 use tokio::runtime;
 use tracing::dispatcher::{self, Dispatch};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
@@ -15,6 +15,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+use super::etcd_log::WithEtcdFields;
 use super::settings::Settings;
 use super::{Done, ServeArgs, dev, limits, offline, output};
 use crate::daemon::{self, End, founding, signals};
@@ -56,12 +57,12 @@ pub(super) fn launch(
 ) -> Result<Done> {
     limits::check_threads()?;
     // Writes the last lines of the log when it is dropped.
-    let logging = init_logging(&config.log, output)?;
+    let logging = init_logging(&config, output)?;
     limits::raise_for_files();
     offline::keep_files_private();
     // Before the node is started: otherwise a signal during a long recovery would kill the process.
-    let log = config.log.clone();
-    let mut signals = signals::catch(move |signal| last_words(log, signal))?;
+    let for_last_words = config.clone();
+    let mut signals = signals::catch(move |signal| last_words(for_last_words, signal))?;
     let runtime = runtime::Builder::new_current_thread().enable_all().build().context("cannot start tokio")?;
     let run = async {
         let Some(config) = signals.unless_stopped(prepare(config)).await else { return Ok(End::Stopped) };
@@ -101,9 +102,9 @@ fn report(config: &NodeConfig) -> Result<Done> {
 }
 
 /// Logs the second signal directly: the thread that writes the log would come too late.
-fn last_words(log: LogSettings, signal: &'static str) {
+fn last_words(config: NodeConfig, signal: &'static str) {
     let _ = output::say_within(LAST_WORDS, move || {
-        if let Ok(logger) = logger(&log, std::io::stderr, std::io::stderr().is_terminal()) {
+        if let Ok(logger) = logger(&config, std::io::stderr, std::io::stderr().is_terminal()) {
             dispatcher::with_default(&logger, || tracing::warn!("{signal}: ending at once, like in a crash"));
         }
     });
@@ -133,22 +134,25 @@ fn restart(settings: &Settings) -> anyhow::Error {
 /// Sets up the log, which a thread of its own writes.
 ///
 /// If the reader of the log stalls, the node goes on. Lines that do not fit into the queue are lost.
-fn init_logging(settings: &LogSettings, output: Option<Box<dyn Write + Send>>) -> Result<WorkerGuard> {
+fn init_logging(config: &NodeConfig, output: Option<Box<dyn Write + Send>>) -> Result<WorkerGuard> {
     let has_colours = output.is_none() && std::io::stderr().is_terminal();
     let output = output.unwrap_or_else(|| Box::new(std::io::stderr()));
     let (writer, log) = NonBlockingBuilder::default().buffered_lines_limit(LOG_QUEUE).finish(output);
-    logger(settings, writer, has_colours)?.try_init().context("cannot set up logging")?;
+    logger(config, writer, has_colours)?.try_init().context("cannot set up logging")?;
     Ok(log)
 }
 
-fn logger<W>(settings: &LogSettings, writer: W, has_colours: bool) -> Result<Dispatch>
+fn logger<W>(config: &NodeConfig, writer: W, has_colours: bool) -> Result<Dispatch>
 where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
-    let filter = filter(&settings.level)?;
+    let filter = filter(&config.log.level)?;
     // A line that cannot be written is lost; complaining about that on the same standard error would be a panic.
     let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(writer).log_internal_errors(false);
-    Ok(match settings.format {
+    Ok(match config.log.format {
+        LogFormat::Json if config.drop_in.is_some() => {
+            builder.json().event_format(WithEtcdFields::new()).finish().into()
+        }
         LogFormat::Json => builder.json().flatten_event(true).finish().into(),
         LogFormat::Text => builder.with_ansi(has_colours).finish().into(),
     })

@@ -1,6 +1,8 @@
 //! What wrappers and collectors read in the log.
 
-use super::{found, members};
+use serde_json::Value;
+
+use super::{found, members, terminate};
 use crate::cluster::Folder;
 
 const READY: &str = "ready to serve client requests";
@@ -30,4 +32,20 @@ async fn a_member_serves_as_soon_as_its_log_says_so() {
     let running = member.start(&folder, "--log-format console");
     running.prints(READY).await;
     assert_eq!(member.api().put("a", "").await.unwrap(), 2);
+}
+
+#[tokio::test]
+async fn each_line_of_json_has_the_fields_of_etcd_beside_ours() {
+    let (folder, [member]) = (Folder::new(), members());
+    terminate(member.serve(&folder, "--log-level debug --log-outputs etcd.log --enable-v2").await).await;
+    let log = std::fs::read_to_string(folder.path("etcd.log")).unwrap();
+    assert!(log.contains(r#"{"level":"warn","ts":"2"#) && log.contains(r#""caller":"cli/as_etcd.rs:"#), "{log}");
+    for line in log.lines() {
+        let fields: Value = serde_json::from_str(line).unwrap();
+        for name in ["level", "ts", "caller", "msg", "timestamp", "target"] {
+            assert!(fields[name].as_str().is_some_and(|text| !text.is_empty()), "{name} in {line}");
+            assert_eq!(line.matches(&format!("\"{name}\":")).count(), 1, "{name} in {line}");
+        }
+        assert_eq!(fields["msg"], fields["message"]);
+    }
 }
