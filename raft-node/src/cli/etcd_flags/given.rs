@@ -11,6 +11,15 @@ use raft_node::config::flags::{check_path, is_key_material, parse_time, visible}
 
 use super::table::{self, Class, Flag, Kind, MAY_BE_EMPTY};
 
+/// etcd's commands that start a proxy, and what to use instead.
+const PROXIES: [(&str, &str); 2] = [
+    ("gateway", "list all members in the clients, or put a TCP proxy such as HAProxy in front of the members"),
+    (
+        "grpc-proxy",
+        "list all members in the clients, or run this command with etcd's own program in front of the members",
+    ),
+];
+
 /// A flag is unknown or malformed, so the exit code is 2.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -41,6 +50,9 @@ pub(crate) enum CommandLine {
 impl CommandLine {
     /// `words` lacks the program's name. A flag overrides its variable.
     pub(crate) fn parse(words: &[OsString], environment: &[(OsString, OsString)]) -> Result<Self, Usage> {
+        if let Some((command, instead)) = PROXIES.iter().find(|(name, _)| words.first().is_some_and(|it| it == name)) {
+            return Err(Usage(format!("`etcd {command}` is not supported: {instead}")));
+        }
         let mut given = Given::of_environment(environment)?;
         let mut words = words.iter().map(|word| word.to_str().ok_or_else(|| Usage("a flag is not in UTF-8".into())));
         while let Some(word) = words.next().transpose()? {

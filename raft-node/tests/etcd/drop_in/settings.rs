@@ -17,6 +17,8 @@ fn under_the_name_etcd_it_takes_the_flags_of_etcd_and_says_what_it_is() {
     assert!(version.starts_with("etcd Version: 3.6.0\nThis is raft-node 0."), "{version}");
     folder.says("etcd --help", 0, "This is raft-node");
     folder.says("etcd --no-such-flag", 2, "flag provided but not defined: -no-such-flag");
+    folder.says("etcd gateway start --endpoints a:2379", 2, "`etcd gateway` is not supported: list all members");
+    folder.says("etcd grpc-proxy start", 2, "`etcd grpc-proxy` is not supported: list all members");
     folder.says("etcd --max-txn-ops many", 2, "whole number");
     folder.says("etcd --discovery-srv example.org", 1, "there is no discovery");
     assert!(!folder.path("default.etcd").exists());
