@@ -79,8 +79,8 @@ pub(super) struct Api {
     pub(super) token_ttl: Duration,
     pub(super) has_public_member_list: bool,
     pub(super) options: PortOptions,
-    /// Permits for snapshots in etcd's format, each of which takes memory and a temporary file.
-    pub(super) exports: Arc<Semaphore>,
+    /// Permits for backups, each of which takes threads, memory and a view of the store.
+    pub(super) backups: Arc<Semaphore>,
     pub(super) passwords: Arc<Passwords>,
     pub(super) hub: Arc<Hub>,
     pub(super) metrics: Arc<Metrics>,

@@ -22,6 +22,7 @@ use crate::base::error::{Fatal, SnapshotError, TransferFailure};
 use crate::base::metrics::Metrics;
 use crate::base::reply::{Applied, OneShot, RequestError, Responder};
 use crate::base::request::{Batch, Life, Proposal, ReadRequest, Request, RequestQueue, Stopped, wait_for_end};
+use crate::base::view::View;
 use crate::peers::status::Standing;
 
 /// Size up to which a command's memory is freed by the caller that waits for it, and not by the loop, in bytes.
@@ -260,6 +261,17 @@ impl Raft {
     pub async fn snapshot(&self) -> Result<LogIndex, SnapshotError> {
         let (sender, receiver) = oneshot::channel();
         self.send(Request::Snapshot(sender));
+        receiver.await.unwrap_or(Err(SnapshotError::ShuttingDown))
+    }
+
+    /// Takes a view of what is applied now. Unlike [`snapshot`](Self::snapshot), it writes no file and compacts nothing.
+    ///
+    /// # Errors
+    /// The state machine has no snapshots, or the group stops.
+    #[doc(hidden)]
+    pub async fn view(&self) -> Result<View, SnapshotError> {
+        let (sender, receiver) = oneshot::channel();
+        self.send(Request::View(sender));
         receiver.await.unwrap_or(Err(SnapshotError::ShuttingDown))
     }
 

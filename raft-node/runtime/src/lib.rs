@@ -53,7 +53,9 @@ pub use snapshot::policy::SnapshotPolicy;
 pub use workers::data_dir::prepare_data_dir;
 
 #[doc(hidden)]
-pub use node::backup::{NewBackup, open_newest_snapshot, read_state};
+pub use base::view::View;
+#[doc(hidden)]
+pub use node::backup::{NewBackup, open_newest_snapshot, read_state, write_backup};
 // For the key-value store and the configuration file of `raft-node`.
 #[doc(hidden)]
 pub use base::{advice::StartedAs, defaults::INFLIGHT_BYTES, defaults::suited, layout, reserve::Reserve, small_file};

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 use raft_node::Backup;
 use raft_node::config::NodeConfig;
-use raft_node_etcd::files::{Database, Export};
+use raft_node_etcd::files::{Database, export};
 use raft_node_kv::commands;
 use raft_node_runtime::{NewBackup, Reserve, open_newest_snapshot, read_state};
 
@@ -19,11 +19,13 @@ pub(super) fn write(data_dir: &Path, to: &Path, progress: Progress) -> Result<Op
     let (last, mut state) = read_state(snapshot, data_dir)?;
     let backup = NewBackup::create(to)?;
     let folder = to.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // The kernel calls a file without a name by `#` and its inode.
-    let written = progress.of_reading(&[(SNAPSHOT, "reading the snapshot"), (b"#", "writing it for etcd")], || {
-        let export = Export::prepare(&mut state, folder)?;
-        Reserve::least(folder)?.check(folder, export.size())?;
-        backup.finish_with(|file| export.write(&mut BufWriter::with_capacity(256 << 10, file)))
+    let written = progress.of_reading(&[(SNAPSHOT, "reading the snapshot")], || {
+        backup.finish_with(|file| {
+            export(&mut state, folder, |size| {
+                Reserve::least(folder)?.check(folder, size)?;
+                Ok(BufWriter::with_capacity(256 << 10, file))
+            })
+        })
     });
     Ok(Some(Backup { last, bytes: written.with_context(|| format!("cannot write {}", to.display()))? }))
 }

@@ -5,7 +5,7 @@ use std::io::{self, Cursor};
 
 use bytes::Bytes;
 use prost::Message as _;
-use raft_node_kv::export::export;
+use raft_node_kv::export::{Separate, export};
 use raft_node_kv::foreign;
 
 use super::bolt::{Reader, seal};
@@ -27,13 +27,15 @@ pub fn etcd_files(data: &[u8]) -> bool {
     let (keys, revision, mut state) = (database.keys(), database.revision(), Vec::new());
     database.write_state(1, &mut state).expect("a database that was read once can be read again");
     assert!(foreign::is_restorable(&state));
-    let mut found = 0;
-    let count = |_| {
-        found += 1;
+    let (mut data, mut found) = (&state[..], Vec::new());
+    let note = |_, separate: Option<Separate>| {
+        found.extend(separate.map(|it| it.id));
         io::Result::Ok(())
     };
-    let exported = export(&mut &state[..], count).expect("the state is whole");
-    assert_eq!((found, exported.revision), (keys, revision));
+    let (exported, mut values) = export(&mut data, note).expect("the state is whole");
+    assert_eq!((found.len(), exported.revision), (keys, revision));
+    found.sort();
+    assert!(found.into_iter().all(|id| values.get(id, b"key").is_ok()) && values.finish().is_ok());
     true
 }
 

@@ -35,5 +35,5 @@ mod tests;
 pub use database::Database;
 pub use directory::{Directory, FOLDER};
 pub use error::Error;
-pub use export::Export;
+pub use export::export;
 pub use hash::Hashed;

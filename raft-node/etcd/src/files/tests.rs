@@ -2,25 +2,28 @@
 
 use std::collections::BTreeMap;
 use std::io::Cursor;
+use std::path::Path;
 
 use bytes::Bytes;
 use prost::Message as _;
 use raft_node_etcd_proto::mvccpb;
+use raft_node_kv::Import;
 use raft_node_kv::commands::{ChangeId, KeyValue};
 use raft_node_kv::export::export;
 
 use super::bolt::{Entries, Pairs, Reader, Writer};
 use super::schema::{KEYS, LEASES, META, encode_change};
 use super::wal::Summary;
-use super::{Database, Error, Export};
+use super::{Database, Error};
 
 const PAGE: usize = 256;
 
-fn file(buckets: Vec<(&'static str, Pairs)>) -> Vec<u8> {
-    let buckets = buckets.into_iter().map(|(name, pairs)| (name, Box::new(pairs) as Box<dyn Entries + Send>));
+fn file(mut buckets: Vec<(&'static str, Pairs)>) -> Vec<u8> {
+    let buckets = buckets.iter_mut().map(|(name, pairs)| (*name, pairs as &mut dyn Entries));
     let (writer, mut bytes) = (Writer::plan(buckets.collect::<BTreeMap<_, _>>(), PAGE), Vec::new());
+    let size = writer.size();
     writer.write(&mut bytes).unwrap();
-    assert_eq!(writer.size(), bytes.len() as u64);
+    assert_eq!(size, bytes.len() as u64);
     bytes
 }
 
@@ -41,14 +44,28 @@ fn state(bytes: &[u8]) -> Vec<u8> {
     state
 }
 
-fn keys(state: &[u8]) -> Vec<KeyValue> {
-    let mut keys = Vec::new();
-    export(&mut &state[..], |item| {
-        keys.push(item);
+fn keys(mut state: &[u8]) -> Vec<KeyValue> {
+    let mut found = Vec::new();
+    let (_, mut values) = export(&mut state, |item, separate| {
+        found.push((separate.unwrap().id, item.key));
         Ok(())
     })
     .unwrap();
-    keys
+    found.sort();
+    found.into_iter().map(|(id, key)| values.get(id, &key).unwrap()).collect()
+}
+
+/// Exports a state, with any temporary file in `dir`. Also returns whether that has succeeded.
+fn snapshot(mut state: &[u8], dir: &Path) -> (Vec<u8>, bool) {
+    let (mut bytes, mut size) = (Vec::new(), 0);
+    let out = &mut bytes;
+    let exported = super::export::with_page_size(&mut state, dir, PAGE, |planned| {
+        size = planned;
+        Ok(out)
+    });
+    assert_eq!(super::hash::check(&mut Cursor::new(&bytes)).is_ok(), exported.is_ok());
+    assert!(exported.is_err() || size == bytes.len() as u64);
+    (bytes, exported.is_ok())
 }
 
 #[test]
@@ -73,12 +90,33 @@ fn a_state_is_the_same_after_the_way_to_etcd_and_back() {
     let changes = (2..200)
         .map(|n| change(n, format!("k{}", n * 7 % 50).as_bytes(), (n % 3 != 1).then_some(&vec![1; n as usize]), 0));
     let first = state(&file(vec![(KEYS, changes.collect()), (META, Vec::new())]));
-    let (dir, mut snapshot) = (tempfile::tempdir().unwrap(), Vec::new());
-    let export = Export::with_page_size(&mut &first[..], dir.path(), PAGE).unwrap();
-    export.write(&mut snapshot).unwrap();
-    assert_eq!(export.size(), snapshot.len() as u64);
-    super::hash::check(&mut Cursor::new(&snapshot)).unwrap();
-    assert!(state(&snapshot) == first && keys(&first).len() > 30);
+    assert!(state(&snapshot(&first, Path::new("")).0) == first && keys(&first).len() > 30);
+    assert!(!snapshot(&first[..first.len() - 1], Path::new("")).1, "a state that is cut off gets no hash");
+}
+
+#[test]
+fn only_values_that_are_not_separate_need_a_temporary_file() {
+    let items: Vec<_> = (0..60u8)
+        .map(|n| KeyValue {
+            key: vec![b'k', n].into(),
+            value: vec![n; usize::from(n) * 2000].into(),
+            create_revision: 2,
+            mod_revision: 70 - i64::from(n / 2),
+            version: 1,
+            lease: 0,
+        })
+        .collect();
+    let mut inline = Vec::new();
+    let mut import = Import::new(&mut inline);
+    items.iter().for_each(|item| import.add(item).unwrap());
+    import.finish(70, &BTreeMap::new()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let missing = dir.path().join("missing");
+    assert!(!snapshot(&inline, &missing).1);
+    let separate = state(&snapshot(&inline, dir.path()).0);
+    let mut found = keys(&state(&snapshot(&separate, &missing).0));
+    found.sort_by(|a, b| a.key.cmp(&b.key));
+    assert!(found == items);
 }
 
 #[test]

@@ -34,8 +34,8 @@ use crate::routes;
 
 /// Most requests and streams in progress.
 const MAX_CALLS: usize = 1 << 16;
-/// Most snapshots in etcd's format at a time.
-const MAX_EXPORTS: usize = 4;
+/// Most backups at a time.
+const MAX_BACKUPS: usize = 4;
 /// Most threads. More would only wait for the node's loop.
 const MAX_THREADS: usize = 8;
 /// Lists whose counts are remembered.
@@ -144,7 +144,7 @@ impl Port {
         let (failed, failures) = mpsc::channel(1);
         let listener = Listener {
             passwords: Passwords::new(config.options.bcrypt_cost),
-            exports: Arc::new(Semaphore::new(MAX_EXPORTS)),
+            backups: Arc::new(Semaphore::new(MAX_BACKUPS)),
             config,
             url,
             reserved: sockets,
@@ -196,7 +196,7 @@ struct Listener {
     metrics: Arc<Metrics>,
     calls: Arc<Budget>,
     passwords: Arc<Passwords>,
-    exports: Arc<Semaphore>,
+    backups: Arc<Semaphore>,
     warnings: Arc<Warnings>,
 }
 
@@ -237,7 +237,7 @@ impl Listener {
             token_ttl: self.config.token_ttl,
             has_public_member_list: self.config.public_member_list,
             options: self.config.options.clone(),
-            exports: self.exports.clone(),
+            backups: self.backups.clone(),
             passwords: self.passwords.clone(),
             hub: self.hub.clone(),
             metrics: self.metrics.clone(),

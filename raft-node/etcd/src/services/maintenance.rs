@@ -1,10 +1,7 @@
 //! The service Maintenance.
 
-use std::io::{self, BufWriter, Write};
-use std::path::Path;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use raft_core::NodeId;
 use raft_node_api::Consistency::Linearizable;
@@ -14,17 +11,13 @@ use raft_node_kv::auth::Need;
 use raft_node_kv::commands::{Alarm, KeyRange, Range, State, request};
 use raft_node_kv::config::Right;
 use raft_node_kv::service::{Done, Error, KvService};
-use raft_node_runtime::{StartedAs, open_newest_snapshot, read_state};
-use tokio::sync::mpsc;
+use raft_node_runtime::StartedAs;
 use tonic::Code;
 
+use super::backup;
 use crate::api::{Client, Messages};
 use crate::base::VERSION;
 use crate::base::errors::{Status, status};
-use crate::files::{Export, Hashed};
-
-/// Bytes of a backup in one message.
-const PIECE: usize = 256 << 10;
 
 pub(crate) async fn node_status(client: Arc<Client>, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
     let kv_service = client.kv_service();
@@ -136,64 +129,15 @@ pub(crate) async fn move_leader(
     Ok(pb::MoveLeaderResponse { header: client.header() })
 }
 
-/// Makes a snapshot, and sends it: in etcd's format if the node is started as etcd, and otherwise as a backup.
+/// Sends a backup: in etcd's format if the node is started as etcd, and otherwise in our own.
 pub(crate) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<pb::SnapshotResponse> {
     let begin = async move {
         let header = client.header_of(&state_to_back_up(client.kv_service()).await?);
         client.confirm(Need::Root)?;
-        let node = client.api.node.clone();
-        let permit = node.exports_snapshots.then(|| client.api.exports.clone().try_acquire_owned());
-        let permit = permit.transpose().map_err(|_| Error::Busy)?;
-        client.kv_service().raft().snapshot().await.map_err(|error| status(Code::Unavailable, error))?;
-        let ((messages, mut received), data_dir) = (mpsc::channel(2), node.data_dir.clone());
-        tokio::task::spawn_blocking(move || {
-            if let Err(error) =
-                send_newest(&data_dir, permit.is_some(), &Pieces { messages: &messages, header, left: 0 })
-            {
-                let _ = messages.blocking_send(Err(status(Code::Unavailable, error)));
-            }
-        });
-        Ok::<_, Status>(stream::poll_fn(move |context| received.poll_recv(context)))
+        let template = pb::SnapshotResponse { header, version: VERSION.to_owned(), ..Default::default() };
+        backup::begin(client.api.clone(), template).await
     };
     stream::once(begin).try_flatten().boxed()
-}
-
-fn send_newest(data_dir: &Path, is_export: bool, pieces: &Pieces<'_>) -> io::Result<()> {
-    let file = open_newest_snapshot(data_dir).map_err(io::Error::other)?;
-    let mut file = file.ok_or_else(|| io::Error::other("the snapshot has been removed; try again"))?;
-    let of_size = |left| BufWriter::with_capacity(PIECE, Pieces { left, ..*pieces });
-    if is_export {
-        let export = Export::prepare(&mut read_state(file, data_dir).map_err(io::Error::other)?.1, data_dir)?;
-        return export.write(&mut of_size(export.size()));
-    }
-    // `etcdctl` takes a backup only with a hash.
-    let mut hashed = Hashed::new(of_size(Hashed::size(file.metadata()?.len())));
-    io::copy(&mut file, &mut hashed)?;
-    hashed.finish()
-}
-
-/// Makes messages of what is written.
-struct Pieces<'a> {
-    messages: &'a mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
-    header: Option<pb::ResponseHeader>,
-    /// Bytes that are still to come.
-    left: u64,
-}
-
-impl Write for Pieces<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let blob = Bytes::copy_from_slice(&bytes[..bytes.len().min(PIECE)]);
-        let length = blob.len();
-        self.left = self.left.saturating_sub(length as u64);
-        let piece =
-            pb::SnapshotResponse { header: self.header, remaining_bytes: self.left, blob, version: VERSION.to_owned() };
-        self.messages.blocking_send(Ok(piece)).map_err(|_| io::Error::other("the client is gone"))?;
-        Ok(length)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 /// Waits until the node has applied every write that has been acknowledged.

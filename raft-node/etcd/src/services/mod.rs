@@ -2,6 +2,7 @@
 
 // Each module imports only those above it.
 pub(crate) mod auth;
+mod backup;
 pub(crate) mod cluster;
 pub(crate) mod health;
 pub(crate) mod kv;

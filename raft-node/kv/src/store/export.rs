@@ -1,4 +1,6 @@
 //! Reads the keys, leases and users out of a store's snapshot, of any format. History and sessions stay behind.
+//!
+//! The snapshot is read once. The separate values of format 4 come last in it, in the order of their changes.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -26,55 +28,101 @@ pub struct Exported {
     pub auth: Auth,
 }
 
-/// Calls `put` with each key, in no particular order. Memory grows with the keys, but not with their values.
-pub fn export(data: &mut dyn Read, mut put: impl FnMut(KeyValue) -> io::Result<()>) -> io::Result<Exported> {
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "an item of the snapshot cannot be decoded");
-    let (mut key, mut value, mut items) = (Vec::new(), Vec::new(), 0);
+/// A value that is still to come, among the [`Values`].
+#[derive(Clone, Copy, Debug)]
+pub struct Separate {
+    pub id: ChangeId,
+    pub length: usize,
+}
+
+/// Calls `put` with each key, in order. A key comes without its value if that is separate.
+pub fn export(
+    data: &mut dyn Read,
+    mut put: impl FnMut(KeyValue, Option<Separate>) -> io::Result<()>,
+) -> io::Result<(Exported, Values<'_>)> {
+    let mut items = Items { data, tag: None, key: Vec::new(), value: Vec::new(), count: 0 };
     let mut found = Exported::default();
-    // The keys whose values are still to come.
-    let mut waiting = BTreeMap::new();
     let mut last_changed = 0;
-    let whole = |key: &[u8], record: Record<'_>| record.to_key_value(key, record.inline_value().to_vec().into());
-    while let Some(tag) = read_item(data, &mut key, &mut value)? {
-        items += 1;
+    while let Some(tag) = items.advance()?.filter(|tag| *tag != VALUE) {
+        let Items { key, value, .. } = &items;
         match (tag, &key[..]) {
             (DATA, _) => {
-                let record = Record::decode(&value).ok_or_else(damaged)?;
+                let record = Record::decode(value).ok_or_else(damaged)?;
                 found.revision = found.revision.max(record.mod_revision);
-                match record.value_id() {
-                    Some(id) => _ = waiting.insert(id.encode(), Box::<[u8]>::from(&key[..])),
-                    None => put(whole(&key, record))?,
-                }
+                put(key_value(key, record), record.value_id().map(|id| Separate { id, length: record.value_len() }))?;
             }
             (CHANGE, _) => {
-                let (id, undo) = ChangeId::decode(&key).zip(Undo::decode(&value)).ok_or_else(damaged)?;
+                let (id, undo) = ChangeId::decode(key).zip(Undo::decode(value)).ok_or_else(damaged)?;
                 if std::mem::replace(&mut last_changed, id.revision) != id.revision {
                     found.deleted.clear();
                 }
                 found.deleted.extend(undo.is_delete.then(|| Bytes::copy_from_slice(undo.key)));
             }
             (META, STATE_KEY) => {
-                let state: State = commands::decode(&value).map_err(|_| damaged())?;
+                let state: State = commands::decode(value).map_err(|_| damaged())?;
                 if state.phase == Phase::On {
                     found.revision = state.revision;
                 }
             }
-            (META, AUTH_KEY) => found.auth = Auth::decode(&value).ok_or_else(damaged)?,
-            (META, _) => found.leases.extend(decode_lease(&key, &value)),
-            (VALUE, _) => {
-                if let Some(name) = waiting.remove(&key[..]) {
-                    put(whole(&name, Record::decode(&value).ok_or_else(damaged)?))?;
-                }
-            }
+            (META, AUTH_KEY) => found.auth = Auth::decode(value).ok_or_else(damaged)?,
+            (META, _) => found.leases.extend(decode_lease(key, value)),
             _ => {}
         }
-    }
-    read_end(data, items)?;
-    if !waiting.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot lacks the value of a key"));
     }
     if last_changed != found.revision {
         found.deleted.clear();
     }
-    Ok(found)
+    Ok((found, Values(items)))
+}
+
+/// The rest of a snapshot: its separate values, including those that only history needs.
+pub struct Values<'a>(Items<'a>);
+
+impl Values<'_> {
+    /// Returns the `key` with the value that this change has put. The ids must ascend from call to call.
+    pub fn get(&mut self, id: ChangeId, key: &[u8]) -> io::Result<KeyValue> {
+        let (items, id) = (&mut self.0, id.encode());
+        while items.tag == Some(VALUE) && items.key[..] < id[..] {
+            items.advance()?;
+        }
+        if items.tag != Some(VALUE) || items.key != id {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot lacks the value of a key"));
+        }
+        Ok(key_value(key, Record::decode(&items.value).ok_or_else(damaged)?))
+    }
+
+    /// Checks that the snapshot is whole.
+    pub fn finish(self) -> io::Result<()> {
+        let mut items = self.0;
+        while items.tag.is_some() {
+            items.advance()?;
+        }
+        read_end(items.data, items.count)
+    }
+}
+
+/// A snapshot, and the item that was read last.
+struct Items<'a> {
+    data: &'a mut dyn Read,
+    /// `None` at the end.
+    tag: Option<u8>,
+    key: Vec<u8>,
+    value: Vec<u8>,
+    count: u64,
+}
+
+impl Items<'_> {
+    fn advance(&mut self) -> io::Result<Option<u8>> {
+        self.tag = read_item(self.data, &mut self.key, &mut self.value)?;
+        self.count += u64::from(self.tag.is_some());
+        Ok(self.tag)
+    }
+}
+
+fn key_value(key: &[u8], record: Record<'_>) -> KeyValue {
+    record.to_key_value(key, Bytes::copy_from_slice(record.inline_value()))
+}
+
+fn damaged() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "an item of the snapshot cannot be decoded")
 }

@@ -14,6 +14,7 @@ pub(crate) mod error;
 pub mod layout;
 pub(crate) mod liveness;
 pub(crate) mod metrics;
+pub(crate) mod pipe;
 pub(crate) mod reply;
 pub(crate) mod request;
 pub(crate) mod reserve;
@@ -21,4 +22,5 @@ pub mod small_file;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod timings;
+pub(crate) mod view;
 pub(crate) mod wakeups;

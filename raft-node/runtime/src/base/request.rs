@@ -11,6 +11,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::error::{Fatal, SnapshotError, TransferFailure};
 use super::reply::{RequestError, Responder};
+use super::view::View;
 
 /// One run of a group on this node, from when it is opened until it is stopped.
 ///
@@ -72,6 +73,7 @@ pub(crate) enum Request {
         done: oneshot::Sender<Result<NodeId, TransferFailure>>,
     },
     Snapshot(oneshot::Sender<Result<LogIndex, SnapshotError>>),
+    View(oneshot::Sender<Result<View, SnapshotError>>),
     CompactLog,
     SetPriority(u8),
     Introduce(NodeId, String),
@@ -97,6 +99,7 @@ pub(crate) fn refuse(request: Request) {
         | Request::Status(_)
         | Request::Transfer { .. }
         | Request::Snapshot(_)
+        | Request::View(_)
         | Request::CompactLog
         | Request::SetPriority(_)
         | Request::Introduce(..)

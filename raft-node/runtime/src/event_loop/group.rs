@@ -214,6 +214,10 @@ impl Group {
                 let task = self.own.snapshots.ask(reply);
                 self.desk(node).order(task);
             }
+            Request::View(reply) => {
+                self.progress.want_view(reply);
+                self.desk(node).order(Some(Task::View));
+            }
             Request::CompactLog => {
                 let task = self.own.snapshots.compact_fully();
                 self.desk(node).order(task);
@@ -270,6 +274,7 @@ impl Group {
             Request::SetPriority(priority) => self.driver.set_priority(Instant(0), priority),
             Request::Status(_)
             | Request::Snapshot(_)
+            | Request::View(_)
             | Request::CompactLog
             | Request::Introduce(..)
             | Request::Shutdown => {

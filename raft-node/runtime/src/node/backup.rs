@@ -19,6 +19,7 @@ use crate::base::background::PIECE;
 use crate::base::cancel::CallOff;
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::reserve::Reserve;
+use crate::base::view::View;
 use crate::event_loop::open::{self, Wanted};
 use crate::founding::record::Record;
 use crate::peers::member;
@@ -92,6 +93,24 @@ pub fn read_state(snapshot: File, data_dir: &Path) -> Result<(LogId, impl io::Re
     Ok((state.header.meta.last, state))
 }
 
+/// Writes the `view` to `out` as a backup.
+///
+/// # Errors
+/// Those of `out` and of the state machine.
+#[doc(hidden)]
+pub fn write_backup(view: View, out: &mut dyn io::Write) -> io::Result<()> {
+    out.write_all(&FileHeader { group: GroupId::FIRST, id: rand::random(), meta: view.meta.clone() }.encode())?;
+    write_body(out, |chunks| view.write_to(chunks))
+}
+
+/// Writes what follows the header of a backup: the `state` in chunks, and the footer.
+fn write_body(out: &mut dyn io::Write, state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<()> {
+    let mut chunks = io::BufWriter::with_capacity(file::CHUNK, Chunks { out, count: 0, bytes: 0 });
+    state(&mut chunks)?;
+    let Chunks { out, count, bytes } = chunks.into_inner().map_err(io::IntoInnerError::into_error)?;
+    out.write_all(&file::footer(count, bytes))
+}
+
 /// A backup of a state that comes from elsewhere, while it is written to `<to>.part`. That is removed when this is
 /// dropped.
 #[doc(hidden)]
@@ -122,10 +141,7 @@ impl NewBackup {
     pub fn write(&self, state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<()> {
         let mut file = File::options().write(true).open(&self.part)?;
         file.write_all(&vec![0; Self::header().encode().len()])?;
-        let mut chunks = io::BufWriter::with_capacity(file::CHUNK, Chunks { file: &file, count: 0, bytes: 0 });
-        state(&mut chunks)?;
-        let Chunks { count, bytes, .. } = chunks.into_inner().map_err(io::IntoInnerError::into_error)?;
-        file.write_all(&file::footer(count, bytes))?;
+        write_body(&mut file, state)?;
         file.sync_all()
     }
 
@@ -178,7 +194,7 @@ impl Drop for NewBackup {
 
 /// Makes a chunk of each write.
 struct Chunks<'a> {
-    file: &'a File,
+    out: &'a mut dyn io::Write,
     count: u64,
     bytes: u64,
 }
@@ -187,7 +203,7 @@ impl io::Write for Chunks<'_> {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
         let data = &data[..data.len().min(file::CHUNK)];
         if !data.is_empty() {
-            self.file.write_all(&[&file::chunk_head(self.count, data), data].concat())?;
+            self.out.write_all(&[&file::chunk_head(self.count, data), data].concat())?;
             (self.count, self.bytes) = (self.count + 1, self.bytes + data.len() as u64);
         }
         Ok(data.len())

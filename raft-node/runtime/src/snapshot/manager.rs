@@ -33,6 +33,8 @@ pub(crate) enum Task {
     Persist,
     /// Hand a view of the state to the keeper, which writes it to a file.
     Cut,
+    /// Hand a view of the state to each caller that waits for one.
+    View,
     /// Remove the files that have become useless, and measure the room on the disk.
     Tidy,
 }

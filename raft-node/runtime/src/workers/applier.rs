@@ -7,9 +7,11 @@ use std::sync::mpsc::Sender;
 use std::time::Instant;
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use raft_core::driver::{self, Settled, Waiting, settle};
 use raft_core::{Entries, EntryKind, Input, LogId, LogIndex, Membership, Restore, SnapshotMeta};
 use raft_node_api::{Replies, RestoreError, StateMachine, Work};
+use tokio::sync::oneshot;
 
 use super::digest_file::DigestFile;
 use super::inbox::{GroupInbox, Internal};
@@ -21,6 +23,7 @@ use crate::base::error::{Fatal, SnapshotError};
 use crate::base::reply::{Delivery, Flusher, Outcome, RequestError, Responder};
 use crate::base::request::ReadRequest;
 use crate::base::timings::Marker;
+use crate::base::view::View;
 use crate::base::wakeups::Wakeups;
 use crate::snapshot::event::SnapshotEvent;
 use crate::snapshot::file::FileReader;
@@ -43,17 +46,26 @@ const WAKE_AFTER_BYTES: usize = 1 << 20;
 /// Work for the state machine.
 pub(crate) type Job = driver::Job<Responder, ReadRequest>;
 
+/// A caller that waits for a view of the state.
+type Viewer = oneshot::Sender<Result<View, SnapshotError>>;
+
 /// What loop and applier tell each other without a message.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     applied: AtomicU64,
     is_catching_up: AtomicBool,
+    viewers: Mutex<Vec<Viewer>>,
 }
 
 impl Progress {
     /// The last index that the state machine has applied.
     pub(crate) fn applied(&self) -> LogIndex {
         LogIndex(self.applied.load(Ordering::Acquire))
+    }
+
+    /// The applier finds the caller at the next [`Task::View`].
+    pub(crate) fn want_view(&self, viewer: Viewer) {
+        self.viewers.lock().push(viewer);
     }
 
     /// For [`StateMachine::set_catching_up`], before the next entries are applied.
@@ -108,6 +120,8 @@ pub(crate) struct Applier<S> {
     has_snapshots: Option<bool>,
     /// A snapshot is wanted, as soon as the machine [can be cut](StateMachine::can_cut).
     cutting: bool,
+    /// These callers get a view each, as soon as the machine can be cut.
+    viewers: VecDeque<Viewer>,
     progress: Arc<Progress>,
     /// What the machine was told last.
     is_catching_up: bool,
@@ -157,6 +171,7 @@ impl<S: StateMachine> Applier<S> {
             persisting: None,
             has_snapshots: None,
             cutting: false,
+            viewers: VecDeque::new(),
             progress,
             is_catching_up: false,
             marker,
@@ -258,7 +273,10 @@ impl<S: StateMachine> Applier<S> {
             // For the compaction that follows this task, or the next attempt at one that was put off.
             directory.measure_room();
         }
-        if task == Task::Tidy {
+        if task == Task::View {
+            self.viewers.extend(self.progress.viewers.lock().drain(..));
+        }
+        if !matches!(task, Task::Persist | Task::Cut) {
             return Ok(());
         }
         self.cutting |= task == Task::Cut;
@@ -273,13 +291,16 @@ impl<S: StateMachine> Applier<S> {
     /// Continues a cut or a persist that was begun. Returns whether it has to be called again.
     pub(crate) fn attend(&mut self) -> Result<bool, Failed> {
         self.go_on().map_err(|error| self.fail(error.into()))?;
-        Ok(self.cutting || self.persisting.is_some())
+        Ok(self.cutting || !self.viewers.is_empty() || self.persisting.is_some())
     }
 
     fn go_on(&mut self) -> Result<(), S::Error> {
         if self.cutting && self.machine.can_cut()? {
             self.cutting = false;
             self.cut()?;
+        }
+        if !self.viewers.is_empty() && self.machine.can_cut()? {
+            self.give_view()?;
         }
         let Some(goal) = self.persisting else { return Ok(()) };
         match self.machine.durable() {
@@ -323,16 +344,30 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    fn cut(&mut self) -> Result<(), S::Error> {
+    /// Cuts the machine. `None` if it has no snapshots, or no state that is of use in one.
+    fn view(&mut self) -> Result<Option<View>, S::Error> {
         let meta = SnapshotMeta { last: self.applied, membership: self.membership.clone() };
         // A server that has joined may not have applied any membership yet. A snapshot without voters is of no use.
         let whole = meta.last.index > LogIndex::ZERO && !meta.membership.voters().is_empty();
         let cut = self.machine.cut()?;
         self.learn(cut.is_some());
-        let cut = cut.filter(|_| whole);
+        let (call_off, presence) = (self.call_off.clone(), self.shelf.presence.clone());
+        Ok(cut.filter(|_| whole).map(|cut| View { cut, meta, call_off, presence }))
+    }
+
+    fn give_view(&mut self) -> Result<(), S::Error> {
+        if let Some(viewer) = self.viewers.pop_front() {
+            // The caller may be gone.
+            let _ = viewer.send(self.view()?.ok_or(SnapshotError::Unsupported));
+        }
+        Ok(())
+    }
+
+    fn cut(&mut self) -> Result<(), S::Error> {
+        let view = self.view()?;
         self.save_digest();
-        let (to, call_off) = (self.shelf.clone(), self.call_off.clone());
-        self.order = cut.map(|cut| Order::new(Make { cut, meta, to, call_off }));
+        let to = self.shelf.clone();
+        self.order = view.map(|View { cut, meta, call_off, .. }| Order::new(Make { cut, meta, to, call_off }));
         // The keeper's threads outlive all appliers, so sending does not fail.
         let taken = self.order.as_ref().is_some_and(|order| self.keeper.send(order.clone()).is_ok());
         if !taken {

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod authority;
+mod backups;
 mod clients;
 mod files;
 mod limits;

@@ -13,7 +13,8 @@ pub(crate) trait Entries {
     fn count(&self) -> usize;
     fn key(&self, index: usize) -> Vec<u8>;
     fn value_length(&self, index: usize) -> usize;
-    fn value(&self, index: usize) -> io::Result<Vec<u8>>;
+    /// Is called once for each entry, in order.
+    fn value(&mut self, index: usize) -> io::Result<Vec<u8>>;
 }
 
 /// Keys and values in memory.
@@ -32,7 +33,7 @@ impl Entries for Pairs {
         self[index].1.len()
     }
 
-    fn value(&self, index: usize) -> io::Result<Vec<u8>> {
+    fn value(&mut self, index: usize) -> io::Result<Vec<u8>> {
         Ok(self[index].1.clone())
     }
 }
@@ -47,38 +48,67 @@ struct Node {
     elements: Range<usize>,
 }
 
-struct Tree {
-    entries: Box<dyn Entries + Send>,
-    /// In the order of their pages. The root comes last.
-    nodes: Vec<Node>,
-}
+/// The nodes of a tree, in the order of their pages. The root comes last.
+struct Tree(Vec<Node>);
 
 /// A file that is planned.
-pub(crate) struct Writer {
-    page_size: usize,
-    pages: u64,
-    /// The last is that of the buckets.
-    trees: Vec<Tree>,
+pub(crate) struct Writer<'a> {
+    layout: Layout,
+    buckets: Vec<(Tree, &'a mut dyn Entries)>,
+    /// The tree that lists the buckets.
+    top: (Tree, Pairs),
 }
 
-impl Writer {
-    pub(crate) fn plan(buckets: BTreeMap<&str, Box<dyn Entries + Send>>, page_size: usize) -> Self {
-        let mut writer = Writer { page_size, pages: 2, trees: Vec::new() };
-        let mut roots = Vec::new();
-        for (name, entries) in buckets {
-            let root = writer.plan_tree(entries);
-            roots.push((name.into(), [root.to_le_bytes(), [0; 8]].concat()));
+/// Gives out the pages of a file.
+struct Layout {
+    page_size: usize,
+    pages: u64,
+}
+
+impl<'a> Writer<'a> {
+    pub(crate) fn plan(contents: BTreeMap<&str, &'a mut dyn Entries>, page_size: usize) -> Self {
+        let mut layout = Layout { page_size, pages: 2 };
+        let (mut buckets, mut roots) = (Vec::new(), Pairs::new());
+        for (name, entries) in contents {
+            let tree = layout.plan_tree(entries);
+            roots.push((name.into(), [tree.root().to_le_bytes(), [0; 8]].concat()));
+            buckets.push((tree, entries));
         }
-        writer.plan_tree(Box::new(roots));
-        writer
+        let top = (layout.plan_tree(&roots), roots);
+        Writer { layout, buckets, top }
     }
 
     pub(crate) fn size(&self) -> u64 {
-        self.pages * self.page_size as u64
+        self.layout.pages * self.layout.page_size as u64
     }
 
-    /// Returns the page of the root.
-    fn plan_tree(&mut self, entries: Box<dyn Entries + Send>) -> u64 {
+    pub(crate) fn write(self, out: &mut dyn Write) -> io::Result<()> {
+        let Writer { layout: Layout { page_size, pages }, buckets, top: (top, mut roots) } = self;
+        for id in 0..2 {
+            let mut page = header(id, META, 0, 1);
+            [MAGIC, VERSION, page_size as u32, 0].into_iter().for_each(|number| page.put_u32_le(number));
+            // Without a free list, bbolt makes one when it opens the file.
+            [top.root(), 0, u64::MAX, pages, id].into_iter().for_each(|number| page.put_u64_le(number));
+            page.resize(page_size, 0);
+            seal(&mut page);
+            out.write_all(&page)?;
+        }
+        let mut write_tree = |tree: &Tree, entries: &mut dyn Entries, has_buckets| {
+            tree.0.iter().try_for_each(|node| {
+                let mut bytes = tree.encode(node, entries, has_buckets)?;
+                bytes.resize(node.pages as usize * page_size, 0);
+                out.write_all(&bytes)
+            })
+        };
+        for (tree, entries) in buckets {
+            write_tree(&tree, entries, false)?;
+        }
+        write_tree(&top, &mut roots, true)
+    }
+}
+
+impl Layout {
+    fn plan_tree(&mut self, entries: &dyn Entries) -> Tree {
         let mut nodes = Vec::new();
         let size = |index| entries.key(index).len() + entries.value_length(index);
         for (elements, bytes) in self.divide(0..entries.count(), 1, size) {
@@ -92,9 +122,7 @@ impl Writer {
             }
             level = level.end..nodes.len();
         }
-        let root = nodes[level.start].page;
-        self.trees.push(Tree { entries, nodes });
-        root
+        Tree(nodes)
     }
 
     /// Divides elements among one node or more, each with at `least` so many. Also returns the bytes of each node.
@@ -118,45 +146,28 @@ impl Writer {
         self.pages += node.pages;
         node
     }
-
-    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        let root = self.trees.last().and_then(|tree| tree.nodes.last()).map_or(0, |root| root.page);
-        for id in 0..2 {
-            let mut page = header(id, META, 0, 1);
-            [MAGIC, VERSION, self.page_size as u32, 0].into_iter().for_each(|number| page.put_u32_le(number));
-            // Without a free list, bbolt makes one when it opens the file.
-            [root, 0, u64::MAX, self.pages, id].into_iter().for_each(|number| page.put_u64_le(number));
-            page.resize(self.page_size, 0);
-            seal(&mut page);
-            out.write_all(&page)?;
-        }
-        for (index, tree) in self.trees.iter().enumerate() {
-            for node in &tree.nodes {
-                let mut bytes = tree.encode(node, index + 1 == self.trees.len())?;
-                bytes.resize(node.pages as usize * self.page_size, 0);
-                out.write_all(&bytes)?;
-            }
-        }
-        Ok(())
-    }
 }
 
 impl Tree {
-    fn encode(&self, node: &Node, has_buckets: bool) -> io::Result<Vec<u8>> {
+    fn root(&self) -> u64 {
+        self.0.last().map_or(0, |root| root.page)
+    }
+
+    fn encode(&self, node: &Node, entries: &mut dyn Entries, has_buckets: bool) -> io::Result<Vec<u8>> {
         let count = node.elements.len();
         let mut page = header(node.page, if node.is_leaf { LEAF } else { BRANCH }, count, node.pages);
         let mut data = Vec::new();
         for (number, index) in node.elements.clone().enumerate() {
             let offset = ((count - number) * ELEMENT + data.len()) as u32;
             if node.is_leaf {
-                let (key, value) = (self.entries.key(index), self.entries.value(index)?);
+                let (key, value) = (entries.key(index), entries.value(index)?);
                 let numbers = [has_buckets.into(), offset, key.len() as u32, value.len() as u32];
                 numbers.into_iter().for_each(|number| page.put_u32_le(number));
                 data.extend(key);
                 data.extend(value);
             } else {
-                let child = &self.nodes[index];
-                let key = self.entries.key(child.first);
+                let child = &self.0[index];
+                let key = entries.key(child.first);
                 page.put_u32_le(offset);
                 page.put_u32_le(key.len() as u32);
                 page.put_u64_le(child.page);
