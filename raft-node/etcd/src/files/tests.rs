@@ -120,6 +120,12 @@ fn only_values_that_are_not_separate_need_a_temporary_file() {
 }
 
 #[test]
+fn entries_of_just_over_half_a_page_do_not_take_a_page_each() {
+    let pairs = (0..1000u32).map(|n| (n.to_be_bytes().to_vec(), vec![0; PAGE / 2])).collect();
+    assert!(file(vec![(KEYS, pairs)]).len() < 800 * PAGE);
+}
+
+#[test]
 fn a_key_whose_lease_is_gone_stays_without_one() {
     let bytes = file(vec![(KEYS, vec![change(2, b"a", Some(b"1"), 7)]), (LEASES, Vec::new()), (META, Vec::new())]);
     assert_eq!(keys(&state(&bytes)).iter().map(|item| item.lease).collect::<Vec<_>>(), [0]);

@@ -8,6 +8,10 @@ use bytes::BufMut as _;
 
 use super::{BRANCH, ELEMENT, HEADER, LEAF, MAGIC, META, VERSION, seal};
 
+/// A node takes further pages until no more than one part in so many of it is unused. Otherwise entries of just over half
+/// a page would double the size of the file.
+const UNUSED_ONE_IN: usize = 8;
+
 /// The content of a bucket. Its keys ascend.
 pub(crate) trait Entries {
     fn count(&self) -> usize;
@@ -131,7 +135,8 @@ impl Layout {
         let (mut start, mut bytes) = (all.start, HEADER);
         for index in all.clone() {
             let more = ELEMENT + size(index);
-            if bytes + more > self.page_size && index - start >= least && all.end - index >= least {
+            let unused = bytes.next_multiple_of(self.page_size) - bytes;
+            if more > unused && unused <= bytes / UNUSED_ONE_IN && index - start >= least && all.end - index >= least {
                 nodes.push((start..index, bytes));
                 (start, bytes) = (index, HEADER);
             }
