@@ -130,6 +130,11 @@ impl Plan<'_> {
             let record = mvccpb::KeyValue { key: key.clone(), ..Default::default() };
             self.add_whole(last, Kind::Delete, &record.encode_to_vec())?;
         }
+        // etcd's tools take the revision of the last record for that of the snapshot. A revision that has changed no key
+        // gets an empty record, as `etcdutl --bump-revision` writes one.
+        if revision > 1 && self.changes.iter().all(|change| change.id.revision < revision) {
+            self.add_whole(last, Kind::Put, &[])?;
+        }
         self.changes.sort_unstable_by_key(|change| (change.id, change.offset));
         for one_revision in self.changes.chunk_by_mut(|one, next| one.id.revision == next.id.revision) {
             one_revision.iter_mut().zip(0..).for_each(|(change, number)| change.id.number = number);

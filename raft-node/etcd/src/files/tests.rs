@@ -12,7 +12,7 @@ use raft_node_kv::commands::{ChangeId, KeyValue};
 use raft_node_kv::export::export;
 
 use super::bolt::{Entries, Pairs, Reader, Writer};
-use super::schema::{KEYS, LEASES, META, encode_change};
+use super::schema::{KEYS, LEASES, META, decode_change, encode_change};
 use super::wal::Summary;
 use super::{Database, Error};
 
@@ -117,6 +117,22 @@ fn only_values_that_are_not_separate_need_a_temporary_file() {
     let mut found = keys(&state(&snapshot(&separate, &missing).0));
     found.sort_by(|a, b| a.key.cmp(&b.key));
     assert!(found == items);
+}
+
+#[test]
+fn the_last_record_has_the_revision_even_if_that_has_changed_no_key() {
+    let (bytes, mut bumped) =
+        (file(vec![(KEYS, vec![change(2, b"a", Some(b"1"), 0)]), (META, Vec::new())]), Vec::new());
+    let mut database = read(&bytes).unwrap();
+    database.bump(1000).unwrap();
+    database.write_state(1, &mut bumped).unwrap();
+    let (bytes, mut revisions) = (snapshot(&bumped, Path::new("")).0, Vec::new());
+    let note = |name: Bytes, _| {
+        revisions.push(decode_change(&name).unwrap().0.revision);
+        Ok(())
+    };
+    Reader::open(Cursor::new(&bytes)).unwrap().walk(KEYS, note).unwrap();
+    assert!(revisions == [2, 1002] && state(&bytes) == bumped, "{revisions:?}");
 }
 
 #[test]
