@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use raft_node::config::flags::visible;
 
 use super::etcd_flags::{self, CommandLine, Translated, Usage};
-use super::progress::{Progress, SNAPSHOT};
+use super::progress::Progress;
 use super::settings::Settings;
 use super::{Done, VERSION, output, report, serve};
 use crate::daemon::bootstrap::{self, ShowProgress};
@@ -70,7 +70,7 @@ struct ProgressBar;
 
 impl ShowProgress for ProgressBar {
     fn while_reading<T>(&self, work: impl FnOnce() -> T) -> T {
-        let steps = [(&b"db"[..], "reading etcd's data"), (SNAPSHOT, "loading the state")];
+        let steps = [(&b"db"[..], "reading etcd's data")];
         Progress::new(false).of_reading(&steps, work)
     }
 }

@@ -16,11 +16,11 @@ use raft_storage::{Identity, RecoveredLog, Storage, Store};
 
 use super::builder::Builder;
 use crate::base::background::PIECE;
-use crate::base::cancel::CallOff;
 use crate::base::error::{SnapshotFileError, StartError};
+use crate::base::pipe::pipe;
 use crate::base::reserve::Reserve;
 use crate::base::view::View;
-use crate::event_loop::open::{self, Wanted};
+use crate::event_loop::open;
 use crate::founding::record::Record;
 use crate::peers::member;
 use crate::snapshot::file::{self, FileHeader, FileReader};
@@ -312,6 +312,20 @@ fn newest(dir: &Path) -> Result<Option<PathBuf>, SnapshotFileError> {
     Ok(files.into_iter().filter(is_whole).max())
 }
 
+/// Restores the state machine straight from what `state` writes, so that the data reach the disk only once.
+fn load(
+    machine: &mut impl StateMachine,
+    meta: &SnapshotMeta,
+    state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
+) -> Result<(), StartError> {
+    if machine.durable().is_none() {
+        return Err(StartError::Restore("it has no disk of its own, and so would lose the state".into()));
+    }
+    let restored =
+        pipe(state, |data| machine.restore(meta, data)).map_err(|error| StartError::Restore(error.into()))?;
+    restored.map_err(|error| StartError::Restore(Box::new(error)))
+}
+
 impl<M: StateMachine> Builder<M> {
     /// Prepares this node to start a new cluster with the state in a [backup](back_up).
     ///
@@ -349,41 +363,50 @@ impl<M: StateMachine> Builder<M> {
         converted.map_err(|source| SnapshotFileError::Io { path: backup.to_owned(), source })?;
         let (last, bytes) = (checked.header.meta.last, std::fs::metadata(backup).map_or(0, |file| file.len()));
         let mut data = FileReader::open_backup(backup)?;
-        self.begin_alone(last, |file| convert(&mut data, file))?;
+        self.begin_alone(last, |_, data_dir, meta| {
+            if let Some(directory) = open::open_directory(Some(data_dir), GroupId::FIRST, Arc::default())? {
+                directory.make(meta, |file| convert(&mut data, file))?;
+            }
+            Ok(())
+        })?;
         Ok(Backup { last, bytes })
     }
 
     /// Like [`restore`](Self::restore), with a `state` that comes from elsewhere. Returns the entry that stands for it.
     ///
+    /// The state machine must have a disk of its own, because no snapshot file is made.
+    ///
     /// # Errors
     /// Also those of `state`.
     #[doc(hidden)]
-    pub fn restore_state(self, state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> Result<LogId, StartError> {
-        self.begin_alone(FIRST_ENTRY, state).map(|()| FIRST_ENTRY)
+    pub fn restore_state(
+        self,
+        state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
+    ) -> Result<LogId, StartError> {
+        self.begin_alone(FIRST_ENTRY, |machine, _, meta| load(machine, &meta, state)).map(|()| FIRST_ENTRY)
     }
 
     /// Prepares this node to found a cluster with its [peers](Self::peers), which begins with a `state` that comes from
-    /// elsewhere. All founders must have the same, and nothing here checks that.
+    /// elsewhere. All founders must have the same, and nothing here checks that. The state machine must have a disk of
+    /// its own.
     ///
     /// # Errors
     /// As for [`restore_state`](Self::restore_state).
     #[doc(hidden)]
-    pub fn found_with(mut self, state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> Result<(), StartError> {
-        let (Identity { node, .. }, data_dir) = self.owner()?;
+    pub fn found_with(
+        mut self,
+        state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
+    ) -> Result<(), StartError> {
+        let (Identity { node, .. }, _) = self.owner()?;
         let founders = Vec::from_iter(self.start.peers.keys().copied().chain([node]).collect::<BTreeSet<_>>());
         let mut storage = self.open_unused_log()?;
         storage.pin_founders(GroupId::FIRST, &founders)?;
         let meta = SnapshotMeta { last: FIRST_ENTRY, membership: member::founders(&founders, &self.start.peers) };
-        let directory = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())?;
-        if let Some(directory) = &directory {
-            directory.make(meta.clone(), |file| state(file))?;
-        }
+        load(&mut self.machine, &meta, state)?;
         let hard_state = Some(HardState { current_term: FIRST_ENTRY.term, voted_for: None });
         let (seq, entries) = (WriteSeq(1), Entries::new());
         let write = Write { seq, hard_state, log_start: Some(meta), truncate_from: None, entries };
-        storage.write(&[(GroupId::FIRST, write)])?;
-        let log = storage.recover(GroupId::FIRST)?;
-        open::restore(&mut self.machine, &log, directory.as_deref(), Wanted::AllThereIs, &CallOff::default()).map(drop)
+        Ok(storage.write(&[(GroupId::FIRST, write)])?)
     }
 
     fn owner(&self) -> Result<(Identity, PathBuf), StartError> {
@@ -406,11 +429,12 @@ impl<M: StateMachine> Builder<M> {
         Ok(storage)
     }
 
-    /// Makes this node the only voter of a cluster whose `state` has the entries up to `last`.
+    /// Makes this node the only voter of a cluster whose state has the entries up to `last`. `store` puts that state into
+    /// the state machine, or into a snapshot file in the data directory.
     fn begin_alone(
-        self,
+        mut self,
         last: LogId,
-        state: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+        store: impl FnOnce(&mut M, &Path, SnapshotMeta) -> Result<(), StartError>,
     ) -> Result<(), StartError> {
         let (Identity { node, .. }, data_dir) = self.owner()?;
         let mut storage = self.open_unused_log()?;
@@ -420,11 +444,9 @@ impl<M: StateMachine> Builder<M> {
         drop(storage);
         // A file that was left in the directory must not make the node say that it was recovered from that cluster.
         Record::default().write(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
-        // Nodes that join are sent this file, so it must not name members of the former cluster.
+        // Nodes that join may be sent this snapshot, so it must not name members of the former cluster.
         let membership = member::founders(&[node], &self.start.peers).with_identity(node, identity);
-        if let Some(directory) = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())? {
-            directory.make(SnapshotMeta { last, membership }, |file| state(file))?;
-        }
+        store(&mut self.machine, &data_dir, SnapshotMeta { last, membership })?;
         let survivor = self.survivor()?;
         // A survivor does without a snapshot that is of no use.
         if survivor.status().applied_index != last.index {

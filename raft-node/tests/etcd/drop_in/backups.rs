@@ -168,3 +168,16 @@ async fn each_backup_in_our_format_under_writes_and_compactions_equals_the_store
     };
     check_backups(source.address(1), &source.cluster.file(1, "data"), in_ours).await;
 }
+
+#[tokio::test]
+async fn a_restore_writes_no_snapshot_file_and_a_new_member_still_gets_the_data() {
+    let (folder, [old, restored, new]) = (Folder::new(), members());
+    let _old = old.serve(&folder, "").await;
+    old.put("kept").await;
+    old.ctl(&folder, "snapshot save old.db").await;
+    restore(&folder, "old.db", &restored, &[&restored]);
+    let _restored = restored.serve(&folder, "").await;
+    assert_eq!(fs::read_dir(restored.dir(&folder).join("snapshots")).unwrap().count(), 0);
+    let _new = restored.admit(&folder, &new).await;
+    assert!(new.has("kept").await);
+}

@@ -171,6 +171,11 @@ async fn random_keys_leases_and_users_are_equal_after_restore_and_backup() {
         assert!(!nodes.folder.path("node-1.data").exists());
     }
     nodes.folder.says("restore --config node-1.toml old.db", 0, &format!("the revision is {}", before["revision"]));
+    assert_eq!(
+        fs::read_dir(nodes.folder.path("node-1.data/snapshots")).unwrap().count(),
+        0,
+        "the data are written once"
+    );
     nodes.serve(1, "");
     let ours = Member { client: nodes.address(1), ..old.clone() };
     assert!(everything(&ours, &nodes.folder).await == before);
