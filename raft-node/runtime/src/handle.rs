@@ -281,6 +281,15 @@ impl Raft {
         self.send(Request::CompactLog);
     }
 
+    /// Has snapshot files removed that are not in use, if the state machine has a disk of its own and so needs none.
+    ///
+    /// A file that a backup may want goes when it is `older_than` this. One that was made or received only to bring a
+    /// member up to date goes after a minute at the latest.
+    #[doc(hidden)]
+    pub fn remove_spare_snapshots(&self, older_than: Duration) {
+        self.send(Request::RemoveSpareSnapshots { older_than });
+    }
+
     /// A way to exchange short reports with the other nodes. `None` with a transport of the user's.
     pub fn reports(&self) -> Option<&Reports> {
         self.links.reports.as_ref()

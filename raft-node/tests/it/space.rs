@@ -154,3 +154,19 @@ async fn a_snapshot_stays_for_a_backup_while_there_is_any_room() {
     let names = fs::read_dir(snapshots).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(names.filter(|name| name.to_string_lossy().starts_with("snapshot-")).count(), 1);
 }
+
+#[tokio::test]
+async fn a_snapshot_that_takes_the_last_room_goes_without_a_write() {
+    let (mut cluster, id) = (prepare(), NodeId(1));
+    let address = export(&cluster, id);
+    let client = start(&mut cluster, [96, 2048, 2048]).await;
+    cluster.lead(&client, NodeId(2)).await;
+    // The files of the store compress these values, and a snapshot does not.
+    for key in 0..20u32 {
+        client.put(&key.to_be_bytes(), &vec![0; 1_000_000]).await.unwrap();
+    }
+    assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+    let snapshots = leave_free(&cluster, id, 8).with_file_name("snapshots");
+    eventually("the snapshot goes", async || fs::read_dir(&snapshots).unwrap().next().is_none().then_some(())).await;
+    has_health(address, "200", "ready").await;
+}

@@ -26,6 +26,8 @@ const HAND_OVER_AGAIN_AFTER: Duration = Duration::from_secs(3);
 const COMPACT_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// A compaction removes the snapshots before it. A new one is kept for a backup for so long, while there is any room.
 const SNAPSHOT_STAYS: Duration = Duration::from_mins(10);
+/// Without any room, a new snapshot stays only until a backup that follows at once has opened it.
+const SNAPSHOT_STAYS_WITHOUT_ROOM: Duration = Duration::from_secs(10);
 
 pub struct Monitor {
     /// The node's configured priority as a leader, and whether it is lowered to 0.
@@ -171,6 +173,12 @@ impl Monitor {
             self.compacted = Some((now, status.applied_index));
             raft.compact_log();
         }
+        // A compaction removes a snapshot only after a later entry, and puts that are refused make none.
+        raft.remove_spare_snapshots(match room {
+            0 => SNAPSHOT_STAYS_WITHOUT_ROOM,
+            _ if room < reserve => SNAPSHOT_STAYS,
+            _ => Duration::MAX,
+        });
     }
 
     /// With its usual priority, a node that has handed over might get the leadership back at once. So that is lowered,

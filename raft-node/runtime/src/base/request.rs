@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{GroupId, LogIndex, MembershipChange, NodeId, Proposed, Status, Term};
@@ -75,6 +76,9 @@ pub(crate) enum Request {
     Snapshot(oneshot::Sender<Result<LogIndex, SnapshotError>>),
     View(oneshot::Sender<Result<View, SnapshotError>>),
     CompactLog,
+    RemoveSpareSnapshots {
+        older_than: Duration,
+    },
     SetPriority(u8),
     Introduce(NodeId, String),
     Shutdown,
@@ -101,6 +105,7 @@ pub(crate) fn refuse(request: Request) {
         | Request::Snapshot(_)
         | Request::View(_)
         | Request::CompactLog
+        | Request::RemoveSpareSnapshots { .. }
         | Request::SetPriority(_)
         | Request::Introduce(..)
         | Request::Shutdown => {}

@@ -218,6 +218,10 @@ impl Group {
                 self.progress.want_view(reply);
                 self.desk(node).order(Some(Task::View));
             }
+            Request::RemoveSpareSnapshots { older_than } => {
+                let task = self.own.snapshots.remove_spare(older_than);
+                self.desk(node).order(task);
+            }
             Request::CompactLog => {
                 let task = self.own.snapshots.compact_fully();
                 self.desk(node).order(task);
@@ -276,6 +280,7 @@ impl Group {
             | Request::Snapshot(_)
             | Request::View(_)
             | Request::CompactLog
+            | Request::RemoveSpareSnapshots { .. }
             | Request::Introduce(..)
             | Request::Shutdown => {
                 self.request(now, request, node);

@@ -13,7 +13,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raft_core::{GroupId, LogId, LogIndex, NodeId, SnapshotId, SnapshotMeta, Term};
@@ -35,16 +35,27 @@ const ASIDE: &str = ".old";
 const KEPT: usize = 2;
 /// Number of received snapshots that are kept for the core to ask for, besides the one that is being restored.
 const PINNED: usize = 3;
+/// A spare snapshot that no caller has asked for stays for so long, in case another member needs one.
+const FOR_MEMBERS: Duration = Duration::from_mins(1);
 
 /// A whole snapshot file. Readers hold a clone: a file that nobody else uses may be truncated piece by piece.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) path: PathBuf,
     pub(crate) header: FileHeader,
     /// Size of the file in bytes.
     pub(crate) size: u64,
+    /// When the file got its name, or was found at the start.
+    since: Instant,
     /// Its reference count tells whether others use the file.
     users: Arc<()>,
+}
+
+/// A file is the same whenever it was found.
+impl PartialEq for Stored {
+    fn eq(&self, other: &Self) -> bool {
+        self.path == other.path && self.header == other.header && self.size == other.size
+    }
 }
 
 impl Stored {
@@ -113,6 +124,8 @@ struct State {
     sent: Option<(u64, BTreeSet<NodeId>)>,
     /// Ids of the files that were sent in vain, until they have been checked.
     doubted: BTreeSet<u64>,
+    /// Ids of the files that were received or made for followers. No backup waits for these.
+    only_for_members: BTreeSet<u64>,
     /// The log begins after this index. A snapshot that ends before it is useless.
     log_start: LogIndex,
     last_id: u64,
@@ -122,6 +135,7 @@ impl State {
     fn add(&mut self, stored: Stored) {
         self.stored.push(stored);
         self.stored.sort_by_key(Stored::index);
+        self.only_for_members.retain(|id| self.stored.iter().any(|file| file.header.id == *id));
     }
 }
 
@@ -163,7 +177,7 @@ impl Directory {
                     Ok(reader) => reader,
                 };
                 let size = fs::metadata(&path).map_err(io)?.len();
-                stored.push(Stored { path, header: reader.header, size, users: Arc::default() });
+                stored.push(Stored { path, header: reader.header, size, since: Instant::now(), users: Arc::default() });
             }
         }
         // Names sort by index: only the newest transfer can be of use.
@@ -471,6 +485,7 @@ impl Directory {
         if is_new {
             // It may be older than all others: the entry in `arrived`, made under the same lock, keeps it from being pruned.
             state.add(stored.clone());
+            state.only_for_members.insert(stored.header.id);
         } else if !state.stored.contains(&stored) {
             let source = io::Error::new(io::ErrorKind::NotFound, "others took its place");
             return Err(SnapshotFileError::Io { path: stored.path, source });
@@ -588,6 +603,29 @@ impl Directory {
         self.prune();
     }
 
+    /// Notes that no caller has asked for this snapshot.
+    pub(crate) fn is_only_for_members(&self, stored: &Stored) {
+        self.state.lock().only_for_members.insert(stored.header.id);
+    }
+
+    /// Removes the snapshots that are not in use and `older_than` this, if the state machine [needs none](Self::are_spare).
+    /// Those that were only for members go after [`FOR_MEMBERS`], unless a follower has a part of them.
+    pub(crate) fn remove_spare(&self, older_than: Duration, now: Instant) {
+        if !self.are_spare.load(Ordering::Relaxed) {
+            return;
+        }
+        let state = self.state.lock();
+        let mut unwanted = state.only_for_members.clone();
+        if let Some((sent, _)) = &state.sent {
+            unwanted.remove(sent);
+        }
+        drop(state);
+        self.remove_later(|file, _| {
+            let stays = if unwanted.contains(&file.header.id) { older_than.min(FOR_MEMBERS) } else { older_than };
+            now.saturating_duration_since(file.since) < stays || Arc::strong_count(&file.users) > 1
+        });
+    }
+
     /// Removes part files of snapshots that end at `applied` or before. To be called before anything arrives.
     pub(crate) fn has_applied(&self, applied: LogIndex) {
         let parts = parts_in(&self.dir).filter(|path| index_of(path).is_none_or(|index| index <= applied));
@@ -633,7 +671,7 @@ impl Directory {
         let to = self.dir.join(name("snapshot", &header));
         let io = |source| SnapshotFileError::Io { path: to.clone(), source };
         rename(path, &to, || sync_dir(&self.dir)).map_err(io)?;
-        Ok(Stored { path: to, header, size, users: Arc::default() })
+        Ok(Stored { path: to, header, size, since: Instant::now(), users: Arc::default() })
     }
 
     /// Removes old snapshots that are not in use, in the background.

@@ -37,6 +37,8 @@ pub(crate) enum Task {
     View,
     /// Remove the files that have become useless, and measure the room on the disk.
     Tidy,
+    /// The same, and remove the [spare](Directory::remove_spare) files.
+    RemoveSpare { older_than: Duration },
 }
 
 /// Decides when a group makes and sends snapshots, and when its log is compacted.
@@ -134,6 +136,12 @@ impl Manager {
         self.ledger.demand();
         (self.is_asked, self.is_full) = (true, true);
         self.persist()
+    }
+
+    /// The work that removes the [spare](Directory::remove_spare) files, if there may be any.
+    pub(crate) fn remove_spare(&self, older_than: Duration) -> Option<Task> {
+        let has_files = self.directory.as_ref()?.newest().is_some();
+        (has_files && self.machine_is_durable).then_some(Task::RemoveSpare { older_than })
     }
 
     /// The work on the directory that has become due since the last call.
@@ -298,6 +306,11 @@ impl Manager {
     pub(crate) fn made(&mut self, made: Result<Stored, SnapshotError>, transport: &mut impl Transport) -> Option<Task> {
         (self.making, self.growing) = (false, None);
         let answer = made.as_ref().map(Stored::index).map_err(Clone::clone);
+        if let (Ok(stored), Some(directory)) = (&made, &self.directory)
+            && self.asked.iter().all(|(wanted, _)| stored.index() < *wanted)
+        {
+            directory.is_only_for_members(stored);
+        }
         // Callers that asked while the file was being written may need entries that are not in it: they go on waiting.
         let served = self.asked.extract_if(.., |(wanted, _)| answer.as_ref().map_or(true, |index| index >= wanted));
         served.for_each(|(_, who)| drop(who.send(answer.clone())));

@@ -270,6 +270,9 @@ impl<S: StateMachine> Applier<S> {
     pub(crate) fn begin(&mut self, task: Task) -> Result<(), Failed> {
         if let Some(directory) = &self.shelf.directory {
             directory.tidy();
+            if let Task::RemoveSpare { older_than } = task {
+                directory.remove_spare(older_than, Instant::now());
+            }
             // For the compaction that follows this task, or the next attempt at one that was put off.
             directory.measure_room();
         }

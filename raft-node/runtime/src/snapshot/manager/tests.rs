@@ -525,3 +525,41 @@ fn who_has_a_part_of_a_file_gets_the_rest_of_it_although_a_newer_one_is_being_ma
     let sent: Vec<u64> = transport.0.iter().map(|sent| sent.header.id).collect();
     assert_eq!(sent, [old, old, made.unwrap().header.id]);
 }
+
+#[test]
+fn spare_snapshots_go_without_a_write_and_those_for_members_go_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let directory = Arc::new(Directory::open(dir.path(), GroupId(1), Arc::default()).unwrap());
+    let mut manager = manager(&directory);
+    assert_eq!(manager.remove_spare(Duration::ZERO), None);
+    let make = |manager: &mut Manager, index| {
+        manager.made(Ok(directory.make(Refused::meta(index), |_| Ok(())).unwrap()), &mut Nowhere);
+    };
+    let left_after = |minutes, older_than| {
+        directory.remove_spare(older_than, std::time::Instant::now() + Duration::from_mins(minutes));
+        directory.all().iter().map(|stored| stored.index().0).collect::<Vec<_>>()
+    };
+    manager.ask(oneshot::channel().0);
+    make(&mut manager, 10);
+    make(&mut manager, 20);
+    assert_eq!(manager.remove_spare(Duration::MAX), Some(Task::RemoveSpare { older_than: Duration::MAX }));
+    assert_eq!(left_after(0, Duration::MAX), [20, 10]);
+    let id = directory.newest().unwrap().header.id;
+    directory.sends(id, NodeId(2));
+    assert_eq!(left_after(2, Duration::MAX), [20, 10], "a follower has a part of it");
+    directory.has_sent(id, NodeId(2));
+    assert_eq!(left_after(2, Duration::MAX), [10]);
+
+    arrive(&directory, 30, None);
+    assert_eq!(left_after(2, Duration::MAX), [30, 10], "it has not been restored");
+    manager.restored(LogIndex(30));
+    assert_eq!(left_after(2, Duration::from_mins(10)), [10]);
+
+    let in_use = directory.newest();
+    assert_eq!(left_after(11, Duration::from_mins(10)), [10]);
+    drop(in_use);
+    directory.are_spare(false);
+    assert_eq!(left_after(11, Duration::from_mins(10)), [10], "a machine without a disk starts from it");
+    directory.are_spare(true);
+    assert!(left_after(11, Duration::from_mins(10)).is_empty());
+}
