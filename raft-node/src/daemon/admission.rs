@@ -60,6 +60,7 @@ impl Admission {
             | Query::Cost { .. }
             | Query::LongTxn(_)
             | Query::ChangeSlice { .. }
+            | Query::CountBlock
             | Query::Members => malformed(),
             // Only the leader hears of all renewals.
             Query::Lease { .. } if !self.leads() => Err(Response::NotLeader { hint: None }),

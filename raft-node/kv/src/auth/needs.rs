@@ -131,7 +131,11 @@ pub fn needs_of_query(query: &[u8]) -> Vec<Need> {
             Query::Lease { lease, with_keys: true } => needs.push(Need::Lease(Access::Read, lease)),
             Query::Lease { with_keys: false, .. } => needs.push(Need::User),
             Query::Leases => needs.push(Need::AllLeases),
-            Query::Cost { .. } | Query::Sweep { .. } | Query::ChangeSlice { .. } | Query::Members => {
+            Query::Cost { .. }
+            | Query::Sweep { .. }
+            | Query::ChangeSlice { .. }
+            | Query::Members
+            | Query::CountBlock => {
                 needs.push(Need::Own);
             }
         }

@@ -115,6 +115,8 @@ pub enum Query {
     ChangeSlice { ranges: Vec<KeyRange>, from: ChangeId, with_previous: bool },
     /// [`Members`]. It is also answered while history is off.
     Members,
+    /// Has this node count one more block of keys, which speeds up later counts. Whether there was one, as `bool`.
+    CountBlock,
 }
 
 /// What a command or a query gets.

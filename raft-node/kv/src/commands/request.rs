@@ -63,6 +63,7 @@ request!(Query::Sweep { below: i64, frees_space: bool } => bool);
 request!(Query::Upgrade => super::Phase);
 request!(Query::ChangeSlice { ranges: Vec<KeyRange>, from: super::ChangeId, with_previous: bool } => super::ChangeSlice);
 request!(Query::Members => super::Members);
+request!(Query::CountBlock => bool);
 
 impl Request for Put {
     type Message = Command;

@@ -7,6 +7,7 @@
 
 mod changes;
 mod cost;
+mod counts;
 mod layout;
 mod leases;
 mod range;
@@ -18,6 +19,7 @@ use std::ops::ControlFlow;
 use std::time::Instant;
 
 use bytes::BytesMut;
+use counts::Counts;
 pub(super) use layout::{Undo, by_key};
 use leases::{LEASE_KEY, load_lease, load_lease_sizes};
 pub(super) use leases::{decode_lease, encode_lease};
@@ -56,6 +58,7 @@ pub(super) struct Mvcc {
     /// From this revision on, this node has removed nothing. At most the compaction mark.
     whole_from: i64,
     sweeping: Sweeping,
+    counts: Counts,
     /// The changes of the entries that are being applied, while somebody watches and they are not too many.
     batch: Option<Batch>,
     /// See [`Progress::written`].
@@ -153,6 +156,7 @@ impl Mvcc {
             changes: 0,
             whole_from: 0,
             sweeping: Sweeping::default(),
+            counts: Counts::new(0),
             batch: None,
             written: 0,
             saved_revision: 0,
@@ -193,6 +197,7 @@ impl Mvcc {
             cluster_id: cluster_id.unwrap_or(0),
             members,
             whole_from: state.compacted,
+            counts: Counts::new(state.revision),
             written: self.written,
             saved_revision: state.revision,
             saved_before: state.revision,
@@ -407,6 +412,7 @@ impl Mvcc {
             }
             Ok(Query::Lease { lease, with_keys }) => answer!(self.lease(backend, lease, with_keys)),
             Ok(Query::Leases) => answer!(Ok(self.monitor.leases().ids())),
+            Ok(Query::CountBlock) => answer!(Ok(self.count_block(backend)?)),
             Ok(Query::Sweep { below, frees_space }) => {
                 let swept = self.sweep(backend, below, frees_space)?;
                 answer!(Ok(swept.has_more));
@@ -569,6 +575,9 @@ impl Mvcc {
         self.state.revision += i64::from(self.changes == 0);
         let id = ChangeId { revision: self.state.revision, number: self.changes };
         self.changes += 1;
+        if old.is_some() != put.is_some() {
+            self.counts.add(key, id.revision, if put.is_some() { 1 } else { -1 });
+        }
         let header = Undo { is_delete: put.is_none(), key, replaced }.header();
         backend.append_tagged(Tag::Change, &id.encode(), &[&header, key, replaced.unwrap_or_default()]);
         backend.append_tagged(Tag::ByKey, &by_key::at(key, id.revision), &[&id.number.to_be_bytes()]);

@@ -120,7 +120,7 @@ impl Mvcc {
         if range.revision > 0 {
             self.check_revision(range.revision, oldest)?;
         }
-        Ok(self.slice(backend, range, &mut Work::unlimited())?)
+        Ok(self.query_slice(backend, range, &mut Work::unlimited())?)
     }
 
     pub(super) fn check_revision(&self, revision: i64, oldest: i64) -> Result<(), Failure> {

@@ -82,7 +82,7 @@ impl Mvcc {
             return Err(Failure::Malformed.into());
         }
         txn.check(self.max_operations())?;
-        self.txn(backend, txn, true, Work::up_to(most_work))
+        self.txn(backend, txn, true, Work::of_query(most_work))
     }
 
     /// Carries out a transaction that has been [checked](Txn::check). If it is in the log, its `work` must be unlimited:
@@ -245,7 +245,8 @@ impl Mvcc {
     ) -> Result<RangeReply, KvError> {
         let (mut reading, mut counted) = (Reading::new(range.clone()), 0);
         while let Some(rest) = reading.rest().filter(|_| reply.is_made) {
-            reading.add(self.slice(backend, rest, work)?);
+            let read_slice = if work.uses_counts { Self::query_slice } else { Self::slice };
+            reading.add(read_slice(self, backend, rest, work)?);
             if range.limit > 0 && !range.is_in_key_order() {
                 // What is kept is sorted again with each slice.
                 work.add((reading.count_kept() * KeyValue::OVERHEAD) as u64);

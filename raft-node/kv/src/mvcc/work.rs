@@ -15,11 +15,19 @@ pub(super) struct Work {
     /// The [deleted keys](deleted_keys_passed) of earlier requests. They do not count, nor do those in gaps.
     earlier_keys: u64,
     gaps: KnownGaps,
+    /// Whether reads may use the [counts of blocks](super::counts). An entry and the measurement of its cost do not, so
+    /// their limits are the same whatever a node has counted.
+    pub(super) uses_counts: bool,
 }
 
 impl Work {
     pub(super) fn up_to(limit: u64) -> Self {
-        Work { bytes: 0, limit, earlier_keys: deleted_keys_passed(), gaps: KnownGaps::default() }
+        Work { bytes: 0, limit, earlier_keys: deleted_keys_passed(), gaps: KnownGaps::default(), uses_counts: false }
+    }
+
+    /// For a transaction that is a query.
+    pub(super) fn of_query(limit: u64) -> Self {
+        Work { uses_counts: true, ..Work::up_to(limit) }
     }
 
     pub(super) fn unlimited() -> Self {
@@ -35,7 +43,7 @@ impl Work {
         self.bytes += bytes;
     }
 
-    fn done(&self) -> u64 {
+    pub(super) fn done(&self) -> u64 {
         let deleted_keys = deleted_keys_passed().saturating_sub(self.earlier_keys + self.gaps.deleted_keys());
         self.bytes + SEARCH_WORK * self.gaps.searches() + KEY_WORK * deleted_keys
     }

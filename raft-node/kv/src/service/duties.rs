@@ -29,6 +29,9 @@ const FIRST_COMPACTION: Duration = Duration::from_secs(5);
 const COMPACT_EVERY: Duration = Duration::from_mins(5);
 /// Compacted history stays for so long, for watches and reads that are under way.
 const SWEEP_AFTER: Duration = Duration::from_secs(1);
+/// How often the store is asked whether it has blocks of keys to count, and the pause between two blocks.
+const COUNT_EVERY: Duration = Duration::from_secs(1);
+const COUNT_PAUSE: Duration = Duration::from_millis(1);
 const WARN_EVERY: Duration = Duration::from_mins(1);
 
 /// The settings that the duties depend on.
@@ -72,6 +75,7 @@ impl Duties {
             catch_up,
             expire(service),
             sweep(service),
+            count_blocks(service),
             self.keep_state(service),
             self.retain(service),
             self.keep_revisions(service),
@@ -241,6 +245,18 @@ async fn expire(service: &KvService) {
             }
             break;
         }
+    }
+}
+
+/// Has the store count its keys ahead of the lists that need the counts.
+async fn count_blocks(service: &KvService) {
+    let mut log = SetbackLog::default();
+    let mut pause = COUNT_EVERY;
+    loop {
+        sleep(pause).await;
+        let outcome = service.peek(None, request::CountBlock).await;
+        pause = if outcome.as_ref().is_ok_and(|done| done.value) { COUNT_PAUSE } else { COUNT_EVERY };
+        log.note(outcome.map(drop).map_err(Setback::from), "keys are not counted ahead, so lists may be slow");
     }
 }
 

@@ -1,4 +1,5 @@
 mod backpressure;
+mod counts;
 mod large_values;
 mod revisions;
 mod separate_values;

@@ -134,6 +134,11 @@ impl Node {
         while self.ask(&Query::Sweep { below: i64::MAX, frees_space }).unwrap() {}
     }
 
+    /// Has the store count one block of keys. Returns whether there was one.
+    pub(super) fn count_block(&mut self) -> bool {
+        self.ask(&Query::CountBlock).unwrap()
+    }
+
     /// Loses what is not flushed, and replays it without replies.
     pub(super) fn crash(mut self) -> Node {
         self.store.forget_buffer();
@@ -435,7 +440,12 @@ fn the_store_does_what_the_model_does_through_flushes_crashes_sweeps_snapshots_a
                 1 => node = Node::restored(node.log.clone(), &node.snapshot()),
                 2..5 => node.store.persist().unwrap(),
                 5..15 => node.sweep(false),
+                15..100 => _ = node.count_block(),
                 _ => {}
+            }
+            for revision in [0, (dice.1 - dice.pick(&[1, 2, 4, 8])).max(1), dice.revision()] {
+                let count = Range { revision, count_only: true, ..Range::of(dice.keys()) };
+                assert_eq!(node.read(&count), model.at(revision).map(|keys| read(keys, &count)), "{count:?}");
             }
             let (range, keys, from) = (dice.range(), dice.keys(), dice.revision().max(model.compacted));
             assert_eq!(node.read(&range), model.at(range.revision).map(|keys| read(keys, &range)), "{range:?}");
