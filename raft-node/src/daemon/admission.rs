@@ -58,7 +58,7 @@ impl Admission {
             // Only the node itself asks these.
             Query::Sweep { .. }
             | Query::Cost { .. }
-            | Query::LongTxn(_)
+            | Query::TxnSlice(_)
             | Query::ChangeSlice { .. }
             | Query::CountBlock
             | Query::Members => malformed(),

@@ -1,11 +1,13 @@
 //! Large replies, and the memory that they may take.
 
+use std::cell::Cell;
 use std::net::SocketAddr;
 
 use prost::Message as _;
 use raft_node_etcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
-use raft_node_etcd_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use raft_node_etcd_proto::etcdserverpb::response_op::Response;
+use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 use xtask_cluster::free_tcp_address;
@@ -20,12 +22,12 @@ fn under(prefix: &str) -> RangeRequest {
     RangeRequest { range_end: format!("{prefix}~").into(), ..one(prefix) }
 }
 
-fn txn(ops: impl IntoIterator<Item = Op>) -> TxnRequest {
+pub(crate) fn txn(ops: impl IntoIterator<Item = Op>) -> TxnRequest {
     TxnRequest { success: ops.into_iter().map(|op| RequestOp { request: Some(op) }).collect(), ..Default::default() }
 }
 
 /// Puts so many hundred keys.
-async fn fill(api: &Api, prefix: &str, hundreds: usize, value_bytes: usize) {
+pub(crate) async fn fill(api: &Api, prefix: &str, hundreds: usize, value_bytes: usize) {
     for hundred in 0..hundreds {
         let item = |number| Op::RequestPut(put(&format!("{prefix}{hundred:03}{number:02}"), vec![number; value_bytes]));
         api.kv().txn(txn((0..100).map(item))).await.unwrap();
@@ -110,4 +112,52 @@ async fn lists_count_until_they_are_read_and_arrive_whole() {
     let in_txn = api.kv().txn(txn([Op::RequestRange(under("a/"))])).await.unwrap();
     assert!(in_txn.get_ref().encoded_len() > 3400 * 900);
     eventually("the memory is free", async || (buffered(metrics).await == 0).then_some(())).await;
+}
+
+/// Each round has one transaction, beside a client that writes and compacts without a pause.
+#[tokio::test]
+async fn a_long_transaction_that_only_reads_sees_one_revision_while_writes_and_compactions_go_on() {
+    // The election timeout also lengthens the timeout of a request.
+    let nodes = Nodes::start_with(1, "[raft]\nelection_timeout_ms = 20000\n").await;
+    let (api, writer) = (nodes.api(1), nodes.api(1));
+    fill(&api, "k", 20, 0).await;
+    let newest = RangeRequest {
+        limit: 1,
+        sort_target: SortTarget::Mod.into(),
+        sort_order: SortOrder::Descend.into(),
+        ..under("k")
+    };
+    let written = Cell::new(writer.put("k", "").await.unwrap());
+    let write = async {
+        loop {
+            // The leader measures a delete of a range before it proposes the delete.
+            let delete = DeleteRangeRequest { key: "x".into(), range_end: "y".into(), prev_kv: false };
+            let done = writer.kv().txn(txn([Op::RequestPut(put("k", "")), Op::RequestDeleteRange(delete)])).await;
+            written.set(done.unwrap().get_ref().header.unwrap().revision);
+        }
+    };
+    let compact = async {
+        loop {
+            if let Err(status) =
+                writer.kv().compact(CompactionRequest { revision: written.get(), physical: true }).await
+            {
+                assert!(status.message().contains("compacted"), "{status}");
+            }
+        }
+    };
+    let read = eventually("writes overtake a transaction", async || {
+        let reply = api.kv().txn(txn(vec![Op::RequestRange(newest.clone()); 40])).await.unwrap().into_inner();
+        let revision = reply.header.unwrap().revision;
+        assert_eq!(reply.responses.len(), 40);
+        for op in reply.responses {
+            let Some(Response::ResponseRange(range)) = op.response else { panic!("{op:?}") };
+            assert_eq!((range.count, range.kvs[0].mod_revision), (2001, revision));
+        }
+        (written.get() >= revision + 10).then_some(())
+    });
+    tokio::select! {
+        () = read => {}
+        () = write => {}
+        () = compact => {}
+    }
 }

@@ -189,11 +189,8 @@ pub(crate) async fn txn(client: Arc<Client>, request: pb::TxnRequest) -> Result<
         client.may(Right::Write)?;
     }
     txn.check_limits(client.api.max_txn_ops)?;
-    let outcome = if may_write {
-        client.write(txn).await
-    } else {
-        client.read(request::ReadTxn(txn), consistency(is_serializable)).await
-    };
+    let outcome =
+        if may_write { client.write(txn).await } else { client.read_txn(txn, consistency(is_serializable)).await };
     let done = outcome.map_err(|error| match error {
         Error::Refused(failure @ Failure::TooManyOperations) => {
             status(Code::InvalidArgument, format!("{failure}: `etcd.max_txn_ops` needs `raft-node upgrade finish`"))

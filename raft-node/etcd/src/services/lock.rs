@@ -63,7 +63,7 @@ async fn wait(client: &Client, name: &[u8], place: &Place, has_waited: &mut bool
     let own_key = KeyRange::one(place.0.key.clone());
     let needs = [Need::Keys(Access::Read, queue::keys(name)), Need::Keys(Access::Write, own_key)];
     loop {
-        let seen = client.read(request::ReadTxn(place.look(name)), Linearizable).await?;
+        let seen = client.read_txn(place.look(name), Linearizable).await?;
         client.check(&client.kv_service().auth(), &needs)?;
         let before = match Place::turn(&seen.value) {
             Turn::First => return Ok((client.header_of(&seen), place.0.clone())),

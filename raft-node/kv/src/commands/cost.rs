@@ -6,12 +6,15 @@ use super::{Command, KeyValue, Op, Put, Txn};
 use crate::MAX_VALUE_BYTES;
 
 /// Most work of a transaction, in bytes. Each key that it passes counts as [`KEY_WORK`] besides its size, and each
-/// search as [`SEARCH_WORK`]. Other requests wait meanwhile.
+/// search as [`SEARCH_WORK`]. Other requests wait meanwhile, unless the transaction cannot write.
 pub const MAX_WORK: u64 = 1 << 30;
 /// The work of a few milliseconds. Transactions that need more run one at a time.
 pub const BRIEF_WORK: u64 = 8 << 20;
 pub const KEY_WORK: u64 = 512;
 pub const SEARCH_WORK: u64 = 8 << 10;
+
+/// Most bytes of a reply. It may have to go to another node, and those take 64 MiB.
+pub(crate) const MAX_REPLY: usize = 60 << 20;
 
 /// Most [bytes](change_bytes) of the keys of a lease. They are all deleted in one revision.
 pub const MAX_LEASE_BYTES: u64 = 256 << 20;

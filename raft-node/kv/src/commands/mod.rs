@@ -14,6 +14,7 @@ mod leases;
 mod members;
 mod range;
 pub mod request;
+mod sliced_txn;
 mod txn;
 
 use std::collections::BTreeMap;
@@ -21,14 +22,17 @@ use std::collections::BTreeMap;
 pub use auth_failure::AuthFailure;
 use bytes::{BufMut as _, Bytes, BytesMut};
 pub use changes::{Change, ChangeId, ChangeSlice, Changes};
+pub(crate) use cost::MAX_REPLY;
 pub use cost::{BRIEF_WORK, Cost, KEY_WORK, MAX_LEASE_BYTES, MAX_WORK, SEARCH_WORK, change_bytes};
 pub(crate) use key_set::{End, KeySet};
 pub(crate) use leases::{Expired, Leases};
 pub use members::{Member, MemberEdit, Members};
+pub(crate) use range::check_revision;
 pub use range::{Field, KeyRange, KeyValue, Range, RangeReply, Reading, Slice};
 pub use request::Request;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+pub(crate) use sliced_txn::SlicedTxn;
 pub use txn::{Compare, MAX_DEPTH, MAX_OPERATIONS, MAX_TOTAL, Op, OpReply, Put, Relation, Txn, TxnReply};
 
 /// The first byte of every message here. No native command, query, reply or answer begins with it.
@@ -107,8 +111,8 @@ pub enum Query {
     /// Has this node remove some of the history `below` a revision, as far as it is compacted. Whether there is more, as
     /// `bool`. With `frees_space`, it then rewrites its files.
     Sweep { below: i64, frees_space: bool },
-    /// Like [`Txn`](Self::Txn), but it fails only beyond [`MAX_WORK`].
-    LongTxn(Txn),
+    /// A [`Slice`] that continues a long transaction, and the [work](MAX_WORK) that it has taken, as `(Slice, u64)`.
+    TxnSlice(Range),
     /// The [`Phase`] of the switch to format 4. It is also answered while history is off.
     Upgrade,
     /// The first [`ChangeSlice`] of the keys in any of these ranges, from a change on.

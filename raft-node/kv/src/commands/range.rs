@@ -5,6 +5,8 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::Failure;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyValue {
     pub key: Bytes,
@@ -168,6 +170,15 @@ impl Range {
     }
 }
 
+/// Checks that a read's revision is among those from the `oldest` to the `current` one.
+pub(crate) fn check_revision(revision: i64, oldest: i64, current: i64) -> Result<(), Failure> {
+    match revision {
+        _ if revision > current => Err(Failure::FutureRevision),
+        _ if revision < oldest => Err(Failure::Compacted),
+        _ => Ok(()),
+    }
+}
+
 /// As much of a range as can be read without holding up writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Slice {
@@ -257,9 +268,10 @@ impl Reading {
         self.rest.count_only
     }
 
-    /// The keys that are kept so far.
-    pub fn count_kept(&self) -> usize {
-        self.reply.items.len()
+    /// The [work](super::MAX_WORK) of sorting the keys that are kept, which is done again with each slice.
+    pub(crate) fn sorting_work(&self) -> u64 {
+        let sorts = self.rest.limit > 0 && !self.rest.is_in_key_order();
+        if sorts { (self.reply.items.len() * KeyValue::OVERHEAD) as u64 } else { 0 }
     }
 
     /// Memory that the keys take so far.

@@ -83,7 +83,7 @@ impl Request for Txn {
     }
 }
 
-/// [`Query::Txn`]: a transaction that cannot write, and so takes no entry in the log.
+/// [`Query::Txn`]: a transaction that cannot write, and so takes no entry in the log. It must be brief.
 #[derive(Clone, Debug)]
 pub struct ReadTxn(pub Txn);
 

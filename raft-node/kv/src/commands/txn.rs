@@ -1,6 +1,7 @@
 //! Transactions, and the rules for them that need no store.
 
 use std::cell::Cell;
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -52,6 +53,18 @@ pub enum Relation {
     Greater,
     Less,
     NotEqual,
+}
+
+impl Relation {
+    /// Whether it holds for a field that is in this order to its operand.
+    pub(crate) fn admits(self, order: Ordering) -> bool {
+        match self {
+            Relation::Equal => order.is_eq(),
+            Relation::Greater => order.is_gt(),
+            Relation::Less => order.is_lt(),
+            Relation::NotEqual => order.is_ne(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,12 +6,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use raft_core::LogId;
 
-use super::txn::MAX_REPLY;
 use super::{Mvcc, Stop};
 use crate::backend::{Backend, Reach, Tag};
 use crate::base::error::KvError;
 use crate::commands;
-use crate::commands::{Failure, Leases, MAX_TTL, MIN_TTL, change_bytes};
+use crate::commands::{Failure, Leases, MAX_REPLY, MAX_TTL, MIN_TTL, change_bytes};
 
 /// The first byte of a lease's key under [`Tag::Meta`].
 pub(super) const LEASE_KEY: u8 = b'l';

@@ -400,9 +400,11 @@ impl Mvcc {
                 answer!(Ok(slice));
             }
             Ok(_) if reach == Reach::Memory => return Ok(Queried::OutOfReach),
-            Ok(Query::Slice { range, continues }) => answer!(self.checked_slice(backend, &range, continues)),
-            Ok(Query::Txn(txn)) => answer!(self.read_txn(backend, &txn, BRIEF_WORK)),
-            Ok(Query::LongTxn(txn)) => answer!(self.read_txn(backend, &txn, MAX_WORK)),
+            Ok(Query::Slice { range, continues }) => {
+                answer!(self.checked_slice(backend, &range, continues, &mut Work::unlimited()));
+            }
+            Ok(Query::Txn(txn)) => answer!(self.read_txn(backend, &txn)),
+            Ok(Query::TxnSlice(range)) => answer!(self.txn_slice(backend, &range)),
             Ok(Query::Cost { txn, is_brief }) => {
                 answer!(self.cost(backend, &txn, if is_brief { BRIEF_WORK } else { MAX_WORK }));
             }

@@ -9,7 +9,7 @@ use super::work::Work;
 use super::{Mvcc, Stop};
 use crate::backend::{Backend, Bounds, Reach, Record, Tag, Value};
 use crate::base::error::KvError;
-use crate::commands::{ChangeId, Failure, Field, KEY_WORK, KeyValue, Range, SEARCH_WORK, Slice};
+use crate::commands::{ChangeId, Failure, Field, KEY_WORK, KeyValue, Range, SEARCH_WORK, Slice, check_revision};
 
 /// Keys and bytes that one slice looks at, at most: the work of a millisecond or two. Tests cross many slices.
 pub(super) const SLICE_KEYS: usize = if cfg!(test) { 8 } else { 2048 };
@@ -115,20 +115,29 @@ impl Mvcc {
         Ok(read.map(|()| Slice { revision: self.state.revision, items, count, next: None }))
     }
 
-    pub(super) fn checked_slice(&self, backend: &Backend, range: &Range, continues: bool) -> Result<Slice, Stop> {
+    pub(super) fn checked_slice(
+        &self,
+        backend: &Backend,
+        range: &Range,
+        continues: bool,
+        work: &mut Work,
+    ) -> Result<Slice, Stop> {
         let oldest = if continues { self.whole_from } else { self.state.compacted };
         if range.revision > 0 {
             self.check_revision(range.revision, oldest)?;
         }
-        Ok(self.query_slice(backend, range, &mut Work::unlimited())?)
+        Ok(self.query_slice(backend, range, work)?)
+    }
+
+    /// A slice of a long transaction, and its work. All deleted keys count, since the next slice may pass them again.
+    pub(super) fn txn_slice(&self, backend: &Backend, range: &Range) -> Result<(Slice, u64), Stop> {
+        let mut work = Work::unlimited();
+        let slice = self.checked_slice(backend, range, true, &mut work)?;
+        Ok((slice, work.done_with_gaps()))
     }
 
     pub(super) fn check_revision(&self, revision: i64, oldest: i64) -> Result<(), Failure> {
-        match revision {
-            _ if revision > self.state.revision => Err(Failure::FutureRevision),
-            _ if revision < oldest => Err(Failure::Compacted),
-            _ => Ok(()),
-        }
+        check_revision(revision, oldest, self.state.revision)
     }
 
     /// Reads the beginning of a range whose revision has been checked.

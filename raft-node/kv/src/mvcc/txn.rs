@@ -2,7 +2,6 @@
 //!
 //! The verdict is the same on every node. Reads serve only the reply, so a node where nobody waits leaves them out.
 
-use std::cmp::Ordering;
 use std::ops::ControlFlow::{Break, Continue};
 
 use super::work::Work;
@@ -10,8 +9,8 @@ use super::{Mvcc, Stop};
 use crate::backend::{Backend, Record, Visited};
 use crate::base::error::KvError;
 use crate::commands::{
-    Compare, Failure, Field, KEY_WORK, KeyRange, KeyValue, MAX_WORK, Op, OpReply, Put, Range, RangeReply, Reading,
-    Relation, SEARCH_WORK, Txn, TxnReply, change_bytes,
+    BRIEF_WORK, Compare, Failure, Field, KEY_WORK, KeyRange, KeyValue, MAX_REPLY, MAX_WORK, Op, OpReply, Put, Range,
+    RangeReply, Reading, SEARCH_WORK, Txn, TxnReply, change_bytes,
 };
 
 /// Most bytes of keys that a transaction compares, replaces and deletes. A separate value counts only if it is read. Every
@@ -20,8 +19,6 @@ pub(super) const MAX_TOUCHED: u64 = 256 << 20;
 const MAX_TOUCHED_WHEN_FULL: u64 = 16 << 20;
 /// So many puts cannot replace too much, which spares them a lookup.
 const FEW_PUTS: usize = 16;
-/// Most bytes of a reply. It may have to go to another node, and those take 64 MiB.
-pub(super) const MAX_REPLY: usize = 60 << 20;
 /// Most bytes of the replies of one batch of entries, beyond which only short ones are made.
 const MAX_REPLIES: usize = 256 << 20;
 const SHORT_REPLY: usize = 64 << 10;
@@ -61,12 +58,7 @@ fn holds(backend: &Backend, compare: &Compare, key: &[u8], record: Record<'_>) -
         Field::ModRevision => record.mod_revision.cmp(&compare.number),
         Field::Lease => record.lease.cmp(&compare.number),
     };
-    Ok(match compare.relation {
-        Relation::Equal => order == Ordering::Equal,
-        Relation::Greater => order == Ordering::Greater,
-        Relation::Less => order == Ordering::Less,
-        Relation::NotEqual => order != Ordering::Equal,
-    })
+    Ok(compare.relation.admits(order))
 }
 
 impl Mvcc {
@@ -76,13 +68,13 @@ impl Mvcc {
         self.txn(backend, &Txn::of(Op::Put(put)), is_wanted, Work::unlimited())
     }
 
-    /// Answers a transaction that is a query, with no more than so much work.
-    pub(super) fn read_txn(&mut self, backend: &mut Backend, txn: &Txn, most_work: u64) -> Result<TxnReply, Stop> {
+    /// Answers a transaction that is a query, if it is brief.
+    pub(super) fn read_txn(&mut self, backend: &mut Backend, txn: &Txn) -> Result<TxnReply, Stop> {
         if txn.may_write() {
             return Err(Failure::Malformed.into());
         }
         txn.check(self.max_operations())?;
-        self.txn(backend, txn, true, Work::of_query(most_work))
+        self.txn(backend, txn, true, Work::of_query(BRIEF_WORK))
     }
 
     /// Carries out a transaction that has been [checked](Txn::check). If it is in the log, its `work` must be unlimited:
@@ -247,10 +239,7 @@ impl Mvcc {
         while let Some(rest) = reading.rest().filter(|_| reply.is_made) {
             let read_slice = if work.uses_counts { Self::query_slice } else { Self::slice };
             reading.add(read_slice(self, backend, rest, work)?);
-            if range.limit > 0 && !range.is_in_key_order() {
-                // What is kept is sorted again with each slice.
-                work.add((reading.count_kept() * KeyValue::OVERHEAD) as u64);
-            }
+            work.add(reading.sorting_work());
             reply.bytes -= std::mem::replace(&mut counted, reading.bytes());
             reply.add(counted);
             reply.is_made &= work.left().is_ok();

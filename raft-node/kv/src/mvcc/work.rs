@@ -48,6 +48,11 @@ impl Work {
         self.bytes + SEARCH_WORK * self.gaps.searches() + KEY_WORK * deleted_keys
     }
 
+    /// What is done, if the deleted keys in gaps count too.
+    pub(super) fn done_with_gaps(&self) -> u64 {
+        self.done() + KEY_WORK * self.gaps.deleted_keys()
+    }
+
     /// Bytes that may be added.
     pub(super) fn left(&self) -> Result<u64, Failure> {
         self.limit.checked_sub(self.done()).ok_or(Failure::TooMuchWork)

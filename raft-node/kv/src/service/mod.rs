@@ -11,6 +11,7 @@ mod leases;
 mod members;
 mod peers;
 pub mod queue;
+mod read_txn;
 mod space;
 mod upgrade;
 
@@ -270,20 +271,11 @@ impl KvService {
         } else {
             self.wait_until_on(&attempts).await?;
         }
-        let brief_turn = match query {
+        let _brief_turn = match query {
             Query::Txn(_) | Query::Leases => Some(self.leader.brief_turn().await.ok_or(Error::Busy)?),
             _ => None,
         };
-        let outcome = self.ask_here(caller, query, consistency, &attempts).await;
-        drop(brief_turn);
-        match (outcome, query) {
-            (Err(Error::Refused(Failure::TooMuchWork)), Query::Txn(txn)) => {
-                let _turn = self.leader.turn().await.ok_or(Error::Busy)?;
-                // The first attempt has brought this node up to date.
-                self.ask_here(caller, &Query::LongTxn(txn.clone()), Consistency::Stale, &attempts).await
-            }
-            (outcome, _) => outcome,
-        }
+        self.ask_here(caller, query, consistency, &attempts).await
     }
 
     /// A linearizable read at the leader, for an answer that depends on its clock.
@@ -401,6 +393,8 @@ impl KvService {
 
     /// Has this node remove what is compacted, and returns when it has.
     pub async fn sweep(&self, below: i64, frees_space: bool) -> Result<(), Error> {
+        // A transaction that begins later reads no revision below the present compaction mark.
+        self.leader.wait_for_readers().await;
         while self.peek(None, request::Sweep { below, frees_space }).await?.value {
             sleep(Duration::from_millis(1)).await;
         }

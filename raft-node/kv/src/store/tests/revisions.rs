@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt as _;
 use raft_core::{EntryKind, LogIndex, Membership, NodeId, Segment, SnapshotMeta, Term};
 use raft_node_api::{Replies, StateMachine as _, Work};
 use rand::rngs::SmallRng;
@@ -17,8 +18,8 @@ use crate::base::feed::Detail;
 use crate::base::identity::{HISTORY, NEW};
 use crate::commands::{
     Alarm, Change, ChangeId, ChangeSlice, Changes, Command, Compare, Cost, Failure, Field, KeyRange, KeyValue, Lease,
-    MAX_OPERATIONS, Op, OpReply, Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, State, Txn,
-    TxnReply, change_bytes, decode, encode,
+    MAX_OPERATIONS, Op, OpReply, Phase, Put, Query, Range, RangeReply, Reading, Relation, Response, SlicedTxn, State,
+    Txn, TxnReply, change_bytes, decode, encode,
 };
 use crate::db::testing::wait_until;
 use crate::store::testing::open;
@@ -96,6 +97,16 @@ impl Node {
             continues = true;
         }
         Ok(reading.finish())
+    }
+
+    /// Reads a transaction in slices at the present revision, and calls `between` before each slice.
+    fn read_in_slices(&mut self, txn: &Txn, mut between: impl FnMut(&mut Node)) -> Result<TxnReply, Failure> {
+        let State { revision, compacted, .. } = self.state();
+        let ask = |range| {
+            between(self);
+            std::future::ready(self.ask(&Query::TxnSlice(range)))
+        };
+        Ok(SlicedTxn::new(revision, compacted, ask).read(txn).now_or_never().unwrap()?.reply(txn))
     }
 
     pub(super) fn keys(&mut self) -> Vec<Bytes> {
@@ -374,6 +385,29 @@ impl Dice {
         let [success, failure] = [(); 2].map(|()| (0..self.pick(&[0, 1, 2, 3])).map(|_| self.op(depth)).collect());
         Txn { compare, success, failure }
     }
+
+    /// A transaction whose writes are replaced by reads.
+    fn reading(&mut self, txn: Txn) -> Txn {
+        let [success, failure] = [txn.success, txn.failure].map(|ops| {
+            let read = |op| if let Op::Txn(txn) = op { Op::Txn(self.reading(txn)) } else { Op::Range(self.range()) };
+            ops.into_iter().map(read).collect()
+        });
+        Txn { compare: txn.compare, success, failure }
+    }
+}
+
+/// Reads a transaction at once, and then in slices between which the store changes.
+fn read_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
+    let txn = dice.txn(1);
+    let txn = dice.reading(txn);
+    let expected = model.txn(&txn);
+    assert_eq!(node.ask(&Query::Txn(txn.clone())), expected, "{txn:?}");
+    let between = |node: &mut Node| match dice.0.random_range(0..16) {
+        0 => write_something(node, model, dice),
+        1 => _ = node.count_block(),
+        _ => {}
+    };
+    assert_eq!(node.read_in_slices(&txn, between), expected, "{txn:?}");
 }
 
 fn write_something(node: &mut Node, model: &mut Model, dice: &mut Dice) {
@@ -447,6 +481,7 @@ fn the_store_does_what_the_model_does_through_flushes_crashes_sweeps_snapshots_a
                 let count = Range { revision, count_only: true, ..Range::of(dice.keys()) };
                 assert_eq!(node.read(&count), model.at(revision).map(|keys| read(keys, &count)), "{count:?}");
             }
+            read_something(&mut node, &mut model, &mut dice);
             let (range, keys, from) = (dice.range(), dice.keys(), dice.revision().max(model.compacted));
             assert_eq!(node.read(&range), model.at(range.revision).map(|keys| read(keys, &range)), "{range:?}");
             let expected =
@@ -549,6 +584,7 @@ fn a_transaction_that_touches_too_much_changes_nothing_and_one_with_too_long_a_r
         Err(Failure::RangeTooLarge)
     );
     assert_eq!(node.keys(), ["large"]);
+    assert_eq!(node.read_in_slices(&all(vec![read.clone(); 15]), |_| {}), Err(Failure::ReplyTooLarge));
     let success = [vec![read; 15], vec![put]].concat();
     assert_eq!(node.write::<TxnReply>(&Command::Txn(Txn { success, ..Txn::default() })), Err(Failure::ReplyTooLarge));
     assert_eq!(node.keys(), ["large", "new"]);
@@ -559,6 +595,7 @@ fn a_query_cannot_write() {
     let mut node = Node::with_history();
     let nested = Txn { failure: vec![Op::Txn(Txn::of(Op::Put(Put::new("key", ""))))], ..Txn::default() };
     assert_eq!(node.ask::<TxnReply>(&Query::Txn(nested)), Err(Failure::Malformed));
+    assert_eq!(node.read_in_slices(&Txn::of(delete(KeyRange::ALL)), |_| {}), Err(Failure::Malformed));
 }
 
 #[test]
@@ -654,6 +691,35 @@ fn a_transaction_passes_deleted_keys_once_however_many_of_its_ranges_cover_them(
 }
 
 #[test]
+fn a_transaction_in_slices_passes_the_deleted_keys_at_the_start_of_its_ranges_once() {
+    const KEYS: u16 = 2000;
+    let mut node = Node::with_history();
+    node.fill(b'q', KEYS, b"");
+    node.write::<TxnReply>(&Command::Txn(Txn::of(delete(KeyRange::ALL)))).unwrap();
+    node.put("r", 0);
+    let is_empty = Compare::new(KeyRange::prefix(b"q"), Field::Version, Relation::Equal, 0);
+    let first = Op::Range(Range { limit: 1, ..Range::of(KeyRange::ALL) });
+    let before = deleted_keys_passed();
+    let reply = node.read_in_slices(&Txn { compare: vec![is_empty; 100], ..all(vec![first; 100]) }, |_| {}).unwrap();
+    assert_eq!(reply.found(99).unwrap().key, "r");
+    assert_eq!(deleted_keys_passed() - before, 2 * u64::from(KEYS));
+}
+
+#[test]
+fn a_gap_is_only_where_the_revision_of_a_transaction_in_slices_has_no_key() {
+    let mut node = Node::with_history();
+    for key in ["a", "b", "c"] {
+        node.put(key, 0);
+    }
+    node.write::<TxnReply>(&Command::Txn(Txn::of(delete(KeyRange::one("a"))))).unwrap();
+    let present = Range::of(KeyRange::ALL);
+    let newest = Range { mod_revisions: [4, 0], ..present.clone() };
+    let older = Range { revision: 4, ..present.clone() };
+    let reply = node.read_in_slices(&all([newest, present, older].map(Op::Range).into()), |_| {}).unwrap();
+    assert_eq!([0, 1, 2].map(|at| reply.found(at).unwrap().key.clone()), ["c", "b", "a"]);
+}
+
+#[test]
 fn a_transaction_reads_the_keys_that_it_has_put_among_deleted_ones() {
     let mut node = Node::with_history();
     node.fill(b'q', 100, b"");
@@ -672,8 +738,8 @@ fn too_much_work_is_refused_in_a_query_and_never_in_an_entry() {
     let (some, many) = (all(vec![count.clone()]), all(vec![count.clone(); 120]));
     assert_eq!(node.ask::<TxnReply>(&Query::Txn(some.clone())), Err(Failure::TooMuchWork));
     assert_eq!(node.ask::<Cost>(&Query::Cost { txn: some.clone(), is_brief: true }), Err(Failure::TooMuchWork));
-    assert!(node.ask::<TxnReply>(&Query::LongTxn(some.clone())).is_ok() && node.cost(&some).is_ok());
-    assert_eq!(node.ask::<TxnReply>(&Query::LongTxn(many.clone())), Err(Failure::TooMuchWork));
+    assert!(node.read_in_slices(&some, |_| {}).is_ok() && node.cost(&some).is_ok());
+    assert_eq!(node.read_in_slices(&many, |_| {}), Err(Failure::TooMuchWork));
     assert_eq!(node.cost(&many), Err(Failure::TooMuchWork));
     let then_delete = all([many.success, vec![delete(KeyRange::ALL)]].concat());
     assert_eq!(node.write::<TxnReply>(&Command::Txn(then_delete)), Err(Failure::ReplyTooLarge));

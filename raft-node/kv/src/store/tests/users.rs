@@ -174,7 +174,7 @@ fn a_query_needs_the_right_to_read_all_that_it_could_show() {
         ["z", "r"].map(from).map(slice),
         ["r", "w"].map(|key| Query::Changes { keys: KeyRange::one(key), from: 2 }),
         ["r", "w"].map(compare).map(Query::Txn),
-        ["r", "w"].map(compare).map(Query::LongTxn),
+        ["r", "w"].map(KeyRange::one).map(Range::of).map(Query::TxnSlice),
         [2, 3].map(with_keys),
         [1, -1].map(with_keys),
         [Query::Lease { lease: 3, with_keys: false }, Query::Leases],
