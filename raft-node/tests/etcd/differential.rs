@@ -5,29 +5,45 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use raft_node::Consistency;
+use raft_node::client::{Client, ClientConfig};
+use raft_node::config::ClientFile;
+use raft_node_etcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use raft_node_etcd_proto::etcdserverpb::range_request::SortOrder;
 use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
 use raft_node_etcd_proto::etcdserverpb::watch_request::RequestUnion;
+use raft_node_etcd_proto::etcdserverpb::{Compare, RangeRequest, TxnRequest};
 use raft_node_etcd_proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest};
 use raft_node_etcd_proto::etcdserverpb::{LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, RequestOp};
 use raft_node_etcd_proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchResponse};
 use raft_node_etcd_proto::mvccpb::Event;
+use raft_node_kv::commands::{self, KeyRange, Query, Range, Slice};
 use rand::Rng as _;
+use rand::rngs::StdRng;
 use serde_json::Value;
 use tokio::time::timeout;
 use tonic::Response;
 
 use crate::client::{Api, Watches, comparable, next, one, outcome, put, watch_all};
-use crate::cluster::{Nodes, Oracle, PATIENCE, STEADY};
+use crate::cluster::{Nodes, Oracle, PATIENCE, STEADY, eventually};
+use crate::lists::{fill, txn};
 use crate::requests::{Request, Requests};
 
 /// After so many requests the watches begin anew, on any node.
 const ROUND: u32 = 250;
 
-#[tokio::test]
-async fn random_requests_get_the_replies_of_etcd() {
+/// Keys for some dozen blocks, and more than one slice can walk.
+const MANY_KEYS: usize = 9000;
+
+fn seed() -> u64 {
     let seed = std::env::var("RAFT_TEST_SEED").map_or_else(|_| rand::random(), |seed| seed.parse().expect("a number"));
     println!("RAFT_TEST_SEED={seed}");
+    seed
+}
+
+#[tokio::test]
+async fn random_requests_get_the_replies_of_etcd() {
+    let seed = seed();
     let (oracle, nodes) = (Oracle::start(), Nodes::start_with(3, STEADY).await);
     let ours: Vec<Api> = (1..=3).map(|id| nodes.api(id)).collect();
     let (mut requests, mut seen) = (Requests::new(seed), BTreeSet::new());
@@ -48,6 +64,85 @@ async fn random_requests_get_the_replies_of_etcd() {
         assert!(seen.iter().any(|error| error.contains(common)), "no request has led to {common:?}: {seen:?}");
     }
     assert!(requests.revision > 100 && requests.compacted > 0, "too few requests have had an effect");
+}
+
+#[tokio::test]
+async fn counts_and_long_reading_transactions_over_many_keys_get_the_replies_of_etcd() {
+    let random = &mut Requests::new(seed()).random;
+    // The election timeout also lengthens the timeout of a request.
+    let (oracle, nodes) = (Oracle::start(), Nodes::start_with(1, "[raft]\nelection_timeout_ms = 20000\n").await);
+    let (etcd, ours) = (oracle.api(), nodes.api(1));
+    for api in [&etcd, &ours] {
+        fill(api, "k", MANY_KEYS / 100, 1).await;
+    }
+    wait_until_counted(&nodes).await;
+    let mut revision = 0;
+    for step in 0..200 {
+        let op = match step % 20 {
+            19 => Op::RequestTxn(long_reading_txn(random, revision)),
+            _ if step % 2 == 0 => change_among_many(random),
+            _ => Op::RequestRange(page_among_many(random, revision)),
+        };
+        let expected = send(&etcd, Request::Op(op.clone())).await;
+        assert_eq!(send(&ours, Request::Op(op.clone())).await, expected, "request {step}: {op:?}");
+        revision = number(&expected["header"]["revision"]);
+        assert!(revision > 0, "{expected}");
+    }
+}
+
+/// Waits until one slice has the count of all keys, which only the counts of blocks make possible.
+async fn wait_until_counted(nodes: &Nodes) {
+    let path = nodes.folder.path("client.toml");
+    let file = ClientFile::parse(&path, &std::fs::read_to_string(&path).unwrap()).unwrap();
+    let client = Client::new(ClientConfig::new(file.nodes, file.tls.load().unwrap())).unwrap().with_timeout(PATIENCE);
+    let range = Range { count_only: true, ..Range::of(KeyRange::prefix(b"k")) };
+    let query = commands::encode(&Query::Slice { range, continues: false });
+    eventually("the node has counted its keys", async || {
+        let answer = client.read(query.clone(), Consistency::Linearizable).await.unwrap();
+        let slice = commands::decode::<commands::Response<Slice>>(&answer).unwrap().result.unwrap();
+        (slice.count == MANY_KEYS as u64).then_some(())
+    })
+    .await;
+}
+
+/// Creates or deletes keys. Every other change is near the same key, so that its block forgets earlier counts.
+fn change_among_many(random: &mut StdRng) -> Op {
+    let first = if random.random() { random.random_range(4000..4020) } else { random.random_range(0..MANY_KEYS) };
+    if random.random_ratio(2, 3) {
+        return Op::RequestPut(put(&format!("k{first:05}/{}", random.random_range(0..9)), "new"));
+    }
+    let end = first + random.random_range(1..if first % 8 == 0 { 300 } else { 3 });
+    let [key, range_end] = [first, end].map(|number| format!("k{number:05}").into());
+    Op::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
+}
+
+fn page_among_many(random: &mut StdRng, revision: i64) -> RangeRequest {
+    let first = random.random_range(0..MANY_KEYS / 2);
+    let [key, range_end] = [first, first + random.random_range(1..MANY_KEYS)].map(|at| format!("k{at:05}").into());
+    RangeRequest {
+        key,
+        range_end,
+        revision: if random.random() { 0 } else { revision - random.random_range(0..60) },
+        limit: random.random_range(1..4),
+        count_only: random.random_ratio(1, 4),
+        ..Default::default()
+    }
+}
+
+/// The first three comparisons hold, and are more work than the store does in one piece.
+fn long_reading_txn(random: &mut StdRng, revision: i64) -> TxnRequest {
+    let all_older_than = |revision| Compare {
+        key: "k".into(),
+        range_end: "l".into(),
+        target: CompareTarget::Mod.into(),
+        result: CompareResult::Less.into(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+    };
+    let mut pages = || txn([(); 2].map(|()| Op::RequestRange(page_among_many(random, revision))));
+    let (success, failure, mut outer) = (pages().success, pages().success, pages());
+    let nested = TxnRequest { compare: vec![all_older_than(revision + random.random_range(0..2))], success, failure };
+    outer.success.insert(1, RequestOp { request: Some(Op::RequestTxn(nested)) });
+    TxnRequest { compare: vec![all_older_than(revision + 1); 3], ..outer }
 }
 
 struct Round<'a> {
