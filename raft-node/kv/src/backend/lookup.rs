@@ -5,6 +5,7 @@ use rocksdb::{ErrorKind, ReadOptions, ReadTier};
 use super::Backend;
 use super::record::{Record, Value};
 use crate::base::error::KvError;
+use crate::buffer::recent::Found;
 use crate::buffer::records::Change;
 use crate::db::layout::{DATA, data_key};
 
@@ -91,7 +92,7 @@ impl Backend {
         if let Some(change) = self.changed(key) {
             return Ok(Some(found(change.map(|stored| self.split(stored)).transpose()?)));
         }
-        if let Some(known) = self.recent.get(key) {
+        if let Some(known) = self.known(key) {
             return Ok(Some(found(known.value())));
         }
         data_key(self.space, key, &mut self.key);
@@ -117,6 +118,11 @@ impl Backend {
         self.active.get(key).or_else(|| self.flushing.as_ref()?.get(key))
     }
 
+    /// What the caches know of a key that has no change in the buffers.
+    fn known(&self, key: &[u8]) -> Option<&Found> {
+        self.recent.get(key).or_else(|| self.written_records.get(key))
+    }
+
     /// Whether a key can be found without a look at the disk.
     pub(crate) fn is_key_at_hand(&self, key: &[u8]) -> bool {
         self.cached(key, |_| true)
@@ -137,7 +143,7 @@ impl Backend {
         if let Some(change) = self.changed(key) {
             return change.and_then(Record::decode).is_none_or(suits);
         }
-        if let Some(known) = self.recent.get(key) {
+        if let Some(known) = self.known(key) {
             return known.value().and_then(|(first, rest)| Record::of_parts(first, rest)).is_none_or(suits);
         }
         match self.db.get_pinned_opt(self.stored_key(DATA, key), &self.at_hand) {
@@ -151,7 +157,7 @@ impl Backend {
         if let Some(change) = self.changed(key) {
             return Ok(change.map(<[u8]>::to_vec));
         }
-        match self.recent.get(key) {
+        match self.known(key) {
             Some(known) => Ok(known.value().map(joined)),
             None => self.flushed_record(key),
         }

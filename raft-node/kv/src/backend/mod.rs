@@ -68,6 +68,9 @@ pub(super) struct Backend {
     recent: Recent,
     /// Separate values by their changes. These never change, so a flush does not empty it.
     recent_values: Recent,
+    /// The present records of keys that were put with a separate value, which their next put has to look up. Each change
+    /// updates it, so a flush does not empty it.
+    written_records: Recent,
     /// A snapshot is to be cut as soon as no buffer is being written: see `can_cut`.
     cut_is_wanted: bool,
     /// Bytes of log entries that a crash would have to replay, `flushing` not counted.
@@ -108,6 +111,7 @@ impl Backend {
             collector,
             recent: Recent::new(options.value_cache_bytes),
             recent_values: Recent::new(options.value_cache_bytes),
+            written_records: Recent::new(options.value_cache_bytes.saturating_mul(4)),
             cut_is_wanted: false,
             replay_bytes: 0,
             ahead: head_start(identity.node, GroupId::FIRST),
@@ -164,6 +168,7 @@ impl Backend {
 
     #[inline]
     pub(super) fn delete(&mut self, key: &[u8]) {
+        self.written_records.forget(key);
         self.active.delete(key);
     }
 

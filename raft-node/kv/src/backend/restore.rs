@@ -30,6 +30,7 @@ impl Backend {
         self.note_buffered();
         self.recent.expire();
         self.recent_values.expire();
+        self.written_records.expire();
         self.replay_bytes = 0;
         self.cut_is_wanted = false;
         self.space = space;

@@ -14,7 +14,10 @@ impl Backend {
         let (first, numbers, value) = record.to_parts();
         let id = ChangeId { revision: record.mod_revision, number };
         self.append_tagged(Tag::Value, &id.encode(), &[&first.to_be_bytes(), &numbers, value]);
-        self.put_record(key, Record { value: Value::Separate { number, length: value.len() as u32 }, ..record });
+        let record = Record { value: Value::Separate { number, length: value.len() as u32 }, ..record };
+        self.put_record(key, record);
+        let (first, numbers, _) = record.to_parts();
+        self.written_records.remember(key, Some((first, &numbers)));
     }
 
     /// What this change has put, if its value is separate.

@@ -83,6 +83,10 @@ impl Recent {
         }
     }
 
+    pub(crate) fn forget(&mut self, key: &[u8]) {
+        self.cache.remove(key);
+    }
+
     /// Forgets everything: the database has changed.
     pub(crate) fn expire(&mut self) {
         self.epoch += 1;

@@ -35,7 +35,7 @@ pub struct KvOptions {
     pub block_cache_bytes: usize,
     /// Size of the cache of single values that were read lately, in bytes, roughly: with values of very different sizes
     /// it can be twice as much. Values that are only written are not in it. With format 4, keys and values have a cache
-    /// of this size each.
+    /// of this size each, and the keys that were written lately have one of four times this size.
     pub value_cache_bytes: usize,
 }
 

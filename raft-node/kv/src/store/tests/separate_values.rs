@@ -219,3 +219,27 @@ fn values_get_a_file_of_their_own_and_a_sweep_keeps_those_that_are_needed() {
     );
     assert!(node.snapshot().len() < 1200 * value.len());
 }
+
+#[test]
+fn a_cached_record_outlasts_a_flush_but_not_a_delete_or_a_restore() {
+    let mut node = Node::with_history();
+    node.upgrade();
+    node.put("restored", 0);
+    let (last, snapshot) = (node.store.applied_id(), node.snapshot());
+    node.put("restored", 0);
+    node.put("deleted", 0);
+    node.write::<TxnReply>(&Command::Txn(Txn::of(delete(KeyRange::one("deleted"))))).unwrap();
+    node.store.flush().unwrap();
+    set_perf_stats(PerfStatsLevel::EnableCount);
+    let mut counters = PerfContext::default();
+    counters.reset();
+    node.put("restored", 0);
+    assert_eq!(counters.metric(PerfMetric::GetReadBytes), 0, "the put has read its key in the database");
+    let version = |node: &mut Node, key: &'static str| {
+        node.read(&Range::of(KeyRange::one(key))).unwrap().items.first().map(|item| item.version)
+    };
+    assert_eq!([version(&mut node, "restored"), version(&mut node, "deleted")], [Some(3), None]);
+    let meta = raft_core::SnapshotMeta { last, ..Default::default() };
+    node.store.restore(&meta, &mut &snapshot[..]).unwrap();
+    assert_eq!(version(&mut node, "restored"), Some(1));
+}
