@@ -18,7 +18,7 @@ const WHAT: &str = "revocation list";
 pub struct Restrictions {
     /// A file with revocation lists, in PEM or DER.
     pub revocation_list: Option<PathBuf>,
-    /// Unless it is empty, a certificate must have one of these common names.
+    /// Unless it is empty, the last common name of a certificate must be one of these.
     pub common_names: Vec<String>,
     /// Unless it is empty, a certificate must name one of these hosts.
     pub hosts: Vec<String>,
@@ -75,7 +75,8 @@ impl Filter {
         if self.revokes(chain) {
             return Err(Excluded::Revoked);
         }
-        if !common_names.is_empty() && !own.and_then(common_name).is_some_and(|name| common_names.contains(&name)) {
+        let name = own.and_then(|own| common_name(own, CommonName::Last));
+        if !common_names.is_empty() && !name.is_some_and(|name| common_names.contains(&name)) {
             return Err(Excluded::CommonName);
         }
         if !hosts.is_empty() && !hosts.iter().any(|host| own.is_some_and(|own| names(own, host))) {
@@ -97,9 +98,29 @@ pub(super) fn names(certificate: &CertificateDer<'_>, host: &str) -> bool {
     rustls::client::verify_server_name(&certificate, &host).is_ok()
 }
 
-pub(super) fn common_name(der: &CertificateDer<'_>) -> Option<String> {
+/// Which common name counts if a certificate's subject has several.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CommonName {
+    /// As in OpenSSL.
+    First,
+    /// As in etcd.
+    Last,
+}
+
+/// Whether a certificate's subject has more than one common name.
+pub fn has_several_common_names(der: &CertificateDer<'_>) -> bool {
+    parse(der).is_some_and(|certificate| certificate.subject().iter_common_name().count() > 1)
+}
+
+pub(super) fn common_name(der: &CertificateDer<'_>, which: CommonName) -> Option<String> {
     let certificate = parse(der)?;
-    let value = certificate.subject().iter_common_name().next()?.attr_value();
+    let mut all = certificate.subject().iter_common_name();
+    let counted = match which {
+        CommonName::First => all.next(),
+        CommonName::Last => all.last(),
+    };
+    let value = counted?.attr_value();
     // Older tools use these two encodings for a name with a character such as `_`.
     let name = match value.tag() {
         Tag::T61String => value.data.iter().copied().map(char::from).collect(),

@@ -12,6 +12,7 @@ use rustls::{AlertDescription, CertificateError, CipherSuite, Error, InvalidMess
 use x509_parser::prelude::X509Certificate;
 
 use crate::tls::explain::{malformed, out_of_date};
+pub use crate::tls::filter::{CommonName, has_several_common_names};
 use crate::tls::filter::{Excluded, Filter, Restrictions, common_name, names, parse};
 use crate::tls::identity::{TlsError, authorities, provider, read};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
@@ -237,11 +238,11 @@ pub enum NotAClient {
 ///
 /// # Errors
 /// See [`NotAClient`].
-pub fn client_name(der: &CertificateDer<'_>, cluster: &str) -> Result<Option<String>, NotAClient> {
+pub fn client_name(der: &CertificateDer<'_>, cluster: &str, which: CommonName) -> Result<Option<String>, NotAClient> {
     let certified = match CertifiedName::from_certificate(der) {
         Ok(certified) => certified,
         Err(NameError::Unnamed) => {
-            let name = common_name(der);
+            let name = common_name(der, which);
             match name.as_deref().and_then(CertifiedName::from_dns_name) {
                 Some(certified) => certified,
                 None => return Ok(name),
@@ -319,7 +320,7 @@ mod tests {
         let ca = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
         let name = |issued: Result<Credentials, _>| {
             let certificates = Source::in_memory(&issued.unwrap().cert_pem).certificates("certificate").unwrap();
-            client_name(&certificates[0], "prod")
+            client_name(&certificates[0], "prod", CommonName::First)
         };
         assert_eq!(name(ca.issue_client("prod", "shop", DEFAULT_VALIDITY)), Ok(Some("shop".into())));
         assert!(name(ca.issue_client("test", "shop", DEFAULT_VALIDITY)).is_err());

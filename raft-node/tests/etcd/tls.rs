@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_net::tcp::{ServerIdentity, client_name};
+use raft_net::tcp::{CommonName, ServerIdentity, client_name};
 use raft_node::pki::CertificateAuthority;
 use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
 use raft_node_etcd_proto::etcdserverpb::{AlarmRequest, MoveLeaderRequest, RequestOp, TxnRequest};
@@ -66,12 +66,18 @@ impl Secured {
 
     /// A client whose certificate has no name at all.
     fn unnamed(&self) -> Api {
+        self.with_subject(&[(DnType::OrganizationName, "databases")])
+    }
+
+    fn with_subject(&self, subject: &[(DnType, &str)]) -> Api {
         let read = |name| fs::read_to_string(self.folder.path(name)).unwrap();
         let issuer =
             Issuer::from_ca_cert_pem(&read("out/ca/ca.pem"), KeyPair::from_pem(&read("out/ca/ca.key")).unwrap());
         let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::default());
         params.distinguished_name = DistinguishedName::new();
-        params.distinguished_name.push(DnType::OrganizationName, "databases");
+        for (kind, value) in subject {
+            params.distinguished_name.push(kind.clone(), *value);
+        }
         fs::write(self.folder.path("unnamed.pem"), params.signed_by(&key, &issuer.unwrap()).unwrap().pem()).unwrap();
         fs::write(self.folder.path("unnamed.key"), key.serialize_pem()).unwrap();
         self.api("out/ca", Some("unnamed"))
@@ -247,12 +253,22 @@ async fn a_node_is_not_healthy_while_the_certificate_of_its_port_is_out_of_date(
     secured.admin().put("a", "1").await.unwrap();
 }
 
+#[tokio::test]
+async fn the_first_of_several_common_names_counts_and_gets_a_warning() {
+    let secured = Secured::start("[access]\nreaders = [\"shop\"]\n").await;
+    // rcgen keeps one value for each type, but does not see that this is the type of common names.
+    let again = DnType::CustomDnType(vec![2, 5, 4, 3]);
+    let reader = secured.with_subject(&[(DnType::CommonName, "shop"), (again, "writer")]);
+    assert_eq!(reader.put("a", "1").await.unwrap_err().code(), Code::PermissionDenied);
+    secured.node.prints("has several common names").await;
+}
+
 #[test]
 fn a_common_name_may_have_any_encoding_and_must_not_be_that_of_a_node() {
     let name = |value: DnValue| {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, value);
-        client_name(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der(), "prod")
+        client_name(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der(), "prod", CommonName::First)
     };
     let teletex = DnValue::TeletexString(TeletexString::try_from("a_b").unwrap());
     for value in ["a_b".into(), teletex, DnValue::BmpString(BmpString::try_from("a_b").unwrap())] {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use raft_net::TlsIdentity;
 use raft_net::hosts::{Holder, HostFiles};
 use raft_net::pki::PkiError;
-use raft_net::tcp::ServerSettings;
+use raft_net::tcp::{CommonName, ServerSettings};
 
 /// The variable with the secret of peers that have no certificates. With `_FILE` behind it, it names a file.
 pub const PEER_SECRET: &str = "RAFT_NODE_PEER_SECRET";
@@ -69,6 +69,7 @@ pub struct PortOptions {
     pub tls: Option<ServerSettings>,
     /// Whether a client is the user that its certificate names.
     pub certificates_name_users: bool,
+    pub common_name: CommonName,
     pub serves_gateway: bool,
     pub bcrypt_cost: u32,
     /// Without tokens no password opens anything, and only certificates name users.
@@ -93,6 +94,7 @@ impl PortOptions {
             }],
             tls,
             certificates_name_users: true,
+            common_name: CommonName::First,
             serves_gateway: true,
             // That of etcd.
             bcrypt_cost: 10,

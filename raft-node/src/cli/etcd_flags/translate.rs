@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use raft_net::tcp::CommonName;
 use raft_node::MemberInfo;
 use raft_node::config::drop_in::{DropIn, PEER_SECRET, PortOptions};
 use raft_node::config::flags::{MAX_REQUEST_BYTES, Variables, is_same_address, parse_time};
@@ -80,6 +81,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         listeners,
         tls: tls::for_clients(given, has_https, &mut warnings)?,
         certificates_name_users: given.is_on("client-cert-auth"),
+        common_name: CommonName::Last,
         serves_gateway: given.is_on("enable-grpc-gateway"),
         bcrypt_cost: match given.number("bcrypt-cost", 0..=u64::MAX)? {
             cost @ 4..=31 => cost as u32,

@@ -29,11 +29,16 @@ impl<'a> Authority<'a> {
         authority
     }
 
-    /// Writes `NAME.pem` and `NAME.key`.
+    /// Writes `NAME.pem` and `NAME.key`. A name like `a+b` stands for two common names.
     pub(super) fn issue(&self, name: &str, hosts: &[&str], uses: &[ExtendedKeyUsagePurpose]) {
         let mut params =
             CertificateParams::new(hosts.iter().map(|host| (*host).to_owned()).collect::<Vec<_>>()).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
+        // rcgen keeps one value for each type, but does not see that the second is the type of common names, too.
+        for (kind, name) in
+            [DnType::CommonName, DnType::CustomDnType(vec![2, 5, 4, 3])].into_iter().zip(name.split('+'))
+        {
+            params.distinguished_name.push(kind, name);
+        }
         params.extended_key_usages = uses.to_vec();
         params.serial_number = Some(serial(name));
         let key = KeyPair::generate().unwrap();

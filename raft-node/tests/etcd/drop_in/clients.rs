@@ -268,3 +268,21 @@ async fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
     assert_eq!(status().await, 200);
     eventually("the token ends", async || (status().await == 401).then_some(())).await;
 }
+
+#[tokio::test]
+async fn the_last_of_several_common_names_is_the_user_and_must_be_allowed() {
+    let folder = Folder::new();
+    let ca = Authority::new(&folder);
+    ["users+root", "root+alice", "root+mallory"].into_iter().for_each(|name| ca.issue(name, &[], BOTH));
+    let flags = "--trusted-ca-file ca.pem --client-cert-auth --client-cert-allowed-cn root,alice";
+    let node = Secured::start(&folder, &ca, flags).await;
+    assert!(!is_served(&folder, node.listeners[0], Some("root+mallory")).await);
+    for line in ["user add root --no-password", "user grant-role root root", "auth enable"] {
+        node.member.ctl(&folder, line).await;
+    }
+    for (name, expected) in [("users+root", "OK"), ("root+alice", "permission denied")] {
+        let files = format!("--cacert ca.pem --cert {name}.pem --key {name}.key");
+        let (_, output) = folder.run(&format!("etcdctl --endpoints https://{} {files} put a 1", node.listeners[0]));
+        assert!(output.contains(expected), "{name}: {output}");
+    }
+}
