@@ -24,6 +24,7 @@ use crate::quic::link::Link;
 use crate::quic::metrics::{NetMetrics, Reject, bump};
 use crate::quic::refusal::{Refusal, Seldom, TurnedAway};
 use crate::quic::reports::Reports;
+use crate::quic::sender::Lookups;
 use crate::quic::statement::{self, Misdirected};
 use crate::quic::{inquiry, mtu, session, socket, transfer};
 use crate::tls::explain::explain;
@@ -96,6 +97,7 @@ pub(crate) struct Shared {
     /// Whether nodes that are not peers are reported: [`Transport::take_introductions`].
     introductions: AtomicBool,
     pub(crate) turned_away: Mutex<TurnedAway>,
+    lookups: Lookups,
     /// Permits for the snapshots that are sent at a time, and received at a time.
     pub(crate) sending: Semaphore,
     pub(crate) receiving: Semaphore,
@@ -332,6 +334,7 @@ impl QuicTransport {
             refused_clients: Seldom::default(),
             introductions: AtomicBool::new(false),
             turned_away: Mutex::default(),
+            lookups: Lookups::default(),
         });
         let accepting = runtime.spawn(accept(shared.clone())).abort_handle();
         let mut transport = QuicTransport { shared, links: BTreeMap::new(), runtime, accepting };
@@ -623,7 +626,7 @@ async fn identify_by_host(
     let inquires = is_inquiry(&protocol(connection));
     let known = shared.address_of(caller.node).filter(|_| caller.cluster == shared.cluster && !inquires);
     let address = known.unwrap_or_else(|| caller.address.clone());
-    if let Err(why) = statement::check_caller(tls, hosts, connection, &address).await {
+    if let Err(why) = statement::check_caller(tls, hosts, &shared.lookups, connection, &address).await {
         return refuse(Reject::Unnamed, CloseCode::Unnamed, &format!("the caller cannot be {address}: {why}"));
     }
     if inquires {

@@ -18,6 +18,7 @@ mod mtu;
 mod refusal;
 pub(crate) mod reports;
 mod reset;
+mod sender;
 mod session;
 mod socket;
 mod statement;

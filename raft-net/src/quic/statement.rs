@@ -3,8 +3,6 @@
 //! The node that dials sends its [`Statement`] in postcard, and ends the stream. The other end reads nothing else and
 //! sends nothing until it has checked that. So its preface, or its room for requests, confirms the cluster and the id.
 
-use std::net::IpAddr;
-
 use quinn::Connection;
 use raft_core::NodeId;
 use rustls::pki_types::CertificateDer;
@@ -12,8 +10,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use crate::quic::sender::Lookups;
 use crate::text::harmless;
-use crate::tls::hosts::{Hosts, Statement, covers};
+use crate::tls::hosts::{Hosts, Statement, covers, dns_names, host_of};
 use crate::tls::identity::TlsIdentity;
 use crate::tls::names::CertifiedName;
 
@@ -51,19 +50,19 @@ pub(crate) async fn receive(connection: &Connection) -> Option<Statement> {
 pub(crate) async fn check_caller(
     tls: &TlsIdentity,
     hosts: &Hosts,
+    lookups: &Lookups,
     connection: &Connection,
     address: &str,
 ) -> Result<(), String> {
     let (chain, source) = (chain(connection), connection.remote_address().ip().to_canonical());
     tls.check_host(hosts, &chain, address)?;
-    if hosts.checks_source && !covers(&chain, source) && !resolves_to(address, source).await {
-        return Err(format!("it sends from {source}, which is neither in its certificate nor an address of its host"));
+    let names = chain.iter().take(1).flat_map(dns_names).collect();
+    if hosts.checks_source && !covers(&chain, source) && !lookups.is_named(source, host_of(address), names).await {
+        return Err(format!(
+            "it sends from {source}, which is neither in its certificate nor an address of a name there"
+        ));
     }
     Ok(())
-}
-
-async fn resolves_to(address: &str, ip: IpAddr) -> bool {
-    tokio::net::lookup_host(address).await.is_ok_and(|mut found| found.any(|found| found.ip().to_canonical() == ip))
 }
 
 /// Returns when the identity in use revokes the other end's certificate.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
 use x509_parser::der_parser::asn1_rs::Tag;
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, GeneralName, X509Certificate};
 
 use crate::tls::identity::{TlsError, read};
 
@@ -96,6 +96,17 @@ pub(super) fn names(certificate: &CertificateDer<'_>, host: &str) -> bool {
         return false;
     };
     rustls::client::verify_server_name(&certificate, &host).is_ok()
+}
+
+/// The host names and wildcards among a certificate's subject alternative names.
+pub(crate) fn dns_names(der: &CertificateDer<'_>) -> Vec<String> {
+    let Some(certificate) = parse(der) else { return Vec::new() };
+    let Ok(Some(extension)) = certificate.subject_alternative_name() else { return Vec::new() };
+    let dns_name = |name: &GeneralName<'_>| match name {
+        GeneralName::DNSName(name) => Some((*name).to_owned()),
+        _ => None,
+    };
+    extension.value.general_names.iter().filter_map(dns_name).collect()
 }
 
 /// Which common name counts if a certificate's subject has several.

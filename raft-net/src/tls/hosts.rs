@@ -5,7 +5,8 @@
 //!
 //! 1. The authority has signed its certificate for server use and for client use, and for its host. For a peer that is
 //!    the host of the peer's address here, whatever it states.
-//! 2. It sends from an IP address that the certificate names, or that the host resolves to.
+//! 2. It sends from an IP address that the certificate names, or that its host or another name in the certificate
+//!    resolves to.
 //!
 //! The node that dials checks the first rule, too. With a [secret](TlsIdentity::from_secret) in place of certificates,
 //! every node has the same authority and name, and the second rule is off.
@@ -25,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::text::harmless;
 use crate::tls::explain::malformed;
+pub(crate) use crate::tls::filter::dns_names;
 pub use crate::tls::filter::{Excluded, Restrictions};
 use crate::tls::filter::{Filter, names};
 use crate::tls::identity::{TlsError, TlsIdentity, read};

@@ -256,6 +256,14 @@ async fn a_caller_at_an_address_that_its_certificate_does_not_cover_is_no_peer()
 }
 
 #[tokio::test]
+async fn a_caller_may_send_from_the_address_of_another_name_in_its_certificate() {
+    let ca = Authority::new();
+    let (node, own) = (two(&ca.files(TWO), ONE), ca.issue(&[ONE, "localhost"], BOTH));
+    assert_eq!(ca.refusal(&node, &own, "127.0.0.1", AS_ONE).await, None);
+    assert_refused(ca.refusal(&node, &own, OTHER, AS_ONE).await, "it sends from 127.0.0.13");
+}
+
+#[tokio::test]
 async fn a_caller_that_means_another_cluster_or_node_is_no_peer() {
     let ca = Authority::new();
     let (node, own) = (two(&ca.files(TWO), ONE), ca.issue(&[ONE], BOTH));
