@@ -158,12 +158,17 @@ impl TlsIdentity {
     /// Derives an authority from a secret that all nodes share, and has it sign a new certificate. Whoever connects is
     /// shown that, and can try out secrets on it. So the secret must be long and random.
     ///
+    /// With a `former` secret too, the node trusts the nodes that have either secret, and is trusted by them.
+    ///
     /// # Errors
     /// No certificate can be made.
     #[doc(hidden)]
-    pub fn from_secret(holder: Holder, secret: &str) -> Result<Self, PkiError> {
-        let seed = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), b"raft-node peer authority 1");
-        let (ca, own) = pki::derive(seed.as_ref(), SHARED_NAME)?;
+    pub fn from_secret(holder: Holder, secret: &str, former: Option<&str>) -> Result<Self, PkiError> {
+        let seed = |secret: &str| {
+            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()), b"raft-node peer authority 1")
+        };
+        let seeds: Vec<_> = [secret].into_iter().chain(former).map(seed).collect();
+        let (ca, own) = pki::derive(&seeds, SHARED_NAME)?;
         let [ca, cert, key] = [&ca, &own.cert_pem, &own.key_pem].map(|text| Source::in_memory(text));
         let hosts = Hosts { holder, filter: Filter::default(), checks_source: false, is_from_secret: true };
         Ok(Self::with_hosts(&ca, &cert, &key, hosts)?)

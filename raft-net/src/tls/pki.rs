@@ -123,11 +123,7 @@ impl CertificateAuthority {
     }
 
     fn with_key(key: &KeyPair, validity: Duration) -> Result<Self, PkiError> {
-        let mut params = valid_for(CertificateParams::default(), validity);
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        params.distinguished_name.push(DnType::CommonName, "raft certificate authority");
-        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let params = for_authority("raft certificate authority", validity);
         Self::from_credentials(Credentials { cert_pem: params.self_signed(key)?.pem(), key_pem: key.serialize_pem() })
     }
 
@@ -262,15 +258,43 @@ pub fn local(dir: impl AsRef<Path>, cluster: &str, id: NodeId) -> Result<TlsIden
     Ok(TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?)
 }
 
-/// The certificate of the authority whose Ed25519 key has this `seed` of 32 bytes, and new credentials for `name` from it,
-/// for server and client use.
-pub(super) fn derive(seed: &[u8], name: &str) -> Result<(String, Credentials), PkiError> {
+/// The certificates of the authorities whose Ed25519 keys have these `seeds` of 32 bytes, and new credentials for `name`,
+/// for server and client use. Whoever trusts one of the authorities accepts the credentials.
+pub(super) fn derive(seeds: &[impl AsRef<[u8]>], name: &str) -> Result<(String, Credentials), PkiError> {
     /// What comes before the seed in PKCS #8 (RFC 8410, section 7).
     const PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
-    let authority = CertificateAuthority::with_key(&KeyPair::try_from([PREFIX, seed].concat())?, MAX_VALIDITY)?;
+    let mut authorities = Vec::new();
+    for seed in seeds {
+        let key = KeyPair::try_from([PREFIX, seed.as_ref()].concat())?;
+        authorities.push(CertificateAuthority::with_key(&key, MAX_VALIDITY)?);
+    }
+    let trusted = authorities.iter().map(|authority| authority.credentials.cert_pem.as_str()).collect();
     let uses = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    let own = authority.issue_for(name.to_owned(), uses, MAX_VALIDITY)?;
-    Ok((authority.credentials.cert_pem, own))
+    if let [only] = &authorities[..] {
+        return Ok((trusted, only.issue_for(name.to_owned(), uses, MAX_VALIDITY)?));
+    }
+    // Each authority signs an intermediate one, whose key is thrown away. They must not sign each other: anybody who
+    // connects could keep that certificate, and use it with the secret that has been given up.
+    let key = KeyPair::generate()?;
+    let params = for_authority("raft intermediate authority", MAX_VALIDITY);
+    let mut signed = String::new();
+    for authority in &authorities {
+        signed += &params.signed_by(&key, &authority.issuer)?.pem();
+    }
+    let intermediate = Credentials { cert_pem: signed.clone(), key_pem: key.serialize_pem() };
+    let mut own =
+        CertificateAuthority::from_credentials(intermediate)?.issue_for(name.to_owned(), uses, MAX_VALIDITY)?;
+    own.cert_pem += &signed;
+    Ok((trusted, own))
+}
+
+fn for_authority(name: &str, validity: Duration) -> CertificateParams {
+    let mut params = valid_for(CertificateParams::default(), validity);
+    params.distinguished_name = rcgen::DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
 }
 
 fn valid_for(mut params: CertificateParams, validity: Duration) -> CertificateParams {
@@ -304,6 +328,18 @@ mod tests {
         let client = ca.issue_client("prod", "billing", DAY).unwrap();
         assert_eq!(name_in(&client), CertifiedName::client("prod", "billing"));
         assert!(matches!(ca.issue_client("prod", "a.b", DAY), Err(PkiError::Name(_))));
+    }
+
+    #[test]
+    fn no_derived_authority_certifies_the_key_of_another() {
+        let keys = |pem: &str| {
+            let key = |der: CertificateDer<'_>| X509Certificate::from_der(&der).unwrap().1.public_key().raw.to_vec();
+            CertificateDer::pem_slice_iter(pem.as_bytes()).map(|der| key(der.unwrap())).collect::<Vec<_>>()
+        };
+        let (trusted, own) = derive(&[[1; 32], [2; 32]], "a").unwrap();
+        let (trusted, shown) = (keys(&trusted), keys(&own.cert_pem));
+        assert_eq!((trusted.len(), shown.len()), (2, 3));
+        assert!(shown.iter().all(|key| !trusted.contains(key)));
     }
 
     #[test]

@@ -405,11 +405,31 @@ async fn a_stranger_is_introduced_with_the_address_that_its_certificate_names() 
 
 #[tokio::test]
 async fn only_nodes_with_the_same_secret_reach_each_other() {
-    let with = |id, host, secret| TlsIdentity::from_secret(holder(id, host), secret).unwrap();
+    let with = |id, host, secret| TlsIdentity::from_secret(holder(id, host), secret, None).unwrap();
     let mut nodes = [start(1, ONE, with(1, ONE, "right")), start(2, TWO, with(2, TWO, "right"))];
     connect(&mut nodes).await;
     for (secret, is_answered) in [("right", true), ("wrong", false)] {
         let endpoint = ClientEndpoint::forwarding(&with(3, OTHER, secret), Limits::default()).unwrap();
         assert_eq!(endpoint.ask_statement(&nodes[1].address.to_string()).await.is_ok(), is_answered);
     }
+}
+
+#[tokio::test]
+async fn a_node_with_a_former_secret_reaches_the_nodes_with_either_secret_and_no_others() {
+    let with = |id, host, secret, former| TlsIdentity::from_secret(holder(id, host), secret, former).unwrap();
+    let changing = with(1, ONE, "new", Some("old"));
+    let changing_node = start(1, ONE, changing.clone());
+    for (secret, former, is_trusted) in
+        [("old", None, true), ("new", None, true), ("newer", Some("new"), true), ("wrong", Some("other"), false)]
+    {
+        let other = with(2, TWO, secret, former);
+        assert_eq!(ask(&other, &changing_node).await.is_ok(), is_trusted, "{secret}");
+        assert_eq!(ask(&changing, &start(2, TWO, other)).await.is_ok(), is_trusted, "{secret}");
+    }
+}
+
+/// Asks `node` who it is, on a connection for forwarding.
+async fn ask(tls: &TlsIdentity, node: &Node) -> Result<(), String> {
+    let endpoint = ClientEndpoint::forwarding(tls, Limits::default()).unwrap();
+    endpoint.ask_statement(&node.address.to_string()).await.map(drop)
 }

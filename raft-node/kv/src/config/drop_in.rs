@@ -12,6 +12,8 @@ use raft_net::tcp::{CommonName, ServerSettings};
 
 /// The variable with the secret of peers that have no certificates. With `_FILE` behind it, it names a file.
 pub const PEER_SECRET: &str = "RAFT_NODE_PEER_SECRET";
+/// The same for the secret that other members may still have.
+pub const FORMER_PEER_SECRET: &str = "RAFT_NODE_PEER_SECRET_FORMER";
 
 /// Where a socket listens.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,7 +142,16 @@ pub enum PeerTrust {
 }
 
 #[derive(Clone)]
-pub struct Secret(pub String);
+pub struct Secret {
+    pub present: String,
+    pub former: Option<String>,
+}
+
+impl Secret {
+    fn identity(&self, holder: Holder) -> Result<TlsIdentity, PkiError> {
+        TlsIdentity::from_secret(holder, &self.present, self.former.as_deref())
+    }
+}
 
 impl fmt::Debug for Secret {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -152,8 +163,8 @@ impl PeerTrust {
     pub fn identity(&self, holder: Holder) -> Result<TlsIdentity, PkiError> {
         match self {
             PeerTrust::Certificates(files) => Ok(TlsIdentity::of_hosts(holder, files)?),
-            PeerTrust::Secret(secret) => TlsIdentity::from_secret(holder, &secret.0),
-            PeerTrust::Nobody => TlsIdentity::from_secret(holder, &format!("{:x?}", rand::random::<[u128; 2]>())),
+            PeerTrust::Secret(secret) => secret.identity(holder),
+            PeerTrust::Nobody => TlsIdentity::from_secret(holder, &format!("{:x?}", rand::random::<[u128; 2]>()), None),
         }
     }
 

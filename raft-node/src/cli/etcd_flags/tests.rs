@@ -207,3 +207,17 @@ fn the_manual_names_every_flag_that_is_used_or_refused() {
     }
     assert!(table::all().all(|flag| help().contains(&format!("--{}", flag.name))));
 }
+
+#[test]
+fn a_former_secret_must_be_long_and_needs_a_new_one() {
+    let [present, former] = ["a", "b"].map(|letter| letter.repeat(32));
+    let translated =
+        parse("", &format!("RAFT_NODE_PEER_SECRET={present} RAFT_NODE_PEER_SECRET_FORMER={former}")).unwrap();
+    assert!(
+        matches!(&drop_in(&translated).peer_trust, PeerTrust::Secret(secret) if secret.former == Some(former.clone()))
+    );
+    assert!(translated.warnings.is_empty() && !format!("{translated:?}").contains(&former));
+    let short = parse("", &format!("RAFT_NODE_PEER_SECRET={present} RAFT_NODE_PEER_SECRET_FORMER=b"));
+    assert!(short.unwrap_err().contains("_FORMER must be a text of at least 32"));
+    assert!(parse("", &format!("RAFT_NODE_PEER_SECRET_FORMER={former}")).unwrap_err().contains("the new secret"));
+}

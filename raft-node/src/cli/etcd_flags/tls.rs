@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use raft_net::hosts::{HostFiles, Restrictions};
 use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 use raft_net::tcp::ServerSettings;
-use raft_node::config::drop_in::{PEER_SECRET, PeerTrust, Secret};
+use raft_node::config::drop_in::{FORMER_PEER_SECRET, PEER_SECRET, PeerTrust, Secret};
 use raft_node::config::flags::{is_stream, read_text};
 
 use super::given::Given;
@@ -116,14 +116,21 @@ pub(super) fn for_peers(given: &Given, has_tls: bool, environment: &[(OsString, 
 }
 
 fn secret(environment: &[(OsString, OsString)]) -> Result<Option<Secret>> {
-    let in_file = format!("{PEER_SECRET}_FILE");
+    let present = read_secret(PEER_SECRET, environment)?;
+    let former = read_secret(FORMER_PEER_SECRET, environment)?;
+    ensure!(present.is_some() || former.is_none(), "{FORMER_PEER_SECRET} needs {PEER_SECRET}, the new secret");
+    Ok(present.map(|present| Secret { present, former }))
+}
+
+fn read_secret(variable: &str, environment: &[(OsString, OsString)]) -> Result<Option<String>> {
+    let in_file = format!("{variable}_FILE");
     let find = |wanted: &str| {
         environment.iter().find(|(name, value)| name == wanted && !value.is_empty()).map(|(_, value)| value)
     };
-    let text = match (find(PEER_SECRET), find(&in_file)) {
+    let text = match (find(variable), find(&in_file)) {
         (None, None) => return Ok(None),
-        (Some(_), Some(_)) => bail!("set {PEER_SECRET} or {in_file}, but not both"),
-        (Some(text), None) => text.to_str().ok_or_else(|| anyhow!("{PEER_SECRET} is not in UTF-8"))?.to_owned(),
+        (Some(_), Some(_)) => bail!("set {variable} or {in_file}, but not both"),
+        (Some(text), None) => text.to_str().ok_or_else(|| anyhow!("{variable} is not in UTF-8"))?.to_owned(),
         // The path is not shown: it may be the secret itself.
         (None, Some(path)) => {
             read_text(Path::new(path)).with_context(|| format!("cannot read the file in {in_file}"))?
@@ -132,7 +139,7 @@ fn secret(environment: &[(OsString, OsString)]) -> Result<Option<Secret>> {
     let text = text.trim_start_matches('\u{feff}').trim();
     ensure!(
         text.chars().count() >= SECRET_LENGTH && !text.contains('\u{ffff}'),
-        "{PEER_SECRET} must be a text of at least {SECRET_LENGTH} random characters, as from `openssl rand -hex 32`"
+        "{variable} must be a text of at least {SECRET_LENGTH} random characters, as from `openssl rand -hex 32`"
     );
-    Ok(Some(Secret(text.to_owned())))
+    Ok(Some(text.to_owned()))
 }

@@ -205,6 +205,22 @@ async fn a_founder_with_a_wrong_secret_or_none_makes_no_majority() {
 }
 
 #[tokio::test]
+async fn the_secret_is_changed_one_member_at_a_time() {
+    let (folder, all) = (Folder::new(), members::<2>());
+    let mut running = found(&folder, &all).await.map(Some);
+    for former in [super::SECRET, ""] {
+        for (member, running) in all.iter().zip(&mut running) {
+            let mut command = member.command(&folder, "");
+            command.env("RAFT_NODE_PEER_SECRET", "n".repeat(32)).env("RAFT_NODE_PEER_SECRET_FORMER", former);
+            *running = None;
+            *running = Some(folder.spawn(command));
+            member.ready().await;
+            member.put("a").await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_lone_member_without_a_secret_adds_nobody() {
     let (folder, [one, two]) = (Folder::new(), members());
     let _one = folder.start(&format!("etcd {}", one.flags("")));
