@@ -160,6 +160,7 @@ impl ClientEndpoint {
         answer
             .ok()
             .flatten()
+            .map(|(statement, _)| statement)
             .ok_or_else(|| connection.close_reason().map_or("it says nothing".into(), |it| explain(&it)))
     }
 

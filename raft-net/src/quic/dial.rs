@@ -128,10 +128,11 @@ impl Dial {
     async fn reach(self, address: SocketAddr, timeout: Duration) -> Result<Connection, DialError> {
         let (node, connection) = (self.node, self.shake_hands(address, timeout).await?);
         if let Some(hosts) = self.tls.hosts() {
-            let checked = self.tls.check_host(hosts, &statement::chain(&connection), &self.home);
+            let shown = statement::shown_by_server(&connection, timeout).await;
+            let checked = self.tls.check_host(hosts, &shown, &self.home);
             checked.map_err(|reason| DialError::Untrusted { node, address, reason })?;
             let own = hosts.statement(Some(node).filter(|node| *node != ANY_NODE));
-            let sent = tokio::time::timeout(timeout, statement::send(&connection, &own)).await;
+            let sent = tokio::time::timeout(timeout, statement::state(&self.tls, &connection, &own)).await;
             sent.map_err(|_| DialError::Timeout { node, address })?;
         }
         Ok(connection)
@@ -288,7 +289,7 @@ impl Knock {
 /// do not answer. Not if another address has become known meanwhile.
 async fn serve(shared: &Arc<Shared>, link: &Arc<Link>, connection: Connection) -> Outcome {
     let (at, known) = (origin(&connection), link.addresses());
-    let outcome = session::run(shared, link, connection, None).await;
+    let outcome = session::run(shared, link, connection, None, None).await;
     if outcome == Outcome::Served && link.addresses() == known {
         link.see_at(at);
     }

@@ -31,6 +31,7 @@ use crate::tls::explain::explain;
 use crate::tls::hosts::{Excluded, Hosts, Statement};
 use crate::tls::identity::{ALPN_CLIENT, ALPN_NODE, Protocol, TlsIdentity, is_forwarding, is_inquiry};
 use crate::tls::names::{CertifiedName, PeerIdentity};
+use crate::tls::pair::Shown;
 use crate::transport::{Inbound, Transport};
 use crate::wire::close::CloseCode;
 use crate::wire::codec::MAX_ABOUT;
@@ -552,7 +553,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
     };
     let caller = identify(&shared, &connection).await;
     drop(handshake);
-    let Caller { name, stated_address } = match caller {
+    let Caller { name, stated_address, shown } = match caller {
         Ok(Some(caller)) => caller,
         Ok(None) => return,
         Err((reason, code, detail)) => return shared.reject_client(&connection, reason, code, &detail),
@@ -572,10 +573,10 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
     match admit(&shared, &connection, name.clone()) {
         Ok(Admitted::Peer(link)) => {
             shared.limits.widen_for_peer(&connection);
-            session::run(&shared, &link, connection, heard).await;
+            session::run(&shared, &link, connection, heard, Some(shown)).await;
         }
         Ok(Admitted::Stranger(id)) => introduce(&shared, &connection, id, stated_address).await,
-        Ok(Admitted::Client(name)) => serve_client(&shared, connection, name, heard).await,
+        Ok(Admitted::Client(name)) => serve_client(&shared, connection, name, heard, &shown).await,
         Err((reason, code, detail)) => match name {
             CertifiedName { cluster, identity: PeerIdentity::Node(id) } => {
                 shared.reject_node(&connection, (&cluster, id), reason, code, &detail);
@@ -593,6 +594,7 @@ struct Caller {
     name: CertifiedName,
     /// Where certificates name hosts.
     stated_address: Option<String>,
+    shown: Shown,
 }
 
 /// `None` if the connection has been dealt with.
@@ -600,7 +602,8 @@ async fn identify(shared: &Shared, connection: &Connection) -> Result<Option<Cal
     let unnamed = |why| (Reject::Unnamed, CloseCode::Unnamed, why);
     let tls = shared.tls.borrow().clone();
     let Some(hosts) = tls.hosts() else {
-        return Ok(Some(Caller { name: certified_name(connection).map_err(unnamed)?, stated_address: None }));
+        let shown = Shown::one(statement::chain(connection));
+        return Ok(Some(Caller { name: certified_name(connection).map_err(unnamed)?, stated_address: None, shown }));
     };
     let identified = identify_by_host(shared, &tls, hosts, connection);
     let late =
@@ -615,7 +618,8 @@ async fn identify_by_host(
     hosts: &Hosts,
     connection: &Connection,
 ) -> Result<Option<Caller>, Rejection> {
-    let Some(caller) = statement::receive(connection).await else {
+    statement::prove_client_use(tls, connection).await;
+    let Some((caller, shown)) = statement::receive(connection).await else {
         return Err((Reject::Malformed, CloseCode::Malformed, "it does not say which node it is".to_owned()));
     };
     let refuse = |reason, code, detail: &str| {
@@ -626,11 +630,15 @@ async fn identify_by_host(
     let inquires = is_inquiry(&protocol(connection));
     let known = shared.address_of(caller.node).filter(|_| caller.cluster == shared.cluster && !inquires);
     let address = known.unwrap_or_else(|| caller.address.clone());
-    if let Err(why) = statement::check_caller(tls, hosts, &shared.lookups, connection, &address).await {
+    if let Err(why) = statement::check_caller(tls, hosts, &shared.lookups, connection, &shown, &address).await {
         return refuse(Reject::Unnamed, CloseCode::Unnamed, &format!("the caller cannot be {address}: {why}"));
     }
     if inquires {
-        return Ok(Some(Caller { name: CertifiedName::node(&caller.cluster, caller.node), stated_address: None }));
+        return Ok(Some(Caller {
+            name: CertifiedName::node(&caller.cluster, caller.node),
+            stated_address: None,
+            shown,
+        }));
     }
     let Some(to) = caller.to else {
         statement::send(connection, &hosts.statement(None)).await;
@@ -647,7 +655,7 @@ async fn identify_by_host(
         return refuse(Reject::Busy, CloseCode::CannotTell, "its address has changed just now");
     }
     let Statement { cluster, node, .. } = caller;
-    Ok(Some(Caller { name: CertifiedName::node(cluster, node), stated_address: Some(address) }))
+    Ok(Some(Caller { name: CertifiedName::node(cluster, node), stated_address: Some(address), shown }))
 }
 
 async fn shake_hands(shared: &Shared, incoming: Incoming) -> Result<Connection, ConnectionError> {
@@ -744,7 +752,7 @@ pub(crate) fn certified_name(connection: &Connection) -> Result<CertifiedName, S
 
 /// Hands a client over to the service, and keeps its counters until the connection ends. `heard` is from a
 /// node that forwards.
-async fn serve_client(shared: &Shared, connection: Connection, name: String, heard: Option<Heard>) {
+async fn serve_client(shared: &Shared, connection: Connection, name: String, heard: Option<Heard>, shown: &Shown) {
     if !shared.metrics.admit_client(&connection, &name, shared.limits.max_clients) {
         return shared.reject_client(&connection, Reject::Busy, CloseCode::Busy, "too many clients");
     }
@@ -770,8 +778,8 @@ async fn serve_client(shared: &Shared, connection: Connection, name: String, hea
         () = stop_streams => {}
         () = other_founding => {}
         () = widen_if_distant(shared, &connection, node.is_some()) => {}
-        () = statement::revoked(shared.tls.subscribe(), &connection) => shared.cut_off_revoked(&connection),
-        () = is_another_host(shared, &connection, node) => {
+        () = statement::revoked(shared.tls.subscribe(), shown) => shared.cut_off_revoked(&connection),
+        () = is_another_host(shared, shown, node) => {
             shared.reject(&connection, Reject::Unnamed, CloseCode::Unnamed, "its id is that of another host now");
         }
     }
@@ -779,11 +787,11 @@ async fn serve_client(shared: &Shared, connection: Connection, name: String, hea
 }
 
 /// Returns when the id that a forwarding `node` has stated belongs to a peer whose host its certificate does not name.
-async fn is_another_host(shared: &Shared, connection: &Connection, node: Option<NodeId>) {
-    let (mut changes, chain) = (shared.tls.subscribe(), statement::chain(connection));
+async fn is_another_host(shared: &Shared, shown: &Shown, node: Option<NodeId>) {
+    let mut changes = shared.tls.subscribe();
     let tls = changes.borrow_and_update().clone();
     let (Some(hosts), Some(node)) = (tls.hosts(), node) else { return std::future::pending().await };
-    while shared.address_of(node).is_none_or(|address| hosts.is_for(&chain, &address)) {
+    while shared.address_of(node).is_none_or(|address| hosts.is_for(&shown.for_server, &address)) {
         // The sender lives as long as `shared`.
         let _ = changes.changed().await;
     }

@@ -14,6 +14,7 @@ use crate::quic::metrics::{Reject, bump};
 use crate::quic::refusal::{Outage, Refusal};
 use crate::quic::{statement, transfer};
 use crate::tls::explain::explain;
+use crate::tls::pair::Shown;
 use crate::transport::Inbound;
 use crate::wire::close::CloseCode;
 use crate::wire::codec::Channel;
@@ -38,12 +39,13 @@ pub(crate) enum Outcome {
 }
 
 /// Serves an authenticated connection to `link`'s peer until it ends. The end that has accepted the connection has
-/// `heard` of the peer's founding already.
+/// `heard` of the peer's founding already, and knows what the peer has `shown` after the handshake.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     link: &Arc<Link>,
     connection: Connection,
     heard: Option<Heard>,
+    shown: Option<Shown>,
 ) -> Outcome {
     if shared.refuses_older(link.peer, &connection) {
         return Outcome::Refused;
@@ -67,7 +69,8 @@ pub(crate) async fn run(
                 session.stated.send_replace(heard.stated);
                 tasks.spawn(heard.follow(session.stated.clone()));
             }
-            accept_streams(shared, link, &session, &mut tasks).await
+            let shown = shown.unwrap_or_else(|| Shown::one(statement::chain(&connection)));
+            accept_streams(shared, link, &session, &shown, &mut tasks).await
         }
         Err(founding::Closed) => connection.closed().await,
     };
@@ -109,12 +112,13 @@ async fn accept_streams(
     shared: &Arc<Shared>,
     link: &Arc<Link>,
     session: &Arc<Session>,
+    shown: &Shown,
     tasks: &mut JoinSet<()>,
 ) -> ConnectionError {
     let connection = &session.connection;
     let mut patience = pin!(tokio::time::sleep(shared.limits.handshake_timeout));
-    let mut revoked = pin!(statement::revoked(shared.tls.subscribe(), connection));
-    let mut moved = pin!(is_at_former_host(shared, link, connection));
+    let mut revoked = pin!(statement::revoked(shared.tls.subscribe(), shown));
+    let mut moved = pin!(is_at_former_host(shared, link, shown));
     let mut conflict = pin!(founding::end_on_conflict(shared, connection, link.peer, session.stated.subscribe()));
     loop {
         tokio::select! {
@@ -161,11 +165,11 @@ async fn accept_streams(
 
 /// Returns when the peer's certificate does not name the host of its committed address. A change of the address that is
 /// not committed yet may need this connection to be committed.
-async fn is_at_former_host(shared: &Shared, link: &Link, connection: &Connection) {
+async fn is_at_former_host(shared: &Shared, link: &Link, shown: &Shown) {
     let mut committed = shared.addresses_committed.subscribe();
-    let (tls, chain) = (shared.tls.borrow().clone(), statement::chain(connection));
+    let tls = shared.tls.borrow().clone();
     let Some(hosts) = tls.hosts() else { return std::future::pending().await };
-    while hosts.is_for(&chain, &link.address()) {
+    while hosts.is_for(&shown.for_server, &link.address()) {
         // The sender lives as long as `shared`.
         let _ = committed.changed().await;
     }

@@ -2,6 +2,11 @@
 //!
 //! The node that dials sends its [`Statement`] in postcard, and ends the stream. The other end reads nothing else and
 //! sends nothing until it has checked that. So its preface, or its room for requests, confirms the cluster and the id.
+//!
+//! A node with [two certificates](crate::tls::pair) may have to send a [`Proof`]. The node that dials appends it to the
+//! statement. The other end sends it as its first stream, without waiting for the statement.
+
+use std::time::Duration;
 
 use quinn::Connection;
 use raft_core::NodeId;
@@ -12,11 +17,14 @@ use tokio::sync::watch;
 
 use crate::quic::sender::Lookups;
 use crate::text::harmless;
-use crate::tls::hosts::{Hosts, Statement, covers, dns_names, host_of};
+use crate::tls::hosts::{Hosts, Statement, covers, host_of, names_in};
 use crate::tls::identity::TlsIdentity;
 use crate::tls::names::CertifiedName;
+use crate::tls::pair::{Binding, Proof, Shown, Use};
 
 const MAX_BYTES: usize = 1024;
+/// Most bytes of a stream with a [`Proof`].
+const MAX_BYTES_WITH_PROOF: usize = 32 << 10;
 
 /// The certificates that the other end has shown, its own first.
 pub(crate) fn chain(connection: &Connection) -> Vec<CertificateDer<'static>> {
@@ -35,15 +43,64 @@ pub(crate) async fn send(connection: &Connection, value: &impl Serialize) {
 
 /// Reads what the other end has [sent](send). Later versions may have appended fields.
 pub(crate) async fn receive_whole<T: DeserializeOwned>(connection: &Connection) -> Option<T> {
-    let bytes = connection.accept_uni().await.ok()?.read_to_end(MAX_BYTES).await.ok()?;
-    postcard::from_bytes(&bytes).ok()
+    postcard::from_bytes(&read_stream(connection, MAX_BYTES).await?).ok()
 }
 
-/// `None` if the other end sends no statement that makes sense.
-pub(crate) async fn receive(connection: &Connection) -> Option<Statement> {
-    let statement: Statement = receive_whole(connection).await?;
+async fn read_stream(connection: &Connection, most: usize) -> Option<Vec<u8>> {
+    connection.accept_uni().await.ok()?.read_to_end(most).await.ok()
+}
+
+fn binding(connection: &Connection) -> Option<Binding> {
+    let mut binding = Binding::default();
+    connection.export_keying_material(&mut binding, b"EXPORTER-raft-host-certificate", b"").ok()?;
+    Some(binding)
+}
+
+/// The certificates in the `bytes` of a [`Proof`], if it holds for this connection.
+fn proven(connection: &Connection, bytes: &[u8], usage: Use) -> Option<Vec<CertificateDer<'static>>> {
+    postcard::from_bytes::<Option<Proof>>(bytes).ok()??.verify(usage, &binding(connection)?)
+}
+
+/// Sends the statement of a node that has dialled.
+pub(crate) async fn state(tls: &TlsIdentity, connection: &Connection, own: &Statement) {
+    match binding(connection).and_then(|binding| tls.proof_of_server_use(&binding)) {
+        Some(proof) => send(connection, &(own, Some(proof))).await,
+        None => send(connection, own).await,
+    }
+}
+
+/// Sends the proof of a node that was dialled, if it needs one.
+pub(crate) async fn prove_client_use(tls: &TlsIdentity, connection: &Connection) {
+    if let Some(proof) = binding(connection).and_then(|binding| tls.proof_of_client_use(&binding)) {
+        send(connection, &Some(proof)).await;
+    }
+}
+
+/// The certificates of a node that was dialled. Waits for its proof, if it needs one.
+pub(crate) async fn shown_by_server(connection: &Connection, timeout: Duration) -> Shown {
+    let mut shown = Shown::one(chain(connection));
+    if Use::Client.is_missing_in(&shown.for_server)
+        && let Ok(Some(bytes)) = tokio::time::timeout(timeout, read_stream(connection, MAX_BYTES_WITH_PROOF)).await
+        && let Some(chain) = proven(connection, &bytes, Use::Client)
+    {
+        shown.for_client = chain;
+    }
+    shown
+}
+
+/// The statement and the certificates of the other end. `None` if it sends no statement that makes sense.
+pub(crate) async fn receive(connection: &Connection) -> Option<(Statement, Shown)> {
+    let bytes = read_stream(connection, MAX_BYTES_WITH_PROOF).await?;
+    let (statement, rest): (Statement, _) = postcard::take_from_bytes(&bytes).ok()?;
     CertifiedName::node(&statement.cluster, statement.node).dns_name().ok()?;
-    (harmless(&statement.address) == statement.address).then_some(statement)
+    if statement.address.len() > MAX_BYTES || harmless(&statement.address) != statement.address {
+        return None;
+    }
+    let mut shown = Shown::one(chain(connection));
+    if let Some(chain) = proven(connection, rest, Use::Server) {
+        shown.for_server = chain;
+    }
+    Some((statement, shown))
 }
 
 /// Checks both rules for a caller that is to be at `address`. In the error, the caller is "it".
@@ -52,12 +109,15 @@ pub(crate) async fn check_caller(
     hosts: &Hosts,
     lookups: &Lookups,
     connection: &Connection,
+    shown: &Shown,
     address: &str,
 ) -> Result<(), String> {
-    let (chain, source) = (chain(connection), connection.remote_address().ip().to_canonical());
-    tls.check_host(hosts, &chain, address)?;
-    let names = chain.iter().take(1).flat_map(dns_names).collect();
-    if hosts.checks_source && !covers(&chain, source) && !lookups.is_named(source, host_of(address), names).await {
+    let source = connection.remote_address().ip().to_canonical();
+    tls.check_host(hosts, shown, address)?;
+    if hosts.checks_source
+        && !covers(shown, source)
+        && !lookups.is_named(source, host_of(address), names_in(shown)).await
+    {
         return Err(format!(
             "it sends from {source}, which is neither in its certificate nor an address of a name there"
         ));
@@ -65,10 +125,9 @@ pub(crate) async fn check_caller(
     Ok(())
 }
 
-/// Returns when the identity in use revokes the other end's certificate.
-pub(crate) async fn revoked(mut tls: watch::Receiver<TlsIdentity>, connection: &Connection) {
-    let chain = chain(connection);
-    if tls.wait_for(|tls| tls.hosts().is_some_and(|hosts| hosts.filter.revokes(&chain))).await.is_err() {
+/// Returns when the identity in use revokes a certificate of the other end.
+pub(crate) async fn revoked(mut tls: watch::Receiver<TlsIdentity>, shown: &Shown) {
+    if tls.wait_for(|tls| tls.hosts().is_some_and(|hosts| hosts.revokes(shown))).await.is_err() {
         std::future::pending::<()>().await;
     }
 }

@@ -4,7 +4,8 @@
 //! certificate, or share one. So a node that dials first sends a [`Statement`] of who it is. It is believed if:
 //!
 //! 1. The authority has signed its certificate for server use and for client use, and for its host. For a peer that is
-//!    the host of the peer's address here, whatever it states.
+//!    the host of the peer's address here, whatever it states. A node may have [one certificate for each
+//!    use](crate::tls::pair), and then that for server use must name the host.
 //! 2. It sends from an IP address that the certificate names, or that its host or another name in the certificate
 //!    resolves to.
 //!
@@ -13,9 +14,10 @@
 //!
 //! A node has this kind of identity or the other, and takes only connections of its own kind.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft_core::NodeId;
@@ -26,11 +28,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::text::harmless;
 use crate::tls::explain::malformed;
-pub(crate) use crate::tls::filter::dns_names;
 pub use crate::tls::filter::{Excluded, Restrictions};
-use crate::tls::filter::{Filter, names};
+use crate::tls::filter::{Filter, dns_names, names};
 use crate::tls::identity::{TlsError, TlsIdentity, read};
-use crate::tls::names::CertifiedName;
+use crate::tls::pair::{Binding, Proof, Shown, Use};
 use crate::tls::pem::Source;
 use crate::tls::pki::{self, PkiError};
 
@@ -93,6 +94,8 @@ pub struct HostFiles {
     pub cert: PathBuf,
     /// Its key.
     pub key: PathBuf,
+    /// Another certificate and its key, which the node shows when it dials.
+    pub client: Option<(PathBuf, PathBuf)>,
     /// For both directions.
     pub restrictions: Restrictions,
     /// Whether the second rule applies.
@@ -102,7 +105,7 @@ pub struct HostFiles {
 impl HostFiles {
     /// With both rules, and no restrictions.
     pub fn new(ca: PathBuf, cert: PathBuf, key: PathBuf) -> Self {
-        HostFiles { ca, cert, key, restrictions: Restrictions::default(), checks_source: true }
+        HostFiles { ca, cert, key, client: None, restrictions: Restrictions::default(), checks_source: true }
     }
 }
 
@@ -110,7 +113,7 @@ impl HostFiles {
 #[derive(Debug)]
 pub(crate) struct Hosts {
     pub(crate) holder: Holder,
-    pub(crate) filter: Filter,
+    filter: Filter,
     pub(crate) checks_source: bool,
     is_from_secret: bool,
 }
@@ -126,6 +129,10 @@ impl Hosts {
         chain.first().is_some_and(|own| names(own, self.name_for(address)))
     }
 
+    pub(crate) fn revokes(&self, shown: &Shown) -> bool {
+        shown.chains().any(|chain| self.filter.revokes(chain))
+    }
+
     pub(crate) fn statement(&self, to: Option<NodeId>) -> Statement {
         let Holder { cluster, node, address, .. } = self.holder.clone();
         Statement { cluster, node, address, to }
@@ -138,9 +145,16 @@ pub(crate) fn host_of(address: &str) -> &str {
     host.split_once('%').map_or(host, |(ip, _)| ip)
 }
 
-/// Whether the certificate that begins `chain` names this IP address.
-pub(crate) fn covers(chain: &[CertificateDer<'_>], ip: IpAddr) -> bool {
-    chain.first().is_some_and(|own| names(own, &ip.to_string()))
+/// Whether a certificate of the other end names this IP address.
+pub(crate) fn covers(shown: &Shown, ip: IpAddr) -> bool {
+    shown.chains().filter_map(<[_]>::first).any(|own| names(own, &ip.to_string()))
+}
+
+/// The host names and wildcards in the certificates of the other end, each once.
+pub(crate) fn names_in(shown: &Shown) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let all = shown.chains().filter_map(<[_]>::first).flat_map(dns_names);
+    all.filter(|name| seen.insert(name.clone())).collect()
 }
 
 impl TlsIdentity {
@@ -151,8 +165,14 @@ impl TlsIdentity {
     #[doc(hidden)]
     pub fn of_hosts(holder: Holder, files: &HostFiles) -> Result<Self, TlsError> {
         let filter = Filter::load(&files.restrictions)?;
-        let hosts = Hosts { holder, filter, checks_source: files.checks_source, is_from_secret: false };
-        Self::with_hosts(&read(&files.ca)?, &read(&files.cert)?, &read(&files.key)?, hosts)
+        let hosts = Arc::new(Hosts { holder, filter, checks_source: files.checks_source, is_from_secret: false });
+        let ca = read(&files.ca)?;
+        let load = |cert: &Path, key: &Path| Self::unchecked(&ca, &read(cert)?, &read(key)?, Some(hosts.clone()));
+        let own = load(&files.cert, &files.key)?;
+        match &files.client {
+            Some((cert, key)) => own.dialling_as(load(cert, key)?).checked(),
+            None => own.checked(),
+        }
     }
 
     /// Derives an authority from a secret that all nodes share, and has it sign a new certificate. Whoever connects is
@@ -171,12 +191,7 @@ impl TlsIdentity {
         let (ca, own) = pki::derive(&seeds, SHARED_NAME)?;
         let [ca, cert, key] = [&ca, &own.cert_pem, &own.key_pem].map(|text| Source::in_memory(text));
         let hosts = Hosts { holder, filter: Filter::default(), checks_source: false, is_from_secret: true };
-        Ok(Self::with_hosts(&ca, &cert, &key, hosts)?)
-    }
-
-    fn with_hosts(ca: &Source, cert: &Source, key: &Source, hosts: Hosts) -> Result<Self, TlsError> {
-        let name = CertifiedName::node(&hosts.holder.cluster, hosts.holder.node);
-        Self::new(ca, cert, key, Some((name, hosts)))
+        Ok(Self::unchecked(&ca, &cert, &key, Some(Arc::new(hosts)))?.checked()?)
     }
 
     /// Whether its certificate names hosts, or comes from a secret.
@@ -191,9 +206,32 @@ impl TlsIdentity {
         self.hosts().is_none_or(|hosts| hosts.is_for(self.chain(), &hosts.holder.address))
     }
 
-    /// The first rule and the restrictions, for the `chain` of a node at `address`. In the error, that is "it".
-    pub(crate) fn check_host(&self, hosts: &Hosts, chain: &[CertificateDer<'_>], address: &str) -> Result<(), String> {
-        self.verify_both_uses(chain, UnixTime::now()).map_err(|error| match error {
+    /// What this node sends when it has dialled, if the certificate in its handshake does not pass the first rule alone.
+    pub(crate) fn proof_of_server_use(&self, binding: &Binding) -> Option<Proof> {
+        let (hosts, shown) = (self.hosts()?, self.used_as(Use::Client).chain());
+        let is_enough = !Use::Server.is_missing_in(shown) && hosts.is_for(shown, &hosts.holder.address);
+        if is_enough || shown == self.chain() {
+            return None;
+        }
+        self.prove(Use::Server, binding)
+    }
+
+    /// What this node sends when it was dialled, if the certificate in its handshake is not for client use.
+    pub(crate) fn proof_of_client_use(&self, binding: &Binding) -> Option<Proof> {
+        if !Use::Client.is_missing_in(self.chain()) {
+            return None;
+        }
+        self.prove(Use::Client, binding)
+    }
+
+    fn verify_both_uses(&self, shown: &Shown) -> Result<(), rustls::Error> {
+        self.verify(&shown.for_client, Use::Client, UnixTime::now())?;
+        self.verify(&shown.for_server, Use::Server, UnixTime::now())
+    }
+
+    /// The first rule and the restrictions, for a node at `address`. In the error, that node is "it".
+    pub(crate) fn check_host(&self, hosts: &Hosts, shown: &Shown, address: &str) -> Result<(), String> {
+        self.verify_both_uses(shown).map_err(|error| match error {
             rustls::Error::InvalidCertificate(
                 CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
             ) => "its certificate lacks serverAuth or clientAuth, and a peer needs both".to_owned(),
@@ -202,9 +240,9 @@ impl TlsIdentity {
             }
             error => format!("TLS: {error}"),
         })?;
-        if !hosts.is_for(chain, address) {
+        if !hosts.is_for(&shown.for_server, address) {
             return Err(format!("its certificate does not name its host, {}", harmless(host_of(address))));
         }
-        hosts.filter.check(chain).map_err(|excluded| excluded.to_string())
+        shown.chains().try_for_each(|chain| hosts.filter.check(chain)).map_err(|excluded| excluded.to_string())
     }
 }

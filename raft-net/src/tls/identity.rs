@@ -22,6 +22,7 @@ use crate::tls::any_name::AnyName;
 use crate::tls::explain::{malformed, out_of_date};
 use crate::tls::hosts::Hosts;
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity, valid_until};
+use crate::tls::pair::{Binding, Proof, Use};
 use crate::tls::pem::Source;
 
 /// ALPN protocol between nodes.
@@ -184,6 +185,8 @@ pub struct TlsIdentity {
     key: Arc<PrivateKeyDer<'static>>,
     /// There if the certificate names hosts. Then `name` is what this node states.
     hosts: Option<Arc<Hosts>>,
+    /// There if the node shows [another certificate](crate::tls::pair) when it dials.
+    client: Option<Arc<TlsIdentity>>,
 }
 
 impl fmt::Debug for TlsIdentity {
@@ -202,7 +205,7 @@ impl TlsIdentity {
     /// # Errors
     /// [`TlsError`] says which file and what is wrong with it.
     pub fn load(ca: &Path, cert: &Path, key: &Path) -> Result<Self, TlsError> {
-        Self::new(&read(ca)?, &read(cert)?, &read(key)?, None)
+        Self::unchecked(&read(ca)?, &read(cert)?, &read(key)?, None)?.checked()
     }
 
     /// The same from PEM texts in memory.
@@ -210,23 +213,23 @@ impl TlsIdentity {
     /// # Errors
     /// [`TlsError`] says which one and what is wrong with it.
     pub fn from_pem(ca: &str, cert: &str, key: &str) -> Result<Self, TlsError> {
-        Self::new(&Source::in_memory(ca), &Source::in_memory(cert), &Source::in_memory(key), None)
+        Self::unchecked(&Source::in_memory(ca), &Source::in_memory(cert), &Source::in_memory(key), None)?.checked()
     }
 
-    pub(super) fn new(
+    pub(super) fn unchecked(
         ca: &Source,
         cert: &Source,
         key: &Source,
-        stated: Option<(CertifiedName, Hosts)>,
+        hosts: Option<Arc<Hosts>>,
     ) -> Result<Self, TlsError> {
         let (authorities, roots) = authorities(ca)?;
         let (origin, mut chain) = (cert.origin.clone(), cert.certificates("certificate")?);
         let (private_key, own) = key.key(&chain)?;
         chain[..=own.unwrap_or(0)].rotate_right(1);
         let unnamed = |source| TlsError::Name { cert: origin.clone(), source };
-        let (name, hosts) = match stated {
-            Some((name, hosts)) => (name, Some(Arc::new(hosts))),
-            None => (CertifiedName::from_certificate(&chain[0]).map_err(unnamed)?, None),
+        let name = match &hosts {
+            Some(hosts) => CertifiedName::node(&hosts.holder.cluster, hosts.holder.node),
+            None => CertifiedName::from_certificate(&chain[0]).map_err(unnamed)?,
         };
         if own.is_none() {
             return Err(TlsError::KeyMismatch { cert: origin, key: key.origin.clone() });
@@ -235,9 +238,32 @@ impl TlsIdentity {
         let counted = chain[1..].iter().filter(|certificate| !authorities.contains(certificate)).chain(&chain[..1]);
         let valid_until = valid_until(counted.map(|certificate| &**certificate)).map_err(unnamed)?;
         let (roots, key) = (Arc::new(roots), Arc::new(private_key));
-        let identity = TlsIdentity { name, origin, valid_until, roots, chain, key, hosts };
-        identity.check_at(SystemTime::now())?;
-        Ok(identity)
+        Ok(TlsIdentity { name, origin, valid_until, roots, chain, key, hosts, client: None })
+    }
+
+    pub(super) fn checked(self) -> Result<Self, TlsError> {
+        self.check_at(SystemTime::now())?;
+        Ok(self)
+    }
+
+    /// Shows the certificate of `client` when it dials.
+    pub(super) fn dialling_as(self, client: TlsIdentity) -> Self {
+        let valid_until = self.valid_until.min(client.valid_until);
+        TlsIdentity { valid_until, client: Some(Arc::new(client)), ..self }
+    }
+
+    /// The identity whose certificate is shown for this use.
+    pub(super) fn used_as(&self, usage: Use) -> &TlsIdentity {
+        match (usage, &self.client) {
+            (Use::Client, Some(client)) => client,
+            _ => self,
+        }
+    }
+
+    /// Proves that this node has a certificate for this use.
+    pub(super) fn prove(&self, usage: Use, binding: &Binding) -> Option<Proof> {
+        let own = self.used_as(usage);
+        Proof::sign(&own.chain, &own.key, usage, binding)
     }
 
     /// Makes the checks that peers and clients with our CA make when their clocks say `now`, on the whole chain. A node
@@ -249,7 +275,10 @@ impl TlsIdentity {
     pub fn check_at(&self, now: SystemTime) -> Result<(), TlsError> {
         let now = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
         if self.hosts.is_some() {
-            return self.verify_both_uses(&self.chain, now).map_err(|error| self.refused(error));
+            return [Use::Client, Use::Server].into_iter().try_for_each(|usage| {
+                let own = self.used_as(usage);
+                self.verify(&own.chain, usage, now).map_err(|error| own.refused(error))
+            });
         }
         let (own, intermediates) = (&self.chain[0], &self.chain[1..]);
         self.verifier()?.verify_client_cert(own, intermediates, now).map_err(|error| self.refused(error))?;
@@ -264,13 +293,26 @@ impl TlsIdentity {
         Ok(())
     }
 
-    /// Verifies that our CA has signed `chain` for clients and for servers, whatever their names.
-    pub(super) fn verify_both_uses(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), rustls::Error> {
+    /// Verifies that our CA has signed `chain` for this use, whatever its names.
+    pub(super) fn verify(&self, chain: &[CertificateDer<'_>], usage: Use, now: UnixTime) -> Result<(), rustls::Error> {
         let (own, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-        let for_clients = self.verifier().map_err(|error| rustls::Error::General(error.to_string()))?;
-        for_clients.verify_client_cert(own, intermediates, now)?;
-        let (own, algorithms) = (ParsedCertificate::try_from(own)?, provider().signature_verification_algorithms);
-        rustls::client::verify_server_cert_signed_by_trust_anchor(&own, &self.roots, intermediates, now, algorithms.all)
+        match usage {
+            Use::Client => {
+                let verifier = self.verifier().map_err(|error| rustls::Error::General(error.to_string()))?;
+                verifier.verify_client_cert(own, intermediates, now).map(drop)
+            }
+            Use::Server => {
+                let own = ParsedCertificate::try_from(own)?;
+                let algorithms = provider().signature_verification_algorithms.all;
+                rustls::client::verify_server_cert_signed_by_trust_anchor(
+                    &own,
+                    &self.roots,
+                    intermediates,
+                    now,
+                    algorithms,
+                )
+            }
+        }
     }
 
     pub(crate) fn hosts(&self) -> Option<&Hosts> {
@@ -376,10 +418,11 @@ impl TlsIdentity {
 
     /// For dialling with the protocol `alpn`.
     pub(crate) fn client_config(&self, alpn: &[u8]) -> Result<QuicClientConfig, TlsError> {
+        let own = self.used_as(Use::Client);
         let mut config = rustls::ClientConfig::builder_with_provider(Arc::new(provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_root_certificates(self.roots.clone())
-            .with_client_auth_cert(self.chain.clone(), self.key.clone_key())?;
+            .with_client_auth_cert(own.chain.clone(), own.key.clone_key())?;
         if alpn == ALPN_INQUIRY && self.hosts.is_none() {
             let algorithms = provider().signature_verification_algorithms;
             config.dangerous().set_certificate_verifier(Arc::new(AnyName { roots: self.roots.clone(), algorithms }));

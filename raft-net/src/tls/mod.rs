@@ -7,6 +7,7 @@ mod filter;
 pub mod hosts;
 pub(crate) mod identity;
 pub(crate) mod names;
+pub(crate) mod pair;
 mod pem;
 pub mod pki;
 #[doc(hidden)]

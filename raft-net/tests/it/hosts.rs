@@ -86,7 +86,24 @@ impl Authority {
         HostFiles::new(path("ca"), path("pem"), path("key"))
     }
 
-    /// The same with a list that revokes one serial number.
+    /// Those of a node that has a server certificate for `host`, and dials with `client`.
+    fn pair(&self, host: &str, client: &Own) -> HostFiles {
+        let mut files = self.files(host);
+        let server = self.issue(&[host], &[ServerAuth]);
+        let dialling = (files.cert.with_extension("client"), files.cert.with_extension("client-key"));
+        for (path, text) in [
+            (&files.cert, &server.cert_pem),
+            (&files.key, &server.key_pem),
+            (&dialling.0, &client.cert_pem),
+            (&dialling.1, &client.key_pem),
+        ] {
+            fs::write(path, text).unwrap();
+        }
+        files.client = Some(dialling);
+        files
+    }
+
+    /// The same as `files`, with a list that revokes one serial number.
     fn revoking(&self, host: &str, serial: u64, is_pem: bool) -> HostFiles {
         let time = rcgen::date_time_ymd(2020, 1, 1);
         let revoked = RevokedCertParams {
@@ -432,4 +449,37 @@ async fn a_node_with_a_former_secret_reaches_the_nodes_with_either_secret_and_no
 async fn ask(tls: &TlsIdentity, node: &Node) -> Result<(), String> {
     let endpoint = ClientEndpoint::forwarding(tls, Limits::default()).unwrap();
     endpoint.ask_statement(&node.address.to_string()).await.map(drop)
+}
+
+#[tokio::test]
+async fn nodes_with_one_certificate_for_each_use_are_peers_of_each_other_and_of_the_rest() {
+    let ca = Authority::new();
+    let client = ca.issue(&["client.invalid"], &[ClientAuth]);
+    let all = [(1, ONE, ca.pair(ONE, &client)), (2, TWO, ca.files(TWO)), (3, OTHER, ca.pair(OTHER, &client))];
+    let mut nodes = all.each_ref().map(|(id, host, files)| start(*id, host, identity(*id, host, files)));
+    connect(&mut nodes).await;
+    nodes[0].send(heartbeat(1, 3, 5));
+    assert_eq!(nodes[2].messages(1).await, [heartbeat(1, 3, 5)]);
+    assert_eq!(ask(&identity(1, ONE, &all[0].2), &nodes[2]).await, Ok(()));
+    assert_refused(ask(&identity(4, "127.0.0.14", &all[0].2), &nodes[2]).await.err(), "does not name its host");
+
+    let unfit = ca.pair(ONE, &ca.issue(&[ONE], &[ServerAuth]));
+    let error = TlsIdentity::of_hosts(holder(1, ONE), &unfit).unwrap_err().to_string();
+    assert!(error.contains(".client") && error.contains("clientAuth"), "{error}");
+}
+
+#[tokio::test]
+async fn either_certificate_of_a_pair_can_be_revoked() {
+    // Only certificates for node 1's host have the revoked number.
+    for (host, host_of_client) in [(ONE, OTHER), (OTHER, ONE)] {
+        let ca = Authority::new();
+        let pair = identity(1, host, &ca.pair(host, &ca.issue(&[host_of_client], &[ClientAuth])));
+        let mut nodes = [start(1, host, pair.clone()), start(2, TWO, identity(2, TWO, &ca.files(TWO)))];
+        connect(&mut nodes).await;
+        let judge = identity(2, TWO, &ca.revoking(TWO, SERIAL, true));
+        nodes[1].transport.certificates().replace(&judge).unwrap();
+        nodes[1].link_reset(NodeId(1)).await;
+        assert_refused(ask(&pair, &nodes[1]).await.err(), "revoked");
+        assert_refused(ask(&judge, &nodes[0]).await.err(), "revoked");
+    }
 }

@@ -80,8 +80,9 @@ impl Certificates<TlsIdentity> {
         let (trust, mut holder) = (drop_in.peer_trust.clone(), drop_in.holder(&cluster, id, config.listen));
         holder.other_cluster = other_cluster;
         let files = match trust.clone() {
-            PeerTrust::Certificates(HostFiles { ca, cert, key, restrictions, .. }) => {
-                [cert, key, ca].into_iter().chain(restrictions.revocation_list).collect()
+            PeerTrust::Certificates(HostFiles { ca, cert, key, client, restrictions, .. }) => {
+                let client = client.into_iter().flat_map(<[_; 2]>::from);
+                [cert, key, ca].into_iter().chain(client).chain(restrictions.revocation_list).collect()
             }
             PeerTrust::Secret(_) | PeerTrust::Nobody => Vec::new(),
         };

@@ -34,7 +34,6 @@ pub(super) struct Flag {
 }
 
 const DISCOVERY: &str = "there is no discovery: list the members in --initial-cluster";
-const ONE_CERTIFICATE: &str = "a peer shows one certificate in both directions: give --peer-cert-file both uses";
 
 const fn used(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
     Flag { name, kind, default, class: Class::Used(help) }
@@ -85,6 +84,8 @@ const HEEDED: &[Flag] = &[
     used("cipher-suites", List, "", "For TLS 1.2"),
     used("peer-cert-file", Text, "", "The certificate for https peer URLs, for server and client use"),
     used("peer-key-file", Text, "", "Its key"),
+    used("peer-client-cert-file", Text, "", "Another certificate for client use, shown when this member dials"),
+    used("peer-client-key-file", Text, "", "Its key"),
     used("peer-trusted-ca-file", Text, "", "The authority of the peers. Without it they need RAFT_NODE_PEER_SECRET"),
     used("peer-crl-file", Text, "", "Revoked certificates of peers"),
     used("peer-cert-allowed-cn", List, "", "A peer's certificate needs one of these common names"),
@@ -102,8 +103,6 @@ const HEEDED: &[Flag] = &[
     refused("discovery-endpoints", List, "", DISCOVERY),
     refused("proxy", Text, "off", "there is no proxy mode"),
     refused("wal-dir", Text, "", "the log is in the folder `log` of the data directory, which may be a mount point"),
-    refused("peer-client-cert-file", Text, "", ONE_CERTIFICATE),
-    refused("peer-client-key-file", Text, "", ONE_CERTIFICATE),
     refused("tls-max-version", Text, "TLS1.3", "peers always speak TLS 1.3"),
     refused("cors", List, "*", "requests from web pages are never served"),
     refused("host-whitelist", List, "*", "the header Host is not checked"),

@@ -221,3 +221,22 @@ fn a_former_secret_must_be_long_and_needs_a_new_one() {
     assert!(short.unwrap_err().contains("_FORMER must be a text of at least 32"));
     assert!(parse("", &format!("RAFT_NODE_PEER_SECRET_FORMER={former}")).unwrap_err().contains("the new secret"));
 }
+
+const PEER_FILES: &str = "--peer-trusted-ca-file ca --peer-cert-file c --peer-key-file k";
+const HTTPS: &str = "--listen-peer-urls https://localhost:2380";
+
+#[test]
+fn a_certificate_for_dialling_comes_from_flags_variables_or_the_file() {
+    let yaml = "listen-peer-urls: https://localhost:2380\npeer-transport-security:\n  trusted-ca-file: ca\n  cert-file: c\n  \
+                key-file: k\n  client-cert-file: cc\n  client-key-file: ck\n";
+    for translated in [
+        parse(&format!("{HTTPS} {PEER_FILES} --peer-client-cert-file cc --peer-client-key-file ck"), ""),
+        parse(&format!("{HTTPS} {PEER_FILES}"), "ETCD_PEER_CLIENT_CERT_FILE=cc ETCD_PEER_CLIENT_KEY_FILE=ck"),
+        of_yaml(yaml),
+    ] {
+        let translated = translated.unwrap();
+        let PeerTrust::Certificates(files) = &drop_in(&translated).peer_trust else { panic!("{translated:?}") };
+        assert_eq!(files.client, Some(("cc".into(), "ck".into())));
+    }
+    assert!(parse(&format!("{HTTPS} {PEER_FILES} --peer-client-cert-file cc"), "").unwrap_err().contains("each other"));
+}

@@ -105,6 +105,11 @@ pub(super) fn for_peers(given: &Given, has_tls: bool, environment: &[(OsString, 
             bail!("{} needs --peer-cert-file and --peer-key-file", given.origin("peer-trusted-ca-file"));
         };
         let mut files = HostFiles::new(ca, cert, key);
+        files.client = match (file(given, "peer-client-cert-file")?, file(given, "peer-client-key-file")?) {
+            (Some(cert), Some(key)) => Some((cert, key)),
+            (None, None) => None,
+            _ => bail!("--peer-client-cert-file and --peer-client-key-file need each other"),
+        };
         files.restrictions = restrictions(given, OF_PEERS)?;
         files.checks_source = !given.is_on("peer-skip-client-san-verification");
         return Ok(PeerTrust::Certificates(files));
