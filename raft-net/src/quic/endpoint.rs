@@ -628,7 +628,10 @@ async fn identify_by_host(
     };
     // A node that inquires gets no rights under the id that it states, which may be another host's by now.
     let inquires = is_inquiry(&protocol(connection));
-    let known = shared.address_of(caller.node).filter(|_| caller.cluster == shared.cluster && !inquires);
+    // This node is a member too, so nobody else may forward under its id.
+    let own = (caller.node == shared.node).then(|| hosts.holder.address.clone());
+    let known =
+        own.or_else(|| shared.address_of(caller.node)).filter(|_| caller.cluster == shared.cluster && !inquires);
     let address = known.unwrap_or_else(|| caller.address.clone());
     if let Err(why) = statement::check_caller(tls, hosts, &shared.lookups, connection, &shown, &address).await {
         return refuse(Reject::Unnamed, CloseCode::Unnamed, &format!("the caller cannot be {address}: {why}"));

@@ -260,6 +260,14 @@ async fn a_certificate_for_another_host_makes_no_peer_whatever_is_stated() {
 }
 
 #[tokio::test]
+async fn a_certificate_for_another_host_cannot_forward_under_the_id_of_the_node_that_it_calls() {
+    let ca = Authority::new();
+    let (node, own) = (two(&ca.files(TWO), ONE), ca.issue(&[OTHER], BOTH));
+    let refusal = ca.refusal(&node, &own, OTHER, (CLUSTER, 2, "127.0.0.13:2380", Some(2))).await;
+    assert_refused(refusal, "does not name its host, 127.0.0.12");
+}
+
+#[tokio::test]
 async fn a_caller_at_an_address_that_its_certificate_does_not_cover_is_no_peer() {
     let ca = Authority::new();
     let (mut files, own) = (ca.files(TWO), ca.issue(&[ONE], BOTH));
