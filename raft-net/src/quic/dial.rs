@@ -129,7 +129,7 @@ impl Dial {
         let (node, connection) = (self.node, self.shake_hands(address, timeout).await?);
         if let Some(hosts) = self.tls.hosts() {
             let shown = statement::shown_by_server(&connection, timeout).await;
-            let checked = self.tls.check_host(hosts, &shown, &self.home);
+            let checked = self.tls.check_host(&shown, &self.home);
             checked.map_err(|reason| DialError::Untrusted { node, address, reason })?;
             let own = hosts.statement(Some(node).filter(|node| *node != ANY_NODE));
             let sent = tokio::time::timeout(timeout, statement::state(&self.tls, &connection, &own)).await;
@@ -139,13 +139,27 @@ impl Dial {
     }
 
     async fn shake_hands(&self, address: SocketAddr, timeout: Duration) -> Result<Connection, DialError> {
-        let (node, endpoint, config) = (self.node, &self.endpoint, self.config.clone());
-        // Only the holder of this name's certificate can complete the handshake.
-        let server_name = match self.tls.hosts() {
-            Some(hosts) => hosts.name_for(&self.home).to_owned(),
-            None => CertifiedName::node(&self.tls.name().cluster, node).dns_name()?,
+        let Some((name, other_name)) = self.tls.names_to_dial(&self.home) else {
+            let name = CertifiedName::node(&self.tls.name().cluster, self.node).dns_name()?;
+            return self.shake_hands_with(&name, address, timeout).await;
         };
-        let connecting = endpoint.connect_with(config, address, &server_name).map_err(|source| DialError::Connect {
+        match (self.shake_hands_with(name, address, timeout).await, other_name) {
+            (Err(first @ DialError::Handshake { .. }), Some(name)) => {
+                self.shake_hands_with(name, address, timeout).await.map_err(|_| first)
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    /// Only the holder of a certificate for `name` can complete the handshake.
+    async fn shake_hands_with(
+        &self,
+        name: &str,
+        address: SocketAddr,
+        timeout: Duration,
+    ) -> Result<Connection, DialError> {
+        let (node, endpoint, config) = (self.node, &self.endpoint, self.config.clone());
+        let connecting = endpoint.connect_with(config, address, name).map_err(|source| DialError::Connect {
             node,
             address,
             source,

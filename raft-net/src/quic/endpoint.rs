@@ -28,7 +28,7 @@ use crate::quic::sender::Lookups;
 use crate::quic::statement::{self, Misdirected};
 use crate::quic::{inquiry, mtu, session, socket, transfer};
 use crate::tls::explain::explain;
-use crate::tls::hosts::{Excluded, Hosts, Statement};
+use crate::tls::hosts::{Excluded, Hosts, SECRET_REFUSED, Statement};
 use crate::tls::identity::{ALPN_CLIENT, ALPN_NODE, Protocol, TlsIdentity, is_forwarding, is_inquiry};
 use crate::tls::names::{CertifiedName, PeerIdentity};
 use crate::tls::pair::Shown;
@@ -139,6 +139,11 @@ impl Shared {
     /// Ends a connection whose other end has a certificate that is revoked now.
     pub(crate) fn cut_off_revoked(&self, connection: &Connection) {
         self.reject(connection, Reject::Unnamed, CloseCode::Unnamed, &Excluded::Revoked.to_string());
+    }
+
+    /// Ends a connection whose other end may no longer show the secret. It may come back with a certificate.
+    pub(crate) fn cut_off_secret(&self, connection: &Connection) {
+        self.reject(connection, Reject::Unnamed, CloseCode::CannotTell, SECRET_REFUSED);
     }
 
     /// The configured address of a peer.
@@ -459,7 +464,7 @@ pub(crate) fn dialling(
     algorithm: CongestionControl,
     alpn: &[u8],
 ) -> Result<ClientConfig, NetError> {
-    let mut config = ClientConfig::new(Arc::new(tls.client_config(alpn)?));
+    let mut config = ClientConfig::new(tls.client_config(alpn)?);
     config.transport_config(Arc::new(limits.transport(algorithm)));
     Ok(config)
 }
@@ -576,7 +581,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
             session::run(&shared, &link, connection, heard, Some(shown)).await;
         }
         Ok(Admitted::Stranger(id)) => introduce(&shared, &connection, id, stated_address).await,
-        Ok(Admitted::Client(name)) => serve_client(&shared, connection, name, heard, &shown).await,
+        Ok(Admitted::Client(name)) => serve_client(&shared, connection, name, heard, &shown, stated_address).await,
         Err((reason, code, detail)) => match name {
             CertifiedName { cluster, identity: PeerIdentity::Node(id) } => {
                 shared.reject_node(&connection, (&cluster, id), reason, code, &detail);
@@ -633,7 +638,7 @@ async fn identify_by_host(
     let known =
         own.or_else(|| shared.address_of(caller.node)).filter(|_| caller.cluster == shared.cluster && !inquires);
     let address = known.unwrap_or_else(|| caller.address.clone());
-    if let Err(why) = statement::check_caller(tls, hosts, &shared.lookups, connection, &shown, &address).await {
+    if let Err(why) = statement::check_caller(tls, &shared.lookups, connection, &shown, &address).await {
         return refuse(Reject::Unnamed, CloseCode::Unnamed, &format!("the caller cannot be {address}: {why}"));
     }
     if inquires {
@@ -755,7 +760,14 @@ pub(crate) fn certified_name(connection: &Connection) -> Result<CertifiedName, S
 
 /// Hands a client over to the service, and keeps its counters until the connection ends. `heard` is from a
 /// node that forwards.
-async fn serve_client(shared: &Shared, connection: Connection, name: String, heard: Option<Heard>, shown: &Shown) {
+async fn serve_client(
+    shared: &Shared,
+    connection: Connection,
+    name: String,
+    heard: Option<Heard>,
+    shown: &Shown,
+    stated_address: Option<String>,
+) {
     if !shared.metrics.admit_client(&connection, &name, shared.limits.max_clients) {
         return shared.reject_client(&connection, Reject::Busy, CloseCode::Busy, "too many clients");
     }
@@ -777,8 +789,11 @@ async fn serve_client(shared: &Shared, connection: Connection, name: String, hea
         let (Some(node), Some(heard)) = (node, heard) else { return std::future::pending().await };
         founding::end_on_conflict(shared, &connection, node, watch::channel(heard.stated).1).await;
     };
+    let address =
+        || node.and_then(|node| shared.address_of(node)).or_else(|| stated_address.clone()).unwrap_or_default();
     tokio::select! {
         () = stop_streams => {}
+        () = statement::secret_refused(shared.tls.subscribe(), shown, address) => shared.cut_off_secret(&connection),
         () = other_founding => {}
         () = widen_if_distant(shared, &connection, node.is_some()) => {}
         () = statement::revoked(shared.tls.subscribe(), shown) => shared.cut_off_revoked(&connection),
@@ -793,7 +808,7 @@ async fn serve_client(shared: &Shared, connection: Connection, name: String, hea
 async fn is_another_host(shared: &Shared, shown: &Shown, node: Option<NodeId>) {
     let mut changes = shared.tls.subscribe();
     let tls = changes.borrow_and_update().clone();
-    let (Some(hosts), Some(node)) = (tls.hosts(), node) else { return std::future::pending().await };
+    let (Some(hosts), Some(node)) = (tls.hosts_for(shown), node) else { return std::future::pending().await };
     while shared.address_of(node).is_none_or(|address| hosts.is_for(&shown.for_server, &address)) {
         // The sender lives as long as `shared`.
         let _ = changes.changed().await;

@@ -118,6 +118,7 @@ async fn accept_streams(
     let connection = &session.connection;
     let mut patience = pin!(tokio::time::sleep(shared.limits.handshake_timeout));
     let mut revoked = pin!(statement::revoked(shared.tls.subscribe(), shown));
+    let mut secret_refused = pin!(statement::secret_refused(shared.tls.subscribe(), shown, || link.address()));
     let mut moved = pin!(is_at_former_host(shared, link, shown));
     let mut conflict = pin!(founding::end_on_conflict(shared, connection, link.peer, session.stated.subscribe()));
     loop {
@@ -130,6 +131,10 @@ async fn accept_streams(
             }
             () = &mut revoked => {
                 shared.cut_off_revoked(connection);
+                break ConnectionError::LocallyClosed;
+            }
+            () = &mut secret_refused => {
+                shared.cut_off_secret(connection);
                 break ConnectionError::LocallyClosed;
             }
             // Until this session is the current one, `Link::stop` does not close it.
@@ -168,7 +173,7 @@ async fn accept_streams(
 async fn is_at_former_host(shared: &Shared, link: &Link, shown: &Shown) {
     let mut committed = shared.addresses_committed.subscribe();
     let tls = shared.tls.borrow().clone();
-    let Some(hosts) = tls.hosts() else { return std::future::pending().await };
+    let Some(hosts) = tls.hosts_for(shown) else { return std::future::pending().await };
     while hosts.is_for(&shown.for_server, &link.address()) {
         // The sender lives as long as `shared`.
         let _ = committed.changed().await;

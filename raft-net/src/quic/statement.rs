@@ -63,6 +63,7 @@ fn proven(connection: &Connection, bytes: &[u8], usage: Use) -> Option<Vec<Certi
 
 /// Sends the statement of a node that has dialled.
 pub(crate) async fn state(tls: &TlsIdentity, connection: &Connection, own: &Statement) {
+    let tls = tls.kind_for(&chain(connection));
     match binding(connection).and_then(|binding| tls.proof_of_server_use(&binding)) {
         Some(proof) => send(connection, &(own, Some(proof))).await,
         None => send(connection, own).await,
@@ -71,6 +72,7 @@ pub(crate) async fn state(tls: &TlsIdentity, connection: &Connection, own: &Stat
 
 /// Sends the proof of a node that was dialled, if it needs one.
 pub(crate) async fn prove_client_use(tls: &TlsIdentity, connection: &Connection) {
+    let tls = tls.kind_for(&chain(connection));
     if let Some(proof) = binding(connection).and_then(|binding| tls.proof_of_client_use(&binding)) {
         send(connection, &Some(proof)).await;
     }
@@ -106,18 +108,15 @@ pub(crate) async fn receive(connection: &Connection) -> Option<(Statement, Shown
 /// Checks both rules for a caller that is to be at `address`. In the error, the caller is "it".
 pub(crate) async fn check_caller(
     tls: &TlsIdentity,
-    hosts: &Hosts,
     lookups: &Lookups,
     connection: &Connection,
     shown: &Shown,
     address: &str,
 ) -> Result<(), String> {
     let source = connection.remote_address().ip().to_canonical();
-    tls.check_host(hosts, shown, address)?;
-    if hosts.checks_source
-        && !covers(shown, source)
-        && !lookups.is_named(source, host_of(address), names_in(shown)).await
-    {
+    tls.check_host(shown, address)?;
+    let checks_source = tls.hosts_for(shown).is_none_or(|hosts| hosts.checks_source);
+    if checks_source && !covers(shown, source) && !lookups.is_named(source, host_of(address), names_in(shown)).await {
         return Err(format!(
             "it sends from {source}, which is neither in its certificate nor an address of a name there"
         ));
@@ -127,7 +126,14 @@ pub(crate) async fn check_caller(
 
 /// Returns when the identity in use revokes a certificate of the other end.
 pub(crate) async fn revoked(mut tls: watch::Receiver<TlsIdentity>, shown: &Shown) {
-    if tls.wait_for(|tls| tls.hosts().is_some_and(|hosts| hosts.revokes(shown))).await.is_err() {
+    if tls.wait_for(|tls| tls.hosts_for(shown).is_some_and(|hosts| hosts.revokes(shown))).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Returns when the other end has shown the secret, and may no longer do that at its present `address`.
+pub(crate) async fn secret_refused(mut tls: watch::Receiver<TlsIdentity>, shown: &Shown, address: impl Fn() -> String) {
+    if tls.wait_for(|tls| tls.refuses_secret(shown, &address())).await.is_err() {
         std::future::pending::<()>().await;
     }
 }

@@ -10,7 +10,8 @@
 //!    resolves to.
 //!
 //! The node that dials checks the first rule, too. With a [secret](TlsIdentity::from_secret) in place of certificates,
-//! every node has the same authority and name, and the second rule is off.
+//! every node has the same authority and name, and the second rule is off. A node may have
+//! [both](crate::tls::mixed).
 //!
 //! A node has this kind of identity or the other, and takes only connections of its own kind.
 
@@ -31,12 +32,15 @@ use crate::tls::explain::malformed;
 pub use crate::tls::filter::{Excluded, Restrictions};
 use crate::tls::filter::{Filter, dns_names, names};
 use crate::tls::identity::{TlsError, TlsIdentity, read};
+pub use crate::tls::mixed::SecretPeers;
 use crate::tls::pair::{Binding, Proof, Shown, Use};
 use crate::tls::pem::Source;
 use crate::tls::pki::{self, PkiError};
 
 /// The name in every certificate that comes from a secret.
-const SHARED_NAME: &str = "peer.raft.internal";
+pub(super) const SHARED_NAME: &str = "peer.raft.internal";
+/// Why a node is refused that is not among the [`SecretPeers`].
+pub(crate) const SECRET_REFUSED: &str = "it shows the secret, which counts only for members whose peer URL has http://";
 
 /// Who a node says that it is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -115,7 +119,7 @@ pub(crate) struct Hosts {
     pub(crate) holder: Holder,
     filter: Filter,
     pub(crate) checks_source: bool,
-    is_from_secret: bool,
+    pub(super) is_from_secret: bool,
 }
 
 impl Hosts {
@@ -206,6 +210,11 @@ impl TlsIdentity {
         self.hosts().is_none_or(|hosts| hosts.is_for(self.chain(), &hosts.holder.address))
     }
 
+    /// What applies to an end that has `shown` these certificates.
+    pub(crate) fn hosts_for(&self, shown: &Shown) -> Option<&Hosts> {
+        self.kind_for(&shown.for_server).hosts()
+    }
+
     /// What this node sends when it has dialled, if the certificate in its handshake does not pass the first rule alone.
     pub(crate) fn proof_of_server_use(&self, binding: &Binding) -> Option<Proof> {
         let (hosts, shown) = (self.hosts()?, self.used_as(Use::Client).chain());
@@ -230,8 +239,13 @@ impl TlsIdentity {
     }
 
     /// The first rule and the restrictions, for a node at `address`. In the error, that node is "it".
-    pub(crate) fn check_host(&self, hosts: &Hosts, shown: &Shown, address: &str) -> Result<(), String> {
-        self.verify_both_uses(shown).map_err(|error| match error {
+    pub(crate) fn check_host(&self, shown: &Shown, address: &str) -> Result<(), String> {
+        if self.refuses_secret(shown, address) {
+            return Err(SECRET_REFUSED.to_owned());
+        }
+        let kind = self.kind_for(&shown.for_server);
+        let hosts = kind.hosts().ok_or("this node's certificate names no hosts")?;
+        kind.verify_both_uses(shown).map_err(|error| match error {
             rustls::Error::InvalidCertificate(
                 CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. },
             ) => "its certificate lacks serverAuth or clientAuth, and a peer needs both".to_owned(),

@@ -13,7 +13,8 @@ use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::server::{ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, RootCertStore};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -21,6 +22,7 @@ use crate::text::harmless;
 use crate::tls::any_name::AnyName;
 use crate::tls::explain::{malformed, out_of_date};
 use crate::tls::hosts::Hosts;
+use crate::tls::mixed::{ByName, SecretPeers};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity, valid_until};
 use crate::tls::pair::{Binding, Proof, Use};
 use crate::tls::pem::Source;
@@ -187,6 +189,9 @@ pub struct TlsIdentity {
     hosts: Option<Arc<Hosts>>,
     /// There if the node shows [another certificate](crate::tls::pair) when it dials.
     client: Option<Arc<TlsIdentity>>,
+    /// There if the node has [both certificates and a secret](crate::tls::mixed).
+    pub(super) other: Option<Arc<TlsIdentity>>,
+    pub(super) secret_peers: Arc<SecretPeers>,
 }
 
 impl fmt::Debug for TlsIdentity {
@@ -238,7 +243,8 @@ impl TlsIdentity {
         let counted = chain[1..].iter().filter(|certificate| !authorities.contains(certificate)).chain(&chain[..1]);
         let valid_until = valid_until(counted.map(|certificate| &**certificate)).map_err(unnamed)?;
         let (roots, key) = (Arc::new(roots), Arc::new(private_key));
-        Ok(TlsIdentity { name, origin, valid_until, roots, chain, key, hosts, client: None })
+        let secret_peers = Arc::new(SecretPeers::Any);
+        Ok(TlsIdentity { name, origin, valid_until, roots, chain, key, hosts, client: None, other: None, secret_peers })
     }
 
     pub(super) fn checked(self) -> Result<Self, TlsError> {
@@ -281,7 +287,9 @@ impl TlsIdentity {
             });
         }
         let (own, intermediates) = (&self.chain[0], &self.chain[1..]);
-        self.verifier()?.verify_client_cert(own, intermediates, now).map_err(|error| self.refused(error))?;
+        verifier(self.roots.clone())?
+            .verify_client_cert(own, intermediates, now)
+            .map_err(|error| self.refused(error))?;
         if let PeerIdentity::Node(_) = self.name.identity {
             let name = self.name.dns_name().map_err(|source| TlsError::Name { cert: self.origin.clone(), source })?;
             let name = ServerName::try_from(name).map_err(|error| rustls::Error::General(error.to_string()))?;
@@ -298,7 +306,8 @@ impl TlsIdentity {
         let (own, intermediates) = chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
         match usage {
             Use::Client => {
-                let verifier = self.verifier().map_err(|error| rustls::Error::General(error.to_string()))?;
+                let verifier =
+                    verifier(self.roots.clone()).map_err(|error| rustls::Error::General(error.to_string()))?;
                 verifier.verify_client_cert(own, intermediates, now).map(drop)
             }
             Use::Server => {
@@ -381,17 +390,26 @@ impl TlsIdentity {
         }
     }
 
-    fn verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-        Ok(WebPkiClientVerifier::builder_with_provider(self.roots.clone(), Arc::new(provider())).build()?)
+    fn certified_key(&self) -> Result<Arc<CertifiedKey>, TlsError> {
+        Ok(Arc::new(CertifiedKey::from_der(self.chain.clone(), self.key.clone_key(), &provider())?))
     }
 
     /// For accepting: demands a certificate of our CA; offers the protocols of nodes and of clients, and perhaps that
     /// of forwarding.
     pub(crate) fn server_config(&self, forwarding: bool) -> Result<QuicServerConfig, TlsError> {
+        let (own, from_secret) = self.kinds_for_callers();
+        let mut roots = RootCertStore::clone(&own.roots);
+        let shown: Arc<dyn ResolvesServerCert> = match from_secret {
+            Some(from_secret) => {
+                roots.roots.extend_from_slice(&from_secret.roots.roots);
+                Arc::new(ByName { from_files: own.certified_key()?, from_secret: from_secret.certified_key()? })
+            }
+            None => Arc::new(SingleCertAndKey::from(own.certified_key()?)),
+        };
         let mut config = rustls::ServerConfig::builder_with_provider(Arc::new(provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_client_cert_verifier(self.verifier()?)
-            .with_single_cert(self.chain.clone(), self.key.clone_key())?;
+            .with_client_cert_verifier(verifier(Arc::new(roots))?)
+            .with_cert_resolver(shown);
         config.alpn_protocols = self.offer(ALPN_NODE);
         config.alpn_protocols.extend(self.offer(ALPN_CLIENT));
         config.alpn_protocols.extend(self.offer(ALPN_INQUIRY));
@@ -417,7 +435,13 @@ impl TlsIdentity {
     }
 
     /// For dialling with the protocol `alpn`.
-    pub(crate) fn client_config(&self, alpn: &[u8]) -> Result<QuicClientConfig, TlsError> {
+    pub(crate) fn client_config(&self, alpn: &[u8]) -> Result<Arc<dyn quinn::crypto::ClientConfig>, TlsError> {
+        let Some((from_files, from_secret)) = self.both_kinds() else { return Ok(self.own_client_config(alpn)?) };
+        let from_files = from_files.own_client_config(alpn)?;
+        Ok(Arc::new(ByName { from_files, from_secret: from_secret.own_client_config(alpn)? }))
+    }
+
+    fn own_client_config(&self, alpn: &[u8]) -> Result<Arc<QuicClientConfig>, TlsError> {
         let own = self.used_as(Use::Client);
         let mut config = rustls::ClientConfig::builder_with_provider(Arc::new(provider()))
             .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -430,8 +454,12 @@ impl TlsIdentity {
         config.alpn_protocols = self.offer(alpn);
         config.resumption = rustls::client::Resumption::disabled();
         config.enable_early_data = false;
-        config.try_into().map_err(|_| no_initial_suite())
+        config.try_into().map(Arc::new).map_err(|_| no_initial_suite())
     }
+}
+
+fn verifier(roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    Ok(WebPkiClientVerifier::builder_with_provider(roots, Arc::new(provider())).build()?)
 }
 
 pub(super) fn read(path: &Path) -> Result<Source, TlsError> {

@@ -6,6 +6,7 @@ mod filter;
 #[doc(hidden)]
 pub mod hosts;
 pub(crate) mod identity;
+mod mixed;
 pub(crate) mod names;
 pub(crate) mod pair;
 mod pem;

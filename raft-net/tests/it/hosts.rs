@@ -7,7 +7,9 @@ use std::sync::Arc;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Connection, Endpoint};
 use raft_core::NodeId;
-use raft_net::hosts::{Holder, HostFiles};
+use raft_net::founding::{Answer, Question, Rules};
+use raft_net::hosts::{Holder, HostFiles, SecretPeers};
+use raft_net::pki::{CertificateAuthority, Credentials};
 use raft_net::{ALPN_CLIENT, ALPN_HOST, ALPN_HOST_FORWARD, ALPN_NODE, BindOptions, ClientEndpoint, Inbound, Limits};
 use raft_net::{NetConfig, QuicTransport, TlsIdentity, Transport as _};
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
@@ -402,7 +404,7 @@ async fn a_server_of_the_authority_that_is_no_node_cannot_answer_an_inquiry() {
         Some(connection.closed().await)
     });
     let node = Node::start(ca.pki.config(1));
-    let question = raft_net::founding::Question { data_dir: 1, founding: None };
+    let question = Question { data_dir: 1, founding: None };
     assert_eq!(node.transport.reports().foundings().ask(NodeId(2), &address, question).await, None);
 }
 
@@ -490,4 +492,148 @@ async fn either_certificate_of_a_pair_can_be_revoked() {
         assert_refused(ask(&pair, &nodes[1]).await.err(), "revoked");
         assert_refused(ask(&judge, &nodes[0]).await.err(), "revoked");
     }
+}
+
+fn with_secret(id: u64, host: &str) -> TlsIdentity {
+    TlsIdentity::from_secret(holder(id, host), "secret", None).unwrap()
+}
+
+/// Has certificates, and accepts the secret from the peers at these addresses.
+fn with_both(id: u64, host: &str, files: &HostFiles, http: &[&str]) -> TlsIdentity {
+    let peers = SecretPeers::At(http.iter().map(|address| (*address).to_owned()).collect());
+    identity(id, host, files).beside(with_secret(id, host)).with_secret_peers(peers)
+}
+
+/// An address of none of the nodes. It keeps the secret in use.
+const ELSEWHERE: &str = "127.0.0.14:2380";
+
+#[tokio::test]
+async fn beside_an_authority_only_listed_callers_may_show_the_secret() {
+    let ca = Authority::new();
+    let node = start(2, TWO, with_both(2, TWO, &ca.files(TWO), &[AS_ONE.2]));
+    assert_eq!(ask(&with_secret(1, ONE), &node).await, Ok(()));
+    assert_eq!(ask(&identity(3, OTHER, &ca.files(OTHER)), &node).await, Ok(()));
+    assert_refused(ask(&with_secret(3, OTHER), &node).await.err(), "it shows the secret");
+
+    // For a member, the address that is known here counts, and not the one that it states.
+    let mut node = node;
+    node.transport.set_peers(&[(NodeId(1), format!("{OTHER}:9"))].into());
+    assert_refused(ask(&with_secret(1, ONE), &node).await.err(), "it shows the secret");
+
+    let node = start(2, TWO, with_both(2, TWO, &ca.files(TWO), &[]));
+    assert_refused(ask(&with_secret(1, ONE), &node).await.err(), "its certificate is signed");
+}
+
+#[tokio::test]
+async fn beside_an_authority_only_listed_nodes_are_dialled_with_the_secret() {
+    let ca = Authority::new();
+    let (node, files) = (start(2, TWO, with_secret(2, TWO)), ca.files(ONE));
+    let address = node.address.to_string();
+    assert_eq!(ask(&with_both(1, ONE, &files, &[&address]), &node).await, Ok(()));
+    assert_refused(ask(&with_both(1, ONE, &files, &[ELSEWHERE]), &node).await.err(), "its certificate is signed");
+    let without_files = with_secret(1, ONE).with_secret_peers(SecretPeers::At([ELSEWHERE.to_owned()].into()));
+    assert_refused(ask(&without_files, &node).await.err(), "it shows the secret");
+
+    let unrestricted = with_both(1, ONE, &files, &[]).with_secret_peers(SecretPeers::Any);
+    assert_eq!(ask(&unrestricted, &node).await, Ok(()));
+    assert_eq!(ask(&unrestricted, &start(2, TWO, identity(2, TWO, &ca.files(TWO)))).await, Ok(()));
+}
+
+#[tokio::test]
+async fn beside_an_authority_only_listed_nodes_inquire_and_answer_with_the_secret() {
+    #[derive(Debug)]
+    struct Answering;
+    impl Rules for Answering {
+        fn admit(&self, _: NodeId, _: raft_net::founding::Stated) -> Result<(), String> {
+            Ok(())
+        }
+        fn answer(&self, _: Option<NodeId>, _: Question) -> Answer {
+            Answer { has_committed: true, admits: true, was_recovered: false }
+        }
+    }
+    let is_answered = async |from: &Node, to: &Node| {
+        to.transport.reports().foundings().judge_by(Arc::new(Answering));
+        let question = Question { data_dir: 1, founding: None };
+        from.transport.reports().foundings().ask(to.id, &to.address.to_string(), question).await.is_some()
+    };
+    let ca = Authority::new();
+    let one = start(1, ONE, with_secret(1, ONE));
+    let two = start(2, TWO, with_both(2, TWO, &ca.files(TWO), &[AS_ONE.2, &one.address.to_string()]));
+    assert!(is_answered(&one, &two).await && is_answered(&two, &one).await);
+    two.transport.certificates().replace(&with_both(2, TWO, &ca.files(TWO), &[ELSEWHERE])).unwrap();
+    assert!(!is_answered(&one, &two).await && !is_answered(&two, &one).await);
+}
+
+#[tokio::test]
+async fn the_authority_of_the_secret_certifies_no_host() {
+    let seed =
+        ring::hmac::sign(&ring::hmac::Key::new(ring::hmac::HMAC_SHA256, b"secret"), b"raft-node peer authority 1");
+    let prefix = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+    let key = KeyPair::try_from([&prefix[..], seed.as_ref()].concat()).unwrap();
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, "raft certificate authority");
+    let derived = Credentials { cert_pem: params.self_signed(&key).unwrap().pem(), key_pem: key.serialize_pem() };
+    let derived = Authority { pki: Pki(CertificateAuthority::from_credentials(derived).unwrap()), ..Authority::new() };
+
+    let ca = Authority::new();
+    let mut node = start(2, TWO, with_both(2, TWO, &ca.files(TWO), &[ELSEWHERE]));
+    node.transport.set_peers(&[(NodeId(1), format!("{ONE}:9"))].into());
+    let refusal = ca.refusal(&node, &derived.issue(&[ONE], BOTH), ONE, AS_ONE).await;
+    assert_refused(refusal, "cannot be 127.0.0.11:9: its certificate cannot be used");
+    let refusal = ca.refusal(&node, &derived.issue(&[ONE, "peer.raft.internal"], BOTH), ONE, AS_ONE).await;
+    assert_refused(refusal, "it shows the secret");
+}
+
+#[tokio::test]
+async fn a_secret_does_not_get_round_the_rules_for_certificates() {
+    let ca = Authority::new();
+    let files = ca.files(ONE);
+    let one = start(1, ONE, with_both(1, ONE, &files, &["127.0.0.12:2380"]));
+    // As in a node that listens at http.
+    let judge = |files: &HostFiles| with_secret(2, TWO).beside(identity(2, TWO, files));
+    let two = start(2, TWO, judge(&ca.files(TWO)));
+    let sound = identity(1, ONE, &files);
+    let open = ClientEndpoint::forwarding(&sound, Limits::default()).unwrap();
+    let open = open.connect(NodeId(2), &two.address.to_string()).await.unwrap();
+    soon("room for a request", open.open_bi()).await.unwrap();
+    assert_refused(ca.refusal(&two, &ca.issue(&[ONE], BOTH), OTHER, AS_ONE).await, "it sends from 127.0.0.13");
+
+    let listed = SecretPeers::At([AS_ONE.2.to_owned(), one.address.to_string()].into());
+    let revoking = judge(&ca.revoking(TWO, SERIAL, true)).with_secret_peers(listed);
+    two.transport.certificates().replace(&revoking).unwrap();
+    assert_refused(Some(soon("the end", open.closed()).await.to_string()), "revoked");
+    assert_refused(ask(&with_both(1, ONE, &files, &[&two.address.to_string()]), &two).await.err(), "revoked");
+    assert_refused(ask(&revoking, &one).await.err(), "revoked");
+}
+
+#[tokio::test]
+async fn a_peer_that_may_no_longer_show_the_secret_is_cut_off_at_either_end() {
+    for (id_of_peer, id_of_judge) in [(1, 2), (2, 1)] {
+        let ca = Authority::new();
+        let (peer, files) = (start(id_of_peer, ONE, with_secret(id_of_peer, ONE)), ca.files(TWO));
+        let judge = start(id_of_judge, TWO, with_both(id_of_judge, TWO, &files, &[&peer.address.to_string()]));
+        let mut nodes = [peer, judge];
+        connect(&mut nodes).await;
+        nodes[1].transport.certificates().replace(&with_both(id_of_judge, TWO, &files, &[ELSEWHERE])).unwrap();
+        nodes[1].link_reset(NodeId(id_of_peer)).await;
+        assert_eq!(nodes[1].stats().peers_connected, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_connection_for_forwarding_ends_when_its_node_may_no_longer_show_the_secret() {
+    let ca = Authority::new();
+    let mut node = start(2, TWO, with_both(2, TWO, &ca.files(TWO), &[AS_ONE.2]));
+    let forwarding = async |id| {
+        let endpoint = ClientEndpoint::forwarding(&with_secret(id, ONE), Limits::default()).unwrap();
+        let connection = endpoint.connect(NodeId(2), &node.address.to_string()).await.unwrap();
+        soon("room for a request", connection.open_bi()).await.unwrap();
+        connection
+    };
+    let (one, three) = (forwarding(1).await, forwarding(3).await);
+    node.transport.set_peers(&[(NodeId(3), format!("{OTHER}:9"))].into());
+    assert_refused(Some(soon("the end", three.closed()).await.to_string()), "it shows the secret");
+    assert!(one.close_reason().is_none());
+    node.transport.certificates().replace(&with_both(2, TWO, &ca.files(TWO), &[])).unwrap();
+    assert_refused(Some(soon("the end", one.closed()).await.to_string()), "it shows the secret");
 }
