@@ -16,6 +16,8 @@ use raft_node::config::{NodeConfig, TlsFiles};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+use super::schemes;
+
 /// Interval at which the files are checked. New files are used only if they have not changed since the last check,
 /// because they are replaced one after the other.
 const LOOKS_EVERY: Duration = Duration::from_secs(2);
@@ -28,13 +30,18 @@ const TOLD_EVERY: Duration = Duration::from_hours(24);
 type Contents = Vec<Option<Vec<u8>>>;
 
 /// A certificate that is loaded: that of the node, or that of its port for etcd's API.
-pub(super) trait Identity {
+pub(super) trait Identity: Sized {
     /// What the log calls it.
     const NAME: &str;
     /// What the log says of new files that cannot be used.
     const UNUSABLE: &str;
 
     fn expires(&self) -> SystemTime;
+
+    /// Takes over what does not come from the files.
+    fn in_place_of(self, _before: &Self) -> Self {
+        self
+    }
 }
 
 impl Identity for TlsIdentity {
@@ -43,6 +50,10 @@ impl Identity for TlsIdentity {
 
     fn expires(&self) -> SystemTime {
         self.valid_until()
+    }
+
+    fn in_place_of(self, before: &Self) -> Self {
+        self.with_secret_peers(before.secret_peers().clone())
     }
 }
 
@@ -80,13 +91,27 @@ impl Certificates<TlsIdentity> {
         let (trust, mut holder) = (drop_in.peer_trust.clone(), drop_in.holder(&cluster, id, config.listen));
         holder.other_cluster = other_cluster;
         let files = match trust.clone() {
-            PeerTrust::Certificates(HostFiles { ca, cert, key, client, restrictions, .. }) => {
+            PeerTrust::Certificates(files) | PeerTrust::Both { files, .. } => {
+                let HostFiles { ca, cert, key, client, restrictions, .. } = files;
                 let client = client.into_iter().flat_map(<[_; 2]>::from);
                 [cert, key, ca].into_iter().chain(client).chain(restrictions.revocation_list).collect()
             }
             PeerTrust::Secret(_) | PeerTrust::Nobody => Vec::new(),
         };
-        Self::new(files, move || Ok(trust.identity(holder.clone())?))
+        let used = contents(&files);
+        let first = trust.identity(holder.clone(), &schemes::at_start(config, drop_in)?)?;
+        if let PeerTrust::Both { has_tls: false, .. } = trust
+            && let Err(error) = trust.load(holder.clone())
+        {
+            tracing::warn!(%error, "the files for peers cannot be used, so this member reaches only those with http://");
+        }
+        Ok(Self::of(files, used, first, move || Ok(trust.load(holder.clone())?)))
+    }
+
+    /// Changes the identity in use.
+    #[cfg(feature = "etcd")]
+    pub(super) fn sender(&self) -> watch::Sender<TlsIdentity> {
+        self.current.clone()
     }
 
     fn of_node(files: TlsFiles, cluster: String, id: NodeId) -> Result<Self> {
@@ -111,8 +136,13 @@ impl<T: Identity> Certificates<T> {
     fn new(files: Vec<PathBuf>, load: impl Fn() -> Result<T> + Send + Sync + 'static) -> Result<Self> {
         // Read before they are loaded, so that a change in between is noticed at the next check.
         let used = contents(&files);
-        let current = watch::Sender::new(load()?);
-        Ok(Certificates { files, load: Box::new(load), seen: used.clone(), used, is_told: false, current })
+        Ok(Self::of(files, used, load()?, load))
+    }
+
+    /// The `first` certificate was loaded after the files had the contents `used`.
+    fn of(files: Vec<PathBuf>, used: Contents, first: T, load: impl Fn() -> Result<T> + Send + Sync + 'static) -> Self {
+        let current = watch::Sender::new(first);
+        Certificates { files, load: Box::new(load), seen: used.clone(), used, is_told: false, current }
     }
 
     /// Empty for a certificate that comes from a secret.
@@ -160,7 +190,7 @@ impl<T: Identity> Certificates<T> {
             Ok(tls) => {
                 tracing::info!(cert = %self.cert().display(), "{} was replaced", T::NAME);
                 self.used.clone_from(&self.seen);
-                self.current.send_replace(tls);
+                self.current.send_modify(|current| *current = tls.in_place_of(current));
                 true
             }
             Err(error) => {

@@ -48,8 +48,8 @@ pub(crate) async fn status_as_member(
     listen: SocketAddr,
     other: &Statement,
 ) -> Result<NodeStatus, String> {
-    let tls =
-        drop_in.peer_trust.identity(drop_in.holder(&other.cluster, id, listen)).map_err(|error| error.to_string())?;
+    let holder = drop_in.holder(&other.cluster, id, listen);
+    let tls = drop_in.peer_trust.identity(holder, &drop_in.initial_schemes).map_err(|error| error.to_string())?;
     let forwarder = Forwarder::new(&tls).map_err(|error| error.to_string())?;
     forwarder.locate(other.node, other.address.clone());
     status::fetch(&forwarder, other.node, Instant::now() + ASK_TIMEOUT).await.map_err(|miss| miss.to_string())

@@ -2,13 +2,16 @@
 //! nothing of the command line.
 
 // Each module imports only those above it.
-mod certificates;
 mod checks;
 mod errors;
 pub(crate) mod founding;
 pub(crate) mod signals;
 mod space;
 mod users;
+
+mod schemes;
+
+mod certificates;
 
 mod application;
 pub(crate) mod remedy;
@@ -20,6 +23,8 @@ mod damage;
 mod drop_in;
 mod recovery;
 mod repair;
+#[cfg(feature = "etcd")]
+mod secret_peers;
 
 mod services;
 

@@ -28,7 +28,7 @@ use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
 use super::users::through_history;
-use super::{damage, founding};
+use super::{damage, founding, schemes};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
 
@@ -78,10 +78,13 @@ pub(crate) fn refuse_replica(config: &NodeConfig, advice: &str) -> Result<()> {
 
 async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Signals, repair: Repair) -> Result<()> {
     let in_place = InPlaceOfEtcd::new(&config)?;
+    schemes::begin(&config)?;
     let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
     let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
     let mut services = Services::prepare(&config)?;
     let application = services.application.clone();
+    #[cfg(feature = "etcd")]
+    let secret_peers = super::secret_peers::follow(config.clone(), application.clone(), certificates.sender());
     let findings = Findings::new(monitoring::Node {
         id: config.id,
         cluster: config.cluster.clone(),
@@ -116,6 +119,8 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
         }
     };
     tokio::spawn(repair.clone().run(raft.clone(), certificates.current(), true));
+    #[cfg(feature = "etcd")]
+    tokio::spawn(secret_peers);
     services.keep_certificates(certificates, reload);
     let failure = tokio::select! {
         biased;

@@ -1,14 +1,16 @@
 //! The settings that only etcd's flags can make. They serve the program, and are no part of the library's interface.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use raft_net::TlsIdentity;
-use raft_net::hosts::{Holder, HostFiles};
+use raft_net::hosts::{Holder, HostFiles, SecretPeers};
 use raft_net::pki::PkiError;
 use raft_net::tcp::{CommonName, ServerSettings};
+use serde::{Deserialize, Serialize};
 
 /// The variable with the secret of peers that have no certificates. With `_FILE` behind it, it names a file.
 pub const PEER_SECRET: &str = "RAFT_NODE_PEER_SECRET";
@@ -127,6 +129,8 @@ pub struct DropIn {
     /// Whether its first start has begun a cluster without data and without others. That may be after the loss of its disk.
     pub has_begun_alone: bool,
     pub peer_trust: PeerTrust,
+    /// As the flags have them. They may be out of date after the first start.
+    pub initial_schemes: PeerSchemes,
     pub metrics: Vec<Listen>,
     /// All but so many revisions are compacted.
     pub kept_revisions: Option<i64>,
@@ -137,8 +141,24 @@ pub struct DropIn {
 pub enum PeerTrust {
     Certificates(HostFiles),
     Secret(Secret),
+    /// The secret counts only for the members whose peer URL has http.
+    Both {
+        files: HostFiles,
+        secret: Secret,
+        /// Whether this node listens at an https URL.
+        has_tls: bool,
+    },
     /// There can be no peers.
     Nobody,
+}
+
+/// The schemes of the members' first peer URLs. These bytes lie on disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerSchemes {
+    /// `host:port` of the other members that have http.
+    pub http: BTreeSet<String>,
+    /// Whether any member has https, this one included.
+    pub has_https: bool,
 }
 
 #[derive(Clone)]
@@ -160,11 +180,35 @@ impl fmt::Debug for Secret {
 }
 
 impl PeerTrust {
-    pub fn identity(&self, holder: Holder) -> Result<TlsIdentity, PkiError> {
+    /// Like [`load`](Self::load), but a node that listens at http does without files that it cannot use.
+    pub fn identity(&self, holder: Holder, schemes: &PeerSchemes) -> Result<TlsIdentity, PkiError> {
+        let loaded = match (self.load(holder.clone()), self) {
+            (Err(_), PeerTrust::Both { secret, has_tls: false, .. }) => secret.identity(holder),
+            (loaded, _) => loaded,
+        };
+        Ok(loaded?.with_secret_peers(self.secret_peers(schemes)))
+    }
+
+    /// Beside certificates, no peer may show the secret to this identity yet.
+    pub fn load(&self, holder: Holder) -> Result<TlsIdentity, PkiError> {
         match self {
             PeerTrust::Certificates(files) => Ok(TlsIdentity::of_hosts(holder, files)?),
             PeerTrust::Secret(secret) => secret.identity(holder),
+            PeerTrust::Both { files, secret, has_tls } => {
+                let from_files = TlsIdentity::of_hosts(holder.clone(), files)?;
+                let from_secret = secret.identity(holder)?;
+                // A node that listens at http stays healthy when its certificate expires.
+                Ok(if *has_tls { from_files.beside(from_secret) } else { from_secret.beside(from_files) })
+            }
             PeerTrust::Nobody => TlsIdentity::from_secret(holder, &format!("{:x?}", rand::random::<[u128; 2]>()), None),
+        }
+    }
+
+    /// The peers that may show the secret. As long as everything is http, the files restrict nobody.
+    pub fn secret_peers(&self, schemes: &PeerSchemes) -> SecretPeers {
+        match self {
+            PeerTrust::Both { has_tls, .. } if *has_tls || schemes.has_https => SecretPeers::At(schemes.http.clone()),
+            _ => SecretPeers::Any,
         }
     }
 
@@ -176,7 +220,7 @@ impl PeerTrust {
                  (`openssl rand -hex 32`), or https peer URLs with --peer-cert-file, --peer-key-file and \
                  --peer-trusted-ca-file"
             )),
-            PeerTrust::Certificates(_) | PeerTrust::Secret(_) => Ok(()),
+            PeerTrust::Certificates(_) | PeerTrust::Secret(_) | PeerTrust::Both { .. } => Ok(()),
         }
     }
 }

@@ -40,6 +40,8 @@ pub const CONVERTING: &str = "CONVERTING";
 pub const KEPT_FOR_ETCD: &str = "member.etcd";
 /// Says that the node has begun a cluster although another one has it as a member.
 pub const OTHER_CLUSTER: &str = "OTHER_CLUSTER";
+/// Which members have peer URLs with http, as a node in place of etcd last knew it.
+pub const PEER_SCHEMES: &str = "peer-schemes";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -52,7 +54,7 @@ enum Kind {
 }
 
 /// All that a directory may hold which is the node's alone, in the order in which a repair sets it aside.
-const TABLE: [(&str, Kind); 25] = [
+const TABLE: [(&str, Kind); 27] = [
     (LOG, Kind::Folder),
     (KV, Kind::Folder),
     (STATE, Kind::Folder),
@@ -77,6 +79,8 @@ const TABLE: [(&str, Kind); 25] = [
     (KEPT_FOR_ETCD, Kind::Kept),
     (OTHER_CLUSTER, Kind::Kept),
     ("OTHER_CLUSTER.tmp", Kind::Kept),
+    (PEER_SCHEMES, Kind::Kept),
+    ("peer-schemes.tmp", Kind::Kept),
     // `raft-net` names this file.
     ("quic.keys", Kind::Kept),
     // The directory may be the root of a file system.

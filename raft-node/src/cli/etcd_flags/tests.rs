@@ -1,7 +1,8 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use raft_node::config::drop_in::{DropIn, PeerTrust};
+use raft_net::hosts::SecretPeers;
+use raft_node::config::drop_in::{DropIn, PeerSchemes, PeerTrust};
 
 use super::table::{self, Class};
 use super::*;
@@ -239,4 +240,39 @@ fn a_certificate_for_dialling_comes_from_flags_variables_or_the_file() {
         assert_eq!(files.client, Some(("cc".into(), "ck".into())));
     }
     assert!(parse(&format!("{HTTPS} {PEER_FILES} --peer-client-cert-file cc"), "").unwrap_err().contains("each other"));
+}
+
+#[test]
+fn beside_an_authority_the_secret_is_for_the_other_members_with_http() {
+    let secret = format!("RAFT_NODE_PEER_SECRET={}", "a".repeat(32));
+    let peers = |line: &str| {
+        let translated = parse(&format!("--name a {line}"), &secret).unwrap();
+        drop_in(&translated).peer_trust.secret_peers(&drop_in(&translated).initial_schemes)
+    };
+    let plain = "--initial-cluster a=http://a:1,b=http://b:1";
+    let mixed = format!("{plain},c=https://c:1,c=http://c:2");
+    let only_b = SecretPeers::At(["b:1".to_owned()].into());
+    assert_eq!(peers(&format!("{mixed} {PEER_FILES}")), only_b);
+    assert_eq!(peers(&format!("{plain} {PEER_FILES} {HTTPS}")), only_b);
+    assert_eq!(peers(&format!("{plain} {PEER_FILES} --peer-crl-file crl")), SecretPeers::Any);
+    assert_eq!(peers(&format!("{mixed} {HTTPS}")), SecretPeers::Any);
+
+    let switched = parse(&format!("{HTTPS} {PEER_FILES}"), &secret).unwrap();
+    assert_eq!(drop_in(&switched).peer_trust.secret_peers(&PeerSchemes::default()), SecretPeers::At([].into()));
+
+    let unusable = parse(&format!("{HTTPS} {PEER_FILES}"), "RAFT_NODE_PEER_SECRET=short").unwrap();
+    assert!(matches!(drop_in(&unusable).peer_trust, PeerTrust::Certificates(_)));
+    assert!(unusable.warnings.concat().contains("only certificates"));
+}
+
+#[test]
+fn a_node_at_http_does_without_files_that_it_cannot_use_but_still_restricts_the_secret() {
+    let identity = |line: &str| {
+        let translated = parse(line, &format!("RAFT_NODE_PEER_SECRET={}", "a".repeat(32))).unwrap();
+        let own = drop_in(&translated);
+        own.peer_trust.identity(own.holder("c", raft_core::NodeId(1), translated.config.listen), &own.initial_schemes)
+    };
+    let missing = format!("{PEER_FILES} --name a --initial-cluster a=http://a:1,b=https://b:1");
+    assert_eq!(identity(&missing).unwrap().secret_peers(), &SecretPeers::At([].into()));
+    assert!(identity(&format!("{missing} {HTTPS}")).is_err());
 }

@@ -1,5 +1,6 @@
 //! The settings for TLS, towards clients and among peers.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
@@ -7,8 +8,9 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use raft_net::hosts::{HostFiles, Restrictions};
 use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 use raft_net::tcp::ServerSettings;
-use raft_node::config::drop_in::{FORMER_PEER_SECRET, PEER_SECRET, PeerTrust, Secret};
+use raft_node::config::drop_in::{FORMER_PEER_SECRET, PEER_SECRET, PeerSchemes, PeerTrust, Secret};
 use raft_node::config::flags::{is_stream, read_text};
+use raft_node_etcd::url::Url;
 
 use super::given::Given;
 
@@ -98,26 +100,69 @@ fn tls12_suites(given: &Given, warnings: &mut Vec<String>) -> Result<Option<Vec<
     Ok((!names.is_empty()).then_some(suites))
 }
 
-/// Certificates count only if the peer URL `has_tls`, and there is an authority to check them by.
-pub(super) fn for_peers(given: &Given, has_tls: bool, environment: &[(OsString, OsString)]) -> Result<PeerTrust> {
-    if let Some(ca) = file(given, "peer-trusted-ca-file")?.filter(|_| has_tls) {
-        let (Some(cert), Some(key)) = (file(given, "peer-cert-file")?, file(given, "peer-key-file")?) else {
-            bail!("{} needs --peer-cert-file and --peer-key-file", given.origin("peer-trusted-ca-file"));
-        };
-        let mut files = HostFiles::new(ca, cert, key);
-        files.client = match (file(given, "peer-client-cert-file")?, file(given, "peer-client-key-file")?) {
-            (Some(cert), Some(key)) => Some((cert, key)),
-            (None, None) => None,
-            _ => bail!("--peer-client-cert-file and --peer-client-key-file need each other"),
-        };
-        files.restrictions = restrictions(given, OF_PEERS)?;
-        files.checks_source = !given.is_on("peer-skip-client-san-verification");
-        return Ok(PeerTrust::Certificates(files));
+/// Certificates count only if there is an authority to check them by. Unless the node listens at a URL that `has_tls`,
+/// it also needs the secret.
+pub(super) fn for_peers(
+    given: &Given,
+    has_tls: bool,
+    environment: &[(OsString, OsString)],
+    warnings: &mut Vec<String>,
+) -> Result<PeerTrust> {
+    let files = peer_files(given);
+    let files = if has_tls { files? } else { files.unwrap_or_default() };
+    let secret = match secret(environment) {
+        Err(error) if has_tls && files.is_some() => {
+            warnings.push(format!("{error:#}; only certificates are accepted from peers"));
+            None
+        }
+        secret => secret?,
+    };
+    match (files, secret) {
+        (Some(files), Some(secret)) => Ok(PeerTrust::Both { files, secret, has_tls }),
+        (Some(files), None) if has_tls => Ok(PeerTrust::Certificates(files)),
+        (_, secret) => {
+            if let Some(setting) = first_set(given, &OF_PEERS) {
+                bail!("{setting} needs a peer URL with https://, and --peer-trusted-ca-file");
+            }
+            Ok(secret.map_or(PeerTrust::Nobody, PeerTrust::Secret))
+        }
     }
-    if let Some(setting) = first_set(given, &OF_PEERS) {
-        bail!("{setting} needs a peer URL with https://, and --peer-trusted-ca-file");
+}
+
+/// `None` without an authority.
+fn peer_files(given: &Given) -> Result<Option<HostFiles>> {
+    let Some(ca) = file(given, "peer-trusted-ca-file")? else { return Ok(None) };
+    let (Some(cert), Some(key)) = (file(given, "peer-cert-file")?, file(given, "peer-key-file")?) else {
+        bail!("{} needs --peer-cert-file and --peer-key-file", given.origin("peer-trusted-ca-file"));
+    };
+    let mut files = HostFiles::new(ca, cert, key);
+    files.client = match (file(given, "peer-client-cert-file")?, file(given, "peer-client-key-file")?) {
+        (Some(cert), Some(key)) => Some((cert, key)),
+        (None, None) => None,
+        _ => bail!("--peer-client-cert-file and --peer-client-key-file need each other"),
+    };
+    files.restrictions = restrictions(given, OF_PEERS)?;
+    files.checks_source = !given.is_on("peer-skip-client-san-verification");
+    Ok(Some(files))
+}
+
+/// The schemes in `--initial-cluster`, whose URLs have been checked, for a node that listens at a URL that `has_tls` or not.
+pub(super) fn initial_schemes(given: &Given, has_tls: bool) -> PeerSchemes {
+    let mut first_urls = BTreeMap::new();
+    for (name, url) in given.list("initial-cluster").into_iter().filter_map(|item| item.split_once('=')) {
+        first_urls.entry(name.trim()).or_insert(url);
     }
-    Ok(secret(environment)?.map_or(PeerTrust::Nobody, PeerTrust::Secret))
+    let mut schemes = PeerSchemes { has_https: has_tls, ..PeerSchemes::default() };
+    // Files that were made from etcd's example keep its list of one member, whatever the name is.
+    let is_alone = first_urls.len() == 1;
+    for (name, url) in first_urls {
+        match Url::parse(url) {
+            Ok(url) if url.has_tls => schemes.has_https = true,
+            Ok(url) if name != given.text("name") && !is_alone => schemes.http.extend(url.address()),
+            _ => {}
+        }
+    }
+    schemes
 }
 
 fn secret(environment: &[(OsString, OsString)]) -> Result<Option<Secret>> {

@@ -108,7 +108,8 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         },
         forces_new_cluster: given.is_on("force-new-cluster"),
         has_begun_alone: false,
-        peer_trust: tls::for_peers(given, has_tls, environment)?,
+        peer_trust: tls::for_peers(given, has_tls, environment, &mut warnings)?,
+        initial_schemes: tls::initial_schemes(given, has_tls),
         metrics,
         kept_revisions,
     };

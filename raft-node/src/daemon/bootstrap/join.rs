@@ -44,7 +44,8 @@ pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: 
     if members.is_empty() {
         bail!("--initial-cluster-state is existing, but --initial-cluster names no other member to join");
     }
-    let tls = drop_in.peer_trust.identity(drop_in.holder(&config.cluster, asking_id(drop_in), config.listen))?;
+    let holder = drop_in.holder(&config.cluster, asking_id(drop_in), config.listen);
+    let tls = drop_in.peer_trust.identity(holder, &drop_in.initial_schemes)?;
     let endpoint = ClientEndpoint::forwarding(&tls, Limits::default())?;
     let (mut not_added_since, mut warned) = (None, None::<Instant>);
     loop {

@@ -7,7 +7,7 @@ use rcgen::ExtendedKeyUsagePurpose::ClientAuth;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::authority::{Authority, BOTH};
-use super::{Member, found, initial, joining, members, members_at, restore};
+use super::{Member, found, initial, joining, members, members_at, restore, terminate};
 use crate::client::one;
 use crate::cluster::{Folder, Running, eventually};
 
@@ -218,6 +218,81 @@ async fn the_secret_is_changed_one_member_at_a_time() {
             member.put("a").await;
         }
     }
+}
+
+/// The flags with which a member that was founded with http listens at https. It keeps its secret.
+fn switched(member: &Member) -> String {
+    format!("{} --listen-peer-urls https://{}", certified(&member.name), member.peer)
+}
+
+async fn update_to_https(folder: &Folder, through: &Member, member: &Member) {
+    through.ctl(folder, &format!("member update {} --peer-urls https://{}", member.id(), member.peer)).await;
+}
+
+async fn has_peers(member: &Member, count: i64) {
+    let what = format!("{} has {count} peers", member.name);
+    eventually(&what, async || (member.metric("raft_connected_peers").await == Some(count)).then_some(())).await;
+}
+
+#[tokio::test]
+async fn members_change_to_certificates_one_at_a_time_and_then_their_secret_counts_for_nothing() {
+    let (folder, all @ [one, two, three]) = (Folder::new(), &members_at("http", [11, 12, 13]));
+    let (ca, founders) = (Authority::new(&folder), initial(&all.each_ref()));
+    all.iter().for_each(|member| ca.issue(&member.name, &[&member.peer.ip().to_string()], BOTH));
+    let mut running = found(&folder, all).await.map(Some);
+    for (at, through) in [(2, one), (0, two), (1, three)] {
+        let member = &all[at];
+        update_to_https(&folder, through, member).await;
+        terminate(running[at].take().unwrap()).await;
+        running[at] = Some(member.serve(&folder, &format!("{founders} {}", switched(member))).await);
+        has_peers(member, 2).await;
+        member.put("a").await;
+    }
+    ca.revoke(&[&three.name]);
+    has_peers(three, 0).await;
+    one.put("b").await;
+    let stored = async || {
+        let bytes = fs::read(one.dir(&folder).join("peer-schemes")).ok()?;
+        (!String::from_utf8_lossy(&bytes).contains("127.0.0")).then_some(())
+    };
+    eventually("member 1 has stored that nobody has http", stored).await;
+
+    // Member 1 is killed, and has no leader to catch up with. Its flags and its store still list member 2 with http.
+    drop(running);
+    let judge = one.start(&folder, &format!("{founders} {}", switched(one)));
+    let _without_certificate = two.start(&folder, &founders);
+    judge.prints("another authority").await;
+    let calls = async || one.metric("raft_network_rejected_connections_total").await.unwrap();
+    eventually("it has called again and again", async || (calls().await > 2).then_some(())).await;
+    let received = format!("etcd_network_peer_received_bytes_total{{From=\"{}\"}}", two.id());
+    assert_eq!(one.metric(&received).await, Some(0));
+}
+
+#[tokio::test]
+async fn a_member_that_has_only_the_secret_is_a_peer_until_its_url_has_https() {
+    let (folder, [one, two, three]) = (Folder::new(), members_at("http", [11, 12, 13]));
+    let ca = Authority::new(&folder);
+    for member in [&one, &two] {
+        ca.issue(&member.name, &[&member.peer.ip().to_string()], BOTH);
+    }
+    // Member 2 has the files, but listens at http.
+    let first = Member { scheme: "https", ..one };
+    let founders = initial(&[&first, &two]);
+    let running =
+        [&first, &two].map(|member| member.start(&folder, &format!("{founders} {}", certified(&member.name))));
+    first.ready().await;
+    let _third = first.admit(&folder, &three).await;
+    has_peers(&three, 2).await;
+
+    // New files do not change who may show the secret.
+    ca.revoke(&["nobody"]);
+    running[1].prints("the certificate was replaced").await;
+    has_peers(&three, 2).await;
+    three.put("a").await;
+
+    update_to_https(&folder, &two, &three).await;
+    has_peers(&three, 0).await;
+    first.put("b").await;
 }
 
 #[tokio::test]

@@ -1,0 +1,180 @@
+//! Follows the committed peer URLs of the members, and tells the node's identity who may show the secret.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use anyhow::Result;
+use raft_core::{NodeId, Status};
+use raft_net::TlsIdentity;
+use raft_net::hosts::SecretPeers;
+use raft_node::MemberInfo;
+use raft_node::config::NodeConfig;
+use raft_node::config::drop_in::{DropIn, PeerSchemes, PeerTrust};
+use raft_node::config::flags::is_same_address;
+use raft_node_etcd::url::Url;
+use raft_node_kv::commands::Members;
+use raft_node_kv::service::{Error, KvService, until_answered};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::application::KvApplication;
+use super::errors::told;
+use super::schemes;
+
+const INTERVAL: Duration = Duration::from_millis(100);
+
+type Addresses = BTreeMap<NodeId, String>;
+
+/// Runs until the node stops. It also runs without a secret or an authority, since the next start may have both.
+pub(super) async fn follow(config: NodeConfig, application: Arc<KvApplication>, identity: watch::Sender<TlsIdentity>) {
+    let Some(drop_in) = &config.drop_in else { return };
+    let Some(kv_service) = application.kv_service.get().and_then(Weak::upgrade) else { return };
+    let mut follower = Follower { config: &config, drop_in, identity, stored: None, has_warned: false };
+    tokio::select! {
+        biased;
+        _ = kv_service.raft().stopped() => {}
+        Err(error) = follower.run(&kv_service) => {
+            // The node could not tell when a member changes to https.
+            follower.publish(&PeerSchemes { has_https: true, ..PeerSchemes::default() });
+            if error.downcast_ref() != Some(&Error::Stopped) {
+                tracing::error!(error = told(&error), "cannot follow the peer URLs of the members: restart this node");
+            }
+        }
+    }
+}
+
+struct Follower<'a> {
+    config: &'a NodeConfig,
+    drop_in: &'a DropIn,
+    identity: watch::Sender<TlsIdentity>,
+    /// What the file has.
+    stored: Option<PeerSchemes>,
+    /// Whether the log says that the file cannot be written.
+    has_warned: bool,
+}
+
+impl Follower<'_> {
+    async fn run(&mut self, kv_service: &KvService) -> Result<()> {
+        let (raft, own) = (kv_service.raft(), self.config.id);
+        let records = || until_answered(|| kv_service.member_records());
+        self.stored = schemes::read(self.config)?;
+        let mut known = if let Some(stored) = self.stored.clone() {
+            stored
+        } else {
+            // The data are from etcd or from an earlier version.
+            let members = raft.addresses().borrow().clone();
+            let known = judge(own, &members, &records().await?, &self.drop_in.initial_schemes);
+            self.publish(&known);
+            self.store(&known).await;
+            known
+        };
+        // Until this read is answered, the store may be older than the file.
+        until_answered(|| kv_service.state()).await?;
+        let mut committed = None;
+        loop {
+            let status = raft.status().await.map_err(|_| Error::Stopped)?;
+            if status.membership_index <= status.commit_index {
+                committed = Some(addresses(&status, &raft.addresses().borrow()));
+            }
+            if let Some(members) = &committed {
+                known = judge(own, members, &records().await?, &known);
+            }
+            self.publish(&known);
+            self.store(&known).await;
+            sleep(INTERVAL).await;
+        }
+    }
+
+    fn publish(&self, known: &PeerSchemes) {
+        let peers = self.drop_in.peer_trust.secret_peers(known);
+        if !matches!(self.drop_in.peer_trust, PeerTrust::Both { .. }) || *self.identity.borrow().secret_peers() == peers
+        {
+            return;
+        }
+        if let SecretPeers::At(addresses) = &peers {
+            tracing::info!(?addresses, "the peers' secret counts only for these members, whose peer URLs have http://");
+        }
+        self.identity.send_modify(|tls| *tls = tls.clone().with_secret_peers(peers));
+    }
+
+    async fn store(&mut self, known: &PeerSchemes) {
+        if self.stored.as_ref() == Some(known) {
+            return;
+        }
+        let (config, schemes) = (self.config.clone(), known.clone());
+        match tokio::task::spawn_blocking(move || schemes::write(&config, &schemes)).await {
+            Ok(Ok(())) => (self.stored, self.has_warned) = (Some(known.clone()), false),
+            Ok(Err(error)) if !self.has_warned => {
+                self.has_warned = true;
+                tracing::warn!(error = told(&error), "the members' peer URLs are not stored yet; will keep trying");
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The members' addresses. `dialled` has those of founders, which the log may lack.
+fn addresses(status: &Status, dialled: &Addresses) -> Addresses {
+    let address = |id: NodeId| {
+        let logged = MemberInfo::decode(&status.membership.info(id)).map(|info| info.address);
+        let address = logged.filter(|address| !address.is_empty()).or_else(|| dialled.get(&id).cloned());
+        (id, address.unwrap_or_default())
+    };
+    status.membership.members().into_iter().map(address).collect()
+}
+
+/// The schemes of the `members`, by their `records`. A founder has no record until it has run, and keeps the scheme
+/// that it had `before`.
+fn judge(own: NodeId, members: &Addresses, records: &Members, before: &PeerSchemes) -> PeerSchemes {
+    let (mut http, mut https) = (BTreeSet::new(), BTreeSet::new());
+    for (id, address) in members {
+        let url = records.get(&id.0).and_then(|record| Url::parse(record.peer_urls.first()?).ok());
+        let was_https = before.has_https && !before.http.iter().any(|known| is_same_address(known, address));
+        // A member that moves has its new address in its record first.
+        let addresses = url.and_then(|url| url.address().ok()).into_iter().chain([address.clone()]);
+        if url.map_or(was_https, |url| url.has_tls) {
+            https.extend(addresses);
+        } else if *id != own {
+            http.extend(addresses);
+        }
+    }
+    http.retain(|address| !https.iter().any(|other| is_same_address(address, other)));
+    PeerSchemes { http, has_https: !https.is_empty() }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_node_kv::commands::Member;
+
+    use super::*;
+
+    fn schemes(http: &[&str], has_https: bool) -> PeerSchemes {
+        PeerSchemes { http: http.iter().map(|address| (*address).to_owned()).collect(), has_https }
+    }
+
+    /// As node 1 of the members 1 to 3, which are at `a:1`, `b:1` and `c:1`.
+    fn judged(urls: &[(u64, &str)], before: &PeerSchemes) -> PeerSchemes {
+        let members = [(1, "a:1"), (2, "b:1"), (3, "c:1")].map(|(id, address)| (NodeId(id), address.to_owned()));
+        let record =
+            |(id, url): &(u64, &str)| (*id, Member { peer_urls: vec![(*url).to_owned()], ..Member::default() });
+        judge(NodeId(1), &members.into(), &urls.iter().map(record).collect(), before)
+    }
+
+    #[test]
+    fn only_other_members_with_http_may_show_the_secret() {
+        let (plain, one) = (schemes(&["b:1", "c:1"], false), (1, "http://a:1"));
+        assert_eq!(judged(&[one, (2, "http://b:1"), (3, "http://c:1")], &schemes(&[], true)), plain);
+        assert_eq!(judged(&[one, (2, "http://b:1"), (3, "https://c:1")], &plain), schemes(&["b:1"], true));
+        assert_eq!(judged(&[one, (4, "http://removed:1")], &plain), plain);
+        assert_eq!(judged(&[one, (2, "http://d:1"), (3, "https://e:1")], &plain), schemes(&["b:1", "d:1"], true));
+        assert_eq!(judged(&[one, (2, "http://c:1"), (3, "https://c:1")], &plain), schemes(&["b:1"], true));
+    }
+
+    #[test]
+    fn a_founder_without_a_record_keeps_its_scheme() {
+        for before in [schemes(&["b:1", "c:1"], false), schemes(&["b:1"], true), schemes(&[], true)] {
+            assert_eq!(judged(&[], &before), before);
+        }
+    }
+}
