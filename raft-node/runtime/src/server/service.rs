@@ -75,6 +75,7 @@ pub type Admission = Arc<dyn Fn(&str, &Request) -> Result<(), Response> + Send +
 pub type Metrics = Arc<dyn Fn() -> BTreeMap<String, u64> + Send + Sync>;
 /// The response to a request that a program carries out by itself.
 type Handled = Pin<Box<dyn Future<Output = Response> + Send>>;
+type Rewrite = Box<dyn Fn(&mut Bytes) + Send + Sync>;
 type Handler = Box<dyn Fn(&str, &Request) -> Option<Handled> + Send + Sync>;
 
 /// Serves clients; see [`run`](Self::run).
@@ -83,6 +84,7 @@ pub struct Service {
     cluster: String,
     limits: ServiceLimits,
     admission: Admission,
+    rewrite: Rewrite,
     handler: Handler,
     metrics: Metrics,
     not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
@@ -108,6 +110,7 @@ impl Service {
             cluster,
             limits,
             admission: Arc::new(|_, _| Ok(())),
+            rewrite: Box::new(|_| {}),
             handler: Box::new(|_, _| None),
             metrics: Arc::new(BTreeMap::new),
             not_ready: Box::new(|| None),
@@ -120,6 +123,14 @@ impl Service {
     #[must_use]
     pub fn admission(mut self, admission: Admission) -> Self {
         self.admission = admission;
+        self
+    }
+
+    /// Sets what may change a command that was admitted, before it is proposed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rewrite(mut self, rewrite: impl Fn(&mut Bytes) + Send + Sync + 'static) -> Self {
+        self.rewrite = Box::new(rewrite);
         self
     }
 
@@ -266,7 +277,7 @@ impl Service {
             sink.decline(&[id], &Response::TooLarge { size: size as u64, limit: limit as u64 });
             answered = true;
         }
-        for (id, request) in batch.requests.drain(..) {
+        for (id, mut request) in batch.requests.drain(..) {
             if room == 0 {
                 refused.push(id);
                 continue;
@@ -276,6 +287,9 @@ impl Service {
                 sink.respond(id, &response);
                 answered = true;
                 continue;
+            }
+            if let Request::Write { command, .. } = &mut request {
+                (self.rewrite)(command);
             }
             if let Some(response) = (self.handler)(client, &request) {
                 tokio::spawn(respond_later(response, id, sink.clone()));
