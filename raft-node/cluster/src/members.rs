@@ -6,7 +6,7 @@ use raft_core::{NodeId, Term};
 use raft_node_api::MemberInfo;
 use raft_node_api::protocol::{MemberChange, NodeStatus};
 
-use super::status::{app_version, founding_id, required_version};
+use super::status::{app_version, founding_id, required_version, requires_time, uses_time};
 
 /// What the cluster knows, as far as it bears on one node.
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +17,8 @@ pub struct Known {
     pub identity: Option<u64>,
     /// The version of the application that the state of a `Replica` requires.
     pub required_version: u32,
+    /// Whether the agreed time of a `Replica` is on.
+    pub requires_time: bool,
     pub founding_id: Option<u64>,
 }
 
@@ -29,6 +31,7 @@ impl Known {
             leader: status.leader,
             identity,
             required_version: required_version(status),
+            requires_time: requires_time(status),
             founding_id: founding_id(status),
         }
     }
@@ -60,6 +63,9 @@ pub enum Obstacle {
     /// It would stop at the entry that requires the version, perhaps after it has got a vote.
     #[error("has version {version} of the application, but the cluster requires version {required}")]
     TooOld { version: u32, required: u32 },
+    /// It would stop at the first entry with the time.
+    #[error("runs a program that does not use the agreed time, which the cluster requires")]
+    WithoutTime,
 }
 
 /// Judges the node that has answered with the status `found`.
@@ -69,6 +75,8 @@ pub fn judge(found: &NodeStatus, known: Known) -> Result<Verdict, Obstacle> {
     let has_other_founding = founding_id(found).zip(known.founding_id).is_some_and(|(found, known)| found != known);
     if version < known.required_version {
         Err(Obstacle::TooOld { version, required: known.required_version })
+    } else if known.requires_time && !uses_time(found) {
+        Err(Obstacle::WithoutTime)
     } else if has_the_identity && !has_other_founding && (found.identity != 0 || takes_part(found, known)) {
         Ok(Verdict::Member)
     } else if found.last_index > 0 && Term(found.term).recoveries() < known.term.recoveries() {
@@ -110,10 +118,17 @@ mod tests {
     use raft_node_runtime::founding::FOUNDING_ID;
 
     use super::*;
-    use crate::status::{APP_REQUIRED_VERSION, APP_VERSION};
+    use crate::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
     fn known(identity: Option<u64>) -> Known {
-        Known { term: Term(3), leader: Some(NodeId(1)), identity, required_version: 0, founding_id: Some(5) }
+        Known {
+            term: Term(3),
+            leader: Some(NodeId(1)),
+            identity,
+            required_version: 0,
+            requires_time: false,
+            founding_id: Some(5),
+        }
     }
 
     /// Node 4, which knows these members.
@@ -147,6 +162,9 @@ mod tests {
         let known = Known::from_status(&with(APP_REQUIRED_VERSION, NodeStatus::default()), NodeId(4));
         assert_eq!(judge(&node(7, &[]), known), Err(Obstacle::TooOld { version: 0, required: 1 }));
         assert_eq!(judge(&with(APP_VERSION, node(7, &[])), known), Ok(Verdict::New));
+        let known = Known::from_status(&with(APP_REQUIRES_TIME, NodeStatus::default()), NodeId(4));
+        assert_eq!(judge(&node(7, &[]), known), Err(Obstacle::WithoutTime));
+        assert_eq!(judge(&with(APP_USES_TIME, node(7, &[])), known), Ok(Verdict::New));
     }
 
     #[test]

@@ -22,6 +22,10 @@ pub const CHECKSUM_MISSING: &str = "checksum.missing";
 pub const APP_VERSION: &str = "app.version";
 /// The version of the application that its state requires.
 pub const APP_REQUIRED_VERSION: &str = "app.required_version";
+/// 1 if the application uses the agreed time.
+pub const APP_USES_TIME: &str = "app.uses_time";
+/// 1 once the agreed time is on.
+pub const APP_REQUIRES_TIME: &str = "app.requires_time";
 
 /// Asks `node` once for its status.
 pub async fn fetch(forwarder: &Forwarder, node: NodeId, end: Instant) -> Result<NodeStatus, Miss> {
@@ -48,6 +52,16 @@ pub fn app_version(status: &NodeStatus) -> Option<u32> {
 /// The version of the application that the node's state requires.
 pub fn required_version(status: &NodeStatus) -> u32 {
     status.metrics.get(APP_REQUIRED_VERSION).map_or(0, |version| u32::try_from(*version).unwrap_or(u32::MAX))
+}
+
+/// Whether the node can apply entries with the agreed time.
+pub fn uses_time(status: &NodeStatus) -> bool {
+    status.metrics.get(APP_USES_TIME) == Some(&1)
+}
+
+/// Whether the node has applied an entry with the agreed time.
+pub fn requires_time(status: &NodeStatus) -> bool {
+    status.metrics.get(APP_REQUIRES_TIME) == Some(&1)
 }
 
 /// Whether the node understands a request for a checksum of its state.

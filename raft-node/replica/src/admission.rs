@@ -9,8 +9,9 @@ use raft_node_runtime::Raft;
 use raft_node_runtime::server::Admission;
 
 use super::format::{self, Entry};
-use super::machine::check_version;
+use super::machine::{check_time, check_version};
 use super::replicated::Application;
+use super::stamp;
 
 /// Members may forward commands and changes of the membership. Clients may administer the cluster, but neither write nor
 /// read. Any certificate of the cluster gets the status, which is how a member finds the identity of a new node.
@@ -46,9 +47,11 @@ fn admit_client(request: &Request) -> Result<(), Response> {
 
 /// Refuses a proposal that would stop this node if it were in the log.
 pub(super) fn check<A: Application>(proposal: &[u8]) -> Result<(), String> {
+    let (time, proposal) = stamp::split(proposal);
+    check_time::<A>(time.is_some()).map_err(|_| "does not use the agreed time".to_owned())?;
     let Some(payload) = command_of(proposal) else { return Ok(()) };
     match Entry::of(payload) {
-        Entry::Command | Entry::Other => match format::decode::<A::Command>(format::COMMAND, payload) {
+        Entry::Command | Entry::Tick | Entry::Other => match format::decode::<A::Command>(format::COMMAND, payload) {
             Ok(_) => Ok(()),
             Err(why) => Err(format!("cannot decode the command: {why}")),
         },

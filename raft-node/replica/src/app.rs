@@ -1,6 +1,7 @@
 //! What an application implements.
 
 use std::io::{self, BufReader, Read, Write};
+use std::time::Duration;
 
 use raft_node_api::Cut;
 use serde::Serialize;
@@ -17,6 +18,12 @@ use super::format;
 /// differ from the others.
 ///
 /// As in JSON, `Some(None)` and `Some(())` come back as `None`. Use an enum for those.
+///
+/// # Time
+///
+/// `apply` must not read a clock. Set [`USES_TIME`](Self::USES_TIME), and [`advance_time`](Self::advance_time) gets a time that
+/// is equal on all nodes and in each replay, and never goes back. It comes from the leader's clock, through the log.
+/// `docs/time.md` in the repository says how accurate it is.
 ///
 /// # Upgrades
 ///
@@ -91,6 +98,35 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// `HashMap`. After a restart the commands since the last snapshot are applied again, so do nothing outside the
     /// state. A panic stops the node.
     fn apply(&mut self, command: Self::Command) -> Self::Reply;
+
+    /// Whether this application uses the [agreed time](#time).
+    ///
+    /// The time is switched on as soon as all members, learners too, run a program that sets this. From then on, no other
+    /// program can open a data directory of the cluster, or join it.
+    const USES_TIME: bool = false;
+
+    /// Whether `command` waits until the time is on. Only called with [`USES_TIME`](Self::USES_TIME).
+    ///
+    /// If you add the time to a running application, return `false` for the existing commands, so that they work during
+    /// the upgrade.
+    fn needs_time(command: &Self::Command) -> bool {
+        let _ = command;
+        true
+    }
+
+    /// Tells the agreed time, since the Unix epoch. Once the time is on, this is called right before each command, and when
+    /// the [next deadline](Self::next_deadline) has come. It may be called at other times, too.
+    ///
+    /// Keep `now` if `apply` needs it, and do all that is due by `now`. The rules of [`apply`](Self::apply) hold.
+    fn advance_time(&mut self, now: Duration) {
+        let _ = now;
+    }
+
+    /// When [`advance_time`](Self::advance_time) is to be called next, even if no command comes. This is asked after each
+    /// batch of entries, so it must be cheap. A deadline that stays in the past costs up to 100 entries a second.
+    fn next_deadline(&self) -> Option<Duration> {
+        None
+    }
 
     /// A checksum of the state, for [`verify`](crate::Replica::verify). With `None`, the default, states are not compared.
     ///

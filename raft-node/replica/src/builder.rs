@@ -27,13 +27,13 @@ use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
 #[cfg(feature = "monitoring")]
 use super::exporter::{Exporter, Observer};
 use super::handle::{Node, Replica};
-use super::machine::{Failure, Machine, check_version};
+use super::machine::{Failure, Machine, check_time, check_version};
 use super::marker::Marker;
 use super::replicated::{Replicated, State};
 use super::sessions::Pool;
 use super::shared::Shared;
 use super::versions::Gate;
-use super::{members, route};
+use super::{members, route, timekeeper};
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,7 +50,7 @@ pub struct ReplicaBuilder<A> {
     node: Builder<Machine<A>>,
     open: Open<A>,
     state: State<A>,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     tls: Option<TlsIdentity>,
     renewed_tls: Option<watch::Receiver<TlsIdentity>>,
     peers: BTreeMap<NodeId, String>,
@@ -120,7 +120,7 @@ impl<A: Replicated> Replica<A> {
 
 impl<A: Replicated> ReplicaBuilder<A> {
     fn new(open: Open<A>) -> Self {
-        let (state, shared) = (State::default(), Arc::new(Shared::new(A::VERSION)));
+        let (state, shared) = (State::default(), Arc::new(Shared::new(A::VERSION, A::USES_TIME)));
         ReplicaBuilder {
             node: Raft::builder(Machine::new(state.clone(), shared.clone())),
             open,
@@ -285,15 +285,23 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let (node, marker) = self.into_node()?;
         let view = shared.events.clone().start()?;
         let counted = shared.clone();
-        let node =
-            node.listen(listen).started_as(StartedAs::Replica).accept_forwarding().serve_clients(|raft, clients| {
+        let requires_time = marker.requires_time();
+        let node = node.listen(listen).started_as(StartedAs::Replica).accept_forwarding().serve_clients(
+            move |raft, clients| {
+                // This runs before any peer is let in.
+                if requires_time {
+                    timekeeper::refuse_older_peers(&raft);
+                }
                 let mut admission = admission::<A>(&raft);
                 if let Some(repair) = rules {
                     admission = repair.admission(&raft, admission);
                 }
                 let service = Service::new(raft.clone(), cluster, ServiceLimits::default()).admission(admission);
+                let stamping = counted.clone();
+                let service = service.rewrite(move |command| stamping.clock.restamp(command));
                 complete(service.metrics(Arc::new(move || counted.metrics())), &raft).run(clients)
-            });
+            },
+        );
         let raft = node.start().await?;
         // Only now is the directory known to be this node's.
         marker.raise(0);
@@ -302,6 +310,9 @@ impl<A: Replicated> ReplicaBuilder<A> {
         }
         tokio::spawn(shared.events.clone().follow(raft.clone()));
         let router = Arc::new(Router::new(raft, route::policy(timeout), forwarder, tls));
+        if A::USES_TIME {
+            tokio::spawn(timekeeper::run(router.clone(), shared.clone()));
+        }
         let maintained = router.clone();
         tokio::spawn(async move { maintained.maintain(renewed).await });
         let node = Node {
@@ -369,6 +380,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let peers = peers.collect::<Result<Vec<_>, String>>().map_err(StartError::Setting)?;
         let dir = self.dir.ok_or(StartError::Missing("data_dir"))?;
         let marker = Arc::new(Marker::read(&dir)?);
+        check_time::<A>(marker.requires_time())?;
         check_version::<A>(marker.required_version())?;
         self.node.machine_mut().open((self.open)(&dir)?, Some(marker.clone()))?;
         Ok((self.node.identity(id, &tls.name().cluster).tls(tls).peers(peers).join(self.join), marker))

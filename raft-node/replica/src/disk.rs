@@ -3,6 +3,7 @@
 use std::fs::{File, TryLockError};
 use std::io::{Read, Write};
 use std::path::Path;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_core::LogIndex;
@@ -67,6 +68,33 @@ pub trait DiskApp: Send + 'static {
     /// The node stops. So return an error only for a fault of this node, such as a full disk. A command that all nodes
     /// would reject, for example because it breaks a constraint, needs a reply that says so.
     fn apply(&mut self, index: LogIndex, command: Self::Command) -> Result<Self::Reply, AppError>;
+
+    /// See [`App::USES_TIME`](crate::App::USES_TIME).
+    const USES_TIME: bool = false;
+
+    /// See [`App::needs_time`](crate::App::needs_time).
+    fn needs_time(command: &Self::Command) -> bool {
+        let _ = command;
+        true
+    }
+
+    /// See [`App::advance_time`](crate::App::advance_time). It is called within the transaction, before each command, so
+    /// `now` need not be stored in the database.
+    ///
+    /// # Errors
+    /// As for [`apply`](Self::apply).
+    fn advance_time(&mut self, now: Duration) -> Result<(), AppError> {
+        let _ = now;
+        Ok(())
+    }
+
+    /// See [`App::next_deadline`](crate::App::next_deadline). It is called between two transactions.
+    ///
+    /// # Errors
+    /// The node stops, or does not start.
+    fn next_deadline(&self) -> Result<Option<Duration>, AppError> {
+        Ok(None)
+    }
 
     /// Stores `records`, each in place of the one with its key, and commits the transaction, as one atomic change. It need
     /// not sync: a power failure may undo the newest commits, which the log repeats.

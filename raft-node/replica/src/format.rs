@@ -4,12 +4,14 @@
 //! command   COMMAND | value
 //! entry     REQUIRE_VERSION | version, u32 LE
 //!           CHECKSUM | id of the request, u32 LE
+//!           TICK
 //! snapshot  VERSION_HEAD | version, u32 LE (both only from version 1 on) | the sessions, as `Once` has them | state
 //! state     STATE | value, unless the application has a format of its own
 //! reply     index of the command, u64 LE | value, or nothing if it cannot be encoded
 //! ```
 //!
 //! A value is `MessagePack` with the names of fields and variants. Errors are texts that are safe to print.
+//! The module `stamp` puts the agreed time in front of entries and snapshots.
 
 use std::fmt::Display;
 use std::io::{self, Read, Write};
@@ -25,6 +27,7 @@ pub(crate) const COMMAND: [u8; 4] = *b"\xf5ac1";
 pub(super) const STATE: [u8; 4] = *b"\xf5as1";
 const REQUIRE_VERSION: [u8; 4] = *b"\xf5av1";
 const CHECKSUM: [u8; 4] = *b"\xf5ak1";
+pub(super) const TICK: [u8; 4] = *b"\xf5at1";
 const VERSION_HEAD: [u8; 8] = *b"\xf5aversn1";
 
 /// What a command in the log is for. A library that knows only [`COMMAND`] passes over the others.
@@ -37,6 +40,8 @@ pub(crate) enum Entry {
     RequireVersion(u32),
     /// Each node computes a checksum of its state. That changes nothing.
     Checksum(u32),
+    /// Only the agreed time advances, to the stamp that the entry comes with.
+    Tick,
     Other,
 }
 
@@ -47,6 +52,7 @@ impl Entry {
             (COMMAND, _) => Entry::Command,
             (REQUIRE_VERSION, Ok(version)) => Entry::RequireVersion(version),
             (CHECKSUM, Ok(id)) => Entry::Checksum(id),
+            (TICK, _) if rest.is_empty() => Entry::Tick,
             _ => Entry::Other,
         }
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
 use raft_node_cluster::repair::Repair;
-use raft_node_cluster::route::{Repeat, Router};
+use raft_node_cluster::route::{Attempts, Repeat, Router};
 use raft_node_runtime::{Backup, Fatal, Raft, SnapshotError};
 use tokio::sync::watch;
 
@@ -29,7 +29,7 @@ use super::{format, members, route};
 /// Clones are handles to the same node. It runs until [`shutdown`](Self::shutdown) or a failure, whether handles are left
 /// or not. Calls wait through elections, and give up after the [timeout](crate::ReplicaBuilder::timeout).
 pub struct Replica<A> {
-    node: Arc<Node>,
+    pub(super) node: Arc<Node>,
     state: State<A>,
 }
 
@@ -95,19 +95,29 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for `submit`.
     pub async fn submit_with_index(&self, command: A::Command) -> Result<(LogIndex, A::Reply), ReplicaError> {
+        let attempts = self.node.router.begin(Repeat::Recognised);
+        let command = self.prepare(command, &attempts).await?;
+        let reply = self.node.sessions.submit(attempts, &self.node.shared.clock, &command).await?;
+        format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)
+    }
+
+    /// Encodes a command, and waits until all members can apply it.
+    pub(super) async fn prepare(&self, command: A::Command, attempts: &Attempts<'_>) -> Result<Vec<u8>, ReplicaError> {
         let refused = |what, why| ReplicaError::Refused(format!("the command cannot be {what}: {why}"));
         let version = A::needs(&command);
+        let needs_time = A::USES_TIME && A::needs_time(&command);
         let command = format::encode(format::COMMAND, &command).map_err(|why| refused("encoded", why))?;
         // In the log, such a command would stop all nodes.
         format::decode::<A::Command>(format::COMMAND, &command[..]).map_err(|why| refused("decoded again", why))?;
-        let (Node { shared, versions, sessions, .. }, attempts) =
-            (&*self.node, self.node.router.begin(Repeat::Recognised));
+        let Node { shared, versions, .. } = &*self.node;
         if version > 0 && version > shared.events.required_version() {
             // Boxed: the future is large and rarely needed.
             Box::pin(versions.require(attempts.aside(), shared, version)).await?;
         }
-        let reply = sessions.submit(attempts, &command).await?;
-        format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)
+        if needs_time && !shared.clock.is_on() {
+            Box::pin(shared.clock.wait_until_on(attempts)).await?;
+        }
+        Ok(command)
     }
 
     /// Runs `query` on this node's state, once that has every command that was acknowledged, on any node, before the
@@ -206,7 +216,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for `add_voter`.
     pub async fn add_learner(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
-        members::add(&self.node.router, &self.node.shared.events, id, address, Addition::Learner).await
+        members::add(&self.node.router, &self.node.shared, id, address, Addition::Learner).await
     }
 
     /// Adds the node at `address` (`host:port`), which was started with [`join`](crate::ReplicaBuilder::join): reads its
@@ -216,8 +226,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// See [`ReplicaError`]. The node may have become a learner. Repeating the call is safe, and does what is left.
     pub async fn add_voter(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
-        members::add(&self.node.router, &self.node.shared.events, id, address, Addition::Voter { in_place_of: None })
-            .await
+        members::add(&self.node.router, &self.node.shared, id, address, Addition::Voter { in_place_of: None }).await
     }
 
     /// Like [`add_voter`](Self::add_voter), and `old` leaves in the change that gives `new` its vote. If the ids are
@@ -226,14 +235,8 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for `add_voter`. With equal ids, the old member may have been removed, whatever the error is.
     pub async fn replace_member(&self, old: NodeId, new: NodeId, address: &str) -> Result<(), ReplicaError> {
-        members::add(
-            &self.node.router,
-            &self.node.shared.events,
-            new,
-            address,
-            Addition::Voter { in_place_of: Some(old) },
-        )
-        .await
+        members::add(&self.node.router, &self.node.shared, new, address, Addition::Voter { in_place_of: Some(old) })
+            .await
     }
 
     /// Removes a member, which may be the leader or this node. It can be stopped then. Succeeds if `id` is no member.

@@ -10,9 +10,11 @@ mod disk;
 mod error;
 mod format;
 mod marker;
+mod stamp;
 mod view;
 
 mod app;
+mod clock;
 mod events;
 mod records;
 mod route;
@@ -28,6 +30,7 @@ mod sessions;
 mod survey;
 
 mod admission;
+mod timekeeper;
 mod verify;
 mod versions;
 
@@ -36,6 +39,9 @@ mod handle;
 mod builder;
 
 pub mod testing;
+
+#[cfg(test)]
+mod tests;
 
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]

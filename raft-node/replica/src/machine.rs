@@ -3,10 +3,11 @@
 use std::io::{self, Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::RwLockWriteGuard;
-use raft_core::{ConfigError, Entries, EntryKind, LogIndex, SnapshotMeta};
+use raft_core::{ConfigError, Entries, EntryKind, EntryRef, LogIndex, SnapshotMeta};
 use raft_net::harmless;
 use raft_node_api::sessions::{SessionLimits, Sessions, command_of};
 use raft_node_api::{Cut, Replies, RestoreError, StateMachine};
@@ -18,6 +19,7 @@ use super::marker::Marker;
 use super::records::{self, Keys, Progress, Unusable};
 use super::replicated::{Application, State};
 use super::shared::{Checksum, Outcome, Shared};
+use super::stamp;
 
 pub(crate) struct Machine<A> {
     state: State<A>,
@@ -49,6 +51,11 @@ pub(crate) enum Failure {
     )]
     TooOld { required: u32, own: u32 },
     #[error(
+        "the cluster uses the agreed time, but this program does not. Nothing is lost: start this node with a program \
+         whose application sets `USES_TIME`"
+    )]
+    WithoutTime,
+    #[error(
         "the application has failed to {action}: {why}. Nothing is lost: mend the cause and start the node again, and \
          it goes on from the last commit"
     )]
@@ -76,6 +83,11 @@ impl From<Failure> for StartError {
 /// Refuses what needs a later version of the application.
 pub(super) fn check_version<A: Application>(required: u32) -> Result<(), Failure> {
     if required > A::VERSION { Err(Failure::TooOld { required, own: A::VERSION }) } else { Ok(()) }
+}
+
+/// Refuses what has the agreed time in it, unless the application uses that.
+pub(super) fn check_time<A: Application>(has_time: bool) -> Result<(), Failure> {
+    if has_time && !A::USES_TIME { Err(Failure::WithoutTime) } else { Ok(()) }
 }
 
 /// Turns a panic into its message.
@@ -108,7 +120,7 @@ impl<A: Application> Machine<A> {
 
     /// A machine that belongs to no node, for tests.
     pub(crate) fn alone(app: A) -> Result<Self, StartError> {
-        let mut machine = Machine::new(Arc::default(), Arc::new(Shared::new(A::VERSION)));
+        let mut machine = Machine::new(Arc::default(), Arc::new(Shared::new(A::VERSION, A::USES_TIME)));
         machine.open(app, None).map(|()| machine)
     }
 
@@ -118,6 +130,7 @@ impl<A: Application> Machine<A> {
         }
         self.marker = marker;
         *self.state.write() = Some(app);
+        self.publish_time()?;
         self.publish(0);
         Ok(())
     }
@@ -147,6 +160,14 @@ impl<A: Application> Machine<A> {
         Ok(())
     }
 
+    /// Advances the agreed time to the entry's stamp, if it has one. Returns the entry without the stamp.
+    fn take_stamp<'a>(&mut self, entry: EntryRef<'a>) -> Result<EntryRef<'a>, Failure> {
+        let (stamp, payload) = stamp::split(entry.payload);
+        check_time::<A>(stamp.is_some())?;
+        self.progress.time = self.progress.time.max(stamp);
+        Ok(EntryRef { payload, ..entry })
+    }
+
     /// One transaction, or one between each two checksums. After a failure the caller must drop the application.
     fn apply_to(
         &mut self,
@@ -157,6 +178,7 @@ impl<A: Application> Machine<A> {
         begin(state)?;
         for entry in entries.iter() {
             if entry.kind == EntryKind::Command {
+                let entry = self.take_stamp(entry)?;
                 // A checksum may fail without stopping the node. A database might undo the whole transaction with it.
                 let is_apart =
                     A::IS_ON_DISK && matches!(command_of(entry.payload).map(Entry::of), Some(Entry::Checksum(_)));
@@ -165,7 +187,10 @@ impl<A: Application> Machine<A> {
                 }
                 let app = state.as_mut().ok_or(Failure::Gone)?;
                 let Machine { sessions, progress, shared, .. } = self;
-                sessions.apply(&entry, replies, |payload| carry_out(app, entry.index, payload, progress, shared))?;
+                sessions.apply(&entry, replies, |payload| {
+                    let reply = carry_out(app, entry.index, payload, progress, shared)?;
+                    Ok(reply)
+                })?;
                 if is_apart {
                     begin(state)?;
                 }
@@ -189,6 +214,23 @@ impl<A: Application> Machine<A> {
         attempt("commit", || app.commit(&records))
     }
 
+    /// Tells the agreed time and the next deadline to the rest of the replica, once the time is on.
+    fn publish_time(&self) -> Result<(), Failure> {
+        let Some(time) = self.progress.time else { return Ok(()) };
+        check_time::<A>(true)?;
+        let state = self.state.read();
+        let app = state.as_ref().ok_or(Failure::Gone)?;
+        let deadline = attempt("tell its next deadline", || app.next_deadline())?;
+        drop(state);
+        if let Some(marker) = &self.marker
+            && !self.shared.clock.is_on()
+        {
+            marker.require_time();
+        }
+        self.shared.clock.applied(time, deadline);
+        Ok(())
+    }
+
     fn publish(&self, restores: u64) {
         let Progress { applied, required_version, .. } = self.progress;
         if let Some(marker) = &self.marker
@@ -209,6 +251,13 @@ fn begin<A: Application>(state: &mut Option<A>) -> Result<(), Failure> {
     attempt("begin a transaction", || app.begin())
 }
 
+fn advance_time<A: Application>(app: &mut A, index: LogIndex, time: Option<Duration>) -> Result<(), Failure> {
+    let Some(time) = time else { return Ok(()) };
+    let outcome = caught(|| app.advance_time(time))
+        .map_err(|text| Failure::Panic(index, format!("in `advance_time`: {text}")))?;
+    outcome.map_err(|error| Failure::of(format!("advance its time at index {index}"), &error))
+}
+
 /// Returns the reply.
 fn carry_out<A: Application>(
     app: &mut A,
@@ -220,6 +269,7 @@ fn carry_out<A: Application>(
     match Entry::of(payload) {
         Entry::Command => {
             let command = format::decode(format::COMMAND, payload).map_err(|why| Failure::Unknown(index, why))?;
+            advance_time(app, index, progress.time)?;
             let outcome = caught(|| app.apply(index, command)).map_err(|text| Failure::Panic(index, text))?;
             let reply = outcome.map_err(|error| Failure::of(format!("apply the command at index {index}"), &error))?;
             Ok(format::encode_reply(index, &reply))
@@ -239,6 +289,7 @@ fn carry_out<A: Application>(
                 Some(Checksum { id, index, outcome: value.map_or(Outcome::Missing, Outcome::Value) });
             Ok(value.map(|value| value.to_le_bytes().to_vec()).unwrap_or_default())
         }
+        Entry::Tick => advance_time(app, index, progress.time).map(|()| Vec::new()),
         // They were proposed through the `Raft` handle. No version of the program takes them for a command.
         Entry::Other => Ok(b"ignored: this is no command of a `Replica`".to_vec()),
     }
@@ -256,6 +307,7 @@ impl<A: Application> StateMachine for Machine<A> {
         let mut state = shared.write();
         self.apply_to(&mut state, entries, replies).inspect_err(|_| *state = None)?;
         drop(state);
+        self.publish_time()?;
         self.publish(0);
         Ok(())
     }
@@ -286,14 +338,17 @@ impl<A: Application> StateMachine for Machine<A> {
     fn cut(&mut self) -> Result<Option<Box<dyn Cut>>, Failure> {
         let head = [format::version_head(self.progress.required_version), self.sessions.encode_table()].concat();
         let state = self.state.read().as_ref().ok_or(Failure::Gone)?.snapshot();
+        let head = [stamp::snapshot_head(self.progress.time), head].concat();
         Ok(Some(Box::new(Snapshot { head, state })))
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn Read) -> Result<(), RestoreError<Failure>> {
-        let (required_version, mut data) = format::read_version_head(data)?;
+        let (time, mut data) = stamp::read_snapshot_head(data)?;
+        check_time::<A>(time.is_some()).map_err(RestoreError::Machine)?;
+        let (required_version, mut data) = format::read_version_head(&mut data)?;
         check_version::<A>(required_version).map_err(RestoreError::Machine)?;
         let (mut sessions, mut data) = Sessions::read_table(SessionLimits::default(), &mut data)?;
-        let progress = Progress { applied: meta.last.index, required_version, restored: Some(meta.clone()) };
+        let progress = Progress { applied: meta.last.index, required_version, restored: Some(meta.clone()), time };
         let mut keys = Keys::default();
         let records = if A::IS_ON_DISK { keys.records(&progress, sessions.take_changed()) } else { Vec::new() };
         A::restore(&self.state, &mut data, &records).map_err(|error| match error.downcast::<io::Error>() {
@@ -301,6 +356,7 @@ impl<A: Application> StateMachine for Machine<A> {
             Err(error) => RestoreError::Machine(Failure::of("restore a snapshot", &error)),
         })?;
         (self.sessions, self.keys, self.durable, self.progress) = (sessions, keys, progress.applied, progress);
+        self.publish_time().map_err(RestoreError::Machine)?;
         self.publish(1);
         Ok(())
     }

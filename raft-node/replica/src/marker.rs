@@ -1,4 +1,4 @@
-//! The file by which a data directory says that it is a replica's, and which version of the application it needs.
+//! The file by which a data directory says that it is a replica's, and what it requires of the application.
 //!
 //! The log and the snapshots say the latter, too. With this file, a program that is too old does not even start.
 
@@ -15,23 +15,37 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 struct Content {
     required_version: u32,
+    /// The required version, once the agreed time is on. The other key then has the highest value, which keeps out the
+    /// libraries that do not know this one.
+    required_version_with_time: Option<u32>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Required {
+    version: u32,
+    time: bool,
+}
+
+impl From<Content> for Required {
+    fn from(content: Content) -> Self {
+        let with_time = content.required_version_with_time;
+        Required { version: with_time.unwrap_or(content.required_version), time: with_time.is_some() }
+    }
 }
 
 pub(super) struct Marker {
     dir: PathBuf,
     /// What the file says, if there is one.
-    written: Mutex<Option<u32>>,
+    written: Mutex<Option<Required>>,
 }
 
 impl Marker {
     pub(super) fn read(dir: &Path) -> Result<Self, StartError> {
         let written = match fs::read(dir.join(REPLICA)) {
-            Ok(text) => {
-                toml::from_slice::<Content>(&text).map(|content| Some(content.required_version)).map_err(|_| {
-                    let why = format!("its file `{REPLICA}` is damaged: delete that, and the node writes it anew");
-                    io::Error::new(io::ErrorKind::InvalidData, why)
-                })
-            }
+            Ok(text) => toml::from_slice::<Content>(&text).map(|content| Some(content.into())).map_err(|_| {
+                let why = format!("its file `{REPLICA}` is damaged: delete that, and the node writes it anew");
+                io::Error::new(io::ErrorKind::InvalidData, why)
+            }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         };
@@ -40,22 +54,41 @@ impl Marker {
     }
 
     pub(super) fn required_version(&self) -> u32 {
-        self.written.lock().unwrap_or(0)
+        self.written.lock().unwrap_or_default().version
     }
 
-    /// Writes the file, unless it requires this version already. The node can do without, so a failure is only logged.
+    pub(super) fn requires_time(&self) -> bool {
+        self.written.lock().unwrap_or_default().time
+    }
+
     pub(super) fn raise(&self, version: u32) {
+        self.update(|required| required.version = required.version.max(version));
+    }
+
+    pub(super) fn require_time(&self) {
+        self.update(|required| required.time = true);
+    }
+
+    /// Writes the file, unless it says the same already. The node can do without, so a failure is only logged.
+    fn update(&self, change: impl FnOnce(&mut Required)) {
         let mut written = self.written.lock();
-        if *written < Some(version) {
-            match self.write(version) {
-                Ok(()) => *written = Some(version),
+        let mut required = written.unwrap_or_default();
+        change(&mut required);
+        if *written != Some(required) {
+            match self.write(required) {
+                Ok(()) => *written = Some(required),
                 Err(error) => tracing::warn!(dir = %self.dir.display(), %error, "cannot write the file `{REPLICA}`"),
             }
         }
     }
 
-    fn write(&self, version: u32) -> io::Result<()> {
-        let text = format!("# This is the data directory of a `Replica`.\nrequired_version = {version}\n");
+    fn write(&self, Required { version, time }: Required) -> io::Result<()> {
+        let keys = if time {
+            format!("required_version = {}\nrequired_version_with_time = {version}", u32::MAX)
+        } else {
+            format!("required_version = {version}")
+        };
+        let text = format!("# This is the data directory of a `Replica`.\n{keys}\n");
         durable::write(&self.dir.join(REPLICA), text, durable::ORDINARY)
     }
 }
@@ -63,6 +96,20 @@ impl Marker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_time_keeps_older_libraries_out_and_the_version_stays() {
+        let dir = tempfile::tempdir().unwrap();
+        let marker = Marker::read(dir.path()).unwrap();
+        marker.raise(1);
+        assert!(!Marker::read(dir.path()).unwrap().requires_time());
+        marker.require_time();
+        marker.raise(2);
+        let marker = Marker::read(dir.path()).unwrap();
+        assert_eq!((marker.required_version(), marker.requires_time()), (2, true));
+        let content: Content = toml::from_slice(&fs::read(dir.path().join(REPLICA)).unwrap()).unwrap();
+        assert_eq!(content.required_version, u32::MAX);
+    }
 
     #[test]
     fn the_version_only_rises_and_a_damaged_file_is_named() {

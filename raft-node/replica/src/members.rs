@@ -11,8 +11,8 @@ use raft_node_cluster::route::{Attempts, Repeat, Router};
 use raft_node_cluster::{Miss, status};
 
 use super::error::ReplicaError;
-use super::events::Events;
 use super::route::{catch_up, fail};
+use super::shared::Shared;
 
 /// What a node is added as.
 #[derive(Clone, Copy)]
@@ -24,10 +24,10 @@ pub(super) enum Addition {
     },
 }
 
-/// Adds the node at `address`, which must have the version of the application that the `events` tell.
+/// Adds the node at `address`, whose program must have what the state requires.
 pub(super) async fn add(
     router: &Router,
-    events: &Events,
+    shared: &Shared,
     id: NodeId,
     address: &str,
     role: Addition,
@@ -46,12 +46,14 @@ pub(super) async fn add(
         return Err(ReplicaError::Refused(format!("node {old} is no member")));
     }
     let identity = members.contains(id).then(|| members.identity(id));
-    let required_version = events.required_version();
+    let required_version = shared.events.required_version();
+    let requires_time = shared.clock.is_on();
     let founding_id = router.raft.foundings().own().borrow().id().map(|id| id.0.get());
-    let known = Known { term: own.current_term, leader: own.leader, identity, required_version, founding_id };
+    let known =
+        Known { term: own.current_term, leader: own.leader, identity, required_version, requires_time, founding_id };
     let verdict = judge(&found, known).map_err(|obstacle| {
         ReplicaError::Refused(match obstacle {
-            Obstacle::TooOld { .. } => format!("node {id} {obstacle}"),
+            Obstacle::TooOld { .. } | Obstacle::WithoutTime => format!("node {id} {obstacle}"),
             _ => format!("node {id} {obstacle}: move its data directory aside, and start it with `join(true)`"),
         })
     })?;

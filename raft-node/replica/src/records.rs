@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! key 0       TAG | CRC32C of the rest, u32 LE | postcard: `Header`
+//!             or TAG_WITH_TIME | CRC32C of the rest, u32 LE | postcard: `Header`, and the agreed time in nanoseconds
 //! key 1 to n  id of a session, u64 LE | the session; or nothing if the key is free
 //! ```
 //!
@@ -9,14 +10,17 @@
 //! left over from before a restore. The header has a checksum of all sessions, which shows one that is missing or old.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use raft_core::{LogId, LogIndex, Membership, SnapshotMeta, Term};
 use raft_node_api::sessions::{SessionLimits, Sessions};
 use serde::{Deserialize, Serialize};
 
 use super::disk::Record;
+use super::stamp;
 
 const TAG: [u8; 4] = *b"\xf5ar1";
+const TAG_WITH_TIME: [u8; 4] = *b"\xf5ar2";
 const HEADER_KEY: u32 = 0;
 
 /// How far a state has come.
@@ -27,6 +31,8 @@ pub(super) struct Progress {
     pub(super) required_version: u32,
     /// The last snapshot that the state was restored from.
     pub(super) restored: Option<SnapshotMeta>,
+    /// The agreed time, once that is on.
+    pub(super) time: Option<Duration>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -103,16 +109,20 @@ impl Keys {
             keys: self.checksums.len() as u32,
             sessions_checksum: self.sessions_checksum,
         };
+        let (tag, header) = match progress.time {
+            None => (TAG, postcard::to_stdvec(&header)),
+            Some(time) => (TAG_WITH_TIME, postcard::to_stdvec(&(header, stamp::nanos(time)))),
+        };
         // Numbers and bytes can always be encoded.
-        let header = postcard::to_stdvec(&header).unwrap_or_default();
-        [&TAG[..], &crc32c::crc32c(&header).to_le_bytes(), &header].concat()
+        let header = header.unwrap_or_default();
+        [&tag[..], &crc32c::crc32c(&header).to_le_bytes(), &header].concat()
     }
 }
 
 /// Reads all records of a database that has any.
 pub(super) fn load(records: Vec<Record>) -> Result<(Progress, Sessions<Vec<u8>>, Keys), Unusable> {
     let records: BTreeMap<_, _> = records.into_iter().collect();
-    let header = read_header(records.get(&HEADER_KEY).ok_or(Unusable::Damaged)?)?;
+    let (header, time) = read_header(records.get(&HEADER_KEY).ok_or(Unusable::Damaged)?)?;
     let (mut sessions, mut keys) = (Sessions::new(SessionLimits::default()), Keys::default());
     for key in 1..=header.keys {
         let record = records.get(&key).ok_or(Unusable::Damaged)?;
@@ -136,20 +146,26 @@ pub(super) fn load(records: Vec<Record>) -> Result<(Progress, Sessions<Vec<u8>>,
         }
         None => None,
     };
-    let progress = Progress { applied: LogIndex(header.applied), required_version: header.required_version, restored };
+    let progress =
+        Progress { applied: LogIndex(header.applied), required_version: header.required_version, restored, time };
     Ok((progress, sessions, keys))
 }
 
-fn read_header(record: &[u8]) -> Result<Header, Unusable> {
+fn read_header(record: &[u8]) -> Result<(Header, Option<Duration>), Unusable> {
     let (tag, rest) = record.split_first_chunk::<4>().ok_or(Unusable::Damaged)?;
-    if tag[..3] == TAG[..3] && tag[3] > TAG[3] {
+    if tag[..3] == TAG[..3] && tag[3] > TAG_WITH_TIME[3] {
         return Err(Unusable::NewerFormat);
     }
     let (crc, header) = rest.split_first_chunk().ok_or(Unusable::Damaged)?;
-    if *tag != TAG || u32::from_le_bytes(*crc) != crc32c::crc32c(header) {
+    if u32::from_le_bytes(*crc) != crc32c::crc32c(header) {
         return Err(Unusable::Damaged);
     }
-    postcard::from_bytes(header).map_err(|_| Unusable::Damaged)
+    let decoded = match *tag {
+        TAG => postcard::from_bytes(header).map(|header| (header, None)),
+        TAG_WITH_TIME => postcard::from_bytes(header).map(|(header, time)| (header, Some(Duration::from_nanos(time)))),
+        _ => return Err(Unusable::Damaged),
+    };
+    decoded.map_err(|_| Unusable::Damaged)
 }
 
 #[cfg(test)]
@@ -166,7 +182,7 @@ mod tests {
     fn progress() -> Progress {
         let restored =
             SnapshotMeta { last: LogId::new(Term(2), LogIndex(5)), membership: Membership::of_voters([NodeId(1)]) };
-        Progress { applied: LogIndex(9), required_version: 3, restored: Some(restored) }
+        Progress { applied: LogIndex(9), required_version: 3, restored: Some(restored), time: None }
     }
 
     #[test]
@@ -175,6 +191,15 @@ mod tests {
         let records = Keys::default().records(&progress, vec![(7, Some(session(8)))]);
         let header = b"\xf5ar1\xa2\x10\xc9\xab\x09\x03\x00\x01\xdf\xf7\xca\xe1\x0f";
         assert_eq!(records, [(0, header.to_vec()), (1, b"\x07\0\0\0\0\0\0\0\x08\x01\0".to_vec())]);
+    }
+
+    #[test]
+    fn the_time_is_stored_under_a_newer_tag() {
+        let progress = Progress { restored: None, time: Some(Duration::from_nanos(5)), ..progress() };
+        let records = Keys::default().records(&progress, Vec::new());
+        let header = &records[0].1;
+        assert_eq!((&header[..4], &header[8..]), (&b"\xf5ar2"[..], &b"\x09\x03\x00\x00\x00\x05"[..]));
+        assert_eq!(load(records).unwrap().0, progress);
     }
 
     #[test]
@@ -207,6 +232,6 @@ mod tests {
                 assert_eq!(verdict(&changed), Some(Unusable::Damaged), "byte {at} of record {which}");
             }
         }
-        assert_eq!(verdict(&[(0, b"\xf5ar2".to_vec())]), Some(Unusable::NewerFormat));
+        assert_eq!(verdict(&[(0, b"\xf5ar3".to_vec())]), Some(Unusable::NewerFormat));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::RwLock;
 use raft_core::LogIndex;
@@ -32,8 +33,12 @@ pub trait Application: Sized + Send + Sync + 'static {
 
     const VERSION: u32;
     const IS_ON_DISK: bool;
+    const USES_TIME: bool;
 
     fn needs(command: &Self::Command) -> u32;
+    fn needs_time(command: &Self::Command) -> bool;
+    fn advance_time(&mut self, now: Duration) -> Result<(), AppError>;
+    fn next_deadline(&self) -> Result<Option<Duration>, AppError>;
     fn read<T>(&self, query: impl FnOnce(&Self::State) -> T) -> T;
     fn apply(&mut self, index: LogIndex, command: Self::Command) -> Result<Self::Reply, AppError>;
     fn checksum(&self) -> Result<Option<u64>, AppError>;
@@ -65,9 +70,23 @@ impl<A: App> Application for A {
 
     const VERSION: u32 = <A as App>::VERSION;
     const IS_ON_DISK: bool = false;
+    const USES_TIME: bool = <A as App>::USES_TIME;
 
     fn needs(command: &Self::Command) -> u32 {
         <A as App>::needs(command)
+    }
+
+    fn needs_time(command: &Self::Command) -> bool {
+        <A as App>::needs_time(command)
+    }
+
+    fn advance_time(&mut self, now: Duration) -> Result<(), AppError> {
+        App::advance_time(self, now);
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Result<Option<Duration>, AppError> {
+        Ok(App::next_deadline(self))
     }
 
     fn read<T>(&self, query: impl FnOnce(&A) -> T) -> T {
@@ -101,9 +120,22 @@ impl<D: DiskApp> Application for OnDisk<D> {
 
     const VERSION: u32 = D::VERSION;
     const IS_ON_DISK: bool = true;
+    const USES_TIME: bool = D::USES_TIME;
 
     fn needs(command: &D::Command) -> u32 {
         D::needs(command)
+    }
+
+    fn needs_time(command: &D::Command) -> bool {
+        D::needs_time(command)
+    }
+
+    fn advance_time(&mut self, now: Duration) -> Result<(), AppError> {
+        self.app.get_mut().advance_time(now)
+    }
+
+    fn next_deadline(&self) -> Result<Option<Duration>, AppError> {
+        self.app.lock().next_deadline()
     }
 
     fn read<T>(&self, query: impl FnOnce(&D) -> T) -> T {

@@ -7,6 +7,7 @@ use raft_node_cluster::route::Attempts;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
+use super::clock::{Clock, Stamping};
 use super::error::ReplicaError;
 use super::route::fail;
 
@@ -48,7 +49,12 @@ impl Pool {
     }
 
     /// Has `command` applied at most once, and returns the state machine's reply.
-    pub(super) async fn submit(&self, mut attempts: Attempts<'_>, command: &[u8]) -> Result<Bytes, ReplicaError> {
+    pub(super) async fn submit(
+        &self,
+        mut attempts: Attempts<'_>,
+        clock: &Clock,
+        command: &[u8],
+    ) -> Result<Bytes, ReplicaError> {
         let full = |_| ReplicaError::Unavailable(format!("{IN_PROGRESS} commands are in progress on this node"));
         let _place = timeout_at(attempts.end, self.room.acquire()).await.map_err(full)?;
         loop {
@@ -59,7 +65,7 @@ impl Pool {
                 // Boxed: the future is large and rarely needed.
                 none => none.insert(Box::pin(open(attempts.aside())).await?),
             };
-            let mut outcome = session.propose(&attempts, command).await;
+            let mut outcome = session.propose(&Stamping(&attempts, clock), command).await;
             let refusal = loop {
                 match outcome {
                     Ok(reply) => return Ok(reply),
@@ -70,7 +76,7 @@ impl Pool {
                     Err(SessionError::Refused(refusal)) => break refusal,
                     Err(error @ SessionError::Unknown) => return Err(ReplicaError::OutcomeUnknown(error.to_string())),
                 }
-                outcome = session.retry(&attempts).await;
+                outcome = session.retry(&Stamping(&attempts, clock)).await;
             };
             // The session has expired, and the idle ones probably have, too.
             lease.session = None;

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raft_core::LogIndex;
 use raft_node_cluster::status::{
-    APP_REQUIRED_VERSION, APP_VERSION, CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_MISSING, CHECKSUM_VALUE,
+    APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION, CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_MISSING,
+    CHECKSUM_VALUE,
 };
 
+use super::clock::Clock;
 use super::events::Events;
 
 /// The last request for a checksum that the node has applied.
@@ -31,12 +33,13 @@ pub(super) struct Shared {
     /// Of the application.
     version: u32,
     pub(super) events: Arc<Events>,
+    pub(super) clock: Clock,
     pub(super) checksum: Mutex<Option<Checksum>>,
 }
 
 impl Shared {
-    pub(super) fn new(version: u32) -> Self {
-        Shared { version, events: Events::new().into(), checksum: Mutex::default() }
+    pub(super) fn new(version: u32, uses_time: bool) -> Self {
+        Shared { version, events: Events::new().into(), clock: Clock::new(uses_time), checksum: Mutex::default() }
     }
 
     /// For the node's status.
@@ -47,6 +50,9 @@ impl Shared {
     pub(super) fn counters(&self) -> Vec<(&'static str, u64)> {
         let mut counters =
             vec![(APP_VERSION, self.version.into()), (APP_REQUIRED_VERSION, self.events.required_version().into())];
+        if self.clock.is_used {
+            counters.extend([(APP_USES_TIME, 1), (APP_REQUIRES_TIME, self.clock.is_on().into())]);
+        }
         if let Some(Checksum { id, index, outcome }) = *self.checksum.lock() {
             counters.extend([(CHECKSUM_ID, id.into()), (CHECKSUM_INDEX, index.0)]);
             counters.extend(match outcome {

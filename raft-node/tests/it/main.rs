@@ -38,6 +38,7 @@ mod replica;
 mod replica_disk;
 mod replica_faults;
 mod replica_operations;
+mod replica_time;
 mod replica_versions;
 mod review;
 mod room;

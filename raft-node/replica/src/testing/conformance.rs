@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::path::Path;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -12,13 +13,14 @@ use raft_node_api::{Replies, conformance};
 
 use crate::format::Entry;
 use crate::machine::Machine;
-use crate::{AppError, DiskApp, OnDisk, format};
+use crate::{AppError, DiskApp, OnDisk, format, stamp};
 
 /// Checks that a [`DiskApp`] keeps its contract, without a cluster.
 ///
 /// The commands must get the same replies, and lead to the same [checksum](DiskApp::checksum), however they are split into
 /// transactions, after a snapshot is restored, and when the database is closed and opened again. Without a checksum only
-/// the replies are compared. The test cannot see whether `sync` reaches the disk.
+/// the replies are compared. The test cannot see whether `sync` reaches the disk. If the application uses the time, an hour
+/// passes from each command to the next.
 ///
 /// `open` is what [`Replica::on_disk`](crate::Replica::on_disk) gets. Use commands of all kinds, also ones that are rejected.
 ///
@@ -27,9 +29,14 @@ use crate::{AppError, DiskApp, OnDisk, format};
 pub fn check_disk_app<D: DiskApp>(open: impl Fn(&Path) -> Result<D, AppError>, commands: &[D::Command]) {
     let recorder = Recorder::default();
     let mut session = at_once(Session::open(&recorder));
-    for command in commands {
+    for (hour, command) in (1..).zip(commands) {
         let command = format::encode(format::COMMAND, command).expect("the command can be encoded");
         at_once(session.propose(&recorder, &command));
+        if D::USES_TIME
+            && let Some(entry) = recorder.log.lock().last_mut()
+        {
+            *entry = stamp::stamped(Duration::from_hours(hour), entry);
+        }
         // Its reply is the checksum.
         recorder.log.lock().push(Entry::checksum(0));
         at_once(session.retry(&recorder));

@@ -24,6 +24,7 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+mod clocks;
 mod conformance;
 mod network;
 
@@ -40,6 +41,7 @@ use raft_node_runtime::{Fatal, StartError};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
+use self::clocks::Offsets;
 pub use self::conformance::check_disk_app;
 use self::network::Network;
 use crate::{App, Replica, ReplicaBuilder, ReplicaError, Replicated, VerifyError};
@@ -95,6 +97,7 @@ pub struct TestCluster<A: Replicated> {
     addresses: BTreeMap<NodeId, String>,
     running: BTreeMap<NodeId, Replica<A>>,
     network: Network,
+    clock_offsets: Offsets,
     dir: TempDir,
 }
 
@@ -154,6 +157,7 @@ impl<A: Replicated> TestCluster<A> {
             addresses: BTreeMap::new(),
             running: BTreeMap::new(),
             network: Network::new()?,
+            clock_offsets: Offsets::default(),
             dir: tempfile::tempdir()?,
         };
         for id in (1..=nodes).map(NodeId) {
@@ -311,6 +315,7 @@ impl<A: Replicated> TestCluster<A> {
             .listen(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
             .peers(peers)
             .join(id.0 > self.founders || self.wiped.contains(&id));
+        builder.shared.clock.set_offset(self.clock_offsets.of(id));
         let node = builder.start().await?;
         self.network.attach(id, node.raft().address(), node.forwarding_port());
         self.reconnect(id);

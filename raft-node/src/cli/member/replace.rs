@@ -79,7 +79,7 @@ impl Operator<'_> {
             format!("node {id} does not answer at {address}: start it first; if it has an old data directory, move that aside")
         })?;
         let verdict = judge(&found, Known::from_status(cluster, id));
-        if let Err(obstacle @ Obstacle::TooOld { .. }) = verdict {
+        if let Err(obstacle @ (Obstacle::TooOld { .. } | Obstacle::WithoutTime)) = verdict {
             bail!("node {id} {obstacle}");
         }
         let Some(old) = cluster.members.get(&id) else { return Ok(None) };

@@ -1,0 +1,141 @@
+//! The agreed time in snapshots and in the records of a database, without a cluster.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use raft_core::{EntryKind, LogId, LogIndex, Membership, Segment, SnapshotMeta, Term};
+use raft_node_api::{Replies, StateMachine};
+use raft_node_runtime::StartError;
+
+use super::{Alarms, Command, HOUR};
+use crate::app::App;
+use crate::disk::{AppError, DiskApp, OnDisk, Record, SnapshotWriter};
+use crate::machine::{Failure, Machine};
+use crate::testing::check_disk_app;
+use crate::{format, stamp};
+
+/// Alarms and records in one file, which each commit replaces.
+struct AlarmFile<const USES_TIME: bool> {
+    path: PathBuf,
+    alarms: Alarms,
+    records: BTreeMap<u32, Vec<u8>>,
+}
+
+impl<const USES_TIME: bool> AlarmFile<USES_TIME> {
+    fn open(dir: &Path) -> Result<Self, AppError> {
+        let path = dir.join("alarms");
+        let (alarms, records) =
+            if path.exists() { rmp_serde::from_slice(&std::fs::read(&path)?)? } else { Default::default() };
+        Ok(AlarmFile { path, alarms, records })
+    }
+
+    fn machine(dir: &Path) -> Result<Machine<OnDisk<Self>>, StartError> {
+        Machine::alone(OnDisk::new(Self::open(dir).unwrap(), None))
+    }
+}
+
+impl<const USES_TIME: bool> DiskApp for AlarmFile<USES_TIME> {
+    type Command = Command;
+    type Reply = Duration;
+    const USES_TIME: bool = USES_TIME;
+
+    fn begin(&mut self) -> Result<(), AppError> {
+        Ok(())
+    }
+
+    fn apply(&mut self, _: LogIndex, command: Command) -> Result<Duration, AppError> {
+        assert!(!self.alarms.times.is_empty(), "the time was told");
+        Ok(self.alarms.apply(command))
+    }
+
+    fn advance_time(&mut self, now: Duration) -> Result<(), AppError> {
+        self.alarms.advance_time(now);
+        Ok(())
+    }
+
+    fn next_deadline(&self) -> Result<Option<Duration>, AppError> {
+        Ok(self.alarms.next_deadline())
+    }
+
+    fn commit(&mut self, records: &[Record]) -> Result<(), AppError> {
+        self.records.extend(records.iter().cloned());
+        Ok(std::fs::write(&self.path, rmp_serde::to_vec(&(&self.alarms, &self.records))?)?)
+    }
+
+    fn records(&self) -> Result<Vec<Record>, AppError> {
+        Ok(self.records.clone().into_iter().collect())
+    }
+
+    fn sync(&mut self) -> Result<(), AppError> {
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Result<SnapshotWriter, AppError> {
+        let bytes = rmp_serde::to_vec(&self.alarms)?;
+        Ok(Box::new(move |out| Ok(out.write_all(&bytes)?)))
+    }
+
+    fn restore(&mut self, data: &mut dyn Read) -> Result<(), AppError> {
+        self.alarms = rmp_serde::from_read(data)?;
+        Ok(())
+    }
+
+    fn checksum(&self) -> Result<Option<u64>, AppError> {
+        Ok(format::checksum(&self.alarms))
+    }
+}
+
+/// Applies a command with this stamp, and returns the time that the application has seen.
+fn apply_at(machine: &mut impl StateMachine<Error = Failure>, time: Duration) -> Result<Duration, Failure> {
+    let entry = stamp::stamped(time, &format::encode(format::COMMAND, &Command::Note(0)).unwrap());
+    let entries = Segment::pack(machine.applied().next(), Term(1), EntryKind::Command, &[entry]).unwrap();
+    let mut replies = Replies::new(true);
+    machine.apply(&entries.into(), &mut replies)?;
+    Ok(format::decode_reply(replies.get(0).unwrap()).unwrap().1)
+}
+
+/// Restores one machine from a snapshot of another.
+fn copy(from: &mut impl StateMachine, to: &mut impl StateMachine) -> Result<(), String> {
+    let mut snapshot = Vec::new();
+    from.cut().unwrap().unwrap().write_to(&mut snapshot).unwrap();
+    let meta = SnapshotMeta { last: LogId::new(Term(1), from.applied()), membership: Membership::default() };
+    to.restore(&meta, &mut &snapshot[..]).map_err(|error| error.to_string())
+}
+
+#[test]
+fn the_time_never_goes_back_after_an_entry_a_restart_or_a_restore() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = AlarmFile::<true>::machine(dir.path()).unwrap();
+    assert_eq!(apply_at(&mut machine, 2 * HOUR).unwrap(), 2 * HOUR);
+    assert_eq!(apply_at(&mut machine, HOUR).unwrap(), 2 * HOUR);
+
+    let mut restarted = AlarmFile::<true>::machine(dir.path()).unwrap();
+    assert_eq!(apply_at(&mut restarted, HOUR).unwrap(), 2 * HOUR);
+
+    let other_dir = tempfile::tempdir().unwrap();
+    let mut restored = AlarmFile::<true>::machine(other_dir.path()).unwrap();
+    copy(&mut restarted, &mut restored).unwrap();
+    assert_eq!(apply_at(&mut restored, HOUR).unwrap(), 2 * HOUR);
+    assert_eq!(apply_at(&mut restored, 3 * HOUR).unwrap(), 3 * HOUR);
+}
+
+#[test]
+fn an_application_without_the_time_stops_at_it_and_changes_nothing() {
+    let (dir, other_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let says_why = |why: String| why.contains("the cluster uses the agreed time, but this program does not");
+    let mut with_time = AlarmFile::<true>::machine(dir.path()).unwrap();
+    apply_at(&mut with_time, HOUR).unwrap();
+    assert!(AlarmFile::<false>::machine(dir.path()).is_err_and(|error| says_why(error.to_string())));
+
+    let without_time = || AlarmFile::<false>::machine(other_dir.path()).unwrap();
+    assert!(says_why(apply_at(&mut without_time(), HOUR).unwrap_err().to_string()));
+    assert!(says_why(copy(&mut with_time, &mut without_time()).unwrap_err()));
+    assert_eq!(without_time().applied(), LogIndex::ZERO);
+}
+
+#[test]
+fn the_conformance_test_tells_the_time() {
+    check_disk_app(AlarmFile::<true>::open, &[Command::Set { id: 1, after: HOUR }, Command::Note(1), Command::Note(2)]);
+}

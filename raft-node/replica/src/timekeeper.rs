@@ -1,0 +1,99 @@
+//! Switches the agreed time on when all members use it, and proposes a tick when a deadline has come.
+//!
+//! The switch takes one entry. A member may go back to an older program between its answer and that entry, but it then
+//! [stops](super::stamp) at the entry.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_net::Protocol;
+use raft_node_cluster::route::{Repeat, Router};
+use raft_node_cluster::status::uses_time;
+use raft_node_runtime::{Raft, RequestError};
+use tokio::time::{sleep, timeout};
+
+use super::clock::Clock;
+use super::members::settled;
+use super::shared::Shared;
+use super::survey::status_of;
+use super::{format, stamp};
+
+/// Time between two surveys of the members, while the time is not on.
+const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
+/// The clock may jump, so the leader reads it this often while there is a deadline.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Least time between two ticks. It limits the cost of a deadline that stays in the past.
+const TICK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Runs until the node stops.
+pub(super) async fn run(router: Arc<Router>, shared: Arc<Shared>) {
+    let keep_time = async {
+        let mut schedule = shared.clock.schedule();
+        tokio::select! {
+            biased;
+            _ = schedule.wait_for(|schedule| schedule.is_on) => {}
+            () = switch_on(&router, &shared) => {}
+        }
+        refuse_older_peers(&router.raft);
+        meet_deadlines(&router.raft, &shared.clock).await;
+    };
+    tokio::select! {
+        () = keep_time => {}
+        _ = router.raft.stopped() => {}
+    }
+}
+
+/// For a node whose log has a stamp.
+pub(super) fn refuse_older_peers(raft: &Raft) {
+    if let Some(reports) = raft.reports() {
+        reports.require(Protocol::Raft11);
+    }
+}
+
+/// Has an entry applied that carries only the time. Fails unless this node leads.
+pub(super) async fn tick(raft: &Raft, clock: &Clock) -> Result<(), RequestError> {
+    raft.propose(stamp::stamped(clock.now(), &format::TICK)).await.map(drop)
+}
+
+/// Runs on all nodes, so that each can say why its commands wait.
+async fn switch_on(router: &Router, shared: &Shared) {
+    while let Err(why) = try_to_switch_on(router, shared).await {
+        if std::mem::replace(&mut *shared.clock.obstacle.lock(), why.clone()) != why {
+            tracing::info!(why, "the agreed time is not on yet");
+        }
+        sleep(SURVEY_INTERVAL).await;
+    }
+}
+
+async fn try_to_switch_on(router: &Router, shared: &Shared) -> Result<(), String> {
+    let members = settled(router.begin(Repeat::Harmless)).await.map_err(|error| error.to_string())?.membership;
+    let ask = async |member| match status_of(router, shared, &members, member).await {
+        Ok(status) if uses_time(&status) => None,
+        Ok(_) => Some(format!("node {member} runs a program that does not use it")),
+        Err(why) => Some(format!("node {member} does not answer ({why})")),
+    };
+    let lacking: Vec<String> = join_all(members.members().into_iter().map(ask)).await.into_iter().flatten().collect();
+    if !lacking.is_empty() {
+        return Err(format!("all members must use it, but {}", lacking.join(", and ")));
+    }
+    tick(&router.raft, &shared.clock).await.map_err(|_| "the leader has not switched it on yet".to_owned())
+}
+
+async fn meet_deadlines(raft: &Raft, clock: &Clock) {
+    let mut leader = raft.leader();
+    let mut schedule = clock.schedule();
+    while leader.wait_for(|leader| *leader == Some(raft.id())).await.is_ok() {
+        let deadline = schedule.borrow_and_update().deadline;
+        match deadline.map(|deadline| deadline.saturating_sub(clock.now())) {
+            None => _ = schedule.changed().await,
+            Some(Duration::ZERO) => {
+                if let Err(error) = tick(raft, clock).await {
+                    tracing::debug!(%error, "the entry for a deadline is not applied");
+                }
+                sleep(TICK_INTERVAL).await;
+            }
+            Some(left) => _ = timeout(left.min(CHECK_INTERVAL), schedule.changed()).await,
+        }
+    }
+}
