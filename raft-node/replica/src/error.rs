@@ -1,5 +1,7 @@
 //! Why a call of a [`Replica`](crate::Replica) has failed.
 
+use raft_core::LogIndex;
+
 /// Why a call of a [`Replica`](crate::Replica) has failed. What can be retried safely has been retried already.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -21,6 +23,13 @@ pub enum ReplicaError {
     /// was too long to be kept (16 KiB).
     #[error("the command was applied, but its reply is lost: {0}")]
     ReplyLost(String),
+    /// Only from [`Changes::next`](crate::Changes::next): the stream has a gap.
+    #[error("changes up to index {resume_after} were missed: the reader was too slow, or the node has not kept them")]
+    #[non_exhaustive]
+    Missed {
+        /// The stream goes on after this index.
+        resume_after: LogIndex,
+    },
 }
 
 impl ReplicaError {

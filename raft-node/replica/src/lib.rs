@@ -16,6 +16,7 @@ mod view;
 mod app;
 mod clock;
 mod events;
+mod feed;
 mod records;
 mod route;
 
@@ -37,6 +38,7 @@ mod versions;
 mod handle;
 
 mod builder;
+mod changes;
 
 pub mod testing;
 
@@ -49,6 +51,7 @@ pub mod fuzzing;
 
 pub use app::App;
 pub use builder::ReplicaBuilder;
+pub use changes::{Change, Changes};
 pub use disk::{AppError, DiskApp, OnDisk, Record, SnapshotWriter};
 pub use error::ReplicaError;
 pub use format::checksum;

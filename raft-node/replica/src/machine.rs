@@ -14,6 +14,7 @@ use raft_node_api::{Cut, Replies, RestoreError, StateMachine};
 use raft_node_runtime::StartError;
 
 use super::disk::AppError;
+use super::feed::Item;
 use super::format::{self, Entry};
 use super::marker::Marker;
 use super::records::{self, Keys, Progress, Unusable};
@@ -30,6 +31,8 @@ pub(crate) struct Machine<A> {
     durable: LogIndex,
     shared: Arc<Shared>,
     marker: Option<Arc<Marker>>,
+    /// The changes of the present batch, if anybody reads them.
+    recorded: Option<Vec<Item>>,
 }
 
 /// Why the node cannot go on. To skip an entry would make the nodes differ.
@@ -115,6 +118,7 @@ impl<A: Application> Machine<A> {
             durable: LogIndex::ZERO,
             shared,
             marker: None,
+            recorded: None,
         }
     }
 
@@ -130,6 +134,7 @@ impl<A: Application> Machine<A> {
         }
         self.marker = marker;
         *self.state.write() = Some(app);
+        self.shared.feed.skip_to(self.progress.applied);
         self.publish_time()?;
         self.publish(0);
         Ok(())
@@ -186,9 +191,12 @@ impl<A: Application> Machine<A> {
                     self.commit(state)?;
                 }
                 let app = state.as_mut().ok_or(Failure::Gone)?;
-                let Machine { sessions, progress, shared, .. } = self;
+                let Machine { sessions, progress, shared, recorded, .. } = self;
                 sessions.apply(&entry, replies, |payload| {
                     let reply = carry_out(app, entry.index, payload, progress, shared)?;
+                    if let Some(recorded) = recorded {
+                        recorded.extend(Item::of(entry.index, progress.time, payload, &reply));
+                    }
                     Ok(reply)
                 })?;
                 if is_apart {
@@ -196,6 +204,7 @@ impl<A: Application> Machine<A> {
                 }
             }
             self.progress.applied = entry.index;
+            self.shared.feed.set_state_index(entry.index);
             // Readers of a database must not see what is not committed.
             if !A::IS_ON_DISK {
                 RwLockWriteGuard::bump(state);
@@ -303,10 +312,14 @@ impl<A: Application> StateMachine for Machine<A> {
     }
 
     fn apply(&mut self, entries: &Entries, replies: &mut Replies) -> Result<(), Failure> {
+        self.recorded = self.shared.feed.begin(entries.last_index().unwrap_or_default());
         let shared = self.state.clone();
         let mut state = shared.write();
         self.apply_to(&mut state, entries, replies).inspect_err(|_| *state = None)?;
         drop(state);
+        if let Some(recorded) = self.recorded.take() {
+            self.shared.feed.extend(recorded);
+        }
         self.publish_time()?;
         self.publish(0);
         Ok(())
@@ -356,6 +369,7 @@ impl<A: Application> StateMachine for Machine<A> {
             Err(error) => RestoreError::Machine(Failure::of("restore a snapshot", &error)),
         })?;
         (self.sessions, self.keys, self.durable, self.progress) = (sessions, keys, progress.applied, progress);
+        self.shared.feed.skip_to(meta.last.index);
         self.publish_time().map_err(RestoreError::Machine)?;
         self.publish(1);
         Ok(())

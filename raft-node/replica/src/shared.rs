@@ -12,6 +12,7 @@ use raft_node_cluster::status::{
 
 use super::clock::Clock;
 use super::events::Events;
+use super::feed::Feed;
 
 /// The last request for a checksum that the node has applied.
 #[derive(Clone, Copy, Debug)]
@@ -34,12 +35,19 @@ pub(super) struct Shared {
     version: u32,
     pub(super) events: Arc<Events>,
     pub(super) clock: Clock,
+    pub(super) feed: Feed,
     pub(super) checksum: Mutex<Option<Checksum>>,
 }
 
 impl Shared {
     pub(super) fn new(version: u32, uses_time: bool) -> Self {
-        Shared { version, events: Events::new().into(), clock: Clock::new(uses_time), checksum: Mutex::default() }
+        Shared {
+            version,
+            events: Events::new().into(),
+            clock: Clock::new(uses_time),
+            feed: Feed::default(),
+            checksum: Mutex::default(),
+        }
     }
 
     /// For the node's status.

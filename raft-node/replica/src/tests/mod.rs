@@ -1,15 +1,24 @@
 //! Tests of the agreed time, the leader's tasks and the stream of changes, and the application that they share.
 
+mod changes;
 mod stored_time;
+mod time;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use raft_core::NodeId;
+use raft_node_runtime::SnapshotPolicy;
 use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
 
 use crate::app::App;
+use crate::handle::Replica;
+use crate::testing::TestCluster;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const HOUR: Duration = Duration::from_hours(1);
+const YEAR: Duration = Duration::from_hours(365 * 24);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Alarms<const USES_TIME: bool = true> {
@@ -51,4 +60,53 @@ impl<const USES_TIME: bool> App for Alarms<USES_TIME> {
     fn next_deadline(&self) -> Option<Duration> {
         self.pending.first().map(|(deadline, _)| *deadline)
     }
+}
+
+/// Three nodes that keep no entries behind their snapshots.
+async fn cluster<const USES_TIME: bool>() -> TestCluster<Alarms<USES_TIME>> {
+    let builder = |_| {
+        let policy = SnapshotPolicy { keep_entries: 0, lag_bytes: 0, ..SnapshotPolicy::default() };
+        Replica::builder(Alarms::default()).snapshot_policy(policy).timeout(Duration::from_mins(1))
+    };
+    TestCluster::start_with(3, builder).await.unwrap()
+}
+
+/// Fails instead of hanging.
+async fn soon<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(Duration::from_mins(1), future).await.expect("it takes less than a minute")
+}
+
+async fn make_leader<A: App>(cluster: &TestCluster<A>, id: NodeId) {
+    loop {
+        let leader = cluster.leader().await.unwrap();
+        if leader.id() == id {
+            return;
+        }
+        // A transfer may fail on a busy machine.
+        let _ = leader.raft().transfer_leadership(Some(id)).await;
+    }
+}
+
+/// Cuts a node off while the others apply a command and compact their logs, so that it is sent a snapshot.
+async fn leave_behind<const USES_TIME: bool>(cluster: &TestCluster<Alarms<USES_TIME>>, id: NodeId, command: Command) {
+    cluster.isolate(id);
+    let others = (1..=3).map(NodeId).filter(|other| *other != id).map(|other| cluster.node(other).unwrap());
+    let others: Vec<_> = others.collect();
+    // A connection that is still open would deliver the command late.
+    while others.iter().any(|other| other.raft().reports().unwrap().upgraded_peers().contains(&id)) {
+        sleep(POLL_INTERVAL).await;
+    }
+    others[0].submit(command).await.unwrap();
+    for other in others {
+        other.ready().await.unwrap();
+        let snapshot = other.raft().snapshot().await.unwrap();
+        soon(async {
+            while other.raft().status().await.unwrap().log_start.index < snapshot {
+                other.raft().compact_log();
+                sleep(POLL_INTERVAL).await;
+            }
+        })
+        .await;
+    }
+    cluster.reconnect(id);
 }

@@ -1,0 +1,50 @@
+use std::time::Duration;
+
+use super::{Command, cluster, leave_behind, soon};
+use crate::error::ReplicaError;
+
+#[tokio::test]
+async fn each_node_streams_the_commands_with_their_indexes_until_it_stops() {
+    let cluster = cluster::<false>().await;
+    let (leader, follower) = (cluster.leader().await.unwrap(), cluster.follower().await.unwrap());
+    let streams = [leader.changes(), follower.changes()];
+    let mut indexes = Vec::new();
+    for note in 0..3 {
+        indexes.push(follower.submit_with_index(Command::Note(note)).await.unwrap().0);
+        // This fails if another node leads by now.
+        let _ = leader.raft().propose("no command").await;
+    }
+    follower.ready().await.unwrap();
+    assert_eq!(follower.changes_after(indexes[1]).next().await.unwrap().index, indexes[2]);
+
+    leader.ready().await.unwrap();
+    follower.shutdown().await.unwrap();
+    leader.raft().shutdown();
+    for mut changes in streams {
+        for (note, index) in (0..).zip(&indexes) {
+            let change = soon(changes.next()).await.unwrap();
+            assert_eq!((change.index, change.command), (*index, Some(Command::Note(note))));
+            assert_eq!((change.time, change.reply), (None, Some(Duration::ZERO)));
+        }
+        assert_eq!(soon(changes.next()).await, Err(ReplicaError::Stopped));
+    }
+}
+
+#[tokio::test]
+async fn a_reader_that_a_restore_has_passed_is_told_where_to_go_on() {
+    let cluster = cluster::<false>().await;
+    let follower = cluster.follower().await.unwrap();
+    let mut changes = follower.changes();
+    leave_behind(&cluster, follower.id(), Command::Note(1)).await;
+    follower.ready().await.unwrap();
+    let (index, _) = follower.submit_with_index(Command::Note(2)).await.unwrap();
+
+    let Err(ReplicaError::Missed { resume_after }) = soon(changes.next()).await else { panic!("no gap") };
+    assert!(resume_after < index);
+    assert_eq!(soon(changes.next()).await.unwrap().index, index);
+
+    follower.submit(Command::Note(3)).await.unwrap();
+    assert_eq!(changes.read(|alarms| alarms.notes.clone()).await.unwrap(), [1, 2, 3]);
+    follower.submit(Command::Note(4)).await.unwrap();
+    assert_eq!(soon(changes.next()).await.unwrap().command, Some(Command::Note(4)));
+}
