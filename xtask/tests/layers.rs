@@ -64,6 +64,7 @@ fn replica_imports_point_one_way() {
         "handle",
         "builder",
         "changes",
+        "leadership",
         "testing",
         "tests",
         "fuzzing",

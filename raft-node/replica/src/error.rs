@@ -23,6 +23,9 @@ pub enum ReplicaError {
     /// was too long to be kept (16 KiB).
     #[error("the command was applied, but its reply is lost: {0}")]
     ReplyLost(String),
+    /// Only from [`Leadership::submit`](crate::Leadership::submit): the task's term is over. The command has no effect.
+    #[error("this node no longer leads in the task's term")]
+    NotLeader,
     /// Only from [`Changes::next`](crate::Changes::next): the stream has a gap.
     #[error("changes up to index {resume_after} were missed: the reader was too slow, or the node has not kept them")]
     #[non_exhaustive]

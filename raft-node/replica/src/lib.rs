@@ -39,6 +39,7 @@ mod handle;
 
 mod builder;
 mod changes;
+mod leadership;
 
 pub mod testing;
 
@@ -58,6 +59,7 @@ pub use format::checksum;
 pub use handle::Replica;
 #[doc(hidden)]
 pub use handle::checksum_request;
+pub use leadership::Leadership;
 pub use raft_core::{LogIndex, NodeId, Role};
 pub use raft_net::{CongestionControl, TlsIdentity, pki};
 pub use replicated::Replicated;

@@ -1,6 +1,8 @@
 //! Tests of the agreed time, the leader's tasks and the stream of changes, and the application that they share.
 
 mod changes;
+mod faults;
+mod leadership;
 mod stored_time;
 mod time;
 
