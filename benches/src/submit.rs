@@ -31,14 +31,18 @@ struct Args {
     /// Measurements of each way, after one to warm up
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
+    /// Lets the application use the agreed time
+    #[arg(long)]
+    time: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
-struct Length(u64);
+struct Length<const USES_TIME: bool>(u64);
 
-impl App for Length {
+impl<const USES_TIME: bool> App for Length<USES_TIME> {
     type Command = String;
     type Reply = u64;
+    const USES_TIME: bool = USES_TIME;
 
     fn apply(&mut self, text: String) -> u64 {
         self.0 += text.len() as u64;
@@ -60,7 +64,7 @@ const WAYS: [(Way, &str); 3] = [
 ];
 
 /// Writes a second.
-async fn measure(nodes: &[Replica<Length>], way: Way, args: &Args) -> Result<f64> {
+async fn measure<A: App<Command = String>>(nodes: &[Replica<A>], way: Way, args: &Args) -> Result<f64> {
     let leader = nodes[0].ready().await?;
     let node = nodes.iter().find(|node| (node.id() == leader) != (way == Way::SubmitAtFollower)).context("no node")?;
     let (begin, time, mut tasks) = (Instant::now(), Duration::from_secs(args.seconds), JoinSet::new());
@@ -85,7 +89,7 @@ async fn measure(nodes: &[Replica<Length>], way: Way, args: &Args) -> Result<f64
     (nodes[0].ready().await? == leader).then_some(rate).ok_or_else(|| anyhow!("the leader has changed: measure again"))
 }
 
-async fn report(nodes: &[Replica<Length>], args: &Args) -> Result<()> {
+async fn report<A: App<Command = String>>(nodes: &[Replica<A>], args: &Args) -> Result<()> {
     let mut rates = WAYS.map(|_| Vec::new());
     for round in 0..=args.rounds {
         for ((way, _), rates) in WAYS.iter().zip(&mut rates) {
@@ -109,18 +113,22 @@ fn median(mut values: Vec<f64>) -> f64 {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
     let args = Args::parse();
+    if args.time { run::<true>(&args).await } else { run::<false>(&args).await }
+}
+
+async fn run<const USES_TIME: bool>(args: &Args) -> Result<()> {
     std::fs::create_dir_all(&args.dir).with_context(|| format!("cannot create {}", args.dir.display()))?;
     let (dir, authority) = (tempfile::tempdir_in(&args.dir)?, CertificateAuthority::generate(DEFAULT_VALIDITY)?);
     let (addresses, mut nodes) = (xtask_cluster::free_addresses(3)?, Vec::new());
     for id in addresses.keys() {
         let own = authority.issue_node("bench", NodeId(*id), DEFAULT_VALIDITY)?;
-        let builder = Replica::builder(Length::default())
+        let builder = Replica::builder(Length::<USES_TIME>::default())
             .tls(TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?)
             .data_dir(dir.path().join(id.to_string()))
             .peers(addresses.iter().map(|(id, address)| (NodeId(*id), address.to_string())));
         nodes.push(builder.start().await?);
     }
-    let outcome = report(&nodes, &args).await;
+    let outcome = report(&nodes, args).await;
     for node in nodes {
         node.shutdown().await?;
     }
