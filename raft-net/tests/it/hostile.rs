@@ -381,6 +381,8 @@ async fn an_older_peer_is_served_until_upgraded_ones_are_required() {
     stream.write_all(&control(&[])).await.unwrap();
     victim.link_reset(NodeId(1)).await;
     assert!(reports.upgraded_peers().is_empty());
+    let foundings = reports.foundings();
+    assert!(foundings.stated_by(NodeId(1)).is_some() && !foundings.takes_part(NodeId(1)));
     reports.require_upgraded_peers();
     let after = pki.dial(Some(&own), ALPN_NODE, victim.address, 2).await.unwrap();
     assert_eq!([closed_with(&before).await, closed_with(&after).await], [CloseCode::WrongRole as u64; 2]);

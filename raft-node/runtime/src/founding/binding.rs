@@ -158,7 +158,7 @@ impl Binding {
         let others = || membership.members().into_iter().filter(|member| *member != core.config().id);
         let known =
             rules::id_to_log(self.own, others().find_map(|member| self.id_of(member)), member::founding(membership));
-        let all_are_connected = others().all(|member| self.transport.stated_by(member).is_some());
+        let all_are_connected = others().all(|member| self.transport.takes_part(member));
         if let Some(id) = known.or_else(|| rules::draws_id(index, all_are_connected).then(FoundingId::random)) {
             member::keep_founding(membership, change, id);
         }

@@ -89,7 +89,8 @@ pub(crate) fn id_to_log(own: Stated, of_members: Option<FoundingId>, in_log: Opt
 }
 
 /// Whether a leader draws an id, if it [finds none](id_to_log). In a cluster from an earlier version, a member that is
-/// not connected may be bound to an id that has been dropped.
+/// not connected may be bound to an id that has been dropped. A member that still runs such a version does not count as
+/// connected, so the id also shows that all members have been upgraded.
 pub(crate) fn draws_id(membership_index: LogIndex, all_are_connected: bool) -> bool {
     is_new_cluster(membership_index) || all_are_connected
 }
