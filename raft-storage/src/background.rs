@@ -51,11 +51,29 @@ pub fn free_piece(file: &File) -> io::Result<bool> {
 
 /// Numbers and paths of RocksDB's files in `dir` that have one of these `extensions`, as far as `dir` can be read.
 pub fn numbered_files(dir: &Path, extensions: &'static [&str]) -> impl Iterator<Item = (u64, PathBuf)> + use<> {
-    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|file| {
-        let name = file.file_name();
-        let (number, _) = name.to_str()?.split_once('.').filter(|(_, extension)| extensions.contains(extension))?;
-        Some((number.parse().ok()?, file.path()))
-    })
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.path());
+    paths.filter_map(|path| Some((file_number(&path, extensions)?, path)))
+}
+
+/// The number of a file whose whole name is a number and one of these `extensions`, such as `000004.log`.
+pub fn file_number(path: &Path, extensions: &[&str]) -> Option<u64> {
+    let name = path.file_name()?.to_str()?;
+    let (digits, _) = name.split_once('.').filter(|(_, extension)| extensions.contains(extension))?;
+    number(digits)
+}
+
+fn number(digits: &str) -> Option<u64> {
+    digits.parse().ok().filter(|_| !digits.starts_with('+'))
+}
+
+/// Whether a folder may hold this `name` after a crash while RocksDB was making a database there.
+pub fn is_left_by_creation(name: &str) -> bool {
+    let stem = name.strip_suffix(".dbtmp");
+    let is_numbered = |name: &str, prefix| name.strip_prefix(prefix).and_then(number).is_some();
+    // The folder may be the root of a file system.
+    matches!(name, "LOCK" | "LOG" | "IDENTITY" | "lost+found")
+        || ["LOG.old.", "MANIFEST-", "OPTIONS-"].into_iter().any(|prefix| is_numbered(name, prefix))
+        || stem.is_some_and(|stem| is_numbered(stem, "") || is_numbered(stem, "OPTIONS-"))
 }
 
 /// The free bytes on the disk of `path`; `u64::MAX` for a file system in memory that does not report its size.

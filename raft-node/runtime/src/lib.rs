@@ -56,6 +56,8 @@ pub use workers::data_dir::prepare_data_dir;
 pub use base::view::View;
 #[doc(hidden)]
 pub use node::backup::{NewBackup, open_newest_snapshot, read_state, write_backup};
+#[doc(hidden)]
+pub use workers::data_dir::move_own;
 // For the key-value store and the configuration file of `raft-node`.
 #[doc(hidden)]
 pub use base::{advice::StartedAs, defaults::INFLIGHT_BYTES, defaults::suited, layout, reserve::Reserve, small_file};

@@ -170,9 +170,10 @@ async fn recover_tells_of_a_snapshot_that_it_puts_aside() {
     cluster.client().put(b"k", b"1").await.expect("written");
     cluster.kill(NodeId(1));
     let [_, json] = [&[][..], &["--json"]].map(|flags| {
-        fs::write(cluster.file(NodeId(1), "data").join("snapshots/snapshot-50-1-0"), [7; 100]).expect("written");
+        let name = format!("snapshot-{:020}-{:020}-{:016x}", 50, 1, 0);
+        fs::write(cluster.file(NodeId(1), "data").join("snapshots").join(&name), [7; 100]).expect("written");
         let (_, text) = recover(&cluster, NodeId(1), flags);
-        assert!(text.contains("snapshot-50-1-0: not a whole snapshot"), "{text}");
+        assert!(text.contains(&format!("{name}: not a whole snapshot")), "{text}");
         text
     });
     let is_no_error = |line| serde_json::from_str::<Value>(line).is_ok_and(|line| line.get("error").is_none());

@@ -14,6 +14,7 @@ use std::io::{self, Read as _};
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 
+use crate::background::file_number;
 use crate::rot::wrong_bit;
 
 pub(super) const BLOCK: usize = 32 << 10;
@@ -57,10 +58,7 @@ pub(super) fn write_ahead_logs(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut logs = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let number = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok());
-        if path.extension().is_some_and(|extension| extension == "log") {
-            logs.extend(number.map(|number| (number, path)));
-        }
+        logs.extend(file_number(&path, &["log"]).map(|number| (number, path)));
     }
     logs.sort_unstable();
     Ok(logs.into_iter().map(|(_, path)| path).collect())
@@ -88,7 +86,7 @@ pub fn check_framing(dir: &Path) -> Result<(), FramingError> {
     let manifest = current_manifest(dir).map_err(unreadable(&dir.join(CURRENT)))?;
     for entry in fs::read_dir(dir).map_err(unreadable(dir))? {
         let path = entry.map_err(unreadable(dir))?.path();
-        if path != manifest && path.extension().is_none_or(|extension| extension != "log") {
+        if path != manifest && file_number(&path, &["log"]).is_none() {
             continue;
         }
         match File::open(&path).and_then(check_file) {

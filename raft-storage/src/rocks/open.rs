@@ -15,6 +15,7 @@ use super::framing::{CURRENT, FramingError, check_framing};
 use super::purge::Sieves;
 use super::upgrade::{self, OLD_RECORDS};
 use super::{Identity, META, Options, RECORDS, column, cut_unfinished_write, extent, meta, read_error};
+use crate::background::is_left_by_creation;
 use crate::error::StorageError;
 use crate::mark::MarkFile;
 
@@ -148,13 +149,7 @@ fn check_leftovers(dir: &Path) -> Result<(), StorageError> {
     for entry in entries {
         let entry = entry.map_err(|error| StorageError::engine("list the log's directory", error))?;
         let name = entry.file_name();
-        let leftover = name.to_str().is_some_and(|name| {
-            matches!(name, "LOCK" | "LOG" | "IDENTITY" | "lost+found")
-                || name.starts_with("LOG.old.")
-                || name.starts_with("MANIFEST-")
-                || Path::new(name).extension().is_some_and(|extension| extension == "dbtmp")
-        });
-        if !leftover {
+        if !name.to_str().is_some_and(is_left_by_creation) {
             return Err(not_a_log(dir, format!("it has no file CURRENT, but holds `{}`", name.to_string_lossy())));
         }
     }

@@ -76,6 +76,15 @@ fn something_else_is_not_overwritten() {
 }
 
 #[test]
+fn a_file_of_somebody_else_beside_a_log_is_no_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let incarnation = open(dir.path()).unwrap().incarnation();
+    fs::write(dir.path().join("etcd.log"), "a line of text\n".repeat(5000)).unwrap();
+    assert_eq!(open(dir.path()).unwrap().incarnation(), incarnation);
+    assert!(dir.path().join("etcd.log").exists());
+}
+
+#[test]
 fn a_foreign_database_is_not_claimed() {
     let dir = tempfile::tempdir().unwrap();
     DB::open_default(dir.path()).unwrap().put(b"their", b"data").unwrap();

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use raft_node_runtime::layout;
+use raft_node_runtime::{layout, move_own};
 
 use super::cause::Cause;
 
@@ -57,7 +57,8 @@ pub(super) fn new_folder(dir: &Path, first: u64) -> String {
 
 /// Whether [`new_folder`] could have chosen this name.
 pub(super) fn is_folder_name(name: &str) -> bool {
-    name.strip_prefix(PREFIX).is_some_and(|number| number.parse::<u64>().is_ok())
+    let number = name.strip_prefix(PREFIX).and_then(|number| number.parse::<u64>().ok());
+    number.is_some_and(|number| format!("{PREFIX}{number}") == name)
 }
 
 /// Durably moves the node's files into `folder`. After a crash it moves the rest.
@@ -65,16 +66,7 @@ pub(super) fn set_aside(dir: &Path, folder: &str) -> io::Result<()> {
     let folder = dir.join(folder);
     DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
     File::open(dir)?.sync_all()?;
-    for name in layout::set_aside() {
-        // One that is in both places was made by a start of another version since, and may be all that is left.
-        if dir.join(name).symlink_metadata().is_ok() && folder.join(name).symlink_metadata().is_ok() {
-            return Err(io::Error::other(format!("`{name}` is in {} already", folder.display())));
-        }
-        match fs::rename(dir.join(name), folder.join(name)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            moved => moved?,
-        }
-    }
+    layout::set_aside().try_for_each(|name| move_own(dir, name, &folder))?;
     File::open(folder)?.sync_all()?;
     File::open(dir)?.sync_all()
 }
@@ -95,7 +87,7 @@ pub(super) fn bytes(dir: &Path) -> u64 {
 
 fn folders(dir: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)).map(|entry| entry.path())
+    entries.filter(|entry| entry.file_name().to_str().is_some_and(is_folder_name)).map(|entry| entry.path())
 }
 
 #[cfg(test)]
@@ -106,10 +98,26 @@ mod tests {
         Cause::Damage("a bit".to_owned())
     }
 
+    const SNAPSHOT: &str = "snapshot-00000000000000000007-00000000000000000001-0000000000000001";
+
     fn fill(dir: &Path) {
         for name in layout::folders() {
-            fs::create_dir(dir.join(name)).and_then(|()| fs::write(dir.join(name).join("file"), "12345")).unwrap();
+            let file = dir.join(name).join(if name == layout::SNAPSHOTS { SNAPSHOT } else { "file" });
+            fs::create_dir(dir.join(name)).and_then(|()| fs::write(file, "12345")).unwrap();
         }
+    }
+
+    #[test]
+    fn files_of_others_are_neither_set_aside_nor_counted() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        fill(dir);
+        let others = ["snapshots/snapshot-2026-01-01.db", "set-aside-by-me", "set-aside-01", "set-aside-1.tar"];
+        others.iter().for_each(|name| fs::write(dir.join(name), "theirs").unwrap());
+        assert_eq!(check(dir, &damage()), Ok(()));
+        set_aside(dir, "set-aside-1").unwrap();
+        assert_eq!(others.map(|name| dir.join(name).exists()), [true; 4]);
+        assert!(dir.join("set-aside-1/snapshots").join(SNAPSHOT).exists());
     }
 
     #[test]

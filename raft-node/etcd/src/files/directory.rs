@@ -76,12 +76,19 @@ fn read_log(folder: &Path) -> Result<Summary, Error> {
         return Ok(summary);
     }
     let mut paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, Error>>()?;
-    paths.retain(|path| path.extension().is_some_and(|extension| extension == "wal"));
+    paths.retain(|path| has_name_of_etcd(path, ".wal"));
     paths.sort();
     for path in &paths {
         summary.read(BufReader::with_capacity(256 << 10, File::open(path)?))?;
     }
     Ok(summary)
+}
+
+/// Whether the file's name is two numbers of 16 hexadecimal digits and this `ending`. etcd passes over other files.
+fn has_name_of_etcd(path: &Path, ending: &str) -> bool {
+    let numbers = path.file_name().and_then(|name| name.to_str()?.strip_suffix(ending)?.split_once('-'));
+    let is_number = |digits: &str| digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    numbers.is_some_and(|(first, second)| is_number(first) && is_number(second))
 }
 
 fn consistent_index(file: &mut Reader<File>) -> Result<u64, Error> {

@@ -7,6 +7,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use raft_storage::background::file_number;
 use raft_storage::ingested_paths;
 use rocksdb::{DB, IngestExternalFileOptions};
 
@@ -14,10 +15,10 @@ use super::tables::TableError;
 
 /// Prefix of the names of the directories that hold such files. They are inside the database's own directory.
 const PLACE: &str = "ingesting-";
-/// That of earlier versions.
+/// The name of such a directory in earlier versions, with or without a random part.
 const OLD_PLACE: &str = "restoring";
-/// Suffix of the names of the files.
-const SUFFIX: &str = ".sst";
+/// Extension of the files.
+const EXTENSION: &str = "sst";
 /// An empty file in such a directory: the database was asked to ingest the others.
 const ASKED: &str = "asked";
 
@@ -41,7 +42,7 @@ impl Files {
 
     /// The path of one more file.
     pub(crate) fn add(&mut self) -> PathBuf {
-        let path = self.place.join(format!("{:06}{SUFFIX}", self.paths.len()));
+        let path = self.place.join(format!("{:06}.{EXTENSION}", self.paths.len()));
         self.paths.push(path.clone());
         path
     }
@@ -136,7 +137,11 @@ fn list(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> io::Result<Vec<PathBuf>
 
 /// The directories of such files in `dir`.
 pub(super) fn places(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    list(dir, |name| name.starts_with(PLACE) || name.starts_with(OLD_PLACE))
+    let is_random = |part: &str| u64::from_str_radix(part, 16).is_ok_and(|number| format!("{number:016x}") == part);
+    list(dir, |name| {
+        let random = name.strip_prefix(PLACE).or_else(|| name.strip_prefix(OLD_PLACE)?.strip_prefix('-'));
+        name == OLD_PLACE || random.is_some_and(is_random)
+    })
 }
 
 /// Gives the database in `dir` back the files of an ingestion that failed. Before it is opened.
@@ -155,7 +160,7 @@ fn link_again(dir: &Path, place: &Path) -> io::Result<()> {
     if !place.join(ASKED).try_exists()? {
         return Ok(());
     }
-    let paths = list(place, |name| name.ends_with(SUFFIX))?;
+    let paths = list(place, |name| file_number(Path::new(name), &[EXTENSION]).is_some())?;
     let Some(names) = names_of(dir, &paths)? else { return Ok(()) };
     for (path, name) in paths.iter().zip(names) {
         if !name.try_exists()? {

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use raft_core::{GroupId, NodeId};
 use raft_node_runtime::Damage;
+use raft_storage::background::{file_number, is_left_by_creation};
 use raft_storage::{FramingError, check_framing, cut_unfinished_write};
 use rocksdb::{DB, IteratorMode, WriteBatch};
 
@@ -141,7 +142,7 @@ fn blob_files(dir: &Path) -> io::Result<(u64, u64)> {
     let (mut files, mut bytes) = (0, 0);
     for file in fs::read_dir(dir)? {
         let path = file?.path();
-        if path.extension().is_some_and(|ext| ext == "blob") {
+        if file_number(&path, &["blob"]).is_some() {
             match fs::metadata(path) {
                 Ok(file) => (files, bytes) = (files + 1, bytes + file.len()),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -159,10 +160,9 @@ fn refuse_foreign_files(dir: &Path) -> Result<(), KvError> {
     for file in fs::read_dir(dir).map_err(directory)? {
         let name = file.map_err(directory)?.file_name();
         let name = name.to_string_lossy();
-        let ours = ["LOCK", "LOG", "MANIFEST-", "IDENTITY", "OPTIONS-", "lost+found"]
-            .iter()
-            .any(|prefix| name.starts_with(prefix))
-            || Path::new(&*name).extension().is_some_and(|ext| ext == "dbtmp" || ext == "log");
+        // `raft-node import` marks the folder in which it verifies its result.
+        let ours =
+            is_left_by_creation(&name) || file_number(Path::new(&*name), &["log"]).is_some() || name == "LOG.import";
         if !ours {
             return Err(KvError::NotOurs { dir: dir.to_owned(), why: format!("it contains `{name}`") });
         }

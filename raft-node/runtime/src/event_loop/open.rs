@@ -39,7 +39,7 @@ use crate::snapshot::directory::Directory;
 use crate::snapshot::file::FileReader;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::manager::Manager;
-use crate::snapshot::names::sync_dir;
+use crate::snapshot::names::{kind_of, sync_dir};
 use crate::snapshot::policy::{Ledger, SnapshotPolicy};
 use crate::snapshot::rate_limiter::RateLimiter;
 use crate::snapshot::writers::{self, Shelf};
@@ -402,15 +402,17 @@ fn delete_snapshots(own: &Path) -> std::io::Result<()> {
         files => files?,
     };
     for file in files {
-        let file = file?;
+        let path = file?.path();
+        if kind_of(&path).is_none() {
+            continue;
+        }
         // Another thread may be removing some of them already.
-        match file.file_type().and_then(|kind| if kind.is_file() { std::fs::remove_file(file.path()) } else { Ok(()) })
-        {
+        match std::fs::remove_file(path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
     }
-    // Fails if there are subfolders. A folder that stays does no harm.
+    // Fails if there are subfolders, or files of others. A folder that stays does no harm.
     let _ = std::fs::remove_dir(own);
     Ok(())
 }

@@ -24,7 +24,7 @@ use crate::event_loop::open;
 use crate::founding::record::Record;
 use crate::peers::member;
 use crate::snapshot::file::{self, FileHeader, FileReader};
-use crate::snapshot::names::sync_dir;
+use crate::snapshot::names::{Kind, kind_of, sync_dir};
 use crate::snapshot::remove;
 use crate::workers::data_dir;
 
@@ -307,9 +307,7 @@ fn newest(dir: &Path) -> Result<Option<PathBuf>, SnapshotFileError> {
         files => files.map_err(io)?,
     };
     let files = files.map(|file| file.map(|file| file.path())).collect::<io::Result<Vec<_>>>().map_err(io)?;
-    let is_whole =
-        |path: &PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("snapshot-"));
-    Ok(files.into_iter().filter(is_whole).max())
+    Ok(files.into_iter().filter(|path| kind_of(path) == Some(Kind::Snapshot)).max())
 }
 
 /// Restores the state machine straight from what `state` writes, so that the data reach the disk only once.
@@ -470,6 +468,15 @@ mod tests {
         let membership = Membership::of_voters([NodeId(1)]);
         let meta = SnapshotMeta { last: LogId::new(Term(1), LogIndex(7)), membership };
         snapshots.make(meta, |file| file.write_all(state)).unwrap().path
+    }
+
+    #[test]
+    fn a_file_of_somebody_else_is_never_the_newest_snapshot() {
+        let dir = tempfile::tempdir().unwrap();
+        let own = snapshot(dir.path(), b"state");
+        fs::write(own.with_file_name("snapshot-2026-01-01.db"), "a backup").unwrap();
+        fs::copy(&own, own.with_added_extension("bak")).unwrap();
+        assert_eq!(newest(own.parent().unwrap()).unwrap(), Some(own));
     }
 
     /// What can be seen while a backup is made is what a kill would leave.

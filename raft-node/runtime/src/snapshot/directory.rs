@@ -20,7 +20,7 @@ use raft_core::{GroupId, LogId, LogIndex, NodeId, SnapshotId, SnapshotMeta, Term
 use raft_node_api::Staged;
 
 use super::file::{FileHeader, FileReader, FileWriter};
-use super::names::{index_of, last_of, name, parts_in, rename, sync_dir};
+use super::names::{ASIDE, Kind, index_of, kind_of, last_of, name, parts_in, rename, sync_dir};
 use super::rate_limiter::RateLimiter;
 use super::removal::{Aside, Removers, remove};
 use super::source::{Growth, Unfinished};
@@ -29,8 +29,6 @@ use crate::base::cancel::CallOff;
 use crate::base::error::SnapshotFileError;
 use crate::base::reserve::{Reserve, Shortage};
 
-/// Suffix of the name of a file that is about to be removed.
-const ASIDE: &str = ".old";
 /// Number of whole snapshots that are kept.
 const KEPT: usize = 2;
 /// Number of received snapshots that are kept for the core to ask for, besides the one that is being restored.
@@ -155,11 +153,12 @@ impl Directory {
         for entry in fs::read_dir(dir).map_err(io)? {
             let path = entry.map_err(io)?.path();
             let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-            if name.starts_with("new-") {
+            let kind = kind_of(&path);
+            if kind == Some(Kind::Temporary) {
                 remove(&path);
-            } else if name.starts_with("part-") {
+            } else if kind == Some(Kind::Part) {
                 parts.push(path);
-            } else if name.starts_with("snapshot-") {
+            } else if kind == Some(Kind::Snapshot) {
                 let reader = match FileReader::open(&path) {
                     Err(error @ SnapshotFileError::Damaged { .. }) => {
                         // No error yet: a state machine with a disk of its own does not need the file.

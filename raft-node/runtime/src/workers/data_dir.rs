@@ -8,13 +8,15 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use raft_storage::background::file_number;
 use raft_storage::{Identity, Store, StoreOptions};
 
 use super::inbox::{Inbox, News};
 use crate::base::damage::Damage;
 use crate::base::divergence::Divergence;
 use crate::base::error::{Fatal, StartError};
-use crate::base::layout::{self, LOG, MARK};
+use crate::base::layout::{self, LOG, MARK, SNAPSHOTS};
+use crate::snapshot::names::{kind_of, sync_dir};
 
 /// Time between two checks that the directory is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,6 +67,42 @@ fn make_private(path: &Path) {
     {
         tracing::warn!(path = %path.display(), %error, "other users keep their access");
     }
+}
+
+/// Moves the node's file or folder `name` from `dir` into the folder `to`, if `dir` has it. Files of others stay in the
+/// folder of the snapshots. The move is durable once `dir` and `to` are synced, and can be repeated after a crash.
+///
+/// # Errors
+/// A file cannot be moved, or is in both places.
+pub fn move_own(dir: &Path, name: &str, to: &Path) -> io::Result<()> {
+    let (source, target) = (dir.join(name), to.join(name));
+    let found = match source.symlink_metadata() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        found => found?,
+    };
+    if name != SNAPSHOTS || !found.is_dir() {
+        return rename_new(&source, &target);
+    }
+    DirBuilder::new().recursive(true).mode(0o700).create(&target)?;
+    sync_dir(to)?;
+    for entry in fs::read_dir(&source)?.collect::<io::Result<Vec<_>>>()? {
+        if kind_of(&entry.path()).is_some() {
+            rename_new(&entry.path(), &target.join(entry.file_name()))?;
+        }
+    }
+    sync_dir(&target)?;
+    sync_dir(&source)?;
+    // Fails if there are files of others.
+    let _ = fs::remove_dir(source);
+    Ok(())
+}
+
+fn rename_new(source: &Path, target: &Path) -> io::Result<()> {
+    // The source was made by a start of another version since, and the target may be all that is left.
+    if target.symlink_metadata().is_ok() {
+        return Err(io::Error::other(format!("{} exists already", target.display())));
+    }
+    fs::rename(source, target)
 }
 
 /// Opens the log in a data directory, which is [prepared](prepare_data_dir) first.
@@ -125,7 +163,7 @@ fn is_gone(path: &Path, folder: &File) -> bool {
             return Ok(true);
         }
         for entry in fs::read_dir(path)? {
-            if entry?.path().extension().is_some_and(|extension| extension == "log" || extension == "journal") {
+            if file_number(&entry?.path(), &["log", "journal"]).is_some() {
                 return Ok(false);
             }
         }
@@ -171,7 +209,7 @@ mod tests {
         let ways: [fn(&Path); 4] = [
             |log| fs::remove_dir_all(log).unwrap(),
             |log| fs::rename(log, log.with_extension("old")).unwrap(),
-            |log| fs::remove_file(log.join("000004.log")).unwrap(),
+            |log| fs::rename(log.join("000004.log"), log.join("etcd.log")).unwrap(),
             |log| {
                 fs::remove_dir_all(log).and_then(|()| fs::create_dir(log)).unwrap();
                 fs::write(log.join("000004.log"), "a copy").unwrap();

@@ -314,12 +314,15 @@ async fn a_group_is_deleted_when_it_is_stopped_and_never_comes_back() {
     assert!(matches!(node.delete_group(GroupId(2)).await, Err(GroupError::Exists { .. })), "it runs");
     assert!(matches!(node.delete_group(GroupId(4)).await, Err(GroupError::Unknown { .. })));
     assert_eq!((files("snapshots"), files("snapshots/group-2")), (3, 1), "two folders, and a file of the first group");
+    let backup = dir.path().join("snapshots/snapshot-2026-01-01.db");
+    std::fs::write(&backup, "somebody's").expect("written");
     for id in [1, 2] {
         node.stop_group(GroupId(id)).await.expect("stopped");
         node.delete_group(GroupId(id)).await.expect("deleted");
         node.delete_group(GroupId(id)).await.expect("it is");
     }
     assert_eq!(node.stored_groups().await.expect("it runs"), [GroupId(3)]);
+    std::fs::remove_file(backup).expect("it was left alone");
     assert_eq!((files("snapshots"), files("snapshots/group-3")), (1, 1));
     let refused = node.create_group(GroupId(2), Gated::default(), other).await.expect_err("it was deleted");
     assert!(refused.to_string().contains("deleted"), "{refused}");

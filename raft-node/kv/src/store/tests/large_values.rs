@@ -195,10 +195,10 @@ fn after_a_failed_compaction_nothing_more_is_applied() {
 /// For a file that is missing, the advice may be to replace the node.
 #[test]
 fn a_file_that_cannot_be_looked_at_is_not_taken_to_be_missing() {
-    for file in ["CURRENT", "ingesting-1/asked"] {
+    for file in ["CURRENT", "ingesting-0000000000000001/asked"] {
         let dir = tempfile::tempdir().unwrap();
         drop(open(dir.path()));
-        fs::create_dir(dir.path().join("ingesting-1")).unwrap();
+        fs::create_dir(dir.path().join("ingesting-0000000000000001")).unwrap();
         // Unlike permissions, a link to itself stops root, too.
         let (path, link) = (dir.path().join(file), dir.path().join("link"));
         std::os::unix::fs::symlink(&path, &link).and_then(|()| fs::rename(link, path)).unwrap();

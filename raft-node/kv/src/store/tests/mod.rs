@@ -338,10 +338,12 @@ fn the_wrong_directory_is_refused() {
 
 #[test]
 fn a_foreign_directory_is_refused() {
-    let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("holiday.jpg"), b"x").unwrap();
-    let error = refusal(dir.path(), &identity());
-    assert!(matches!(error, KvError::NotOurs { .. }) && error.to_string().contains("holiday.jpg"), "{error}");
+    for name in ["holiday.jpg", "LOGBOOK", "MANIFEST-of-cargo", "etcd.log", "notes.dbtmp"] {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(name), b"x").unwrap();
+        let error = refusal(dir.path(), &identity());
+        assert!(matches!(error, KvError::NotOurs { .. }) && error.to_string().contains(name), "{error}");
+    }
 
     let dir = tempfile::tempdir().unwrap();
     DB::open_default(dir.path()).unwrap().put(b"k", b"v").unwrap();

@@ -210,10 +210,24 @@ fn what_was_staged_counts_when_it_is_taken_over_and_goes_when_it_is_not() {
 }
 
 #[test]
+fn files_of_others_beside_the_database_are_left_alone() {
+    let (dir, store, _) = bench();
+    drop(store);
+    let names = ["restoring-notes/a", "ingesting-7/a", "etcd.log", "picture.blob"];
+    for path in names.map(|name| dir.path().join(name)) {
+        fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(path, [b'x'; 100])).unwrap();
+    }
+    drop(open(dir.path()));
+    assert_eq!(names.map(|name| dir.path().join(name).exists()), [true; 4]);
+}
+
+#[test]
 fn the_files_of_a_restore_that_a_crash_ended_are_cleared_away() {
     let (dir, store, _) = bench();
     // The first is what earlier versions made.
-    for place in ["restoring", "restoring-7", "ingesting-7"].map(|name| dir.path().join(name)) {
+    for place in
+        ["restoring", "restoring-0000000000000007", "ingesting-000000000000000a"].map(|name| dir.path().join(name))
+    {
         fs::create_dir(&place).unwrap();
         fs::write(place.join("000000.sst"), b"half of a file").unwrap();
     }

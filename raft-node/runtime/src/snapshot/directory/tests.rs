@@ -24,6 +24,11 @@ pub(in super::super) fn arrive(directory: &Directory, index: u64, staged: Option
     directory.arrived(&part, header, size, staged).unwrap()
 }
 
+/// The name of a file of this `kind` that ends at `index`.
+fn named(kind: &str, index: u64) -> String {
+    name(kind, &FileHeader { group: GroupId(1), id: index, meta: meta(index) })
+}
+
 fn names(dir: &Path) -> Vec<String> {
     let mut names: Vec<String> =
         fs::read_dir(dir).unwrap().map(|e| e.unwrap().file_name().to_string_lossy().into_owned()).collect();
@@ -125,15 +130,15 @@ fn what_helps_nobody_any_more_goes_but_for_what_is_waited_for() {
     directory.log_begins_after(LogIndex(20));
     directory.tidy();
     assert_eq!((indexes(), names(tmp.path()).len()), (vec![20], 1), "the log goes on right behind that one");
-    for part in ["part-0020-1", "part-0021-1"] {
+    for part in [named("part", 20), named("part", 21)] {
         fs::write(tmp.path().join(part), b"on its way").unwrap();
     }
     directory.log_begins_after(LogIndex(20));
     directory.tidy();
-    assert_eq!(names(tmp.path())[0], "part-0021-1");
-    fs::write(tmp.path().join("part-0020-2"), b"another").unwrap();
+    assert_eq!(names(tmp.path())[0], named("part", 21));
+    fs::write(tmp.path().join(named("part", 20)), b"another").unwrap();
     directory.has_applied(LogIndex(20));
-    assert_eq!(names(tmp.path())[0], "part-0021-1");
+    assert_eq!(names(tmp.path())[0], named("part", 21));
     directory.forget_after(LogIndex(20)).unwrap();
     assert_eq!((indexes(), names(tmp.path()).len()), (vec![20], 1));
     directory.forget_after(LogIndex(19)).unwrap();
@@ -169,19 +174,37 @@ fn the_newest_two_are_kept_and_found_again() {
     let failed = directory.make(meta(40), |_| Err(io::Error::other("no room")));
     assert!(failed.unwrap_err().to_string().ends_with("no room"));
     assert_eq!(names(&dir).len(), 2);
-    fs::write(dir.join("new-0123"), b"half").unwrap();
-    fs::write(dir.join("part-1"), b"old").unwrap();
-    fs::write(dir.join("part-2"), b"newer").unwrap();
+    fs::write(dir.join("new-0123456789abcdef"), b"half").unwrap();
+    fs::write(dir.join(named("part", 1)), b"old").unwrap();
+    fs::write(dir.join(named("part", 2)), b"newer").unwrap();
     let again = Directory::open(&dir, GroupId(1), Arc::default()).unwrap();
     assert_eq!(again.all(), directory.all());
     assert_eq!(again.all().iter().map(|stored| stored.index().0).collect::<Vec<_>>(), [30, 20]);
-    assert_eq!(names(&dir).iter().filter(|name| !name.starts_with("snapshot-")).collect::<Vec<_>>(), ["part-2"]);
+    let others: Vec<_> = names(&dir).into_iter().filter(|name| !name.starts_with("snapshot-")).collect();
+    assert_eq!(others, [named("part", 2)]);
     let mut data = Vec::new();
     FileReader::open(&again.newest().unwrap().path).unwrap().read_to_end(&mut data).unwrap();
     assert_eq!(data, 30u64.to_be_bytes());
-    fs::write(dir.join("snapshot-9"), b"no snapshot").unwrap();
+    fs::write(dir.join(named("snapshot", 9)), b"no snapshot").unwrap();
     let again = Directory::open(&dir, GroupId(1), Arc::default()).unwrap();
-    assert_eq!((again.all(), names(&dir)[0].as_str()), (directory.all(), "damaged-snapshot-9"));
+    assert_eq!((again.all(), &names(&dir)[0]), (directory.all(), &named("damaged-snapshot", 9)));
+}
+
+#[test]
+fn files_of_others_are_neither_read_nor_renamed_nor_removed() {
+    let tmp = tempfile::tempdir().unwrap();
+    let plain = ["snapshot-2026-01-01.db", "snapshot-9-1-0", "part-1", "part-2", "new-keys.txt", "new-0123"];
+    let similar = [named("snapshot", 5) + ".gz", named("part", 5) + "-copy", named("new-part", 5)];
+    let mut others: Vec<_> = plain.map(str::to_owned).into_iter().chain(similar).collect();
+    others.sort();
+    others.iter().for_each(|name| fs::write(tmp.path().join(name), "theirs").unwrap());
+    let own = [named("new-part", 5) + ASIDE, format!("new-{:016x}{ASIDE}", 5)].map(|name| tmp.path().join(name));
+    own.iter().for_each(|path| fs::write(path, "").unwrap());
+
+    let directory = Directory::open(tmp.path(), GroupId(1), Arc::default()).unwrap();
+    assert!(directory.damage.get().is_none() && !own.iter().any(|path| path.exists()));
+    directory.forget_after(LogIndex::ZERO).unwrap();
+    assert_eq!(names(tmp.path()), others);
 }
 
 /// Otherwise, where snapshots are made often, each broken transfer would begin anew.
