@@ -97,7 +97,7 @@ fn members(answers: BTreeMap<NodeId, Result<NodeStatus, client::Error>>) -> Vec<
 }
 
 pub(super) fn back_up(MakeBackupArgs { backup: args, stale, format }: &MakeBackupArgs) -> Result<Done> {
-    let config = offline::config(&args.node, "Replica::back_up")?;
+    let config = offline::config_with_data(&args.node, "Replica::back_up")?;
     if !stale && let Some(why) = stale::lasting(&config.data_dir) {
         bail!(
             "no backup at node {}, whose data may be old: {why}. Take another node; --stale takes them all the same",
@@ -126,7 +126,7 @@ pub(super) fn back_up(MakeBackupArgs { backup: args, stale, format }: &MakeBacku
             id = config.id
         );
     };
-    if !stale && !args.node.json && stale::is_stopped(&config.data_dir) {
+    if !stale && !args.node.json && !stopped::is_running(&config.data_dir) {
         output::hint(&format!(
             "warning: node {} is stopped, so the backup lacks whatever the cluster has written since",
             config.id

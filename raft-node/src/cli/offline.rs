@@ -3,6 +3,7 @@
 use anyhow::Result;
 use raft_node::config::flags::Variables;
 use raft_node::config::{NodeConfig, Overrides};
+use raft_node_runtime::layout;
 use rustix::fs::Mode;
 
 use super::{OfflineArgs, limits};
@@ -35,5 +36,15 @@ pub(super) fn config(args: &OfflineArgs, call: &str) -> Result<NodeConfig> {
     let overrides = Overrides { data_dir: args.data_dir.clone(), join: true, ..Overrides::default() };
     let config = NodeConfig::of_program(args.config.as_deref(), Variables::of_node(std::env::vars_os()), overrides)?;
     refuse_replica(&config, &format!("its own program calls `{call}`"))?;
+    Ok(config)
+}
+
+/// The same for a command that reads a node's data. If the node is started as etcd, those are in the folder `member`.
+pub(super) fn config_with_data(args: &OfflineArgs, call: &str) -> Result<NodeConfig> {
+    let mut config = config(args, call)?;
+    let folder = config.data_dir.join(layout::MEMBER);
+    if folder.join(layout::IDENTITY).exists() {
+        config.data_dir = folder;
+    }
     Ok(config)
 }

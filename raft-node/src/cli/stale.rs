@@ -1,12 +1,10 @@
 //! What a data directory tells `backup` of whether its state may be old.
 
-use std::fs;
 use std::path::Path;
 
 use raft_node::{Damage, Divergence};
 use raft_node_cluster::monitoring::stale::{CUT_OFF_AFTER, read};
 use raft_node_runtime::layout;
-use rustix::process::{FlockType, fcntl_getlk};
 
 /// Why the state in this data directory may be old, if it may. Gives a node that has just found a leader the time to
 /// say so.
@@ -21,10 +19,4 @@ pub(super) fn lasting(data_dir: &Path) -> Option<String> {
     read(data_dir)?;
     std::thread::sleep(CUT_OFF_AFTER);
     read(data_dir)
-}
-
-/// Whether no node runs in this data directory. Then nothing there tells what the cluster has done since.
-pub(super) fn is_stopped(data_dir: &Path) -> bool {
-    let is_free = |lock| fcntl_getlk(lock, &FlockType::WriteLock.into()).is_ok_and(|holder| holder.is_none());
-    fs::File::open(data_dir.join(layout::KV).join("LOCK")).is_ok_and(is_free)
 }

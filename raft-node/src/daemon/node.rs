@@ -53,9 +53,14 @@ pub(crate) fn check_certificates(config: &NodeConfig) -> Result<Vec<String>> {
     services::check(config)
 }
 
-/// Fails if the data directory is etcd's, whose folder has the name of a node's file. A node would begin empty there.
+/// Fails if the data directory has the folder `member` of etcd, or of a node in its place. A node would begin empty there.
 pub(crate) fn refuse_etcd_data(config: &NodeConfig) -> Result<()> {
     let folder = config.data_dir.join(layout::MEMBER);
+    anyhow::ensure!(
+        !folder.join(layout::IDENTITY).exists(),
+        "{} holds the data of a node that is started as etcd: use `raft-node etcd`, or another data directory",
+        folder.display()
+    );
     anyhow::ensure!(
         !["snap", "wal"].iter().any(|name| folder.join(name).is_dir()),
         "{} holds the data of etcd: `raft-node etcd` converts them. Or give `raft-node restore` a snapshot of etcd, and \

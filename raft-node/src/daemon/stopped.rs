@@ -1,5 +1,8 @@
 //! Opens the data of a node that does not run: for a start that prepares them, and for commands such as `recover`.
 
+use std::fs::File;
+use std::path::Path;
+
 use anyhow::Result;
 use raft_core::NodeId;
 use raft_node::config::NodeConfig;
@@ -8,8 +11,15 @@ use raft_node::{Builder, Raft, StartError};
 use raft_node_cluster::monitoring::Disk;
 use raft_node_runtime::layout;
 use raft_storage::{Engine, StorageError, StoreOptions};
+use rustix::process::{FlockType, fcntl_getlk};
 
 use super::remedy;
+
+/// Whether another process has the store in this data directory open.
+pub(crate) fn is_running(data_dir: &Path) -> bool {
+    let is_held = |lock| fcntl_getlk(lock, &FlockType::WriteLock.into()).is_ok_and(|holder| holder.is_some());
+    File::open(data_dir.join(layout::KV).join("LOCK")).is_ok_and(is_held)
+}
 
 /// Opens the store of a node that is stopped.
 pub(crate) fn store(config: &NodeConfig) -> Result<KvStore> {

@@ -42,6 +42,17 @@ pub fn install_for(architecture: &str) -> Result<PathBuf> {
         .with_context(|| format!("cannot fetch etcd 3.5 for {architecture} from Debian 13"))
 }
 
+/// Gives the data directory of a stopped member the layout of version 0.2.0, which had no folder `member`.
+pub fn flatten(data_dir: &Path) -> Result<()> {
+    let folder = data_dir.join("flattened");
+    fs::rename(data_dir.join("member"), &folder)?;
+    ["snap", "wal"].into_iter().try_for_each(|name| fs::remove_dir_all(folder.join(name)))?;
+    for entry in fs::read_dir(&folder)?.collect::<Result<Vec<_>, _>>()? {
+        fs::rename(entry.path(), data_dir.join(entry.file_name()))?;
+    }
+    Ok(fs::remove_dir(folder)?)
+}
+
 /// Makes `folder` unless it exists. `make` gets an empty folder to work in, and returns the part of it that is to stay.
 fn once(folder: &Path, make: impl FnOnce(&Path) -> Result<PathBuf>) -> Result<PathBuf> {
     if !folder.is_dir() {

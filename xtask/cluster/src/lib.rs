@@ -41,7 +41,7 @@ use parking_lot::Mutex;
 pub use rustix::process::Signal;
 
 pub use self::description::{ClientFiles, Description, Node};
-pub use self::strace::{Injection, Syncs, Tracer};
+pub use self::strace::{Injection, Syncs, Tracer, killed_at};
 
 /// Where Debian keeps programs such as `tc`, which an ordinary user may run, but does not have on the `PATH`.
 pub const SYSTEM_PROGRAMS: &str = "/usr/sbin:/sbin";

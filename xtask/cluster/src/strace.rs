@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -100,6 +100,15 @@ impl Drop for Tracer {
         let _ = self.strace.kill();
         let _ = self.strace.wait();
     }
+}
+
+/// A command for a `program` that is killed when its main thread begins one of these system `calls` for the `nth` time.
+pub fn killed_at(calls: &str, nth: u32, program: &Path) -> Command {
+    let mut command = leashed("strace");
+    // With `-D`, the process that is started becomes the program, and strace runs beside it.
+    command.args(["-D", "-o", "/dev/null", "-e", &format!("trace={calls}")]);
+    command.args(["-e", &format!("inject={calls}:signal=KILL:when={nth}")]).arg(program);
+    command
 }
 
 /// The id of the thread that writes the log.

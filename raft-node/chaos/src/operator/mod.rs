@@ -33,7 +33,7 @@ use crate::report::{Aim, Report};
 
 const POLL: Duration = Duration::from_millis(50);
 /// Files that keep a node from starting until an operator deletes them.
-const MARKERS: [&str; 2] = ["DIVERGED", "OTHER_CLUSTER"];
+const MARKERS: [&str; 2] = ["member/DIVERGED", "member/OTHER_CLUSTER"];
 
 struct Run {
     machines: RefCell<Machines>,

@@ -85,7 +85,8 @@ pub(super) fn bytes(dir: &Path) -> u64 {
     bytes
 }
 
-fn folders(dir: &Path) -> impl Iterator<Item = PathBuf> {
+/// The folders in a data directory with files that repairs have set aside.
+pub fn folders(dir: &Path) -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     entries.filter(|entry| entry.file_name().to_str().is_some_and(is_folder_name)).map(|entry| entry.path())
 }

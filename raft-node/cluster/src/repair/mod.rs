@@ -28,4 +28,5 @@ mod running;
 pub mod fuzzing;
 
 pub use cause::Cause;
+pub use files::folders as set_aside_folders;
 pub use shared::Repair;

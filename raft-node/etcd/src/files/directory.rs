@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io::{BufReader, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::bolt::Reader;
 use super::database::Database;
@@ -13,8 +13,13 @@ use super::schema::{CONSISTENT_INDEX, MEMBERS, META};
 use super::snap;
 use super::wal::Summary;
 
-/// Its name. A node has a file of that name, and so etcd does not start in a node's directory.
+/// Its name.
 pub const FOLDER: &str = "member";
+/// The folders in it, of the database with the snapshots and of the log.
+pub const SNAP: &str = "snap";
+pub const WAL: &str = "wal";
+/// The database in it.
+pub const DATABASE: &str = "snap/db";
 
 /// The folder of an etcd that has stopped with all its writes in its database.
 pub struct Directory {
@@ -30,8 +35,13 @@ pub struct Directory {
 }
 
 impl Directory {
+    /// Whether the folder has a file of etcd's log, or a snapshot of that log.
+    pub fn has_log(folder: &Path) -> Result<bool, Error> {
+        Ok(!files(&folder.join(WAL), ".wal")?.is_empty() || !files(&folder.join(SNAP), ".snap")?.is_empty())
+    }
+
     pub fn open(folder: &Path) -> Result<Self, Error> {
-        let path = folder.join("snap/db");
+        let path = folder.join(DATABASE);
         if !path.try_exists()? {
             return Err(damaged("it lacks the file snap/db; to begin empty, move the folder `member` away"));
         }
@@ -42,7 +52,7 @@ impl Directory {
             Ok(()) | Err(TryLockError::Error(_)) => {}
         }
         let mut file = Reader::open(lock.try_clone()?)?;
-        let log = read_log(&folder.join("wal"))?;
+        let log = read_log(&folder.join(WAL))?;
         let metadata = log.metadata.ok_or_else(|| damaged("it lacks its log, in the folder wal"))?;
         let applied = consistent_index(&mut file)?;
         if applied < log.last_write {
@@ -52,7 +62,7 @@ impl Directory {
             return Err(damaged(format!("its database has entry {applied}, but its log ends with {}", log.last_index)));
         }
         // The database has applied every change of the members that the log has, so all of them are committed.
-        let mut urls = members(&folder.join("snap"), &log, &ids_in_bucket(&mut file)?)?.into_first_urls();
+        let mut urls = members(&folder.join(SNAP), &log, &ids_in_bucket(&mut file)?)?.into_first_urls();
         let (own_url, other_urls) = (urls.remove(&metadata.member), urls.into_values().collect());
         Ok(Directory { file, lock, cluster_id: metadata.cluster, own_url, other_urls, is_fresh: log.term <= 1 })
     }
@@ -72,16 +82,21 @@ impl Directory {
 /// Reads all files of the log, as etcd does at its start.
 fn read_log(folder: &Path) -> Result<Summary, Error> {
     let mut summary = Summary::default();
-    if !folder.try_exists()? {
-        return Ok(summary);
-    }
-    let mut paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, Error>>()?;
-    paths.retain(|path| has_name_of_etcd(path, ".wal"));
-    paths.sort();
-    for path in &paths {
+    for path in files(folder, ".wal")? {
         summary.read(BufReader::with_capacity(256 << 10, File::open(path)?))?;
     }
     Ok(summary)
+}
+
+/// etcd's files with this `ending`, in order. The folder need not exist.
+fn files(folder: &Path, ending: &str) -> Result<Vec<PathBuf>, Error> {
+    if !folder.try_exists()? {
+        return Ok(Vec::new());
+    }
+    let mut paths = fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, Error>>()?;
+    paths.retain(|path| has_name_of_etcd(path, ending));
+    paths.sort();
+    Ok(paths)
 }
 
 /// Whether the file's name is two numbers of 16 hexadecimal digits and this `ending`. etcd passes over other files.

@@ -33,7 +33,7 @@ pub mod fuzzing;
 mod tests;
 
 pub use database::Database;
-pub use directory::{Directory, FOLDER};
+pub use directory::{DATABASE, Directory, FOLDER, SNAP, WAL};
 pub use error::Error;
 pub use export::export;
 pub use hash::Hashed;

@@ -24,7 +24,7 @@ pub const NEW_CLUSTER: &str = "NEW_CLUSTER";
 pub const DAMAGED: &str = "DAMAGED";
 /// The record of a [divergence](crate::Divergence).
 pub const DIVERGED: &str = "DIVERGED";
-/// What a repair needs to know of the node.
+/// What a repair needs to know of the node. Started in place of etcd, a node has all its files in a folder of this name.
 pub const MEMBER: &str = "member";
 /// The same while it is written.
 pub const MEMBER_UNFINISHED: &str = "member.tmp";
@@ -36,7 +36,9 @@ pub const IDENTITY_UNFINISHED: &str = "identity.tmp";
 pub const FOUNDING: &str = "founding";
 /// Says that the node's state is still being made of etcd's.
 pub const CONVERTING: &str = "CONVERTING";
-/// etcd's folder `member`, once it has been converted.
+/// Says that the files of a data directory of version 0.2.0 are still being moved into this folder.
+pub const MOVING: &str = "MOVING";
+/// etcd's own files, once they have been converted.
 pub const KEPT_FOR_ETCD: &str = "member.etcd";
 /// Says that the node has begun a cluster although another one has it as a member.
 pub const OTHER_CLUSTER: &str = "OTHER_CLUSTER";
@@ -83,9 +85,11 @@ const TABLE: [(&str, Kind); 27] = [
     ("peer-schemes.tmp", Kind::Kept),
     // `raft-net` names this file.
     ("quic.keys", Kind::Kept),
-    // The directory may be the root of a file system.
-    ("lost+found", Kind::Kept),
+    (LOST_AND_FOUND, Kind::Kept),
 ];
+
+/// The directory may be the root of a file system.
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// The folders with the node's state.
 pub fn folders() -> impl Iterator<Item = &'static str> {
@@ -95,6 +99,12 @@ pub fn folders() -> impl Iterator<Item = &'static str> {
 /// The folders and files that a repair sets aside.
 pub fn set_aside() -> impl Iterator<Item = &'static str> {
     TABLE.into_iter().filter(|(_, kind)| *kind != Kind::Kept).map(|(name, _)| name)
+}
+
+/// The folders and files that a node of the key-value store may have made, the log first.
+pub fn of_store() -> impl Iterator<Item = &'static str> {
+    let others = [STATE, REPLICA, REPLICA_UNFINISHED, LOST_AND_FOUND];
+    TABLE.into_iter().map(|(name, _)| name).filter(move |name| !others.contains(name))
 }
 
 /// Whether a directory that holds `name` may still be the node's alone.

@@ -1,25 +1,27 @@
-//! Converts a data directory of etcd in place.
+//! Converts etcd's data within the folder `member`, which is never renamed: it may be a link or a mount point.
 //!
 //! 1. etcd's files are read and checked. Nothing has changed yet.
 //! 2. The file `CONVERTING` is made, and then the node's files. etcd could still start here.
-//! 3. etcd's folder is renamed. From then on the directory is the node's.
-//! 4. The file `member` takes the folder's place, which keeps etcd from starting empty, and `CONVERTING` is deleted.
+//! 3. etcd's folder `snap` goes into `member.etcd`. From then on the data are the node's.
+//! 4. The placeholder is made, which keeps etcd from starting. Only then `wal` follows, and `CONVERTING` is deleted.
 //!
 //! A start that finds `CONVERTING` undoes step 2, or after step 3 repeats step 4.
 
-use std::fs::{self, File};
-use std::io;
 use std::path::Path;
+use std::{fs, io};
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use raft_net::durable;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_cluster::repair::Repair;
-use raft_node_etcd::files::{Database, Directory, FOLDER};
+use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, WAL};
 use raft_node_etcd::url::address_of;
-use raft_node_runtime::layout::{self, CONVERTING, IDENTITY, IDENTITY_UNFINISHED, KEPT_FOR_ETCD};
+use raft_node_runtime::layout::{CONVERTING, IDENTITY, KEPT_FOR_ETCD};
 
+use super::data_dir::{is_mount_point, made_by_conversion, sync};
 use super::identity::Identity;
+use super::placeholder;
 use crate::daemon::stopped;
 
 const THROUGH_A_SNAPSHOT: &str = "run `etcdctl snapshot save FILE` against etcd, and stop all members. On each, move the \
@@ -32,67 +34,91 @@ pub(crate) trait ShowProgress: Send + 'static {
     fn while_reading<T>(&self, work: impl FnOnce() -> T) -> T;
 }
 
-fn sync(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
-}
-
 fn exists(dir: &Path, name: &str) -> bool {
     dir.join(name).symlink_metadata().is_ok()
 }
 
-/// What a conversion makes.
-fn own_names() -> impl Iterator<Item = &'static str> {
-    layout::set_aside().chain([IDENTITY, IDENTITY_UNFINISHED])
+/// Finishes or undoes a conversion in the folder `member` that was interrupted.
+pub(super) fn settle(folder: &Path) -> Result<()> {
+    if !exists(folder, CONVERTING) {
+        return Ok(());
+    }
+    if !exists(&folder.join(KEPT_FOR_ETCD), SNAP) {
+        return undo(folder);
+    }
+    if exists(folder, DATABASE) && !placeholder::is_in(folder)? {
+        return Err(both(folder, &folder.join(KEPT_FOR_ETCD)));
+    }
+    finish(folder)
 }
 
-/// Finishes or undoes a conversion that was interrupted.
-pub(super) fn settle(dir: &Path) -> Result<()> {
+/// The same for a conversion by version 0.2.0. That made the node's files in the data directory itself, renamed the whole
+/// folder `member`, and then put the file `member` in its place.
+pub(super) fn settle_flat(dir: &Path) -> Result<()> {
     if !exists(dir, CONVERTING) {
         return Ok(());
     }
     if !exists(dir, KEPT_FOR_ETCD) {
-        return undo(dir).with_context(|| format!("cannot undo the conversion in {}", dir.display()));
+        return undo(dir);
     }
     if dir.join(FOLDER).is_dir() {
-        return Err(both(dir, KEPT_FOR_ETCD));
+        return Err(both(&dir.join(FOLDER), &dir.join(KEPT_FOR_ETCD)));
     }
-    finish(dir, &Identity::read(dir)?.with_context(|| format!("{} is missing", dir.join(IDENTITY).display()))?)
+    let identity = Identity::read(dir)?.with_context(|| format!("{} is missing", dir.join(IDENTITY).display()))?;
+    let finished = Repair::create_record(dir, &identity.cluster, identity.id).and_then(|()| unmark(dir));
+    finished.with_context(|| format!("cannot finish the conversion in {}", dir.display()))
 }
 
-fn undo(dir: &Path) -> io::Result<()> {
-    for path in own_names().filter(|name| exists(dir, name)).map(|name| dir.join(name)) {
-        if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
-    }
+fn unmark(dir: &Path) -> io::Result<()> {
     sync(dir)?;
     fs::remove_file(dir.join(CONVERTING))?;
     sync(dir)
 }
 
-fn finish(dir: &Path, identity: &Identity) -> Result<()> {
-    let finish = || {
-        Repair::create_record(dir, &identity.cluster, identity.id)?;
-        fs::remove_file(dir.join(CONVERTING))?;
-        sync(dir)
+fn undo(dir: &Path) -> Result<()> {
+    let undo = || {
+        for path in made_by_conversion().filter(|name| exists(dir, name)).map(|name| dir.join(name)) {
+            if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+        }
+        // It is empty, or has not been made yet.
+        let _ = fs::remove_dir(dir.join(KEPT_FOR_ETCD));
+        unmark(dir)
     };
-    finish().with_context(|| format!("cannot finish the conversion in {}", dir.display()))
+    undo().with_context(|| format!("cannot undo the conversion in {}", dir.display()))
 }
 
-fn both(dir: &Path, other: &str) -> anyhow::Error {
+fn finish(folder: &Path) -> Result<()> {
+    let kept = folder.join(KEPT_FOR_ETCD);
+    let finish = || -> Result<()> {
+        sync(&kept)?;
+        placeholder::write(folder)?;
+        if !exists(&kept, WAL) {
+            fs::rename(folder.join(WAL), kept.join(WAL))?;
+        }
+        sync(&kept)?;
+        Ok(unmark(folder)?)
+    };
+    finish().with_context(|| format!("cannot finish the conversion in {}", folder.display()))
+}
+
+/// The refusal of a directory that has the path `own` of a node beside etcd's data in `folder`.
+pub(super) fn both(folder: &Path, own: &Path) -> anyhow::Error {
+    let (folder, place) = (folder.display(), own.parent().unwrap_or(own).display());
     anyhow!(
-        "{} has etcd's folder `{FOLDER}`, and `{other}` from an earlier start of raft-node. To go on with etcd's data, \
-         move everything else out of the directory. To go on with raft-node's, move `{FOLDER}` out",
-        dir.display()
+        "there are both etcd's files in {folder}, and {} from an earlier start of raft-node; nothing was changed. To go on \
+         with etcd's data, move all of raft-node's files out of {place}, and keep only `{SNAP}` and `{WAL}` in {folder}. To go \
+         on with raft-node's, move `{SNAP}` and `{WAL}` away, and delete {folder} if that leaves it empty",
+        own.display()
     )
 }
 
-/// Converts the data directory, which has etcd's folder. Returns the identity that the node has from then on.
+/// Converts etcd's data in the folder `member`, which `config` has as its data directory. Returns the identity that the
+/// node has from then on.
 pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl ShowProgress) -> Result<Identity> {
     let dir = config.data_dir.clone();
-    if let Some(name) = own_names().chain([KEPT_FOR_ETCD]).find(|name| exists(&dir, name)) {
-        return Err(both(&dir, name));
-    }
     let unusable = || format!("etcd's data in {} cannot be converted, and nothing was changed", dir.display());
-    let found = Directory::open(&dir.join(FOLDER)).with_context(unusable)?;
+    check_renames(&dir).with_context(unusable)?;
+    let found = Directory::open(&dir).with_context(unusable)?;
     let (address, others) = founders(&found, drop_in).with_context(unusable)?;
     let cluster_id = found.cluster_id;
     tracing::info!(dir = %dir.display(), "converting etcd's data");
@@ -105,15 +131,26 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
         settle(&dir)?;
         return Err(error.context(unusable()));
     }
-    let renamed = fs::rename(dir.join(FOLDER), dir.join(KEPT_FOR_ETCD)).and_then(|()| sync(&dir));
-    renamed.with_context(|| format!("cannot rename {}", dir.join(FOLDER).display()))?;
-    finish(&dir, &identity)?;
+    let kept = dir.join(KEPT_FOR_ETCD);
+    let renamed = durable::create_dir_all(&kept, 0o700).and_then(|()| fs::rename(dir.join(SNAP), kept.join(SNAP)));
+    renamed.with_context(|| format!("cannot move {} into `{KEPT_FOR_ETCD}`", dir.join(SNAP).display()))?;
+    finish(&dir)?;
     tracing::info!(
         keys,
         revision,
-        "etcd's data are converted; its files are kept in `{KEPT_FOR_ETCD}`, until you delete them"
+        "etcd's data are converted; its files are kept in `{FOLDER}/{KEPT_FOR_ETCD}`, until you delete them"
     );
     Ok(identity)
+}
+
+/// Fails if etcd's folders could not be moved into `member.etcd`.
+fn check_renames(folder: &Path) -> Result<()> {
+    for name in [SNAP, WAL] {
+        ensure!(!is_mount_point(&folder.join(name)), "`{name}` is a mount point: copy its files into a plain folder");
+        let is_taken = exists(&folder.join(KEPT_FOR_ETCD), name);
+        ensure!(!is_taken, "`{KEPT_FOR_ETCD}` has the files of an earlier conversion: move it away");
+    }
+    Ok(())
 }
 
 /// This node's address, and those of the other founders. As in etcd, the directory says who these are, and not the flags.

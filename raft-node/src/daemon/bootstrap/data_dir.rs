@@ -1,54 +1,127 @@
 //! Tells what a data directory holds. It changes nothing.
+//!
+//! A node keeps its files in the folder `member`. Version 0.2.0 kept them in the data directory itself, and there
+//! `member` is a file. Such a directory is called *flat* here.
 
-use std::path::Path;
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
-use anyhow::Result;
-use raft_node_etcd::files::FOLDER;
+use anyhow::{Context as _, Result};
+use raft_node_etcd::files::{DATABASE, Directory, FOLDER};
 use raft_node_runtime::layout;
+use raft_storage::Engine;
 
 use super::identity::Identity;
+use super::placeholder;
 
 /// What a start finds in its data directory.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum DataDir {
     /// No data. That includes a founder that has stored none yet, so that its flags can still be corrected.
     Empty,
-    /// An earlier start has decided which member this is. `lacks_record`: there are data, but the file `member` is gone.
-    /// Somebody may have deleted it in order to begin anew, as one does with etcd's folder of that name.
-    OfMember { identity: Identity, lacks_record: bool },
+    /// An earlier start has decided which member this is. `lacks_database`: there are data, but `member/snap/db` is gone,
+    /// or in a flat directory `member`. Somebody may have deleted that in order to begin anew, as one does with etcd.
+    OfMember { identity: Identity, lacks_database: bool },
     /// etcd's data, which are yet to be converted.
     OfEtcd,
+    /// etcd's data or a folder for them, and this file or folder of a node.
+    OfBoth(PathBuf),
     /// `member` is a link whose target is missing.
     BrokenLink,
-    /// The directory is itself etcd's folder `member`, and not the one that holds it.
+    /// The directory is itself the folder `member`, and not the one that holds it.
     EtcdsFolder,
     /// Data of a node that was not started as etcd.
     WithoutIdentity,
-    /// The files that a conversion has kept for etcd, but not the data that it has made of them.
-    OnlyFormerFiles,
+    /// The files that a conversion has kept for etcd, in this folder, but not the data that it has made of them.
+    OnlyFormerFiles(PathBuf),
+    /// A copy of the placeholder, which somebody has taken for a backup.
+    OnlyPlaceholder,
 }
 
-/// An interrupted conversion must have been [settled](super::convert::settle) before.
+pub(super) fn sync(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// Whether another file system, or another part of the same one, is mounted at `path`.
+pub(super) fn is_mount_point(path: &Path) -> bool {
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+        let found = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
+        if found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)) {
+            return true;
+        }
+    }
+    let (Ok(found), Some(Ok(parent))) = (path.symlink_metadata(), path.parent().map(Path::metadata)) else {
+        return false;
+    };
+    found.is_dir() && found.dev() != parent.dev()
+}
+
+/// A name in the data directory itself that is surely a node's. A folder `log` or `snapshots` may be anybody's.
+fn name_of_flat_data(dir: &Path) -> Option<&'static str> {
+    let signs = [
+        (layout::LOG, Engine::found_in(dir.join(layout::LOG)).is_some()),
+        (layout::KV, dir.join(layout::KV).join("CURRENT").exists()),
+        (layout::IDENTITY, matches!(Identity::read(dir), Ok(Some(_)))),
+        (layout::MEMBER, dir.join(layout::MEMBER).is_file()),
+        (layout::DAMAGED, dir.join(layout::DAMAGED).is_file()),
+        (layout::DIVERGED, dir.join(layout::DIVERGED).is_file()),
+    ];
+    signs.into_iter().find(|(_, is_there)| *is_there).map(|(name, _)| name)
+}
+
+/// The folder in which the node's files are, or are to be made.
+pub(super) fn files_in(dir: &Path) -> PathBuf {
+    if name_of_flat_data(dir).is_some() { dir.to_owned() } else { dir.join(FOLDER) }
+}
+
+/// An interrupted conversion must have been [settled](super::convert::settle) before, and an interrupted move
+/// [finished](super::relocate::finish).
 pub(super) fn classify(dir: &Path) -> Result<DataDir> {
-    let has = |name| dir.join(name).exists();
     let folder = dir.join(FOLDER);
     if folder.is_symlink() && !folder.exists() {
         return Ok(DataDir::BrokenLink);
     }
-    if has("snap/db") {
+    if !folder.is_dir() && dir.join(DATABASE).exists() {
         return Ok(DataDir::EtcdsFolder);
     }
-    if folder.is_dir() {
-        return Ok(DataDir::OfEtcd);
+    if let Some(name) = name_of_flat_data(dir) {
+        return if folder.is_dir() { Ok(DataDir::OfBoth(dir.join(name))) } else { of_node(dir, dir, folder.exists()) };
     }
-    let has_data = has(layout::LOG) || has(layout::KV);
-    Ok(match Identity::read(dir)? {
-        Some(identity) if has_data || !has(layout::NEW_CLUSTER) => {
-            DataDir::OfMember { identity, lacks_record: has_data && !folder.exists() }
+    let has_placeholder = placeholder::is_in(&folder)?;
+    if has_placeholder && !folder.join(layout::IDENTITY).exists() && !has_data(&folder) {
+        return Ok(DataDir::OnlyPlaceholder);
+    }
+    let has_database = !has_placeholder && folder.join(DATABASE).symlink_metadata().is_ok();
+    if has_database || Directory::has_log(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
+        let mut own = made_by_conversion().map(|name| folder.join(name));
+        return Ok(own.find(|path| path.symlink_metadata().is_ok()).map_or(DataDir::OfEtcd, DataDir::OfBoth));
+    }
+    of_node(dir, &folder, has_placeholder)
+}
+
+/// The names that a conversion makes, and deletes if it is undone.
+pub(super) fn made_by_conversion() -> impl Iterator<Item = &'static str> {
+    layout::set_aside().chain([layout::IDENTITY, layout::IDENTITY_UNFINISHED])
+}
+
+fn has_data(files: &Path) -> bool {
+    files.join(layout::LOG).exists() || files.join(layout::KV).exists()
+}
+
+/// For a directory without data of etcd, whose node has its `files` in this folder.
+fn of_node(dir: &Path, files: &Path, has_database: bool) -> Result<DataDir> {
+    let has_data = has_data(files);
+    let mut kept = [files, dir].into_iter().map(|place| place.join(layout::KEPT_FOR_ETCD));
+    Ok(match Identity::read(files)? {
+        Some(identity) if has_data || !files.join(layout::NEW_CLUSTER).exists() => {
+            DataDir::OfMember { identity, lacks_database: has_data && !has_database }
         }
         None if has_data => DataDir::WithoutIdentity,
-        _ if has(layout::KEPT_FOR_ETCD) => DataDir::OnlyFormerFiles,
-        _ => DataDir::Empty,
+        _ => kept.find(|kept| kept.exists()).map_or(DataDir::Empty, DataDir::OnlyFormerFiles),
     })
 }
 
@@ -56,38 +129,73 @@ pub(super) fn classify(dir: &Path) -> Result<DataDir> {
 mod tests {
     use std::fs;
 
-    use layout::{IDENTITY, KEPT_FOR_ETCD, KV, LOG, NEW_CLUSTER};
-
     use super::*;
+
+    const WAL_FILE: &str = "member/wal/0000000000000000-0000000000000000.wal";
+
+    /// Makes these files, or folders if the name ends with a slash.
+    fn fill(dir: &Path, names: &str, identity: &Identity) {
+        for name in names.split_whitespace() {
+            let path = dir.join(name);
+            let parent = path.parent().unwrap();
+            fs::create_dir_all(parent).unwrap();
+            match name.rsplit('/').next().unwrap() {
+                "" => fs::create_dir(path).unwrap(),
+                "identity" => identity.write(parent).unwrap(),
+                "placeholder" => placeholder::write(parent).unwrap(),
+                _ => fs::write(path, "").unwrap(),
+            }
+        }
+    }
 
     #[test]
     fn each_kind_of_directory_is_recognised() {
         let identity = Identity::of_founder("a:1", &[], "token");
-        let member = |lacks_record| DataDir::OfMember { identity: identity.clone(), lacks_record };
-        let cases: [(&[&str], &[&str], DataDir); 10] = [
-            (&[], &[], DataDir::Empty),
-            (&[], &[IDENTITY, NEW_CLUSTER], DataDir::Empty),
-            (&[], &[IDENTITY], member(false)),
-            (&[LOG], &[IDENTITY, NEW_CLUSTER, FOLDER], member(false)),
-            (&[KV, KEPT_FOR_ETCD], &[IDENTITY], member(true)),
-            (&[FOLDER], &[], DataDir::OfEtcd),
-            (&[FOLDER, LOG], &[IDENTITY], DataDir::OfEtcd),
-            (&["snap"], &["snap/db"], DataDir::EtcdsFolder),
-            (&[LOG], &[FOLDER], DataDir::WithoutIdentity),
-            (&[KEPT_FOR_ETCD], &[FOLDER], DataDir::OnlyFormerFiles),
+        let member = |lacks_database| DataDir::OfMember { identity: identity.clone(), lacks_database };
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("data");
+        let both = |name| DataDir::OfBoth(dir.join(name));
+        let former = |name| DataDir::OnlyFormerFiles(dir.join(name));
+        let with_wal = format!("member/identity member/placeholder {WAL_FILE}");
+        let in_folder = [
+            ("", DataDir::Empty),
+            ("member/lost+found/ member/snap/ member/wal/notes.wal", DataDir::Empty),
+            ("log/etcd.log kv/notes snapshots/snapshot-1.db", DataDir::Empty),
+            ("member/identity member/NEW_CLUSTER member/placeholder", DataDir::Empty),
+            ("member/identity", member(false)),
+            ("member/identity member/log/ member/placeholder log/etcd.log member.etcd/", member(false)),
+            ("member/identity member/kv/", member(true)),
+            ("member/snap/db log/etcd.log snapshots/", DataDir::OfEtcd),
+            (WAL_FILE, DataDir::OfEtcd),
+            ("member/snap/0000000000000001-0000000000000002.snap", DataDir::OfEtcd),
+            ("member/snap/db member/identity member/log/", both("member/log")),
+            (with_wal.as_str(), both("member/identity")),
+            ("snap/db", DataDir::EtcdsFolder),
+            ("member/log/ member/placeholder", DataDir::WithoutIdentity),
+            ("member/placeholder", DataDir::OnlyPlaceholder),
+            ("member/member.etcd/", former("member/member.etcd")),
+            ("member.etcd/", former("member.etcd")),
         ];
-        for (folders, files, expected) in cases {
-            let dir = tempfile::tempdir().unwrap();
-            folders.iter().for_each(|name| fs::create_dir(dir.path().join(name)).unwrap());
-            files.iter().for_each(|name| fs::write(dir.path().join(name), "").unwrap());
-            if files.contains(&IDENTITY) {
-                identity.write(dir.path()).unwrap();
-            }
-            assert_eq!(classify(dir.path()).unwrap(), expected, "{folders:?} {files:?}");
+        let flat = [
+            ("identity NEW_CLUSTER", DataDir::Empty),
+            ("identity", member(false)),
+            ("log/ identity NEW_CLUSTER member", member(false)),
+            ("kv/ member.etcd/ identity", member(true)),
+            ("member/snap/db log/CURRENT identity", both("log")),
+            ("member/identity member/placeholder kv/CURRENT", both("kv")),
+            ("log/meta/", DataDir::WithoutIdentity),
+            ("member.etcd/ member", former("member.etcd")),
+        ];
+        let in_folder = in_folder.map(|(names, expected)| (names, expected, dir.join(FOLDER)));
+        let flat = flat.map(|(names, expected)| (names, expected, dir.clone()));
+        for (names, expected, files) in in_folder.into_iter().chain(flat) {
+            fs::create_dir(&dir).unwrap();
+            fill(&dir, names, &identity);
+            assert_eq!((classify(&dir).unwrap(), files_in(&dir)), (expected, files), "{names}");
+            fs::remove_dir_all(&dir).unwrap();
         }
 
-        let dir = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink("unmounted", dir.path().join(FOLDER)).unwrap();
-        assert_eq!(classify(dir.path()).unwrap(), DataDir::BrokenLink);
+        std::os::unix::fs::symlink("unmounted", root.path().join(FOLDER)).unwrap();
+        assert_eq!(classify(root.path()).unwrap(), DataDir::BrokenLink);
     }
 }

@@ -3,11 +3,14 @@
 
 // Each module imports only those above it.
 mod identity;
+mod placeholder;
+
+mod data_dir;
 
 mod convert;
-mod data_dir;
 mod force;
 mod join;
+mod relocate;
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -16,27 +19,28 @@ use std::thread;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
-use raft_node_etcd::files::FOLDER;
+use raft_node_etcd::files::{DATABASE, FOLDER};
 use raft_node_runtime::layout;
 use tokio::sync::oneshot;
 
 pub(crate) use self::convert::ShowProgress;
 use self::data_dir::DataDir;
 use self::identity::Identity;
-use super::founding;
 use super::node::check_certificates;
+use super::{founding, stopped};
 
 /// The address in etcd's default peer URL.
 pub(crate) const DEFAULT_ADDRESS: &str = "localhost:2380";
 
-/// Returns the settings with the node's id, cluster and peers. `is_restart`: the process has started itself again, for a
-/// repair, and so `--force-new-cluster` does not apply.
+/// Returns the settings with the node's id, cluster and peers, and with the folder of its files as the data directory.
+/// `is_restart`: the process has started itself again, for a repair, and so `--force-new-cluster` does not apply.
 pub(crate) async fn prepare(
     mut config: NodeConfig,
     is_restart: bool,
     progress: impl ShowProgress,
 ) -> Result<NodeConfig> {
     let dir = config.data_dir.clone();
+    let folder = dir.join(FOLDER);
     let mut drop_in = config.drop_in.clone().context("these are not the settings of etcd")?;
     // A wrong certificate must not leave a cluster founded, or etcd's data converted.
     check_certificates(&config)?;
@@ -44,15 +48,23 @@ pub(crate) async fn prepare(
         raft_node::prepare_data_dir(&dir)?;
     }
     let _lock = lock(&dir)?;
-    convert::settle(&dir)?;
+    // Several data directories may have a link to one folder.
+    let _folder_lock = if folder.is_dir() { Some(lock(&folder)?) } else { None };
+    convert::settle_flat(&dir)?;
+    convert::settle(&folder)?;
+    relocate::finish(&dir)?;
+    config.data_dir = data_dir::files_in(&dir);
     let identity = match data_dir::classify(&dir)? {
         DataDir::Empty => begin(&config, &drop_in).await?,
-        DataDir::OfMember { identity, lacks_record } => {
-            if lacks_record {
+        DataDir::OfMember { identity, lacks_database } => {
+            if lacks_database {
                 tracing::warn!(
-                    "`{FOLDER}` is gone, but the data are not in it: to begin without them, move all of {} aside",
-                    dir.display()
+                    "`{FOLDER}/{DATABASE}` is gone, but the data are not in it: to begin without them, move all of {} aside",
+                    config.data_dir.display()
                 );
+            }
+            if config.data_dir == dir && relocate::if_due(&dir)? {
+                config.data_dir.clone_from(&folder);
             }
             identity
         }
@@ -61,20 +73,30 @@ pub(crate) async fn prepare(
             let drop_in = drop_in.clone();
             in_thread(move || convert::convert(config, &drop_in, &progress)).await?
         }
-        DataDir::BrokenLink => bail!("{} is a link to nothing: is its disk mounted?", dir.join(FOLDER).display()),
+        DataDir::OfBoth(own) => return Err(convert::both(&folder, &own)),
+        DataDir::BrokenLink => bail!("{} is a link to nothing: is its disk mounted?", folder.display()),
         DataDir::EtcdsFolder => bail!("{} is etcd's folder `{FOLDER}`: --data-dir is the one above it", dir.display()),
-        DataDir::WithoutIdentity => {
-            bail!("{} has data, but lacks the file `identity`: is it a directory of `raft-node serve`?", dir.display())
-        }
-        DataDir::OnlyFormerFiles => bail!(
-            "{} has etcd's former files in `{}`, and no other data. To begin with those, delete the file `member` and give \
-             the folder that name. To begin empty, move it out of the directory",
-            dir.display(),
-            layout::KEPT_FOR_ETCD
+        DataDir::WithoutIdentity => bail!(
+            "{} has data, but lacks the file `identity`: is it a directory of `raft-node serve`?",
+            config.data_dir.display()
+        ),
+        DataDir::OnlyFormerFiles(kept) => bail!(
+            "{} has etcd's former files, and there are no other data. To begin with those, put that folder in place of {}. \
+             To begin empty, move it out of the data directory",
+            kept.display(),
+            folder.display()
+        ),
+        DataDir::OnlyPlaceholder => bail!(
+            "{} is a placeholder without data, and the member's other files are missing. Restore a snapshot from `etcdctl \
+             snapshot save`, or delete the file to begin empty",
+            folder.join(DATABASE).display()
         ),
     };
+    if config.data_dir == folder {
+        placeholder::write(&folder)?;
+    }
     identity.apply(&mut config);
-    config.join = !dir.join(layout::NEW_CLUSTER).exists();
+    config.join = !config.data_dir.join(layout::NEW_CLUSTER).exists();
     drop_in.has_begun_alone = identity.has_begun_alone;
     // etcd needs `--initial-advertise-peer-urls` only at the first start.
     if let Some(own) = identity.peers.get(&identity.id).filter(|_| drop_in.address == DEFAULT_ADDRESS) {
@@ -113,6 +135,7 @@ async fn begin(config: &NodeConfig, drop_in: &DropIn) -> Result<Identity> {
     if !others.is_empty() {
         drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;
     }
+    raft_node::prepare_data_dir(dir).map_err(|error| stopped::explain(config, error))?;
     let identity = if drop_in.joins && !drop_in.forces_new_cluster {
         let identity = join::ask_members(config, drop_in, others).await?;
         founding::unmark(dir).with_context(|| format!("cannot write in {}", dir.display()))?;

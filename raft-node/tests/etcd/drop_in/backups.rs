@@ -152,7 +152,7 @@ async fn each_backup_for_etcd_under_writes_and_compactions_equals_the_store_at_i
         let etcd = copy.serve_etcd(&folder, "").await;
         (copy.api(), (etcd, folder))
     };
-    check_backups(member.client, &member.dir(&folder), in_etcd).await;
+    check_backups(member.client, &member.dir(&folder).join("member"), in_etcd).await;
 }
 
 #[tokio::test]
@@ -177,7 +177,7 @@ async fn a_restore_writes_no_snapshot_file_and_a_new_member_still_gets_the_data(
     old.ctl(&folder, "snapshot save old.db").await;
     restore(&folder, "old.db", &restored, &[&restored]);
     let _restored = restored.serve(&folder, "").await;
-    assert_eq!(fs::read_dir(restored.dir(&folder).join("snapshots")).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(restored.dir(&folder).join("member/snapshots")).unwrap().count(), 0);
     let _new = restored.admit(&folder, &new).await;
     assert!(new.has("kept").await);
 }

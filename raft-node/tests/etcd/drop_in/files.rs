@@ -107,7 +107,7 @@ fn dice(stream: u64) -> Dice {
 }
 
 /// All files below a folder, with their checksums.
-fn tree(dir: &Path) -> BTreeMap<PathBuf, u32> {
+pub(super) fn tree(dir: &Path) -> BTreeMap<PathBuf, u32> {
     let mut files = BTreeMap::new();
     for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
         let name = PathBuf::from(path.file_name().unwrap());
@@ -132,7 +132,7 @@ async fn random_keys_leases_and_users_are_equal_after_the_way_from_a_data_direct
 
     let _ours = here.serve(&folder, "").await;
     assert!(everything(&here, &folder).await == before);
-    assert_eq!(tree(&here.dir(&folder).join("member.etcd")), files);
+    assert_eq!(tree(&here.dir(&folder).join("member/member.etcd")), files);
     here.ctl(&folder, &format!("{ROOT} auth disable")).await;
     write_at_random(&here.api(), &mut dice).await;
     here.ctl(&folder, "auth enable").await;
@@ -188,7 +188,7 @@ async fn random_keys_leases_and_users_are_equal_after_restore_and_backup() {
 }
 
 /// A stopped etcd whose last revision, 4, has deleted the key `gone`.
-async fn stopped_etcd(folder: &Folder, member: &Member) {
+pub(super) async fn stopped_etcd(folder: &Folder, member: &Member) {
     let etcd = member.serve_etcd(folder, "").await;
     for line in ["put kept 1", "put gone 1", "del gone"] {
         member.ctl(folder, line).await;
@@ -369,17 +369,14 @@ async fn a_conversion_that_is_killed_at_any_sync_is_finished_or_undone_at_the_ne
         if is_converted {
             break;
         }
-        if dir.join("CONVERTING").exists() {
-            *if dir.join("member").is_dir() { &mut undone } else { &mut finished } += 1;
+        if dir.join("member/CONVERTING").exists() {
+            *if dir.join("member/member.etcd/snap").exists() { &mut finished } else { &mut undone } += 1;
         }
         let ours = member.serve(&folder, "").await;
         let (revision, keys) = member.api().contents().await;
         assert_eq!((revision, keys.len(), &keys[0].key[..]), (4, 1, &b"kept"[..]), "sync {sync}");
-        assert!(
-            dir.join("member").is_file()
-                && dir.join("member.etcd/snap/db").exists()
-                && !dir.join("CONVERTING").exists()
-        );
+        assert_eq!(tree(&dir.join("member/member.etcd")), tree(&folder.path("original/member")));
+        assert!(dir.join("member/wal").is_dir() && !dir.join("member/CONVERTING").exists());
         drop(ours);
         fs::remove_dir_all(&dir).unwrap();
     }

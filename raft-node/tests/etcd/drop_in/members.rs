@@ -164,7 +164,7 @@ async fn a_damaged_member_repairs_itself_and_the_members_are_compared_and_shown(
         eventually("it is compared", async || (member.metric("raft_digest_index").await > Some(0)).then_some(())).await;
     }
     terminate(third).await;
-    fs::write(three.dir(&folder).join("DAMAGED"), "a block is wrong\n").unwrap();
+    fs::write(three.dir(&folder).join("member/DAMAGED"), "a block is wrong\n").unwrap();
     let third = three.start(&folder, "");
     third.prints("the node is repaired").await;
     assert!(three.has("a").await);

@@ -5,6 +5,7 @@ mod authority;
 mod backups;
 mod clients;
 mod files;
+mod folder;
 mod limits;
 mod log;
 mod members;
@@ -96,6 +97,13 @@ impl Member {
 
     fn start(&self, folder: &Folder, more: &str) -> Running {
         folder.spawn(self.command(folder, more))
+    }
+
+    /// Starts a process that is killed when its main thread begins one of these system `calls` for the `nth` time.
+    fn start_until(&self, folder: &Folder, calls: &str, nth: u32) -> Running {
+        let mut strace = xtask_cluster::killed_at(calls, nth, &crate::cluster::program());
+        strace.arg("etcd").args(self.flags("").split_whitespace()).current_dir(folder.path(""));
+        folder.spawn(strace)
     }
 
     async fn serve(&self, folder: &Folder, more: &str) -> Running {

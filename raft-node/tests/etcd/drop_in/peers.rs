@@ -252,7 +252,7 @@ async fn members_change_to_certificates_one_at_a_time_and_then_their_secret_coun
     has_peers(three, 0).await;
     one.put("b").await;
     let stored = async || {
-        let bytes = fs::read(one.dir(&folder).join("peer-schemes")).ok()?;
+        let bytes = fs::read(one.dir(&folder).join("member/peer-schemes")).ok()?;
         (!String::from_utf8_lossy(&bytes).contains("127.0.0")).then_some(())
     };
     eventually("member 1 has stored that nobody has http", stored).await;

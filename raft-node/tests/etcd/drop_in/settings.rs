@@ -46,7 +46,7 @@ async fn a_file_replaces_the_flags_and_systemd_is_told_when_the_member_serves() 
     assert!(running.prints("are ignored").await.contains("`enable-pprof`, `snapshot-count`"));
     terminate(running).await;
     assert!(fs::read_to_string(folder.path("etcd.log")).unwrap().contains("this is raft-node"));
-    assert!(folder.path("from-file.etcd/identity").exists());
+    assert!(folder.path("from-file.etcd/member/identity").exists());
 }
 
 #[tokio::test]

@@ -1,0 +1,95 @@
+//! Moves the files of a data directory of version 0.2.0 into the folder `member`.
+//!
+//! 1. The folder `member.moving` is made, with the file `MOVING` and the placeholder. Version 0.2.0 could still start.
+//! 2. The file `member` goes into that folder, and the folder gets the name `member`. From then on both version 0.2.0
+//!    and etcd refuse the directory.
+//! 3. The node's other files follow, and `MOVING` is deleted.
+//!
+//! The next start after a crash repeats step 3 if it finds `member/MOVING`, and otherwise all steps. Nothing is copied.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use raft_net::durable;
+use raft_node_cluster::repair;
+use raft_node_etcd::files::FOLDER;
+use raft_node_runtime::layout::{self, IDENTITY, MEMBER, MOVING};
+use raft_node_runtime::{founding, move_own};
+
+use super::data_dir::{is_mount_point, sync};
+use super::placeholder;
+use crate::daemon::stopped;
+
+/// The name of the folder until the file `member` is out of its way.
+const NEW_FOLDER: &str = "member.moving";
+
+/// Moves the files if the upgrade of the node's cluster is finished. Until then the node may go back to version 0.2.0.
+/// Returns whether they have moved.
+pub(super) fn if_due(dir: &Path) -> Result<bool> {
+    // A cluster of version 0.2.0 gets its founding id once all members run a later version.
+    let stored = founding::stored(dir).with_context(|| format!("cannot read in {}", dir.display()))?;
+    if stored.id().is_none() {
+        tracing::info!("the data move into the folder `{FOLDER}` at the first start after all members are upgraded");
+        return Ok(false);
+    }
+    ensure!(!stopped::is_running(dir), "{} is in use by another process", dir.display());
+    // The node can run as before, also on a disk that is too full for a new folder.
+    if let Err(error) = make_folder(dir) {
+        tracing::warn!(error = format!("{error:#}"), "the data do not move into the folder `{FOLDER}`");
+        return Ok(false);
+    }
+    let new = dir.join(NEW_FOLDER);
+    let rename = || {
+        // A record in the new folder is from an earlier attempt, and so is not newer.
+        if dir.join(MEMBER).try_exists()? {
+            fs::rename(dir.join(MEMBER), new.join(MEMBER))?;
+        }
+        sync(&new)?;
+        fs::rename(&new, dir.join(FOLDER))
+    };
+    rename().with_context(|| format!("cannot make the folder {}", dir.join(FOLDER).display()))?;
+    finish(dir).map(|()| true)
+}
+
+/// Whether a rename would fail, or might lead a link astray.
+fn is_fixed(path: &Path) -> bool {
+    path.is_symlink() || is_mount_point(path)
+}
+
+fn make_folder(dir: &Path) -> Result<()> {
+    for name in layout::of_store().filter(|name| *name != layout::KEPT_FOR_ETCD) {
+        ensure!(!is_fixed(&dir.join(name)), "`{name}` in {} is a link or a mount point", dir.display());
+    }
+    let new = dir.join(NEW_FOLDER);
+    let text = "The node's files are being moved into this folder. The next start finishes that.\n";
+    durable::create_dir_all(&new, 0o700)
+        .and_then(|()| durable::write(&new.join(MOVING), text, durable::ORDINARY))
+        .with_context(|| format!("cannot write in {}", new.display()))?;
+    placeholder::write(&new)
+}
+
+/// Finishes a move that has come as far as step 3.
+pub(super) fn finish(dir: &Path) -> Result<()> {
+    let folder = dir.join(FOLDER);
+    if !folder.join(MOVING).exists() {
+        return Ok(());
+    }
+    let finish = || {
+        sync(dir)?;
+        // What is fixed is no part of the node's state, and may stay.
+        let move_in = |name: &str| if is_fixed(&dir.join(name)) { Ok(()) } else { move_own(dir, name, &folder) };
+        layout::of_store().filter(|name| ![MEMBER, IDENTITY].contains(name)).try_for_each(move_in)?;
+        let set_aside: Vec<_> = repair::set_aside_folders(dir).collect();
+        set_aside.iter().filter_map(|path| path.file_name()?.to_str()).try_for_each(move_in)?;
+        // Commands such as `backup` look into the folder once it has the identity.
+        move_own(dir, IDENTITY, &folder)?;
+        sync(&folder)?;
+        sync(dir)?;
+        fs::remove_file(folder.join(MOVING))?;
+        sync(&folder)
+    };
+    finish().with_context(|| format!("cannot move the data into {}", folder.display()))?;
+    tracing::info!(folder = %folder.display(), "the data have moved; version 0.2.0 cannot open them any more");
+    Ok(())
+}
