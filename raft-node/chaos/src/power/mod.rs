@@ -10,6 +10,7 @@ mod disk;
 pub(crate) mod disk_app;
 mod nodes;
 mod own_mount;
+mod relocation;
 mod round;
 mod tools;
 
@@ -88,6 +89,12 @@ pub(crate) async fn run(dir: &Path, options: Options, journal: Journal) -> Resul
         fs::create_dir(&dir)?;
         journal.say(&format!("{}: power cuts after commands that write files", file_system.name()));
         report.violations.extend(commands::lost_files(&dir, &options.program, file_system)?);
+        let moved = relocation::cut_at_each_step(&dir, &options, file_system).await;
+        let (name, what) = (file_system.name(), "the move of a data directory of 0.2.0");
+        match moved {
+            Ok(cuts) => journal.say(&format!("{name}: {what} has lost nothing in {cuts} power cuts")),
+            Err(error) => report.violations.push(format!("{name}: {what}: {error:#}")),
+        }
         for &store in &stores {
             let name = format!("{}, {}", file_system.name(), store.name());
             let nodes = Nodes::prepare(&dir.join(store.name()), &options, file_system, store)?;

@@ -43,7 +43,8 @@ pub(super) fn check_machine(file_systems: &[FileSystem]) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "power cuts need root, to mount file systems on loop devices");
     ensure!(Path::new("/dev/loop-control").exists(), "power cuts need loop devices, but there is no /dev/loop-control");
     let mkfs = file_systems.iter().map(|file_system| (file_system.mkfs(), file_system.package()));
-    for (program, package) in [("mount", "mount"), ("xfs_io", "xfsprogs")].into_iter().chain(mkfs) {
+    for (program, package) in [("mount", "mount"), ("xfs_io", "xfsprogs"), ("strace", "strace")].into_iter().chain(mkfs)
+    {
         let started = Command::new(program).arg("-V").output();
         started.with_context(|| format!("power cuts need `{program}` on the PATH; Debian has it in `{package}`"))?;
     }
