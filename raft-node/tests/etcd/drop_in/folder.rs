@@ -30,6 +30,8 @@ async fn stopped_member(folder: &Folder, member: &Member) {
     let running = member.serve(folder, "").await;
     member.put("kept").await;
     member.ctl(folder, "snapshot save saved.db").await;
+    let record = member.dir(folder).join("member/member");
+    eventually("it has written its record for repairs", async || record.exists().then_some(())).await;
     terminate(running).await;
 }
 
