@@ -35,6 +35,7 @@ use super::services::{auth, cluster, health, kv, lease, lock, maintenance, watch
 const DISCARD_WITHIN: Duration = Duration::from_secs(1);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
+const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Who may call a route while authentication is on.
@@ -281,7 +282,7 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
         })
     };
     let admitted = match admit() {
-        Ok(call) => authorized(call, route.callers, &head.headers).await,
+        Ok(call) => authorized(call, route, &head.headers).await,
         refused => refused,
     };
     let outcome = match admitted {
@@ -300,9 +301,11 @@ pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> 
 }
 
 /// Lets a call wait for its turn, and gives it its caller, unless that may not make it.
-async fn authorized(mut call: Call, callers: Callers, headers: &HeaderMap) -> Result<Call, Status> {
+async fn authorized(mut call: Call, route: &Route, headers: &HeaderMap) -> Result<Call, Status> {
+    let callers = route.callers;
     // The waits are boxed, since most clusters have no limit on streams and no users.
-    if call.client.api.gateway_calls.is_some() {
+    // Logins wait within limits of their own, under which one address cannot hold up another.
+    if call.client.api.gateway_calls.is_some() && route.grpc != AUTHENTICATE {
         Box::pin(call.wait_for_turn()).await?;
     }
     if callers != Callers::Anybody && token::find(headers).is_some() {

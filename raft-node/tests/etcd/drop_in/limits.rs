@@ -40,6 +40,17 @@ async fn calls_of_the_gateway_beyond_the_limit_on_streams_wait() {
 }
 
 #[tokio::test]
+async fn a_login_at_the_gateway_does_not_count_against_the_limit_on_streams() {
+    let (folder, [member]) = (Folder::new(), members());
+    let _running = member.serve(&folder, "--max-concurrent-streams 1").await;
+    let mut watch = Http::send(member.client, "POST /v3/watch", r#"{"create_request": {"key": "YQ=="}}"#).await;
+    assert_eq!(watch.json().await["result"]["created"], true);
+    let login = tokio::spawn(Http::send(member.client, "POST /v3/auth/authenticate", r#"{"name": "root"}"#));
+    eventually("the login is answered", async || login.is_finished().then_some(())).await;
+    assert_eq!(login.await.unwrap().json().await["message"], "etcdserver: authentication is not enabled");
+}
+
+#[tokio::test]
 async fn only_members_that_are_added_as_learners_count_against_their_limit() {
     let (folder, [member, voter, second_voter, first, second]) = (Folder::new(), members());
     let _running = member.serve(&folder, "--max-learners 1").await;
