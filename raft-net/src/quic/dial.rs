@@ -197,7 +197,13 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
     let mut failures: u32 = 0;
     let mut was_refused = false;
     let (mut attempt, mut knock) = (0, Knock::default());
+    // A peer refuses the secret only after the handshake, and this node may not know yet that its URL has https.
+    let mut prefers_certificate = false;
     while !link.is_stopped() {
+        let mut dial = shared.dial(&link);
+        if prefers_certificate {
+            dial.tls.prefer_certificate_for(&dial.home);
+        }
         let timeout = FIRST_TIMEOUT.saturating_mul(1 << failures.min(10)).min(limits.handshake_timeout);
         let connected = tokio::select! {
             biased;
@@ -211,10 +217,14 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
                 attempt = 0;
                 continue;
             }
-            result = shared.dial(&link).connect(attempt, timeout) => result,
+            result = dial.connect(attempt, timeout) => result,
         };
         let outcome = match connected {
-            Ok(connection) => serve(&shared, &link, connection).await,
+            Ok(connection) => {
+                let outcome = serve(&shared, &link, connection).await;
+                prefers_certificate ^= outcome != Outcome::Served;
+                outcome
+            }
             Err(error) => {
                 bump(&shared.metrics.dial_failures, 1);
                 warn_if_lasting(&link, &error);

@@ -15,7 +15,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
-use crate::tls::filter::names;
+use crate::tls::filter::dns_names;
 use crate::tls::hosts::SHARED_NAME;
 use crate::tls::identity::TlsIdentity;
 use crate::tls::pair::Shown;
@@ -39,9 +39,9 @@ impl SecretPeers {
     }
 }
 
-/// Whether the certificate that begins `chain` claims to come from a secret.
+/// Whether the certificate that begins `chain` claims to come from a secret. A wildcard that covers the name is no claim.
 fn claims_secret(chain: &[CertificateDer<'_>]) -> bool {
-    chain.first().is_some_and(|own| names(own, SHARED_NAME))
+    chain.first().is_some_and(|own| dns_names(own).iter().any(|name| name == SHARED_NAME))
 }
 
 impl TlsIdentity {
@@ -66,6 +66,13 @@ impl TlsIdentity {
     #[doc(hidden)]
     pub fn secret_peers(&self) -> &SecretPeers {
         &self.secret_peers
+    }
+
+    /// Makes a node that would dial `address` with the secret first try its certificate first.
+    pub(crate) fn prefer_certificate_for(&mut self, address: &str) {
+        if *self.secret_peers == SecretPeers::Any {
+            self.secret_peers = Arc::new(SecretPeers::At([address.to_owned()].into()));
+        }
     }
 
     fn is_from_secret(&self) -> bool {

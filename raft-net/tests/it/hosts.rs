@@ -607,6 +607,26 @@ async fn a_secret_does_not_get_round_the_rules_for_certificates() {
 }
 
 #[tokio::test]
+async fn a_node_whose_secret_is_refused_after_the_handshake_tries_its_certificate() {
+    let ca = Authority::new();
+    let behind = with_both(1, ONE, &ca.files(ONE), &[]).with_secret_peers(SecretPeers::Any);
+    let mut nodes = [start(1, ONE, behind), start(2, TWO, with_both(2, TWO, &ca.files(TWO), &[ELSEWHERE]))];
+    let peers = nodes.iter().map(|node| (node.id, node.address.to_string())).collect();
+    nodes.iter_mut().for_each(|node| node.transport.set_peers(&peers));
+    assert!(matches!(nodes[0].next().await, Inbound::Refused { .. }));
+    nodes[0].link_reset(NodeId(2)).await;
+}
+
+#[tokio::test]
+async fn a_wildcard_that_covers_the_name_of_the_secret_is_judged_by_the_authority() {
+    let ca = Authority::new();
+    let (files, wildcard) = (ca.files(ONE), ca.issue(&[ONE, "*.raft.internal"], BOTH));
+    fs::write(&files.cert, &wildcard.cert_pem).and_then(|()| fs::write(&files.key, &wildcard.key_pem)).unwrap();
+    let node = start(2, TWO, with_both(2, TWO, &ca.files(TWO), &[ELSEWHERE]));
+    assert_eq!(ask(&identity(1, ONE, &files), &node).await, Ok(()));
+}
+
+#[tokio::test]
 async fn a_peer_that_may_no_longer_show_the_secret_is_cut_off_at_either_end() {
     for (id_of_peer, id_of_judge) in [(1, 2), (2, 1)] {
         let ca = Authority::new();
