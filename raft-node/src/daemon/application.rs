@@ -1,5 +1,6 @@
 //! What the key-value store adds to the monitoring of its node.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{OnceLock, Weak};
 use std::time::SystemTime;
 
@@ -23,6 +24,9 @@ pub(super) const ALARM: &str = "the alarm NOSPACE is raised: `etcdctl alarm disa
 /// A counter that a node has while its history lacks the newest format.
 pub(crate) const UNFINISHED_UPGRADE: &str = "history.unfinished_upgrade";
 
+/// A counter that a node in place of etcd has while the first peer URLs of all members have https.
+pub(super) const ONLY_HTTPS: &str = "etcd.only_https_peers";
+
 /// What the monitor, the admission of requests and the services share. It exists before the store is open.
 #[derive(Default)]
 pub(super) struct KvApplication {
@@ -34,6 +38,8 @@ pub(super) struct KvApplication {
     /// Whether the node is not ready until its port is open and the list of members has its name.
     #[cfg(feature = "etcd")]
     pub(super) is_ready_only_when_listed: bool,
+    /// See [`ONLY_HTTPS`].
+    pub(super) has_only_https_peers: AtomicBool,
     /// There once the node runs.
     pub(super) store: OnceLock<KvMonitor>,
     pub(super) kv_service: OnceLock<Weak<KvService>>,
@@ -89,6 +95,9 @@ impl Application for KvApplication {
         }
         if self.progress().is_some_and(|now| now.phase == Phase::On && now.upgrade != Phase::On) {
             counters.push((UNFINISHED_UPGRADE, 1));
+        }
+        if self.has_only_https_peers.load(Ordering::Relaxed) {
+            counters.push((ONLY_HTTPS, 1));
         }
         counters
     }

@@ -28,7 +28,7 @@ use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
 use super::users::through_history;
-use super::{damage, founding, schemes};
+use super::{damage, founding};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
 
@@ -83,7 +83,6 @@ pub(crate) fn refuse_replica(config: &NodeConfig, advice: &str) -> Result<()> {
 
 async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Signals, repair: Repair) -> Result<()> {
     let in_place = InPlaceOfEtcd::new(&config)?;
-    schemes::begin(&config)?;
     let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
     let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
     let mut services = Services::prepare(&config)?;

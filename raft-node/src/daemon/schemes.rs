@@ -6,13 +6,10 @@
 use std::{fs, io};
 
 use anyhow::{Context as _, Result};
-use raft_net::durable;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::{DropIn, PeerSchemes};
 use raft_node_runtime::layout::PEER_SCHEMES;
 use raft_node_runtime::small_file;
-
-use super::founding::has_log;
 
 /// See [`small_file::encode`]. The value is the cluster's name, and then the [`PeerSchemes`].
 const FORMAT: u8 = 1;
@@ -32,18 +29,15 @@ pub(super) fn read(config: &NodeConfig) -> Result<Option<PeerSchemes>> {
     Ok(Some(schemes).filter(|_| cluster == config.cluster))
 }
 
+#[cfg(feature = "etcd")]
 pub(super) fn write(config: &NodeConfig, schemes: &PeerSchemes) -> Result<()> {
     let path = config.data_dir.join(PEER_SCHEMES);
-    durable::write(&path, small_file::encode(FORMAT, &(&config.cluster, schemes)), durable::ORDINARY)
-        .with_context(|| format!("cannot write {}", path.display()))
-}
-
-/// Stores what the flags say, if this is the node's first start.
-pub(super) fn begin(config: &NodeConfig) -> Result<()> {
-    match &config.drop_in {
-        Some(drop_in) if !has_log(config) && read(config)?.is_none() => write(config, &drop_in.initial_schemes),
-        _ => Ok(()),
-    }
+    raft_net::durable::write(
+        &path,
+        small_file::encode(FORMAT, &(&config.cluster, schemes)),
+        raft_net::durable::ORDINARY,
+    )
+    .with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// What is known before the store is open. Without the file, no member is known to have http.

@@ -1,6 +1,7 @@
 //! Follows the committed peer URLs of the members, and tells the node's identity who may show the secret.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -8,11 +9,11 @@ use anyhow::Result;
 use raft_core::{NodeId, Status};
 use raft_net::TlsIdentity;
 use raft_net::hosts::SecretPeers;
-use raft_node::MemberInfo;
 use raft_node::config::NodeConfig;
-use raft_node::config::drop_in::{DropIn, PeerSchemes, PeerTrust};
+use raft_node::config::drop_in::{DropIn, PEER_SECRET, PeerSchemes, PeerTrust};
 use raft_node::config::flags::is_same_address;
-use raft_node_etcd::url::Url;
+use raft_node::{MemberInfo, Raft};
+use raft_node_etcd::url::{address_of, has_https};
 use raft_node_kv::commands::Members;
 use raft_node_kv::service::{Error, KvService, until_answered};
 use tokio::sync::watch;
@@ -30,7 +31,15 @@ type Addresses = BTreeMap<NodeId, String>;
 pub(super) async fn follow(config: NodeConfig, application: Arc<KvApplication>, identity: watch::Sender<TlsIdentity>) {
     let Some(drop_in) = &config.drop_in else { return };
     let Some(kv_service) = application.kv_service.get().and_then(Weak::upgrade) else { return };
-    let mut follower = Follower { config: &config, drop_in, identity, stored: None, has_warned: false };
+    let mut follower = Follower {
+        config: &config,
+        drop_in,
+        application: &application,
+        identity,
+        logged: None,
+        stored: None,
+        has_warned: false,
+    };
     tokio::select! {
         biased;
         _ = kv_service.raft().stopped() => {}
@@ -47,7 +56,10 @@ pub(super) async fn follow(config: NodeConfig, application: Arc<KvApplication>, 
 struct Follower<'a> {
     config: &'a NodeConfig,
     drop_in: &'a DropIn,
+    application: &'a KvApplication,
     identity: watch::Sender<TlsIdentity>,
+    /// What the log was last told of.
+    logged: Option<PeerSchemes>,
     /// What the file has.
     stored: Option<PeerSchemes>,
     /// Whether the log says that the file cannot be written.
@@ -62,9 +74,14 @@ impl Follower<'_> {
         let mut known = if let Some(stored) = self.stored.clone() {
             stored
         } else {
-            // The data are from etcd or from an earlier version.
+            // The data are from an earlier version.
             let members = raft.addresses().borrow().clone();
-            let known = judge(own, &members, &records().await?, &self.drop_in.initial_schemes);
+            let flags =
+                PeerSchemes { own_urls: self.drop_in.peer_urls.clone(), ..self.drop_in.initial_schemes.clone() };
+            let known = judge(own, &members, &records().await?, &flags);
+            if known.has_https {
+                self.keep_secret_during_upgrade(raft).await;
+            }
             self.publish(&known);
             self.store(&known).await;
             known
@@ -79,6 +96,7 @@ impl Follower<'_> {
             }
             if let Some(members) = &committed {
                 known = judge(own, members, &records().await?, &known);
+                self.log(&known);
             }
             self.publish(&known);
             self.store(&known).await;
@@ -86,16 +104,65 @@ impl Follower<'_> {
         }
     }
 
-    fn publish(&self, known: &PeerSchemes) {
-        let peers = self.drop_in.peer_trust.secret_peers(known);
-        if !matches!(self.drop_in.peer_trust, PeerTrust::Both { .. }) || *self.identity.borrow().secret_peers() == peers
-        {
+    /// At an http listener, version 0.2.0 has ignored the files and used the secret, whatever the peer URLs are. Such a
+    /// node goes on like that until all members are upgraded, which the founding id shows, and its files can take over.
+    async fn keep_secret_during_upgrade(&self, raft: &Raft) {
+        let PeerTrust::Both { files, has_tls: false, .. } = &self.drop_in.peer_trust else { return };
+        let holder = self.drop_in.holder(&self.config.cluster, self.config.id, self.config.listen);
+        let are_files_usable = TlsIdentity::of_hosts(holder, files).is_ok_and(|tls| tls.names_own_host());
+        let is_upgraded = || raft.foundings().own().borrow().id().is_some();
+        if is_upgraded() && are_files_usable {
             return;
         }
-        if let SecretPeers::At(addresses) = &peers {
-            tracing::info!(?addresses, "the peers' secret counts only for these members, whose peer URLs have http://");
+        tracing::warn!(
+            are_files_usable,
+            "members have peer URLs with https://, but this one listens at http://: as in version 0.2.0, it accepts \
+             {PEER_SECRET} from anybody. That ends when all members are upgraded, if it has started with usable files"
+        );
+        self.allow(SecretPeers::Any);
+        while !(is_upgraded() && are_files_usable) {
+            sleep(INTERVAL).await;
         }
-        self.identity.send_modify(|tls| *tls = tls.clone().with_secret_peers(peers));
+    }
+
+    fn publish(&self, known: &PeerSchemes) {
+        let has_only_https = known.http.is_empty() && begins_with_https(&known.own_urls);
+        self.application.has_only_https_peers.store(has_only_https, Ordering::Relaxed);
+        self.allow(self.drop_in.peer_trust.secret_peers(known));
+    }
+
+    fn allow(&self, peers: SecretPeers) {
+        if *self.identity.borrow().secret_peers() != peers {
+            self.identity.send_modify(|tls| *tls = tls.clone().with_secret_peers(peers));
+        }
+    }
+
+    /// Says for whom the secret counts, at the start and after each change.
+    fn log(&mut self, known: &PeerSchemes) {
+        if self.logged.as_ref() == Some(known) {
+            return;
+        }
+        self.logged = Some(known.clone());
+        let trust = &self.drop_in.peer_trust;
+        match trust.secret_peers(known) {
+            SecretPeers::At(addresses) if addresses.is_empty() => {
+                tracing::info!("{PEER_SECRET} is accepted from nobody");
+            }
+            SecretPeers::At(addresses) => tracing::warn!(
+                ?addresses,
+                "{PEER_SECRET} is accepted in place of a certificate from these members, whose peer URLs have http://"
+            ),
+            _ => {}
+        }
+        let listens_at_https = matches!(trust, PeerTrust::Certificates(_) | PeerTrust::Both { has_tls: true, .. });
+        if listens_at_https && !begins_with_https(&known.own_urls) {
+            tracing::warn!(
+                "this member listens at https://, but is listed with http://, so members that have {PEER_SECRET} accept \
+                 that in place of its certificate: run `etcdctl member update {:x} --peer-urls https://{}`",
+                self.config.id.0,
+                self.drop_in.address
+            );
+        }
     }
 
     async fn store(&mut self, known: &PeerSchemes) {
@@ -124,23 +191,32 @@ fn addresses(status: &Status, dialled: &Addresses) -> Addresses {
     status.membership.members().into_iter().map(address).collect()
 }
 
-/// The schemes of the `members`, by their `records`. A founder has no record until it has run, and keeps the scheme
-/// that it had `before`.
+/// The schemes of the `members`, by their `records`. A member keeps the scheme that it had `before` if it has no record,
+/// like a founder that has not run yet, or if its record has http at another address, as after a move that has failed.
 fn judge(own: NodeId, members: &Addresses, records: &Members, before: &PeerSchemes) -> PeerSchemes {
-    let (mut http, mut https) = (BTreeSet::new(), BTreeSet::new());
+    let mut known = PeerSchemes { own_urls: before.own_urls.clone(), ..PeerSchemes::default() };
     for (id, address) in members {
-        let url = records.get(&id.0).and_then(|record| Url::parse(record.peer_urls.first()?).ok());
-        let was_https = before.has_https && !before.http.iter().any(|known| is_same_address(known, address));
-        // A member that moves has its new address in its record first.
-        let addresses = url.and_then(|url| url.address().ok()).into_iter().chain([address.clone()]);
-        if url.map_or(was_https, |url| url.has_tls) {
-            https.extend(addresses);
+        let urls = records.get(&id.0).map_or(&[][..], |record| &record.peer_urls);
+        let is_current = urls.first().is_some_and(|url| address_of(url).is_ok_and(|it| is_same_address(&it, address)));
+        let was_https = if *id == own && !before.own_urls.is_empty() {
+            begins_with_https(&before.own_urls)
+        } else {
+            before.has_https && !before.http.iter().any(|known| is_same_address(known, address))
+        };
+        if begins_with_https(urls) || (was_https && !is_current) {
+            known.has_https = true;
         } else if *id != own {
-            http.extend(addresses);
+            known.http.insert(address.clone());
+        }
+        if *id == own && is_current {
+            known.own_urls = urls.to_vec();
         }
     }
-    http.retain(|address| !https.iter().any(|other| is_same_address(address, other)));
-    PeerSchemes { http, has_https: !https.is_empty() }
+    known
+}
+
+fn begins_with_https(urls: &[String]) -> bool {
+    urls.first().is_some_and(|url| has_https(url))
 }
 
 #[cfg(test)]
@@ -150,7 +226,11 @@ mod tests {
     use super::*;
 
     fn schemes(http: &[&str], has_https: bool) -> PeerSchemes {
-        PeerSchemes { http: http.iter().map(|address| (*address).to_owned()).collect(), has_https }
+        PeerSchemes {
+            http: http.iter().map(|address| (*address).to_owned()).collect(),
+            has_https,
+            own_urls: Vec::new(),
+        }
     }
 
     /// As node 1 of the members 1 to 3, which are at `a:1`, `b:1` and `c:1`.
@@ -158,7 +238,8 @@ mod tests {
         let members = [(1, "a:1"), (2, "b:1"), (3, "c:1")].map(|(id, address)| (NodeId(id), address.to_owned()));
         let record =
             |(id, url): &(u64, &str)| (*id, Member { peer_urls: vec![(*url).to_owned()], ..Member::default() });
-        judge(NodeId(1), &members.into(), &urls.iter().map(record).collect(), before)
+        let known = judge(NodeId(1), &members.into(), &urls.iter().map(record).collect(), before);
+        PeerSchemes { own_urls: Vec::new(), ..known }
     }
 
     #[test]
@@ -167,8 +248,14 @@ mod tests {
         assert_eq!(judged(&[one, (2, "http://b:1"), (3, "http://c:1")], &schemes(&[], true)), plain);
         assert_eq!(judged(&[one, (2, "http://b:1"), (3, "https://c:1")], &plain), schemes(&["b:1"], true));
         assert_eq!(judged(&[one, (4, "http://removed:1")], &plain), plain);
-        assert_eq!(judged(&[one, (2, "http://d:1"), (3, "https://e:1")], &plain), schemes(&["b:1", "d:1"], true));
+        assert_eq!(judged(&[one, (2, "http://d:1"), (3, "https://e:1")], &plain), schemes(&["b:1"], true));
         assert_eq!(judged(&[one, (2, "http://c:1"), (3, "https://c:1")], &plain), schemes(&["b:1"], true));
+    }
+
+    #[test]
+    fn a_record_with_http_at_another_address_opens_neither_address() {
+        let closed = schemes(&[], true);
+        assert_eq!(judged(&[1, 2, 3].map(|id| (id, "http://localhost:2380")), &closed), closed);
     }
 
     #[test]

@@ -75,6 +75,11 @@ pub fn address_of(url: &str) -> Result<String, String> {
     Url::parse(url)?.address()
 }
 
+/// Whether a peer URL asks for certificates.
+pub fn has_https(url: &str) -> bool {
+    Url::parse(url).is_ok_and(|url| url.has_tls)
+}
+
 /// 64 bits of the SHA-256 of a text.
 pub fn hash(text: &str) -> u64 {
     digest(&SHA256, text.as_bytes()).as_ref().first_chunk().map_or(1, |first| u64::from_be_bytes(*first))

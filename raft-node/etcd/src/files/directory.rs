@@ -27,8 +27,9 @@ pub struct Directory {
     /// Keeps etcd from starting as long as it is open.
     lock: File,
     pub cluster_id: u64,
-    /// The first peer URL of this member, if it is one still, and those of the others.
-    pub own_url: Option<String>,
+    /// The peer URLs of this member, if it is one still.
+    pub own_urls: Vec<String>,
+    /// The first peer URL of each other member.
     pub other_urls: Vec<String>,
     /// Whether it has never seen an election, like one that `etcdutl snapshot restore` has just made.
     pub is_fresh: bool,
@@ -62,15 +63,16 @@ impl Directory {
             return Err(damaged(format!("its database has entry {applied}, but its log ends with {}", log.last_index)));
         }
         // The database has applied every change of the members that the log has, so all of them are committed.
-        let mut urls = members(&folder.join(SNAP), &log, &ids_in_bucket(&mut file)?)?.into_first_urls();
-        let (own_url, other_urls) = (urls.remove(&metadata.member), urls.into_values().collect());
-        Ok(Directory { file, lock, cluster_id: metadata.cluster, own_url, other_urls, is_fresh: log.term <= 1 })
+        let mut members = members(&folder.join(SNAP), &log, &ids_in_bucket(&mut file)?)?;
+        let own_urls = members.present.remove(&metadata.member).map(|own| own.urls().to_vec()).unwrap_or_default();
+        let other_urls = members.into_first_urls().into_values().collect();
+        Ok(Directory { file, lock, cluster_id: metadata.cluster, own_urls, other_urls, is_fresh: log.term <= 1 })
     }
 
     /// Whether this member is the only one. A directory that lists nobody belongs to a member that was added to a
     /// cluster, and has not heard from it yet.
     pub fn is_alone(&self) -> bool {
-        self.own_url.is_some() && self.other_urls.is_empty()
+        !self.own_urls.is_empty() && self.other_urls.is_empty()
     }
 
     /// Reads the whole database. The file that is returned holds the lock.

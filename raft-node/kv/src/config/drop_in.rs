@@ -115,6 +115,7 @@ impl PortOptions {
 pub struct DropIn {
     /// As it was given. Not empty.
     pub name: String,
+    /// As the flags have them, until the data directory has been read.
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     /// `host:port` of its first peer URL.
@@ -159,6 +160,8 @@ pub struct PeerSchemes {
     pub http: BTreeSet<String>,
     /// Whether any member has https, this one included.
     pub has_https: bool,
+    /// The peer URLs of this member.
+    pub own_urls: Vec<String>,
 }
 
 #[derive(Clone)]

@@ -44,6 +44,8 @@ pub const KEPT_FOR_ETCD: &str = "member.etcd";
 pub const OTHER_CLUSTER: &str = "OTHER_CLUSTER";
 /// Which members have peer URLs with http, as a node in place of etcd last knew it.
 pub const PEER_SCHEMES: &str = "peer-schemes";
+/// The same while it is written.
+pub const PEER_SCHEMES_UNFINISHED: &str = "peer-schemes.tmp";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -82,7 +84,7 @@ const TABLE: [(&str, Kind); 27] = [
     (OTHER_CLUSTER, Kind::Kept),
     ("OTHER_CLUSTER.tmp", Kind::Kept),
     (PEER_SCHEMES, Kind::Kept),
-    ("peer-schemes.tmp", Kind::Kept),
+    (PEER_SCHEMES_UNFINISHED, Kind::Kept),
     // `raft-net` names this file.
     ("quic.keys", Kind::Kept),
     (LOST_AND_FOUND, Kind::Kept),

@@ -253,7 +253,8 @@ fn beside_an_authority_the_secret_is_for_the_other_members_with_http() {
     let mixed = format!("{plain},c=https://c:1,c=http://c:2");
     let only_b = SecretPeers::At(["b:1".to_owned()].into());
     assert_eq!(peers(&format!("{mixed} {PEER_FILES}")), only_b);
-    assert_eq!(peers(&format!("{plain} {PEER_FILES} {HTTPS}")), only_b);
+    assert_eq!(peers(&format!("--initial-cluster a=https://a:1,b=http://b:1 {PEER_FILES} {HTTPS}")), only_b);
+    assert_eq!(peers(&format!("{plain} {PEER_FILES} {HTTPS}")), SecretPeers::At([].into()), "the list is outdated");
     assert_eq!(peers(&format!("{plain} {PEER_FILES} --peer-crl-file crl")), SecretPeers::Any);
     assert_eq!(peers(&format!("{mixed} {HTTPS}")), SecretPeers::Any);
 
@@ -263,6 +264,17 @@ fn beside_an_authority_the_secret_is_for_the_other_members_with_http() {
     let unusable = parse(&format!("{HTTPS} {PEER_FILES}"), "RAFT_NODE_PEER_SECRET=short").unwrap();
     assert!(matches!(drop_in(&unusable).peer_trust, PeerTrust::Certificates(_)));
     assert!(unusable.warnings.concat().contains("only certificates"));
+}
+
+#[test]
+fn a_node_at_http_warns_of_settings_for_peers_that_have_no_effect() {
+    let warnings = |line: &str| parse(line, &format!("RAFT_NODE_PEER_SECRET={}", "a".repeat(32))).unwrap().warnings;
+    assert_eq!(warnings(PEER_FILES), [""; 0]);
+    assert!(warnings("--peer-trusted-ca-file ca").concat().contains("needs --peer-cert-file and --peer-key-file"));
+    for setting in ["--peer-crl-file", "--peer-cert-allowed-cn", "--peer-cert-allowed-hostname"] {
+        let warning = warnings(&format!("{PEER_FILES} {setting} x")).concat();
+        assert!(warning.contains(setting) && warning.contains("does not restrict"), "{warning}");
+    }
 }
 
 #[test]

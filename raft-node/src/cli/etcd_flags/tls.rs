@@ -10,7 +10,7 @@ use raft_net::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 use raft_net::tcp::ServerSettings;
 use raft_node::config::drop_in::{FORMER_PEER_SECRET, PEER_SECRET, PeerSchemes, PeerTrust, Secret};
 use raft_node::config::flags::{is_stream, read_text};
-use raft_node_etcd::url::Url;
+use raft_node_etcd::url::{Url, has_https};
 
 use super::given::Given;
 
@@ -108,8 +108,13 @@ pub(super) fn for_peers(
     environment: &[(OsString, OsString)],
     warnings: &mut Vec<String>,
 ) -> Result<PeerTrust> {
-    let files = peer_files(given);
-    let files = if has_tls { files? } else { files.unwrap_or_default() };
+    let files = match peer_files(given) {
+        Err(error) if !has_tls => {
+            warnings.push(format!("{error:#}; the files for peers are ignored"));
+            None
+        }
+        files => files?,
+    };
     let secret = match secret(environment) {
         Err(error) if has_tls && files.is_some() => {
             warnings.push(format!("{error:#}; only certificates are accepted from peers"));
@@ -118,7 +123,12 @@ pub(super) fn for_peers(
         secret => secret?,
     };
     match (files, secret) {
-        (Some(files), Some(secret)) => Ok(PeerTrust::Both { files, secret, has_tls }),
+        (Some(files), Some(secret)) => {
+            if let Some(setting) = first_set(given, &OF_PEERS).filter(|_| !has_tls) {
+                warnings.push(format!("{setting} does not restrict peers that show {PEER_SECRET}"));
+            }
+            Ok(PeerTrust::Both { files, secret, has_tls })
+        }
         (Some(files), None) if has_tls => Ok(PeerTrust::Certificates(files)),
         (_, secret) => {
             if let Some(setting) = first_set(given, &OF_PEERS) {
@@ -147,12 +157,16 @@ fn peer_files(given: &Given) -> Result<Option<HostFiles>> {
 }
 
 /// The schemes in `--initial-cluster`, whose URLs have been checked, for a node that listens at a URL that `has_tls` or not.
-pub(super) fn initial_schemes(given: &Given, has_tls: bool) -> PeerSchemes {
+pub(super) fn initial_schemes(given: &Given, own_urls: &[String], has_tls: bool) -> PeerSchemes {
+    let mut schemes = PeerSchemes { has_https: has_tls, own_urls: own_urls.to_vec(), ..PeerSchemes::default() };
+    // The list is from before the change to https, and so says nothing of the others either.
+    if has_tls && !own_urls.first().is_some_and(|url| has_https(url)) {
+        return schemes;
+    }
     let mut first_urls = BTreeMap::new();
     for (name, url) in given.list("initial-cluster").into_iter().filter_map(|item| item.split_once('=')) {
         first_urls.entry(name.trim()).or_insert(url);
     }
-    let mut schemes = PeerSchemes { has_https: has_tls, ..PeerSchemes::default() };
     // Files that were made from etcd's example keep its list of one member, whatever the name is.
     let is_alone = first_urls.len() == 1;
     for (name, url) in first_urls {

@@ -94,6 +94,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         max_streams: optional_limit(given, "max-concurrent-streams", &mut warnings).filter(|most| *most > 0),
         max_learners: optional_limit(given, "max-learners", &mut warnings),
     };
+    let initial_schemes = tls::initial_schemes(given, &peer_urls, has_tls);
     let drop_in = DropIn {
         name: name.to_owned(),
         address: address_of(&peer_urls[0]).map_err(|problem| given.invalid("initial-advertise-peer-urls", problem))?,
@@ -109,7 +110,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         forces_new_cluster: given.is_on("force-new-cluster"),
         has_begun_alone: false,
         peer_trust: tls::for_peers(given, has_tls, environment, &mut warnings)?,
-        initial_schemes: tls::initial_schemes(given, has_tls),
+        initial_schemes,
         metrics,
         kept_revisions,
     };

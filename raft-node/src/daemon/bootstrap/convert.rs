@@ -13,16 +13,17 @@ use std::{fs, io};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use raft_net::durable;
 use raft_node::config::NodeConfig;
-use raft_node::config::drop_in::DropIn;
+use raft_node::config::drop_in::{DropIn, PeerSchemes};
+use raft_node::config::flags::is_same_address;
 use raft_node_cluster::repair::Repair;
 use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, WAL};
-use raft_node_etcd::url::address_of;
+use raft_node_etcd::url::{address_of, has_https};
 use raft_node_runtime::layout::{CONVERTING, IDENTITY, KEPT_FOR_ETCD};
 
 use super::data_dir::{is_mount_point, made_by_conversion, sync};
-use super::identity::Identity;
+use super::identity::{DEFAULT_ADDRESS, Identity};
 use super::placeholder;
-use crate::daemon::stopped;
+use crate::daemon::{schemes, stopped};
 
 const THROUGH_A_SNAPSHOT: &str = "run `etcdctl snapshot save FILE` against etcd, and stop all members. On each, move the \
     data directory aside, make a new one with `etcdutl snapshot restore FILE` and the member's --name, --data-dir, \
@@ -119,7 +120,7 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
     let unusable = || format!("etcd's data in {} cannot be converted, and nothing was changed", dir.display());
     check_renames(&dir).with_context(unusable)?;
     let found = Directory::open(&dir).with_context(unusable)?;
-    let (address, others) = founders(&found, drop_in).with_context(unusable)?;
+    let Founders { address, others, schemes } = founders(&found, drop_in).with_context(unusable)?;
     let cluster_id = found.cluster_id;
     tracing::info!(dir = %dir.display(), "converting etcd's data");
     let (database, _lock) = progress.while_reading(|| found.read()).with_context(unusable)?;
@@ -127,7 +128,7 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
     let (keys, revision) = (database.keys(), database.revision());
     identity.apply(&mut config);
 
-    if let Err(error) = progress.while_reading(|| build(&config, &identity, database, cluster_id)) {
+    if let Err(error) = progress.while_reading(|| build(&config, &identity, &schemes, database, cluster_id)) {
         settle(&dir)?;
         return Err(error.context(unusable()));
     }
@@ -153,27 +154,58 @@ fn check_renames(folder: &Path) -> Result<()> {
     Ok(())
 }
 
-/// This node's address, and those of the other founders. As in etcd, the directory says who these are, and not the flags.
-fn founders(found: &Directory, drop_in: &DropIn) -> Result<(String, Vec<String>)> {
+/// The members with which the converted data begin.
+struct Founders {
+    /// That of this node.
+    address: String,
+    others: Vec<String>,
+    schemes: PeerSchemes,
+}
+
+/// As in etcd, the directory says who the founders are, and not the flags. Only a lone member can be given another address.
+fn founders(found: &Directory, drop_in: &DropIn) -> Result<Founders> {
     if found.is_alone() || drop_in.forces_new_cluster {
-        return Ok((drop_in.address.clone(), Vec::new()));
+        let stored = found.own_urls.first().and_then(|url| address_of(url).ok());
+        let stays =
+            stored.is_some_and(|it| drop_in.address == DEFAULT_ADDRESS || is_same_address(&it, &drop_in.address));
+        return Founders::at(if stays { &found.own_urls } else { &drop_in.peer_urls }, &[]);
     }
-    let Some(own) = found.own_url.as_ref().filter(|_| found.is_fresh) else {
+    if found.own_urls.is_empty() || !found.is_fresh {
         bail!(
             "they are those of one of several members, and members cannot be replaced one by one: {THROUGH_A_SNAPSHOT}"
         );
-    };
+    }
     drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;
-    let address = |url: &String| address_of(url).map_err(|problem| anyhow!("the peer URL of a member {problem}"));
-    Ok((address(own)?, found.other_urls.iter().map(address).collect::<Result<_>>()?))
+    Founders::at(&found.own_urls, &found.other_urls)
 }
 
-fn build(config: &NodeConfig, identity: &Identity, database: Database, cluster_id: u64) -> Result<()> {
+impl Founders {
+    /// From all peer URLs of this node, and the first one of each other founder.
+    fn at(own_urls: &[String], other_urls: &[String]) -> Result<Self> {
+        let address = |url: &String| address_of(url).map_err(|problem| anyhow!("the peer URL of a member {problem}"));
+        let own = own_urls.first().context("this member has no peer URL")?;
+        let schemes = PeerSchemes {
+            http: other_urls.iter().filter(|url| !has_https(url)).map(address).collect::<Result<_>>()?,
+            has_https: other_urls.iter().chain([own]).any(|url| has_https(url)),
+            own_urls: own_urls.to_vec(),
+        };
+        Ok(Founders { address: address(own)?, others: other_urls.iter().map(address).collect::<Result<_>>()?, schemes })
+    }
+}
+
+fn build(
+    config: &NodeConfig,
+    identity: &Identity,
+    known: &PeerSchemes,
+    database: Database,
+    cluster_id: u64,
+) -> Result<()> {
     let dir = &config.data_dir;
     let text = "etcd's data are being converted. The next start finishes that, or begins anew.\n";
     fs::write(dir.join(CONVERTING), text)
         .and_then(|()| sync(dir))
         .with_context(|| format!("cannot write in {}", dir.display()))?;
     identity.write(dir)?;
+    schemes::write(config, known)?;
     Ok(stopped::node(config, stopped::store(config)?)?.found_with(|out| database.write_state(cluster_id, out))?)
 }

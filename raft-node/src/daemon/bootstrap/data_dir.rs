@@ -105,7 +105,9 @@ pub(super) fn classify(dir: &Path) -> Result<DataDir> {
 
 /// The names that a conversion makes, and deletes if it is undone.
 pub(super) fn made_by_conversion() -> impl Iterator<Item = &'static str> {
-    layout::set_aside().chain([layout::IDENTITY, layout::IDENTITY_UNFINISHED])
+    layout::set_aside()
+        .chain([layout::IDENTITY, layout::IDENTITY_UNFINISHED])
+        .chain([layout::PEER_SCHEMES, layout::PEER_SCHEMES_UNFINISHED])
 }
 
 fn has_data(files: &Path) -> bool {

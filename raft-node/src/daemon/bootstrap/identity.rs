@@ -17,6 +17,9 @@ use raft_node_runtime::layout::IDENTITY;
 use raft_node_runtime::small_file;
 use serde::{Deserialize, Serialize};
 
+/// The address in etcd's default peer URL.
+pub(crate) const DEFAULT_ADDRESS: &str = "localhost:2380";
+
 /// See [`small_file::encode`].
 const FORMAT: u8 = 1;
 

@@ -14,6 +14,7 @@ use raft_node_etcd::url::{address_of, member_id};
 use tokio::time::{Instant, sleep};
 
 use super::identity::Identity;
+use crate::daemon::application::ONLY_HTTPS;
 use crate::daemon::drop_in::status_as_member;
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -22,8 +23,10 @@ const ADDED_WITHIN: Duration = Duration::from_secs(10);
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// Who this node is, by the word of one member.
-struct Found {
-    identity: Identity,
+pub(super) struct Found {
+    pub(super) identity: Identity,
+    /// Whether all members have https, whatever this node's flags say.
+    pub(super) has_only_https: bool,
     /// A member without a leader is believed last: it may be left over from a cluster that has been replaced.
     has_leader: bool,
 }
@@ -40,7 +43,7 @@ fn asking_id(drop_in: &DropIn) -> NodeId {
 }
 
 /// Waits for as long as no member answers.
-pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: &[String]) -> Result<Identity> {
+pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: &[String]) -> Result<Found> {
     if members.is_empty() {
         bail!("--initial-cluster-state is existing, but --initial-cluster names no other member to join");
     }
@@ -54,14 +57,14 @@ pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: 
         let (mut reasons, mut without_leader) = (Vec::new(), None);
         while let Some((address, answer)) = asked.next().await {
             match answer {
-                Ok(Found { identity, has_leader: true }) => return Ok(identity),
-                Ok(Found { identity, has_leader: false }) => without_leader = Some(identity),
+                Ok(found) if found.has_leader => return Ok(found),
+                Ok(found) => without_leader = Some(found),
                 Err(Obstacle::NotAdded) => _ = not_added_since.get_or_insert_with(Instant::now),
                 Err(Obstacle::NoAnswer(why)) => reasons.push(format!("{address}: {}", harmless(&why))),
             }
         }
-        if let Some(identity) = without_leader {
-            return Ok(identity);
+        if let Some(found) = without_leader {
+            return Ok(found);
         }
         if not_added_since.is_some_and(|since| since.elapsed() >= ADDED_WITHIN) {
             let (name, urls) = (&drop_in.name, drop_in.peer_urls.join(","));
@@ -96,5 +99,6 @@ async fn ask(
     let found = peers.iter().find(|(_, address)| own.iter().any(|own| is_same_address(own, address)));
     let id = *found.ok_or(Obstacle::NotAdded)?.0;
     let identity = Identity { cluster: member.cluster, id, peers, has_begun_alone: false };
-    Ok(Found { identity, has_leader: status.leader.is_some() })
+    let has_only_https = status.metrics.contains_key(ONLY_HTTPS);
+    Ok(Found { identity, has_only_https, has_leader: status.leader.is_some() })
 }

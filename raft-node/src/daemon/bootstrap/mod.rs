@@ -20,17 +20,16 @@ use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_etcd::files::{DATABASE, FOLDER};
+use raft_node_etcd::url::address_of;
 use raft_node_runtime::layout;
 use tokio::sync::oneshot;
 
 pub(crate) use self::convert::ShowProgress;
 use self::data_dir::DataDir;
+pub(crate) use self::identity::DEFAULT_ADDRESS;
 use self::identity::Identity;
 use super::node::check_certificates;
-use super::{founding, stopped};
-
-/// The address in etcd's default peer URL.
-pub(crate) const DEFAULT_ADDRESS: &str = "localhost:2380";
+use super::{founding, schemes, stopped};
 
 /// Returns the settings with the node's id, cluster and peers, and with the folder of its files as the data directory.
 /// `is_restart`: the process has started itself again, for a repair, and so `--force-new-cluster` does not apply.
@@ -102,6 +101,7 @@ pub(crate) async fn prepare(
     if let Some(own) = identity.peers.get(&identity.id).filter(|_| drop_in.address == DEFAULT_ADDRESS) {
         drop_in.address.clone_from(own);
     }
+    drop_in.peer_urls = own_urls(&config, &drop_in)?;
     let is_forced = drop_in.forces_new_cluster && founding::has_log(&config) && !is_restart;
     config.drop_in = Some(drop_in);
     if is_forced {
@@ -111,6 +111,19 @@ pub(crate) async fn prepare(
         }
     }
     Ok(config)
+}
+
+/// The peer URLs of this member. As in etcd, the data directory knows these better than the flags.
+fn own_urls(config: &NodeConfig, drop_in: &DropIn) -> Result<Vec<String>> {
+    if let Some(stored) = schemes::read(config)?.filter(|stored| !stored.own_urls.is_empty()) {
+        return Ok(stored.own_urls);
+    }
+    // Version 0.2.0 has stored only the address.
+    if drop_in.peer_urls.first().is_some_and(|url| address_of(url).is_ok_and(|address| address == drop_in.address)) {
+        return Ok(drop_in.peer_urls.clone());
+    }
+    let scheme = if drop_in.initial_schemes.has_https { "https" } else { "http" };
+    Ok(vec![format!("{scheme}://{}", drop_in.address)])
 }
 
 /// Keeps two starts from preparing one directory at once.
@@ -136,8 +149,13 @@ async fn begin(config: &NodeConfig, drop_in: &DropIn) -> Result<Identity> {
         drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;
     }
     raft_node::prepare_data_dir(dir).map_err(|error| stopped::explain(config, error))?;
+    let mut known = drop_in.initial_schemes.clone();
     let identity = if drop_in.joins && !drop_in.forces_new_cluster {
-        let identity = join::ask_members(config, drop_in, others).await?;
+        let join::Found { identity, has_only_https, .. } = join::ask_members(config, drop_in, others).await?;
+        if has_only_https {
+            known.http.clear();
+            known.has_https = true;
+        }
         founding::unmark(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
         identity
     } else {
@@ -145,6 +163,9 @@ async fn begin(config: &NodeConfig, drop_in: &DropIn) -> Result<Identity> {
         let identity = Identity::of_founder(&drop_in.address, others, &format!("token {}", drop_in.token));
         Identity { has_begun_alone: others.is_empty(), ..identity }
     };
+    let mut config = config.clone();
+    identity.apply(&mut config);
+    schemes::write(&config, &known)?;
     identity.write(dir)?;
     Ok(identity)
 }

@@ -11,6 +11,7 @@ mod log;
 mod members;
 mod metrics;
 mod peers;
+mod schemes;
 mod settings;
 
 use std::net::SocketAddr;

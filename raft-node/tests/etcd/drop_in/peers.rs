@@ -12,7 +12,7 @@ use crate::client::one;
 use crate::cluster::{Folder, Running, eventually};
 
 /// The flags for the certificate with this name.
-fn certified(name: &str) -> String {
+pub(super) fn certified(name: &str) -> String {
     format!(
         "--peer-trusted-ca-file ca.pem --peer-crl-file crl.pem --peer-cert-file {name}.pem --peer-key-file {name}.key"
     )
@@ -225,11 +225,11 @@ fn switched(member: &Member) -> String {
     format!("{} --listen-peer-urls https://{}", certified(&member.name), member.peer)
 }
 
-async fn update_to_https(folder: &Folder, through: &Member, member: &Member) {
+pub(super) async fn update_to_https(folder: &Folder, through: &Member, member: &Member) {
     through.ctl(folder, &format!("member update {} --peer-urls https://{}", member.id(), member.peer)).await;
 }
 
-async fn has_peers(member: &Member, count: i64) {
+pub(super) async fn has_peers(member: &Member, count: i64) {
     let what = format!("{} has {count} peers", member.name);
     eventually(&what, async || (member.metric("raft_connected_peers").await == Some(count)).then_some(())).await;
 }
@@ -253,7 +253,8 @@ async fn members_change_to_certificates_one_at_a_time_and_then_their_secret_coun
     one.put("b").await;
     let stored = async || {
         let bytes = fs::read(one.dir(&folder).join("member/peer-schemes")).ok()?;
-        (!String::from_utf8_lossy(&bytes).contains("127.0.0")).then_some(())
+        let text = String::from_utf8_lossy(&bytes);
+        [two, three].iter().all(|other| !text.contains(&other.peer.to_string())).then_some(())
     };
     eventually("member 1 has stored that nobody has http", stored).await;
 
