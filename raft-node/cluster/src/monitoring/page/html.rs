@@ -11,6 +11,7 @@ use super::recent::{Chart, WINDOW};
 use super::survey::{Survey, Unknown};
 use super::words::{self, counter};
 use crate::monitoring::text::{lacks, one_line as plain, size};
+use crate::status::{app_version, required_version};
 
 /// The query of a page that does not refresh itself.
 pub(super) const PAUSED: &str = "paused";
@@ -171,6 +172,9 @@ impl Frame<'_> {
             (row("Last scrub", &words::scrub(status, self.now)))
             (row("Last repair", &words::repair(status, self.now)))
             (row("Version", &status.version))
+            @if let Some(version) = app_version(status) {
+                (row("Application", &format!("version {version}; its state requires {}", required_version(status))))
+            }
         }
     }
 }
