@@ -5,9 +5,12 @@
 //! ```
 
 use std::io::{BufRead as _, BufReader, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use raft_node::{AppError, DiskApp, LogIndex, NodeId, OnDisk, Record, Replica, SnapshotWriter, pki};
+use raft_node::{
+    AppError, BackgroundChecksum, ConcurrentReads, DiskApp, LogIndex, NodeId, OnDisk, Record, Replica, SnapshotWriter,
+    pki,
+};
 use rusqlite::{Connection, OptionalExtension as _};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +37,11 @@ pub(crate) enum Outcome {
     InsufficientFunds,
 }
 
+fn balance(db: &Connection, account: u32) -> rusqlite::Result<i64> {
+    let mut select = db.prepare_cached("SELECT balance FROM accounts WHERE id = ?")?;
+    Ok(select.query_row([account], |row| row.get(0)).optional()?.unwrap_or(0))
+}
+
 impl Bank {
     pub(crate) fn open(dir: &Path) -> Result<Self, AppError> {
         let db = Connection::open(dir.join("bank.db"))?;
@@ -42,8 +50,14 @@ impl Bank {
     }
 
     pub(crate) fn balance(&self, account: u32) -> rusqlite::Result<i64> {
-        let mut select = self.0.prepare_cached("SELECT balance FROM accounts WHERE id = ?")?;
-        Ok(select.query_row([account], |row| row.get(0)).optional()?.unwrap_or(0))
+        balance(&self.0, account)
+    }
+
+    /// A connection that sees the last commit, and no later one.
+    fn view(&self) -> rusqlite::Result<Connection> {
+        let view = Connection::open(self.reader())?;
+        view.execute_batch("BEGIN; SELECT 1 FROM raft LIMIT 1")?; // the first read fixes what it sees
+        Ok(view)
     }
 
     fn credit(&self, account: u32, amount: i64) -> rusqlite::Result<usize> {
@@ -85,10 +99,9 @@ impl DiskApp for Bank {
     }
 
     fn snapshot(&self) -> Result<SnapshotWriter, AppError> {
-        let reader = Connection::open(self.0.path().ok_or("the database has no file")?)?;
-        reader.execute_batch("BEGIN; SELECT 1 FROM raft LIMIT 1")?; // the first read fixes what it sees
+        let view = self.view()?;
         Ok(Box::new(move |out| {
-            for account in reader.prepare("SELECT * FROM accounts")?.query_map([], |row| row.try_into())? {
+            for account in view.prepare("SELECT * FROM accounts")?.query_map([], |row| row.try_into())? {
                 let (id, balance): (u32, i64) = account?;
                 writeln!(out, "{id} {balance}")?;
             }
@@ -106,9 +119,20 @@ impl DiskApp for Bank {
         Ok(())
     }
 
-    fn checksum(&self) -> Result<Option<u64>, AppError> {
-        let all = "SELECT group_concat(id || ' ' || balance ORDER BY id) FROM accounts";
-        Ok(raft_node::checksum(&self.0.query_row(all, [], |row| row.get::<_, Option<String>>(0))?))
+    fn background_checksum(&self) -> Result<Option<BackgroundChecksum>, AppError> {
+        let view = self.view()?;
+        Ok(Some(Box::new(move || {
+            let all = "SELECT group_concat(id || ' ' || balance ORDER BY id) FROM accounts";
+            Ok(raft_node::checksum(&view.query_row(all, [], |row| row.get::<_, Option<String>>(0))?))
+        })))
+    }
+}
+
+impl ConcurrentReads for Bank {
+    type Reader = PathBuf; // each query opens a connection of its own
+
+    fn reader(&self) -> PathBuf {
+        self.0.path().unwrap_or_default().into()
     }
 }
 
@@ -120,7 +144,7 @@ async fn answer(bank: &Replica<OnDisk<Bank>>, line: &str) -> Result<String, AppE
         }
         ["balance", account] => {
             let account = account.parse()?;
-            bank.read(|bank| bank.balance(account)).await??.to_string()
+            bank.query(move |file| balance(&Connection::open(file)?, account)).await??.to_string()
         }
         ["verify"] => format!("all nodes agree at index {}", bank.verify().await?),
         _ => "say: transfer FROM TO AMOUNT, balance ACCOUNT or verify".to_owned(),

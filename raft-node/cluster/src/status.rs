@@ -18,6 +18,8 @@ pub const CHECKSUM_INDEX: &str = "checksum.index";
 pub const CHECKSUM_VALUE: &str = "checksum.value";
 /// Stands in place of the value if the application of a `Replica` gives no checksum.
 pub const CHECKSUM_MISSING: &str = "checksum.missing";
+/// A `Replica` has this counter until it has caught up after its start. So long it passes over requests for a checksum.
+pub const CHECKSUM_REPLAYING: &str = "checksum.replaying";
 /// The version of the application. Only a `Replica` has this counter.
 pub const APP_VERSION: &str = "app.version";
 /// The version of the application that its state requires.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use raft_core::NodeId;
 use raft_node_api::protocol::NodeStatus;
 
-use super::status::{CHECKSUM_MISSING, checksum, computes_checksums, has_begun_checksum};
+use super::status::{CHECKSUM_MISSING, CHECKSUM_REPLAYING, checksum, computes_checksums, has_begun_checksum};
 
 /// Time between two questions to a node.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -14,6 +14,15 @@ pub const OLDER_VERSION: &str = "its version does not compare replicas";
 
 /// The index and the checksum of each member, or why it has none.
 pub type Checksums = BTreeMap<NodeId, Result<(u64, u64), String>>;
+
+/// Waits until a member that has just started will compute a checksum, but no longer than `wait`. To be called before the
+/// request is proposed. What else may be wrong with the member is left to [`await_checksum`].
+pub async fn await_replay<F: Future<Output = Result<NodeStatus, String>>>(fetch: impl Fn() -> F, wait: Duration) {
+    let begin = Instant::now();
+    while fetch().await.is_ok_and(|status| status.metrics.contains_key(CHECKSUM_REPLAYING)) && begin.elapsed() < wait {
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
 
 /// The status of the member with this `identity` once it has the checksum with this `id`, or why it will have none.
 ///
@@ -36,6 +45,7 @@ pub async fn await_checksum<F: Future<Output = Result<NodeStatus, String>>>(
             (identity != 0 && identity != status.identity, "another node answers in its place"),
             (is_at_it && status.metrics.contains_key(CHECKSUM_MISSING), "its application gives no `checksum`"),
             (!is_at_it && has_begun, "it was restarted, cannot read its store, or another `verify` runs"),
+            (status.metrics.contains_key(CHECKSUM_REPLAYING), "it has not caught up since its start"),
             (!is_at_it && begin.elapsed() >= wait, "it lags, has got a snapshot instead, or another `verify` runs"),
         ];
         if let Some((_, why)) = obstacles.into_iter().find(|(is_so, _)| *is_so) {

@@ -7,6 +7,7 @@ use raft_node_api::Cut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::disk::BackgroundChecksum;
 use super::format;
 
 /// State that a [`Replica`](crate::Replica) keeps in memory, equal on all nodes.
@@ -131,8 +132,17 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// A checksum of the state, for [`verify`](crate::Replica::verify). With `None`, the default, states are not compared.
     ///
     /// Equal states must have the same checksum in every process and version. [`checksum(self)`](crate::checksum) does that
-    /// for a state without a `HashMap` or `HashSet`. Commands wait while this runs.
+    /// for a state without a `HashMap` or `HashSet`. Commands wait while this runs, so for a large state implement
+    /// [`background_checksum`](Self::background_checksum) instead.
     fn checksum(&self) -> Option<u64> {
+        None
+    }
+
+    /// Fixes the present state, as a cheap copy, and returns what computes its checksum on another thread while commands
+    /// go on. With `None`, the default, [`checksum`](Self::checksum) is called instead.
+    ///
+    /// A node that stops waits for a checksum that it has begun.
+    fn background_checksum(&self) -> Option<BackgroundChecksum> {
         None
     }
 

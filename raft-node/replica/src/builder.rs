@@ -23,17 +23,19 @@ use tokio::sync::watch;
 
 use super::admission::admission;
 use super::app::App;
+use super::checksums::Mode;
 use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
 #[cfg(feature = "monitoring")]
 use super::exporter::{Exporter, Observer};
 use super::handle::{Node, Replica};
 use super::machine::{Failure, Machine, check_time, check_version};
 use super::marker::Marker;
+use super::readers::joined;
 use super::replicated::{Replicated, State};
 use super::sessions::Pool;
 use super::shared::Shared;
 use super::versions::Gate;
-use super::{members, route, timekeeper};
+use super::{members, route, timekeeper, verify};
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -121,6 +123,7 @@ impl<A: Replicated> Replica<A> {
 impl<A: Replicated> ReplicaBuilder<A> {
     fn new(open: Open<A>) -> Self {
         let (state, shared) = (State::default(), Arc::new(Shared::new(A::VERSION, A::USES_TIME)));
+        shared.checksums.set_mode(Mode::Replaying);
         ReplicaBuilder {
             node: Raft::builder(Machine::new(state.clone(), shared.clone())),
             open,
@@ -282,7 +285,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let (state, shared, timeout) = (self.state.clone(), self.shared.clone(), self.timeout);
         let renewed = self.certificates(tls.clone());
         let (cluster, rules) = (tls.name().cluster.clone(), repair.clone());
-        let (node, marker) = self.into_node()?;
+        let (node, marker) = blocking(|| self.into_node()).await?;
         let view = shared.events.clone().start()?;
         let counted = shared.clone();
         let requires_time = marker.requires_time();
@@ -308,6 +311,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
         if let Some(repair) = repair.clone() {
             tokio::spawn(repair.run(raft.clone(), renewed.clone(), false));
         }
+        tokio::spawn(verify::end_replay(raft.clone(), shared.clone()));
         tokio::spawn(shared.events.clone().follow(raft.clone()));
         let router = Arc::new(Router::new(raft, route::policy(timeout), forwarder, tls));
         if A::USES_TIME {
@@ -337,6 +341,15 @@ impl<A: Replicated> ReplicaBuilder<A> {
     ///
     /// # Errors
     /// As there.
+    pub async fn restore_async(self, backup: impl AsRef<Path>) -> Result<Backup, StartError> {
+        let backup = backup.as_ref().to_owned();
+        blocking(move || self.restore(&backup)).await
+    }
+
+    /// Like [`restore_async`](Self::restore_async), but it blocks the calling thread.
+    ///
+    /// # Errors
+    /// As there.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
         let forget_repair = self.forget_repair()?;
         let (node, marker) = self.into_node()?;
@@ -347,6 +360,14 @@ impl<A: Replicated> ReplicaBuilder<A> {
 
     /// Opens a stopped node, to continue alone after a majority is lost: see [`Builder::survivor`]. A
     /// [repair](Replica::start_with_repair) of this node that was under way is given up.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn survivor_async(self) -> Result<Survivor, StartError> {
+        blocking(|| self.survivor()).await
+    }
+
+    /// Like [`survivor_async`](Self::survivor_async), but it blocks the calling thread.
     ///
     /// # Errors
     /// As there.
@@ -385,4 +406,11 @@ impl<A: Replicated> ReplicaBuilder<A> {
         self.node.machine_mut().open((self.open)(&dir)?, Some(marker.clone()))?;
         Ok((self.node.identity(id, &tls.name().cluster).tls(tls).peers(peers).join(self.join), marker))
     }
+}
+
+/// Opens or restores the application on a thread for blocking work, since that takes long with a large state.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StartError> + Send + 'static,
+) -> Result<T, StartError> {
+    joined(tokio::task::spawn_blocking(work).await).unwrap_or(Err(StartError::Died))
 }

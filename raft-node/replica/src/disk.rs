@@ -21,6 +21,10 @@ pub type Record = (u32, Vec<u8>);
 /// Writes a [snapshot](DiskApp::snapshot), on another thread.
 pub type SnapshotWriter = Box<dyn FnOnce(&mut dyn Write) -> Result<(), AppError> + Send>;
 
+/// Computes a [checksum](DiskApp::background_checksum), on another thread. After `None` or an error the node is not
+/// compared.
+pub type BackgroundChecksum = Box<dyn FnOnce() -> Result<Option<u64>, AppError> + Send>;
+
 /// State that a [`Replica`](crate::Replica::on_disk) keeps in a database with transactions, equal on all nodes.
 ///
 /// The library keeps a few [records](Record) in that database: how far the log is applied, and which replies were given.
@@ -136,13 +140,38 @@ pub trait DiskApp: Send + 'static {
     fn restore(&mut self, data: &mut dyn Read) -> Result<(), AppError>;
 
     /// See [`App::checksum`](crate::App::checksum). It is called between two transactions. It must leave out the records,
-    /// which differ from node to node.
+    /// which differ from node to node. Commands wait while this runs, so for a large state implement
+    /// [`background_checksum`](Self::background_checksum) instead.
     ///
     /// # Errors
     /// This node is not compared. It goes on.
     fn checksum(&self) -> Result<Option<u64>, AppError> {
         Ok(None)
     }
+
+    /// Fixes the state as of the last commit, and returns what computes its checksum while commands go on. As for a
+    /// [`snapshot`](Self::snapshot), open a read transaction here, and read in the closure. With `None`, the default,
+    /// [`checksum`](Self::checksum) is called instead.
+    ///
+    /// A node that stops waits for a checksum that it has begun.
+    ///
+    /// # Errors
+    /// This node is not compared. It goes on.
+    fn background_checksum(&self) -> Result<Option<BackgroundChecksum>, AppError> {
+        Ok(None)
+    }
+}
+
+/// A [`DiskApp`] whose database can be read beside a transaction. Its replica has [`query`](crate::Replica::query).
+pub trait ConcurrentReads: DiskApp {
+    /// What all queries share: a handle to the database, a pool of connections, or a path.
+    ///
+    /// A query must see through it every commit that has ended before the query began, and nothing that is not committed.
+    /// So the reader must not be a read transaction itself: each query begins its own.
+    type Reader: Send + Sync + 'static;
+
+    /// Returns a reader. It is called between two transactions, for the first query after a start or a restore.
+    fn reader(&self) -> Self::Reader;
 }
 
 /// A [`DiskApp`] as the parameter of a [`Replica`](crate::Replica), as in `Replica<OnDisk<Bank>>`.

@@ -1,6 +1,9 @@
 //! Why a call of a [`Replica`](crate::Replica) has failed.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use raft_core::LogIndex;
+use raft_net::harmless;
 
 /// Why a call of a [`Replica`](crate::Replica) has failed. What can be retried safely has been retried already.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,4 +43,12 @@ impl ReplicaError {
     pub fn may_have_effect(&self) -> bool {
         matches!(self, ReplicaError::OutcomeUnknown(_) | ReplicaError::ReplyLost(_))
     }
+}
+
+/// Turns a panic into its message.
+pub(super) fn caught<T>(call: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+        harmless(text.unwrap_or("no message"))
+    })
 }

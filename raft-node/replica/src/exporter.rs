@@ -11,6 +11,7 @@ use raft_node_runtime::{Checks, Raft, StartError};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
+use super::long_work::Work;
 use super::shared::Shared;
 
 /// What a replica adds to monitoring.
@@ -36,6 +37,10 @@ impl Application for Observer {
     fn local_problem(&self, _: SystemTime) -> Option<String> {
         let cause = self.damage.get()?;
         Some(format!("{cause}. If you trust the disk, make a new snapshot, and then restart the node"))
+    }
+
+    fn computes_checksum(&self) -> bool {
+        self.shared.work.is_at(Work::Checksum)
     }
 
     fn counters(&self) -> Vec<(&'static str, u64)> {

@@ -11,7 +11,9 @@ use raft_node_cluster::repair::Repair;
 use raft_node_cluster::route::{Attempts, Repeat, Router};
 use raft_node_runtime::{Backup, Fatal, Raft, SnapshotError};
 use tokio::sync::watch;
+use tokio::time::timeout_at;
 
+use super::disk::{ConcurrentReads, OnDisk};
 use super::error::ReplicaError;
 use super::format::Entry;
 use super::members::Addition;
@@ -21,7 +23,7 @@ use super::shared::Shared;
 use super::verify::{self, VerifyError};
 use super::versions::{self, Gate};
 use super::view::View;
-use super::{format, members, route};
+use super::{format, members, reads, route};
 
 /// A node that replicates an [`App`](crate::App), or a [`DiskApp`](crate::DiskApp). Every call works on any member,
 /// whichever leads.
@@ -124,17 +126,30 @@ impl<A: Replicated> Replica<A> {
     /// call. So reads are linearizable.
     ///
     /// Commands wait while `query` runs. It must be short, must change nothing, and must not call this replica. With
-    /// state on a disk, the calling thread waits for a transaction that is under way, and for other queries.
+    /// state on a disk, the calling thread waits for a transaction that is under way, and for other queries, but not for a
+    /// restore or a checksum. [`query`](Self::query) holds nobody up.
     ///
     /// # Errors
     /// [`ReplicaError::Unavailable`] or [`ReplicaError::Stopped`].
     pub async fn read<T>(&self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
-        self.ready().await?;
-        self.read_stale(query)
+        let mut attempts = self.node.router.begin(Repeat::Harmless);
+        route::catch_up(&mut attempts).await?;
+        let late =
+            |_| ReplicaError::Unavailable("this node's state is busy with a restore, a checksum or a command".into());
+        timeout_at(attempts.end, self.read_stale_async(query)).await.map_err(late)?
     }
 
-    /// Like [`read`](Self::read), but at once, on whatever this node has applied. That may be old, and after a restart
-    /// older than before.
+    /// Like [`read`](Self::read), but on whatever this node has applied. That may be old, and after a restart older than
+    /// before. It asks no other node, and waits without a timeout for a restore or a checksum that has the state locked.
+    ///
+    /// # Errors
+    /// Only [`ReplicaError::Stopped`].
+    pub async fn read_stale_async<T>(&self, query: impl FnOnce(&A::State) -> T) -> Result<T, ReplicaError> {
+        reads::read(&self.state, &self.node.shared.work, query).await
+    }
+
+    /// Like [`read_stale_async`](Self::read_stale_async), for threads outside a runtime: it blocks the calling thread for
+    /// as long as a checksum, or the restore of a [`DiskApp`](crate::DiskApp), takes.
     ///
     /// # Errors
     /// Only [`ReplicaError::Stopped`].
@@ -184,6 +199,8 @@ impl<A: Replicated> Replica<A> {
 
     /// Has all members compute a [checksum](crate::App::checksum) of their state at one index, and compares these.
     /// Returns that index if all are equal. Commands may be in progress, but only one such call in the cluster.
+    ///
+    /// The timeout applies to a member that lags. A member that has begun its checksum gets all the time that it needs.
     ///
     /// # Errors
     /// [`VerifyError`] names the members that differ, or that were not compared.
@@ -287,5 +304,37 @@ impl<A: Replicated> Replica<A> {
     /// The port from which requests are forwarded.
     pub(crate) fn forwarding_port(&self) -> Option<u16> {
         self.node.router.forwarder().port()
+    }
+}
+
+impl<D: ConcurrentReads> Replica<OnDisk<D>> {
+    /// Runs `query` on a thread for blocking work, beside commands and other queries, once this node has applied every
+    /// command that was acknowledged, on any node, before the call. So a query that reads in one transaction is
+    /// linearizable.
+    ///
+    /// A node runs up to 64 queries at a time, and more wait. A query that has begun runs to its end, even if the future is
+    /// dropped, and a node that stops waits for it.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Unavailable`] or [`ReplicaError::Stopped`].
+    pub async fn query<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&D::Reader) -> T + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        self.ready().await?;
+        self.query_stale(query).await
+    }
+
+    /// Like [`query`](Self::query), but on whatever this node has committed. Only the first query after a start or a restore
+    /// waits for a transaction.
+    ///
+    /// # Errors
+    /// As for `query`.
+    pub async fn query_stale<T: Send + 'static>(
+        &self,
+        query: impl FnOnce(&D::Reader) -> T + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        let end = self.node.router.begin(Repeat::Harmless).end;
+        self.node.shared.readers.clone().run(self.state.clone(), end, query).await
     }
 }

@@ -17,10 +17,16 @@ mod app;
 mod clock;
 mod events;
 mod feed;
+mod long_work;
 mod records;
 mod route;
 
 mod replicated;
+
+mod checksums;
+mod readers;
+mod reads;
+
 mod shared;
 
 #[cfg(feature = "monitoring")]
@@ -53,7 +59,7 @@ pub mod fuzzing;
 pub use app::App;
 pub use builder::ReplicaBuilder;
 pub use changes::{Change, Changes};
-pub use disk::{AppError, DiskApp, OnDisk, Record, SnapshotWriter};
+pub use disk::{AppError, BackgroundChecksum, ConcurrentReads, DiskApp, OnDisk, Record, SnapshotWriter};
 pub use error::ReplicaError;
 pub use format::checksum;
 pub use handle::Replica;

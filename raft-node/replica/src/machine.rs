@@ -1,7 +1,6 @@
 //! An application with sessions, as a [`StateMachine`].
 
 use std::io::{self, Read, Write};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,12 +13,14 @@ use raft_node_api::{Cut, Replies, RestoreError, StateMachine};
 use raft_node_runtime::StartError;
 
 use super::disk::AppError;
+use super::error::caught;
 use super::feed::Item;
 use super::format::{self, Entry};
+use super::long_work::Work;
 use super::marker::Marker;
 use super::records::{self, Keys, Progress, Unusable};
 use super::replicated::{Application, State};
-use super::shared::{Checksum, Outcome, Shared};
+use super::shared::Shared;
 use super::stamp;
 
 pub(crate) struct Machine<A> {
@@ -91,14 +92,6 @@ pub(super) fn check_version<A: Application>(required: u32) -> Result<(), Failure
 /// Refuses what has the agreed time in it, unless the application uses that.
 pub(super) fn check_time<A: Application>(has_time: bool) -> Result<(), Failure> {
     if has_time && !A::USES_TIME { Err(Failure::WithoutTime) } else { Ok(()) }
-}
-
-/// Turns a panic into its message.
-fn caught<T>(call: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(call)).map_err(|panic| {
-        let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-        harmless(text.unwrap_or("no message"))
-    })
 }
 
 /// Calls the application, which is to do `action`.
@@ -289,13 +282,7 @@ fn carry_out<A: Application>(
             Ok(Vec::new())
         }
         Entry::Checksum(id) => {
-            *shared.checksum.lock() = Some(Checksum { id, index, outcome: Outcome::Pending });
-            // It changes nothing, so its failure is no reason to stop, at this start and at each later one.
-            let value = caught(|| app.checksum().map_err(|error| harmless(&error.to_string()))).flatten();
-            let value =
-                value.inspect_err(|why| tracing::error!(%index, why, "the state has no checksum")).ok().flatten();
-            *shared.checksum.lock() =
-                Some(Checksum { id, index, outcome: value.map_or(Outcome::Missing, Outcome::Value) });
+            let value = shared.checksums.request(app, id, index, &shared.work);
             Ok(value.map(|value| value.to_le_bytes().to_vec()).unwrap_or_default())
         }
         Entry::Tick => advance_time(app, index, progress.time).map(|()| Vec::new()),
@@ -356,6 +343,8 @@ impl<A: Application> StateMachine for Machine<A> {
     }
 
     fn restore(&mut self, meta: &SnapshotMeta, data: &mut dyn Read) -> Result<(), RestoreError<Failure>> {
+        let shared = self.shared.clone();
+        let _under_way = shared.work.begin(Work::Restore);
         let (time, mut data) = stamp::read_snapshot_head(data)?;
         check_time::<A>(time.is_some()).map_err(RestoreError::Machine)?;
         let (required_version, mut data) = format::read_version_head(&mut data)?;
@@ -369,6 +358,7 @@ impl<A: Application> StateMachine for Machine<A> {
             Err(error) => RestoreError::Machine(Failure::of("restore a snapshot", &error)),
         })?;
         (self.sessions, self.keys, self.durable, self.progress) = (sessions, keys, progress.applied, progress);
+        self.shared.readers.renew();
         self.shared.feed.skip_to(meta.last.index);
         self.publish_time().map_err(RestoreError::Machine)?;
         self.publish(1);
@@ -385,6 +375,8 @@ impl<A> Drop for Machine<A> {
     fn drop(&mut self) {
         let _app = self.state.write().take();
         self.shared.events.close();
+        self.shared.readers.close();
+        self.shared.checksums.close();
     }
 }
 

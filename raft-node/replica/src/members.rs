@@ -12,7 +12,7 @@ use raft_node_cluster::{Miss, status};
 
 use super::error::ReplicaError;
 use super::route::{catch_up, fail};
-use super::shared::Shared;
+use super::shared::{RESTORING, Shared};
 
 /// What a node is added as.
 #[derive(Clone, Copy)]
@@ -82,8 +82,10 @@ pub(super) async fn add(
     loop {
         match change(router, promotion.clone(), is_done).await {
             Err(ReplicaError::Unavailable(why)) => {
-                let now = newcomer.status().await.map_or(best, |status| progress(&status, goal));
-                if now.0 <= best.0 && now.1 <= best.1 {
+                let status = newcomer.status().await;
+                let is_restoring = status.as_ref().is_ok_and(|status| status.metrics.contains_key(RESTORING));
+                let now = status.map_or(best, |status| progress(&status, goal));
+                if now.0 <= best.0 && now.1 <= best.1 && !is_restoring {
                     return Err(ReplicaError::Unavailable(format!("node {id} was added, but has no vote yet: {why}")));
                 }
                 best = (best.0.max(now.0), best.1.max(now.1));

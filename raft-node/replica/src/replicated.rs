@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::app::App;
-use super::disk::{AppError, DiskApp, OnDisk, Record, SnapshotWriter};
+use super::disk::{AppError, BackgroundChecksum, DiskApp, OnDisk, Record, SnapshotWriter};
 
 /// The application, shared with readers. `None` before the start, after the end, and after a failure, which may have
 /// left half a change.
@@ -42,6 +42,7 @@ pub trait Application: Sized + Send + Sync + 'static {
     fn read<T>(&self, query: impl FnOnce(&Self::State) -> T) -> T;
     fn apply(&mut self, index: LogIndex, command: Self::Command) -> Result<Self::Reply, AppError>;
     fn checksum(&self) -> Result<Option<u64>, AppError>;
+    fn background_checksum(&self) -> Result<Option<BackgroundChecksum>, AppError>;
     fn snapshot(&self) -> Box<dyn Cut>;
     /// Replaces the state and the records, durably. Readers see the old state, the new one or none.
     fn restore(state: &RwLock<Option<Self>>, data: &mut dyn Read, records: &[Record]) -> Result<(), AppError>;
@@ -101,6 +102,10 @@ impl<A: App> Application for A {
         Ok(App::checksum(self))
     }
 
+    fn background_checksum(&self) -> Result<Option<BackgroundChecksum>, AppError> {
+        Ok(App::background_checksum(self))
+    }
+
     fn snapshot(&self) -> Box<dyn Cut> {
         App::snapshot(self)
     }
@@ -148,6 +153,10 @@ impl<D: DiskApp> Application for OnDisk<D> {
 
     fn checksum(&self) -> Result<Option<u64>, AppError> {
         self.app.lock().checksum()
+    }
+
+    fn background_checksum(&self) -> Result<Option<BackgroundChecksum>, AppError> {
+        self.app.lock().background_checksum()
     }
 
     fn snapshot(&self) -> Box<dyn Cut> {

@@ -3,32 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use raft_core::LogIndex;
-use raft_node_cluster::status::{
-    APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION, CHECKSUM_ID, CHECKSUM_INDEX, CHECKSUM_MISSING,
-    CHECKSUM_VALUE,
-};
+use raft_node_cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
+use super::checksums::Checksums;
 use super::clock::Clock;
 use super::events::Events;
 use super::feed::Feed;
+use super::long_work::{LongWork, Work};
+use super::readers::Readers;
 
-/// The last request for a checksum that the node has applied.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Checksum {
-    pub(super) id: u32,
-    pub(super) index: LogIndex,
-    pub(super) outcome: Outcome,
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Outcome {
-    Pending,
-    Value(u64),
-    /// The application gives no checksum, or has failed to.
-    Missing,
-}
+/// A node has this counter while it restores a snapshot.
+pub(super) const RESTORING: &str = "app.restoring";
 
 pub(super) struct Shared {
     /// Of the application.
@@ -36,7 +21,9 @@ pub(super) struct Shared {
     pub(super) events: Arc<Events>,
     pub(super) clock: Clock,
     pub(super) feed: Feed,
-    pub(super) checksum: Mutex<Option<Checksum>>,
+    pub(super) checksums: Checksums,
+    pub(super) work: LongWork,
+    pub(super) readers: Arc<Readers>,
 }
 
 impl Shared {
@@ -46,7 +33,9 @@ impl Shared {
             events: Events::new().into(),
             clock: Clock::new(uses_time),
             feed: Feed::default(),
-            checksum: Mutex::default(),
+            checksums: Checksums::default(),
+            work: LongWork::default(),
+            readers: Readers::new().into(),
         }
     }
 
@@ -61,13 +50,9 @@ impl Shared {
         if self.clock.is_used {
             counters.extend([(APP_USES_TIME, 1), (APP_REQUIRES_TIME, self.clock.is_on().into())]);
         }
-        if let Some(Checksum { id, index, outcome }) = *self.checksum.lock() {
-            counters.extend([(CHECKSUM_ID, id.into()), (CHECKSUM_INDEX, index.0)]);
-            counters.extend(match outcome {
-                Outcome::Pending => None,
-                Outcome::Value(value) => Some((CHECKSUM_VALUE, value)),
-                Outcome::Missing => Some((CHECKSUM_MISSING, 1)),
-            });
+        counters.extend(self.checksums.counters());
+        if self.work.is_at(Work::Restore) {
+            counters.push((RESTORING, 1));
         }
         counters
     }

@@ -1,14 +1,19 @@
 //! Compares the checksums of all members' states, at one index.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
-use raft_core::{GroupId, LogIndex, NodeId};
+use raft_core::{GroupId, LogIndex, Membership, NodeId};
 use raft_node_api::protocol::Request;
-use raft_node_cluster::route::{Repeat, Router};
-use raft_node_cluster::verify::{Checksums, against, await_checksum, groups};
+use raft_node_api::{Consistency, RequestError};
+use raft_node_cluster::route::{LONGEST_PAUSE, Repeat, Router};
+use raft_node_cluster::verify::{Checksums, against, await_checksum, await_replay, groups};
 use raft_node_cluster::{Miss, status};
+use raft_node_runtime::Raft;
 
+use super::checksums::Mode;
 use super::error::ReplicaError;
 use super::format::Entry;
 use super::members::settled;
@@ -38,17 +43,45 @@ pub enum VerifyError {
     Replica(#[from] ReplicaError),
 }
 
-pub(super) async fn verify(router: &Router, shared: &Shared) -> Result<LogIndex, VerifyError> {
-    let (id, mut attempts) = (rand::random(), router.begin(Repeat::Never));
+/// Has the node compute checksums once it has applied all that was committed before its start.
+pub(super) async fn end_replay(raft: Raft, shared: Arc<Shared>) {
+    loop {
+        match raft.read(Bytes::new(), Consistency::Linearizable).await {
+            Ok(_) => return shared.checksums.set_mode(Mode::Live),
+            Err(RequestError::ShuttingDown) => return,
+            Err(_) => tokio::time::sleep(LONGEST_PAUSE).await,
+        }
+    }
+}
+
+/// Puts the request with this `id` into the log, once the `members` will answer it.
+async fn request(router: &Router, shared: &Shared, members: &Membership, id: u32) -> Result<(), ReplicaError> {
+    let fetch = |member| status_of(router, shared, members, member);
+    let is_ready = async |member| await_replay(|| fetch(member), router.policy.timeout).await;
+    join_all(members.members().into_iter().map(is_ready)).await;
     let request = Request::Write { group: GroupId::FIRST, command: Entry::checksum(id) };
     // A copy would have some nodes answer for a later index than others.
-    attempts.at_leader(&request, &router.raft).await.map_err(|given_up| match given_up.miss {
+    let Err(given_up) = router.begin(Repeat::Never).at_leader(&request, &router.raft).await else { return Ok(()) };
+    if given_up.doubt.is_some() {
+        // The leader answers only after a checksum for which commands wait, and that may take longer than the timeout.
+        let statuses = join_all(members.members().into_iter().map(fetch)).await;
+        if statuses.iter().flatten().any(|status| status::has_begun_checksum(status, id)) {
+            return Ok(());
+        }
+    }
+    Err(match given_up.miss {
         Miss::BadRequest(why) => {
             ReplicaError::Refused(format!("the leader takes no request for checksums, as with an older library: {why}"))
         }
         _ => given_up.into(),
-    })?;
+    })
+}
+
+pub(super) async fn verify(router: &Router, shared: &Shared) -> Result<LogIndex, VerifyError> {
+    // First, since a node cannot catch up while it computes a checksum for which commands wait.
     let members = settled(router.begin(Repeat::Harmless)).await?.membership;
+    let id = rand::random();
+    request(router, shared, &members, id).await?;
     let ask = async |member| {
         let fetch = || status_of(router, shared, &members, member);
         let done = await_checksum(fetch, members.identity(member), id, router.policy.timeout).await;

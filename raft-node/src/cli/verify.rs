@@ -8,10 +8,12 @@ use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
 use raft_core::NodeId;
-use raft_node::client::Client;
 use raft_node::client::protocol::NodeStatus;
-use raft_node_cluster::status::{app_version, checksum, compares_entries, computes_checksums, differing_peers};
-use raft_node_cluster::verify::{Checksums, OLDER_VERSION, against, await_checksum, groups, list};
+use raft_node::client::{Client, Error};
+use raft_node_cluster::status::{
+    app_version, checksum, compares_entries, computes_checksums, differing_peers, has_begun_checksum,
+};
+use raft_node_cluster::verify::{Checksums, OLDER_VERSION, against, await_checksum, await_replay, groups, list};
 use raft_node_kv::Checksum;
 use serde_json::json;
 
@@ -33,8 +35,13 @@ pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
     commands::with_client(&args.client, false, async |client| {
         let id = rand::random();
         // First, so that the nodes know of every change of the members that was made before.
-        client.write(request(&client, id).await?).await.context(NOT_ASKED)?;
+        let written = client.write(request(&client, id, args.wait).await?).await;
         let answers = client.status_of_all().await;
+        // A `Replica` may answer only when it has its checksum, which can take longer than the timeout.
+        let has_begun = answers.values().flatten().any(|status| has_begun_checksum(status, id));
+        if !(has_begun && matches!(written, Err(Error::OutcomeUnknown { .. }))) {
+            written.context(NOT_ASKED)?;
+        }
         let newest = answers.values().flatten().max_by_key(|status| (status.term, status.membership_index));
         let members = &newest.context("no node tells who the members are")?.members;
         let asked = members.iter().map(async |(&node, member)| match answers.get(&node) {
@@ -54,7 +61,7 @@ pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
 }
 
 /// The command that asks these nodes for their checksums. A state machine of the user's would take any for its own.
-async fn request(client: &Client, id: u32) -> Result<Bytes> {
+async fn request(client: &Client, id: u32, wait: Duration) -> Result<Bytes> {
     let answers = client.status_of_all().await;
     let statuses: Vec<_> = answers.values().flatten().cloned().collect();
     if statuses.is_empty()
@@ -62,6 +69,8 @@ async fn request(client: &Client, id: u32) -> Result<Bytes> {
     {
         return Err(error).context(NOT_ASKED);
     }
+    let fetch = async |node| client.status(node).await.map_err(|error| error.to_string());
+    join_all(statuses.iter().map(|status| await_replay(|| fetch(status.node), wait))).await;
     if statuses.iter().any(|status| app_version(status).is_some()) {
         Ok(raft_node_replica::checksum_request(id))
     } else if statuses.iter().any(computes_checksums) {

@@ -37,6 +37,7 @@ mod repair;
 mod replica;
 mod replica_disk;
 mod replica_faults;
+mod replica_large;
 mod replica_operations;
 mod replica_time;
 mod replica_versions;

@@ -2,7 +2,7 @@
 
 #[path = "../../examples/bank.rs"]
 #[expect(dead_code, reason = "its `main` is not that of the tests")]
-mod bank;
+pub(crate) mod bank;
 
 use std::fs;
 use std::io::Read;
@@ -12,7 +12,7 @@ use std::path::Path;
 use bank::{Bank, Outcome, Transfer};
 use raft_node::testing::{TestCluster, check_disk_app};
 use raft_node::{AppError, DiskApp, LogIndex, NodeId, OnDisk, Record, Replica, SnapshotPolicy, SnapshotWriter};
-use raft_node::{ReplicaBuilder, ReplicaError};
+use raft_node::{BackgroundChecksum, ConcurrentReads as _, ReplicaBuilder, ReplicaError};
 use tokio::task::JoinSet;
 
 use crate::replica::Site;
@@ -170,8 +170,8 @@ async fn a_cluster_begins_again_from_a_backup_or_from_one_node() {
     one.shutdown().await.unwrap();
     two.shutdown().await.unwrap();
 
-    site.place(builder(), 3, &[3]).restore(&file).unwrap();
-    site.place(builder(), 1, &[1, 2]).survivor().unwrap().recover().unwrap();
+    site.place(builder(), 3, &[3]).restore_async(&file).await.unwrap();
+    site.place(builder(), 1, &[1, 2]).survivor_async().await.unwrap().recover().unwrap();
     for (id, expected) in [(3, 6), (1, 8)] {
         let node = site.place(builder(), id, &[id]).start().await.unwrap();
         node.submit(deposit(1, 1)).await.unwrap();
@@ -186,6 +186,7 @@ enum Fault {
     KeepsRecordsInMemory,
     StoresOnlyTheFirstRecord,
     RestoresOnTop,
+    FixesItsViewTooLate,
 }
 
 struct Faulty {
@@ -211,7 +212,7 @@ impl DiskApp for Faulty {
         self.bank.commit(match self.fault {
             Fault::StoresNoRecords | Fault::KeepsRecordsInMemory => &[],
             Fault::StoresOnlyTheFirstRecord => &records[..1],
-            Fault::RestoresOnTop => records,
+            Fault::RestoresOnTop | Fault::FixesItsViewTooLate => records,
         })
     }
 
@@ -239,8 +240,13 @@ impl DiskApp for Faulty {
         self.bank.restore(data)
     }
 
-    fn checksum(&self) -> Result<Option<u64>, AppError> {
-        self.bank.checksum()
+    fn background_checksum(&self) -> Result<Option<BackgroundChecksum>, AppError> {
+        if self.fault == Fault::FixesItsViewTooLate {
+            let file = self.bank.reader();
+            let open = move || Ok::<_, AppError>(Bank(rusqlite::Connection::open(file)?));
+            return Ok(Some(Box::new(move || open()?.background_checksum()?.ok_or("no checksum")?())));
+        }
+        self.bank.background_checksum()
     }
 }
 
@@ -251,6 +257,7 @@ fn an_application_that_forgets_its_records_fails_the_conformance_test() {
         (Fault::KeepsRecordsInMemory, "is it stored?"),
         (Fault::StoresOnlyTheFirstRecord, "damaged or incomplete"),
         (Fault::RestoresOnTop, "one that had a state"),
+        (Fault::FixesItsViewTooLate, "sees a later command"),
     ] {
         let open = move |dir: &Path| Ok(Faulty { bank: Bank::open(dir)?, fault, in_memory: [].into() });
         let transfers = [deposit(1, 5), deposit(2, 3), deposit(1, 1), deposit(3, 4)];

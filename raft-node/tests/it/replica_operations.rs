@@ -24,7 +24,11 @@ enum Change {
     Fill,
     /// Takes those that come first, and so other ones in each process.
     TakeHalf,
+    MakeSlow,
 }
+
+/// With this number in the set, a checksum takes 7 s.
+const SLOW: u32 = u32::MAX;
 
 impl<const HAS_CHECKSUM: bool> App for Numbers<HAS_CHECKSUM> {
     type Command = Change;
@@ -34,10 +38,14 @@ impl<const HAS_CHECKSUM: bool> App for Numbers<HAS_CHECKSUM> {
         match change {
             Change::Fill => self.0.extend(0..200),
             Change::TakeHalf => self.0 = self.0.iter().copied().skip(100).collect(),
+            Change::MakeSlow => self.0.extend([SLOW]),
         }
     }
 
     fn checksum(&self) -> Option<u64> {
+        if self.0.contains(&SLOW) {
+            std::thread::sleep(std::time::Duration::from_secs(7));
+        }
         raft_node::checksum(&self.0.iter().collect::<BTreeSet<_>>()).filter(|_| HAS_CHECKSUM)
     }
 }
@@ -71,7 +79,7 @@ async fn a_member_without_a_checksum_is_never_taken_for_equal() {
     assert!(matches!(&outcome, Err(VerifyError::NotCompared { nodes, .. }) if nodes.keys().eq([&down])), "{outcome:?}");
 }
 
-async fn get(address: SocketAddr, path: &str) -> String {
+pub(crate) async fn get(address: SocketAddr, path: &str) -> String {
     let (mut stream, mut response) = (tokio::net::TcpStream::connect(address).await.unwrap(), String::new());
     stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.unwrap();
     stream.read_to_string(&mut response).await.unwrap();
@@ -192,6 +200,15 @@ async fn the_program_verifies_a_replica_and_refuses_the_commands_of_the_store() 
         assert!(refusal.contains(&format!("`{call}`")), "{command}: {refusal}");
     }
     assert_eq!(names(), before);
+}
+
+#[tokio::test]
+async fn the_program_waits_for_a_checksum_that_takes_longer_than_its_timeout() {
+    let files = Files::new(1);
+    let node = files.start(1).await;
+    node.submit(Change::MakeSlow).await.unwrap();
+    files.run("client.toml", "verify --timeout 4s").await.unwrap();
+    node.shutdown().await.unwrap();
 }
 
 #[tokio::test]

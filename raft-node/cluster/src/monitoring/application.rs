@@ -45,6 +45,12 @@ pub trait Application: Send + Sync {
         None
     }
 
+    /// Whether it computes a checksum for which commands and reads wait. All members do so at the same time, so another
+    /// leader, another node or a restart would not help.
+    fn computes_checksum(&self) -> bool {
+        false
+    }
+
     /// Says so if an alarm for lack of space refuses its writes.
     fn alarm(&self) -> Option<String> {
         None

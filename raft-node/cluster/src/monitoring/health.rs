@@ -14,6 +14,8 @@ use super::findings::{Findings, Problems};
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// The same for a serializable read. That is more, since a node that fails it may be killed.
 const ALIVE_WITHIN: Duration = Duration::from_secs(7);
+/// How soon a probe that waits for its read notices that a checksum has begun.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a probe asks of a node.
 #[derive(Clone, Copy, Debug)]
@@ -96,8 +98,7 @@ impl Health {
             return Err(why);
         }
         // Whatever the node believes: this takes a leader with a majority, all committed entries, and the state machine.
-        let read = self.raft.read(Bytes::new(), Consistency::Linearizable);
-        in_time(read, ANSWER_WITHIN, "it cannot serve a linearizable read").await?;
+        self.read(Consistency::Linearizable, ANSWER_WITHIN, "it cannot serve a linearizable read").await?;
         let lacks = self.condition.as_ref().and_then(|lacks| lacks());
         lacks.or_else(|| self.findings.node.application.lacks()).map_or(Ok(()), Err)
     }
@@ -109,8 +110,26 @@ impl Health {
         if status.is_restoring || status.applied_index.0 == 0 {
             return Ok(());
         }
-        let read = self.raft.read(Bytes::new(), Consistency::Stale);
-        in_time(read, ALIVE_WITHIN, "it cannot serve a serializable read").await.map(drop)
+        let Err(why) = self.read(Consistency::Stale, ALIVE_WITHIN, "it cannot serve a serializable read").await else {
+            return Ok(());
+        };
+        // A restore may have begun ahead of the read.
+        let status = in_time(self.raft.status(), ANSWER_WITHIN, "it does not answer").await?;
+        if status.is_restoring { Ok(()) } else { Err(why) }
+    }
+
+    /// Tries a read. A read that waits for a [checksum](super::Application::computes_checksum) counts as served.
+    async fn read(&self, consistency: Consistency, limit: Duration, failure: &str) -> Result<(), String> {
+        let checksum_begins = async {
+            while !self.findings.node.application.computes_checksum() {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = checksum_begins => Ok(()),
+            answer = in_time(self.raft.read(Bytes::new(), consistency), limit, failure) => answer.map(drop),
+        }
     }
 }
 

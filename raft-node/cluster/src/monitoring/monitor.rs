@@ -107,6 +107,9 @@ impl Monitor {
         let last = self.report.unwrap_or(Report { can_serve: true, room, clock, is_healthy: true });
         let report = Report { room, clock, ..last }.encode();
         let voters = Voters::new(status, &raft.reports().map(|it| it.exchange(&report)).unwrap_or_default(), clock);
+        if application.computes_checksum() {
+            self.progress.excuse_applying();
+        }
         let not_applied = self.progress.not_applied(status, now);
         let unfit = self.certificate(time).or_else(|| voters.wrong_clock(clock)).or(not_applied);
         let (for_writes, when_used_up, no_room) = voters.room(status.id, disk, reserve, application.advice_when_full());

@@ -173,6 +173,11 @@ impl Progress {
         Some(format!("its state machine has applied nothing for {seconds} s, although entries wait"))
     }
 
+    /// Counts the time until now as time in which the state machine has worked.
+    pub(super) fn excuse_applying(&mut self) {
+        self.applied = Stall::default();
+    }
+
     /// Says so if this node leads, and its followers answer but store nothing.
     pub(super) fn not_committed(&mut self, status: &Status, now: Instant) -> Option<String> {
         let goal = if status.role == Role::Leader { status.last_log.index } else { LogIndex::ZERO };

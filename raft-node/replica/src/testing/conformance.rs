@@ -20,7 +20,7 @@ use crate::{AppError, DiskApp, OnDisk, format, stamp};
 /// The commands must get the same replies, and lead to the same [checksum](DiskApp::checksum), however they are split into
 /// transactions, after a snapshot is restored, and when the database is closed and opened again. Without a checksum only
 /// the replies are compared. The test cannot see whether `sync` reaches the disk. If the application uses the time, an hour
-/// passes from each command to the next.
+/// passes from each command to the next. A [background checksum](DiskApp::background_checksum) must not see later commands.
 ///
 /// `open` is what [`Replica::on_disk`](crate::Replica::on_disk) gets. Use commands of all kinds, also ones that are rejected.
 ///
@@ -41,11 +41,36 @@ pub fn check_disk_app<D: DiskApp>(open: impl Fn(&Path) -> Result<D, AppError>, c
         recorder.log.lock().push(Entry::checksum(0));
         at_once(session.retry(&recorder));
     }
+    let open_app = |dir: &Path| open(dir).unwrap_or_else(|error| panic!("the database cannot be opened: {error}"));
     let open = |dir: &Path| {
-        let app = open(dir).unwrap_or_else(|error| panic!("the database cannot be opened: {error}"));
-        Machine::alone(OnDisk::new(app, None)).unwrap_or_else(|error| panic!("a node would not start: {error}"))
+        let app = OnDisk::new(open_app(dir), None);
+        Machine::alone(app).unwrap_or_else(|error| panic!("a node would not start: {error}"))
     };
     conformance::run_durable(open, &recorder.log.into_inner(), &[""]);
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    check_views(open_app(dir.path()), commands).unwrap_or_else(|error| panic!("the application has failed: {error}"));
+}
+
+/// Checks that a background checksum is that of the state at its beginning.
+fn check_views<D: DiskApp>(mut app: D, commands: &[D::Command]) -> Result<(), AppError> {
+    for (index, command) in (1..).map(LogIndex).zip(commands) {
+        let Some(at_once) = app.background_checksum()? else { continue };
+        let expected = at_once()?;
+        let Some(later) = app.background_checksum()? else { continue };
+        let command = format::decode(format::COMMAND, &format::encode(format::COMMAND, command)?[..])?;
+        app.begin()?;
+        if D::USES_TIME {
+            app.advance_time(Duration::from_hours(index.0))?;
+        }
+        app.apply(index, command)?;
+        app.commit(&[])?;
+        assert_eq!(
+            later()?,
+            expected,
+            "a background checksum sees a later command: fix the state before the closure runs"
+        );
+    }
+    Ok(())
 }
 
 fn at_once<T, E: std::fmt::Debug>(call: impl Future<Output = Result<T, E>>) -> T {

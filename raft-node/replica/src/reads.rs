@@ -1,0 +1,29 @@
+//! Lends the state to a query, without blocking the caller's thread for as long as a restore or a checksum takes.
+
+use std::time::Duration;
+
+use super::error::ReplicaError;
+use super::long_work::LongWork;
+use super::replicated::{Application, State};
+
+/// How long a thread waits for the lock at a time. Only a thread that waits gets its turn between two transactions.
+const BLOCKS_FOR: Duration = Duration::from_millis(10);
+
+pub(super) async fn read<A: Application, T>(
+    state: &State<A>,
+    work: &LongWork,
+    query: impl FnOnce(&A::State) -> T,
+) -> Result<T, ReplicaError> {
+    let run = |state: &Option<A>| state.as_ref().map(|app| app.read(query)).ok_or(ReplicaError::Stopped);
+    // An `App` can be read while its next state is restored.
+    if let Some(state) = state.try_read() {
+        return run(&state);
+    }
+    loop {
+        work.ended().await;
+        if let Some(state) = state.try_read_for(BLOCKS_FOR) {
+            return run(&state);
+        }
+        tokio::task::yield_now().await;
+    }
+}
