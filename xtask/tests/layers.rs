@@ -62,6 +62,7 @@ fn replica_imports_point_one_way() {
         "sessions",
         "survey",
         "admission",
+        "backup",
         "timekeeper",
         "verify",
         "versions",

@@ -35,7 +35,7 @@ use super::replicated::{Replicated, State};
 use super::sessions::Pool;
 use super::shared::Shared;
 use super::versions::Gate;
-use super::{members, route, timekeeper, verify};
+use super::{backup, members, route, timekeeper, verify};
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -353,7 +353,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
         let forget_repair = self.forget_repair()?;
         let (node, marker) = self.into_node()?;
-        let restored = node.restore(backup)?;
+        let restored = backup::restore(node, backup)?;
         marker.raise(0);
         forget_repair().map(|()| restored)
     }

@@ -37,6 +37,7 @@ mod sessions;
 mod survey;
 
 mod admission;
+mod backup;
 mod timekeeper;
 mod verify;
 mod versions;

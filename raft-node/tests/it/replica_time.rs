@@ -89,7 +89,7 @@ async fn the_time_waits_for_all_members_and_then_keeps_other_programs_out() {
     }
     let (other, third) = (Site::new(1), Site::new(1));
     let refusal = other.builder(Watch::<false>::default(), 1, &[1]).restore(&backup).unwrap_err();
-    assert!(refusal.to_string().contains("the cluster uses the agreed time"), "{refusal}");
+    assert!(refusal.to_string().contains("the backup uses the agreed time"), "{refusal}");
     let alone = || third.builder(Watch::<true>::default(), 1, &[1]);
     alone().restore(&backup).unwrap();
     let restored = alone().start().await.unwrap();

@@ -144,3 +144,20 @@ async fn an_older_learner_holds_a_command_back_and_an_older_node_is_not_added_la
     old.shutdown().await.unwrap();
     new.shutdown().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_program_that_is_too_old_for_a_backup_leaves_the_directory_to_a_newer_one() {
+    let site = Site::new(2);
+    let file = site.dir.path().join("backup");
+    let node = builder::<New>(&site, 1, &[1]).start().await.unwrap();
+    node.submit(Command::Limit(3)).await.unwrap();
+    node.back_up(&file).await.unwrap();
+    node.shutdown().await.unwrap();
+
+    let error = builder::<Old>(&site, 2, &[2]).restore_async(&file).await.unwrap_err().to_string();
+    assert!(error.contains("requires version 1") && error.ends_with("restore it with a newer program"), "{error}");
+    builder::<New>(&site, 2, &[2]).restore_async(&file).await.unwrap();
+    let node = builder::<New>(&site, 2, &[2]).start().await.unwrap();
+    assert_eq!(node.submit(Command::Add(5)).await, Ok(3));
+    node.shutdown().await.unwrap();
+}
