@@ -1,13 +1,15 @@
 //! Who may ask a replica for what.
 
+use std::io;
 use std::sync::Arc;
 
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::command_of;
 use raft_node_runtime::Raft;
-use raft_node_runtime::server::Admission;
+use raft_node_runtime::server::{Admission, Checker};
 
+use super::error::caught;
 use super::format::{self, Entry};
 use super::machine::{check_time, check_version};
 use super::replicated::Application;
@@ -15,17 +17,13 @@ use super::stamp;
 
 /// Members may forward commands and changes of the membership. Clients may administer the cluster, but neither write nor
 /// read. Any certificate of the cluster gets the status, which is how a member finds the identity of a new node.
-pub(super) fn admission<A: Application>(raft: &Raft) -> Admission {
+pub(super) fn admission(raft: &Raft) -> Admission {
     let (id, leader, members) = (raft.id(), raft.leader(), raft.addresses());
     Arc::new(move |name, request| {
         let why = match (ClientConnection::node_named(name), request) {
             (None, _) => return admit_client(request),
             (_, Request::Status { .. }) => return Ok(()),
             (Some(node), _) if !members.borrow().contains_key(&node) => format!("node {node} is no member"),
-            (_, Request::Write { command, .. }) => match check::<A>(command) {
-                Ok(()) => return Ok(()),
-                Err(why) => format!("the leader, node {id}, {why}"),
-            },
             _ => return Ok(()),
         };
         // Only the leader's refusal is final: another node may be behind.
@@ -43,6 +41,12 @@ fn admit_client(request: &Request) -> Result<(), Response> {
     Err(Response::BadRequest(format!(
         "this node is a `Replica`, and has no key-value store: its own program calls `Replica::{call}`"
     )))
+}
+
+/// Starts the thread that decodes forwarded commands before they are proposed.
+pub(super) fn checker<A: Application>() -> io::Result<Checker> {
+    let panicked = |text| Err(format!("cannot decode the command: that has panicked: {text}"));
+    Checker::start(move |proposal| caught(|| check::<A>(proposal)).unwrap_or_else(panicked))
 }
 
 /// Refuses a proposal that would stop this node if it were in the log.

@@ -21,7 +21,7 @@ use raft_node_runtime::{
 use raft_storage::StoreOptions;
 use tokio::sync::watch;
 
-use super::admission::admission;
+use super::admission::{admission, checker};
 use super::app::App;
 use super::checksums::Mode;
 use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
@@ -285,7 +285,12 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let (state, shared, timeout) = (self.state.clone(), self.shared.clone(), self.timeout);
         let renewed = self.certificates(tls.clone());
         let (cluster, rules) = (tls.name().cluster.clone(), repair.clone());
-        let (node, marker) = blocking(|| self.into_node()).await?;
+        let (tell, limits) = watch::channel(ServiceLimits::default());
+        let builder = self.tune(move |config| {
+            tell.send_modify(|limits| limits.request_bytes = limits.request_bytes.max(config.max_entry_bytes));
+        });
+        let (node, marker) = blocking(|| builder.into_node()).await?;
+        let checker = checker::<A>()?;
         let view = shared.events.clone().start()?;
         let counted = shared.clone();
         let requires_time = marker.requires_time();
@@ -295,14 +300,17 @@ impl<A: Replicated> ReplicaBuilder<A> {
                 if requires_time {
                     timekeeper::refuse_older_peers(&raft);
                 }
-                let mut admission = admission::<A>(&raft);
+                let mut admission = admission(&raft);
                 if let Some(repair) = rules {
                     admission = repair.admission(&raft, admission);
                 }
-                let service = Service::new(raft.clone(), cluster, ServiceLimits::default()).admission(admission);
                 let stamping = counted.clone();
-                let service = service.rewrite(move |command| stamping.clock.restamp(command));
-                complete(service.metrics(Arc::new(move || counted.metrics())), &raft).run(clients)
+                let service = Service::new(raft.clone(), cluster, *limits.borrow())
+                    .admission(admission)
+                    .rewrite(move |command| stamping.clock.restamp(command))
+                    .checker(checker)
+                    .metrics(Arc::new(move || counted.metrics()));
+                complete(service, &raft).run(clients)
             },
         );
         let raft = node.start().await?;

@@ -2,6 +2,7 @@
 //!
 //! The tests' runtimes have one thread, so a call that blocks it stops the test.
 
+use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use raft_node::{
     App, AppError, BackgroundChecksum, ConcurrentReads, DiskApp, LogIndex, NodeId, OnDisk, Record, Replica,
     ReplicaBuilder, ReplicaError, SnapshotPolicy, SnapshotWriter,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::groups::sleep::eventually;
@@ -300,6 +301,45 @@ async fn queries_run_beside_each_other_and_beside_commands_and_are_linearizable(
     long.await.unwrap().unwrap();
     node.shutdown().await.unwrap();
     assert_eq!(node.query_stale(balance).await, Err(ReplicaError::Stopped));
+    leader.shutdown().await.unwrap();
+}
+
+/// The names of the threads that have decoded a [`Text`].
+static DECODERS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+
+#[derive(Serialize)]
+struct Text(String);
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        DECODERS.lock().insert(std::thread::current().name().unwrap_or_default().to_owned());
+        String::deserialize(deserializer).map(Text)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct Length;
+
+impl App for Length {
+    type Command = Text;
+    type Reply = usize;
+
+    fn apply(&mut self, text: Text) -> usize {
+        text.0.len()
+    }
+}
+
+#[tokio::test]
+async fn a_forwarded_command_may_be_as_large_as_an_entry_and_is_not_decoded_on_the_raft_thread() {
+    let site = Site::new(2);
+    let start = |id, voters| site.builder(Length, id, voters).tune(|config| config.max_entry_bytes = 10 << 20).start();
+    let (leader, learner) = (start(1, &[1]).await.unwrap(), start(2, &[]).await.unwrap());
+    leader.add_learner(learner.id(), site.address(2)).await.unwrap();
+    assert_eq!(learner.submit(Text("x".repeat(9 << 20))).await, Ok(9 << 20));
+    crate::replica::assert_refused(learner.submit(Text("x".repeat(11 << 20))).await, "over the limit of 10485760");
+    let threads = DECODERS.lock().clone();
+    assert!(threads.contains("raft-checker") && !threads.contains("raft-node-1"), "{threads:?}");
+    learner.shutdown().await.unwrap();
     leader.shutdown().await.unwrap();
 }
 

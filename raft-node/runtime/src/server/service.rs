@@ -18,6 +18,7 @@ use raft_node_api::protocol::{
 };
 use tokio::sync::mpsc;
 
+use super::checker::{Checker, Unchecked};
 use super::quota::Clients;
 use super::readiness;
 use super::served::Served;
@@ -86,6 +87,7 @@ pub struct Service {
     admission: Admission,
     rewrite: Rewrite,
     handler: Handler,
+    checker: Option<Checker>,
     metrics: Metrics,
     not_ready: Box<dyn Fn() -> Option<String> + Send + Sync>,
     connections: AtomicUsize,
@@ -112,6 +114,7 @@ impl Service {
             admission: Arc::new(|_, _| Ok(())),
             rewrite: Box::new(|_| {}),
             handler: Box::new(|_, _| None),
+            checker: None,
             metrics: Arc::new(BTreeMap::new),
             not_ready: Box::new(|| None),
             connections: AtomicUsize::new(0),
@@ -140,6 +143,14 @@ impl Service {
     #[must_use]
     pub fn handler(mut self, handler: impl Fn(&str, &Request) -> Option<Handled> + Send + Sync + 'static) -> Self {
         self.handler = Box::new(handler);
+        self
+    }
+
+    /// Has each command that was admitted pass the `checker` before it is proposed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn checker(mut self, checker: Checker) -> Self {
+        self.checker = Some(checker);
         self
     }
 
@@ -309,6 +320,7 @@ impl Service {
                 },
             };
             match request {
+                Request::Write { command, .. } if self.checker.is_some() => orders.unchecked.push((id, command)),
                 Request::Write { command, .. } => {
                     orders.proposals.reserve(likely);
                     orders.proposals.push(Proposal { command, responder: Responder::new(sink.clone(), id) });
@@ -326,7 +338,7 @@ impl Service {
                 Request::Snapshot { .. } => snapshot(orders.raft.clone(), id, sink.clone()),
             }
         }
-        orders.into_values().for_each(Orders::give);
+        orders.into_values().for_each(|orders| orders.give(self.checker.as_ref(), sink));
         if !refused.is_empty() {
             sink.refuse(&refused);
             answered = true;
@@ -429,20 +441,25 @@ impl Drop for Place {
 struct Orders {
     raft: Arc<Raft>,
     proposals: Vec<Proposal>,
+    /// Commands for the checker, each with the id of its request.
+    unchecked: Vec<(u64, Bytes)>,
     reads: Vec<ReadRequest>,
 }
 
 impl Orders {
     fn to(raft: Arc<Raft>) -> Self {
-        Orders { raft, proposals: Vec::new(), reads: Vec::new() }
+        Orders { raft, proposals: Vec::new(), unchecked: Vec::new(), reads: Vec::new() }
     }
 
-    fn give(self) {
+    fn give(self, checker: Option<&Checker>, sink: &Arc<ConnectionSink>) {
         if !self.proposals.is_empty() {
             self.raft.propose_batch(self.proposals);
         }
         if !self.reads.is_empty() {
             self.raft.read_batch(self.reads);
+        }
+        if let Some(checker) = checker.filter(|_| !self.unchecked.is_empty()) {
+            checker.submit(Unchecked { raft: self.raft, sink: sink.clone(), commands: self.unchecked });
         }
     }
 }
