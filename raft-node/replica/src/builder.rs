@@ -95,19 +95,17 @@ impl<A: Replicated> Replica<A> {
     /// Starts the node that `builder` describes. If its files are damaged and a majority works without it, sets them aside,
     /// and starts a new node in its place, which gets its vote once it has caught up. `builder` is called for each start.
     ///
-    /// All nodes must be started this way. When [`stopped`](Self::stopped) reports [damage](raft_node_runtime::Fatal::is_damage), call
-    /// this again.
+    /// When [`stopped`](Self::stopped) reports [damage](raft_node_runtime::Fatal::is_damage), call this again. The node may
+    /// have been started with [`ReplicaBuilder::start`] until then, and so may the others.
     ///
     /// # Errors
     /// As for [`ReplicaBuilder::start`]. If the error is about damage, the log says why there was no repair.
     pub async fn start_with_repair(mut builder: impl FnMut() -> ReplicaBuilder<A>) -> Result<Self, StartError> {
         loop {
             let mut builder = builder();
-            let (id, tls) = builder.identity()?;
-            let dir = builder.dir.as_deref().ok_or(StartError::Missing("data_dir"))?;
-            let repair = Repair::open(dir, &tls.name().cluster, id, true)?;
-            builder.join |= repair.joins();
-            match builder.start_with(Some(repair.clone())).await {
+            let (_, tls) = builder.identity()?;
+            let repair = builder.open_repair()?;
+            match builder.start_with(repair.clone()).await {
                 Err(error) if error.is_damage() => {
                     if let Err(why) = repair.prepare(&tls, &Cause::Damage(error.to_string())).await {
                         tracing::error!("the node does not repair itself: {why}");
@@ -224,18 +222,28 @@ impl<A: Replicated> ReplicaBuilder<A> {
     ///
     /// # Errors
     /// Nothing is left running. The message says what to mend.
-    pub async fn start(self) -> Result<Replica<A>, StartError> {
-        self.start_with(None).await
+    pub async fn start(mut self) -> Result<Replica<A>, StartError> {
+        let repair = self.open_repair()?;
+        self.start_with(repair).await
+    }
+
+    /// Every node keeps the record that a later repair needs, and goes on with a repair that is under way.
+    fn open_repair(&mut self) -> Result<Repair, StartError> {
+        let (id, tls) = self.identity()?;
+        let dir = self.dir.as_deref().ok_or(StartError::Missing("data_dir"))?;
+        let repair = Repair::open(dir, &tls.name().cluster, id, true)?;
+        self.join |= repair.joins();
+        Ok(repair)
     }
 
     #[cfg(not(feature = "monitoring"))]
-    async fn start_with(self, repair: Option<Repair>) -> Result<Replica<A>, StartError> {
+    async fn start_with(self, repair: Repair) -> Result<Replica<A>, StartError> {
         let (node, state) = self.launch(repair, |service, _| service).await?;
         Ok(Replica::new(node, state))
     }
 
     #[cfg(feature = "monitoring")]
-    async fn start_with(self, repair: Option<Repair>) -> Result<Replica<A>, StartError> {
+    async fn start_with(self, repair: Repair) -> Result<Replica<A>, StartError> {
         let Some(address) = self.metrics else {
             let (node, state) = self.launch(repair, |service, _| service).await?;
             return Ok(Replica::new(node, state));
@@ -247,7 +255,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
             data_dir: self.dir.clone().ok_or(StartError::Missing("data_dir"))?,
             tls: self.certificates(tls),
             max_connections: ServiceLimits::default().connections,
-            repair: repair.clone(),
+            repair: Some(repair.clone()),
             application: Observer::new(self.shared.clone()),
         };
         let exporter = Exporter::start(address, described).await?;
@@ -268,7 +276,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
     /// Starts the node and its tasks. `complete` may add to the service for clients and other members.
     async fn launch(
         self,
-        repair: Option<Repair>,
+        repair: Repair,
         complete: impl FnOnce(Service, &Raft) -> Service + Send + 'static,
     ) -> Result<(Node, State<A>), StartError> {
         let (id, tls) = self.identity()?;
@@ -300,13 +308,9 @@ impl<A: Replicated> ReplicaBuilder<A> {
                 if requires_time {
                     timekeeper::refuse_older_peers(&raft);
                 }
-                let mut admission = admission(&raft);
-                if let Some(repair) = rules {
-                    admission = repair.admission(&raft, admission);
-                }
                 let stamping = counted.clone();
                 let service = Service::new(raft.clone(), cluster, *limits.borrow())
-                    .admission(admission)
+                    .admission(rules.admission(&raft, admission(&raft)))
                     .rewrite(move |command| stamping.clock.restamp(command))
                     .checker(checker)
                     .metrics(Arc::new(move || counted.metrics()));
@@ -316,9 +320,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let raft = node.start().await?;
         // Only now is the directory known to be this node's.
         marker.raise(0);
-        if let Some(repair) = repair.clone() {
-            tokio::spawn(repair.run(raft.clone(), renewed.clone(), false));
-        }
+        tokio::spawn(repair.clone().run(raft.clone(), renewed.clone(), false));
         tokio::spawn(verify::end_replay(raft.clone(), shared.clone()));
         tokio::spawn(shared.events.clone().follow(raft.clone()));
         let router = Arc::new(Router::new(raft, route::policy(timeout), forwarder, tls));

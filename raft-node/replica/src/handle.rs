@@ -44,7 +44,7 @@ pub(super) struct Node {
     /// What [`Replica::events`] hands out.
     pub(super) view: watch::Receiver<View>,
     pub(super) dir: PathBuf,
-    pub(super) repair: Option<Repair>,
+    pub(super) repair: Repair,
     /// The address of the port for metrics, and a channel that closes with it.
     pub(super) exporter: Option<(SocketAddr, watch::Receiver<()>)>,
 }
@@ -270,9 +270,7 @@ impl<A: Replicated> Replica<A> {
     /// As for [`stopped`](Self::stopped).
     pub async fn shutdown(&self) -> Result<(), Arc<Fatal>> {
         let raft = &self.node.router.raft;
-        if let Some(repair) = &self.node.repair {
-            repair.before_stop(raft).await;
-        }
+        self.node.repair.before_stop(raft).await;
         raft.shutdown();
         self.stopped().await
     }

@@ -311,7 +311,8 @@ async fn a_damaged_replica_is_rebuilt_if_its_program_wants_that() {
     let builder = |id| site.builder(Sum::default(), id, &[1, 2, 3]);
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        nodes.push(Replica::start_with_repair(|| builder(id)).await.unwrap());
+        // Nobody has thought of a repair yet.
+        nodes.push(builder(id).start().await.unwrap());
     }
     let (damaged, dir) = (nodes.pop().unwrap(), site.dir.path().join("3"));
     assert_eq!(damaged.submit(Command::Add(5)).await, Ok(5));
