@@ -59,6 +59,7 @@ fn replica_imports_point_one_way() {
         "exporter",
         "machine",
         "members",
+        "reach",
         "sessions",
         "survey",
         "admission",

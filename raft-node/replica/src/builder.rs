@@ -35,7 +35,7 @@ use super::replicated::{Replicated, State};
 use super::sessions::Pool;
 use super::shared::Shared;
 use super::versions::Gate;
-use super::{backup, members, route, timekeeper, verify};
+use super::{backup, members, reach, route, timekeeper, verify};
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -152,6 +152,9 @@ impl<A: Replicated> ReplicaBuilder<A> {
     }
 
     /// The initial voters with their addresses (`host:port`), this node included. Give all of them the same list.
+    ///
+    /// A node tells the others its own address from this list, and so is found again after it has moved. A node that
+    /// [joins](Self::join) may list itself for that purpose.
     pub fn peers(mut self, peers: impl IntoIterator<Item = (NodeId, impl Into<String>)>) -> Self {
         self.peers.extend(peers.into_iter().map(|(id, address)| (id, address.into())));
         self
@@ -293,6 +296,9 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let (state, shared, timeout) = (self.state.clone(), self.shared.clone(), self.timeout);
         let renewed = self.certificates(tls.clone());
         let (cluster, rules) = (tls.name().cluster.clone(), repair.clone());
+        if let Some(own) = own.and_then(|own| members::checked(id, own).ok()).filter(|_| !tls.names_hosts()) {
+            shared.own_address.get_or_init(|| own);
+        }
         let (tell, limits) = watch::channel(ServiceLimits::default());
         let builder = self.tune(move |config| {
             tell.send_modify(|limits| limits.request_bytes = limits.request_bytes.max(config.max_entry_bytes));
@@ -300,7 +306,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let (node, marker) = blocking(|| builder.into_node()).await?;
         let checker = checker::<A>()?;
         let view = shared.events.clone().start()?;
-        let counted = shared.clone();
+        let (counted, watched) = (shared.clone(), shared.clone());
         let requires_time = marker.requires_time();
         let node = node.listen(listen).started_as(StartedAs::Replica).accept_forwarding().serve_clients(
             move |raft, clients| {
@@ -313,7 +319,8 @@ impl<A: Replicated> ReplicaBuilder<A> {
                     .admission(rules.admission(&raft, admission(&raft)))
                     .rewrite(move |command| stamping.clock.restamp(command))
                     .checker(checker)
-                    .metrics(Arc::new(move || counted.metrics()));
+                    .metrics(Arc::new(move || counted.metrics()))
+                    .not_ready(move || watched.reach.lock().problem.clone());
                 complete(service, &raft).run(clients)
             },
         );
@@ -327,6 +334,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
         if A::USES_TIME {
             tokio::spawn(timekeeper::run(router.clone(), shared.clone()));
         }
+        tokio::spawn(reach::watch(router.clone(), shared.clone()));
         let maintained = router.clone();
         tokio::spawn(async move { maintained.maintain(renewed).await });
         let node = Node {

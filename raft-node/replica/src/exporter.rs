@@ -35,7 +35,7 @@ impl Application for Observer {
     }
 
     fn local_problem(&self, _: SystemTime) -> Option<String> {
-        let cause = self.damage.get()?;
+        let Some(cause) = self.damage.get() else { return self.shared.reach.lock().problem.clone() };
         Some(format!("{cause}. If you trust the disk, make a new snapshot, and then restart the node"))
     }
 

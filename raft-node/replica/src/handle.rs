@@ -256,6 +256,17 @@ impl<A: Replicated> Replica<A> {
             .await
     }
 
+    /// Tells the cluster that a member has moved to `address`, where it must run. The member may be the leader.
+    ///
+    /// A node that is among its own [`peers`](crate::ReplicaBuilder::peers) needs no such call, since it tells the others
+    /// that address by itself. Any other address is refused for such a node.
+    ///
+    /// # Errors
+    /// See [`ReplicaError`]. Repeating the call is safe.
+    pub async fn update_address(&self, id: NodeId, address: &str) -> Result<(), ReplicaError> {
+        members::update_address(&self.node.router, &self.node.shared, id, address).await
+    }
+
     /// Removes a member, which may be the leader or this node. It can be stopped then. Succeeds if `id` is no member.
     ///
     /// # Errors

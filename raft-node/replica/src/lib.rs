@@ -33,6 +33,7 @@ mod shared;
 mod exporter;
 mod machine;
 mod members;
+mod reach;
 mod sessions;
 mod survey;
 

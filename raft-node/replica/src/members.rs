@@ -1,4 +1,6 @@
-//! Adding, replacing and removing members, from any node. Each call can be repeated, and then does what is left.
+//! Adding, moving, replacing and removing members, from any node. Each call can be repeated, and then does what is left.
+
+use std::time::Duration;
 
 use raft_core::{GroupId, Membership, NodeId, Status};
 use raft_net::harmless;
@@ -9,10 +11,14 @@ use raft_node_cluster::address::parse_peer_address;
 use raft_node_cluster::members::{Known, Obstacle, Verdict, addition, judge};
 use raft_node_cluster::route::{Attempts, Repeat, Router};
 use raft_node_cluster::{Miss, status};
+use tokio::time::Instant;
 
 use super::error::ReplicaError;
 use super::route::{catch_up, fail};
-use super::shared::{RESTORING, Shared};
+use super::shared::{OWN_ADDRESS, RESTORING, Shared, address_counter};
+
+/// How long a member may take to answer at its former address.
+const FORMER_ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a node is added as.
 #[derive(Clone, Copy)]
@@ -45,12 +51,8 @@ pub(super) async fn add(
     if let Some(old) = old.filter(|old| !members.contains(*old) && *old != id && !members.is_voter(id)) {
         return Err(ReplicaError::Refused(format!("node {old} is no member")));
     }
-    let identity = members.contains(id).then(|| members.identity(id));
-    let required_version = shared.events.required_version();
-    let requires_time = shared.clock.is_on();
-    let founding_id = router.raft.foundings().own().borrow().id().map(|id| id.0.get());
-    let known =
-        Known { term: own.current_term, leader: own.leader, identity, required_version, requires_time, founding_id };
+    let known = known(router, shared, &own, id);
+    let identity = known.identity;
     let verdict = judge(&found, known).map_err(|obstacle| {
         ReplicaError::Refused(match obstacle {
             Obstacle::TooOld { .. } | Obstacle::WithoutTime => format!("node {id} {obstacle}"),
@@ -65,6 +67,9 @@ pub(super) async fn add(
         }
         let removal = MemberChange { removed: vec![id], ..MemberChange::default() };
         change(router, removal, |members| !members.contains(id) || Some(members.identity(id)) != identity).await?;
+    }
+    if verdict == Verdict::Member && has_moved(router, members, &found, &address).await {
+        relocate(router, members, &found, &address).await?;
     }
     if verdict != Verdict::Member {
         let learner = addition(id, found.identity, MemberInfo::at(&address));
@@ -93,6 +98,77 @@ pub(super) async fn add(
             outcome => return outcome,
         }
     }
+}
+
+/// What this node, with the status `own`, knows of node `id`.
+fn known(router: &Router, shared: &Shared, own: &Status, id: NodeId) -> Known {
+    let identity = own.membership.contains(id).then(|| own.membership.identity(id));
+    let founding_id = router.raft.foundings().own().borrow().id().map(|id| id.0.get());
+    let required_version = shared.events.required_version();
+    let requires_time = shared.clock.is_on();
+    Known { term: own.current_term, leader: own.leader, identity, required_version, requires_time, founding_id }
+}
+
+pub(super) async fn update_address(
+    router: &Router,
+    shared: &Shared,
+    id: NodeId,
+    address: &str,
+) -> Result<(), ReplicaError> {
+    let address = checked(id, address).map_err(ReplicaError::Refused)?;
+    let own = settled(router.begin(Repeat::Harmless)).await?;
+    if !own.membership.contains(id) {
+        return Err(ReplicaError::Refused(format!("node {id} is no member")));
+    }
+    let found = Newcomer::new(router, id, &address)?.status().await?;
+    // The node is a member already, so the version of its program does not matter here.
+    let known = Known { required_version: 0, requires_time: false, ..known(router, shared, &own, id) };
+    if judge(&found, known) != Ok(Verdict::Member) {
+        return Err(ReplicaError::Refused(format!(
+            "the node at {address} has another data directory than member {id}; if that is lost, call `replace_member`"
+        )));
+    }
+    relocate(router, &own.membership, &found, &address).await
+}
+
+fn info(members: &Membership, id: NodeId) -> MemberInfo {
+    MemberInfo::decode(&members.info(id)).unwrap_or_default()
+}
+
+/// Whether the member that was `found` at `address` has another one in the log, and does not answer there. It may well be
+/// reached at both.
+async fn has_moved(router: &Router, members: &Membership, found: &NodeStatus, address: &str) -> bool {
+    let former = info(members, found.node).address;
+    if former == address {
+        return false;
+    }
+    let Ok(there) = Newcomer::new(router, found.node, &former) else { return false };
+    let answer = status::fetch(&there.forwarder, found.node, Instant::now() + FORMER_ADDRESS_TIMEOUT).await;
+    !answer.is_ok_and(|status| status.identity == found.identity)
+}
+
+/// Writes into the log that the member which was `found` is at `address`.
+async fn relocate(
+    router: &Router,
+    members: &Membership,
+    found: &NodeStatus,
+    address: &str,
+) -> Result<(), ReplicaError> {
+    let (id, before) = (found.node, info(members, found.node));
+    if found.metrics.get(OWN_ADDRESS).is_some_and(|own| *own != address_counter(address)) {
+        // The leader would write that address into the log again at once.
+        return Err(ReplicaError::Refused(format!(
+            "node {id} tells the others another address than {address}: change its entry in its own `peers`, and restart it"
+        )));
+    }
+    if before.address == address {
+        return Ok(());
+    }
+    // The member may be the leader, to which the change has to go.
+    router.forwarder().locate(id, address.to_owned());
+    let moved = MemberInfo { address: address.to_owned(), ..before };
+    let update = MemberChange { info: vec![(id, moved)], ..MemberChange::default() };
+    change(router, update, |members| info(members, id).address == address).await
 }
 
 pub(super) async fn remove(router: &Router, id: NodeId) -> Result<(), ReplicaError> {

@@ -1,8 +1,10 @@
 //! What the state machine tells the rest of a replica.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
+use raft_core::NodeId;
 use raft_node_cluster::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};
 
 use super::checksums::Checksums;
@@ -14,6 +16,19 @@ use super::readers::Readers;
 
 /// A node has this counter while it restores a snapshot.
 pub(super) const RESTORING: &str = "app.restoring";
+/// The lowest id among the peers that are connected, but cannot be reached at their addresses.
+pub(super) const UNREACHABLE_PEER: &str = "address.unreachable_peer";
+/// The CRC-32C of the address that a node tells the others, if it tells one. A status has only numbers for counters.
+pub(super) const OWN_ADDRESS: &str = "address.own_crc32c";
+
+/// Whether the members reach each other at the addresses in the log.
+#[derive(Default)]
+pub(super) struct Reach {
+    /// See [`UNREACHABLE_PEER`].
+    pub(super) unreachable: Option<NodeId>,
+    /// Why this node is unhealthy.
+    pub(super) problem: Option<String>,
+}
 
 pub(super) struct Shared {
     /// Of the application.
@@ -24,6 +39,9 @@ pub(super) struct Shared {
     pub(super) checksums: Checksums,
     pub(super) work: LongWork,
     pub(super) readers: Arc<Readers>,
+    pub(super) reach: Mutex<Reach>,
+    /// This node's entry among its `peers`, which it tells the others.
+    pub(super) own_address: OnceLock<String>,
 }
 
 impl Shared {
@@ -36,6 +54,8 @@ impl Shared {
             checksums: Checksums::default(),
             work: LongWork::default(),
             readers: Readers::new().into(),
+            reach: Mutex::default(),
+            own_address: OnceLock::new(),
         }
     }
 
@@ -51,9 +71,16 @@ impl Shared {
             counters.extend([(APP_USES_TIME, 1), (APP_REQUIRES_TIME, self.clock.is_on().into())]);
         }
         counters.extend(self.checksums.counters());
+        counters.extend(self.reach.lock().unreachable.map(|peer| (UNREACHABLE_PEER, peer.0)));
+        counters.extend(self.own_address.get().map(|address| (OWN_ADDRESS, address_counter(address))));
         if self.work.is_at(Work::Restore) {
             counters.push((RESTORING, 1));
         }
         counters
     }
+}
+
+/// The value of [`OWN_ADDRESS`] for this address.
+pub(super) fn address_counter(address: &str) -> u64 {
+    crc32c::crc32c(address.as_bytes()).into()
 }

@@ -38,6 +38,7 @@ mod replica;
 mod replica_disk;
 mod replica_faults;
 mod replica_large;
+mod replica_moves;
 mod replica_operations;
 mod replica_time;
 mod replica_versions;
