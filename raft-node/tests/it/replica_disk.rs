@@ -34,6 +34,8 @@ fn builder() -> ReplicaBuilder<OnDisk<Bank>> {
 }
 
 async fn compact(node: &Node) {
+    // A node that is still applying may make a snapshot that reaches further than the compaction.
+    node.ready().await.unwrap();
     let index = node.raft().snapshot().await.unwrap();
     let is_compacted = async || node.raft().status().await.ok().filter(|status| status.log_start.index >= index);
     crate::groups::sleep::eventually("the log is compacted", is_compacted).await;
