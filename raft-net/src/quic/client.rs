@@ -1,9 +1,9 @@
 //! The client's end: dials nodes, with a client's certificate.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quinn::{ClientConfig, Connection, Endpoint, VarInt};
+use quinn::{ClientConfig, Connection};
 use raft_core::NodeId;
 use tokio::runtime::Handle;
 
@@ -11,12 +11,12 @@ use crate::quic::config::Limits;
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{self, ANY_NODE, Dial};
 use crate::quic::endpoint::dialling;
+use crate::quic::endpoints::Endpoints;
 use crate::quic::error::{DialError, NetError};
-use crate::quic::{founding, mtu, socket, statement};
+use crate::quic::{founding, mtu, statement};
 use crate::tls::explain::explain;
 use crate::tls::hosts::Statement;
 use crate::tls::identity::{ALPN_CLIENT, ALPN_FORWARD, TlsIdentity};
-use crate::wire::close::CloseCode;
 use crate::wire::founding::Stated;
 
 /// Smallest flow control window of a stream with replies, in bytes.
@@ -25,7 +25,7 @@ const STREAM_WINDOW: usize = 1 << 20;
 /// Dials nodes of one cluster as a client. Cheap to clone; one serves any number of connections.
 #[derive(Clone, Debug)]
 pub struct ClientEndpoint {
-    endpoint: Endpoint,
+    endpoints: Endpoints,
     config: ClientConfig,
     tls: TlsIdentity,
     limits: Limits,
@@ -61,16 +61,15 @@ impl ClientEndpoint {
         let limits = limits.with_stream_window(window);
         let congestion_control = CongestionControl::default();
         let config = dialling(tls, &limits, congestion_control, alpn)?;
-        let endpoint_config = socket::endpoint_config(None, limits.max_udp_payload)?;
-        // IPv6 and IPv4, if the machine has both.
-        let everywhere = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
-        let bind = |address| socket::bind(address, limits.socket_buffer, socket::Role::Client);
-        let socket = match tls.hosts().and_then(|hosts| hosts.holder.source) {
-            Some(source) => bind((source, 0).into())?,
-            None => bind(everywhere).or_else(|_| bind((Ipv4Addr::UNSPECIFIED, 0).into()))?,
-        };
-        let endpoint = socket::endpoint(endpoint_config, None, socket)?;
-        Ok(ClientEndpoint { endpoint, config, tls: tls.clone(), limits, congestion_control, founding: Stated::Nothing })
+        let endpoints = Endpoints::of_client(tls.hosts().and_then(|hosts| hosts.holder.source), &limits)?;
+        Ok(ClientEndpoint {
+            endpoints,
+            config,
+            tls: tls.clone(),
+            limits,
+            congestion_control,
+            founding: Stated::Nothing,
+        })
     }
 
     /// Sets the congestion control for what is sent on new connections. For replies, the node's setting counts.
@@ -91,7 +90,7 @@ impl ClientEndpoint {
     /// # Errors
     /// The operating system does not say.
     pub fn local_addr(&self) -> Result<SocketAddr, NetError> {
-        self.endpoint.local_addr().map_err(NetError::Endpoint)
+        Ok(self.endpoints.local_addr())
     }
 
     /// Connects to `node` at `address` (`host:port`), at whichever of the host's addresses answers first.
@@ -113,7 +112,7 @@ impl ClientEndpoint {
     /// # Errors
     /// [`DialError::Resolve`]: the name is not known, or no name server has said so within half a minute.
     pub async fn resolve(&self, address: &str) -> Result<Vec<SocketAddr>, DialError> {
-        dial::resolve(&self.endpoint, address).await
+        dial::resolve(&self.endpoints, address).await
     }
 
     /// Connects to `node` at one of the addresses that [`resolve`](Self::resolve) has `found` for `address`.
@@ -131,7 +130,7 @@ impl ClientEndpoint {
         config.transport_config(Arc::new(self.limits.transport_of_client(payload, self.congestion_control)));
         config.initial_dst_cid_provider(Arc::new(move || mtu::tell(payload)));
         let dial = Dial {
-            endpoint: self.endpoint.clone(),
+            endpoints: self.endpoints.clone(),
             config,
             node,
             tls: self.tls.clone(),
@@ -166,7 +165,7 @@ impl ClientEndpoint {
 
     /// Closes all connections and waits until the other ends know.
     pub async fn close(&self) {
-        self.endpoint.close(VarInt::from_u32(u32::from(CloseCode::Shutdown as u8)), b"done");
-        self.endpoint.wait_idle().await;
+        self.endpoints.close("done");
+        self.endpoints.wait_idle().await;
     }
 }

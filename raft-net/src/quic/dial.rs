@@ -5,12 +5,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::{ClientConfig, Connection, ConnectionError, Endpoint};
+use quinn::{ClientConfig, Connection, ConnectionError};
 use raft_core::NodeId;
 use rand::Rng;
 use tokio::task::JoinSet;
 
 use crate::quic::endpoint::{Shared, origin};
+use crate::quic::endpoints::Endpoints;
 use crate::quic::error::DialError;
 use crate::quic::link::Link;
 use crate::quic::metrics::bump;
@@ -44,7 +45,7 @@ pub(crate) const ANY_NODE: NodeId = NodeId(0);
 /// What is needed to connect to a node.
 #[derive(Clone)]
 pub(crate) struct Dial {
-    pub(crate) endpoint: Endpoint,
+    pub(crate) endpoints: Endpoints,
     pub(crate) config: ClientConfig,
     pub(crate) node: NodeId,
     /// The identity that `config` was made of.
@@ -62,7 +63,7 @@ impl Dial {
         let address = self.addresses.get(attempt % ways).map_or("", String::as_str);
         let found = tokio::select! {
             biased;
-            found = resolve(&self.endpoint, address) => found?,
+            found = resolve(&self.endpoints, address) => found?,
             // Name servers may take long to answer. Meanwhile the node may be back where it was last seen.
             connection = self.is_back(timeout) => return Ok(connection),
         };
@@ -158,7 +159,7 @@ impl Dial {
         address: SocketAddr,
         timeout: Duration,
     ) -> Result<Connection, DialError> {
-        let (node, endpoint, config) = (self.node, &self.endpoint, self.config.clone());
+        let (node, endpoint, config) = (self.node, self.endpoints.towards(address), self.config.clone());
         let connecting = endpoint.connect_with(config, address, name).map_err(|source| DialError::Connect {
             node,
             address,
@@ -182,11 +183,9 @@ fn printable(mut error: ConnectionError) -> ConnectionError {
     error
 }
 
-/// Resolves `host:port` to the addresses that `endpoint` can reach: without IPv6 ones, if its socket is IPv4.
-pub(crate) async fn resolve(endpoint: &Endpoint, address: &str) -> Result<Vec<SocketAddr>, DialError> {
-    let ipv6 = endpoint.local_addr().is_ok_and(|own| own.is_ipv6());
-    let lookup =
-        async { Ok(tokio::net::lookup_host(address).await?.filter(|found| ipv6 || found.is_ipv4()).collect()) };
+/// Resolves `host:port` to the addresses that `endpoints` can reach: without IPv6 ones, if all sockets are IPv4.
+pub(crate) async fn resolve(endpoints: &Endpoints, address: &str) -> Result<Vec<SocketAddr>, DialError> {
+    let lookup = async { Ok(endpoints.usable(tokio::net::lookup_host(address).await?)) };
     let found = tokio::time::timeout(RESOLVED_WITHIN, lookup).await.unwrap_or_else(|late| Err(late.into()));
     found.map_err(|source| DialError::Resolve { address: address.to_owned(), source })
 }
@@ -436,9 +435,9 @@ mod tests {
         let own = identity(authority.issue_node("test", NodeId(1), DEFAULT_VALIDITY).unwrap());
         let node = NetConfig::new(NodeId(1), "test", SocketAddr::from(([127, 0, 0, 1], 0)), own);
         let client = identity(authority.issue_client("test", "alice", DEFAULT_VALIDITY).unwrap());
-        let endpoint = Endpoint::client(SocketAddr::from(([127, 0, 0, 1], 0))).unwrap();
+        let endpoints = Endpoints::of_client(Some([127, 0, 0, 1].into()), &Limits::default()).unwrap();
         let config = dialling(&client, &Limits::default(), crate::CongestionControl::Cubic, ALPN_CLIENT).unwrap();
-        (node, Dial { endpoint, config, node: NodeId(1), tls: client, home: String::new(), addresses: Vec::new() })
+        (node, Dial { endpoints, config, node: NodeId(1), tls: client, home: String::new(), addresses: Vec::new() })
     }
 
     /// Looking up its name may take half a minute, in vain.

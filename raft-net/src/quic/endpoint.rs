@@ -1,4 +1,4 @@
-//! A node's endpoint: one UDP socket for peers and clients alike.
+//! A node's endpoint, for peers and clients alike.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -18,6 +18,7 @@ use tokio::task::AbortHandle;
 use crate::quic::config::{BindOptions, Limits, NetConfig, with_first_windows};
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{Dial, keep_dialling, keep_knocking};
+use crate::quic::endpoints::Endpoints;
 use crate::quic::error::NetError;
 use crate::quic::founding::{self, Heard};
 use crate::quic::link::Link;
@@ -26,7 +27,7 @@ use crate::quic::refusal::{Refusal, Seldom, TurnedAway};
 use crate::quic::reports::Reports;
 use crate::quic::sender::Lookups;
 use crate::quic::statement::{self, Misdirected};
-use crate::quic::{inquiry, mtu, session, socket, transfer};
+use crate::quic::{inquiry, mtu, session, transfer};
 use crate::tls::explain::explain;
 use crate::tls::hosts::{Excluded, Hosts, SECRET_REFUSED, Statement};
 use crate::tls::identity::{ALPN_CLIENT, ALPN_NODE, Protocol, TlsIdentity, is_forwarding, is_inquiry};
@@ -73,7 +74,7 @@ pub(crate) struct Shared {
     elsewhere: BTreeMap<NodeId, String>,
     pub(crate) limits: Limits,
     pub(crate) metrics: Arc<NetMetrics>,
-    pub(crate) endpoint: Endpoint,
+    pub(crate) endpoints: Endpoints,
     pub(crate) inbound: mpsc::Sender<Inbound>,
     /// The identity in use. Its receivers are also notified when the peers change.
     pub(crate) tls: watch::Sender<TlsIdentity>,
@@ -115,7 +116,7 @@ impl Shared {
             }
         }
         Dial {
-            endpoint: self.endpoint.clone(),
+            endpoints: self.endpoints.clone(),
             config: self.dialling.lock().clone(),
             node: link.peer,
             tls: self.tls.borrow().clone(),
@@ -221,7 +222,7 @@ pub struct QuicTransport {
     /// A copy of the links in `shared`, to be read without a lock.
     links: BTreeMap<NodeId, Arc<Link>>,
     runtime: Handle,
-    accepting: AbortHandle,
+    accepting: Vec<AbortHandle>,
 }
 
 /// Replaces the certificates of a [`QuicTransport`], from any thread. Does not keep the transport alive.
@@ -238,7 +239,9 @@ impl Certificates {
         tls.expect_node(&shared.cluster, shared.node)?;
         let server = accepting(tls, &shared.limits, shared.options)?;
         let client = dialling(tls, &shared.limits, shared.options.congestion_control, ALPN_NODE)?;
-        shared.endpoint.set_server_config(Some(server.clone()));
+        for endpoint in shared.endpoints.all() {
+            endpoint.set_server_config(Some(server.clone()));
+        }
         *shared.accepting.lock() = server;
         *shared.dialling.lock() = client;
         shared.tls.send_replace(tls.clone());
@@ -298,6 +301,22 @@ impl QuicTransport {
         inbound: mpsc::Sender<Inbound>,
         clients: mpsc::Sender<ClientConnection>,
     ) -> Result<Self, NetError> {
+        Self::bind_at_each(config, &[], options, inbound, clients)
+    }
+
+    /// Like [`bind_with`](Self::bind_with), but also listens at `each` address, as etcd does: a wildcard there stands for
+    /// both IPv4 and IPv6, and takes in the other addresses with its port.
+    ///
+    /// # Errors
+    /// As for `bind`. Only [`NetConfig::listen`] must be free; of the others it warns.
+    #[doc(hidden)]
+    pub fn bind_at_each(
+        config: NetConfig,
+        each: &[SocketAddr],
+        options: BindOptions,
+        inbound: mpsc::Sender<Inbound>,
+        clients: mpsc::Sender<ClientConnection>,
+    ) -> Result<Self, NetError> {
         let NetConfig { node, cluster, listen, peers, tls, data_dir, incarnation, peer_check, limits, .. } = config;
         let NetConfig { elsewhere, about, .. } = config;
         limits.check().map_err(|(key, reason)| NetError::Setting { key, reason })?;
@@ -306,10 +325,8 @@ impl QuicTransport {
         }
         tls.expect_node(&cluster, node)?;
         let runtime = Handle::try_current().map_err(|_| NetError::NoRuntime)?;
-        let endpoint_config = socket::endpoint_config(data_dir.as_deref(), limits.max_udp_payload)?;
-        let socket = socket::bind(listen, limits.socket_buffer, socket::Role::Node)?;
         let server = accepting(&tls, &limits, options)?;
-        let endpoint = socket::endpoint(endpoint_config, Some(server.clone()), socket)?;
+        let endpoints = Endpoints::of_node(listen, each, &server, data_dir.as_deref(), &limits)?;
         let shared = Arc::new(Shared {
             node,
             cluster,
@@ -330,7 +347,7 @@ impl QuicTransport {
             receiver: Mutex::new(None),
             limits,
             metrics: Arc::new(NetMetrics::default()),
-            endpoint,
+            endpoints,
             inbound,
             clients,
             links: Mutex::new(BTreeMap::new()),
@@ -342,7 +359,8 @@ impl QuicTransport {
             turned_away: Mutex::default(),
             lookups: Lookups::default(),
         });
-        let accepting = runtime.spawn(accept(shared.clone())).abort_handle();
+        let accept_at = |endpoint: &Endpoint| runtime.spawn(accept(shared.clone(), endpoint.clone())).abort_handle();
+        let accepting = shared.endpoints.all().map(accept_at).collect();
         let mut transport = QuicTransport { shared, links: BTreeMap::new(), runtime, accepting };
         transport.set_peers(&peers);
         Ok(transport)
@@ -353,7 +371,7 @@ impl QuicTransport {
     /// # Errors
     /// The operating system does not say.
     pub fn local_addr(&self) -> Result<SocketAddr, NetError> {
-        self.shared.endpoint.local_addr().map_err(NetError::Endpoint)
+        Ok(self.shared.endpoints.local_addr())
     }
 
     /// The counters.
@@ -375,17 +393,17 @@ impl QuicTransport {
     /// soon after the transport and its inbox have been dropped.
     pub async fn close(&mut self) {
         self.stop();
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.shared.endpoint.wait_idle()).await;
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, self.shared.endpoints.wait_idle()).await;
         self.shared.metrics.retire_all();
     }
 
     fn stop(&mut self) {
-        self.accepting.abort();
+        self.accepting.iter().for_each(AbortHandle::abort);
         self.shared.links.lock().clear();
         for link in std::mem::take(&mut self.links).into_values() {
             link.stop(CloseCode::Shutdown, "shutting down");
         }
-        self.shared.endpoint.close(VarInt::from_u32(u32::from(CloseCode::Shutdown as u8)), b"shutting down");
+        self.shared.endpoints.close("shutting down");
     }
 }
 
@@ -470,8 +488,8 @@ pub(crate) fn dialling(
 }
 
 /// Accepts until the endpoint is closed.
-async fn accept(shared: Arc<Shared>) {
-    while let Some(incoming) = shared.endpoint.accept().await {
+async fn accept(shared: Arc<Shared>, endpoint: Endpoint) {
+    while let Some(incoming) = endpoint.accept().await {
         let is_busy = shared.handshakes.load(Ordering::Relaxed) >= shared.limits.retry_above;
         if is_busy && !incoming.remote_address_validated() {
             // Under load, a dialler must first prove that it receives at the address it claims. `retry` may fail for one that has done a retry before; that is no error.
@@ -887,9 +905,12 @@ mod tests {
         let accepting = tokio::spawn(async move {
             // Aborts this task, which goes on until it has to wait for something.
             given.await.unwrap().stop();
-            accept(shared).await;
+            let endpoint = shared.endpoints.all().next().unwrap().clone();
+            accept(shared, endpoint).await;
         });
-        std::mem::replace(&mut transport.accepting, accepting.abort_handle()).abort();
+        for task in std::mem::replace(&mut transport.accepting, vec![accepting.abort_handle()]) {
+            task.abort();
+        }
         give.send(transport).unwrap();
         assert!(accepting.await.unwrap_err().is_cancelled());
     }

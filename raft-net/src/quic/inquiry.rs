@@ -23,12 +23,12 @@ pub(super) fn dial(shared: &Shared, peer: NodeId, address: &str) -> Option<Dial>
     let tls = shared.tls.borrow().clone();
     // The transport has made the same settings for its peers, so this does not fail.
     let config = dialling(&tls, &shared.limits, shared.options.congestion_control, ALPN_INQUIRY).ok()?;
-    let (endpoint, home) = (shared.endpoint.clone(), address.to_owned());
-    Some(Dial { endpoint, config, node: peer, tls, addresses: vec![home.clone()], home })
+    let (endpoints, home) = (shared.endpoints.clone(), address.to_owned());
+    Some(Dial { endpoints, config, node: peer, tls, addresses: vec![home.clone()], home })
 }
 
 pub(super) async fn ask(dial: Dial, question: Question) -> Option<Answer> {
-    let found = dial::resolve(&dial.endpoint, &dial.home).await.ok()?;
+    let found = dial::resolve(&dial.endpoints, &dial.home).await.ok()?;
     let connection = dial.race(found, TIMEOUT).await?.ok()?;
     // The authority may also have certified servers that are no nodes. `Dial` checks certificates that name hosts.
     let is_node = dial.tls.names_hosts()

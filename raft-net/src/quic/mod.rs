@@ -9,6 +9,7 @@ pub(crate) mod config;
 pub(crate) mod congestion;
 mod dial;
 pub(crate) mod endpoint;
+mod endpoints;
 pub(crate) mod error;
 pub(crate) mod founding;
 mod inquiry;

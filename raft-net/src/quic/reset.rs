@@ -166,7 +166,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("quic.keys"), [7; FILE_LEN]).unwrap();
         let socket = bind(([127, 0, 0, 1], 0).into(), 1 << 16, Role::Node).unwrap();
-        let node = endpoint(endpoint_config(Some(dir.path()), 1452).unwrap(), None, socket).unwrap();
+        let node = endpoint(endpoint_config(Some(dir.path()), 1452).unwrap(), None, socket, None).unwrap();
         let mut former = ResetKeys::from_bytes(&[7; FILE_LEN]);
         let mut released = HashedConnectionIdGenerator::from_key(u64::from_le_bytes([7; 8]));
         let ids: Vec<_> = (0..10).flat_map(|_| [former.generate_cid(), released.generate_cid()]).collect();

@@ -7,7 +7,7 @@
 use std::fmt;
 use std::future::Future;
 use std::io::{self, IoSliceMut};
-use std::net::{SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -51,13 +51,21 @@ pub(crate) fn bind(address: SocketAddr, buffer: usize, role: Role) -> Result<Udp
     Ok(socket.into())
 }
 
-/// Runs QUIC on `socket`. Must be called within a tokio runtime.
+/// Whether a socket that is bound to `own` can send to `to`.
+pub(crate) fn reaches(own: IpAddr, to: IpAddr) -> bool {
+    let (own, to) = (own.to_canonical(), to.to_canonical());
+    own == Ipv6Addr::UNSPECIFIED || own.is_ipv4() == to.is_ipv4() && (to.is_loopback() || !own.is_loopback())
+}
+
+/// Runs QUIC on `socket`, which dials from `source` if that is given. Must be called within a tokio runtime.
 pub(crate) fn endpoint(
     config: EndpointConfig,
     server: Option<ServerConfig>,
     socket: UdpSocket,
+    source: Option<IpAddr>,
 ) -> Result<Endpoint, NetError> {
-    let socket = QuicSocket::new(socket, config.get_max_udp_payload_size() as usize).map_err(NetError::Endpoint)?;
+    let payload = config.get_max_udp_payload_size() as usize;
+    let socket = QuicSocket::new(socket, payload, source).map_err(NetError::Endpoint)?;
     Endpoint::new_with_abstract_socket(config, server, socket, Arc::new(TokioRuntime)).map_err(NetError::Endpoint)
 }
 
@@ -114,14 +122,16 @@ struct QuicSocket {
     segments: AtomicUsize,
     /// Largest UDP payload that QUIC accepts, in bytes.
     payload: usize,
+    /// The sender's address in the packets of connections that this end has dialled.
+    source: Option<IpAddr>,
 }
 
 impl QuicSocket {
     /// Must be called within a tokio runtime.
-    fn new(socket: UdpSocket, payload: usize) -> io::Result<Arc<Self>> {
+    fn new(socket: UdpSocket, payload: usize, source: Option<IpAddr>) -> io::Result<Arc<Self>> {
         let state = UdpSocketState::new((&socket).into())?;
         let segments = AtomicUsize::new(state.max_gso_segments());
-        Ok(Arc::new(QuicSocket { socket: tokio::net::UdpSocket::from_std(socket)?, state, segments, payload }))
+        Ok(Arc::new(QuicSocket { socket: tokio::net::UdpSocket::from_std(socket)?, state, segments, payload, source }))
     }
 
     /// Errors other than a full socket lose what was to be sent, as the network does.
@@ -152,7 +162,9 @@ impl AsyncUdpSocket for QuicSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.socket.try_io(Interest::WRITABLE, || self.send_now(transmit))
+        let source = || self.source.filter(|source| reaches(*source, transmit.destination.ip()));
+        let transmit = Transmit { src_ip: transmit.src_ip.or_else(source), ..transmit.clone() };
+        self.socket.try_io(Interest::WRITABLE, || self.send_now(&transmit))
     }
 
     fn poll_recv(
@@ -262,7 +274,7 @@ mod tests {
     /// not turn off sending several datagrams at once for all.
     #[tokio::test]
     async fn an_invalid_address_does_not_slow_down_everybody_else() {
-        let socket = QuicSocket::new(UdpSocket::bind("0.0.0.0:0").unwrap(), 1200).unwrap();
+        let socket = QuicSocket::new(UdpSocket::bind("0.0.0.0:0").unwrap(), 1200, None).unwrap();
         socket.socket.writable().await.unwrap();
         let receiver = UdpSocket::bind("127.0.0.1:0").unwrap();
         let to =
@@ -281,7 +293,7 @@ mod tests {
     #[tokio::test]
     async fn there_is_room_for_what_the_kernel_joins_and_little_more() {
         for payload in [1200, 1472, 6500] {
-            let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), payload).unwrap();
+            let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), payload, None).unwrap();
             let (room, joins) = (socket.max_receive_segments() * payload, socket.state.gro_segments() > 1);
             assert!(room < JOINED + payload && (room >= JOINED || !joins), "{room} for {payload}");
         }
@@ -289,7 +301,7 @@ mod tests {
 
     #[tokio::test]
     async fn nothing_is_overlooked_whether_a_read_empties_the_socket_or_not() {
-        let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), 1200).unwrap();
+        let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), 1200, None).unwrap();
         socket.socket.writable().await.unwrap();
         let sender = UdpSocket::bind("127.0.0.1:0").unwrap();
         let to = socket.local_addr().unwrap();
@@ -310,7 +322,7 @@ mod tests {
     /// Otherwise QUIC would try to send again and again.
     #[tokio::test]
     async fn a_socket_that_was_found_full_is_waited_for() {
-        let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), 1200).unwrap();
+        let socket = QuicSocket::new(UdpSocket::bind("127.0.0.1:0").unwrap(), 1200, None).unwrap();
         let mut poller = socket.clone().create_io_poller();
         std::future::poll_fn(|cx| poller.as_mut().poll_writable(cx)).await.unwrap();
         let mut has_room =

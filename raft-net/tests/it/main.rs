@@ -1,5 +1,6 @@
 //! Integration tests of `raft-net`: real sockets on the loopback interface, real certificates.
 
+mod addresses;
 mod certificates;
 mod client;
 mod cluster;
