@@ -215,6 +215,7 @@ async fn start(
         .identity(id, cluster.clone())
         .data_dir(&data_dir)
         .listen(listen)
+        .listen_at_each(config.drop_in.map(|drop_in| drop_in.peer_listeners).unwrap_or_default())
         .net_limits(net_limits)
         .congestion_control(config.congestion_control)
         .peers(peers)

@@ -40,11 +40,6 @@ impl<'a> Url<'a> {
     pub fn listen_address(self) -> Result<SocketAddr, String> {
         parse_listen_address(self.authority)
     }
-
-    /// Whether its host is an IPv6 address.
-    pub fn is_ipv6(self) -> bool {
-        self.authority.starts_with('[')
-    }
 }
 
 /// `unix://` or `unixs://`, and a path. To etcd, `unix://localhost:2379` names the file `localhost:2379`.

@@ -118,6 +118,8 @@ pub struct DropIn {
     /// As the flags have them, until the data directory has been read.
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
+    /// All addresses at which it listens for peers. They may overlap.
+    pub peer_listeners: Vec<SocketAddr>,
     /// `host:port` of its first peer URL.
     pub address: String,
     /// The same for the other members at its first start; or why these are not known, which matters only then.

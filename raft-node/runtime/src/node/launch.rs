@@ -45,6 +45,7 @@ pub(crate) struct Start {
     pub(crate) cluster: Option<String>,
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) listen: Option<SocketAddr>,
+    pub(crate) listen_at_each: Vec<SocketAddr>,
     pub(crate) tls: Option<TlsIdentity>,
     pub(crate) peers: BTreeMap<NodeId, String>,
     pub(crate) name: String,
@@ -87,6 +88,13 @@ macro_rules! node_settings {
         /// Where to listen for peers and clients (UDP). Port 0 takes any free port.
         pub fn listen(mut self, address: std::net::SocketAddr) -> Self {
             self.start.listen = Some(address);
+            self
+        }
+
+        /// Further addresses to listen at, with the meaning that they have to etcd.
+        #[doc(hidden)]
+        pub fn listen_at_each(mut self, addresses: Vec<std::net::SocketAddr>) -> Self {
+            self.start.listen_at_each = addresses;
             self
         }
 
@@ -178,6 +186,7 @@ impl Start {
     pub(crate) fn quic(self) -> Result<Prepared<Store, QuicTransport>, StartError> {
         let site = self.site()?;
         let bind_options = self.bind_options;
+        let each = self.listen_at_each.clone();
         let Start { cluster, data_dir, listen, tls, renewed_tls, limits, storage: options, peers: elsewhere, .. } =
             self;
         let cluster = cluster.ok_or(StartError::Missing("identity"))?;
@@ -210,7 +219,7 @@ impl Start {
             (net.elsewhere, net.about) = (elsewhere, about);
             let room = Room { frame: limits.max_append_frame, queue: limits.append_queue_bytes };
             net.limits = limits;
-            let transport = QuicTransport::bind_with(net, bind_options, inbound, client_sender)?;
+            let transport = QuicTransport::bind_at_each(net, &each, bind_options, inbound, client_sender)?;
             if let Some(renewed) = renewed_tls {
                 tokio::spawn(renew(transport.certificates(), renewed));
             }

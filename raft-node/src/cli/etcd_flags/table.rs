@@ -54,7 +54,7 @@ const HEEDED: &[Flag] = &[
     used("listen-client-http-urls", List, "", "Further ones, without gRPC"),
     used("advertise-client-urls", List, "", "Without it, those to listen at"),
     used("listen-metrics-urls", List, "", "Addresses for metrics, probes and the status page"),
-    used("listen-peer-urls", List, "http://localhost:2380", "The UDP address for peers; of several, the advertised one"),
+    used("listen-peer-urls", List, "http://localhost:2380", "Where to listen for peers"),
     used("initial-advertise-peer-urls", List, "http://localhost:2380", "Peers dial the first"),
     used("initial-cluster", List, "", "NAME=URL of each member, for the first start"),
     used("initial-cluster-state", Text, "new", "new or existing, for the first start"),

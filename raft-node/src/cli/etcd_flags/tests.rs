@@ -83,6 +83,21 @@ fn the_variables_of_a_cluster_with_certificates_are_understood() {
 }
 
 #[test]
+fn peers_are_served_at_each_url_and_dialled_at_their_first() {
+    let listen = "--listen-peer-urls http://127.0.0.1:2380,https://10.0.0.2:2380 --peer-cert-file c --peer-key-file k \
+                  --peer-trusted-ca-file ca";
+    let restarted = parse(listen, "").unwrap();
+    assert_eq!(format!("{:?}", drop_in(&restarted).peer_listeners), "[127.0.0.1:2380, 10.0.0.2:2380]");
+    assert!(matches!(drop_in(&restarted).peer_trust, PeerTrust::Certificates(_)) && restarted.warnings.is_empty());
+    for line in [
+        "--initial-advertise-peer-urls http://a:2380,http://b:2380",
+        "--name a --initial-cluster a=http://a:2380,b=http://b:2380,b=http://c:2380",
+    ] {
+        assert!(parse(line, "").unwrap().warnings.concat().contains("only the first"), "{line}");
+    }
+}
+
+#[test]
 fn odd_values_with_which_etcd_starts_are_taken() {
     let expected = format!("{:?}", parse("", "").unwrap().config);
     for line in [

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -72,7 +72,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         return Err(given.invalid("name", "may have at most 256 bytes, and no control characters"));
     }
     let InitialCluster { peer_urls, initial_peers } = initial_cluster(given, &mut warnings)?;
-    let (listen, has_tls) = peer_listener(given, &peer_urls[0], &mut warnings)?;
+    let PeerListeners { each: peer_listeners, main: listen, has_tls } = peer_listeners(given, &peer_urls[0])?;
     let client_urls = client_urls(given)?;
     let Listeners { clients: listeners, metrics } = Listeners::read(given)?;
     let has_https = listeners.iter().chain(&metrics).any(|listen| listen.has_tls);
@@ -100,6 +100,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
         address: address_of(&peer_urls[0]).map_err(|problem| given.invalid("initial-advertise-peer-urls", problem))?,
         peer_urls,
         client_urls,
+        peer_listeners,
         initial_peers,
         token: given.text("initial-cluster-token").to_owned(),
         joins: match given.text("initial-cluster-state") {
@@ -183,6 +184,9 @@ fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialC
     if given.text("initial-cluster") == "default=http://localhost:2380" {
         members.clear();
     }
+    if advertised.len() > 1 || members.values().any(|urls| urls.len() > 1) {
+        warnings.push("a member has several peer URLs, but only the first of each member is dialled".to_owned());
+    }
     let mut problem = None;
     match members.remove(given.text("name")) {
         Some(own) => {
@@ -215,24 +219,29 @@ fn initial_cluster(given: &Given, warnings: &mut Vec<String>) -> Result<InitialC
     Ok(InitialCluster { peer_urls: advertised, initial_peers })
 }
 
-/// The one address for QUIC, and whether its URL has https.
-fn peer_listener(given: &Given, own_url: &str, warnings: &mut Vec<String>) -> Result<(SocketAddr, bool)> {
+struct PeerListeners {
+    each: Vec<SocketAddr>,
+    /// The one that must be free, and from which peers are dialled, unless the data directory knows better.
+    main: SocketAddr,
+    /// Whether peers are reached with https.
+    has_tls: bool,
+}
+
+fn peer_listeners(given: &Given, own_url: &str) -> Result<PeerListeners> {
     const NAME: &str = "listen-peer-urls";
-    let own = Url::parse(own_url).map_err(|problem| given.invalid(NAME, problem))?;
-    let parse = |url| Url::parse(url).and_then(|url| Ok((url.listen_address()?, url.has_tls)));
-    let all = given.list(NAME).into_iter().map(parse).collect::<Result<Vec<_>, _>>();
-    let all = all.map_err(|problem| given.invalid(NAME, problem))?;
+    let wrong = |problem| given.invalid(NAME, problem);
+    let own = Url::parse(own_url).map_err(wrong)?;
+    let parse = |url| Url::parse(url).and_then(|url| Ok((url.listen_address()?, url.has_tls))).map_err(wrong);
+    let all = given.list(NAME).into_iter().map(parse).collect::<Result<Vec<_>>>()?;
     let advertised = all.iter().find(|(address, _)| own.listen_address() == Ok(*address));
-    let chosen = advertised.or_else(|| all.iter().find(|(address, _)| !address.ip().is_loopback())).or(all.first());
-    let &(mut address, has_tls) = chosen.ok_or_else(|| given.invalid(NAME, "has no URL"))?;
-    // To Go, 0.0.0.0 stands for IPv6, too.
-    if own.is_ipv6() && address.ip() == Ipv4Addr::UNSPECIFIED {
-        address.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    let public = all.iter().find(|(address, _)| !address.ip().is_loopback());
+    let &(main, mut has_tls) =
+        advertised.or(public).or(all.first()).ok_or_else(|| given.invalid(NAME, "has no URL"))?;
+    // After the first start the peer URL may be left out. Its default then says nothing about the peers.
+    if !given.has("initial-advertise-peer-urls") && !given.has("initial-cluster") && given.has("peer-cert-file") {
+        has_tls |= public.is_some_and(|(_, has_tls)| *has_tls);
     }
-    if all.len() > 1 {
-        warnings.push(format!("peers are served at one address of {}: {address}", given.origin(NAME)));
-    }
-    Ok((address, has_tls))
+    Ok(PeerListeners { each: all.iter().map(|(address, _)| *address).collect(), main, has_tls })
 }
 
 /// At least one. They are only listed, so they may be anything that has the form.

@@ -11,6 +11,7 @@ mod convert;
 mod force;
 mod join;
 mod relocate;
+mod source;
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -53,6 +54,9 @@ pub(crate) async fn prepare(
     convert::settle(&folder)?;
     relocate::finish(&dir)?;
     config.data_dir = data_dir::files_in(&dir);
+    if drop_in.address != DEFAULT_ADDRESS {
+        config.listen = source::advertised_listener(&drop_in).await.unwrap_or(config.listen);
+    }
     let identity = match data_dir::classify(&dir)? {
         DataDir::Empty => begin(&config, &drop_in).await?,
         DataDir::OfMember { identity, lacks_database } => {
@@ -100,6 +104,9 @@ pub(crate) async fn prepare(
     // etcd needs `--initial-advertise-peer-urls` only at the first start.
     if let Some(own) = identity.peers.get(&identity.id).filter(|_| drop_in.address == DEFAULT_ADDRESS) {
         drop_in.address.clone_from(own);
+        if own != DEFAULT_ADDRESS {
+            config.listen = source::advertised_listener(&drop_in).await.unwrap_or(config.listen);
+        }
     }
     drop_in.peer_urls = own_urls(&config, &drop_in)?;
     let is_forced = drop_in.forces_new_cluster && founding::has_log(&config) && !is_restart;

@@ -365,3 +365,20 @@ async fn a_cluster_that_adds_the_url_of_another_by_mistake_does_not_stop_that() 
     assert!(running.process.try_wait().unwrap().is_none());
     assert_eq!(caller.metric("raft_voters").await, Some(1));
 }
+
+#[tokio::test]
+async fn members_that_listen_at_several_addresses_come_back_without_their_peer_urls() {
+    let (folder, members) = (Folder::new(), members_at("https", [11, 12]));
+    let (ca, founders) = (Authority::new(&folder), initial(&[&members[0], &members[1]]));
+    ca.issue("both", &["127.0.0.11", "127.0.0.12"], BOTH);
+    let defaults =
+        "--initial-advertise-peer-urls http://localhost:2380 --initial-cluster default=http://localhost:2380";
+    for more in [&*founders, defaults] {
+        let _running = members.each_ref().map(|member| {
+            let listen = format!("--listen-peer-urls https://127.0.0.1:{},{}", member.peer.port(), member.url());
+            member.start(&folder, &format!("{listen} {more} {}", certified("both")))
+        });
+        members[0].ready().await;
+        members[0].put("a").await;
+    }
+}
