@@ -31,6 +31,9 @@
 //!
 //! Snapshots travel on separate streams ([`snapshot`]) of the lowest priority, no faster than the receiver takes them.
 //!
+//! Packets travel over UDP. Where a handshake gets no answer, they travel in a TCP connection to the port of the same
+//! number, if the other node [listens there](BindOptions::tcp).
+//!
 //! Failure detection is Raft's job. Idle timeouts here only replace dead connections and wake groups that sleep.
 //!
 //! [`QuicTransport`] is the real transport, [`memory`] has one for tests. Certificates come from [`pki`].

@@ -13,6 +13,7 @@ use crate::quic::dial::{self, ANY_NODE, Dial};
 use crate::quic::endpoint::dialling;
 use crate::quic::endpoints::Endpoints;
 use crate::quic::error::{DialError, NetError};
+use crate::quic::fallback::Fallback;
 use crate::quic::{founding, mtu, statement};
 use crate::tls::explain::explain;
 use crate::tls::hosts::Statement;
@@ -31,6 +32,7 @@ pub struct ClientEndpoint {
     limits: Limits,
     congestion_control: CongestionControl,
     founding: Stated,
+    tcp_at_once: bool,
 }
 
 impl ClientEndpoint {
@@ -69,6 +71,7 @@ impl ClientEndpoint {
             limits,
             congestion_control,
             founding: Stated::Nothing,
+            tcp_at_once: false,
         })
     }
 
@@ -76,6 +79,13 @@ impl ClientEndpoint {
     #[must_use]
     pub fn with_congestion_control(self, congestion_control: CongestionControl) -> Self {
         ClientEndpoint { congestion_control, ..self }
+    }
+
+    /// Makes new connections over TCP at once. Otherwise TCP is tried beside UDP when a handshake gets no answer within a
+    /// second, or within a third of [`Limits::handshake_timeout`] if that is less.
+    #[must_use]
+    pub fn over_tcp(self) -> Self {
+        ClientEndpoint { tcp_at_once: true, ..self }
     }
 
     /// Sets what a node that forwards states of its founding on new connections.
@@ -134,6 +144,7 @@ impl ClientEndpoint {
             config,
             node,
             tls: self.tls.clone(),
+            fallback: Fallback::new(self.tcp_at_once, self.limits.handshake_timeout),
             home: address.to_owned(),
             addresses: vec![address.to_owned()],
         };
@@ -150,7 +161,9 @@ impl ClientEndpoint {
     #[doc(hidden)]
     pub async fn ask_statement(&self, address: &str) -> Result<Statement, String> {
         let connection = self.connect(ANY_NODE, address).await.map_err(|error| match error {
-            DialError::Timeout { .. } => "it does not answer (is it running, and is UDP let through?)".to_owned(),
+            DialError::Timeout { .. } => {
+                "it does not answer (is it running, and is UDP or TCP let through?)".to_owned()
+            }
             DialError::Handshake { source, .. } => explain(&source),
             DialError::Untrusted { reason, .. } => reason,
             error => error.to_string(),

@@ -78,6 +78,11 @@ pub struct BindOptions {
     pub forwarding: bool,
     /// For all that this node sends, to peers and to clients.
     pub congestion_control: CongestionControl,
+    /// Whether the node also listens at the TCP port of the same number, for peers and clients whose UDP does not pass.
+    /// With or without this, it tries TCP for a peer that does not answer over UDP.
+    pub tcp: bool,
+    /// Whether peers are dialled over TCP at once, and never over UDP.
+    pub tcp_at_once: bool,
 }
 
 /// Sizes and times. The defaults are based on measurements.

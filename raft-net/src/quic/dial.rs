@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::{ClientConfig, Connection, ConnectionError};
+use quinn::{ClientConfig, Connection};
 use raft_core::NodeId;
 use rand::Rng;
 use tokio::task::JoinSet;
@@ -13,12 +13,13 @@ use tokio::task::JoinSet;
 use crate::quic::endpoint::{Shared, origin};
 use crate::quic::endpoints::Endpoints;
 use crate::quic::error::DialError;
+use crate::quic::fallback::{Attempt, Fallback};
 use crate::quic::link::Link;
 use crate::quic::metrics::bump;
 use crate::quic::refusal::Refusal;
 use crate::quic::session::{self, Outcome};
 use crate::quic::{founding, statement};
-use crate::text::{excerpt, harmless};
+use crate::text::harmless;
 use crate::tls::identity::TlsIdentity;
 use crate::tls::names::CertifiedName;
 
@@ -50,6 +51,7 @@ pub(crate) struct Dial {
     pub(crate) node: NodeId,
     /// The identity that `config` was made of.
     pub(crate) tls: TlsIdentity,
+    pub(crate) fallback: Fallback,
     /// The node's configured address. Where certificates name hosts, its own must name this one, wherever it is found.
     pub(crate) home: String,
     /// Possible addresses of the node, `host:port` each; at least one.
@@ -159,28 +161,12 @@ impl Dial {
         address: SocketAddr,
         timeout: Duration,
     ) -> Result<Connection, DialError> {
-        let (node, endpoint, config) = (self.node, self.endpoints.towards(address), self.config.clone());
-        let connecting = endpoint.connect_with(config, address, name).map_err(|source| DialError::Connect {
-            node,
-            address,
-            source,
-        })?;
-        match tokio::time::timeout(timeout, connecting).await {
-            Ok(result) => result.map_err(|source| DialError::Handshake { node, address, source: printable(source) }),
-            Err(_) => Err(DialError::Timeout { node, address }),
-        }
+        let node = self.node;
+        let attempt = Attempt { endpoints: &self.endpoints, config: &self.config, node, name, address };
+        // Boxed, because several handshakes would make the future of every caller large.
+        let connecting = Box::pin(attempt.connect(self.fallback));
+        tokio::time::timeout(timeout, connecting).await.unwrap_or(Err(DialError::Timeout { node, address }))
     }
-}
-
-/// The error with an [`excerpt`] of the reason that the other end has given: programs print an error's source, too.
-fn printable(mut error: ConnectionError) -> ConnectionError {
-    match &mut error {
-        ConnectionError::ConnectionClosed(close) => close.reason = excerpt(&close.reason).into(),
-        ConnectionError::ApplicationClosed(close) => close.reason = excerpt(&close.reason).into(),
-        ConnectionError::TransportError(own) => own.reason = excerpt(own.reason.as_bytes()),
-        _ => {}
-    }
-    error
 }
 
 /// Resolves `host:port` to the addresses that `endpoints` can reach: without IPv6 ones, if all sockets are IPv4.
@@ -196,10 +182,12 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
     let mut failures: u32 = 0;
     let mut was_refused = false;
     let (mut attempt, mut knock) = (0, Knock::default());
+    let mut silent_since = None;
     // A peer refuses the secret only after the handshake, and this node may not know yet that its URL has https.
     let mut prefers_certificate = false;
     while !link.is_stopped() {
         let mut dial = shared.dial(&link);
+        dial.fallback = dial.fallback.after_silence(silent_since.get_or_insert_with(Instant::now).elapsed());
         if prefers_certificate {
             dial.tls.prefer_certificate_for(&dial.home);
         }
@@ -220,6 +208,7 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
         };
         let outcome = match connected {
             Ok(connection) => {
+                silent_since = None;
                 let outcome = serve(&shared, &link, connection).await;
                 prefers_certificate ^= outcome != Outcome::Served;
                 outcome
@@ -277,7 +266,7 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
 /// Warns of a peer that cannot be reached, once that has lasted. Either end may be the only one that tries.
 fn warn_if_lasting(link: &Link, error: &DialError) {
     if link.outage.lock().is_worth_a_warning(std::mem::discriminant(error)) {
-        tracing::warn!(peer = %link.peer, error = harmless(&error.to_string()), "a peer cannot be reached over UDP");
+        tracing::warn!(peer = %link.peer, error = harmless(&error.to_string()), "a peer cannot be reached over UDP or TCP");
     }
 }
 
@@ -437,7 +426,19 @@ mod tests {
         let client = identity(authority.issue_client("test", "alice", DEFAULT_VALIDITY).unwrap());
         let endpoints = Endpoints::of_client(Some([127, 0, 0, 1].into()), &Limits::default()).unwrap();
         let config = dialling(&client, &Limits::default(), crate::CongestionControl::Cubic, ALPN_CLIENT).unwrap();
-        (node, Dial { endpoints, config, node: NodeId(1), tls: client, home: String::new(), addresses: Vec::new() })
+        let fallback = Fallback::After(Duration::from_secs(1));
+        (
+            node,
+            Dial {
+                endpoints,
+                config,
+                node: NodeId(1),
+                tls: client,
+                fallback,
+                home: String::new(),
+                addresses: Vec::new(),
+            },
+        )
     }
 
     /// Looking up its name may take half a minute, in vain.

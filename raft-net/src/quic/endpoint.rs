@@ -1,7 +1,7 @@
 //! A node's endpoint, for peers and clients alike.
 
 use std::collections::{BTreeMap, HashMap};
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{ClientConfig, Connection, ConnectionError, Endpoint, Incoming, ServerConfig, TransportErrorCode, VarInt};
 use raft_core::{Envelope, GroupId, NodeId};
+use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::AbortHandle;
@@ -18,16 +19,18 @@ use tokio::task::AbortHandle;
 use crate::quic::config::{BindOptions, Limits, NetConfig, with_first_windows};
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{Dial, keep_dialling, keep_knocking};
-use crate::quic::endpoints::Endpoints;
+use crate::quic::endpoints::{Endpoints, Sockets};
 use crate::quic::error::NetError;
+use crate::quic::fallback::Fallback;
 use crate::quic::founding::{self, Heard};
 use crate::quic::link::Link;
 use crate::quic::metrics::{NetMetrics, Reject, bump};
 use crate::quic::refusal::{Refusal, Seldom, TurnedAway};
 use crate::quic::reports::Reports;
 use crate::quic::sender::Lookups;
+use crate::quic::socket::network;
 use crate::quic::statement::{self, Misdirected};
-use crate::quic::{inquiry, mtu, session, transfer};
+use crate::quic::{inquiry, mtu, session, tcp, transfer};
 use crate::tls::explain::explain;
 use crate::tls::hosts::{Excluded, Hosts, SECRET_REFUSED, Statement};
 use crate::tls::identity::{ALPN_CLIENT, ALPN_NODE, Protocol, TlsIdentity, is_forwarding, is_inquiry};
@@ -120,9 +123,20 @@ impl Shared {
             config: self.dialling.lock().clone(),
             node: link.peer,
             tls: self.tls.borrow().clone(),
+            fallback: self.fallback(self.limits.handshake_timeout),
             home: link.address(),
             addresses,
         }
+    }
+
+    /// When TCP is tried in a dial that has this `timeout`.
+    pub(crate) fn fallback(&self, timeout: Duration) -> Fallback {
+        Fallback::new(self.options.tcp_at_once, timeout)
+    }
+
+    /// Whether `ip` is a known address of a peer.
+    fn has_peer_at(&self, ip: IpAddr) -> bool {
+        self.links.lock().values().any(|link| link.is_at(ip))
     }
 
     /// The receiver for incoming snapshots, if there is one.
@@ -133,7 +147,7 @@ impl Shared {
     /// Closes a connection because of what the other end is or did. Counts and logs that.
     pub(crate) fn reject(&self, connection: &Connection, reason: Reject, code: CloseCode, detail: &str) {
         self.metrics.reject(reason);
-        tracing::warn!(address = %connection.remote_address(), ?reason, detail, "connection refused");
+        tracing::warn!(address = %origin(connection), ?reason, detail, "connection refused");
         code.close(connection, detail);
     }
 
@@ -166,7 +180,7 @@ impl Shared {
             return self.reject(connection, reason, code, detail);
         }
         self.metrics.reject(reason);
-        tracing::debug!(address = %connection.remote_address(), ?reason, detail, "connection refused, as before");
+        tracing::debug!(address = %origin(connection), ?reason, detail, "connection refused, as before");
         code.close(connection, detail);
     }
 
@@ -188,7 +202,7 @@ impl Shared {
     fn reject_client(&self, connection: &Connection, reason: Reject, code: CloseCode, detail: &str) {
         self.metrics.reject(reason);
         if let Some(untold) = self.refused_clients.may_be_told() {
-            tracing::warn!(address = %connection.remote_address(), ?reason, detail, untold, "client refused");
+            tracing::warn!(address = %origin(connection), ?reason, detail, untold, "client refused");
         }
         code.close(connection, detail);
     }
@@ -308,7 +322,7 @@ impl QuicTransport {
     /// both IPv4 and IPv6, and takes in the other addresses with its port.
     ///
     /// # Errors
-    /// As for `bind`. Only [`NetConfig::listen`] must be free; of the others it warns.
+    /// As for `bind`. Only [`NetConfig::listen`] must be free, and only for UDP; of the others it warns.
     #[doc(hidden)]
     pub fn bind_at_each(
         config: NetConfig,
@@ -326,7 +340,8 @@ impl QuicTransport {
         tls.expect_node(&cluster, node)?;
         let runtime = Handle::try_current().map_err(|_| NetError::NoRuntime)?;
         let server = accepting(&tls, &limits, options)?;
-        let endpoints = Endpoints::of_node(listen, each, &server, data_dir.as_deref(), &limits)?;
+        let sockets = Sockets::bind(listen, each, options.tcp, &limits)?;
+        let (endpoints, listeners) = Endpoints::of_node(sockets, &server, data_dir.as_deref(), &limits)?;
         let shared = Arc::new(Shared {
             node,
             cluster,
@@ -360,7 +375,10 @@ impl QuicTransport {
             lookups: Lookups::default(),
         });
         let accept_at = |endpoint: &Endpoint| runtime.spawn(accept(shared.clone(), endpoint.clone())).abort_handle();
-        let accepting = shared.endpoints.all().map(accept_at).collect();
+        let mut accepting: Vec<_> = shared.endpoints.all().map(accept_at).collect();
+        for listener in listeners {
+            accepting.push(runtime.spawn(accept_tcp(shared.clone(), listener)).abort_handle());
+        }
         let mut transport = QuicTransport { shared, links: BTreeMap::new(), runtime, accepting };
         transport.set_peers(&peers);
         Ok(transport)
@@ -487,11 +505,19 @@ pub(crate) fn dialling(
     Ok(config)
 }
 
+async fn accept_tcp(shared: Arc<Shared>, listener: TcpListener) {
+    // The handshake may take its time, and so may the caller's statement.
+    let timeout = shared.limits.handshake_timeout.saturating_mul(2);
+    tcp::accept(listener, shared.endpoints.tunnels.clone(), timeout, |ip| shared.has_peer_at(ip)).await;
+}
+
 /// Accepts until the endpoint is closed.
 async fn accept(shared: Arc<Shared>, endpoint: Endpoint) {
     while let Some(incoming) = endpoint.accept().await {
         let is_busy = shared.handshakes.load(Ordering::Relaxed) >= shared.limits.retry_above;
-        if is_busy && !incoming.remote_address_validated() {
+        // TCP's own handshake has proved the address.
+        let is_proven = incoming.remote_address_validated() || tcp::is_tunnel(incoming.remote_address());
+        if is_busy && !is_proven {
             // Under load, a dialler must first prove that it receives at the address it claims. `retry` may fail for one that has done a retry before; that is no error.
             let _ = incoming.retry();
         } else if let Some(handshake) = Handshake::begin(&shared, incoming.remote_address().ip()) {
@@ -518,7 +544,7 @@ impl Handshake {
     /// `None` if [`Limits::max_handshakes`] are in progress, or a quarter of that from the same network: a host that begins handshakes and never goes on must not keep out all
     /// others. The address of a peer is exempt from the total, and has a quarter for itself.
     fn begin(shared: &Arc<Shared>, source: IpAddr) -> Option<Self> {
-        let is_peer = shared.links.lock().values().any(|link| link.is_at(source));
+        let is_peer = shared.has_peer_at(source);
         if !is_peer && shared.handshakes.load(Ordering::Relaxed) >= shared.limits.max_handshakes {
             return None;
         }
@@ -547,16 +573,9 @@ impl Drop for Handshake {
     }
 }
 
-/// The network of an address: of IPv6, the first 64 bits, since a host can use any address that begins with them. IPv4 addresses are kept whole.
-fn network(source: IpAddr) -> IpAddr {
-    match source.to_canonical() {
-        IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
-        older @ IpAddr::V4(_) => older,
-    }
-}
-
 async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
     let address = incoming.remote_address();
+    let tunnel = shared.endpoints.tunnels.claim(address);
     let connection = match tokio::time::timeout(shared.limits.handshake_timeout, shake_hands(&shared, incoming)).await {
         Ok(Ok(connection)) => connection,
         Ok(Err(ConnectionError::LocallyClosed)) => return,
@@ -581,6 +600,9 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
         Ok(None) => return,
         Err((reason, code, detail)) => return shared.reject_client(&connection, reason, code, &detail),
     };
+    if let Some(tunnel) = &tunnel {
+        tunnel.caller_is_known();
+    }
     let mut heard = None;
     if let PeerIdentity::Node(id) = name.identity {
         let has_same_name = name.cluster == shared.cluster;

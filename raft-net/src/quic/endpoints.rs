@@ -1,27 +1,39 @@
-//! The QUIC endpoints of a node or a client: one for each of its sockets.
+//! The QUIC endpoints of a node or a client: one for each of its UDP sockets, and one for TCP.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::Arc;
 
-use quinn::{Endpoint, ServerConfig, VarInt};
+use quinn::{Endpoint, ServerConfig, TokioRuntime, VarInt};
+use tokio::net::TcpListener;
 
 use crate::quic::config::Limits;
 use crate::quic::error::NetError;
 use crate::quic::socket::{self, Role, reaches};
+use crate::quic::tcp::{self, Claim, Tunnels};
 use crate::wire::close::CloseCode;
+
+/// How often a node that takes any port tries another, because the TCP port of that number is taken.
+const OTHER_PORTS: u32 = 20;
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoints {
     /// At least one. A node is dialled from the first that can reach it.
     udp: Arc<[Udp]>,
+    pub(crate) tcp: Endpoint,
+    pub(crate) tunnels: Arc<Tunnels>,
+    /// Whether others can dial these endpoints.
+    listens: bool,
 }
 
 #[derive(Debug)]
 struct Udp {
     endpoint: Endpoint,
     address: SocketAddr,
+    /// The address from which it dials, unless the kernel chooses.
+    source: Option<IpAddr>,
 }
 
 /// A socket that QUIC does not run on yet.
@@ -68,16 +80,31 @@ impl Bound {
     }
 }
 
-impl Endpoints {
-    /// Listens at `first`, and at those of `each` that can be bound. See
-    /// [`QuicTransport::bind_at_each`](crate::QuicTransport::bind_at_each).
-    pub(crate) fn of_node(
+/// The sockets of a node. See [`QuicTransport::bind_at_each`](crate::QuicTransport::bind_at_each).
+pub(crate) struct Sockets {
+    udp: Vec<Bound>,
+    tcp: Vec<TcpListener>,
+}
+
+impl Sockets {
+    pub(crate) fn bind(
         first: SocketAddr,
         each: &[SocketAddr],
-        server: &ServerConfig,
-        data_dir: Option<&Path>,
+        has_tcp: bool,
         limits: &Limits,
     ) -> Result<Self, NetError> {
+        let mut other_ports = if first.port() == 0 { OTHER_PORTS } else { 0 };
+        loop {
+            let mut sockets = Sockets { udp: Self::bind_udp(first, each, limits)?, tcp: Vec::new() };
+            let bound = if has_tcp { sockets.bind_tcp(each.is_empty()) } else { Ok(()) };
+            if bound.is_ok() || other_ports == 0 {
+                return bound.map(|()| sockets);
+            }
+            other_ports -= 1;
+        }
+    }
+
+    fn bind_udp(first: SocketAddr, each: &[SocketAddr], limits: &Limits) -> Result<Vec<Bound>, NetError> {
         let mut sockets = vec![Bound::merged(first, each, limits)?];
         for &address in each.iter().filter(|address| **address != first) {
             if sockets.iter().any(|bound| bound.serves(address)) {
@@ -88,7 +115,30 @@ impl Endpoints {
                 Err(error) => tracing::warn!(%error, "peers are not served at one of this node's addresses"),
             }
         }
-        Self::start(sockets, Some(server), data_dir, limits)
+        Ok(sockets)
+    }
+
+    fn bind_tcp(&mut self, is_required: bool) -> Result<(), NetError> {
+        for bound in &self.udp {
+            match tcp::bind(bound.address) {
+                Ok(listener) => self.tcp.push(listener),
+                Err(error) if is_required => return Err(error),
+                Err(error) => tracing::warn!(%error, "peers reach this address over UDP only"),
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Endpoints {
+    /// Returns the TCP listeners too, for the caller to accept at.
+    pub(crate) fn of_node(
+        sockets: Sockets,
+        server: &ServerConfig,
+        data_dir: Option<&Path>,
+        limits: &Limits,
+    ) -> Result<(Self, Vec<TcpListener>), NetError> {
+        Ok((Self::start(sockets.udp, Some(server), data_dir, limits)?, sockets.tcp))
     }
 
     /// Takes any free port. Dials from `source` whatever can be reached from there.
@@ -112,13 +162,18 @@ impl Endpoints {
             // Only the first gets the stored keys. An endpoint with the same keys would give anybody the token that
             // resets a connection of the first.
             let config = socket::endpoint_config(data_dir.take(), limits.max_udp_payload)?;
-            udp.push(Udp { endpoint: socket::endpoint(config, server.cloned(), socket, source)?, address });
+            let endpoint = socket::endpoint(config, server.cloned(), socket, source)?;
+            let own = Some(address.ip()).filter(|ip| !ip.is_unspecified());
+            udp.push(Udp { endpoint, address, source: source.or(own) });
         }
-        Ok(Endpoints { udp: udp.into() })
+        let tunnels = Tunnels::new(limits.idle_timeout);
+        let config = socket::endpoint_config(None, limits.max_udp_payload)?;
+        let tcp = Endpoint::new_with_abstract_socket(config, server.cloned(), tunnels.clone(), Arc::new(TokioRuntime));
+        Ok(Endpoints { udp: udp.into(), tcp: tcp.map_err(NetError::Endpoint)?, tunnels, listens: server.is_some() })
     }
 
     pub(crate) fn all(&self) -> impl Iterator<Item = &Endpoint> {
-        self.udp.iter().map(|udp| &udp.endpoint)
+        self.udp.iter().map(|udp| &udp.endpoint).chain([&self.tcp])
     }
 
     /// The address of the first socket.
@@ -130,9 +185,20 @@ impl Endpoints {
         self.udp.iter().position(|udp| reaches(udp.address.ip(), to.ip()))
     }
 
-    /// The endpoint from which `to` is dialled.
+    fn udp_for(&self, to: SocketAddr) -> &Udp {
+        &self.udp[self.index_for(to).unwrap_or(0)]
+    }
+
+    /// The endpoint from which `to` is dialled over UDP.
     pub(crate) fn towards(&self, to: SocketAddr) -> &Endpoint {
-        &self.udp[self.index_for(to).unwrap_or(0)].endpoint
+        &self.udp_for(to).endpoint
+    }
+
+    /// Connects over TCP, from the IP address from which UDP would be sent.
+    pub(crate) async fn open_tunnel(&self, to: SocketAddr) -> io::Result<Claim> {
+        let udp = self.udp_for(to);
+        let source = udp.source.filter(|source| reaches(*source, to.ip()));
+        self.tunnels.dial(to, source, if self.listens { udp.address.port() } else { 0 }).await
     }
 
     /// Those of a host's addresses that can be dialled, the likeliest first.

@@ -26,6 +26,14 @@ pub enum NetError {
         /// Why.
         source: io::Error,
     },
+    /// The TCP port cannot be bound.
+    #[error("cannot listen on TCP {address}, where QUIC is to travel if UDP does not pass: {source}")]
+    BindTcp {
+        /// The address.
+        address: SocketAddr,
+        /// Why.
+        source: io::Error,
+    },
     /// Certificates or keys are not usable.
     #[error(transparent)]
     Tls(#[from] TlsError),
@@ -93,8 +101,18 @@ pub enum DialError {
         /// Why.
         reason: String,
     },
+    /// Only TCP was tried, and no connection was made.
+    #[error("cannot reach node {node} at {address} over TCP: {source}")]
+    Tcp {
+        /// The node that was dialled.
+        node: NodeId,
+        /// The address that was dialled.
+        address: SocketAddr,
+        /// Why.
+        source: io::Error,
+    },
     /// No answer in time.
-    #[error("node {node} at {address} does not answer (is it running, and is UDP let through?)")]
+    #[error("node {node} at {address} does not answer (is it running, and is UDP or TCP let through?)")]
     Timeout {
         /// The node that was dialled.
         node: NodeId,

@@ -24,7 +24,15 @@ pub(super) fn dial(shared: &Shared, peer: NodeId, address: &str) -> Option<Dial>
     // The transport has made the same settings for its peers, so this does not fail.
     let config = dialling(&tls, &shared.limits, shared.options.congestion_control, ALPN_INQUIRY).ok()?;
     let (endpoints, home) = (shared.endpoints.clone(), address.to_owned());
-    Some(Dial { endpoints, config, node: peer, tls, addresses: vec![home.clone()], home })
+    Some(Dial {
+        endpoints,
+        config,
+        node: peer,
+        tls,
+        fallback: shared.fallback(TIMEOUT),
+        addresses: vec![home.clone()],
+        home,
+    })
 }
 
 pub(super) async fn ask(dial: Dial, question: Question) -> Option<Answer> {

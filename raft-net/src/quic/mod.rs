@@ -2,7 +2,8 @@
 //!
 //! An [`endpoint`] has a [`link`] for each peer. The node with the lower id [`dial`]s, and a [`session`] serves the
 //! connection, with a [`transfer`] for each snapshot. A [`client`] only dials. Nodes of different [`founding`]s
-//! refuse each other, and learn more of each other by an [`inquiry`].
+//! refuse each other, and learn more of each other by an [`inquiry`]. Where UDP does not pass, the packets travel over
+//! [`tcp`].
 
 pub(crate) mod client;
 pub(crate) mod config;
@@ -11,6 +12,7 @@ mod dial;
 pub(crate) mod endpoint;
 mod endpoints;
 pub(crate) mod error;
+mod fallback;
 pub(crate) mod founding;
 mod inquiry;
 mod link;
@@ -23,4 +25,5 @@ mod sender;
 mod session;
 mod socket;
 mod statement;
+pub(crate) mod tcp;
 mod transfer;

@@ -18,6 +18,7 @@ use raft_core::NodeId;
 use crate::quic::endpoint::{Shared, speaks};
 use crate::quic::founding::Foundings;
 use crate::quic::link::Link;
+use crate::quic::tcp::is_tunnel;
 use crate::tls::identity::Protocol;
 
 /// Bytes of reports that a connection keeps in each direction. The oldest are dropped.
@@ -52,6 +53,8 @@ pub struct PeerTraffic {
     pub dropped: u64,
     /// As QUIC measures it, while there is a connection.
     pub round_trip: Option<Duration>,
+    /// Whether there is a connection, and it travels over TCP.
+    pub is_over_tcp: bool,
 }
 
 impl Reports {
@@ -64,6 +67,7 @@ impl Reports {
             received_bytes: link.received_bytes.load(Relaxed),
             dropped: link.dropped.load(Relaxed),
             round_trip: link.connection().map(|connection| connection.rtt()),
+            is_over_tcp: link.connection().is_some_and(|connection| is_tunnel(connection.remote_address())),
         };
         links.into_iter().map(|(peer, link)| (peer, traffic(link))).collect()
     }

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use quinn::{Connection, ConnectionError, RecvStream};
 use tokio::task::JoinSet;
 
-use crate::quic::endpoint::Shared;
+use crate::quic::endpoint::{Shared, origin};
 use crate::quic::founding::{self, Heard};
 use crate::quic::link::{Link, Session, Stopped};
 use crate::quic::metrics::{Reject, bump};
 use crate::quic::refusal::{Outage, Refusal};
-use crate::quic::{statement, transfer};
+use crate::quic::{statement, tcp, transfer};
 use crate::tls::explain::explain;
 use crate::tls::pair::Shown;
 use crate::transport::Inbound;
@@ -121,8 +121,14 @@ async fn accept_streams(
     let mut secret_refused = pin!(statement::secret_refused(shared.tls.subscribe(), shown, || link.address()));
     let mut moved = pin!(is_at_former_host(shared, link, shown));
     let mut conflict = pin!(founding::end_on_conflict(shared, connection, link.peer, session.stated.subscribe()));
+    let mut tunnel_lost = pin!(shared.endpoints.tunnels.lost(connection.remote_address()));
     loop {
         tokio::select! {
+            () = &mut tunnel_lost => {
+                let reason = connection.close_reason().unwrap_or(ConnectionError::Reset);
+                CloseCode::Shutdown.close(connection, "the TCP connection has ended");
+                break reason;
+            }
             () = &mut conflict => break ConnectionError::LocallyClosed,
             () = &mut moved => {
                 let detail = format!("node {} has moved to {}", link.peer, link.address());
@@ -201,10 +207,11 @@ async fn put_in_use(shared: &Shared, link: &Link, session: &Arc<Session>, data_d
         }
         bump(&metrics.connects, 1);
         *link.outage.lock() = Outage::default();
+        let how = if tcp::is_tunnel(connection.remote_address()) { " over TCP" } else { "" };
         if link.is_refused() {
-            tracing::debug!(peer = %link.peer, address = %connection.remote_address(), "connected");
+            tracing::debug!(peer = %link.peer, address = %origin(connection), "connected{how}");
         } else {
-            tracing::info!(peer = %link.peer, address = %connection.remote_address(), "connected");
+            tracing::info!(peer = %link.peer, address = %origin(connection), "connected{how}");
         }
         // An error means that nobody listens any more: the node is going down.
         let _ = shared.inbound.send(Inbound::LinkReset { peer: link.peer }).await;

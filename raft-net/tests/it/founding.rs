@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 use raft_net::founding::{Answer, FoundingId, Foundings, Question, Rules, Stated};
-use raft_net::{BindOptions, ClientEndpoint, CloseCode, Inbound, Limits, NetConfig, QuicTransport, Transport as _};
+use raft_net::{ClientEndpoint, CloseCode, Inbound, Limits, NetConfig, QuicTransport, Transport as _};
 use tokio::sync::mpsc;
 
-use crate::support::{CLUSTER, Node, Pki, connect, heartbeat, soon};
+use super::support::{CLUSTER, Node, Pki, connect, heartbeat, on_the_way, options, soon};
 
 fn foundings(node: &Node) -> Foundings {
     node.transport.reports().foundings()
@@ -15,7 +15,7 @@ fn foundings(node: &Node) -> Foundings {
 
 fn start(config: NetConfig, stated: Stated) -> Node {
     let ((inbound, inbox), (client_sender, clients)) = (mpsc::channel(1024), mpsc::channel(16));
-    let (id, mut options) = (config.node, BindOptions::default());
+    let (id, mut options) = (config.node, options());
     options.forwarding = true;
     let transport = QuicTransport::bind_with(config, options, inbound, client_sender).unwrap();
     let node = Node { id, address: transport.local_addr().unwrap(), transport, inbox, clients };
@@ -114,6 +114,7 @@ async fn a_node_of_another_founding_forwards_nothing() {
     let node = start(pki.config(2), Stated::Nothing);
     let forward = async |stated| {
         let endpoint = ClientEndpoint::forwarding(&pki.identity(&pki.node(CLUSTER, 1)), Limits::default()).unwrap();
+        let endpoint = on_the_way(endpoint);
         let connection = endpoint.stating(stated).connect(node.id, &node.address.to_string()).await.unwrap();
         let opened = soon("room for a request", connection.open_bi()).await;
         opened.map(|_| connection).map_err(|error| error.to_string())

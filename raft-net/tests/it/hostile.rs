@@ -12,7 +12,7 @@ use raft_net::{
     Preface, Reject, Unwelcome, encode, encode_preface,
 };
 
-use crate::support::{CLUSTER, Node, Pki, append, heartbeat, soon};
+use super::support::{CLUSTER, Node, Pki, append, heartbeat, on_the_way, soon};
 
 /// Node 2, whose peers are nodes 1 and 3. The test acts as node 1; node 3 does not exist.
 fn victim(pki: &Pki) -> Node {
@@ -133,7 +133,7 @@ async fn an_unknown_protocol() {
 async fn a_dialler_notices_who_answers() {
     let pki = Pki::new();
     let victim = victim(&pki);
-    let client = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
+    let client = on_the_way(ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap());
     let error = client.connect(NodeId(3), &victim.address.to_string()).await.unwrap_err();
     assert!(matches!(error, DialError::Handshake { node: NodeId(3), .. }), "{error}");
 }

@@ -10,7 +10,7 @@ use raft_core::NodeId;
 use raft_net::founding::{Answer, Question, Rules};
 use raft_net::hosts::{Holder, HostFiles, SecretPeers};
 use raft_net::pki::{CertificateAuthority, Credentials};
-use raft_net::{ALPN_CLIENT, ALPN_HOST, ALPN_HOST_FORWARD, ALPN_NODE, BindOptions, ClientEndpoint, Inbound, Limits};
+use raft_net::{ALPN_CLIENT, ALPN_HOST, ALPN_HOST_FORWARD, ALPN_NODE, ClientEndpoint, Inbound, Limits};
 use raft_net::{NetConfig, QuicTransport, TlsIdentity, Transport as _};
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, CertificateRevocationListParams, DnType, Issuer, KeyPair, RevokedCertParams};
@@ -19,7 +19,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-use crate::support::{CLUSTER, Node, Pki, connect, heartbeat, soon};
+use super::support::{CLUSTER, Node, Pki, connect, heartbeat, on_the_way, options, soon, way_to_node, way_to_server};
 
 const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
 /// The hosts of node 1, of node 2, and of no member.
@@ -146,7 +146,8 @@ impl Authority {
         let mut tls = tls.with_root_certificates(roots).with_client_auth_cert(own.chain.clone(), own.key()).unwrap();
         tls.alpn_protocols = vec![alpn.to_vec()];
         let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
-        let connecting = Endpoint::client(any_port(source)).unwrap().connect_with(config, node.address, TWO).unwrap();
+        let address = way_to_node(any_port(source).ip(), node.address).await;
+        let connecting = Endpoint::client(any_port(source)).unwrap().connect_with(config, address, TWO).unwrap();
         let connection = soon("the handshake", connecting).await.map_err(|error| error.to_string())?;
         if let Ok(mut stream) = connection.open_uni().await {
             let _ = stream.write_all(&postcard::to_stdvec(&stated).unwrap()).await;
@@ -178,7 +179,7 @@ impl Authority {
         let config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap()));
         let server = Endpoint::server(config, any_port(TWO)).unwrap();
         let mut node = start(1, ONE, identity(1, ONE, files));
-        node.transport.set_peers(&[(NodeId(2), server.local_addr().unwrap().to_string())].into());
+        node.transport.set_peers(&[(NodeId(2), way_to_server(&server).await)].into());
         let stated = async { server.accept().await?.await.ok()?.accept_uni().await.ok()?.read_to_end(100).await.ok() };
         let Some(stated) = soon("a call", stated).await else { return false };
         assert_eq!(stated, b"\x04test\x01\x0f127.0.0.11:2380\x01\x02");
@@ -202,7 +203,7 @@ fn identity(id: u64, host: &str, files: &HostFiles) -> TlsIdentity {
 
 fn start(id: u64, host: &str, tls: TlsIdentity) -> Node {
     let ((inbound, inbox), (client_sender, clients)) = (mpsc::channel(1024), mpsc::channel(16));
-    let mut options = BindOptions::default();
+    let mut options = options();
     options.forwarding = true;
     let config = NetConfig::new(NodeId(id), CLUSTER, any_port(host), tls);
     let transport = QuicTransport::bind_with(config, options, inbound, client_sender).unwrap();
@@ -235,7 +236,7 @@ async fn nodes_with_certificates_for_their_hosts_exchange_messages() {
     let files = ca.files(OTHER);
     let ask = async |holder, files: &HostFiles| {
         let endpoint = ClientEndpoint::forwarding(&TlsIdentity::of_hosts(holder, files).unwrap(), Limits::default());
-        endpoint.unwrap().ask_statement(&nodes[1].address.to_string()).await
+        on_the_way(endpoint.unwrap()).ask_statement(&nodes[1].address.to_string()).await
     };
     assert_refused(ask(joiner.clone(), &files).await.err(), "it sends from 127.0.0.1");
     joiner.source = OTHER.parse().ok();
@@ -397,7 +398,7 @@ async fn a_server_of_the_authority_that_is_no_node_cannot_answer_an_inquiry() {
     tls.alpn_protocols = vec![b"raft-inquiry/1".to_vec()];
     let config = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap()));
     let server = Endpoint::server(config, any_port(TWO)).unwrap();
-    let address = server.local_addr().unwrap().to_string();
+    let address = way_to_server(&server).await;
     tokio::spawn(async move {
         let connection = server.accept().await?.await.ok()?;
         connection.open_uni().await.ok()?.write_all(&[1, 0, 1]).await.ok()?;
@@ -437,7 +438,7 @@ async fn only_nodes_with_the_same_secret_reach_each_other() {
     connect(&mut nodes).await;
     for (secret, is_answered) in [("right", true), ("wrong", false)] {
         let endpoint = ClientEndpoint::forwarding(&with(3, OTHER, secret), Limits::default()).unwrap();
-        assert_eq!(endpoint.ask_statement(&nodes[1].address.to_string()).await.is_ok(), is_answered);
+        assert_eq!(on_the_way(endpoint).ask_statement(&nodes[1].address.to_string()).await.is_ok(), is_answered);
     }
 }
 
@@ -457,7 +458,7 @@ async fn a_node_with_a_former_secret_reaches_the_nodes_with_either_secret_and_no
 
 /// Asks `node` who it is, on a connection for forwarding.
 async fn ask(tls: &TlsIdentity, node: &Node) -> Result<(), String> {
-    let endpoint = ClientEndpoint::forwarding(tls, Limits::default()).unwrap();
+    let endpoint = on_the_way(ClientEndpoint::forwarding(tls, Limits::default()).unwrap());
     endpoint.ask_statement(&node.address.to_string()).await.map(drop)
 }
 
@@ -593,7 +594,7 @@ async fn a_secret_does_not_get_round_the_rules_for_certificates() {
     let judge = |files: &HostFiles| with_secret(2, TWO).beside(identity(2, TWO, files));
     let two = start(2, TWO, judge(&ca.files(TWO)));
     let sound = identity(1, ONE, &files);
-    let open = ClientEndpoint::forwarding(&sound, Limits::default()).unwrap();
+    let open = on_the_way(ClientEndpoint::forwarding(&sound, Limits::default()).unwrap());
     let open = open.connect(NodeId(2), &two.address.to_string()).await.unwrap();
     soon("room for a request", open.open_bi()).await.unwrap();
     assert_refused(ca.refusal(&two, &ca.issue(&[ONE], BOTH), OTHER, AS_ONE).await, "it sends from 127.0.0.13");
@@ -645,7 +646,7 @@ async fn a_connection_for_forwarding_ends_when_its_node_may_no_longer_show_the_s
     let ca = Authority::new();
     let mut node = start(2, TWO, with_both(2, TWO, &ca.files(TWO), &[AS_ONE.2]));
     let forwarding = async |id| {
-        let endpoint = ClientEndpoint::forwarding(&with_secret(id, ONE), Limits::default()).unwrap();
+        let endpoint = on_the_way(ClientEndpoint::forwarding(&with_secret(id, ONE), Limits::default()).unwrap());
         let connection = endpoint.connect(NodeId(2), &node.address.to_string()).await.unwrap();
         soon("room for a request", connection.open_bi()).await.unwrap();
         connection

@@ -6,7 +6,7 @@ use raft_core::NodeId;
 use raft_net::pki::Credentials;
 use raft_net::{ALPN_NODE, CloseCode, Inbound, Reject, Transport};
 
-use crate::support::{CLUSTER, Node, Pki, heartbeat};
+use super::support::{CLUSTER, Node, Pki, heartbeat};
 
 /// A node without peers reports a member that tries to connect, whichever of the two has to dial.
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! Integration tests of `raft-net`: real sockets on the loopback interface, real certificates.
 
 mod addresses;
+mod bridge;
 mod certificates;
 mod client;
 mod cluster;
@@ -15,8 +16,13 @@ mod hostile;
 mod hosts;
 mod introductions;
 mod moves;
+mod over_tcp;
 mod refusals;
 mod relay;
 mod reports;
 mod snapshots;
 mod support;
+mod tcp;
+
+/// For `support`. See `over_tcp`.
+const OVER_TCP: bool = false;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raft_core::NodeId;
 use raft_net::{CloseCode, Inbound, NetConfig, PeerCheck, Reject, Transport, Unwelcome};
 
-use crate::support::{Node, Pki, append, heartbeat};
+use super::support::{Node, Pki, append, heartbeat};
 
 /// A peer check that refuses everybody until it is opened.
 #[derive(Clone, Default)]

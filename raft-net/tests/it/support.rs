@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +11,16 @@ use raft_core::{
     AppendEntries, EntryKind, Envelope, GroupId, Heartbeat, LogId, LogIndex, Message, NodeId, Segment, Term,
 };
 use raft_net::pki::{CertificateAuthority, Credentials, DEFAULT_VALIDITY};
-use raft_net::{ClientConnection, Inbound, NetConfig, NetStats, QuicTransport, TlsIdentity, Transport};
+use raft_net::{
+    BindOptions, ClientConnection, ClientEndpoint, Inbound, NetConfig, NetStats, QuicTransport, TlsIdentity, Transport,
+};
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::mpsc;
+
+use super::OVER_TCP;
+use crate::bridge;
 
 pub(crate) const CLUSTER: &str = "test";
 
@@ -25,6 +30,30 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Awaits something that must happen.
 pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
     tokio::time::timeout(PATIENCE, future).await.unwrap_or_else(|_| panic!("{what}: did not happen"))
+}
+
+/// For a node that is reached, and dials, in the way that is being tested.
+pub(crate) fn options() -> BindOptions {
+    let mut options = BindOptions::default();
+    options.tcp = OVER_TCP;
+    options.tcp_at_once = OVER_TCP;
+    options
+}
+
+/// The same for a client.
+pub(crate) fn on_the_way(endpoint: ClientEndpoint) -> ClientEndpoint {
+    if OVER_TCP { endpoint.over_tcp() } else { endpoint }
+}
+
+/// What a plain QUIC client at the address `source` dials, to reach a node in that way.
+pub(crate) async fn way_to_node(source: IpAddr, node: SocketAddr) -> SocketAddr {
+    if OVER_TCP { bridge::to_node(source, node).await } else { node }
+}
+
+/// What a node dials, to reach a plain QUIC server in that way.
+pub(crate) async fn way_to_server(server: &quinn::Endpoint) -> String {
+    let server = server.local_addr().unwrap();
+    if OVER_TCP { bridge::to_server(server).await } else { server }.to_string()
 }
 
 pub(crate) struct Pki(pub(crate) CertificateAuthority);
@@ -87,6 +116,7 @@ impl Pki {
         tls.alpn_protocols = vec![alpn.to_vec()];
         let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
         let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = way_to_node([127, 0, 0, 1].into(), address).await;
         let name = format!("node-{node}.{CLUSTER}.raft.internal");
         soon("handshake", endpoint.connect_with(config, address, &name).unwrap()).await
     }
@@ -106,10 +136,14 @@ impl Node {
     }
 
     pub(crate) fn with_inbox(config: NetConfig, capacity: usize) -> Node {
+        Node::with_options(config, options(), capacity)
+    }
+
+    pub(crate) fn with_options(config: NetConfig, options: BindOptions, capacity: usize) -> Node {
         let id = config.node;
         let (inbound, inbox) = mpsc::channel(capacity);
         let (client_sender, clients) = mpsc::channel(16);
-        let transport = QuicTransport::bind(config, inbound, client_sender).unwrap();
+        let transport = QuicTransport::bind_with(config, options, inbound, client_sender).unwrap();
         let address = transport.local_addr().unwrap();
         Node { id, transport, inbox, clients, address }
     }
@@ -120,11 +154,13 @@ impl Node {
             loop {
                 let (inbound, inbox) = mpsc::channel(1024);
                 let (client_sender, clients) = mpsc::channel(16);
-                match QuicTransport::bind(config.clone(), inbound, client_sender) {
+                match QuicTransport::bind_with(config.clone(), options(), inbound, client_sender) {
                     Ok(transport) => {
                         return Node { id: config.node, transport, inbox, clients, address: config.listen };
                     }
-                    Err(raft_net::NetError::AddressInUse(_)) => tokio::time::sleep(Duration::from_millis(10)).await,
+                    Err(raft_net::NetError::AddressInUse(_) | raft_net::NetError::BindTcp { .. }) => {
+                        tokio::time::sleep(Duration::from_millis(10)).await;
+                    }
                     Err(other) => panic!("{other}"),
                 }
             }
