@@ -7,12 +7,14 @@ mod frames;
 mod messages;
 mod names;
 mod streams;
+mod tunnels;
 
 pub use frames::frames;
 pub use messages::messages;
 pub use names::names;
 pub use raft_core::fuzzing::Target;
 pub use streams::streams;
+pub use tunnels::tunnels;
 
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[
@@ -20,4 +22,5 @@ pub const TARGETS: &[Target] = &[
     Target { name: "messages", run: messages },
     Target { name: "names", run: names },
     Target { name: "streams", run: streams },
+    Target { name: "tunnels", run: tunnels },
 ];
