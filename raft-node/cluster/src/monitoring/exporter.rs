@@ -33,7 +33,7 @@ use super::findings::Findings;
 use super::health::{ANSWER_WITHIN, Cause, Health, Unhealthy, in_time};
 use super::page::{self, Page};
 use super::probes::{self, Probe};
-use super::status::counters;
+use super::status::{counters, links};
 use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX};
 
 pub const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -348,6 +348,14 @@ impl Collector for Figures {
         for (name, help, durations) in waits {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
             DurationHistogram(durations.clone()).encode(metric)?;
+        }
+        if links(counters).next().is_some() {
+            let help = "1 while the link to another node travels over TCP, otherwise 0";
+            let mut metric = encoder.encode_descriptor("peer_over_tcp", help, None, MetricType::Gauge)?;
+            for (peer, is_over_tcp) in links(counters) {
+                let label = [("node", peer.to_string())];
+                ConstGauge::new(i64::from(is_over_tcp)).encode(metric.encode_family(&label)?)?;
+            }
         }
         if !status.followers.is_empty() {
             let help = "Entries of the leader's log that a follower lacks";

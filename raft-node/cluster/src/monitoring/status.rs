@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use raft_net::Reports;
 use raft_node_runtime::server::Service;
 use raft_node_runtime::{Checks, Metrics, Raft};
 
@@ -25,6 +26,14 @@ fn not_ready(findings: &Findings) -> Option<String> {
     let is_repaired = findings.node.repair.as_ref().is_some_and(Repair::is_running);
     let repair = is_repaired.then(|| "it is being repaired, and comes back by itself".to_owned());
     repair.into_iter().chain(findings.problems().first).reduce(|first, second| format!("{first}; {second}"))
+}
+
+/// With a peer's id behind it, the name of a counter: 1 while the link to that peer travels over TCP, otherwise 0.
+const OVER_TCP: &str = "net.over_tcp.";
+
+/// The id of each peer, and whether the link to it travels over TCP.
+pub(super) fn links(counters: &BTreeMap<String, u64>) -> impl Iterator<Item = (u64, bool)> {
+    counters.iter().filter_map(|(name, value)| Some((name.strip_prefix(OVER_TCP)?.parse().ok()?, *value != 0)))
 }
 
 pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
@@ -82,6 +91,10 @@ pub(super) fn counters(metrics: &Metrics, findings: &Findings) -> Counters {
         add("net.udp_datagrams_sent", net.udp_datagrams_sent);
         add("net.udp_datagrams_received", net.udp_datagrams_received);
         add("net.udp_sends", net.udp_sends);
+    }
+    let reports = findings.raft.get().and_then(Raft::reports);
+    for (peer, traffic) in reports.map(Reports::traffic).unwrap_or_default() {
+        add(&format!("{OVER_TCP}{peer}"), u64::from(traffic.is_over_tcp));
     }
     counters
 }

@@ -168,6 +168,7 @@ impl Frame<'_> {
                 dd { (disk) div .bar { div style=(format!("width: {used:.0}%")) {} } }
             }
             @if let Some(certificate) = words::certificate(status, self.now) { (row("Certificate", &certificate)) }
+            @if let Some(links) = words::tcp_links(status) { (row("Over TCP", &links)) }
             (row("Digest", &words::comparison(status)))
             (row("Last scrub", &words::scrub(status, self.now)))
             (row("Last repair", &words::repair(status, self.now)))

@@ -145,6 +145,15 @@ fn what_nodes_say_stays_text_and_no_number_is_too_large() {
 }
 
 #[test]
+fn links_over_tcp_are_named() {
+    let mut survey = healthy();
+    node(&mut survey, 2).metrics.insert("net.over_tcp.1".into(), 0);
+    assert!(!page(&survey).contains("TCP"));
+    node(&mut survey, 2).metrics.insert("net.over_tcp.3".into(), 1);
+    assert!(page(&survey).contains("<dt>Over TCP</dt><dd>to node 3;"), "{}", page(&survey));
+}
+
+#[test]
 fn charts_show_the_last_minutes_only() {
     let (mut recent, begin) = (Recent::default(), Instant::now());
     // Syncs of 1 ms, and slow ones of 3 s.

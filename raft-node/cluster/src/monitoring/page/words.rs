@@ -2,12 +2,20 @@
 
 use raft_node_api::protocol::NodeStatus;
 
+use crate::monitoring::status::links;
 use crate::monitoring::text::size;
 use crate::status::{DIGEST_INDEX, differing_peers};
 
 /// One of the node's counters. One that it does not have is 0.
 pub(super) fn counter(status: &NodeStatus, key: &str) -> u64 {
     status.metrics.get(key).copied().unwrap_or(0)
+}
+
+/// The node's links that travel over TCP, if there are any.
+pub(super) fn tcp_links(status: &NodeStatus) -> Option<String> {
+    let over_tcp = links(&status.metrics).filter(|(_, is_over_tcp)| *is_over_tcp);
+    let peers: Vec<_> = over_tcp.map(|(peer, _)| format!("node {peer}")).collect();
+    (!peers.is_empty()).then(|| format!("to {}; slower than UDP when packets are lost", peers.join(", ")))
 }
 
 /// Like "1 day" and "2 days".
