@@ -42,6 +42,8 @@ pub(crate) struct Options {
     pub(crate) spare: bool,
     /// Whether the nodes keep history and serve the etcd API, and clients use it.
     pub(crate) etcd: bool,
+    /// Whether only TCP passes between the nodes.
+    pub(crate) tcp: bool,
     /// The size of each node's disk in bytes, if all are to be small. The values that fill them are not watched.
     pub(crate) disk_bytes: Option<u64>,
     /// What the run is for. This decides how much must have happened in it.
@@ -98,7 +100,7 @@ impl Arena {
     pub(crate) async fn start(options: Options, journal: Journal) -> Result<Arena> {
         let addresses = xtask_cluster::free_addresses(options.nodes + u64::from(options.spare))?;
         let by_id = addresses.iter().map(|(&id, &address)| (NodeId(id), address)).collect();
-        let network = Network::start(&by_id, options.seed)?;
+        let network = if options.tcp { Network::over_tcp(&by_id) } else { Network::start(&by_id, options.seed) }?;
         let Options { dir, program, nodes, more, .. } = &options;
         let mut cluster = Cluster::prepare(dir, program, addresses, *nodes, &network, more, options.etcd)?;
         let mut notes = Notes::default();

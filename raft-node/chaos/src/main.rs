@@ -55,6 +55,8 @@ mod report;
 mod scenarios;
 #[cfg(unix)]
 mod schedule;
+#[cfg(unix)]
+mod tcp;
 
 use std::process::ExitCode;
 

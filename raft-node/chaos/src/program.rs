@@ -98,6 +98,10 @@ impl Args {
         self.scenario == Some(Scenario::AllDisksFull)
     }
 
+    fn is_over_tcp(&self) -> bool {
+        self.scenario == Some(Scenario::Tcp)
+    }
+
     /// Name of this run, for its files.
     fn name(&self, seed: u64) -> String {
         match (self.cycles, self.scenario) {
@@ -177,7 +181,7 @@ fn more(args: &Args, seed: u64) -> String {
     let log = format!("[log]\nlevel = \"{}\"\n", args.log_level);
     let timeout = args.election_timeout.map(|millis| format!("election_timeout_ms = {millis}\n"));
     let raft = format!("[raft]\n{}", timeout.unwrap_or_default());
-    let snapshot = args.scenario.is_none().then(|| {
+    let snapshot = (args.scenario.is_none() || args.is_over_tcp()).then(|| {
         // So little of the log is kept that a node needs a snapshot after a few seconds of absence.
         let mut dice = Dice::new(seed, 6);
         let (entries, keep) = (dice.between(50, 500), dice.between(10, 100));
@@ -186,7 +190,9 @@ fn more(args: &Args, seed: u64) -> String {
         let lag = if dice.chance(1, 2) || args.etcd() { "lag_bytes = 0\n" } else { "" };
         format!("[snapshot]\nentries = {entries}\nkeep_entries = {keep}\nkeep_bytes = {bytes}\n{lag}")
     });
-    [log, raft, snapshot.unwrap_or_default()].concat()
+    // The text follows the keys of `[node]`.
+    let tcp = if args.is_over_tcp() { "tcp = true\n" } else { "" };
+    [tcp.to_owned(), log, raft, snapshot.unwrap_or_default()].concat()
 }
 
 async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
@@ -227,6 +233,7 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
         // Only the schedule changes the membership.
         spare: matches!(aim, Aim::Schedule(_)),
         etcd: args.etcd(),
+        tcp: args.is_over_tcp(),
         disk_bytes: args.fills_all_disks().then_some(full_disks::DISK_BYTES),
         aim,
         dir: dir.to_owned(),
@@ -237,7 +244,7 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
     let mut arena = Arena::start(options, journal).await?;
     let outcome = match (args.cycles, args.scenario) {
         (Some(count), _) => scenarios::cycles(&mut arena, count, seed).await,
-        (None, Some(scenario)) => scenario.run(&mut arena).await,
+        (None, Some(scenario)) => scenario.run(&mut arena, args.length()).await,
         (None, None) => {
             let schedule = Schedule::new(seed, args.nodes as usize, args.length());
             let restored = if args.etcd() { nemesis::force_restore(&arena).await } else { Ok(()) };

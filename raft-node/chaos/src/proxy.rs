@@ -30,6 +30,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::ports::Processes;
+use crate::tcp;
 
 /// Most packets that wait to be delivered late. More are dropped, as by a router.
 const MAX_WAITING: usize = 4096;
@@ -107,6 +108,8 @@ pub(crate) struct Network {
     pub(crate) processes: Processes,
     /// Address where the others reach each node.
     gates: BTreeMap<NodeId, SocketAddr>,
+    /// There in place of the UDP proxies, if only TCP is to pass.
+    pub(crate) tcp: Option<tcp::Gates>,
     _tasks: JoinSet<()>,
 }
 
@@ -126,7 +129,15 @@ impl Network {
             }
             tasks.spawn(Inlet { socket: gate.socket.clone(), directions }.run(Some(gate)));
         }
-        Ok(Network { paths, processes, gates, _tasks: tasks })
+        Ok(Network { paths, processes, gates, tcp: None, _tasks: tasks })
+    }
+
+    /// Like [`start`](Self::start), for a network that passes only TCP. It has no policies.
+    pub(crate) fn over_tcp(nodes: &BTreeMap<NodeId, SocketAddr>) -> Result<Network> {
+        let mut tasks = JoinSet::new();
+        let tcp = tcp::Gates::start(nodes, &mut tasks)?;
+        let gates = tcp.addresses();
+        Ok(Network { paths: Paths::new(), processes: Processes::default(), gates, tcp: Some(tcp), _tasks: tasks })
     }
 
     /// The gate of a node, where the others reach it.

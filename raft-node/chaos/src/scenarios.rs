@@ -49,13 +49,15 @@ pub(crate) enum Scenario {
     EtcdMembers,
     /// An operator stops, empties, restores, forces, adds and removes nodes that are started as etcd
     Operator,
+    /// Only TCP passes between the nodes, and its connections are cut or hang
+    Tcp,
 }
 
 impl Scenario {
-    /// Carries it out.
-    pub(crate) async fn run(self, arena: &mut Arena) -> Result<()> {
+    /// Carries it out. Only `tcp` goes on for a given `length`.
+    pub(crate) async fn run(self, arena: &mut Arena, length: Duration) -> Result<()> {
         let needs = match self {
-            Scenario::Pause | Scenario::PowerCuts | Scenario::EtcdMembers | Scenario::Operator => None,
+            Scenario::Pause | Scenario::PowerCuts | Scenario::EtcdMembers | Scenario::Operator | Scenario::Tcp => None,
             Scenario::FsyncError => Some("fsync error"),
             Scenario::FsyncStall => Some("fsync delay"),
             Scenario::FullDisk | Scenario::AllDisksFull => Some("full disk"),
@@ -69,6 +71,7 @@ impl Scenario {
             Scenario::FsyncError => sync_errors(arena).await,
             Scenario::FsyncStall => sync_stalls(arena).await,
             Scenario::FullDisk => full_disk(arena).await,
+            Scenario::Tcp => crate::tcp::run(arena, length).await,
             Scenario::AllDisksFull => crate::full_disks::run(arena).await,
             Scenario::PowerCuts | Scenario::EtcdMembers | Scenario::Operator => {
                 bail!("this scenario starts nodes of its own")
