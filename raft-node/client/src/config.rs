@@ -35,6 +35,16 @@ pub struct ClientConfig {
     pub read_from: BTreeSet<NodeId>,
 }
 
+/// Further settings, for the program `raft-node`.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// Instead of the usual limit.
+    pub max_answer_bytes: Option<usize>,
+    /// See [`Client::over_tcp`](crate::Client::over_tcp).
+    pub tcp_at_once: bool,
+}
+
 impl ClientConfig {
     /// The defaults: 5 s in all, 1 s an attempt, 500 ms of silence, writes within a session.
     pub fn new(nodes: BTreeMap<NodeId, String>, tls: TlsIdentity) -> Self {

@@ -123,6 +123,10 @@ impl Nodes {
         self.dialler.endpoint = self.dialler.endpoint.clone().with_congestion_control(algorithm);
     }
 
+    pub(crate) fn use_tcp_at_once(&mut self) {
+        self.dialler.endpoint = self.dialler.endpoint.clone().over_tcp();
+    }
+
     /// With the same socket and settings, without nodes, and with this `founding` for new connections.
     pub(crate) fn stating(&self, founding: raft_net::founding::Stated) -> Self {
         let endpoint = self.dialler.endpoint.clone().stating(founding);
@@ -374,7 +378,7 @@ impl Dialler {
         };
         match tokio::time::timeout(timeout, dial).await {
             Ok(outcome) => outcome,
-            Err(_) => Err(format!("{name} does not answer (is it running, and is UDP let through?)").into()),
+            Err(_) => Err(format!("{name} does not answer (is it running, and is UDP or TCP let through?)").into()),
         }
     }
 }

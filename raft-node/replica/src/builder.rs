@@ -210,6 +210,11 @@ impl<A: Replicated> ReplicaBuilder<A> {
         ReplicaBuilder { node: self.node.congestion_control(algorithm), congestion_control: algorithm, ..self }
     }
 
+    /// See [`Builder::tcp`].
+    pub fn tcp(self, listens: bool) -> Self {
+        ReplicaBuilder { node: self.node.tcp(listens), ..self }
+    }
+
     /// See [`Builder::net_limits`].
     pub fn net_limits(self, limits: Limits) -> Self {
         ReplicaBuilder { node: self.node.net_limits(limits), ..self }

@@ -157,7 +157,7 @@ fn write<F: Future<Output = Result<Done>>>(
     let config = ClientConfig { sessions: !session.no_session, ..client_config(args)? };
     let value = if value == "-" { read_value(args)? } else { bytes(value).to_vec() };
     report_interruption(args);
-    with_config(config, |client| work(client, value))
+    with_config(args, config, |client| work(client, value))
 }
 
 /// From now on, SIGINT and SIGTERM say that the outcome is unknown. They still end the process, so a script stops, too.
@@ -182,15 +182,21 @@ pub(super) fn with_client<F: Future<Output = Result<Done>>>(
     sessions: bool,
     work: impl FnOnce(Client) -> F,
 ) -> Result<Done> {
-    with_config(ClientConfig { sessions, ..client_config(args)? }, work)
+    with_config(args, ClientConfig { sessions, ..client_config(args)? }, work)
 }
 
 /// Runs `work` with a client that has these settings.
 pub(super) fn with_config<F: Future<Output = Result<Done>>>(
+    args: &ClientArgs,
     config: ClientConfig,
     work: impl FnOnce(Client) -> F,
 ) -> Result<Done> {
-    with_own_client(|| Client::new(config), work)
+    with_own_client(|| connect(args, config), work)
+}
+
+/// A client that connects as the arguments say.
+pub(super) fn connect(args: &ClientArgs, config: ClientConfig) -> Result<Client, client::Error> {
+    if args.tcp { Client::over_tcp(config) } else { Client::new(config) }
 }
 
 /// Runs `work` with the client that `make` returns.

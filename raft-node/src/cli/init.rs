@@ -21,13 +21,17 @@ const JOIN: &str = "\
 # With an empty data directory the node waits to be added, unless the file NEW_CLUSTER is in there.
 join = true
 ";
+const TCP: &str = "\
+# Peers and clients whose UDP does not pass reach the node at the TCP port of the same number.
+tcp = true
+";
 
 #[derive(Debug, Args)]
 pub(super) struct InitArgs {
     /// Name of the cluster: lower-case letters, digits, hyphens
     #[arg(long, value_name = "NAME")]
     cluster: String,
-    /// A node's id, and where the other nodes and the clients reach it (UDP). Give this for each node
+    /// A node's id, and where the other nodes and the clients reach it. Give this for each node
     #[arg(long = "node", value_name = "ID=HOST:PORT", required = true, num_args = 1.., value_delimiter = ',', value_parser = parse_node)]
     nodes: Vec<(u64, String)>,
     /// Folder to write into, which must be new or empty
@@ -142,7 +146,8 @@ fn write(
         cert::make(CertCommand::Node { authority: authority(), id, out: out(&dir) })?;
         copy_authority(&dir)?;
         founding::mark(&folder(&format!("node-{id}/{}", founding::DATA_DIR))?)?;
-        let mut text = templates.node(id, founding::DATA_DIR, listen(address)?, JOIN);
+        let more = if is_tcp_port_free(address, etcd) { [JOIN, TCP].concat() } else { JOIN.to_owned() };
+        let mut text = templates.node(id, founding::DATA_DIR, listen(address)?, &more);
         if let Some(address) = etcd.get(&id) {
             let own = cert::parse_host(host_of(address)).map_err(anyhow::Error::msg)?;
             let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().filter(|host| *host != own);
@@ -160,6 +165,11 @@ fn write(
     cert::make(CertCommand::Client { authority: authority(), name: CLIENT.to_owned(), out: out(&dir) })?;
     copy_authority(&dir)?;
     Ok(durable::write(&dir.join("client.toml"), templates.client(), durable::ORDINARY)?)
+}
+
+/// Whether no node serves etcd's API at the host and the port of `address`.
+fn is_tcp_port_free(address: &str, etcd: &BTreeMap<u64, String>) -> bool {
+    !etcd.values().any(|etcd| is_same_address(etcd, address))
 }
 
 /// Where a node listens that is reached at `address`: on all interfaces, because a machine behind a translated

@@ -358,6 +358,9 @@ struct ClientArgs {
     /// How long to try in all, like 5 (seconds), 300ms or 2m [default: 5s, or `timeout_ms` of the file]
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     timeout: Option<Duration>,
+    /// Connect over TCP at once, and not only when UDP brings no answer
+    #[arg(long)]
+    tcp: bool,
     /// Print JSON, errors too
     #[arg(long)]
     json: bool,

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
 use raft_node::client::{Client, ClientConfig};
+use raft_node_client::Options;
 use raft_node_kv::commands::{Change, Changes, Failure, KeyRange, Phase, request};
 
 use super::history::{self, PAUSE};
@@ -41,7 +42,8 @@ pub(super) fn run(args: &WatchArgs) -> Result<Done> {
     ensure!(!keys.start.is_empty(), "the key is empty");
     let config = ClientConfig { sessions: false, ..commands::client_config(&args.client)? };
     // An answer has whole revisions, and one of them may delete all that the store holds.
-    let make = || Client::with_answers_up_to(config, usize::MAX);
+    let options = Options { max_answer_bytes: Some(usize::MAX), tcp_at_once: args.client.tcp };
+    let make = || Client::with_options(config, options);
     commands::with_own_client(make, async |client| {
         let state = history::state(&client).await?;
         ensure!(state.phase == Phase::On, Failure::Off);

@@ -33,9 +33,10 @@ use super::{damage, founding};
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
 
 /// Runs a node until it is told to stop, fails, or is to be repaired. `joins` is whether the command line says so.
-pub(crate) async fn run(config: NodeConfig, joins: bool, signals: Signals) -> Result<End> {
+pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -> Result<End> {
     refuse_replica(&config, START_A_REPLICA)?;
     refuse_etcd_data(&config)?;
+    config.tcp = listens_on_tcp(&config)?;
     let serve = async |config, signals, repair| Box::pin(serve(config, joins, signals, repair)).await;
     repair::around(config, signals, serve).await
 }
@@ -44,7 +45,27 @@ pub(crate) async fn run(config: NodeConfig, joins: bool, signals: Signals) -> Re
 pub(crate) fn check(config: &NodeConfig) -> Result<Vec<String>> {
     refuse_replica(config, START_A_REPLICA)?;
     refuse_etcd_data(config)?;
+    listens_on_tcp(config)?;
     check_certificates(config)
+}
+
+/// Whether QUIC gets its TCP port. The port of etcd's API comes first, even while that is closed.
+fn listens_on_tcp(config: &NodeConfig) -> Result<bool> {
+    let mut for_peers = config.drop_in.iter().flat_map(|drop_in| &drop_in.peer_listeners).chain([&config.listen]);
+    let overlaps = |one: &SocketAddr, other: SocketAddr| {
+        let has_host = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
+        has_host && one.port() == other.port() && one.port() != 0
+    };
+    let for_clients =
+        config.etcd.iter().flat_map(|etcd| &etcd.options.listeners).filter_map(|listen| listen.address.tcp());
+    let taken = for_peers.find(|own| for_clients.clone().any(|other| overlaps(own, other)));
+    let Some(address) = taken.filter(|_| config.tcp) else { return Ok(config.tcp) };
+    anyhow::ensure!(
+        config.drop_in.is_some(),
+        "`node.tcp` needs TCP {address}, but `etcd.listen` has that port: give one of the two another"
+    );
+    tracing::warn!(%address, "clients have this TCP port, so peers reach this member over UDP only");
+    Ok(false)
 }
 
 /// The part of [`check`] that does not look at the data directory.
@@ -216,6 +237,8 @@ async fn start(
         .data_dir(&data_dir)
         .listen(listen)
         .listen_at_each(config.drop_in.map(|drop_in| drop_in.peer_listeners).unwrap_or_default())
+        .tcp(config.tcp)
+        .tcp_at_once(config.tcp_at_once)
         .net_limits(net_limits)
         .congestion_control(config.congestion_control)
         .peers(peers)

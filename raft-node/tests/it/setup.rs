@@ -338,3 +338,37 @@ fn there_are_completions_and_a_man_page_for_each_command() {
     }
     place.says("man --out script", 1, "cannot write into script");
 }
+
+/// Returns a port that passes TCP connections on to `port`, as a tunnel does.
+async fn forward(port: u16) -> u16 {
+    let listener = tokio::net::TcpListener::bind(("127.0.0.1", free_port())).await.unwrap();
+    let forwarded = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        while let Ok((mut caller, _)) = listener.accept().await {
+            let mut node = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut caller, &mut node).await });
+        }
+    });
+    forwarded
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_node_from_init_is_reached_through_a_forwarded_tcp_port() {
+    let (place, ports) = Place::with_nodes(1);
+    let _node = place.serve("serve --config out/node-1/node.toml");
+    let nodes = format!("RAFT_CLIENT_NODES=1=127.0.0.1:{}", forward(ports[0]).await);
+    for flag in ["", "--tcp"] {
+        place.comes_to_say(&format!("{nodes} status --config out/client/client.toml {flag}"), "leader");
+    }
+    let nowhere = format!("RAFT_CLIENT_NODES=1=127.0.0.1:{}", free_port());
+    place.comes_to_say(&format!("{nowhere} status --config out/client/client.toml --tcp"), "over TCP");
+}
+
+#[cfg(feature = "etcd")]
+#[test]
+fn the_port_of_etcds_api_is_not_taken_for_quic() {
+    let (place, port) = (Place::new(), free_port());
+    place.says(&format!("init --cluster prod --out out --node 1=127.0.0.1:{port} --etcd {port}"), 0, "out/node-1");
+    assert!(!fs::read_to_string(place.path("out/node-1/node.toml")).unwrap().contains("tcp"));
+    place.says("RAFT_NODE_TCP=true serve --config out/node-1/node.toml", 1, "`etcd.listen` has that port");
+}

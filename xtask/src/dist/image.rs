@@ -34,7 +34,8 @@ pub(super) fn archive(source: &Path, version: &str, out: &Path, cross: Option<&C
     run("umoci raw add-layer --image oci:new layer.tar")?;
     run(&format!(
         "umoci config --image oci:new --config.cmd /{BIN}/etcd --config.env PATH=/{BIN} --config.workingdir /var/lib/etcd \
-         --config.exposedports 2379/tcp --config.exposedports 2380/udp --config.label org.opencontainers.image.version={version}"
+         --config.exposedports 2379/tcp --config.exposedports 2380/tcp --config.exposedports 2380/udp \
+         --config.label org.opencontainers.image.version={version}"
     ))?;
     if let Some(cross) = cross {
         run(&format!("umoci config --image oci:new --architecture {}", cross.architecture))?;

@@ -47,6 +47,10 @@ pub struct NodeConfig {
     pub data_dir: PathBuf,
     /// UDP address to listen at.
     pub listen: SocketAddr,
+    /// Whether the node also listens at the TCP port of that number, for those whose UDP does not pass.
+    pub tcp: bool,
+    /// Whether it dials its peers over TCP at once.
+    pub tcp_at_once: bool,
     /// For all that this node sends over QUIC.
     pub congestion_control: CongestionControl,
     /// Whether this node joins a running cluster.
@@ -201,6 +205,10 @@ struct NodeSection {
     name: Option<String>,
     data_dir: PathBuf,
     listen: String,
+    #[serde(default, deserialize_with = "switch")]
+    tcp: Option<bool>,
+    #[serde(default, deserialize_with = "switch")]
+    tcp_at_once: bool,
     advertise: Option<String>,
     #[serde(default, deserialize_with = "switch")]
     join: bool,
@@ -489,6 +497,8 @@ impl NodeConfig {
             name,
             data_dir,
             listen,
+            tcp: node.tcp.unwrap_or(node.tcp_at_once),
+            tcp_at_once: node.tcp_at_once,
             congestion_control: node.congestion_control.into(),
             join,
             repair: node.repair.unwrap_or(true),

@@ -91,6 +91,18 @@ macro_rules! node_settings {
             self
         }
 
+        /// Also listens at the TCP port of the same number, for peers and clients whose UDP does not pass. Off by default.
+        pub fn tcp(mut self, listens: bool) -> Self {
+            self.start.bind_options.tcp = listens;
+            self
+        }
+
+        /// Dials peers over TCP at once, and not only when UDP brings no answer. Off by default.
+        pub fn tcp_at_once(mut self, at_once: bool) -> Self {
+            self.start.bind_options.tcp_at_once = at_once;
+            self
+        }
+
         /// Further addresses to listen at, with the meaning that they have to etcd.
         #[doc(hidden)]
         pub fn listen_at_each(mut self, addresses: Vec<std::net::SocketAddr>) -> Self {

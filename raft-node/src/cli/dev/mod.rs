@@ -84,22 +84,25 @@ fn supervise(folder: &Folder, program: &Path, addresses: &Addresses, etcd: bool,
     folder.describe(program, addresses, |id| nodes.pid(id))?;
     let file = ClientFile::load(&folder.client_file())?;
     let config = ClientConfig { timeout: Duration::from_secs(1), ..ClientConfig::new(file.nodes, file.tls.load()?) };
-    commands::with_config(config, async |client| {
-        let until = Instant::now() + PATIENCE;
-        while !stop.load(Ordering::Relaxed) {
-            if let Some((_, ended)) = nodes.take_ended() {
-                bail!(ended);
-            }
-            match serves(&client, addresses, etcd).await {
-                Ok(()) => return introduce(folder, addresses, &nodes, etcd),
-                Err(error) if Instant::now() > until => {
-                    bail!("the cluster does not serve ({error}): see the logs in {}", folder.dir.display())
+    commands::with_own_client(
+        || Client::new(config),
+        async |client| {
+            let until = Instant::now() + PATIENCE;
+            while !stop.load(Ordering::Relaxed) {
+                if let Some((_, ended)) = nodes.take_ended() {
+                    bail!(ended);
                 }
-                Err(_) => tokio::time::sleep(PAUSE).await,
+                match serves(&client, addresses, etcd).await {
+                    Ok(()) => return introduce(folder, addresses, &nodes, etcd),
+                    Err(error) if Instant::now() > until => {
+                        bail!("the cluster does not serve ({error}): see the logs in {}", folder.dir.display())
+                    }
+                    Err(_) => tokio::time::sleep(PAUSE).await,
+                }
             }
-        }
-        Ok(Done::Ok)
-    })?;
+            Ok(Done::Ok)
+        },
+    )?;
     while !stop.load(Ordering::Relaxed) {
         while let Some((id, ended)) = nodes.take_ended() {
             let config = output::quoted(&folder.file(id, "toml"));

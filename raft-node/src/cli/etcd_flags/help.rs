@@ -21,7 +21,7 @@ pub(crate) fn help() -> String {
     };
     let ignored = |flag: Flag| (flag.class == Class::Ignored).then(|| format!("  --{}\n", flag.name));
     format!(
-        "This is raft-node, in place of etcd. Peers speak QUIC, so firewalls must pass UDP at the peer port.\n\n\
+        "This is raft-node, in place of etcd. Peers speak QUIC at the peer port: over UDP, or else over TCP.\n\n\
          Usage: etcd [FLAGS], or raft-node etcd [FLAGS]\n\n\
          --a-b is also the variable ETCD_A_B, and `experimental-` may stand before any name.\n\
          --help and --version print, and start nothing.\n\n\

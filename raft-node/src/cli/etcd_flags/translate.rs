@@ -352,6 +352,7 @@ fn node_file(
         cluster = "etcd"
         data_dir = "unused"
         listen = "unused"
+        tcp = true
         [peers]
         1 = "{DEFAULT_ADDRESS}"
         [tls]

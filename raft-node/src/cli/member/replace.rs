@@ -10,7 +10,7 @@ use raft_node::client::{Client, ClientConfig, Error};
 use raft_node::config::flags::parse_peer_address;
 use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
 
-use super::{AddArgs, Done, Operator, PAUSE, newest, parse_duration};
+use super::{AddArgs, Done, Operator, PAUSE, commands, newest, parse_duration};
 
 /// How long a node that was started as an initial voter may take to begin anew, once its predecessor is removed.
 const RESTART: Duration = Duration::from_secs(20);
@@ -58,7 +58,7 @@ impl Operator<'_> {
         let address = address.filter(|address| !address.is_empty()).or_else(|| self.config.nodes.get(&id).cloned());
         let address = address.with_context(|| format!("node {id} is no member: say where it is with --address"))?;
         let nodes = [(id, address.clone())].into();
-        let there = Client::new(ClientConfig { nodes, read_from: [].into(), ..self.config.clone() })?;
+        let there = commands::connect(self.args, ClientConfig { nodes, read_from: [].into(), ..self.config.clone() })?;
         let removed = self.make_way(id, &address, &cluster, &there).await;
         there.close().await;
         let old = removed?;

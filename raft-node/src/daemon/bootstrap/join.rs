@@ -75,7 +75,7 @@ pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: 
         }
         if !reasons.is_empty() && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             warned = Some(Instant::now());
-            tracing::warn!(why = reasons.join("; "), "cannot join yet; members speak QUIC, over UDP");
+            tracing::warn!(why = reasons.join("; "), "cannot join yet; members speak QUIC, over UDP or TCP");
         }
         sleep(PAUSE).await;
     }

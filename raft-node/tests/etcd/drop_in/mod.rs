@@ -13,6 +13,7 @@ mod metrics;
 mod peers;
 mod schemes;
 mod settings;
+mod tcp;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
