@@ -152,11 +152,17 @@ pub(crate) struct RaftCluster {
     observer: Observer,
 }
 
+/// The nodes inherit this variable, and then dial each other over TCP. The load follows them.
+fn is_over_tcp() -> bool {
+    std::env::var_os("RAFT_NODE_TCP_AT_ONCE").is_some_and(|value| value == "true")
+}
+
 impl RaftCluster {
     /// Must be called within a tokio runtime.
     pub(crate) fn new(description: Description, tls: &TlsIdentity) -> Result<Self> {
         let observer = Observer::new(&description, tls.clone())?;
         let endpoint = ClientEndpoint::new(tls, Limits::default()).context("no UDP socket")?;
+        let endpoint = if is_over_tcp() { endpoint.over_tcp() } else { endpoint };
         let pids = description.nodes.iter().filter_map(|node| node.pid).collect();
         Ok(RaftCluster { description, pids, tls: tls.clone(), endpoint, observer })
     }
@@ -173,7 +179,8 @@ impl RaftCluster {
 
     fn client(&self, sessions: bool) -> Result<Client> {
         let config = ClientConfig::new(self.description.addresses(), self.tls.clone());
-        Client::new(ClientConfig { sessions, ..config }).context("no client")
+        let config = ClientConfig { sessions, ..config };
+        if is_over_tcp() { Client::over_tcp(config) } else { Client::new(config) }.context("no client")
     }
 
     async fn close(&self) {
