@@ -111,11 +111,12 @@ impl Clock {
         if self.is_used && self.is_on() { stamp::stamped(self.now(), &proposal) } else { proposal }
     }
 
-    /// Replaces the stamp of a forwarded proposal, so that only the leader's clock counts.
+    /// Gives a forwarded proposal this node's stamp, so that only the leader's clock counts.
     ///
-    /// The sender decides whether there is a stamp, because a new leader may not have applied the first stamp yet.
+    /// It is enough that the sender or this node knows that the time is on: either may not have applied the first stamp yet.
     pub(super) fn restamp(&self, proposal: &mut Bytes) {
-        if let (Some(_), rest) = stamp::split(proposal) {
+        let (time, rest) = stamp::split(proposal);
+        if time.is_some() || self.is_used && self.is_on() {
             *proposal = stamp::stamped(self.now(), rest);
         }
     }
@@ -143,5 +144,22 @@ impl Route for Stamping<'_> {
 
     fn send(&self, command: Bytes) -> impl Future<Output = Result<Bytes, Miss>> + Send {
         self.0.send(self.1.stamp(command))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forwarded_command_is_stamped_once_the_leader_knows_that_the_time_is_on() {
+        let (clock, mut command) = (Clock::new(true), Bytes::from_static(b"command"));
+        clock.restamp(&mut command);
+        assert_eq!(command, "command");
+        clock.applied(Duration::ZERO, None);
+        let before = clock.now();
+        clock.restamp(&mut command);
+        let (time, rest) = stamp::split(&command);
+        assert!(time >= Some(before) && rest == b"command");
     }
 }
