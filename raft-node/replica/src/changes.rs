@@ -61,6 +61,8 @@ impl<A: Replicated> Changes<A> {
     /// [`ReplicaError::Missed`] if the reader was too slow, or the node was restored from a snapshot. The next call goes on
     /// behind the gap. [`ReplicaError::Stopped`] follows the last change.
     pub async fn next(&mut self) -> Result<Change<A::Command, A::Reply>, ReplicaError> {
+        // A reader with a backlog would never wait, so its task could not be cancelled.
+        tokio::task::coop::consume_budget().await;
         let mut has_stopped = false;
         loop {
             self.view.mark_unchanged();

@@ -48,3 +48,22 @@ async fn a_reader_that_a_restore_has_passed_is_told_where_to_go_on() {
     follower.submit(Command::Note(4)).await.unwrap();
     assert_eq!(soon(changes.next()).await.unwrap().command, Some(Command::Note(4)));
 }
+
+#[tokio::test]
+async fn a_reader_that_never_has_to_wait_can_be_cancelled() {
+    let cluster = cluster::<false>().await;
+    let leader = cluster.leader().await.unwrap();
+    let changes = leader.changes();
+    let before = changes.position();
+    let (index, _) = leader.submit_with_index(Command::Note(1)).await.unwrap();
+    let read = async {
+        for _ in 0..10_000 {
+            assert_eq!(leader.changes_after(before).next().await.unwrap().index, index);
+        }
+    };
+    tokio::select! {
+        biased;
+        () = read => panic!("the reader has kept its thread"),
+        () = tokio::task::yield_now() => {}
+    }
+}
