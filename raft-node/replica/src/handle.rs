@@ -335,7 +335,7 @@ impl<D: ConcurrentReads> Replica<OnDisk<D>> {
     }
 
     /// Like [`query`](Self::query), but on whatever this node has committed. Only the first query after a start or a restore
-    /// waits for a transaction.
+    /// waits for a transaction, and at most for the timeout.
     ///
     /// # Errors
     /// As for `query`.

@@ -39,19 +39,24 @@ impl Readers {
         let task = tokio::task::spawn_blocking(move || {
             let _place = place;
             let _running = self.running.read();
-            let reader = self.reader(&state)?;
+            let reader = self.reader(&state, end)?;
             Ok(query(&reader))
         });
         joined(task.await).unwrap_or(Err(ReplicaError::Stopped))
     }
 
-    fn reader<D: ConcurrentReads>(&self, state: &State<OnDisk<D>>) -> Result<Arc<D::Reader>, ReplicaError> {
+    fn reader<D: ConcurrentReads>(
+        &self,
+        state: &State<OnDisk<D>>,
+        end: Instant,
+    ) -> Result<Arc<D::Reader>, ReplicaError> {
         let cached = self.reader.lock().clone();
         if let Some(reader) = cached.and_then(|reader| reader.downcast().ok()) {
             return Ok(reader);
         }
         // The state stays locked until the reader is cached, so that no restore comes in between.
-        let state = state.read();
+        let busy = || ReplicaError::Unavailable("the state is busy with a restore or another long call".to_owned());
+        let state = state.try_read_until(end.into_std()).ok_or_else(busy)?;
         let reader = Arc::new(state.as_ref().ok_or(ReplicaError::Stopped)?.app.lock().reader());
         *self.reader.lock() = Some(reader.clone());
         Ok(reader)

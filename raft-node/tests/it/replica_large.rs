@@ -274,6 +274,22 @@ async fn a_long_restore_blocks_no_thread_counts_as_progress_and_renews_the_reade
 }
 
 #[tokio::test]
+async fn the_first_query_gives_up_after_the_timeout_if_the_state_is_busy() {
+    let (site, gates) = (Site::new(2), Arc::<Gates>::default());
+    let leader = site.place(builder(&Arc::default(), true), 1, &[1]).start().await.unwrap();
+    let node = site.place(builder(&gates, true), 2, &[]).timeout(Duration::from_secs(1)).start().await.unwrap();
+    leader.add_learner(node.id(), site.address(2)).await.unwrap();
+    let closed = gates.apply.close();
+    leader.submit(deposit(2)).await.unwrap();
+    gates.apply.holds(1).await;
+    let error = node.query_stale(balance).await.unwrap_err();
+    assert!(matches!(&error, ReplicaError::Unavailable(why) if why.contains("busy")), "{error}");
+    drop(closed);
+    node.shutdown().await.unwrap();
+    leader.shutdown().await.unwrap();
+}
+
+#[tokio::test]
 async fn queries_run_beside_each_other_and_beside_commands_and_are_linearizable() {
     let (site, gates) = (Site::new(2), Arc::<Gates>::default());
     let leader = site.place(builder(&Arc::default(), true), 1, &[1]).start().await.unwrap();
