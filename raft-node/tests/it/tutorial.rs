@@ -84,7 +84,8 @@ fn every_job_is_applied_once_when_the_leader_is_killed() {
     let mut cluster = Cluster::create(dir.path(), program, "jobs", free_addresses(3).unwrap()).unwrap();
     let mut nodes: Vec<Terminal> = (1..=3).map(|id| Terminal::open(&mut cluster, id)).collect();
     let leader: u64 = nodes[0].ask(&cluster, "leader").strip_prefix("node ").expect("a leader").parse().unwrap();
-    nodes.retain(|node| node.id != leader);
+    // The leader's terminal stays open, since a node stops at the end of its input.
+    let _terminal = nodes.remove(leader as usize - 1);
 
     let follower = &mut nodes[0];
     let before = follower.typed;
