@@ -1,7 +1,8 @@
 //! Nodes on small disks that clients fill.
 
 use std::fs;
-use std::path::PathBuf;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -67,11 +68,14 @@ fn disk_of(cluster: &Cluster, id: NodeId) -> PathBuf {
     PathBuf::from(format!("/proc/{}/root{}", cluster.pid(id), cluster.file(id, "data").display()))
 }
 
+fn free_bytes(disk: &Path) -> usize {
+    rustix::fs::statvfs(disk).map(|disk| disk.f_bavail * disk.f_frsize).unwrap() as usize
+}
+
 /// Fills the disk of a node but for so many MiB. Returns the file that does so.
 fn leave_free(cluster: &Cluster, id: NodeId, mib: usize) -> PathBuf {
     let disk = disk_of(cluster, id);
-    let free = rustix::fs::statvfs(&disk).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
-    fs::write(disk.join("ballast"), vec![1; free as usize - (mib << 20)]).unwrap();
+    fs::write(disk.join("ballast"), vec![1; free_bytes(&disk) - (mib << 20)]).unwrap();
     disk.join("ballast")
 }
 
@@ -166,7 +170,18 @@ async fn a_snapshot_that_takes_the_last_room_goes_without_a_write() {
         client.put(&key.to_be_bytes(), &vec![0; 1_000_000]).await.unwrap();
     }
     assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
-    let snapshots = leave_free(&cluster, id, 8).with_file_name("snapshots");
-    eventually("the snapshot goes", async || fs::read_dir(&snapshots).unwrap().next().is_none().then_some(())).await;
+    let disk = disk_of(&cluster, id);
+    let snapshot = fs::read_dir(disk.join("snapshots")).unwrap().next().unwrap().unwrap().path();
+    let ballast = fs::File::create(disk.join("ballast")).unwrap();
+    // The node first compacts its log. The room that this frees is filled too, or the snapshot could stay.
+    let is_gone = async || {
+        let free = free_bytes(&disk);
+        if !snapshot.exists() {
+            return Some(());
+        }
+        (&ballast).write_all(&vec![1; free.saturating_sub(8 << 20)]).unwrap();
+        None
+    };
+    eventually("the snapshot goes", is_gone).await;
     has_health(address, "200", "ready").await;
 }

@@ -1,5 +1,6 @@
 //! Cutting snapshots, and restoring them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
@@ -69,11 +70,16 @@ fn meta(index: u64) -> SnapshotMeta {
 
 /// The directory as a crash at this moment leaves it.
 fn crashed(dir: &Path) -> tempfile::TempDir {
-    let copy = tempfile::tempdir().unwrap();
-    for file in fs::read_dir(dir).unwrap().map(Result::unwrap) {
-        fs::copy(file.path(), copy.path().join(file.file_name())).unwrap();
+    let names = || fs::read_dir(dir).unwrap().map(|file| file.unwrap().file_name()).collect::<BTreeSet<_>>();
+    // RocksDB adds and removes files in the background. A copy during which it did so shows no single moment.
+    loop {
+        let (copy, before) = (tempfile::tempdir().unwrap(), names());
+        let copied = before.iter().try_for_each(|name| fs::copy(dir.join(name), copy.path().join(name)).map(drop));
+        if names() == before {
+            copied.unwrap();
+            return copy;
+        }
     }
-    copy
 }
 
 /// The spaces in which there is anything.
