@@ -83,7 +83,7 @@ pub trait DiskApp: Send + 'static {
     }
 
     /// See [`App::advance_time`](crate::App::advance_time). It is called within the transaction, before each command, so
-    /// `now` need not be stored in the database.
+    /// `now` need only be stored in the database if a query or [`next_deadline`](Self::next_deadline) uses it.
     ///
     /// # Errors
     /// As for [`apply`](Self::apply).
