@@ -149,6 +149,12 @@ impl Reports {
             shared.refuses_older(peer, &connection);
         }
     }
+
+    /// The protocol that peers must speak. `None` once the transport has stopped.
+    #[doc(hidden)]
+    pub fn required(&self) -> Option<Protocol> {
+        Some(*self.shared.upgrade()?.least_protocol.lock())
+    }
 }
 
 fn connected(shared: &Shared) -> BTreeMap<NodeId, Connection> {
