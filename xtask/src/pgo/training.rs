@@ -32,6 +32,13 @@ pub(super) fn run(program: &Path, dir: &Path) -> Result<Vec<Counts>> {
     let (mut all, mut task) = (Vec::new(), Task::bar("pgo: loading clusters", total));
     for (number, line) in (1..).zip(LESSONS.lines()) {
         let (weight, lesson) = line.split_once(' ').context("a lesson without a weight")?;
+        // That trial loads etcd in turn with our nodes.
+        if lesson.starts_with("etcd-api")
+            && let Err(error) = xtask_cluster::etcd::install()
+        {
+            eprintln!("warning: etcd's API is left out of the training: {error:#}");
+            continue;
+        }
         let trial = || {
             let mut command = Command::new(&load_generator);
             command.args(lesson.split(' ')).arg("--program").arg(program);
