@@ -14,7 +14,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::cross::Cross;
 use crate::report::Task;
-use crate::{prerequisites, rocksdb, setup, workspace};
+use crate::{bench, pgo, prerequisites, rocksdb, setup, signals, workspace};
 
 const DOC: &str = "share/doc/raft-node";
 
@@ -34,13 +34,15 @@ const SYSTEMD: [(&str, &str); 3] = [
 
 /// Packages raft-node as a tarball, a .deb and a container image, in target/dist.
 ///
-/// The first two have the stripped release program, a systemd unit, man pages, completions, alert rules, a dashboard, the
+/// The first two have the stripped program, a systemd unit, man pages, completions, alert rules, a dashboard, the
 /// manual and the licences. The maintainer of the .deb is taken from the variables DEBFULLNAME and DEBEMAIL, or else from
 /// git's configuration. The image is an OCI archive that takes the place of etcd's. debhelper, umoci and skopeo are
 /// installed if they are missing.
+///
+/// For this machine's platform the program is that of `cargo xtask pgo`, which takes about half an hour on two cores.
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Package this build of raft-node, such as target/pgo/raft-node, instead of compiling one
+    /// Package this build of raft-node, such as target/release/raft-node, instead of compiling one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     /// Make the packages for this platform, by cross-compiling: aarch64-unknown-linux-gnu
@@ -94,6 +96,7 @@ fn command(program: &Path, cross: Option<&Cross>) -> Command {
     cross.map_or_else(|| Command::new(program), |cross| cross.emulate(program))
 }
 
+/// The profile-guided program, or else the release build. The training cannot run a program for another platform.
 fn build(cross: Option<&Cross>) -> Result<PathBuf> {
     let mut cargo = workspace::cargo();
     cargo.args(["build", "--release", "--locked", "-p", "raft-node", "--bin", "raft-node"]);
@@ -108,6 +111,13 @@ fn build(cross: Option<&Cross>) -> Result<PathBuf> {
         };
     } else {
         setup::run(false)?;
+        match pgo::build(bench::build) {
+            Ok(()) => return Ok(pgo::program()),
+            Err(error) if signals::stop_requested() => return Err(error),
+            Err(error) => {
+                eprintln!("warning: packaging the release build, as no profile-guided one can be made: {error:#}")
+            }
+        }
     }
     let messages = workspace::messages(&mut cargo)?;
     let program = messages.iter().find_map(|message| message["executable"].as_str());
