@@ -115,7 +115,7 @@ fn build(cross: Option<&Cross>) -> Result<PathBuf> {
             Ok(()) => return Ok(pgo::program()),
             Err(error) if signals::stop_requested() => return Err(error),
             Err(error) => {
-                eprintln!("warning: packaging the release build, as no profile-guided one can be made: {error:#}")
+                eprintln!("warning: packaging the release build, as no profile-guided one can be made: {error:#}");
             }
         }
     }
