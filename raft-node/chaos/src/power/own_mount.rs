@@ -44,7 +44,7 @@ fn check_device(block_devices: &Path, device: u64, image: &Path) -> Result<()> {
     Ok(())
 }
 
-/// These tests only check. None may call `shut_down`, because a mutant takes the checks away.
+/// These tests only check. None may call `shut_down`, which would stop a real file system if a check were broken.
 #[cfg(test)]
 mod tests {
     use super::*;
