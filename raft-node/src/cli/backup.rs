@@ -1,28 +1,21 @@
-//! `raft-node snapshot`, `raft-node backup` and `raft-node restore`.
+//! `raft-node snapshot` and `raft-node backup`.
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use bytes::Bytes;
 use raft_core::NodeId;
 use raft_node::client::protocol::NodeStatus;
 use raft_node::client::{self, Client};
-use raft_node::config::NodeConfig;
 use raft_node::{Backup, Consistency};
-use raft_node_cluster::repair::Repair;
-use raft_node_kv::commands::{Phase, new_cluster_id};
-use raft_node_kv::convert_snapshot;
 use serde_json::json;
 
 #[cfg(feature = "etcd")]
 use super::etcd_snapshot;
 use super::progress::{Progress, SNAPSHOT};
-use super::{
-    BackupArgs, BackupFormat, Done, MakeBackupArgs, RestoreArgs, SnapshotArgs, bump, commands, offline, output, stale,
-};
-use crate::daemon::{refuse_etcd_data, stopped};
+use super::{BackupArgs, BackupFormat, Done, MakeBackupArgs, SnapshotArgs, commands, offline, output, stale};
+use crate::daemon::stopped;
 
 pub(super) fn snapshot(args: &SnapshotArgs) -> Result<Done> {
     commands::with_client(&args.client, false, async |client| {
@@ -135,53 +128,13 @@ pub(super) fn back_up(MakeBackupArgs { backup: args, stale, format }: &MakeBacku
     told(args, &backup, None, next)
 }
 
-pub(super) fn restore(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> Result<Done> {
-    offline::prepare(&args.node)?;
-    let mut config = offline::config(&args.node, "ReplicaBuilder::restore")?;
-    config.engine = engine.map(Into::into).or(config.engine);
-    let id = config.id;
-    refuse_etcd_data(&config)?;
-    let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
-    let (backup, stored) = Progress::new(args.node.json).of_reading(&steps, || {
-        #[cfg(feature = "etcd")]
-        if raft_node_etcd::files::Database::is_snapshot(&args.file) {
-            return etcd_snapshot::restore(&config, &args.file, bump.by);
-        }
-        restore_native(&config, &args.file, bump.by)
-    })?;
-    Repair::forget(&config.data_dir, &config.cluster, id).context("cannot give up the repair that was under way")?;
-    let revision = (stored.phase == Phase::On).then_some(stored.revision);
-    if revision.is_some() && bump.by.is_none() {
-        bump::advise(&args.node);
-    }
-    let next =
-        format!("node {id} is the only voter now: start it, and add others, which begin with `raft-node serve --join`");
-    told(args, &backup, revision, &next)
-}
-
-/// Also returns what the store has then.
-fn restore_native(
-    config: &NodeConfig,
-    file: &Path,
-    bump: Option<i64>,
-) -> Result<(Backup, raft_node_kv::commands::Progress)> {
-    let store = stopped::store(config)?;
-    let stored = store.monitor().progress();
-    // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.
-    let cluster_id = new_cluster_id();
-    let restored =
-        stopped::node(config, store)?.restore_with(file, |data, out| convert_snapshot(data, out, cluster_id, bump));
-    let backup = restored.map_err(|error| stopped::explain(config, error))?;
-    Ok((backup, *stored.borrow()))
-}
-
 /// The name of the backup's file, without its folder.
-fn name(args: &BackupArgs) -> &[u8] {
+pub(super) fn name(args: &BackupArgs) -> &[u8] {
     args.file.file_name().unwrap_or(args.file.as_os_str()).as_bytes()
 }
 
 /// `revision` is that of a restored store with history.
-fn told(args: &BackupArgs, backup: &Backup, revision: Option<i64>, next: &str) -> Result<Done> {
+pub(super) fn told(args: &BackupArgs, backup: &Backup, revision: Option<i64>, next: &str) -> Result<Done> {
     let Backup { last, bytes } = backup;
     if args.node.json {
         let mut document = json!({ "last_index": last.index.0, "last_term": last.term.0, "bytes": bytes });

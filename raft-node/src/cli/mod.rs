@@ -25,6 +25,7 @@ mod offline;
 mod output;
 mod progress;
 mod recover;
+mod restore;
 mod serve;
 mod settings;
 mod signals;
@@ -562,7 +563,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Snapshot(args) => backup::snapshot(&args),
         Command::Recover(args) => recover::run(&args),
         Command::Backup(args) => backup::back_up(&args),
-        Command::Restore(args) => backup::restore(&args),
+        Command::Restore(args) => restore::run(&args),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { out } => manual::man(&out),
     };

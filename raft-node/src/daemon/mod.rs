@@ -25,6 +25,7 @@ mod recovery;
 mod repair;
 #[cfg(feature = "etcd")]
 mod secret_peers;
+mod survivor;
 
 mod services;
 
@@ -36,5 +37,6 @@ pub(crate) mod bootstrap;
 pub(crate) use application::UNFINISHED_UPGRADE;
 pub(crate) use errors::told;
 pub(crate) use node::{check, refuse_etcd_data, refuse_replica, run};
-pub(crate) use recovery::{UNKNOWN, recover_with, refuse_beside_leader};
+pub(crate) use recovery::refuse_beside_leader;
 pub(crate) use repair::End;
+pub(crate) use survivor::{UNKNOWN, recover_with};

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use bytes::Bytes;
 use futures_util::future::join_all;
 use raft_core::NodeId;
 use raft_node::config::NodeConfig;
-use raft_node::{MemberInfo, Replies, StateMachine as _, Survivor};
+use raft_node::{MemberInfo, Survivor};
 use raft_node_client::Forwarder;
 use raft_node_cluster::status;
 use raft_node_runtime::founding::rules::{self, Recovery};
@@ -16,7 +15,6 @@ use tokio::time::{Instant, sleep};
 
 use super::certificates::Certificates;
 use super::errors::told;
-use super::stopped;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How many election timeouts the other members get to elect a leader, if they are enough for that.
@@ -82,23 +80,4 @@ async fn find_leader(config: &NodeConfig, survivor: &Survivor) -> Result<Option<
         let named = newest.members.into_iter().filter(|(id, member)| *id != config.id && !member.address.is_empty());
         addresses.extend(named.map(|(id, member)| (id, member.address)));
     }
-}
-
-/// The context of an error after which a recovery may or may not have taken effect.
-pub(crate) const UNKNOWN: &str = "it is not known whether that was written: look again";
-
-/// Returns the new revision. The write that makes the node the only voter also logs the `commands`, so nodes that join
-/// apply them, too. They are applied here, because a node answers stale reads before it has applied its log.
-pub(crate) fn recover_with(survivor: Survivor, config: &NodeConfig, commands: &[Bytes]) -> Result<i64> {
-    let mut store = stopped::store(config)?;
-    let unapplied = survivor.recover_with(commands).context(UNKNOWN)?;
-    let apply = || {
-        for entries in unapplied {
-            store.apply(&entries?, &mut Replies::new(false))?;
-        }
-        anyhow::Ok(store.flush()?)
-    };
-    apply().context("the node is the only voter now, but its log cannot be applied: repeat the command")?;
-    let revision = store.monitor().progress().borrow().revision;
-    Ok(revision)
 }

@@ -6,6 +6,7 @@ mod compare;
 pub(crate) mod group_options;
 pub(crate) mod launch;
 pub(crate) mod recover;
+mod restore;
 mod scrub;
 
 use std::collections::BTreeMap;

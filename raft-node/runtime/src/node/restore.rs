@@ -1,0 +1,196 @@
+//! New clusters that start from a backup, or from a state that comes from elsewhere.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use raft_core::{Entries, GroupId, HardState, LogId, LogIndex, SnapshotMeta, Write, WriteSeq};
+use raft_node_api::StateMachine;
+use raft_storage::{Identity, RecoveredLog, Storage, Store};
+
+use super::backup::{Backup, FIRST_ENTRY, newest};
+use super::builder::Builder;
+use crate::base::error::{SnapshotFileError, StartError};
+use crate::base::pipe::pipe;
+use crate::event_loop::open;
+use crate::founding::record::Record;
+use crate::peers::member;
+use crate::snapshot::file::FileReader;
+use crate::workers::data_dir;
+
+/// Restores the state machine straight from what `state` writes, so that the data reach the disk only once.
+fn load(
+    machine: &mut impl StateMachine,
+    meta: &SnapshotMeta,
+    state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
+) -> Result<(), StartError> {
+    if machine.durable().is_none() {
+        return Err(StartError::Restore("it has no disk of its own, and so would lose the state".into()));
+    }
+    let restored =
+        pipe(state, |data| machine.restore(meta, data)).map_err(|error| StartError::Restore(error.into()))?;
+    restored.map_err(|error| StartError::Restore(Box::new(error)))
+}
+
+impl<M: StateMachine> Builder<M> {
+    /// Prepares this node to start a new cluster with the state in a [backup](crate::back_up).
+    ///
+    /// The node becomes the only voter, and leads when it is started the next time. Others can be added then. The
+    /// builder needs the same settings as for [`survivor`](Self::survivor), but the data directory must never have been
+    /// used by a node, and the state machine must be empty. The new cluster may have another name than the one that the
+    /// backup is from. The backup is read twice, so it must be a regular file.
+    ///
+    /// The new cluster has a founding id of its own, so it exchanges nothing with nodes of the former cluster. **Those go
+    /// on by themselves** while they are a majority: stop them.
+    ///
+    /// # Errors
+    /// [`StartError::NotEmpty`]: no state was changed. After any other error move the data directory aside, and
+    /// begin anew.
+    pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
+        self.restore_with(backup, |data, out| io::copy(data, out).map(drop))
+    }
+
+    /// Like [`restore`](Self::restore), with the state that `convert` makes of the backup's. It is called twice, and if
+    /// it fails the first time, nothing was changed.
+    ///
+    /// # Errors
+    /// Also those of `convert`.
+    #[doc(hidden)]
+    pub fn restore_with(
+        self,
+        backup: &Path,
+        convert: impl Fn(&mut dyn io::Read, &mut dyn io::Write) -> io::Result<()>,
+    ) -> Result<Backup, StartError> {
+        self.owner()?;
+        // Check the backup before anything is created.
+        let mut checked = FileReader::open_backup(backup)?;
+        let converted = convert(&mut checked, &mut io::sink());
+        checked.check_rest()?;
+        converted.map_err(|source| SnapshotFileError::Io { path: backup.to_owned(), source })?;
+        let (last, bytes) = (checked.header.meta.last, std::fs::metadata(backup).map_or(0, |file| file.len()));
+        let mut data = FileReader::open_backup(backup)?;
+        self.begin_alone(last, |_, data_dir, meta| {
+            if let Some(directory) = open::open_directory(Some(data_dir), GroupId::FIRST, Arc::default())? {
+                directory.make(meta, |file| convert(&mut data, file))?;
+            }
+            Ok(())
+        })?;
+        Ok(Backup { last, bytes })
+    }
+
+    /// Like [`restore`](Self::restore), with a `state` that comes from elsewhere. Returns the entry that stands for it.
+    ///
+    /// The state machine must have a disk of its own, because no snapshot file is made.
+    ///
+    /// # Errors
+    /// Also those of `state`.
+    #[doc(hidden)]
+    pub fn restore_state(
+        self,
+        state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
+    ) -> Result<LogId, StartError> {
+        self.begin_alone(FIRST_ENTRY, |machine, _, meta| load(machine, &meta, state)).map(|()| FIRST_ENTRY)
+    }
+
+    /// Prepares this node to found a cluster with its [peers](Self::peers), which begins with a `state` that comes from
+    /// elsewhere. All founders must have the same, and nothing here checks that. The state machine must have a disk of
+    /// its own.
+    ///
+    /// # Errors
+    /// As for [`restore_state`](Self::restore_state).
+    #[doc(hidden)]
+    pub fn found_with(
+        mut self,
+        state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
+    ) -> Result<(), StartError> {
+        let (Identity { node, .. }, _) = self.owner()?;
+        let founders = Vec::from_iter(self.start.peers.keys().copied().chain([node]).collect::<BTreeSet<_>>());
+        let mut storage = self.open_unused_log()?;
+        storage.pin_founders(GroupId::FIRST, &founders)?;
+        let meta = SnapshotMeta { last: FIRST_ENTRY, membership: member::founders(&founders, &self.start.peers) };
+        load(&mut self.machine, &meta, state)?;
+        let hard_state = Some(HardState { current_term: FIRST_ENTRY.term, voted_for: None });
+        let (seq, entries) = (WriteSeq(1), Entries::new());
+        let write = Write { seq, hard_state, log_start: Some(meta), truncate_from: None, entries };
+        Ok(storage.write(&[(GroupId::FIRST, write)])?)
+    }
+
+    fn owner(&self) -> Result<(Identity, PathBuf), StartError> {
+        let (cluster, node) = self.start.cluster.clone().zip(self.start.id).ok_or(StartError::Missing("identity"))?;
+        Ok((Identity { cluster, node }, self.start.data_dir.clone().ok_or(StartError::Missing("data_dir"))?))
+    }
+
+    fn open_unused_log(&self) -> Result<Store, StartError> {
+        let (owner, data_dir) = self.owner()?;
+        // Not after the log has been opened: that creates one in an unused directory.
+        if self.machine.applied() > LogIndex::ZERO || newest(&open::folder(&data_dir, GroupId::FIRST))?.is_some() {
+            return Err(StartError::NotEmpty(data_dir));
+        }
+        let mut storage = data_dir::open_log(&data_dir, &owner, &self.start.storage)?;
+        let is_new =
+            storage.recover(GroupId::FIRST)? == RecoveredLog::default() && storage.founders(GroupId::FIRST)?.is_none();
+        if !is_new {
+            return Err(StartError::NotEmpty(data_dir));
+        }
+        Ok(storage)
+    }
+
+    /// Makes this node the only voter of a cluster whose state has the entries up to `last`. `store` puts that state into
+    /// the state machine, or into a snapshot file in the data directory.
+    fn begin_alone(
+        mut self,
+        last: LogId,
+        store: impl FnOnce(&mut M, &Path, SnapshotMeta) -> Result<(), StartError>,
+    ) -> Result<(), StartError> {
+        let (Identity { node, .. }, data_dir) = self.owner()?;
+        let mut storage = self.open_unused_log()?;
+        // No founders: the node is identified by its data directory, unlike the founders of the former cluster.
+        storage.pin_founders(GroupId::FIRST, &[])?;
+        let identity = open::identity(&[], storage.incarnation());
+        drop(storage);
+        // A file that was left in the directory must not make the node say that it was recovered from that cluster.
+        Record::default().write(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
+        // Nodes that join may be sent this snapshot, so it must not name members of the former cluster.
+        let membership = member::founders(&[node], &self.start.peers).with_identity(node, identity);
+        store(&mut self.machine, &data_dir, SnapshotMeta { last, membership })?;
+        let survivor = self.survivor()?;
+        // A survivor does without a snapshot that is of no use.
+        if survivor.status().applied_index != last.index {
+            return Err(StartError::Restore("it takes no snapshots, or the copy of the backup is damaged".into()));
+        }
+        Ok(survivor.recover()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_core::NodeId;
+
+    use super::*;
+    use crate::node::backup::tests::snapshot;
+    use crate::node::recover::tests::Applied;
+    use crate::{Raft, back_up};
+
+    #[test]
+    fn a_backup_that_has_not_reached_the_machine_is_no_success() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+        let builder = || Raft::builder(Applied(0)).identity(NodeId(1), "test").data_dir(&to);
+        let outcome = builder().restore(&snapshot(&from, b"state"));
+        assert!(matches!(outcome, Err(StartError::Restore(_))), "{outcome:?}");
+        assert!(!builder().survivor().unwrap().is_alone(), "it would serve an empty state");
+    }
+
+    /// An unused data directory was left with the log of this node in it.
+    #[test]
+    fn a_machine_that_is_not_empty_is_refused_before_a_log_is_made() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to, file] = ["from", "to", "backup"].map(|name| dir.path().join(name));
+        snapshot(&from, b"state");
+        assert!(back_up(&from, &file).unwrap().is_some());
+        let refused = Raft::builder(Applied(4)).identity(NodeId(1), "test").data_dir(&to).restore(&file).unwrap_err();
+        assert!(matches!(refused, StartError::NotEmpty(_)), "{refused}");
+        assert!(!to.exists());
+    }
+}

@@ -1,0 +1,57 @@
+//! `raft-node restore`: a node begins a cluster with the state in a backup.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use raft_node::Backup;
+use raft_node::config::NodeConfig;
+use raft_node_cluster::repair::Repair;
+use raft_node_kv::commands::{Phase, new_cluster_id};
+use raft_node_kv::convert_snapshot;
+
+use super::backup::{name, told};
+#[cfg(feature = "etcd")]
+use super::etcd_snapshot;
+use super::progress::{Progress, SNAPSHOT};
+use super::{Done, RestoreArgs, bump, offline};
+use crate::daemon::{refuse_etcd_data, stopped};
+
+pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> Result<Done> {
+    offline::prepare(&args.node)?;
+    let mut config = offline::config(&args.node, "ReplicaBuilder::restore")?;
+    config.engine = engine.map(Into::into).or(config.engine);
+    let id = config.id;
+    refuse_etcd_data(&config)?;
+    let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
+    let (backup, stored) = Progress::new(args.node.json).of_reading(&steps, || {
+        #[cfg(feature = "etcd")]
+        if raft_node_etcd::files::Database::is_snapshot(&args.file) {
+            return etcd_snapshot::restore(&config, &args.file, bump.by);
+        }
+        restore_native(&config, &args.file, bump.by)
+    })?;
+    Repair::forget(&config.data_dir, &config.cluster, id).context("cannot give up the repair that was under way")?;
+    let revision = (stored.phase == Phase::On).then_some(stored.revision);
+    if revision.is_some() && bump.by.is_none() {
+        bump::advise(&args.node);
+    }
+    let next =
+        format!("node {id} is the only voter now: start it, and add others, which begin with `raft-node serve --join`");
+    told(args, &backup, revision, &next)
+}
+
+/// Also returns what the store has then.
+fn restore_native(
+    config: &NodeConfig,
+    file: &Path,
+    bump: Option<i64>,
+) -> Result<(Backup, raft_node_kv::commands::Progress)> {
+    let store = stopped::store(config)?;
+    let stored = store.monitor().progress();
+    // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.
+    let cluster_id = new_cluster_id();
+    let restored =
+        stopped::node(config, store)?.restore_with(file, |data, out| convert_snapshot(data, out, cluster_id, bump));
+    let backup = restored.map_err(|error| stopped::explain(config, error))?;
+    Ok((backup, *stored.borrow()))
+}
