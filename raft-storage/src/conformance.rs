@@ -58,6 +58,7 @@ pub fn run<F: Factory>(factory: &mut F) {
     groups_do_not_mix(factory);
     kinds_are_read_back(factory);
     founders_are_pinned(factory);
+    the_incarnation_lasts_as_long_as_the_data(factory);
     reads_are_limited(factory);
     a_huge_entry(factory);
     many_small_writes(factory);
@@ -321,6 +322,23 @@ fn founders_are_pinned<F: Factory>(factory: &mut F) {
         assert_eq!(storage.groups(), [GROUP, GroupId(9)]);
         storage = factory.restart(storage);
     }
+}
+
+/// Otherwise a node that has lost its disk would pass for the member that it was, or a restarted one for a stranger.
+fn the_incarnation_lasts_as_long_as_the_data<F: Factory>(factory: &mut F) {
+    let (mut storage, mut writer) = (factory.create(), Writer::new(GROUP));
+    let first = storage.incarnation().expect("`incarnation()` returns the random id of the storage's data");
+    assert_ne!(first, 0, "`incarnation()` is not 0, which stands for an unknown one");
+    storage = factory.restart(storage);
+    assert_eq!(storage.incarnation(), Some(first), "`incarnation()` is durable before the first write");
+    write(&mut storage, &[writer.append(false, 1, 1, &[b"x"])]);
+    assert_eq!(storage.incarnation(), Some(first), "a write does not change `incarnation()`");
+    storage = factory.restart(storage);
+    assert_eq!(storage.incarnation(), Some(first), "a restart does not change `incarnation()`");
+    drop(storage);
+    let second = factory.create().incarnation().expect("each storage has an `incarnation()`");
+    // A node's identity is made of these bits.
+    assert_ne!(first as u64 | 1, second as u64 | 1, "a new storage draws a new, random `incarnation()`");
 }
 
 fn reads_are_limited<F: Factory>(factory: &mut F) {

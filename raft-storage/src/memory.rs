@@ -1,6 +1,7 @@
 //! A store in memory for tests and simulators, which distinguishes written data from durable data.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher, RandomState};
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
@@ -48,9 +49,22 @@ pub struct MemoryStorage {
     unsynced: Vec<(GroupId, Write)>,
     /// Pinned founders of each group; durable at once.
     founders: BTreeMap<GroupId, Vec<NodeId>>,
+    incarnation: Incarnation,
     failing: bool,
     poisoned: Option<Arc<str>>,
     metrics: Arc<StorageMetrics>,
+}
+
+/// Drawn for each new store. A simulated crash keeps it.
+#[derive(Debug)]
+struct Incarnation(u128);
+
+impl Default for Incarnation {
+    fn default() -> Self {
+        // Each `RandomState` has other keys. Unlike a call to the operating system, this cannot fail.
+        let half = || u128::from(RandomState::new().hash_one(0_u8));
+        Incarnation(half() << 64 | half())
+    }
 }
 
 type Image = BTreeMap<GroupId, GroupImage>;
@@ -245,6 +259,10 @@ impl Storage for MemoryStorage {
         let is_there = |group: &&GroupId| !self.outlines.get(group).is_some_and(outline::is_deleted);
         let all: BTreeSet<&GroupId> = self.outlines.keys().chain(self.founders.keys()).collect();
         all.into_iter().filter(is_there).copied().collect()
+    }
+
+    fn incarnation(&self) -> Option<u128> {
+        Some(self.incarnation.0)
     }
 
     fn founders(&self, group: GroupId) -> Result<Option<Vec<NodeId>>, StorageError> {

@@ -64,8 +64,12 @@ pub trait Storage: Send + 'static {
 
     /// Random id of the data on this disk: the same after every restart, and a new one when everything was lost.
     ///
-    /// By default there is none. Then a node that has joined a running group counts as a new one after each restart,
-    /// and has no vote any more.
+    /// Draw all 128 bits when the storage is created, and make them durable before this is first called. Other nodes
+    /// know this one by the lower 64 bits.
+    ///
+    /// By default there is none, which fails the [conformance suite](crate::conformance). Then nobody notices when the
+    /// node loses its disk. And a node that has joined a running group counts as a new one after each restart, and has
+    /// no vote any more.
     fn incarnation(&self) -> Option<u128> {
         None
     }

@@ -1,6 +1,10 @@
 //! All stores pass the conformance suite.
 
-use raft_storage::{JournalOptions, JournalStorage, MemoryStorage, Options, RocksStorage, conformance};
+use raft_core::{GroupId, NodeId, Write};
+use raft_storage::{
+    JournalOptions, JournalStorage, MemoryReader, MemoryStorage, Options, RecoveredLog, RocksStorage, Storage,
+    StorageError, conformance,
+};
 use tempfile::TempDir;
 
 struct InMemory;
@@ -21,6 +25,79 @@ impl conformance::Factory for InMemory {
 #[test]
 fn the_memory_store_conforms() {
     conformance::run(&mut InMemory);
+}
+
+/// A store whose incarnation is a function of the number of its restarts.
+struct Flawed {
+    log: MemoryStorage,
+    restarts: u128,
+    incarnation: fn(u128) -> Option<u128>,
+}
+
+impl Storage for Flawed {
+    type Reader = MemoryReader;
+
+    fn recover(&mut self, group: GroupId) -> Result<RecoveredLog, StorageError> {
+        self.log.recover(group)
+    }
+
+    fn write(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
+        self.log.write(batch)
+    }
+
+    fn reader(&self) -> MemoryReader {
+        self.log.reader()
+    }
+
+    fn groups(&self) -> Vec<GroupId> {
+        self.log.groups()
+    }
+
+    fn incarnation(&self) -> Option<u128> {
+        (self.incarnation)(self.restarts)
+    }
+
+    fn founders(&self, group: GroupId) -> Result<Option<Vec<NodeId>>, StorageError> {
+        self.log.founders(group)
+    }
+
+    fn pin_founders(&mut self, group: GroupId, voters: &[NodeId]) -> Result<(), StorageError> {
+        self.log.pin_founders(group, voters)
+    }
+}
+
+struct WithIncarnation(fn(u128) -> Option<u128>);
+
+impl conformance::Factory for WithIncarnation {
+    type Storage = Flawed;
+
+    fn create(&mut self) -> Flawed {
+        Flawed { log: MemoryStorage::new(), restarts: 0, incarnation: self.0 }
+    }
+
+    fn restart(&mut self, mut storage: Flawed) -> Flawed {
+        storage.log.crash(0);
+        storage.restarts += 1;
+        storage
+    }
+}
+
+#[test]
+#[should_panic(expected = "`incarnation()` returns the random id")]
+fn a_store_without_an_incarnation_does_not_conform() {
+    conformance::run(&mut WithIncarnation(|_| None));
+}
+
+#[test]
+#[should_panic(expected = "`incarnation()` is durable")]
+fn a_store_that_draws_an_incarnation_at_each_start_does_not_conform() {
+    conformance::run(&mut WithIncarnation(|restarts| Some(10 + restarts)));
+}
+
+#[test]
+#[should_panic(expected = "a new storage draws a new")]
+fn a_store_with_a_constant_incarnation_does_not_conform() {
+    conformance::run(&mut WithIncarnation(|_| Some(10)));
 }
 
 /// Each restart opens a copy that was taken while the store was still running, as `kill -9` would leave it.
