@@ -2,13 +2,15 @@
 //!
 //! # Contract
 //!
-//! A [`Transport`] carries [`Envelope`](raft_core::Envelope)s, best effort. What it promises:
+//! A [`Transport`] carries [`Envelope`](raft_core::Envelope)s, best effort, and changes no field of them. What it
+//! promises:
 //!
 //! - **Identity.** A message in [`Inbound::Messages`] was sent by the node that its `from` names, and is addressed to
 //!   this node. Nodes that are not peers, nodes of other clusters and clients cannot deliver messages. A peer that
 //!   sends something malformed is disconnected and counted ([`Reject`]). A [`PeerCheck`] decides whether a peer still
 //!   has its original data directory; the default accepts every peer. Messages name the data directory with which
-//!   their stream was admitted: by the time they are read, another may have been admitted under the same id.
+//!   their stream was admitted: by the time they are read, another may have been admitted under the same id. A
+//!   transport without such a check passes the sender's data directory on all the same, so that the node can judge it.
 //! - **Integrity.** Entries have passed their checksums ([`Segment::unpack`](raft_core::Segment::unpack)).
 //! - **Order.** Messages on one [`Channel`] of one connection arrive in order; some may be missing. The control channel
 //!   may overtake the other. When a new connection replaces one that still stands, the last messages of the old one may

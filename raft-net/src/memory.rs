@@ -1,7 +1,8 @@
 //! A network in memory, for tests: the same trait as the real one, with links that can be cut.
 //!
 //! Its only events are messages and [`Inbound::LinkReset`]; every node is admitted. Unlike the real one it drops a link
-//! reset when the inbox is full, so tests in which groups sleep need one with room.
+//! reset when the inbox is full, so tests in which groups sleep need one with room. Messages name their sender's data
+//! directory only after [`MemoryTransport::with_data_dir`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -42,6 +43,8 @@ struct State {
 #[derive(Debug, Default)]
 struct Outlet {
     reachable: Vec<(NodeId, mpsc::Sender<Inbound>)>,
+    /// The sender's data directory, or 0.
+    data_dir: u128,
     counts: Counts,
 }
 
@@ -61,7 +64,7 @@ impl Outlet {
     fn deliver(&mut self, to: NodeId, group: GroupId, messages: Vec<Envelope>) {
         let count = messages.len() as u64;
         let inbound = self.reachable.iter().find(|(node, _)| *node == to);
-        let messages = Inbound::Messages { group, data_dir: 0, messages };
+        let messages = Inbound::Messages { group, data_dir: self.data_dir, messages };
         let sent = inbound.is_some_and(|(_, inbound)| inbound.try_send(messages).is_ok());
         *(if sent { &mut self.counts.delivered } else { &mut self.counts.dropped }) += count;
     }
@@ -177,6 +180,16 @@ pub struct MemoryTransport {
     outlet: Arc<Mutex<Outlet>>,
 }
 
+impl MemoryTransport {
+    /// Passes this `data_dir` on with all messages and snapshots of the node: the `incarnation()` of its storage. The
+    /// other nodes then notice if it returns with another storage.
+    #[must_use]
+    pub fn with_data_dir(self, data_dir: u128) -> Self {
+        self.outlet.lock().data_dir = data_dir;
+        self
+    }
+}
+
 impl Transport for MemoryTransport {
     fn send(&mut self, group: GroupId, messages: &mut Vec<Envelope>) {
         let mut outlet = self.outlet.lock();
@@ -198,8 +211,9 @@ impl Transport for MemoryTransport {
     /// Copies the snapshot chunk by chunk, on a thread of its own. Fails when the link is cut.
     fn send_snapshot(&mut self, mut outgoing: OutgoingSnapshot) {
         let (network, from) = (self.network.clone(), self.node);
+        let data_dir = self.outlet.lock().data_dir;
         std::thread::spawn(move || {
-            let done = carry(&network, from, &mut outgoing);
+            let done = carry(&network, from, data_dir, &mut outgoing);
             (outgoing.done)(done);
         });
     }
@@ -209,7 +223,12 @@ impl Transport for MemoryTransport {
     }
 }
 
-fn carry(network: &MemoryNetwork, from: NodeId, outgoing: &mut OutgoingSnapshot) -> Result<(), SnapshotError> {
+fn carry(
+    network: &MemoryNetwork,
+    from: NodeId,
+    data_dir: u128,
+    outgoing: &mut OutgoingSnapshot,
+) -> Result<(), SnapshotError> {
     outgoing.begin();
     let OutgoingSnapshot { to, header, source, progress, .. } = outgoing;
     let is_whole = || {
@@ -220,7 +239,7 @@ fn carry(network: &MemoryNetwork, from: NodeId, outgoing: &mut OutgoingSnapshot)
     let receiver = network.state.lock().receivers.get(to).cloned();
     let receiver = receiver.ok_or_else(|| SnapshotError::Refused("no snapshots are taken there".into()))?;
     let refused = |reason: Refusal| SnapshotError::Refused(reason.to_string());
-    let (mut offset, mut sink) = receiver.begin(from, header).map_err(refused)?;
+    let (mut offset, mut sink) = receiver.begin_from(from, data_dir, header).map_err(refused)?;
     let mut chunk = vec![0; SNAPSHOT_CHUNK];
     while offset < header.end() {
         progress.reach(offset);

@@ -18,7 +18,8 @@ pub enum Inbound {
     Messages {
         /// The group that the messages are for.
         group: GroupId,
-        /// The sender's [`Incarnation::data_dir`](crate::Incarnation::data_dir), as the [`PeerCheck`](crate::PeerCheck) saw it; 0 from a transport without such a check.
+        /// The sender's [`Incarnation::data_dir`](crate::Incarnation::data_dir): the `incarnation()` of its storage when
+        /// it sent the messages. The receiver notices a lost disk by it. 0 if the transport does not know it.
         data_dir: u128,
         /// The messages, from one peer to this node.
         messages: Vec<Envelope>,
