@@ -192,6 +192,13 @@ pub enum ChangeError {
     /// The node is a member with another identity. If the member has lost its disk, remove it first, then add it again.
     #[error("node {0} is a member with another identity; remove it first")]
     OtherIdentity(NodeId),
+    /// The node has founded a group with the same id, or has joined one that other nodes founded. The two logs have
+    /// nothing in common, even where terms and indices agree. The core cannot tell: the node that runs it does.
+    #[error(
+        "node {0} was not started to join this group: it belongs to one that was founded apart, under the same id, \
+         and takes no entries from here"
+    )]
+    FoundedApart(NodeId),
     /// A node is named more than once, has more than one identity or information in the change, or has no valid id.
     #[error("node {0} is named twice, or is none")]
     Contradiction(NodeId),

@@ -62,7 +62,7 @@ pub enum Message {
 impl Message {
     /// Whether the receiver may count the sender towards a majority: for an election, a commit or a read.
     ///
-    /// A transport must drop such a message if its sender has another [identity](crate::Membership) than the receiver's
+    /// Whoever feeds the core must drop such a message if its sender has another [identity](crate::Membership) than the receiver's
     /// membership names for that id. The sender does not know what the other server has promised.
     pub fn counts_for_a_majority(&self) -> bool {
         match self {
@@ -111,6 +111,9 @@ pub struct AppendEntries {
     ///
     /// A member that is removed and added again in the same term gets a new epoch, so that its earlier acknowledgements
     /// do not count.
+    ///
+    /// A follower only echoes the number, and the core counts up from 1. So whoever runs the core may put a mark into
+    /// the upper half on the way out, and remove it from the replies. A transport has to carry all 64 bits.
     pub epoch: u64,
     /// Number of this append within the epoch. A rejection echoes it: the leader ignores rejections of appends that it
     /// sent before it last reset its next index for the follower.
