@@ -3,6 +3,8 @@
 //! Their commands are ordinary entries without a session, so every version of the library applies them.
 
 use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,7 +14,7 @@ use raft_node_cluster::route::{Attempts, Repeat};
 use raft_node_runtime::{Raft, RequestError};
 use tokio::time::{sleep, timeout_at};
 
-use super::error::ReplicaError;
+use super::error::{ReplicaError, caught};
 use super::format;
 use super::handle::Replica;
 use super::replicated::Replicated;
@@ -31,8 +33,9 @@ impl<A: Replicated> Replica<A> {
     /// every node.
     ///
     /// The task begins once this node has applied all earlier commands, and its future is dropped when the node stops
-    /// leading. If it returns an error, that is logged, and it begins again after a second. If it returns `Ok`, it runs
-    /// again only in this node's next term.
+    /// leading. If it returns an error or panics, that is logged, and it begins again after a second. If it returns `Ok`,
+    /// it runs again only in this node's next term. In a program that is built with `panic = "abort"`, a panic ends the
+    /// process instead.
     ///
     /// A node learns late that it has been replaced, so the tasks of two nodes may overlap. Inside the cluster,
     /// [`Leadership::submit`] makes that safe. Outside of it, use [`Leadership::fence`].
@@ -112,7 +115,7 @@ impl<A: Replicated> Leadership<A> {
     {
         loop {
             let outcome = match self.apply_earlier_entries().await {
-                Ok(()) => task(self.clone()).await.map_err(|error| error.to_string()),
+                Ok(()) => Run::of(async { task(self.clone()).await.map_err(|error| error.to_string()) }).await,
                 Err(error) => Err(error.to_string()),
             };
             let Err(error) = outcome else { return };
@@ -125,6 +128,34 @@ impl<A: Replicated> Leadership<A> {
     /// failed run of the task has left in the log.
     async fn apply_earlier_entries(&self) -> Result<(), ReplicaError> {
         self.propose(self.replica.node.router.begin(Repeat::Never), Bytes::new).await.map(drop)
+    }
+}
+
+/// One run of a task. A panic in it becomes its error, so that the node does not go on leading without the task.
+struct Run<F>(Option<Pin<Box<F>>>);
+
+impl<F> Run<F> {
+    fn of(task: F) -> Self {
+        Run(Some(Box::pin(task)))
+    }
+}
+
+impl<F: Future<Output = Result<(), String>>> Future for Run<F> {
+    type Output = Result<(), String>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(task) = &mut self.0 else { return Poll::Pending };
+        caught(|| task.as_mut().poll(context))
+            .unwrap_or_else(|text| Poll::Ready(Err(format!("it has panicked: {text}"))))
+    }
+}
+
+/// Cancelling a task runs its destructors, which may panic, too.
+impl<F> Drop for Run<F> {
+    fn drop(&mut self) {
+        if let Err(error) = caught(|| drop(self.0.take())) {
+            tracing::warn!(error, "the leader's task has panicked while it was cancelled");
+        }
     }
 }
 

@@ -97,3 +97,55 @@ async fn a_task_that_fails_begins_again_and_sees_its_commands() {
     }
     assert_eq!(soon(spawn_task(&node).recv()).await.unwrap().notes, [0, 1]);
 }
+
+#[tokio::test]
+async fn a_task_that_panics_begins_again() {
+    let cluster = TestCluster::<Alarms<false>>::start(1).await.unwrap();
+    let node = cluster.leader().await.unwrap();
+    let mut changes = node.changes();
+    let mut runs = 0;
+    let work = tokio::spawn(node.clone().while_leading(move |leadership| {
+        runs += 1;
+        assert!(runs != 1, "the first run panics before it has a future");
+        async move {
+            leadership.submit(Command::Note(runs)).await?;
+            assert!(runs != 2, "the second run panics in its future");
+            Ok::<(), ReplicaError>(())
+        }
+    }));
+    for note in [2, 3] {
+        assert_eq!(soon(changes.next()).await.unwrap().command, Some(Command::Note(note)));
+    }
+    node.shutdown().await.unwrap();
+    soon(work).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_task_that_panics_when_it_is_cancelled_runs_in_the_next_term() {
+    struct PanicsWhenDropped;
+
+    impl Drop for PanicsWhenDropped {
+        fn drop(&mut self) {
+            assert!(std::thread::panicking(), "the task is cancelled");
+        }
+    }
+
+    let cluster = cluster::<false>().await;
+    let (node, other) = (cluster.leader().await.unwrap(), cluster.follower().await.unwrap());
+    let (tell, mut begun) = mpsc::unbounded_channel();
+    tokio::spawn(node.clone().while_leading(move |_| {
+        let tell = tell.clone();
+        async move {
+            let _guard = PanicsWhenDropped;
+            let (_running, is_running) = oneshot::channel::<()>();
+            let _ = tell.send(is_running);
+            std::future::pending::<Result<(), ReplicaError>>().await
+        }
+    }));
+    for _ in 0..2 {
+        make_leader(&cluster, node.id()).await;
+        let is_running = soon(begun.recv()).await.expect("`while_leading` goes on");
+        make_leader(&cluster, other.id()).await;
+        soon(is_running).await.unwrap_err();
+    }
+}
