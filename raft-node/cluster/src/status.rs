@@ -1,5 +1,8 @@
 //! The status of another node, and the counters in it that steer code.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use raft_core::{GroupId, NodeId};
 use raft_node_api::protocol::{NodeStatus, Request};
 use raft_node_client::Forwarder;
@@ -28,6 +31,10 @@ pub const APP_REQUIRED_VERSION: &str = "app.required_version";
 pub const APP_USES_TIME: &str = "app.uses_time";
 /// 1 once the agreed time is on.
 pub const APP_REQUIRES_TIME: &str = "app.requires_time";
+/// The clock of a node that uses the agreed time, in nanoseconds since the Unix epoch.
+pub const APP_CLOCK: &str = "app.clock_ns";
+/// The agreed time that an entry would get at the same moment, once the node has heard the clocks of a majority.
+pub const APP_TIME: &str = "app.time_ns";
 
 /// Asks `node` once for its status.
 pub async fn fetch(forwarder: &Forwarder, node: NodeId, end: Instant) -> Result<NodeStatus, Miss> {
@@ -64,6 +71,17 @@ pub fn uses_time(status: &NodeStatus) -> bool {
 /// Whether the node has applied an entry with the agreed time.
 pub fn requires_time(status: &NodeStatus) -> bool {
     status.metrics.get(APP_REQUIRES_TIME) == Some(&1)
+}
+
+/// What the node's clock showed, since the Unix epoch. Version 0.3.0 does not tell.
+pub fn clock(status: &NodeStatus) -> Option<Duration> {
+    status.metrics.get(APP_CLOCK).copied().map(Duration::from_nanos)
+}
+
+/// By how many seconds the agreed time is ahead of the clock of the node with these `counters`. Negative if it is behind.
+pub fn agreed_time_offset(counters: &BTreeMap<String, u64>) -> Option<f64> {
+    let nanos = i128::from(*counters.get(APP_TIME)?) - i128::from(*counters.get(APP_CLOCK)?);
+    Some(nanos as f64 / 1e9)
 }
 
 /// Whether the node understands a request for a checksum of its state.

@@ -322,7 +322,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
                 let stamping = counted.clone();
                 let service = Service::new(raft.clone(), cluster, *limits.borrow())
                     .admission(rules.admission(&raft, admission(&raft)))
-                    .rewrite(move |command| stamping.clock.restamp(command))
+                    .rewrite(move |command| stamping.clock.restamp(command).map_err(Into::into))
                     .checker(checker)
                     .metrics(Arc::new(move || counted.metrics()))
                     .not_ready(move || watched.reach.lock().problem.clone());

@@ -1,29 +1,42 @@
 //! This node's clock, and what the node knows of the agreed time.
 //!
-//! The leader puts a [stamp](super::stamp) from its clock on each command. The agreed time is the highest stamp in the log
-//! so far.
+//! The leader puts a [stamp](super::stamp) on each command. The agreed time is the highest stamp in the log so far. So a
+//! single stamp that is ahead would stay for good, and the leader takes its stamps from the clocks of a majority.
+
+mod estimate;
+mod round;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft_node_api::sessions::Route;
+use raft_core::GroupId;
+use raft_node_api::protocol::{Request, Response};
+use raft_node_api::sessions::{Route, command_of};
 use raft_node_cluster::Miss;
-use raft_node_cluster::route::Attempts;
-use tokio::sync::watch;
+use raft_node_cluster::route::{Attempts, Proposer};
+use raft_node_cluster::status::{APP_CLOCK, APP_TIME};
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout_at;
 
+use self::estimate::Estimate;
+pub(super) use self::estimate::Standing;
+use self::round::Reading;
+pub(super) use self::round::Round;
 use super::error::ReplicaError;
+use super::format::Entry;
 use super::stamp;
 
-/// An agreed time that is ahead of the leader's clock runs slow by one part in so many, until the clock has caught up.
-const SLOWDOWN: u32 = 100;
+/// The stamp of a command whose sender has no time for it. The leader replaces the stamp.
+const NO_TIME: Duration = Duration::ZERO;
 
 pub(super) struct Clock {
     /// Whether the application uses the time.
     pub(super) is_used: bool,
     source: Mutex<Source>,
     schedule: watch::Sender<Schedule>,
+    /// Notified when a stamp waits for the clocks of the voters.
+    pub(super) wanted: Notify,
     /// Why the time is not on yet.
     pub(super) obstacle: Mutex<String>,
 }
@@ -36,26 +49,32 @@ pub(super) struct Schedule {
     pub(super) deadline: Option<Duration>,
 }
 
+/// Why this node cannot stamp. The command has no effect, and is tried again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the leader has not heard the clocks of a majority of the voters, which it asks at their addresses")]
+pub(super) struct Unheard;
+
+impl From<Unheard> for Response {
+    fn from(unheard: Unheard) -> Self {
+        Response::Refused { later: true, why: unheard.to_string() }
+    }
+}
+
 #[derive(Default)]
 struct Source {
     /// Nanoseconds that a test adds to the system's clock.
     offset: i128,
-    /// An agreed time, and when this node has applied it.
-    agreed: Option<(Duration, Instant)>,
+    estimate: Estimate,
 }
 
 impl Source {
-    /// The least that the agreed time should be by now. Without this, a leader whose clock was a year ahead would make
-    /// the time stand still for a year.
-    fn extrapolated(&self) -> Duration {
-        let Some((time, applied)) = self.agreed else { return Duration::ZERO };
-        let elapsed = applied.elapsed();
-        time.saturating_add(elapsed.saturating_sub(elapsed / SLOWDOWN))
+    fn read(&self) -> Reading {
+        let nanos = (unix_nanos(SystemTime::now()) + self.offset).clamp(0, u64::MAX.into());
+        Reading { time: Duration::from_nanos(nanos as u64), at: Instant::now() }
     }
 
-    fn now(&self) -> Duration {
-        let nanos = (unix_nanos(SystemTime::now()) + self.offset).clamp(0, u64::MAX.into());
-        Duration::from_nanos(nanos as u64).max(self.extrapolated())
+    fn stamp(&self) -> Option<Duration> {
+        self.estimate.stamp(self.read())
     }
 }
 
@@ -66,13 +85,54 @@ pub(super) fn unix_nanos(time: SystemTime) -> i128 {
 
 impl Clock {
     pub(super) fn new(is_used: bool) -> Self {
-        let obstacle = Mutex::new("no leader has confirmed who the members are".to_owned());
-        Clock { is_used, source: Mutex::default(), schedule: watch::Sender::default(), obstacle }
+        Clock {
+            is_used,
+            source: Mutex::default(),
+            schedule: watch::Sender::default(),
+            wanted: Notify::new(),
+            obstacle: Mutex::new("no leader has confirmed who the members are".to_owned()),
+        }
     }
 
-    /// The time for a stamp.
-    pub(super) fn now(&self) -> Duration {
-        self.source.lock().now()
+    /// This node's own clock.
+    pub(super) fn read(&self) -> Reading {
+        self.source.lock().read()
+    }
+
+    /// The time for a stamp. If there is none, the voters are asked at once.
+    pub(super) fn now(&self) -> Result<Duration, Unheard> {
+        let time = self.source.lock().stamp();
+        time.ok_or(Unheard).inspect_err(|_| self.wanted.notify_one())
+    }
+
+    /// Whether stamps wait only for a confirmation of the last hearing, which the answers of any majority give.
+    pub(super) fn needs_confirmation(&self) -> bool {
+        let source = self.source.lock();
+        source.estimate.has_recent_hearing(Instant::now()) && source.stamp().is_none()
+    }
+
+    /// Takes over the result of a round, if that has one.
+    pub(super) fn hear(&self, round: &Round) -> Option<Standing> {
+        self.source.lock().estimate.hear(round, Instant::now())
+    }
+
+    /// By how much the agreed time is ahead of the clocks of the majority, if it is.
+    pub(super) fn lead(&self) -> Option<Duration> {
+        self.source.lock().estimate.lead(Instant::now())
+    }
+
+    /// How much time has passed that neither the log nor the clocks would show after a restart.
+    pub(super) fn unrecorded(&self) -> Duration {
+        self.source.lock().estimate.unrecorded(Instant::now())
+    }
+
+    /// This node's clock and the agreed time, for the node's status.
+    pub(super) fn counters(&self) -> Vec<(&'static str, u64)> {
+        let source = self.source.lock();
+        let own = source.read();
+        let mut counters = vec![(APP_CLOCK, stamp::nanos(own.time))];
+        counters.extend(source.estimate.agreed_time(own.at).map(|time| (APP_TIME, stamp::nanos(time))));
+        counters
     }
 
     pub(super) fn is_on(&self) -> bool {
@@ -85,11 +145,7 @@ impl Clock {
 
     /// Notes the agreed time and the next deadline of the state.
     pub(super) fn applied(&self, time: Duration, deadline: Option<Duration>) {
-        let mut source = self.source.lock();
-        if time >= source.extrapolated() {
-            source.agreed = Some((time, Instant::now()));
-        }
-        drop(source);
+        self.source.lock().estimate.applied(Reading { time, at: Instant::now() });
         let new = Schedule { is_on: true, deadline };
         self.schedule.send_if_modified(|schedule| std::mem::replace(schedule, new) != new);
     }
@@ -106,19 +162,24 @@ impl Clock {
         }
     }
 
-    /// Stamps a proposal, once the time is on.
-    pub(super) fn stamp(&self, proposal: Bytes) -> Bytes {
-        if self.is_used && self.is_on() { stamp::stamped(self.now(), &proposal) } else { proposal }
+    fn stamps(&self) -> bool {
+        self.is_used && self.is_on()
     }
 
-    /// Gives a forwarded proposal this node's stamp, so that only the leader's clock counts.
+    /// Stamps a proposal, once the time is on.
+    pub(super) fn stamp(&self, proposal: Bytes) -> Result<Bytes, Unheard> {
+        Ok(if self.stamps() { stamp::stamped(self.now()?, &proposal) } else { proposal })
+    }
+
+    /// Gives a forwarded command this node's stamp, so that only the leader's stamps count.
     ///
     /// It is enough that the sender or this node knows that the time is on: either may not have applied the first stamp yet.
-    pub(super) fn restamp(&self, proposal: &mut Bytes) {
+    pub(super) fn restamp(&self, proposal: &mut Bytes) -> Result<(), Unheard> {
         let (time, rest) = stamp::split(proposal);
-        if time.is_some() || self.is_used && self.is_on() {
-            *proposal = stamp::stamped(self.now(), rest);
+        if time.is_some() || self.stamps() && command_of(rest).map(Entry::of) == Some(Entry::Command) {
+            *proposal = stamp::stamped(self.now()?, rest);
         }
+        Ok(())
     }
 
     /// For tests: sets by how many nanoseconds this clock is ahead of the system's.
@@ -126,13 +187,24 @@ impl Clock {
         self.source.lock().offset = offset;
     }
 
+    /// For tests: has the clocks heard again before the next stamp.
+    pub(super) fn doubt(&self) {
+        self.source.lock().estimate.doubt(Instant::now());
+    }
+
+    /// Has no round count that begins within this time.
+    #[cfg(test)]
+    pub(super) fn doubt_for(&self, time: Duration) {
+        self.source.lock().estimate.doubt(Instant::now() + time);
+    }
+
     /// For tests: acts as if so much time had passed.
     pub(super) fn advance(&self, by: Duration) {
         let mut source = self.source.lock();
         source.offset += i128::from(stamp::nanos(by));
-        if let Some((time, _)) = &mut source.agreed {
-            *time = time.saturating_add(by);
-        }
+        source.estimate.advance(by);
+        // The last hearing may have counted clocks that were advanced already.
+        source.estimate.doubt(Instant::now());
     }
 }
 
@@ -142,24 +214,53 @@ pub(super) struct Stamping<'a>(pub(super) &'a Attempts<'a>, pub(super) &'a Clock
 impl Route for Stamping<'_> {
     type Error = Miss;
 
-    fn send(&self, command: Bytes) -> impl Future<Output = Result<Bytes, Miss>> + Send {
-        self.0.send(self.1.stamp(command))
+    async fn send(&self, mut command: Bytes) -> Result<Bytes, Miss> {
+        let Stamping(attempts, clock) = self;
+        if clock.stamps() {
+            // A follower needs no time: its stamp only tells the leader that the time is on.
+            command = stamp::stamped(clock.now().unwrap_or(NO_TIME), &command);
+        }
+        attempts.ask_leader(&Request::Write { group: GroupId::FIRST, command }, self).await
+    }
+}
+
+impl Proposer for Stamping<'_> {
+    async fn propose_here(&self, command: Bytes) -> Response {
+        if stamp::split(&command).0 == Some(NO_TIME) && self.1.now() != Ok(NO_TIME) {
+            return Unheard.into();
+        }
+        self.0.router.raft.propose_here(command).await
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use raft_core::{Membership, NodeId};
+
     use super::*;
+    use crate::format;
+
+    fn hear_alone(clock: &Clock) {
+        clock.hear(&Round::new(NodeId(1), clock.read(), &Membership::of_voters([NodeId(1)])));
+    }
 
     #[test]
-    fn a_forwarded_command_is_stamped_once_the_leader_knows_that_the_time_is_on() {
-        let (clock, mut command) = (Clock::new(true), Bytes::from_static(b"command"));
-        clock.restamp(&mut command);
-        assert_eq!(command, "command");
+    fn a_forwarded_command_is_stamped_once_the_time_is_on_and_the_clocks_are_heard() {
+        let plain = Bytes::from(format::encode(format::COMMAND, &7).unwrap());
+        let (clock, mut command) = (Clock::new(true), plain.clone());
+        assert_eq!(clock.restamp(&mut command), Ok(()));
+        assert_eq!(command, plain);
+        assert_eq!(clock.restamp(&mut stamp::stamped(NO_TIME, &plain)), Err(Unheard));
+
         clock.applied(Duration::ZERO, None);
-        let before = clock.now();
-        clock.restamp(&mut command);
+        assert_eq!(clock.restamp(&mut command), Err(Unheard));
+        assert_eq!(clock.restamp(&mut Entry::checksum(1)), Ok(()));
+
+        let before = clock.read().time;
+        while clock.restamp(&mut command).is_err() {
+            hear_alone(&clock);
+        }
         let (time, rest) = stamp::split(&command);
-        assert!(time >= Some(before) && rest == b"command");
+        assert!(time >= Some(before) && rest == plain);
     }
 }

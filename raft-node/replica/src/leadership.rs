@@ -14,6 +14,7 @@ use raft_node_cluster::route::{Attempts, Repeat};
 use raft_node_runtime::{Raft, RequestError};
 use tokio::time::{sleep, timeout_at};
 
+use super::clock::Unheard;
 use super::error::{ReplicaError, caught};
 use super::format;
 use super::handle::Replica;
@@ -89,9 +90,22 @@ impl<A: Replicated> Leadership<A> {
         Ok(format::decode_reply(&reply).map_err(ReplicaError::ReplyLost)?.1)
     }
 
-    async fn propose(&self, mut attempts: Attempts<'_>, entry: impl Fn() -> Bytes) -> Result<Bytes, ReplicaError> {
+    async fn propose(
+        &self,
+        mut attempts: Attempts<'_>,
+        entry: impl Fn() -> Result<Bytes, Unheard>,
+    ) -> Result<Bytes, ReplicaError> {
+        let raft = self.replica.raft();
         loop {
-            let outcome = timeout_at(attempts.end, self.replica.raft().propose_in(self.term, entry())).await;
+            let Ok(entry) = entry() else {
+                let status = raft.status().await.map_err(|_| ReplicaError::Stopped)?;
+                if status.role != Role::Leader || status.current_term != self.term {
+                    return Err(ReplicaError::NotLeader);
+                }
+                attempts.after(Miss::RefusedForNow(Unheard.to_string())).await?;
+                continue;
+            };
+            let outcome = timeout_at(attempts.end, raft.propose_in(self.term, entry)).await;
             let miss = match outcome {
                 Ok(Ok(applied)) => return Ok(applied.reply),
                 Ok(Err(RequestError::NotLeader { .. })) => return Err(ReplicaError::NotLeader),
@@ -127,7 +141,7 @@ impl<A: Replicated> Leadership<A> {
     /// Has an empty entry applied, which the application never sees. Unlike a read, it also waits for the commands that a
     /// failed run of the task has left in the log.
     async fn apply_earlier_entries(&self) -> Result<(), ReplicaError> {
-        self.propose(self.replica.node.router.begin(Repeat::Never), Bytes::new).await.map(drop)
+        self.propose(self.replica.node.router.begin(Repeat::Never), || Ok(Bytes::new())).await.map(drop)
     }
 }
 

@@ -69,6 +69,7 @@ impl Shared {
             vec![(APP_VERSION, self.version.into()), (APP_REQUIRED_VERSION, self.events.required_version().into())];
         if self.clock.is_used {
             counters.extend([(APP_USES_TIME, 1), (APP_REQUIRES_TIME, self.clock.is_on().into())]);
+            counters.extend(self.clock.counters());
         }
         counters.extend(self.checksums.counters());
         counters.extend(self.reach.lock().unreachable.map(|peer| (UNREACHABLE_PEER, peer.0)));

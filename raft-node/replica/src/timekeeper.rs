@@ -1,7 +1,9 @@
-//! Switches the agreed time on when all members use it, and proposes a tick when a deadline has come.
+//! Switches the agreed time on when all members use it, hears the voters' clocks, and proposes ticks.
 //!
 //! The switch takes one entry. A member may go back to an older program between its answer and that entry, but it then
 //! [stops](super::stamp) at the entry.
+
+mod listen;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +15,7 @@ use raft_node_cluster::status::uses_time;
 use raft_node_runtime::{Raft, RequestError};
 use tokio::time::{sleep, timeout};
 
-use super::clock::Clock;
+use super::clock::{Clock, Unheard};
 use super::members::settled;
 use super::shared::Shared;
 use super::survey::status_of;
@@ -21,10 +23,22 @@ use super::{format, stamp};
 
 /// Time between two surveys of the members, while the time is not on.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
-/// The clock may jump, so the leader reads it this often while there is a deadline.
+/// The clock may jump, so the leader reads it this often.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Least time between two ticks. It limits the cost of a deadline that stays in the past.
 const TICK_INTERVAL: Duration = Duration::from_millis(10);
+/// An agreed time that is ahead of the clocks is written to the log this often. After a restart the clocks cannot tell
+/// how far it had come, and the time-outs would begin anew.
+const RECORD_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Why a tick was not applied.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoTick {
+    #[error(transparent)]
+    Unheard(#[from] Unheard),
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
 
 /// Runs until the node stops.
 pub(super) async fn run(router: Arc<Router>, shared: Arc<Shared>) {
@@ -40,6 +54,7 @@ pub(super) async fn run(router: Arc<Router>, shared: Arc<Shared>) {
     };
     tokio::select! {
         () = keep_time => {}
+        () = listen::to_clocks(&router, &shared) => {}
         _ = router.raft.stopped() => {}
     }
 }
@@ -52,8 +67,9 @@ pub(super) fn refuse_older_peers(raft: &Raft) {
 }
 
 /// Has an entry applied that carries only the time. Fails unless this node leads.
-pub(super) async fn tick(raft: &Raft, clock: &Clock) -> Result<(), RequestError> {
-    raft.propose(stamp::stamped(clock.now(), &format::TICK)).await.map(drop)
+pub(super) async fn tick(raft: &Raft, clock: &Clock) -> Result<(), NoTick> {
+    raft.propose(stamp::stamped(clock.now()?, &format::TICK)).await?;
+    Ok(())
 }
 
 /// Runs on all nodes, so that each can say why its commands wait.
@@ -85,15 +101,14 @@ async fn meet_deadlines(raft: &Raft, clock: &Clock) {
     let mut schedule = clock.schedule();
     while leader.wait_for(|leader| *leader == Some(raft.id())).await.is_ok() {
         let deadline = schedule.borrow_and_update().deadline;
-        match deadline.map(|deadline| deadline.saturating_sub(clock.now())) {
-            None => _ = schedule.changed().await,
-            Some(Duration::ZERO) => {
-                if let Err(error) = tick(raft, clock).await {
-                    tracing::debug!(%error, "the entry for a deadline is not applied");
-                }
-                sleep(TICK_INTERVAL).await;
+        let left = deadline.and_then(|deadline| Some(deadline.saturating_sub(clock.now().ok()?)));
+        if left == Some(Duration::ZERO) || clock.unrecorded() >= RECORD_INTERVAL {
+            if let Err(error) = tick(raft, clock).await {
+                tracing::debug!(%error, "the entry with the time is not applied");
             }
-            Some(left) => _ = timeout(left.min(CHECK_INTERVAL), schedule.changed()).await,
+            sleep(TICK_INTERVAL).await;
+        } else {
+            let _ = timeout(left.unwrap_or(CHECK_INTERVAL).min(CHECK_INTERVAL), schedule.changed()).await;
         }
     }
 }

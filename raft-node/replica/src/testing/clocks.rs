@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use raft_core::NodeId;
+use raft_node_cluster::Miss;
 use raft_node_cluster::route::Repeat;
 
 use super::{TestCluster, TestError};
 use crate::clock::unix_nanos;
 use crate::replicated::Replicated;
-use crate::{stamp, timekeeper};
+use crate::timekeeper::NoTick;
+use crate::{ReplicaError, stamp, timekeeper};
 
 /// By how many nanoseconds the clocks of the nodes are ahead of the system's.
 #[derive(Default)]
@@ -39,21 +41,37 @@ impl<A: Replicated> TestCluster<A> {
         self.leader().await?.ready().await?;
         self.clock_offsets.common += i128::from(stamp::nanos(by));
         self.running.values().for_each(|node| node.node.shared.clock.advance(by));
+        self.have_clocks_heard();
         loop {
             let leader = self.leader().await?.node;
-            leader.shared.clock.wait_until_on(&leader.router.begin(Repeat::Harmless)).await?;
-            if timekeeper::tick(&leader.router.raft, &leader.shared.clock).await.is_ok() {
-                return Ok(());
+            let mut attempts = leader.router.begin(Repeat::Harmless);
+            leader.shared.clock.wait_until_on(&attempts).await?;
+            loop {
+                match timekeeper::tick(&leader.router.raft, &leader.shared.clock).await {
+                    Ok(()) => return Ok(()),
+                    Err(NoTick::Unheard(why)) => {
+                        attempts.after(Miss::RefusedForNow(why.to_string())).await.map_err(ReplicaError::from)?;
+                    }
+                    Err(NoTick::Request(_)) => break,
+                }
             }
         }
     }
 
     /// Sets the clock of one node, forward or back. It runs on from there, also after a restart of the node.
+    ///
+    /// The agreed time follows only the clocks of a majority.
     pub fn set_clock(&mut self, id: NodeId, time: SystemTime) {
         let offset = unix_nanos(time) - unix_nanos(SystemTime::now());
         self.clock_offsets.own.insert(id, offset - self.clock_offsets.common);
         if let Some(node) = self.running.get(&id) {
             node.node.shared.clock.set_offset(offset);
         }
+        self.have_clocks_heard();
+    }
+
+    /// So that the very next stamp counts the clocks as they are now.
+    fn have_clocks_heard(&self) {
+        self.running.values().for_each(|node| node.node.shared.clock.doubt());
     }
 }

@@ -5,9 +5,10 @@ mod faults;
 mod leadership;
 mod stored_time;
 mod time;
+mod wrong_clocks;
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use raft_core::NodeId;
 use raft_node_runtime::SnapshotPolicy;
@@ -71,6 +72,21 @@ async fn cluster<const USES_TIME: bool>() -> TestCluster<Alarms<USES_TIME>> {
         Replica::builder(Alarms::default()).snapshot_policy(policy).timeout(Duration::from_mins(1))
     };
     TestCluster::start_with(3, builder).await.unwrap()
+}
+
+fn system_time() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap()
+}
+
+/// Crashes all three nodes, and starts them again after the `downtime`.
+async fn restart_all(cluster: &mut TestCluster<Alarms>, downtime: Duration) {
+    for id in (1..=3).map(NodeId) {
+        cluster.crash(id).await.unwrap();
+    }
+    sleep(downtime).await;
+    for id in (1..=3).map(NodeId) {
+        cluster.restart(id).await.unwrap();
+    }
 }
 
 /// Fails instead of hanging.

@@ -76,7 +76,7 @@ pub type Admission = Arc<dyn Fn(&str, &Request) -> Result<(), Response> + Send +
 pub type Metrics = Arc<dyn Fn() -> BTreeMap<String, u64> + Send + Sync>;
 /// The response to a request that a program carries out by itself.
 type Handled = Pin<Box<dyn Future<Output = Response> + Send>>;
-type Rewrite = Box<dyn Fn(&mut Bytes) + Send + Sync>;
+type Rewrite = Box<dyn Fn(&mut Bytes) -> Result<(), Response> + Send + Sync>;
 type Handler = Box<dyn Fn(&str, &Request) -> Option<Handled> + Send + Sync>;
 
 /// Serves clients; see [`run`](Self::run).
@@ -112,7 +112,7 @@ impl Service {
             cluster,
             limits,
             admission: Arc::new(|_, _| Ok(())),
-            rewrite: Box::new(|_| {}),
+            rewrite: Box::new(|_| Ok(())),
             handler: Box::new(|_, _| None),
             checker: None,
             metrics: Arc::new(BTreeMap::new),
@@ -129,10 +129,10 @@ impl Service {
         self
     }
 
-    /// Sets what may change a command that was admitted, before it is proposed.
+    /// Sets what may change a command that was admitted, before it is proposed. An error is the client's response.
     #[doc(hidden)]
     #[must_use]
-    pub fn rewrite(mut self, rewrite: impl Fn(&mut Bytes) + Send + Sync + 'static) -> Self {
+    pub fn rewrite(mut self, rewrite: impl Fn(&mut Bytes) -> Result<(), Response> + Send + Sync + 'static) -> Self {
         self.rewrite = Box::new(rewrite);
         self
     }
@@ -294,13 +294,14 @@ impl Service {
                 continue;
             }
             room -= 1;
-            if let Err(response) = self.admit(client, &request) {
+            let admitted = self.admit(client, &request).and_then(|()| match &mut request {
+                Request::Write { command, .. } => (self.rewrite)(command),
+                _ => Ok(()),
+            });
+            if let Err(response) = admitted {
                 sink.respond(id, &response);
                 answered = true;
                 continue;
-            }
-            if let Request::Write { command, .. } = &mut request {
-                (self.rewrite)(command);
             }
             if let Some(response) = (self.handler)(client, &request) {
                 tokio::spawn(respond_later(response, id, sink.clone()));
