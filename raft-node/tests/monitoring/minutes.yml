@@ -193,3 +193,18 @@ tests:
         eval_time: 2m
         exp_samples:
           - {labels: '{alertname="RaftCertificateExpires", severity="warning", job="raft", instance="a"}', value: 1}
+
+  - name: one clock is ahead, one is behind, one is nearly right, and one is set right in time
+    interval: 1m
+    input_series:
+      - {series: 'raft_agreed_time_offset_seconds{job="raft", instance="a"}', values: -86400x8}
+      - {series: 'raft_agreed_time_offset_seconds{job="raft", instance="b"}', values: 0.9x8}
+      - {series: 'raft_agreed_time_offset_seconds{job="raft", instance="c"}', values: 1.5x8}
+      - {series: 'raft_agreed_time_offset_seconds{job="raft", instance="d"}', values: 60x3 0x4}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RaftClockDiffers", severity="warning", job="raft", instance="a"}', value: 1}
+          - {labels: '{alertname="RaftClockDiffers", severity="warning", job="raft", instance="c"}', value: 1}

@@ -64,6 +64,8 @@ fn a_leader_exports_every_metric_that_rules_dashboard_and_manual_name() {
         let mut named = names(text, "raft_");
         // The crate.
         named.remove("raft_node");
+        // Only a `Replica` has it: see `it/replica_time.rs`.
+        named.remove("raft_agreed_time_offset_seconds");
         assert!(!named.is_empty());
         // Some exist only after the monitor's first look.
         eventually(|| {

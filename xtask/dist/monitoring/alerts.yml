@@ -94,6 +94,13 @@ groups:
         annotations:
           summary: "A certificate of {{ $labels.instance }} has {{ $value | humanizeDuration }} left."
 
+      - alert: RaftClockDiffers
+        expr: abs(raft_agreed_time_offset_seconds) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} differs from the agreed time by {{ $value | humanizeDuration }}."
+
       - alert: RaftReplicasNotCompared
         expr: raft_digest_uncompared_peers > 0
         for: 6h

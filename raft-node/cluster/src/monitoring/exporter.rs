@@ -34,7 +34,7 @@ use super::health::{ANSWER_WITHIN, Cause, Health, Unhealthy, in_time};
 use super::page::{self, Page};
 use super::probes::{self, Probe};
 use super::status::{counters, links};
-use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX};
+use crate::status::{APP_REQUIRED_VERSION, APP_VERSION, DIGEST_INDEX, agreed_time_offset};
 
 pub const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
@@ -345,6 +345,11 @@ impl Collector for Figures {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
             ConstCounter::new(value).encode(metric)?;
         }
+        if let Some(seconds) = agreed_time_offset(counters) {
+            let help = "The agreed time of a Replica minus this node's clock";
+            let metric = encoder.encode_descriptor("agreed_time_offset_seconds", help, None, MetricType::Gauge)?;
+            ConstGauge::new(seconds).encode(metric)?;
+        }
         for (name, help, durations) in waits {
             let metric = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
             DurationHistogram(durations.clone()).encode(metric)?;
@@ -390,11 +395,13 @@ mod tests {
         let founders = Membership::of_voters([NodeId(1), NodeId(2)]);
         let core = raft_core::Raft::new(Config::new(NodeId(1), 0), Recovered::fresh(founders), Instant(0)).unwrap();
         let counters = [("log.syncs", 7), ("net.peers_connected", 1), ("scrub.bytes", 9), ("unknown", 1)];
-        let counters = counters.map(|(key, value)| (key.to_owned(), value));
+        let times = [("app.clock_ns", 4_000_000_000), ("app.time_ns", 1_500_000_000)];
+        let counters = counters.into_iter().chain(times).map(|(key, value)| (key.to_owned(), value));
         let waits = [("log_sync_seconds", "", Arc::default()), ("commit_seconds", "", Arc::default())];
-        let text = render(core.status(), counters.into(), waits, &Nothing);
+        let text = render(core.status(), counters.collect(), waits, &Nothing);
         for line in [
             "raft_voters 2",
+            "raft_agreed_time_offset_seconds -2.5",
             "raft_has_leader 0",
             "raft_scrub_read_bytes_total 9",
             "raft_repair_running 0",

@@ -12,6 +12,7 @@ use super::survey::{Survey, Unknown};
 use super::words::{self, counter};
 use crate::monitoring::leaders::separate_leaders;
 use crate::monitoring::text::{lacks, size};
+use crate::status::agreed_time_offset;
 
 /// A follower that lacks more entries is behind. Under load it always lacks some.
 const BEHIND: u64 = 10_000;
@@ -19,6 +20,8 @@ const BEHIND: u64 = 10_000;
 const EXPIRES_SOON: u64 = 14 * 86_400;
 /// Seconds for which a finished repair is pointed out.
 const REPAIRED_LATELY: u64 = 86_400;
+/// Seconds by which a node's clock may differ from the agreed time.
+const CLOCK_OFFSET: f64 = 1.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Severity {
@@ -61,6 +64,7 @@ pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
                 [differs(it, way), repair(it, way, now), not_ready(survey, it), disk(it), certificate(it, way, now)];
             found.extend(own.into_iter().flatten());
             found.extend(port_certificate(it, way, now));
+            found.extend(clock(it));
         }
     }
     found.sort_by_key(|problem| Reverse(problem.severity));
@@ -179,6 +183,16 @@ fn disk(status: &NodeStatus) -> Option<Problem> {
     let (id, free, reserve) = (status.node, counter(status, "disk.free_bytes"), counter(status, "disk.reserved_bytes"));
     let what = format!("Node {id} is short of space: {} are free, and {} must stay so.", size(free), size(reserve));
     (free < reserve.saturating_mul(2)).then(|| Problem::warning(id, what, "Enlarge its disk, or delete data."))
+}
+
+fn clock(status: &NodeStatus) -> Option<Problem> {
+    let id = status.node;
+    let offset = agreed_time_offset(&status.metrics).filter(|offset| offset.abs() > CLOCK_OFFSET)?;
+    let side = if offset > 0.0 { "behind" } else { "ahead of" };
+    let what = format!("The clock of node {id} is {:.1} s {side} the agreed time.", offset.abs());
+    let remedy =
+        "Check its clock. If that is right, the agreed time is ahead, and runs slow until the clocks catch up.";
+    Some(Problem::warning(id, what, remedy))
 }
 
 fn certificate(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {

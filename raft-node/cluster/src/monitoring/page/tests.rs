@@ -83,6 +83,19 @@ fn counters_are_put_into_words_and_only_bad_ones_are_problems() {
 }
 
 #[test]
+fn a_clock_that_differs_from_the_agreed_time_is_a_problem() {
+    let with_clock = |millis: u64| {
+        let mut survey = healthy();
+        let counters = [("app.time_ns", 100_000), ("app.clock_ns", millis)];
+        node(&mut survey, 3).metrics = counters.map(|(key, millis)| (key.to_owned(), millis * 1_000_000)).into();
+        survey
+    };
+    assert!(problems::find(&with_clock(100_900), NOW).is_empty());
+    only_problem(&with_clock(160_000), "The clock of node 3 is 60.0 s ahead of the agreed time");
+    only_problem(&with_clock(98_500), "The clock of node 3 is 1.5 s behind the agreed time");
+}
+
+#[test]
 fn the_leader_tells_a_node_that_is_down_from_one_that_is_old_or_out_of_reach() {
     let mut survey = healthy();
     survey.others.insert(NodeId(3), Err(Unknown::OldVersion));
