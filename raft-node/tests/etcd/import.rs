@@ -153,15 +153,33 @@ async fn passwords_are_taken_as_by_etcdctl_and_a_token_is_renewed() {
         ("", "--user root --password wrong", "", "invalid user ID or password"),
         ("", "", "", "give --user"),
     ] {
-        assert_says(import_with(&folder, variables, &format!("{endpoints} {flags}"), input), expected);
+        assert_says(import_with(&folder, variables, &format!("{endpoints} --without-users {flags}"), input), expected);
     }
 
-    let (mut import, proxy) = halfway(&folder, oracle.address(), "--user root:a:b").await;
+    let (mut import, proxy) = halfway(&folder, oracle.address(), "--without-users --user root:a:b").await;
     // This ends all tokens.
     folder.says(&format!("etcdctl {endpoints} --user root:a:b auth disable"), 0, "");
     folder.says(&format!("etcdctl {endpoints} auth enable"), 0, "");
     proxy();
     assert_eq!(import.exit_code().await, Some(0));
+}
+
+#[tokio::test]
+async fn an_etcd_with_authentication_is_imported_only_without_users() {
+    let (oracle, folder) = (Oracle::start(), Folder::new());
+    oracle.api().put("key", "").await.unwrap();
+    let endpoints = format!("--endpoints {}", oracle.address());
+    for line in ["user add root:secret", "user add reader:secret", "role add reader", "user grant-role reader reader"] {
+        folder.says(&format!("etcdctl {endpoints} {line}"), 0, "");
+    }
+    let mut grant_all = folder.command(&format!("etcdctl {endpoints} role grant-permission --prefix reader read"));
+    assert!(grant_all.arg("").output().unwrap().status.success());
+    assert_says(import_with(&folder, "", &endpoints, ""), "verified;");
+    folder.says(&format!("etcdctl {endpoints} auth enable"), 0, "");
+    for flags in ["--user root:secret", "--user root:secret --json", "--user reader:secret"] {
+        assert_says(import_with(&folder, "", &format!("{endpoints} {flags}"), ""), "etcd has authentication on, but");
+    }
+    assert_says(import_with(&folder, "", &format!("{endpoints} --user root:secret --without-users"), ""), "verified;");
 }
 
 /// The file of a Unix socket. Its name has the host of the certificate, and must differ from the TCP address.

@@ -7,7 +7,9 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use raft_net::tcp_client;
-use raft_node_etcd_proto::etcdserverpb::{RangeRequest, auth_client::AuthClient, kv_client::KvClient};
+use raft_node_etcd_proto::etcdserverpb::{
+    AuthStatusRequest, AuthenticateRequest, RangeRequest, auth_client::AuthClient, kv_client::KvClient,
+};
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{sleep, timeout};
 use tonic::metadata::AsciiMetadataValue;
@@ -32,6 +34,7 @@ const ALERT_WITHIN: Duration = Duration::from_secs(2);
 
 // etcd tells these errors apart only by their texts.
 const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+const WRONG_PASSWORD: &str = "etcdserver: authentication failed, invalid user ID or password";
 const NO_USER: &str = "etcdserver: user name is empty";
 const OLD_TOKEN: &str = "etcdserver: revision of auth store is old";
 
@@ -60,6 +63,11 @@ impl<'a> Connection<'a> {
     /// Gets a new token.
     pub(super) async fn sign_in(&mut self) -> Result<()> {
         self.member.sign_in(self.access).await.map_err(failure)
+    }
+
+    /// Whether etcd limits its clients by users and roles.
+    pub(super) async fn has_authentication(&mut self) -> Result<bool> {
+        self.call(async |member: &Member| member.has_authentication().await.map(Response::new)).await
     }
 
     pub(super) async fn call<T>(&mut self, call: impl AsyncFn(&Member) -> Result<Response<T>, Status>) -> Result<T> {
@@ -144,6 +152,26 @@ impl Member {
         let answer = KvClient::new(member.channel()).range(member.request(read)).await?;
         member.cluster = answer.into_inner().header.unwrap_or_default().cluster_id;
         Ok(member)
+    }
+
+    async fn has_authentication(&self) -> Result<bool, Status> {
+        let mut client = AuthClient::new(self.channel());
+        match client.auth_status(self.request(AuthStatusRequest {})).await {
+            Ok(answer) => return Ok(answer.into_inner().enabled),
+            // While authentication is on, etcd 3.5 tells only root.
+            Err(status) if status.code() == Code::PermissionDenied => return Ok(true),
+            Err(status) if status.code() != Code::Unimplemented => return Err(status),
+            Err(_) => {}
+        }
+        // etcd 3.4 lacks that call, but its answer to a login tells.
+        if self.token.is_some() {
+            return Ok(true);
+        }
+        match client.authenticate(AuthenticateRequest::default()).await {
+            Err(status) if status.message() == AUTH_IS_OFF || status.code() == Code::Unimplemented => Ok(false),
+            Err(status) if status.message() != WRONG_PASSWORD => Err(status),
+            _ => Ok(true),
+        }
     }
 
     async fn sign_in(&mut self, access: &Access) -> Result<(), Status> {

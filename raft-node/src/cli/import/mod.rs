@@ -31,6 +31,9 @@ pub(super) struct ImportArgs {
     /// Take the keys as they were when the import began, even if etcd is written to meanwhile: for a rehearsal
     #[arg(long)]
     allow_writes: bool,
+    /// Import even if etcd has authentication on. Users and roles stay behind, so every client may then use all keys
+    #[arg(long)]
+    without_users: bool,
     /// Print JSON, errors too
     #[arg(long)]
     pub(super) json: bool,
@@ -61,6 +64,16 @@ pub(super) fn run(args: &ImportArgs) -> Result<Done> {
     let backup = NewBackup::create(&args.file)?;
     let access = Access::new(&args.etcd)?;
     let mut source = Source(runtime.block_on(Connection::open(&access))?);
+    if !args.without_users {
+        let has_authentication = runtime.block_on(source.0.has_authentication());
+        ensure!(
+            !has_authentication
+                .context("cannot tell whether etcd has authentication on; --without-users does not ask")?,
+            "etcd has authentication on, but an import leaves users and roles behind, so every client could use all \
+             keys. To keep the users, give `raft-node restore` a file from `etcdctl snapshot save`. --without-users \
+             imports only the keys"
+        );
+    }
     let progress = Progress::new(args.json);
     let mut copied = Err(anyhow!("nothing was copied"));
     let written = backup.write(|out| {
