@@ -75,7 +75,7 @@ impl Filter {
         if self.revokes(chain) {
             return Err(Excluded::Revoked);
         }
-        let name = own.and_then(|own| common_name(own, CommonName::Last));
+        let name = own.and_then(common_name);
         if !common_names.is_empty() && !name.is_some_and(|name| common_names.contains(&name)) {
             return Err(Excluded::CommonName);
         }
@@ -113,25 +113,22 @@ pub(crate) fn dns_names(der: &CertificateDer<'_>) -> Vec<String> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CommonName {
-    /// As in OpenSSL.
-    First,
+    /// None: such a certificate is refused. OpenSSL takes the first name and etcd the last, so an authority may have
+    /// checked another name than the one that would count.
+    Only,
     /// As in etcd.
     Last,
 }
 
 /// Whether a certificate's subject has more than one common name.
-pub fn has_several_common_names(der: &CertificateDer<'_>) -> bool {
+pub(super) fn has_several_common_names(der: &CertificateDer<'_>) -> bool {
     parse(der).is_some_and(|certificate| certificate.subject().iter_common_name().count() > 1)
 }
 
-pub(super) fn common_name(der: &CertificateDer<'_>, which: CommonName) -> Option<String> {
+/// The last one, if there are several.
+pub(super) fn common_name(der: &CertificateDer<'_>) -> Option<String> {
     let certificate = parse(der)?;
-    let mut all = certificate.subject().iter_common_name();
-    let counted = match which {
-        CommonName::First => all.next(),
-        CommonName::Last => all.last(),
-    };
-    let value = counted?.attr_value();
+    let value = certificate.subject().iter_common_name().last()?.attr_value();
     // Older tools use these two encodings for a name with a character such as `_`.
     let name = match value.tag() {
         Tag::T61String => value.data.iter().copied().map(char::from).collect(),

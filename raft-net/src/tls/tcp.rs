@@ -12,8 +12,8 @@ use rustls::{AlertDescription, CertificateError, CipherSuite, Error, InvalidMess
 use x509_parser::prelude::X509Certificate;
 
 use crate::tls::explain::{malformed, out_of_date};
-pub use crate::tls::filter::{CommonName, has_several_common_names};
-use crate::tls::filter::{Excluded, Filter, Restrictions, common_name, names, parse};
+pub use crate::tls::filter::CommonName;
+use crate::tls::filter::{Excluded, Filter, Restrictions, common_name, has_several_common_names, names, parse};
 use crate::tls::identity::{TlsError, authorities, provider, read};
 use crate::tls::names::{CertifiedName, NameError, PeerIdentity};
 use crate::tls::pem::Source;
@@ -231,6 +231,9 @@ pub enum NotAClient {
     /// There is no telling who it is.
     #[error("{0}: make another with `raft-node cert client`")]
     Unclear(NameError),
+    /// See [`CommonName::Only`].
+    #[error("its certificate has several common names, so it is not clear whose it is: issue it with one")]
+    SeveralCommonNames,
 }
 
 /// The name of the client that holds a certificate, if it has one. That is its common name, unless the certificate has
@@ -239,10 +242,13 @@ pub enum NotAClient {
 /// # Errors
 /// See [`NotAClient`].
 pub fn client_name(der: &CertificateDer<'_>, cluster: &str, which: CommonName) -> Result<Option<String>, NotAClient> {
+    if which == CommonName::Only && has_several_common_names(der) {
+        return Err(NotAClient::SeveralCommonNames);
+    }
     let certified = match CertifiedName::from_certificate(der) {
         Ok(certified) => certified,
         Err(NameError::Unnamed) => {
-            let name = common_name(der, which);
+            let name = common_name(der);
             match name.as_deref().and_then(CertifiedName::from_dns_name) {
                 Some(certified) => certified,
                 None => return Ok(name),
@@ -320,7 +326,7 @@ mod tests {
         let ca = CertificateAuthority::generate(DEFAULT_VALIDITY).unwrap();
         let name = |issued: Result<Credentials, _>| {
             let certificates = Source::in_memory(&issued.unwrap().cert_pem).certificates("certificate").unwrap();
-            client_name(&certificates[0], "prod", CommonName::First)
+            client_name(&certificates[0], "prod", CommonName::Only)
         };
         assert_eq!(name(ca.issue_client("prod", "shop", DEFAULT_VALIDITY)), Ok(Some("shop".into())));
         assert!(name(ca.issue_client("test", "shop", DEFAULT_VALIDITY)).is_err());

@@ -94,8 +94,6 @@ pub(super) struct Api {
     /// For the revision and the end of a list: a key, and the number of keys from there on. Counting them anew for each
     /// page would take quadratic time.
     pub(super) counts: quick_cache::sync::Cache<(i64, Bytes), (Bytes, u64)>,
-    /// The clients whose certificates have several common names, as far as the log has warned of them.
-    pub(super) ambiguous_names: quick_cache::sync::Cache<String, ()>,
     /// Whether a client has opened a watch stream that needs a leader.
     pub(super) has_leader_watches: AtomicBool,
     /// Its sender is dropped when the port closes.

@@ -254,12 +254,12 @@ async fn a_node_is_not_healthy_while_the_certificate_of_its_port_is_out_of_date(
 }
 
 #[tokio::test]
-async fn the_first_of_several_common_names_counts_and_gets_a_warning() {
-    let secured = Secured::start("[access]\nreaders = [\"shop\"]\n").await;
+async fn a_certificate_with_several_common_names_is_refused() {
+    let secured = Secured::start("").await;
     // rcgen keeps one value for each type, but does not see that this is the type of common names.
     let again = DnType::CustomDnType(vec![2, 5, 4, 3]);
-    let reader = secured.with_subject(&[(DnType::CommonName, "shop"), (again, "writer")]);
-    assert_eq!(reader.put("a", "1").await.unwrap_err().code(), Code::PermissionDenied);
+    let both = secured.with_subject(&[(DnType::CommonName, "root"), (again, "alice")]);
+    assert!(both.put("a", "1").await.is_err());
     secured.node.prints("has several common names").await;
 }
 
@@ -268,7 +268,7 @@ fn a_common_name_may_have_any_encoding_and_must_not_be_that_of_a_node() {
     let name = |value: DnValue| {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, value);
-        client_name(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der(), "prod", CommonName::First)
+        client_name(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der(), "prod", CommonName::Only)
     };
     let teletex = DnValue::TeletexString(TeletexString::try_from("a_b").unwrap());
     for value in ["a_b".into(), teletex, DnValue::BmpString(BmpString::try_from("a_b").unwrap())] {

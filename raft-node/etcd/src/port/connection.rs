@@ -8,7 +8,7 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use raft_net::tcp::{CommonName, NotAClient, client_name, has_several_common_names};
+use raft_net::tcp::{NotAClient, client_name};
 use raft_node_kv::auth::Caller;
 use raft_node_kv::config::Access;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -70,11 +70,7 @@ pub(crate) async fn admit(mut client: Client, accepted: Accepted, tls: Option<Tl
 async fn identify(mut client: Client, stream: TlsStream<Stream>) -> Result<(), Refusal> {
     let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
     if let Some(certificate) = certificate.filter(|_| client.api.options.certificates_name_users) {
-        let which = client.api.options.common_name;
-        client.name = client_name(certificate, &client.api.node.cluster, which)?;
-        if which == CommonName::First && has_several_common_names(certificate) {
-            warn_of_several_common_names(&client);
-        }
+        client.name = client_name(certificate, &client.api.node.cluster, client.api.options.common_name)?;
     }
     // It may be meant as a reader.
     if client.name.is_none() && client.api.node.access != Access::default() {
@@ -83,18 +79,6 @@ async fn identify(mut client: Client, stream: TlsStream<Stream>) -> Result<(), R
     client.caller = client.name.clone().map(Caller::Certificate);
     serve(client, stream).await;
     Ok(())
-}
-
-/// Warns once for each name, because etcd would take the client for another user.
-fn warn_of_several_common_names(client: &Client) {
-    let name = raft_net::harmless(client.name.as_deref().unwrap_or_default());
-    if client.api.ambiguous_names.get(&name).is_none() {
-        tracing::warn!(
-            name,
-            "a client's certificate has several common names: the first counts here, and the last in etcd. Issue it with one"
-        );
-        client.api.ambiguous_names.insert(name, ());
-    }
 }
 
 async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {

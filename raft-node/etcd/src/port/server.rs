@@ -246,7 +246,6 @@ impl Listener {
                 .map(|most| Arc::new(Semaphore::new(MAX_CALLS.min(most as usize)))),
             adding_learner: tokio::sync::Mutex::default(),
             counts: quick_cache::sync::Cache::new(COUNTS),
-            ambiguous_names: quick_cache::sync::Cache::new(1024),
             has_leader_watches: false.into(),
             open: open.subscribe(),
         });

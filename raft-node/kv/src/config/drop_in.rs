@@ -98,7 +98,7 @@ impl PortOptions {
             }],
             tls,
             certificates_name_users: true,
-            common_name: CommonName::First,
+            common_name: CommonName::Only,
             serves_gateway: true,
             // That of etcd.
             bcrypt_cost: 10,
