@@ -5,12 +5,15 @@ use std::fs::{self, File, TryLockError};
 use std::io::{BufReader, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
+
 use super::bolt::Reader;
 use super::database::Database;
 use super::error::{Error, damaged};
 use super::members::Members;
 use super::schema::{CONSISTENT_INDEX, MEMBERS, META};
-use super::snap;
+use super::snap::{self, Position};
+use super::v2;
 use super::wal::Summary;
 
 /// Its name.
@@ -20,6 +23,14 @@ pub const SNAP: &str = "snap";
 pub const WAL: &str = "wal";
 /// The database in it.
 pub const DATABASE: &str = "snap/db";
+
+/// What becomes of a folder that has keys of the API v2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum V2Keys {
+    Refuse,
+    LeaveOut,
+}
 
 /// The folder of an etcd that has stopped with all its writes in its database.
 pub struct Directory {
@@ -41,7 +52,7 @@ impl Directory {
         Ok(!files(&folder.join(WAL), ".wal")?.is_empty() || !files(&folder.join(SNAP), ".snap")?.is_empty())
     }
 
-    pub fn open(folder: &Path) -> Result<Self, Error> {
+    pub fn open(folder: &Path, v2_keys: V2Keys) -> Result<Self, Error> {
         let path = folder.join(DATABASE);
         if !path.try_exists()? {
             return Err(damaged("it lacks the file snap/db; to begin empty, move the folder `member` away"));
@@ -64,6 +75,9 @@ impl Directory {
         }
         // The database has applied every change of the members that the log has, so all of them are committed.
         let mut members = members(&folder.join(SNAP), &log, &ids_in_bucket(&mut file)?)?;
+        if v2_keys == V2Keys::Refuse {
+            refuse_v2_keys(&folder.join(SNAP), &log)?;
+        }
         let own_urls = members.present.remove(&metadata.member).map(|own| own.urls().to_vec()).unwrap_or_default();
         let other_urls = members.into_first_urls().into_values().collect();
         Ok(Directory { file, lock, cluster_id: metadata.cluster, own_urls, other_urls, is_fresh: log.term <= 1 })
@@ -124,7 +138,13 @@ fn consistent_index(file: &mut Reader<File>) -> Result<u64, Error> {
 /// The database lists members too, but cannot be trusted: `etcdctl snapshot restore` of etcd 3.4 leaves the members of
 /// the former cluster there, and they stay for good.
 fn members(folder: &Path, log: &Summary, in_bucket: &BTreeSet<u64>) -> Result<Members, Error> {
-    let (index, mut members) = newest_snapshot(folder, log)?;
+    let (index, mut members) = match newest_snapshot(folder, log)? {
+        Some((position, file)) => {
+            let flawed = |flaw| Error::UnknownMembers(format!("the file snap/{} {flaw}", position.file_name()));
+            (position.index, snap::members(file, position).map_err(flawed)?)
+        }
+        None => (0, Members::default()),
+    };
     if index < log.complete_after {
         let first = log.complete_after;
         return Err(Error::UnknownMembers(format!("neither its log nor a file snap/*.snap has entry {first}")));
@@ -133,19 +153,29 @@ fn members(folder: &Path, log: &Summary, in_bucket: &BTreeSet<u64>) -> Result<Me
     Ok(members)
 }
 
-/// The last index and the members of the newest snapshot that has both a record in the log and a file. Without such a
+/// Fails if the newest snapshot in `folder`, with the log after it, leaves a key of the API v2.
+fn refuse_v2_keys(folder: &Path, log: &Summary) -> Result<(), Error> {
+    let (index, mut keys) = match newest_snapshot(folder, log)? {
+        Some((position, file)) => {
+            let keys = snap::tree(file).and_then(|tree| v2::Keys::of_tree(&tree));
+            (position.index, keys.ok_or_else(|| damaged("its keys of the API v2 cannot be decoded"))?)
+        }
+        None => (0, v2::Keys::default()),
+    };
+    log.v2_requests_after(index).for_each(|request| keys.apply(request));
+    keys.example().map_or(Ok(()), |key| Err(Error::V2Keys(key)))
+}
+
+/// The newest snapshot that has both a record in the log and a file, with the bytes of that file. Without such a
 /// snapshot, the log is replayed from its beginning.
-fn newest_snapshot(folder: &Path, log: &Summary) -> Result<(u64, Members), Error> {
+fn newest_snapshot(folder: &Path, log: &Summary) -> Result<Option<(Position, Bytes)>, Error> {
     for &position in log.snapshots.iter().rev() {
-        let name = position.file_name();
-        let members = match fs::read(folder.join(&name)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            bytes => snap::members(bytes?.into(), position),
-        };
-        let members = members.map_err(|flaw| Error::UnknownMembers(format!("the file snap/{name} {flaw}")))?;
-        return Ok((position.index, members));
+        match fs::read(folder.join(position.file_name())) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            bytes => return Ok(Some((position, bytes?.into()))),
+        }
     }
-    Ok((0, Members::default()))
+    Ok(None)
 }
 
 fn ids_in_bucket(file: &mut Reader<File>) -> Result<BTreeSet<u64>, Error> {

@@ -34,6 +34,13 @@ pub enum Error {
          directories from the file member/snap/db with `etcdutl snapshot restore --skip-hash-check`"
     )]
     UnknownMembers(String),
+    /// The text is one of the keys.
+    #[error(
+        "it has keys of the API v2, such as `{}`, which this program neither converts nor serves. Move their clients to \
+         the API v3, and delete these keys in etcd; or start with --v2-deprecation=write-only-skip-check to go on without them",
+        .0.chars().take(100).collect::<String>().escape_debug()
+    )]
+    V2Keys(String),
 }
 
 impl From<io::Error> for Error {

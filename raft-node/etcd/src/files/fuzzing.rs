@@ -11,8 +11,8 @@ use raft_node_kv::foreign;
 use super::bolt::{Reader, seal};
 use super::database::Database;
 use super::members::{ConfChange, Members};
-use super::snap;
 use super::wal::Summary;
+use super::{snap, v2};
 
 /// Takes the bytes for etcd's database. They do not make the reader panic, and a database that
 /// it accepts becomes a state that a store accepts, with as many keys. Returns whether it is accepted.
@@ -45,6 +45,8 @@ pub fn etcd_files(data: &[u8]) -> bool {
 pub fn etcd_members(data: &[u8]) -> bool {
     let (mut log, mut bytes) = (Summary::default(), Bytes::copy_from_slice(data));
     let _ = log.read(data);
+    let mut v2_keys = v2::Keys::of_tree(data).unwrap_or_default();
+    log.v2_requests_after(0).for_each(|request| v2_keys.apply(request));
     let _ = snap::members(bytes.clone(), snap::Position::default());
     let mut members = snap::decode(bytes.clone()).map_or_else(|_| Members::default(), |(_, members)| members);
     let series = std::iter::from_fn(|| ConfChange::decode_length_delimited(&mut bytes).ok());

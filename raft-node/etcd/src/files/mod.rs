@@ -14,6 +14,8 @@ mod members;
 
 mod snap;
 
+mod v2;
+
 mod wal;
 
 mod schema;
@@ -33,7 +35,7 @@ pub mod fuzzing;
 mod tests;
 
 pub use database::Database;
-pub use directory::{DATABASE, Directory, FOLDER, SNAP, WAL};
+pub use directory::{DATABASE, Directory, FOLDER, SNAP, V2Keys, WAL};
 pub use error::Error;
 pub use export::export;
 pub use hash::Hashed;

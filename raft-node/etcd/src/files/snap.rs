@@ -135,6 +135,11 @@ pub(super) fn members(file: Bytes, expected: Position) -> Result<Members, Flaw> 
     Ok(members)
 }
 
+/// The tree in a file whose [`members`] have been read.
+pub(super) fn tree(file: Bytes) -> Option<Bytes> {
+    Some(Snapshot::decode(File::decode(file).ok()?.snapshot).ok()?.tree)
+}
+
 /// Decodes what the checksum of a file covers.
 pub(super) fn decode(snapshot: Bytes) -> Result<(Position, Members), Flaw> {
     let Snapshot { tree, metadata } = Snapshot::decode(snapshot).map_err(|_| Flaw::Encoding)?;

@@ -1,4 +1,5 @@
-//! Reads a file of etcd's log, only to tell whose it is, how far it goes, and how it changes the members.
+//! Reads a file of etcd's log, only to tell whose it is, how far it goes, and how it changes the members and the
+//! keys of the API v2.
 //!
 //! A record is its length in the low 56 bits of a little-endian u64, whose next 3 bits count the padding, and then a
 //! protobuf. Its CRC-32C covers the data of all records so far. Zeros fill the rest of the file.
@@ -12,6 +13,7 @@ use prost::Message;
 use super::error::{Error, damaged};
 use super::members::ConfChange;
 use super::snap::Position;
+use super::v2;
 
 /// The kinds of record.
 const METADATA: i64 = 1;
@@ -77,6 +79,8 @@ pub(super) struct Summary {
     pub(super) snapshots: BTreeSet<Position>,
     /// The changes of the members with their indexes, in order.
     changes: Vec<(u64, ConfChange)>,
+    /// The same for the requests of the API v2.
+    v2_requests: Vec<(u64, v2::Request)>,
 }
 
 impl Summary {
@@ -115,8 +119,9 @@ impl Summary {
         self.last_write = if data.is_empty() { self.last_write.min(previous) } else { index };
         (self.last_index, self.term) = (index, self.term.max(term));
         self.changes.truncate(self.changes.partition_point(|(changed_at, _)| *changed_at < index));
+        self.v2_requests.truncate(self.v2_requests.partition_point(|(made_at, _)| *made_at < index));
         match kind {
-            NORMAL => {}
+            NORMAL => self.v2_requests.extend(v2::Request::of_entry(data).map(|request| (index, request))),
             CONF_CHANGE => self.changes.push((index, decode(data)?)),
             _ => return Err(damaged(format!("entry {index} of its log is of a kind that etcd does not write"))),
         }
@@ -126,6 +131,11 @@ impl Summary {
     /// The changes of the members after the entry `index`, in order.
     pub(super) fn changes_after(&self, index: u64) -> impl Iterator<Item = &ConfChange> {
         self.changes.iter().filter(move |(changed_at, _)| *changed_at > index).map(|(_, change)| change)
+    }
+
+    /// The requests of the API v2 after the entry `index`, in order.
+    pub(super) fn v2_requests_after(&self, index: u64) -> impl Iterator<Item = &v2::Request> {
+        self.v2_requests.iter().filter(move |(made_at, _)| *made_at > index).map(|(_, request)| request)
     }
 }
 

@@ -72,6 +72,7 @@ const HEEDED: &[Flag] = &[
     used("watch-progress-notify-interval", Duration, "10m", "For watchers that ask for progress"),
     used("enable-grpc-gateway", Switch, "true", "Serve JSON under /v3/"),
     used("enable-v2", Switch, "false", "Only warns that there is no API v2"),
+    used("v2-deprecation", Text, "", "With write-only-skip-check, etcd's data are converted without their keys of v2"),
     used("cert-file", Text, "", "The certificate for https client and metrics URLs"),
     used("key-file", Text, "", "Its key"),
     used("auto-tls", Switch, "false", "Without those two, make a certificate at each start, which no client can verify"),
@@ -183,7 +184,6 @@ const IGNORED_VALUES: &[&str] = &[
     "snapshot-catchup-entries",
     "snapshot-count",
     "socket-options",
-    "v2-deprecation",
     "warning-apply-duration",
     "warning-unary-request-duration",
 ];

@@ -63,8 +63,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
     warnings.extend(variables.unknown().iter().map(ToString::to_string));
 
     if given.is_on("enable-v2") {
-        warnings
-            .push(format!("{}: the API v2 is not served, and its keys are not converted", given.origin("enable-v2")));
+        warnings.push(format!("{}: the API v2 is not served", given.origin("enable-v2")));
     }
 
     let name = given.text("name");
@@ -109,6 +108,7 @@ pub(crate) fn translate(given: &Given, environment: &[(OsString, OsString)]) -> 
             _ => return Err(given.invalid("initial-cluster-state", "must be new or existing")),
         },
         forces_new_cluster: given.is_on("force-new-cluster"),
+        leaves_out_v2_keys: matches!(given.text("v2-deprecation"), "write-only-skip-check" | "write-only-drop-data"),
         has_begun_alone: false,
         peer_trust: tls::for_peers(given, has_tls, environment, &mut warnings)?,
         initial_schemes,

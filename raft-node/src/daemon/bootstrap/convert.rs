@@ -16,7 +16,7 @@ use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::{DropIn, PeerSchemes};
 use raft_node::config::flags::is_same_address;
 use raft_node_cluster::repair::Repair;
-use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, WAL};
+use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, V2Keys, WAL};
 use raft_node_etcd::url::{address_of, has_https};
 use raft_node_runtime::layout::{CONVERTING, IDENTITY, KEPT_FOR_ETCD};
 
@@ -119,7 +119,8 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
     let dir = config.data_dir.clone();
     let unusable = || format!("etcd's data in {} cannot be converted, and nothing was changed", dir.display());
     check_renames(&dir).with_context(unusable)?;
-    let found = Directory::open(&dir).with_context(unusable)?;
+    let v2_keys = if drop_in.leaves_out_v2_keys { V2Keys::LeaveOut } else { V2Keys::Refuse };
+    let found = Directory::open(&dir, v2_keys).with_context(unusable)?;
     let Founders { address, others, schemes } = founders(&found, drop_in).with_context(unusable)?;
     let cluster_id = found.cluster_id;
     tracing::info!(dir = %dir.display(), "converting etcd's data");

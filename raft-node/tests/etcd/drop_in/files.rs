@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use xtask_cluster::leashed;
 
 use super::{Member, etcdutl, initial, members, restore, terminate};
-use crate::client::{Api, watch_all};
+use crate::client::{Api, Http, watch_all};
 use crate::cluster::{Folder, Nodes, eventually, program};
 
 const ROOT: &str = "--user root:root-secret";
@@ -252,6 +252,28 @@ async fn a_directory_that_may_lack_writes_is_refused_and_stays_as_it_is() {
 
     let _ours = member.serve(&folder, "--force-new-cluster").await;
     assert!(member.has("later").await && member.listing(&folder, &other).await.is_none());
+}
+
+#[tokio::test]
+async fn keys_of_v2_in_the_log_or_in_a_snapshot_are_left_out_only_on_request() {
+    for flags in ["--enable-v2", "--enable-v2 --snapshot-count 1"] {
+        let (folder, [member]) = (Folder::new(), members());
+        let etcd = member.serve_etcd(&folder, flags).await;
+        let requests =
+            [("PUT /v2/keys/a?value=1", 201), ("PUT /v2/keys/net/b?value=1", 201), ("DELETE /v2/keys/a", 200)];
+        for (request, status) in requests {
+            assert_eq!(Http::send(member.client, request, "").await.status, status, "{request}");
+        }
+        for key in ["one", "two", "kept"] {
+            member.put(key).await;
+        }
+        terminate(etcd).await;
+        let before = tree(&member.dir(&folder));
+        member.refuses(&folder, "", "keys of the API v2, such as `/net/b`").await;
+        assert_eq!(tree(&member.dir(&folder)), before);
+        let _ours = member.serve(&folder, "--v2-deprecation=write-only-skip-check").await;
+        assert!(member.has("kept").await);
+    }
 }
 
 #[tokio::test]

@@ -1,4 +1,5 @@
-//! Who the members of a directory are. `tests/etcd/drop_in/files.rs` asks that of directories from the real etcd.
+//! Who the members of a directory are, and whether it has keys of the API v2.
+//! `tests/etcd/drop_in/files.rs` asks that of directories from the real etcd.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,11 +9,11 @@ use prost::encoding::{bytes, int32, uint32, uint64};
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
 
-use super::members;
+use super::{members, refuse_v2_keys};
 use crate::files::members::{ADD, ADD_LEARNER, ConfChange, REMOVE, UPDATE};
-use crate::files::snap;
 use crate::files::snap::{ConfState, Metadata, Position, Snapshot};
 use crate::files::wal::Summary;
+use crate::files::{Error, snap, v2};
 
 const TERM: u64 = 2;
 
@@ -46,6 +47,10 @@ fn snapshot_file(index: u64, voters: &[u64], described: &[(u64, &str)]) -> Vec<u
     let members: Map<String, Value> = described.iter().map(member).collect();
     let cluster = json!({ "members": { "Children": members }, "removed_members": { "Children": { "9": {} } } });
     let tree = json!({ "Root": { "Children": { "0": { "Children": cluster }, "1": { "Children": {} } } } });
+    file_with_tree(index, voters, &tree)
+}
+
+fn file_with_tree(index: u64, voters: &[u64], tree: &Value) -> Vec<u8> {
     let members = ConfState { voters: voters.to_vec(), learners: Vec::new() };
     let snapshot = Snapshot { tree: tree.to_string().into(), metadata: Metadata { members, index, term: TERM } };
     let snapshot = snapshot.encode_to_vec();
@@ -103,6 +108,23 @@ impl Files {
                 found.into_first_urls().iter().map(|(id, url)| format!("{id}={url}")).collect::<Vec<_>>().join(" ")
             }
             Err(error) => error.to_string(),
+        }
+    }
+
+    fn requests(&mut self, first: u64, requests: &[v2::Request]) -> &mut Files {
+        for (index, request) in (first..).zip(requests) {
+            self.entry(0, index, &request.encode_to_vec());
+        }
+        self
+    }
+
+    /// The key of the API v2 that the refusal names.
+    fn v2_key(&self) -> Option<String> {
+        let mut log = Summary::default();
+        log.read(&self.log[..]).unwrap();
+        match refuse_v2_keys(self.snapshots.path(), &log).err()? {
+            Error::V2Keys(key) => Some(key),
+            other => panic!("{other}"),
         }
     }
 
@@ -191,4 +213,43 @@ fn members_are_not_guessed_from_a_change_that_is_not_understood() {
     }
     Files::new().changes(1, &[change(4, 1, "a")]).is_refused("malformed change of member 1");
     Files::new().entry(2, 1, &Vec::new()).is_refused("of a kind that etcd does not write");
+}
+
+fn request(method: &str, path: &str) -> v2::Request {
+    v2::Request { method: method.into(), path: path.into(), ..v2::Request::default() }
+}
+
+#[test]
+fn a_key_of_v2_counts_until_it_is_certainly_deleted() {
+    let (put, delete) = (|path| request("PUT", path), |path| request("DELETE", path));
+    let delete_all = |path| v2::Request { is_recursive: true, ..delete(path) };
+    let cases = [
+        ("etcd's own keys", vec![put("/0/version"), put("/2/users/root")], None),
+        ("a read", vec![request("QGET", "/1/a")], None),
+        ("an empty folder", vec![v2::Request { is_folder: true, ..put("/1/a") }], None),
+        ("a put", vec![put("/1/a/b")], Some("/a/b")),
+        ("a key in a queue", vec![request("POST", "/1/a"), delete("/1/a")], Some("/a/")),
+        ("a delete", vec![put("/1/a"), delete("/1/a")], None),
+        ("a delete that may fail", vec![put("/1/a"), v2::Request { expected_index: 9, ..delete("/1/a") }], Some("/a")),
+        ("a folder that is not empty", vec![put("/1/a/b"), delete("/1/a")], Some("/a/b")),
+        ("a recursive delete", vec![put("/1/a/b"), put("/1/ab"), delete_all("/1/a")], Some("/ab")),
+        ("the root, which etcd never deletes", vec![put("/1/a"), delete_all("/1")], Some("/a")),
+    ];
+    for (case, requests, expected) in cases {
+        assert_eq!(Files::new().requests(1, &requests).v2_key().as_deref(), expected, "{case}");
+    }
+    let mut overwritten = Files::new();
+    overwritten.requests(1, &[put("/1/a"), delete("/1/a")]).entry(0, 2, &Vec::new());
+    assert_eq!(overwritten.v2_key().as_deref(), Some("/a"));
+}
+
+#[test]
+fn keys_of_v2_are_those_of_the_newest_snapshot_with_the_requests_after_it() {
+    let folder = |name: &str, child: Value| json!({ "Children": { name: child } });
+    let tree = json!({ "Root": folder("1", folder("a", folder("b", json!({ "Value": "v", "Children": null })))) });
+    let mut files = Files::new();
+    files.requests(1, &[request("PUT", "/1/0"), request("DELETE", "/1/a/b")]);
+    files.put_snapshot(2, &file_with_tree(2, &[], &tree)).snapshot_record(2);
+    assert_eq!(files.v2_key().as_deref(), Some("/a/b"));
+    assert_eq!(files.requests(3, &[request("DELETE", "/1/a/b")]).v2_key(), None);
 }
