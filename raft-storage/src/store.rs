@@ -139,6 +139,15 @@ impl Store {
         either!(self, store => store.known_peers(group))
     }
 
+    /// Durably takes back [`pin_founders`](Storage::pin_founders), for a group of which nothing else is stored.
+    ///
+    /// # Errors
+    /// Those of the disk, which are final.
+    #[doc(hidden)]
+    pub fn unpin_founders(&mut self, group: GroupId) -> Result<(), StorageError> {
+        either!(self, store => store.unpin_founders(group))
+    }
+
     /// Counters since it was opened.
     pub fn metrics(&self) -> Arc<StorageMetrics> {
         either!(self, store => store.metrics())

@@ -607,7 +607,7 @@ async fn serve(shared: Arc<Shared>, incoming: Incoming, handshake: Handshake) {
     if let PeerIdentity::Node(id) = name.identity {
         let has_same_name = name.cluster == shared.cluster;
         if is_inquiry(&protocol(&connection)) {
-            return inquiry::answer(&shared, &connection, has_same_name.then_some(id)).await;
+            return inquiry::answer(&shared, &connection, id, has_same_name).await;
         }
         // Before `admit`, which takes note of the caller's address.
         if has_same_name {

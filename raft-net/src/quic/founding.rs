@@ -44,6 +44,8 @@ pub(crate) struct State {
     pub(crate) rules: OnceLock<Arc<dyn Rules>>,
     /// The nodes of other foundings that were refused, each with the explanation and the time.
     refused: Mutex<BTreeMap<NodeId, (String, Instant)>>,
+    /// See [`Foundings::sought_by`].
+    pub(crate) sought_by: Mutex<Option<NodeId>>,
 }
 
 /// Tells a [`QuicTransport`](crate::QuicTransport) of its node's founding, and asks it about those of other nodes. Does
@@ -87,6 +89,11 @@ impl Foundings {
         let refused = self.0.upgrade().map(|shared| shared.founding.refused.lock().clone()).unwrap_or_default();
         let recent = refused.into_iter().filter(|(_, (_, at))| at.elapsed() < REPORTED_FOR);
         recent.map(|(node, (why, _))| (node, why)).collect()
+    }
+
+    /// The last node with a founding id that has asked who is here. Its cluster has a member at this node's address.
+    pub fn sought_by(&self) -> Option<NodeId> {
+        *self.0.upgrade()?.founding.sought_by.lock()
     }
 
     /// Asks whichever node is at `address`, where `peer` should be. `None` if no node with a certificate of this

@@ -51,11 +51,15 @@ pub(super) async fn ask(dial: Dial, question: Question) -> Option<Answer> {
     tokio::time::timeout(TIMEOUT, exchange).await.ok()?
 }
 
-/// Answers an authenticated node. `asker` is `None` if its cluster has another name.
-pub(super) async fn answer(shared: &Shared, connection: &Connection, asker: Option<NodeId>) {
+/// Answers an authenticated node. `has_same_name` is whether its cluster has the name of this node's.
+pub(super) async fn answer(shared: &Shared, connection: &Connection, asker: NodeId, has_same_name: bool) {
     let exchange = async {
         let rules = shared.founding.rules.get()?;
-        let answer = rules.answer(asker, receive_whole(connection).await?);
+        let question: Question = receive_whole(connection).await?;
+        if question.founding.is_some() {
+            *shared.founding.sought_by.lock() = Some(asker);
+        }
+        let answer = rules.answer(has_same_name.then_some(asker), question);
         send(connection, &answer).await;
         // An answer that has not arrived when this end closes the connection would be lost.
         Some(connection.closed().await)

@@ -21,6 +21,7 @@ mod limits;
 mod lock;
 mod manual;
 mod member;
+mod new_cluster;
 mod offline;
 mod output;
 mod progress;
@@ -97,10 +98,18 @@ enum Command {
     /// Write certificates and a ready folder for each node of a new cluster, and one for its client
     ///
     /// The folders work wherever they are moved, and nothing in them has to be changed later. The file `data/NEW_CLUSTER`
-    /// lets a node begin the cluster, and its first start deletes it. After that, a node that has lost its data waits to
+    /// lets a node begin the cluster, and the node then deletes it. After that, a node that has lost its data waits to
     /// be added again.
     Init(InitArgs),
+    /// Let a node without data begin a cluster with its peers at its next start
+    ///
+    /// Writes the file `NEW_CLUSTER` into the data directory, and exits. Run it once for each initial voter, by hand: in
+    /// a unit or a start script it would begin an empty cluster whenever the disks are missing. A member that is started
+    /// as etcd, and waits for a founder that is down, needs only --data-dir.
+    NewCluster(OfflineArgs),
     /// Run a node until SIGTERM or SIGINT
+    ///
+    /// A node without data waits to be added to a cluster, unless `init` or `new-cluster` has asked for a new one.
     ///
     /// Each key of the file can come from a variable instead: `RAFT_NODE_ID` for `node.id`, `RAFT_NODE_LOG_LEVEL` for
     /// `log.level`, `RAFT_NODE_PEERS=1=HOST:PORT,2=HOST:PORT` for `[peers]`. Flags override both.
@@ -541,6 +550,7 @@ fn run(cli: Cli) -> ExitCode {
     let outcome = match cli.command {
         Command::Dev(args) => dev::run(&args),
         Command::Init(args) => init::run(&args),
+        Command::NewCluster(args) => new_cluster::run(&args),
         Command::Serve(args) => serve::run(args),
         #[cfg(feature = "etcd")]
         Command::Etcd { flags } => return as_etcd::main(&flags),
@@ -607,7 +617,8 @@ impl Command {
     /// The arguments of a command that works on a data directory.
     fn offline(&self) -> Option<&OfflineArgs> {
         match self {
-            Command::Recover(RecoverArgs { node, .. })
+            Command::NewCluster(node)
+            | Command::Recover(RecoverArgs { node, .. })
             | Command::Backup(MakeBackupArgs { backup: BackupArgs { node, .. }, .. })
             | Command::Restore(RestoreArgs { backup: BackupArgs { node, .. }, .. }) => Some(node),
             _ => None,

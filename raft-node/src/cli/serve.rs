@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use raft_node::config::flags::NEW_CLUSTER;
 use raft_node::config::{LogFormat, NodeConfig, Overrides};
 use tokio::runtime;
 use tracing::dispatcher::{self, Dispatch};
@@ -87,10 +88,10 @@ fn report(config: &NodeConfig) -> Result<Done> {
     if data_dir.ancestors().find(|path| path.exists()).is_some_and(|path| !path.is_dir()) {
         bail!("the data directory cannot be {dir}: a file is in the way");
     }
-    let start = if founding::has_log(config) {
+    let start = if founding::has_log(config) && !data_dir.join(NEW_CLUSTER).exists() {
         "go on with the data that it has".to_owned()
     } else if config.join {
-        "wait to be added to a cluster".to_owned()
+        "wait to be added to a cluster (`raft-node new-cluster` lets it begin one)".to_owned()
     } else {
         let ids: Vec<_> = config.peers.keys().map(ToString::to_string).collect();
         format!("begin a cluster with the voters {}", ids.join(", "))

@@ -199,7 +199,14 @@ fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
              disk mounted?). If that is lost, run {replace}"
         ));
     }
-    let address = raft.addresses().borrow().get(&standing.kept_out_by?)?.clone();
+    let peer = standing.kept_out_by?;
+    if own.membership.members().len() == 1 {
+        return Some(format!(
+            "member {member:x} has already been bootstrapped: {}",
+            StartedAs::Etcd.is_sought(own.id, peer)
+        ));
+    }
+    let address = raft.addresses().borrow().get(&peer)?.clone();
     Some(format!(
         "member {member:x} has no data, and begins no cluster: the cluster at {address} has already been bootstrapped, \
          and does not admit it (is its disk mounted?). To join that cluster, run `etcdctl member remove` if it lists this \

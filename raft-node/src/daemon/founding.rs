@@ -1,35 +1,63 @@
-//! The file that lets a node with `join = true` begin a cluster, once.
+//! The files that let a node begin a cluster, once.
 //!
-//! It lies in the data directory, so a disk that is lost takes it along. The first start stores the initial voters
-//! durably, and only then deletes it. After a crash in between, the next start finds the same voters stored, and
-//! deletes it then. So a node is never without both.
+//! `NEW_CLUSTER` is the operator's request. It makes a node a founder in spite of `join = true`, and the runtime deletes
+//! it once the node has an entry. `FIRST_START` makes a node in place of etcd a founder, and asks for nothing: etcd's
+//! flags say `new` at every start. It is deleted once the initial voters are stored, so a node is never without both.
 
-use std::fs::{self, File};
 use std::path::Path;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result, bail};
-use raft_node::Raft;
+use raft_net::durable;
 use raft_node::config::NodeConfig;
-use raft_node::config::flags::NEW_CLUSTER;
-use raft_node_runtime::layout;
+use raft_node_runtime::layout::{self, FIRST_START, NEW_CLUSTER};
 use raft_storage::Engine;
 
 /// The data directory in a folder from `raft-node init`.
 pub(crate) const DATA_DIR: &str = "data";
 
-/// Makes a data directory's node one of the initial voters.
-pub(crate) fn mark(data_dir: &Path) -> std::io::Result<()> {
-    let text = "This file lets the node begin a new cluster with its peers. Its first start deletes it.\n\
+/// Asks for a new cluster, with a data directory's node as one of the initial voters.
+pub(crate) fn mark(data_dir: &Path) -> io::Result<()> {
+    let text = "This file lets the node begin a new cluster with its peers. The node deletes it once that has begun.\n\
                 Never put it back once the cluster has run.\n";
-    let file = data_dir.join(NEW_CLUSTER);
-    fs::write(&file, text).and_then(|()| raft_net::durable::sync(&file))
+    write(&data_dir.join(NEW_CLUSTER), text)
 }
 
-/// Takes that back, from a directory in which no node has started.
+/// Makes a node in place of etcd one of the initial voters.
 #[cfg(feature = "etcd")]
-pub(crate) fn unmark(data_dir: &Path) -> std::io::Result<()> {
-    let file = data_dir.join(NEW_CLUSTER);
-    if file.exists() { fs::remove_file(&file).and_then(|()| raft_net::durable::sync_name(&file)) } else { Ok(()) }
+pub(crate) fn mark_first_start(data_dir: &Path) -> io::Result<()> {
+    write(
+        &data_dir.join(FIRST_START),
+        "This member is about to store the initial voters, and then deletes this file.\n",
+    )
+}
+
+/// Whether one of the two files makes the node an initial voter.
+#[cfg(feature = "etcd")]
+pub(crate) fn is_marked(data_dir: &Path) -> bool {
+    [NEW_CLUSTER, FIRST_START].iter().any(|name| data_dir.join(name).exists())
+}
+
+/// Deletes both files, for a node that is to join a cluster.
+pub(crate) fn unmark(data_dir: &Path) -> Result<()> {
+    [NEW_CLUSTER, FIRST_START].iter().try_for_each(|name| delete(&data_dir.join(name)))
+}
+
+/// For a node that has started, and so has stored whether it is an initial voter.
+pub(super) fn end_first_start(data_dir: &Path) -> Result<()> {
+    delete(&data_dir.join(FIRST_START))
+}
+
+fn write(file: &Path, text: &str) -> io::Result<()> {
+    fs::write(file, text).and_then(|()| durable::sync(file))
+}
+
+fn delete(file: &Path) -> Result<()> {
+    if !file.exists() {
+        return Ok(());
+    }
+    let deleted = fs::remove_file(file).and_then(|()| durable::sync_name(file));
+    deleted.with_context(|| format!("cannot delete {}", file.display()))
 }
 
 /// Whether a node has been started in its data directory.
@@ -38,7 +66,7 @@ pub(crate) fn has_log(config: &NodeConfig) -> bool {
 }
 
 /// Refuses a first start if the file was left beside the configuration, and the data directory is elsewhere. The node
-/// would wait to be added, and could not begin the cluster afterwards.
+/// would wait to be added.
 pub(crate) fn check_place(file: &Path, config: &NodeConfig) -> Result<()> {
     let beside = file.with_file_name(DATA_DIR);
     let left = beside.join(NEW_CLUSTER);
@@ -50,22 +78,4 @@ pub(crate) fn check_place(file: &Path, config: &NodeConfig) -> Result<()> {
         );
     }
     Ok(())
-}
-
-/// Deletes the file of a node that has started. `joins` is whether it was told to join in spite of the file.
-pub(super) async fn finish(raft: &Raft, data_dir: &Path, joins: bool) -> Result<()> {
-    let file = data_dir.join(NEW_CLUSTER);
-    if !file.exists() {
-        return Ok(());
-    }
-    if !joins && raft.status().await?.membership.members().is_empty() {
-        bail!(
-            "{} came too late: the node was started without it before, and waits to be added. If the cluster has never \
-             run, move everything else out of {}; otherwise delete this file",
-            file.display(),
-            data_dir.display()
-        );
-    }
-    let deleted = fs::remove_file(&file);
-    deleted.and_then(|()| File::open(data_dir)?.sync_all()).with_context(|| format!("cannot delete {}", file.display()))
 }

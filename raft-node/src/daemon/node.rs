@@ -37,7 +37,10 @@ pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -
     refuse_replica(&config, START_A_REPLICA)?;
     refuse_etcd_data(&config)?;
     config.tcp = listens_on_tcp(&config)?;
-    let serve = async |config, signals, repair| Box::pin(serve(config, joins, signals, repair)).await;
+    if joins {
+        founding::unmark(&config.data_dir)?;
+    }
+    let serve = async |config, signals, repair| Box::pin(serve(config, signals, repair)).await;
     repair::around(config, signals, serve).await
 }
 
@@ -102,7 +105,7 @@ pub(crate) fn refuse_replica(config: &NodeConfig, advice: &str) -> Result<()> {
     Ok(())
 }
 
-async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Signals, repair: Repair) -> Result<()> {
+async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair: Repair) -> Result<()> {
     let in_place = InPlaceOfEtcd::new(&config)?;
     let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
     let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
@@ -130,7 +133,7 @@ async fn serve(config: NodeConfig, joins: bool, Signals { mut stop, reload }: Si
         let monitor = Monitor::new(findings.clone(), config.raft.priority);
         let watched = store.monitor();
         let parts = Parts { application: application.clone(), findings: findings.clone(), repair: repair.clone() };
-        let raft = start(config, joins, store, tls.clone(), parts).await?;
+        let raft = start(config, store, tls.clone(), parts).await?;
         services.start(&raft, watched.clone(), tls, findings, repair.clone())?;
         anyhow::Ok((raft, watched, monitor))
     };
@@ -199,13 +202,7 @@ struct Parts {
     repair: Repair,
 }
 
-async fn start(
-    config: NodeConfig,
-    joins: bool,
-    store: KvStore,
-    tls: watch::Receiver<TlsIdentity>,
-    parts: Parts,
-) -> Result<Raft> {
+async fn start(config: NodeConfig, store: KvStore, tls: watch::Receiver<TlsIdentity>, parts: Parts) -> Result<Raft> {
     let net_limits = config.net_limits();
     let NodeConfig { id, cluster, name, data_dir, listen, join, peers, raft: mut settings, limits, access, .. } =
         config;
@@ -230,6 +227,7 @@ async fn start(
     }
     let scrub = store.scrub();
     let started_as = if config.drop_in.is_some() { StartedAs::Etcd } else { StartedAs::Program };
+    let is_unreachable = config.drop_in.as_ref().is_some_and(|drop_in| drop_in.peer_trust.check().is_err());
     let raft = Raft::builder(store)
         .scrub(config.scrub_bytes_per_second, config.scrub_pause)
         .scrub_also(scrub)
@@ -244,6 +242,7 @@ async fn start(
         .peers(peers)
         .name(name)
         .join(join)
+        .unreachable(is_unreachable)
         .tls(first)
         .renewed_tls(tls)
         .snapshot_policy(snapshot)
@@ -273,13 +272,16 @@ async fn start(
     if let Some(told) = told.filter(|told| told.ip() == address.ip() && told.port() != address.port()) {
         tracing::warn!(%told, %address, "the others are told another port than the one where this node listens: see `advertise`, or its own entry in `[peers]`");
     }
-    if let Err(error) = founding::finish(&raft, &data_dir, joins).await {
+    if let Err(error) = founding::end_first_start(&data_dir) {
         raft.shutdown();
         // If the node has failed by itself, that is the cause.
         raft.stopped().await.context("the node has stopped")?;
         return Err(error);
     }
     tracing::info!(%address, node = %id, cluster, version = env!("CARGO_PKG_VERSION"), "ready");
+    if raft.status().await.is_ok_and(|status| status.membership.members().is_empty()) {
+        tracing::info!("{}", started_as.awaits_cluster(id));
+    }
     Ok(raft)
 }
 

@@ -48,6 +48,11 @@ fn dir(site: &Site, id: u64) -> PathBuf {
     site.dir.path().join(id.to_string())
 }
 
+/// As an operator does who wants a cluster without a founder that is down.
+fn ask_for_cluster(site: &Site, id: u64) {
+    fs::create_dir_all(dir(site, id)).and_then(|()| fs::write(dir(site, id).join("NEW_CLUSTER"), "")).unwrap();
+}
+
 fn wipe(site: &Site, ids: &[u64]) {
     ids.iter().for_each(|id| fs::remove_dir_all(dir(site, *id)).unwrap());
 }
@@ -141,12 +146,70 @@ async fn a_node_whose_file_is_damaged_finds_its_id_again() {
     stop([node]).await;
 }
 
+#[tokio::test]
+async fn empty_founders_wait_for_the_one_that_is_down_unless_a_cluster_is_asked_for() {
+    let site = Site::new(3);
+    stop(found(&site).await).await;
+    wipe(&site, &[1, 2]);
+    let (one, two) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await);
+    // Twice the time after which they would do without node 3.
+    let elected =
+        tokio::time::timeout(Duration::from_secs(5), one.raft().leader().wait_for(Option::is_some)).await.is_ok();
+    assert!(!elected);
+    eventually("it says for whom it waits", async || {
+        two.raft()
+            .not_ready()
+            .await
+            .unwrap()
+            .filter(|why| why.contains("waits for node 3.") && why.contains("NEW_CLUSTER"))
+    })
+    .await;
+
+    stop([one]).await;
+    ask_for_cluster(&site, 1);
+    let one = start(&site, 1, ALL).await;
+    two.submit("new".into()).await.unwrap();
+    assert_eq!(notes(&one).await, ["new"]);
+    stop([one, two]).await;
+    assert!(!dir(&site, 1).join("NEW_CLUSTER").exists());
+}
+
+#[tokio::test]
+async fn a_founder_that_is_late_needs_only_the_running_cluster() {
+    let site = Site::new(3);
+    ask_for_cluster(&site, 1);
+    let (one, two) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await);
+    one.submit("old".into()).await.unwrap();
+    assert_eq!(notes(&two).await, ["old"]);
+    stop([two]).await;
+    let three = start(&site, 3, ALL).await;
+    assert_eq!(notes(&three).await, ["old"]);
+    stop([one, three]).await;
+}
+
+#[tokio::test]
+async fn a_lone_founder_that_has_lost_its_disk_begins_no_cluster_beside_its_former_members() {
+    let site = Site::new(2);
+    let (one, two) = (start(&site, 1, &[1]).await, start(&site, 2, &[]).await);
+    one.add_voter(NodeId(2), site.address(2)).await.unwrap();
+    stop([one]).await;
+    wipe(&site, &[1]);
+    // With the usual limits, which give the former member its time on a busy machine too.
+    let one = site.builder(Notes::default(), 1, &[1]).start().await.unwrap();
+    assert_eq!(one.raft().standing().borrow().kept_out_by, Some(NodeId(2)));
+    let why = one.raft().not_ready().await.unwrap().unwrap();
+    assert!(why.contains("is its disk mounted?"), "{why}");
+    assert_eq!(one.raft().status().await.unwrap().last_log.index.0, 0);
+    stop([one, two]).await;
+}
+
 /// The leader of the second cluster is a node that the last copy has never met, and has only a snapshot to offer.
 #[tokio::test]
 async fn a_second_cluster_does_not_overwrite_the_last_copy() {
     let site = Site::new(4);
     stop(found(&site).await).await;
     wipe(&site, &[1, 2]);
+    ask_for_cluster(&site, 1);
     let (one, two, four) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await, start(&site, 4, &[]).await);
     one.add_voter(NodeId(4), site.address(4)).await.unwrap();
     for _ in 0..20 {
@@ -219,6 +282,7 @@ async fn an_empty_founder_that_has_stood_for_election_alone_is_kept_out_too() {
     let site = Site::new(3);
     stop(found(&site).await).await;
     wipe(&site, &[1]);
+    ask_for_cluster(&site, 1);
     let one = builder(&site, 1, ALL).tune(|config| config.pre_vote = false).start().await.unwrap();
     eventually("it has a term", async || (one.raft().status().await.unwrap().current_term.0 > 0).then_some(())).await;
     let three = start(&site, 3, ALL).await;
@@ -306,6 +370,7 @@ async fn a_damaged_node_is_not_rebuilt_from_a_second_cluster() {
     assert_eq!(notes(&nodes[2]).await, ["old"]);
     stop(nodes.into_iter().rev()).await;
     wipe(&site, &[1, 2]);
+    ask_for_cluster(&site, 1);
     let (one, two) = (start(1).await.unwrap(), start(2).await.unwrap());
     one.submit("new".into()).await.unwrap();
     raft_node::Damage::record(&dir(&site, 3), "a block is wrong");

@@ -156,9 +156,10 @@ fn folders_from_init_serve_wherever_they_are_and_emptied_disks_wait_to_be_added(
     let empty = |id| fs::remove_dir_all(place.path(&format!("node-{id}/data"))).unwrap();
     // A crash before anything was elected.
     drop(serve(1));
-    assert!(!place.path("node-1/data/NEW_CLUSTER").exists());
+    assert!(place.path("node-1/data/NEW_CLUSTER").exists());
     let [one, two, three] = [1, 2, 3].map(serve);
     place.comes_to_say(&client("put k v"), "revision");
+    eventually("the file is gone", || (!place.path("node-1/data/NEW_CLUSTER").exists()).then_some(()));
 
     drop(three);
     empty(3);
@@ -200,7 +201,7 @@ fn a_first_start_that_fails_or_is_cut_short_can_be_repeated() {
 }
 
 #[test]
-fn a_marker_in_the_wrong_place_or_at_the_wrong_time_is_reported() {
+fn a_marker_in_the_wrong_place_is_reported_and_one_beside_join_is_deleted() {
     let (place, _) = Place::with_nodes(1);
     let serve = "serve --config out/node-1/node.toml --data-dir var";
     place.says(serve, 1, "NEW_CLUSTER is not in the data directory");
@@ -209,17 +210,40 @@ fn a_marker_in_the_wrong_place_or_at_the_wrong_time_is_reported() {
     assert!(!place.path("var").exists());
     fs::remove_dir_all(place.path("out/node-1/data")).unwrap();
     place.says(&format!("{serve} --check"), 0, "wait to be added");
-    drop(place.serve(serve));
-    File::create_new(place.path("var/NEW_CLUSTER")).unwrap();
-    place.says(serve, 1, "came too late");
-
-    fs::remove_dir_all(place.path("var")).unwrap();
     fs::create_dir(place.path("var")).unwrap();
     File::create_new(place.path("var/NEW_CLUSTER")).unwrap();
     place.says(&format!("{serve} --check"), 0, "begin a cluster");
     let _node = place.serve(&format!("{serve} --join"));
     place.comes_to_say("status --config out/client/client.toml", "belongs to no cluster yet");
     assert!(!place.path("var/NEW_CLUSTER").exists());
+}
+
+/// Takes out of the folders from `init` what a file that was written by hand does not have.
+fn as_by_hand(place: &Place, ids: &[u64]) {
+    for id in ids {
+        let file = place.path(&format!("out/node-{id}/node.toml"));
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace("join = true\n", "")).unwrap();
+        fs::remove_dir_all(place.path(&format!("out/node-{id}/data"))).unwrap();
+    }
+}
+
+#[test]
+fn a_node_waits_by_default_and_begins_a_cluster_once_that_is_asked_for() {
+    let (place, _) = Place::with_nodes(1);
+    as_by_hand(&place, &[1]);
+    let (serve, ask) = ("serve --config out/node-1/node.toml", "new-cluster --config out/node-1/node.toml");
+    let node = place.serve(serve);
+    place.comes_to_say("status --config out/client/client.toml", "raft-node new-cluster");
+    drop(node);
+    place.says(ask, 0, "NEW_CLUSTER is written");
+    let node = place.serve(serve);
+    place.comes_to_say("put k kept --config out/client/client.toml", "revision");
+    place.says(ask, 1, "belongs to a cluster already");
+    drop(node);
+    // As in a directory that has not run since it got a founding id.
+    fs::remove_file(place.path("out/node-1/data/founding")).unwrap();
+    place.says(ask, 1, "belongs to a cluster already");
+    assert!(!place.path("out/node-1/data/NEW_CLUSTER").exists());
 }
 
 #[test]
@@ -311,6 +335,7 @@ fn a_node_and_a_client_need_no_file() {
     let beside_a_file = "RAFT_NODE_VERSION=1 serve --check --config out/node-1/node.toml";
     place.says(beside_a_file, 0, "warning: RAFT_NODE_VERSION: no setting has this variable");
     assert!(!place.path("var").exists());
+    place.says(&format!("{node} new-cluster"), 0, "NEW_CLUSTER is written");
     let running = place.serve(&format!("{node} RAFT_NODE_LIMITS_MAX_VALUE_BYTES=2B serve"));
     place.comes_to_say(&format!("{client} put k v"), "revision");
     assert_eq!(place.run(&format!("{client} put k long")).0, Some(1));

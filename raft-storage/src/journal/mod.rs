@@ -251,6 +251,10 @@ impl JournalStorage {
         self.meta.known_peers(group)
     }
 
+    pub(crate) fn unpin_founders(&mut self, group: GroupId) -> Result<(), StorageError> {
+        self.meta.unpin_founders(group)
+    }
+
     /// Counters since it was opened.
     pub fn metrics(&self) -> Arc<StorageMetrics> {
         self.metrics.clone()

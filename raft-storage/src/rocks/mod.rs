@@ -274,6 +274,15 @@ impl RocksStorage {
         }
     }
 
+    /// Durably takes back [`pin_founders`](Self::pin_founders).
+    pub(crate) fn unpin_founders(&mut self, group: GroupId) -> Result<(), StorageError> {
+        self.poison.check()?;
+        self.db
+            .delete_cf_opt(column(&self.db, META)?, meta::key(group, meta::Tag::Founders), &self.synced)
+            .map_err(|error| StorageError::engine("delete the founders", error))
+            .inspect_err(|error| self.poison.by(error))
+    }
+
     /// Every group that was ever written to, or whose founders were pinned, and that was not deleted.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.groups.iter().filter(|(_, state)| !outline::is_deleted(&state.outline)).map(|(group, _)| *group)

@@ -105,11 +105,27 @@ impl Cluster {
     }
 
     /// Writes a node's configuration file. `more` follows the keys of `[node]`: further keys, then further sections.
+    ///
+    /// The node is a founder, unless `more` or `--join` says otherwise.
     pub fn configure(&self, id: u64, peers: &Addresses, more: &str) -> Result<()> {
         let listen = self.addresses.get(&id).with_context(|| format!("there is no node {id}"))?;
+        let is_alone = peers.keys().eq([&id]);
         let (name, tls, peers) = (&self.name, tls(&format!("node-{id}")), table(peers));
         let node = format!("id = {id}\ncluster = \"{name}\"\ndata_dir = \"node-{id}.data\"\nlisten = \"{listen}\"");
-        write(&self.file(id, "toml"), &format!("{tls}\n[peers]\n{peers}\n[node]\n{node}\n{more}"))
+        let given = more.lines().find(|line| line.starts_with("join "));
+        let join = if given.is_some() { "" } else { "join = false\n" };
+        // A lone founder would first listen for former members.
+        if is_alone && given != Some("join = true") && !self.file(id, "data").exists() {
+            self.ask_for_cluster(id)?;
+        }
+        write(&self.file(id, "toml"), &format!("{tls}\n[peers]\n{peers}\n[node]\n{node}\n{join}{more}"))
+    }
+
+    /// Lets a node begin a cluster at its next start, without the founders that do not answer.
+    pub fn ask_for_cluster(&self, id: u64) -> Result<()> {
+        let dir = self.file(id, "data");
+        fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        write(&dir.join("NEW_CLUSTER"), "")
     }
 
     /// Configures all nodes alike, as peers of one another, and starts them.

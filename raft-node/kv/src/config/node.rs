@@ -211,7 +211,7 @@ struct NodeSection {
     tcp_at_once: bool,
     advertise: Option<String>,
     #[serde(default, deserialize_with = "switch")]
-    join: bool,
+    join: Option<bool>,
     #[serde(default, deserialize_with = "switch")]
     repair: Option<bool>,
     #[serde(default, deserialize_with = "word")]
@@ -436,17 +436,18 @@ impl NodeConfig {
             None => source.address("node.listen", &node.listen, parse_listen_address)?,
         };
         let data_dir = overrides.data_dir.map_or_else(|| source.data_dir(&node.data_dir), Ok)?;
-        let join = overrides.join || node.join && !is_new_cluster(&data_dir);
+        let joins_by_itself = node.join.unwrap_or(true);
+        let join = overrides.join || joins_by_itself && !is_new_cluster(&data_dir);
         let mut peers = match peers.is_empty() {
             true if join => BTreeMap::new(),
-            true if node.join => {
+            true if joins_by_itself => {
                 let problem = format!(
                     "must name every node with which the cluster begins, since the data directory has the file {NEW_CLUSTER}"
                 );
                 return Err(source.invalid("peers", problem));
             }
             true => {
-                let problem = "must name every node with which the cluster begins; one that is added later needs `join = true` in `[node]` instead";
+                let problem = "must name every node with which the cluster begins; one that is added later needs no `join = false` in `[node]`";
                 return Err(source.invalid("peers", problem));
             }
             false => source.addresses("peers", peers)?,

@@ -43,6 +43,51 @@ impl StartedAs {
         format!("move its data directory aside, start it with {start}, then {}", self.add_member(id))
     }
 
+    /// How the operator asks for a new cluster.
+    pub fn ask_for_cluster(self) -> &'static str {
+        match self {
+            StartedAs::Library | StartedAs::Replica => "put a file NEW_CLUSTER into its data directory",
+            StartedAs::Program => "run `raft-node new-cluster --config FILE`",
+            StartedAs::Etcd => "run `raft-node new-cluster --data-dir DIR`",
+        }
+    }
+
+    /// Why a node that is to join a cluster waits, and how to go on.
+    pub fn awaits_cluster(self, id: NodeId) -> String {
+        let add = format!("it belongs to no cluster yet: {}", self.add_member(id));
+        // Only for `serve` is joining the default.
+        if self != StartedAs::Program {
+            return add;
+        }
+        format!(
+            "{add} adds it to one (or is its disk not mounted?). To begin a new cluster with its `[peers]`, {} for each \
+             of them, and restart them",
+            self.ask_for_cluster()
+        )
+    }
+
+    /// Why an empty founder waits for the `missing` founders, and how to go on.
+    pub(crate) fn awaits_founders(self, missing: &[NodeId]) -> String {
+        let name =
+            |id: &NodeId| if self == StartedAs::Etcd { format!("member {:x}", id.0) } else { format!("node {id}") };
+        format!(
+            "it has no data, and begins no cluster until all founders have answered (is its disk mounted?). It waits for {}. \
+             To begin a new cluster without that answer, {}, and restart this node",
+            missing.iter().map(name).collect::<Vec<_>>().join(", "),
+            self.ask_for_cluster()
+        )
+    }
+
+    /// Why the lone founder `id` begins no cluster after a call from `peer`, and how to go on.
+    pub fn is_sought(self, id: NodeId, peer: NodeId) -> String {
+        let peer = if self == StartedAs::Etcd { format!("member {:x}", peer.0) } else { format!("node {peer}") };
+        format!(
+            "it has no data, and begins no cluster, because the cluster of {peer} has a member at its address (is its disk \
+             mounted?). To return to that cluster: {}. To begin a new one, stop that cluster and restart this node",
+            self.replace(id)
+        )
+    }
+
     /// How to remove a member.
     pub fn remove_member(self, id: NodeId) -> String {
         match self {

@@ -18,8 +18,10 @@ pub const MARK: &str = "log.mark";
 pub const DIGEST: &str = "digest";
 /// Says why the node's state may be old.
 pub const STALE: &str = "STALE";
-/// Lets the program begin a cluster.
+/// The operator's request for a new cluster.
 pub const NEW_CLUSTER: &str = "NEW_CLUSTER";
+/// Says that the first start of a founder in place of etcd has not stored the initial voters yet.
+pub const FIRST_START: &str = "FIRST_START";
 /// The record of [damage](crate::Damage).
 pub const DAMAGED: &str = "DAMAGED";
 /// The record of a [divergence](crate::Divergence).
@@ -58,7 +60,7 @@ enum Kind {
 }
 
 /// All that a directory may hold which is the node's alone, in the order in which a repair sets it aside.
-const TABLE: [(&str, Kind); 27] = [
+const TABLE: [(&str, Kind); 28] = [
     (LOG, Kind::Folder),
     (KV, Kind::Folder),
     (STATE, Kind::Folder),
@@ -69,6 +71,7 @@ const TABLE: [(&str, Kind); 27] = [
     (DIGEST, Kind::File),
     (STALE, Kind::File),
     (NEW_CLUSTER, Kind::File),
+    (FIRST_START, Kind::File),
     (DAMAGED, Kind::File),
     (DIVERGED, Kind::Kept),
     (REPLICA, Kind::Kept),

@@ -384,6 +384,9 @@ impl Group {
 
     /// Carries out the outputs of the core, and measures how far writes have come.
     fn carry_out<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
+        if self.participation.holds_outputs() {
+            return;
+        }
         self.probe.look(self.driver.core(), false);
         let is_catching_up = self.driver.core().is_catching_up();
         if std::mem::replace(&mut self.told_catching_up, is_catching_up) != is_catching_up {

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use raft_core::driver::Budgets;
-use raft_core::{Envelope, GroupId, Input, Instant, NodeId};
-use raft_net::founding::Answer;
+use raft_core::{Envelope, GroupId, Input, Instant, LogIndex, NodeId};
+use raft_net::founding::{Answer, Foundings};
 use raft_net::{CloseCode, Inbound, Transport};
 use raft_node_api::MemberInfo;
 use tokio::sync::{mpsc as queue, watch};
@@ -27,9 +27,10 @@ use crate::base::error::{Fatal, GroupError};
 use crate::base::request::{Life, Request, Stopped, refuse};
 use crate::founding::binding::Binding;
 use crate::peers::roster::LocalMember;
-use crate::peers::status::{Participation, Reception, depends_on_others, is_empty_founder};
+use crate::peers::status::{Advance, Participation, Reception, depends_on_others, is_empty_founder};
 use crate::snapshot::event::SnapshotEvent;
 use crate::workers::inbox::{Internal, News};
+use crate::workers::new_cluster;
 use crate::workers::queries::Spent;
 use crate::workers::writer::Order;
 
@@ -94,6 +95,8 @@ pub(crate) struct Host<T> {
     /// The only group, on a node that was started for one and ends with it. The channel tells how it has ended, when
     /// all work for it is done.
     sole: Option<(GroupId, watch::Receiver<Stopped>)>,
+    /// Whether a group has had an entry since the start.
+    has_data: bool,
     /// The node was asked to stop.
     stopping: bool,
     /// The result of the loop, set when it is to end.
@@ -122,6 +125,7 @@ impl<T: Transport> Host<T> {
             tools,
             reception,
             sole: None,
+            has_data: false,
             stopping: false,
             ended: None,
             lives: 0,
@@ -241,12 +245,21 @@ impl<T: Transport> Host<T> {
             }
             let Some(group) = self.groups.get_mut(&id) else { continue };
             group.active = false;
-            if self.reception.frees(now, &mut group.participation) {
-                group.driver.restart_election_timer(now);
+            let way = self.tools.started_as;
+            match self.reception.advance(now, &mut group.participation) {
+                Some(Advance::HasAsked) => group.driver.restart_election_timer(now),
+                Some(Advance::WaitsFor(missing)) => tracing::warn!(group = %id, "{}", way.awaits_founders(&missing)),
+                Some(Advance::SoughtBy(peer)) => tracing::error!("{}", way.is_sought(self.tools.id, peer)),
+                None => {}
             }
             self.outlets.spent = Spent::among(groups);
             self.outlets.outbox.open(groups);
             group.turn(now, &mut self.outlets);
+            if !self.has_data && group.driver.core().last_index() > LogIndex::ZERO {
+                self.has_data = true;
+                self.reception.has_data();
+                forget_new_cluster(&self.tools);
+            }
             if group.over {
                 self.end(id, Ok(()));
             } else {
@@ -352,6 +365,10 @@ impl<T: Transport> Host<T> {
         };
         if !group.participation.is_free() {
             // This node takes no part yet. The peers send again what matters.
+            if let Some(message) = messages.first() {
+                self.reception.hears(message.from, &mut group.participation);
+                activate(&mut self.active, group);
+            }
             return;
         }
         activate(&mut self.active, group);
@@ -558,6 +575,11 @@ impl<T: Transport> Host<T> {
         self.outlets.binding = Some(binding);
     }
 
+    /// Has a lone founder listen for former members. For a node with one group, before that is installed.
+    pub(crate) fn listen_to(&mut self, callers: Foundings) {
+        self.reception.listen_to(callers);
+    }
+
     /// The node ends when this group does.
     pub(crate) fn end_with(&mut self, group: GroupId) {
         self.sole = self.groups.get(&group).map(|open| (group, open.stopped.subscribe()));
@@ -587,6 +609,14 @@ impl<T: Transport> Host<T> {
             }
         }
         Fatal::ThreadLost(thread)
+    }
+}
+
+/// Has the writer delete the operator's request for a new cluster, ahead of later writes of the log.
+fn forget_new_cluster(tools: &Tools) {
+    if let (Some(dir), Some(_)) = (tools.data_dir.clone(), &tools.reports) {
+        // If the writer is gone, the loop will hear of that.
+        drop(tools.writer.send(Order::Peers(Box::new(move || new_cluster::delete(&dir)))));
     }
 }
 

@@ -33,7 +33,7 @@ use crate::base::request::Stopped;
 use crate::base::timings::Timings;
 use crate::peers::admission::Doorkeeper;
 use crate::peers::roster::Roster;
-use crate::peers::status::Reception;
+use crate::peers::status::{Reception, Wait};
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::rate_limiter::RateLimiter;
 use crate::snapshot::writers;
@@ -78,9 +78,8 @@ pub(crate) struct Parts<S, T> {
     /// Both ends of the queue to the loop.
     pub(crate) inbox: (Inbox, mpsc::UnboundedReceiver<News>),
     pub(crate) room: Room,
-    /// How long to wait for each of the other founders before taking part, if nothing was ever written here: see
-    /// [`Reception`].
-    pub(crate) patience: Option<Duration>,
+    /// How to wait for the other founders before taking part, if nothing was ever written here: see [`Reception`].
+    pub(crate) wait: Option<Wait>,
     /// Only with the built-in storage.
     pub(crate) monitor: Option<Monitor>,
     /// Only with the built-in transport.
@@ -103,7 +102,7 @@ impl<S: Storage, T> Parts<S, T> {
             doorkeeper: Doorkeeper::default(),
             inbox: Inbox::new(),
             room: Room { frame: usize::MAX, queue: usize::MAX },
-            patience: None,
+            wait: None,
             monitor: None,
             reports: None,
             log: None,
@@ -157,8 +156,8 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
 ) -> Result<WiredNode<T, H>, StartError> {
     let Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate, started_as } = site;
     let Parts { storage, mut transport, network, clients, address, mut metrics, log, .. } = parts;
-    let Parts { incarnation, doorkeeper, inbox: (inbox, internal), room, patience, monitor, reports, .. } = parts;
-    let reception = Reception::new(patience);
+    let Parts { incarnation, doorkeeper, inbox: (inbox, internal), room, wait, monitor, reports, .. } = parts;
+    let reception = Reception::new(wait);
     metrics.timings.clone_from(&timings);
     let (requests, asked) = mpsc::unbounded_channel();
     let (reader, reader_thread) = reader::spawn(storage.reader(), inbox.clone())?;

@@ -41,7 +41,8 @@ pub(crate) fn chain(first: Tune, second: impl FnOnce(&mut Config) + Send + 'stat
 pub struct Builder<M> {
     pub(crate) machine: M,
     pub(crate) start: Start,
-    join: bool,
+    /// No peer can reach this node, whatever its address is.
+    is_unreachable: bool,
     snapshots: SnapshotPolicy,
     tune: Tune,
     clients: Option<ClientService<Raft>>,
@@ -53,8 +54,8 @@ impl Raft {
     pub fn builder<M: StateMachine>(machine: M) -> Builder<M> {
         Builder {
             machine,
-            start: Start::default(),
-            join: false,
+            start: Start { join: Some(false), ..Start::default() },
+            is_unreachable: false,
             snapshots: SnapshotPolicy::default(),
             tune: Box::new(|_| {}),
             clients: None,
@@ -79,10 +80,20 @@ impl<M: StateMachine> Builder<M> {
     /// Whether this node joins a running cluster, instead of being one of the initial voters.
     ///
     /// It then waits until the leader is told to add it. This has no effect on a node that has started before. Leave it
-    /// set all the same: without it and without [peers](Self::peers), a node that has lost its disk starts a cluster of
-    /// its own.
+    /// set all the same: without it, a node that has lost its disk begins a cluster if no former member answers or calls.
+    ///
+    /// Without it, an empty node begins a cluster once all its [peers](Self::peers) have answered, and have no cluster
+    /// either. To do without a founder that is down, put a file `NEW_CLUSTER` into the data directory, and start the node
+    /// again. The node deletes that file.
     pub fn join(mut self, join: bool) -> Self {
-        self.join = join;
+        self.start.join = Some(join);
+        self
+    }
+
+    /// Says that no peer can be admitted, so a lone founder need not listen for former members.
+    #[doc(hidden)]
+    pub fn unreachable(mut self, is_unreachable: bool) -> Self {
+        self.is_unreachable = is_unreachable;
         self
     }
 
@@ -148,12 +159,23 @@ impl<M: StateMachine> Builder<M> {
 
     /// Starts the node on a thread of its own, with a log on the disk and QUIC. Returns when it is listening.
     ///
+    /// The first start of the only founder takes 5 s. If the node has lost its disk, its former members call it in that
+    /// time, and it then begins no cluster. There is no such wait with port 0, or with a file `NEW_CLUSTER` in the data
+    /// directory.
+    ///
     /// # Errors
     /// Nothing is left running. The message says what to mend.
     pub async fn start(mut self) -> Result<Raft, StartError> {
         let plan = self.plan()?;
+        let is_reachable = !self.is_unreachable && self.start.listen.is_some_and(|listen| listen.port() != 0);
         let opening = self.start.quic()?;
-        launch::launch(opening, open_sole(self.machine, plan, self.scrub), self.clients).await
+        let begin = open_sole(self.machine, plan, self.scrub, is_reachable);
+        let raft = launch::launch(opening, begin, self.clients).await?;
+        let unclaimed = Unclaimed(Some(raft.clone()));
+        // Fails if the node has ended, which the handle reports.
+        let _ = raft.standing().wait_for(|standing| !standing.is_listening).await;
+        unclaimed.claim();
+        Ok(raft)
     }
 
     /// Starts the node with another storage and another transport, which delivers to `network`.
@@ -179,7 +201,7 @@ impl<M: StateMachine> Builder<M> {
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Raft, StartError> {
         let (opening, machine, plan) = self.with(storage, transport, network)?;
-        launch::launch(opening, open_sole(machine, plan, scrub::Settings::default()), None).await
+        launch::launch(opening, open_sole(machine, plan, scrub::Settings::default(), false), None).await
     }
 
     /// As [`start_with`](Self::start_with), but the node runs as a task of the calling runtime, not on its own thread
@@ -201,7 +223,7 @@ impl<M: StateMachine> Builder<M> {
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Raft, StartError> {
         let (opening, machine, plan) = self.with(storage, transport, network)?;
-        launch::launch_here(opening, open_sole(machine, plan, scrub::Settings::default())).await
+        launch::launch_here(opening, open_sole(machine, plan, scrub::Settings::default(), false)).await
     }
 
     fn with<S: Storage, T: Transport + Send + 'static>(
@@ -224,16 +246,35 @@ impl<M: StateMachine> Builder<M> {
         std::mem::replace(&mut self.tune, Box::new(|_| {}))(&mut config);
         self.start.make_room(&config);
         let founders: BTreeSet<NodeId> = self.start.peers.keys().copied().chain([id]).collect();
-        let begin = if self.join { Begin::Join } else { Begin::Named(founders.into_iter().collect()) };
+        let begin =
+            if self.start.join == Some(true) { Begin::Join } else { Begin::Named(founders.into_iter().collect()) };
         Ok(Plan { config, begin, policy: self.snapshots.clone() })
     }
 }
 
-/// Opens the node's only group, with which the node ends.
+/// Stops a node if the caller gives up its start, and so never gets the handle.
+struct Unclaimed(Option<Raft>);
+
+impl Unclaimed {
+    fn claim(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for Unclaimed {
+    fn drop(&mut self) {
+        if let Some(raft) = &self.0 {
+            raft.shutdown();
+        }
+    }
+}
+
+/// Opens the node's only group, with which the node ends. `is_reachable` is whether former members could call the node.
 fn open_sole<M: StateMachine, T: Transport>(
     machine: M,
     plan: Plan,
     scrub: scrub::Settings,
+    is_reachable: bool,
 ) -> impl FnOnce(&mut Host<T>, Ends) -> Result<Raft, StartError> + Send {
     move |host, ends| {
         let (mut tools, reservation) = host.reserve(GroupId::FIRST).map_err(|_| StartError::Died)?;
@@ -250,6 +291,9 @@ fn open_sole<M: StateMachine, T: Transport>(
                 writer: Arc::downgrade(&tools.writer),
             };
             host.bind(Binding::open(parts, opened.group.driver.core())?);
+            if is_reachable {
+                host.listen_to(raft.foundings());
+            }
             let inquiries = Inquiries {
                 id: tools.id,
                 data_dir: tools.incarnation,

@@ -26,8 +26,10 @@ use crate::event_loop::host::Host;
 use crate::event_loop::open::{self, Room};
 use crate::event_loop::wiring::{Ends, Parts, Site, wire};
 use crate::peers::admission::Doorkeeper;
+use crate::peers::status::Wait;
 use crate::workers::data_dir::{self, Monitor};
 use crate::workers::inbox::Inbox;
+use crate::workers::new_cluster;
 
 /// Batches of messages that may wait for the loop before the transport stops reading.
 const INBOUND_QUEUE: usize = 1024;
@@ -56,6 +58,8 @@ pub(crate) struct Start {
     pub(crate) timings: bool,
     pub(crate) bind_options: BindOptions,
     pub(crate) started_as: StartedAs,
+    /// Whether a node with one group is to join a cluster. `None` for a node with many groups.
+    pub(crate) join: Option<bool>,
 }
 
 /// Setters that both builders have. They fill `self.start`.
@@ -198,6 +202,7 @@ impl Start {
     pub(crate) fn quic(self) -> Result<Prepared<Store, QuicTransport>, StartError> {
         let site = self.site()?;
         let bind_options = self.bind_options;
+        let join = self.join;
         let each = self.listen_at_each.clone();
         let Start { cluster, data_dir, listen, tls, renewed_tls, limits, storage: options, peers: elsewhere, .. } =
             self;
@@ -210,14 +215,21 @@ impl Start {
         let open = move || {
             let owner = Identity { cluster: cluster.clone(), node: id };
             let mut storage = data_dir::open_log(&data_dir, &owner, &options)?;
+            let is_asked_for = new_cluster::is_asked_for(&data_dir) && join != Some(true);
+            if is_asked_for && join.is_some() {
+                new_cluster::stop_joining(&mut storage)?;
+            }
             let (dormant, is_blank) = members_on_disk(&mut storage)?;
+            if !is_blank {
+                new_cluster::delete(&data_dir)?;
+            }
             if let Err(error) = open::delete_leftovers(&data_dir, &mut storage) {
                 tracing::warn!(%error, "cannot clear away the snapshots of deleted groups");
             }
             // By then a peer that can be reached has connected, whichever of the two dials. At worst its last attempt,
             // or its connection to this node from before a restart, first had to time out.
             let patience = limits.handshake_timeout.max(limits.idle_timeout).saturating_add(limits.dial_backoff_max);
-            let patience = is_blank.then_some(patience);
+            let wait = is_blank.then_some(Wait { patience, may_begin: is_asked_for });
             let inbox = Inbox::new();
             let doorkeeper = Doorkeeper::new(storage.known_peers(GroupId::FIRST)?, dormant);
             let incarnation = storage.incarnation();
@@ -251,7 +263,7 @@ impl Start {
                 doorkeeper,
                 inbox,
                 room,
-                patience,
+                wait,
                 monitor,
                 reports,
             })

@@ -83,7 +83,15 @@ fn refused(status: &Status, standing: &Standing, way: StartedAs) -> Option<Strin
     if let Some((peer, _)) = standing.barred.as_ref().filter(|_| is_blank && !is_joining) {
         return Some(lost(peer));
     }
+    if standing.is_listening {
+        return Some(
+            "it has no data, and listens for members of a former cluster before it begins a new one".to_owned(),
+        );
+    }
     if let Some(peer) = standing.kept_out_by {
+        if !status.membership.contains(peer) || peer == id {
+            return Some(way.is_sought(id, peer));
+        }
         return Some(format!(
             "it has no data, and begins no cluster, because one that does not admit it runs at the address of node {peer} \
              (is its disk mounted?). To join that cluster, {}. To begin a new one, stop that cluster and restart this node",
@@ -98,7 +106,11 @@ fn refused(status: &Status, standing: &Standing, way: StartedAs) -> Option<Strin
         return Some(lost(peer));
     }
     let is_no_member = |refusal: &Refusal| matches!(refusal.code, CloseCode::WrongNode | CloseCode::Removed);
-    match refusals.find(|(_, refusal)| !is_joining || !is_no_member(refusal))? {
+    let Some(refusal) = refusals.find(|(_, refusal)| !is_joining || !is_no_member(refusal)) else {
+        let awaited: Vec<_> = standing.awaited.iter().copied().filter(|id| status.membership.contains(*id)).collect();
+        return (is_blank && !awaited.is_empty()).then(|| way.awaits_founders(&awaited));
+    };
+    match refusal {
         (peer, refusal) if is_no_member(refusal) => Some(format!(
             "node {peer} says that node {id} is no member: if it was removed from the cluster, it can be stopped. \
              To bring it back, {}",
@@ -111,7 +123,7 @@ fn refused(status: &Status, standing: &Standing, way: StartedAs) -> Option<Strin
 fn membership(status: &Status, way: StartedAs) -> Option<String> {
     let (id, membership) = (status.id, &status.membership);
     if membership.members().is_empty() {
-        return Some(format!("it belongs to no cluster yet: {}", way.add_member(id)));
+        return Some(way.awaits_cluster(id));
     }
     if !membership.contains(id) {
         return Some(format!(

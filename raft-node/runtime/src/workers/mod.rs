@@ -4,6 +4,7 @@ pub(crate) mod applier;
 pub(crate) mod data_dir;
 pub(crate) mod digest_file;
 pub(crate) mod inbox;
+pub(crate) mod new_cluster;
 pub(crate) mod periodic;
 pub(crate) mod pool;
 pub(crate) mod queries;

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::cli::templates::{CLIENT, Templates};
 use crate::cli::{AuthorityArgs, CertCommand, OutArgs, cert};
+use crate::daemon::founding;
 
 const CLUSTER: &str = "demo";
 /// Describes the cluster to other programs. It is written first, and shows that the other files may be replaced.
@@ -85,13 +86,18 @@ impl Folder {
         }
         let nodes = addresses.iter().map(|(id, address)| (*id, address.to_string())).collect();
         let templates = Templates { cluster: CLUSTER, nodes: &nodes, certificates: "certs/" };
-        let log = format!("\n[log]\nlevel = {}\n", toml::Value::from(log_level));
+        let more = format!("join = false\n\n[log]\nlevel = {}\n", toml::Value::from(log_level));
         for (&id, &listen) in addresses {
             if lacks(format!("node-{id}")) {
                 cert::make(CertCommand::Node { authority: authority(), id, out: out() })?;
             }
             let etcd = if etcd { Templates::etcd(listen, "insecure = true\n") } else { String::new() };
-            write(&self.file(id, "toml"), &(templates.node(id, &format!("node-{id}.data"), listen, &log) + &etcd))?;
+            write(&self.file(id, "toml"), &(templates.node(id, &format!("node-{id}.data"), listen, &more) + &etcd))?;
+            let data_dir = self.file(id, "data");
+            if self.nodes.is_none() && !data_dir.exists() {
+                let marked = durable::create_dir_all(&data_dir, 0o700).and_then(|()| founding::mark(&data_dir));
+                marked.with_context(|| format!("cannot write in {}", data_dir.display()))?;
+            }
         }
         write(&self.client_file(), &templates.client())
     }

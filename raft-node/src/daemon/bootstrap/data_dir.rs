@@ -15,6 +15,7 @@ use raft_storage::Engine;
 
 use super::identity::Identity;
 use super::placeholder;
+use crate::daemon::founding;
 
 /// What a start finds in its data directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -119,7 +120,7 @@ fn of_node(dir: &Path, files: &Path, has_database: bool) -> Result<DataDir> {
     let has_data = has_data(files);
     let mut kept = [files, dir].into_iter().map(|place| place.join(layout::KEPT_FOR_ETCD));
     Ok(match Identity::read(files)? {
-        Some(identity) if has_data || !files.join(layout::NEW_CLUSTER).exists() => {
+        Some(identity) if has_data || !founding::is_marked(files) => {
             DataDir::OfMember { identity, lacks_database: has_data && !has_database }
         }
         None if has_data => DataDir::WithoutIdentity,
@@ -180,6 +181,7 @@ mod tests {
         ];
         let flat = [
             ("identity NEW_CLUSTER", DataDir::Empty),
+            ("member/identity member/FIRST_START member/placeholder", DataDir::Empty),
             ("identity", member(false)),
             ("log/ identity NEW_CLUSTER member", member(false)),
             ("kv/ member.etcd/ identity", member(true)),

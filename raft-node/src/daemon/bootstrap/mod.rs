@@ -22,7 +22,6 @@ use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_etcd::files::{DATABASE, FOLDER};
 use raft_node_etcd::url::address_of;
-use raft_node_runtime::layout;
 use tokio::sync::oneshot;
 
 pub(crate) use self::convert::ShowProgress;
@@ -99,7 +98,7 @@ pub(crate) async fn prepare(
         placeholder::write(&folder)?;
     }
     identity.apply(&mut config);
-    config.join = !config.data_dir.join(layout::NEW_CLUSTER).exists();
+    config.join = !founding::is_marked(&config.data_dir);
     drop_in.has_begun_alone = identity.has_begun_alone;
     // etcd needs `--initial-advertise-peer-urls` only at the first start.
     if let Some(own) = identity.peers.get(&identity.id).filter(|_| drop_in.address == DEFAULT_ADDRESS) {
@@ -163,10 +162,10 @@ async fn begin(config: &NodeConfig, drop_in: &DropIn) -> Result<Identity> {
             known.http.clear();
             known.has_https = true;
         }
-        founding::unmark(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
+        founding::unmark(dir)?;
         identity
     } else {
-        founding::mark(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
+        founding::mark_first_start(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
         let identity = Identity::of_founder(&drop_in.address, others, &format!("token {}", drop_in.token));
         Identity { has_begun_alone: others.is_empty(), ..identity }
     };
