@@ -9,8 +9,10 @@
 //!          4 transfer group u64 LE | node id u64 LE, 0 for the best
 //!          5 member   group u64 LE | postcard [`MemberChange`], of 64 KiB at most
 //!          6 snapshot group u64 LE
+//!          7 backup   group u64 LE | id of the backup u64 LE | number of the piece u64 LE | u8: 1 if it may be stale (since 0.4.0)
 //! response 128 done           reply of the state machine, or a postcard [`NodeStatus`]; to a change of the membership, postcard: its index; after a
-//!                             transfer the leader's id u64 LE; after a snapshot the index of its last entry u64 LE
+//!                             transfer the leader's id u64 LE; after a snapshot the index of its last entry u64 LE;
+//!                             the bytes of a [`BackupPiece`]
 //!          129 not leader     postcard: option of (node id, address)
 //!          130 busy           u32 LE: milliseconds after which to try again
 //!          131 too large      postcard: (size, limit)
@@ -60,6 +62,7 @@ const STATUS: u8 = 3;
 const TRANSFER: u8 = 4;
 const MEMBER: u8 = 5;
 const SNAPSHOT: u8 = 6;
+const BACKUP: u8 = 7;
 const DONE: u8 = 128;
 const NOT_LEADER: u8 = 129;
 const BUSY: u8 = 130;
@@ -113,6 +116,39 @@ pub enum Request {
         /// The change. Boxed, because all other requests are a third of its size, and are moved by the million.
         change: Box<MemberChange>,
     },
+    /// Send a piece of a backup. Only the program `raft-node` does that; other nodes refuse.
+    Backup {
+        /// Of which group.
+        group: GroupId,
+        /// Which piece.
+        piece: BackupPiece,
+    },
+}
+
+/// Names a piece of a backup. A client asks for one piece after the other, until it gets an empty one. It may ask for the
+/// same piece again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupPiece {
+    /// Tells the backup from the client's other ones.
+    pub backup: u64,
+    /// The request for piece 0 begins the backup.
+    pub number: u64,
+    /// Whether the backup may lack writes that were acknowledged before it began. Then the node needs no majority.
+    pub may_be_stale: bool,
+}
+
+impl BackupPiece {
+    /// The piece with which a `backup` begins.
+    pub fn first(backup: u64, may_be_stale: bool) -> Self {
+        BackupPiece { backup, number: 0, may_be_stale }
+    }
+
+    /// The piece after this one.
+    #[must_use]
+    pub fn next(self) -> Self {
+        BackupPiece { number: self.number.saturating_add(1), ..self }
+    }
 }
 
 /// A change of the membership; see [`MembershipChange`].
@@ -429,7 +465,7 @@ impl Frame {
     pub fn into_request(self) -> Result<Request, FrameError> {
         let Frame { kind, mut body, .. } = self;
         let too_short = |_| FrameError::TooShort(kind);
-        if !(WRITE..=SNAPSHOT).contains(&kind) {
+        if !(WRITE..=BACKUP).contains(&kind) {
             return Err(FrameError::Kind(kind));
         }
         let group = GroupId(body.try_get_u64_le().map_err(too_short)?);
@@ -457,6 +493,12 @@ impl Frame {
                     return Err(FrameError::Body(kind));
                 }
                 Request::Transfer { group, to: Some(NodeId(to)).filter(|to| to.0 != 0) }
+            }
+            BACKUP => {
+                let backup = body.try_get_u64_le().map_err(too_short)?;
+                let number = body.try_get_u64_le().map_err(too_short)?;
+                let [may_be_stale @ (0 | 1)] = body[..] else { return Err(FrameError::Body(kind)) };
+                Request::Backup { group, piece: BackupPiece { backup, number, may_be_stale: may_be_stale == 1 } }
             }
             STATUS if body.is_empty() => Request::Status { group },
             SNAPSHOT if body.is_empty() => Request::Snapshot { group },
@@ -504,6 +546,7 @@ impl Request {
             | Request::Read { group, .. }
             | Request::Status { group }
             | Request::Snapshot { group }
+            | Request::Backup { group, .. }
             | Request::Transfer { group, .. }
             | Request::Member { group, .. } => *group,
         }
@@ -523,6 +566,10 @@ impl Request {
             }
             Request::Status { group } => frame(out, id, STATUS, &[&group.0.to_le_bytes()]),
             Request::Snapshot { group } => frame(out, id, SNAPSHOT, &[&group.0.to_le_bytes()]),
+            Request::Backup { group, piece } => {
+                let numbers = [group.0, piece.backup, piece.number].map(u64::to_le_bytes);
+                frame(out, id, BACKUP, &[numbers.as_flattened(), &[piece.may_be_stale.into()]])
+            }
             Request::Member { group, change } => {
                 let change = postcard::to_stdvec(change).ok()?;
                 frame(out, id, MEMBER, &[&group.0.to_le_bytes(), &change])

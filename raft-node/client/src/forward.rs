@@ -101,6 +101,12 @@ impl Forwarder {
         }
     }
 
+    /// A client over the same connections, for requests to one particular node. It gives that node so long to answer.
+    #[doc(hidden)]
+    pub fn client(&self, timeout: Duration) -> Client {
+        self.client.with_timeout(timeout)
+    }
+
     /// The port from which requests are sent.
     pub fn port(&self) -> Option<u16> {
         self.client.inner.nodes.endpoint().local_addr().ok().map(|address| address.port())

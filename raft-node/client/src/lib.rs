@@ -46,6 +46,7 @@
 //! values and the replies of state machines are bytes, and are handed on as they are.
 #![forbid(unsafe_code)]
 
+mod backup;
 mod conditions;
 mod config;
 mod error;

@@ -19,7 +19,7 @@ const STARTING: Response = Response::Busy { retry_after: Duration::from_millis(5
 /// Checks the requests that do not come before the store.
 pub(super) fn admit(store: &KvMonitor, name: &str, request: &Request) -> Result<(), Response> {
     match request {
-        Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } => store
+        Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } | Request::Backup { .. } => store
             .auth()
             .check(Some(&Caller::Certificate(name.to_owned())), &[Need::Root])
             .map_err(|failure| refusal(name, failure)),

@@ -24,7 +24,11 @@ fn requests_are_fixed() {
         info: vec![(NodeId(4), MemberInfo { address: "h:1".into(), name: "n".into() })],
         ..MemberChange::default()
     };
-    let requests: [(Request, &[u8]); 9] = [
+    let requests: [(Request, &[u8]); 10] = [
+        (
+            Request::Backup { group: GROUP, piece: BackupPiece::first(5, true).next() },
+            b"\x22\0\0\0\x07\0\0\0\0\0\0\0\x07\x01\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01",
+        ),
         (
             Request::Write { group: GROUP, command: Bytes::from_static(b"cmd") },
             b"\x14\0\0\0\x07\0\0\0\0\0\0\0\x01\x01\0\0\0\0\0\0\0cmd",
@@ -156,7 +160,9 @@ fn bad_bodies_are_refused() {
     assert_eq!(frame(STATUS, b"\x01\0\0\0\0\0\0\0x").into_request(), Err(FrameError::Body(STATUS)));
     assert_eq!(frame(TRANSFER, b"\x01\0\0\0\0\0\0\0").into_request(), Err(FrameError::TooShort(TRANSFER)));
     assert_eq!(frame(MEMBER, b"\x01\0\0\0\0\0\0\0\x01").into_request(), Err(FrameError::Body(MEMBER)));
-    assert_eq!(frame(7, b"\x01\0\0\0\0\0\0\0").into_request(), Err(FrameError::Kind(7)));
+    assert_eq!(frame(BACKUP, &[2; 23]).into_request(), Err(FrameError::TooShort(BACKUP)));
+    assert_eq!(frame(BACKUP, &[2; 25]).into_request(), Err(FrameError::Body(BACKUP)));
+    assert_eq!(frame(8, b"\x01\0\0\0\0\0\0\0").into_request(), Err(FrameError::Kind(8)));
     assert_eq!(frame(NOT_LEADER, b"\x02").into_response(), Err(FrameError::Body(NOT_LEADER)));
     for body in [b"".as_slice(), b"\x01\0\0", b"\x01\0\0\0\0"] {
         assert_eq!(frame(BUSY, body).into_response(), Err(FrameError::Body(BUSY)));

@@ -93,7 +93,9 @@ impl Access {
         let needed = match request {
             Request::Read { .. } | Request::Status { .. } => Right::Read,
             Request::Write { .. } => Right::Write,
-            Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } => Right::Administer,
+            Request::Transfer { .. } | Request::Snapshot { .. } | Request::Member { .. } | Request::Backup { .. } => {
+                Right::Administer
+            }
         };
         self.require(client, needed)
     }

@@ -337,6 +337,12 @@ impl Service {
                 Request::Status { .. } => {}
                 Request::Transfer { to, .. } => transfer(orders.raft.clone(), to, id, sink.clone()),
                 Request::Snapshot { .. } => snapshot(orders.raft.clone(), id, sink.clone()),
+                // The admission of a program's own service may let clients read only a part of the state.
+                Request::Backup { .. } => {
+                    let why = "this node sends no backups: its own program makes them, as with `Replica::back_up`";
+                    sink.respond(id, &Response::BadRequest(why.to_owned()));
+                    answered = true;
+                }
             }
         }
         orders.into_values().for_each(|orders| orders.give(self.checker.as_ref(), sink));
