@@ -11,8 +11,8 @@ use bytes::Bytes;
 use crate::log::Memberships;
 use crate::raft::Raft;
 use crate::types::{
-    Config, ConfigError, EntryKind, HardState, Instant, LEAP, LogIndex, Membership, Recovered, Segment, SnapshotMeta,
-    Term, Write,
+    Config, ConfigError, EntryKind, HardState, Instant, LogIndex, Membership, Recovered, Segment, SnapshotMeta, Term,
+    Write,
 };
 
 impl Raft {
@@ -39,7 +39,10 @@ impl Raft {
     /// `config` and `recovered` are what the server would be [started](Raft::new) with; `info` is stored with it in the
     /// membership.
     ///
-    /// The write holds a new term, in which the server has voted for itself, and one entry after the end of the log: a
+    /// `term` must be above every term that the others may have reached. [`Term::after_recovery`] of the server's own
+    /// term is.
+    ///
+    /// The write holds that term, in which the server has voted for itself, and one entry after the end of the log: a
     /// membership of this server alone, under its present identity. If the state machine had taken over a snapshot
     /// before a crash, but the log had not, the write also makes the log begin after the snapshot.
     ///
@@ -47,14 +50,17 @@ impl Raft {
     /// that had not been committed. None of the others may ever be started again with its old data.
     ///
     /// # Errors
-    /// The server could not be started with these arguments either; no term or index is left; or the membership is too
-    /// large for an entry.
-    pub fn recover_alone(config: Config, recovered: Recovered, info: Bytes) -> Result<Write, ConfigError> {
+    /// The server could not be started with these arguments either; `term` is not above its own; no term or index is
+    /// left; or the membership is too large for an entry.
+    pub fn recover_alone(config: Config, recovered: Recovered, term: Term, info: Bytes) -> Result<Write, ConfigError> {
         let mut raft = Raft::new(config, recovered, Instant(0))?;
         // It may be the only voter already, and must not stand in the output below.
         raft.reset_election_timer();
         let (own, identity) = (raft.config.id, raft.config.identity);
-        let (term, index) = (Term(raft.hard_state.current_term.0 + LEAP), raft.log.last_index().next());
+        let index = raft.log.last_index().next();
+        if term <= raft.hard_state.current_term {
+            return Err(ConfigError::Recovered("the term of the recovery is not above the server's own"));
+        }
         if term > Term::MAX || index > LogIndex::MAX {
             return Err(ConfigError::Recovered("no term or no index is left"));
         }
@@ -73,6 +79,8 @@ impl Raft {
 mod tests {
     use super::*;
     use crate::types::{Input, LogId, NodeId};
+
+    const NEW: Term = Term(1_000_000_007);
 
     fn id(term: u64, index: u64) -> LogId {
         LogId::new(Term(term), LogIndex(index))
@@ -136,14 +144,16 @@ mod tests {
 
     #[test]
     fn the_only_voter_begins_no_election_while_it_is_recovered() {
-        let write = Raft::recover_alone(Config::new(NodeId(3), 0), Recovered::fresh(of(&[3])), Bytes::new()).unwrap();
-        assert_eq!(write.hard_state.unwrap().current_term, Term(LEAP));
+        let write =
+            Raft::recover_alone(Config::new(NodeId(3), 0), Recovered::fresh(of(&[3])), NEW, Bytes::new()).unwrap();
+        assert_eq!(write.hard_state.unwrap().current_term, NEW);
     }
 
     #[test]
     fn whoever_is_left_leads_alone_and_all_that_it_has_is_committed() {
         assert!(!started(found()).is_leader(), "it needs the others");
-        let write = Raft::recover_alone(config(), found(), Bytes::from_static(b"three")).unwrap();
+        let write =
+            Raft::recover_alone(config(), found(), Term(7).after_recovery(), Bytes::from_static(b"three")).unwrap();
         assert_eq!((write.log_start.clone(), write.truncate_from, write.entries.len()), (None, None, 1));
         let hard_state = write.hard_state.unwrap();
         assert_eq!(hard_state.voted_for, Some(NodeId(3)), "nobody else has led in that term");
@@ -162,7 +172,7 @@ mod tests {
     fn a_snapshot_that_the_log_has_not_heard_of_is_where_it_begins() {
         let meta = SnapshotMeta { last: id(7, 20), membership: of(&[1, 3, 4]) };
         let found = Recovered { applied: LogIndex(20), restored: Some(meta.clone()), ..found() };
-        let write = Raft::recover_alone(config(), found.clone(), Bytes::new()).unwrap();
+        let write = Raft::recover_alone(config(), found.clone(), NEW, Bytes::new()).unwrap();
         assert_eq!((write.log_start.clone(), write.entries.first_index()), (Some(meta), Some(LogIndex(21))));
         let raft = started(after(found, &write));
         assert!(raft.is_leader() && raft.commit_index() > LogIndex(20));
@@ -170,10 +180,12 @@ mod tests {
 
     #[test]
     fn what_could_not_be_started_is_not_recovered() {
-        let refused = |recovered| Raft::recover_alone(config(), recovered, Bytes::new()).unwrap_err().to_string();
+        let refused = |recovered| Raft::recover_alone(config(), recovered, NEW, Bytes::new()).unwrap_err().to_string();
         let lacking = Recovered { applied: LogIndex(3), ..found() };
         assert!(refused(lacking).contains("the state machine lacks entries"));
-        let last = HardState { current_term: Term::MAX, voted_for: None };
-        assert!(refused(Recovered { hard_state: last, ..found() }).contains("no term"));
+        let later = HardState { current_term: NEW, voted_for: None };
+        assert!(refused(Recovered { hard_state: later, ..found() }).contains("not above the server's own"));
+        let beyond = Raft::recover_alone(config(), found(), Term::MAX.after_recovery(), Bytes::new());
+        assert!(beyond.unwrap_err().to_string().contains("no term"));
     }
 }

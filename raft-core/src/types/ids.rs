@@ -70,11 +70,11 @@ impl GroupId {
     pub const FIRST: GroupId = GroupId(1);
 }
 
-/// How far the term leaps in a [forced recovery](crate::Raft::recover_alone). No cluster holds so many elections.
+/// How far the term leaps at least in a [forced recovery](crate::Raft::recover_alone). No cluster holds so many elections.
 ///
 /// The lost servers may have gone on for some terms. If one of them came back with its log, an entry of its own with
 /// the same term and index would be taken for the one that is here (Log Matching, paper, section 5.3).
-pub(crate) const LEAP: u64 = 1_000_000_000;
+const LEAP: u64 = 1_000_000_000;
 
 impl Term {
     /// The largest valid term.
@@ -88,6 +88,12 @@ impl Term {
         (self < Term::MAX).then(|| Term(self.0 + 1))
     }
 
+    /// The least term in which a cluster that is in this term may [go on from one server](crate::Raft::recover_alone).
+    #[must_use]
+    pub fn after_recovery(self) -> Term {
+        Term(self.0.saturating_add(LEAP))
+    }
+
     /// Whether the cluster has ever [gone on from one server](crate::Raft::recover_alone).
     ///
     /// Then other servers may not have heard of it, and take themselves for members. So a server must only be in touch
@@ -96,9 +102,9 @@ impl Term {
         self.recoveries() > 0
     }
 
-    /// How often the cluster had [gone on from one server](crate::Raft::recover_alone) when this term began.
+    /// A number that grows each time the cluster [goes on from one server](crate::Raft::recover_alone).
     ///
-    /// The log of a server whose term counts fewer than the cluster's is no part of the cluster's log.
+    /// The log of a server whose term has a lower number than the cluster's is no part of the cluster's log.
     pub fn recoveries(self) -> u64 {
         self.0 / LEAP
     }

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 
 use raft_node_api::RestoreError;
-use raft_node_runtime::{Backup, Builder, StartError};
+use raft_node_runtime::{Backup, Builder, Raise, StartError};
 
 use super::machine::{Failure, Machine};
 use super::replicated::Application;
@@ -37,7 +37,8 @@ pub(super) fn restore<A: Application>(node: Builder<Machine<A>>, backup: &Path) 
         out.write_all(&head)?;
         io::copy(data, out).map(drop)
     };
-    let error = match node.restore_with(backup, copy) {
+    // A reader of changes may know an index that is lost. Below the raised index it learns that it has missed changes.
+    let error = match node.restore_with(backup, Raise::as_of_now(), copy) {
         Ok(restored) => return Ok(restored),
         Err(error) => error,
     };

@@ -53,6 +53,8 @@ pub use snapshot::policy::SnapshotPolicy;
 pub use workers::data_dir::prepare_data_dir;
 
 #[doc(hidden)]
+pub use base::raise::Raise;
+#[doc(hidden)]
 pub use base::view::View;
 #[doc(hidden)]
 pub use node::backup::{NewBackup, open_newest_snapshot, read_state, write_backup};

@@ -8,7 +8,7 @@ use raft_node::Backup;
 use raft_node::config::NodeConfig;
 use raft_node_etcd::files::{Database, export};
 use raft_node_kv::commands;
-use raft_node_runtime::{NewBackup, Reserve, open_newest_snapshot, read_state};
+use raft_node_runtime::{NewBackup, Raise, Reserve, open_newest_snapshot, read_state};
 
 use super::progress::{Progress, SNAPSHOT};
 use crate::daemon::stopped;
@@ -31,14 +31,14 @@ pub(super) fn write(data_dir: &Path, to: &Path, progress: Progress) -> Result<Op
 }
 
 /// Also returns what the store has then.
-pub(super) fn restore(config: &NodeConfig, file: &Path, bump: Option<i64>) -> Result<(Backup, commands::Progress)> {
+pub(super) fn restore(config: &NodeConfig, file: &Path, raise: Raise) -> Result<(Backup, commands::Progress)> {
     let unusable = || format!("{}, a snapshot of etcd, cannot be restored, and nothing was changed", file.display());
     let mut database = Database::of_snapshot(file).with_context(unusable)?;
-    bump.map_or(Ok(()), |by| database.bump(by)).with_context(unusable)?;
+    database.raise(raise).with_context(unusable)?;
     let store = stopped::store(config)?;
     let stored = store.monitor().progress();
     let restored =
-        stopped::node(config, store)?.restore_state(|out| database.write_state(commands::new_cluster_id(), out));
+        stopped::node(config, store)?.restore_state(raise, |out| database.write_state(commands::new_cluster_id(), out));
     let last = restored.map_err(|error| stopped::explain(config, error))?;
     Ok((Backup { last, bytes: file.metadata()?.len() }, *stored.borrow()))
 }

@@ -11,8 +11,8 @@ use raft_node_runtime::layout;
 use raft_storage::{Engine, StorageError};
 use serde_json::json;
 
-use super::{Done, RecoverArgs, bump, offline, output};
-use crate::daemon::{UNKNOWN, recover_with, refuse_beside_leader, stopped};
+use super::{Done, RecoverArgs, offline, output};
+use crate::daemon::{refuse_beside_leader, stopped, survivor};
 
 pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
@@ -31,20 +31,18 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let stored = *stored.borrow();
     let Switches { has_history, is_upgraded } =
         switches(&stored, &survivor).map_err(|error| stopped::explain(&config, error.into()))?;
-    if args.bump.by.is_some() && !has_history {
-        bail!("history is off at node {id}, so its revision cannot be raised: leave out --bump-revision");
-    }
     if args.disable_auth && !(has_history && is_upgraded) {
         bail!("node {id} has no users, and authentication is off: leave out --disable-auth");
     }
     let is_alone = survivor.is_alone();
-    let is_needed = !is_alone || args.bump.by.is_some() || args.disable_auth;
+    let is_bumped = args.bump.by.is_some_and(|by| by > 0);
+    let is_needed = !is_alone || is_bumped || args.disable_auth || survivor::is_interrupted(&config);
     let mut revision = None;
     if args.force {
         refuse_beside_leader(&config, &survivor)?;
         Repair::forget(&config.data_dir, &config.cluster, id)
             .context("cannot give up the repair that was under way")?;
-        let mut commands = args.bump.by.map(bump::commands).unwrap_or_default();
+        let mut commands = Vec::new();
         if is_needed && is_upgraded {
             commands.push(commands::encode(&Command::SetClusterId { cluster_id: commands::new_cluster_id() }));
         }
@@ -54,16 +52,10 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         if is_upgraded {
             commands = commands.iter().map(|command| auth::wrap(&Caller::Node, command)).collect();
         }
-        if !commands.is_empty() {
-            let reached = recover_with(survivor, &config, &commands)?;
-            revision = args.bump.by.map(|_| reached);
-        } else if is_needed || lost(&status).is_empty() {
-            // The directory of a lone node may be a copy from before its cluster grew, so it gets a new founding id, too.
-            survivor.recover().context(UNKNOWN)?;
+        // The directory of a lone node may be a copy from earlier, so it gets a new founding id and revision, too.
+        if is_needed || lost(&status).is_empty() {
+            revision = Some(survivor::recover(survivor, &config, &commands, args.bump.raise())?);
         }
-    }
-    if has_history && args.bump.by.is_none() {
-        bump::advise(&args.node);
     }
     let done = if is_needed && !args.force { Done::DryRun } else { Done::Ok };
     if args.node.json {
@@ -75,7 +67,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         return Ok(done);
     }
     let outcome = match (is_needed, args.force) {
-        (false, _) => format!("Node {id} is the only voter already. Its data are as they were: start it."),
+        (false, _) => format!("Node {id} is the only voter already. Its keys are as they were: start it."),
         (true, true) => format!("Node {id} is the only voter now. Start it, and add others:\n{}", others(&status)),
         (true, false) => format!("{}\nNothing was changed. With --force it is done.", outlook(&status)),
     };

@@ -8,12 +8,13 @@ use raft_node::config::NodeConfig;
 use raft_node_cluster::repair::Repair;
 use raft_node_kv::commands::{Phase, new_cluster_id};
 use raft_node_kv::convert_snapshot;
+use raft_node_runtime::Raise;
 
 use super::backup::{name, told};
 #[cfg(feature = "etcd")]
 use super::etcd_snapshot;
 use super::progress::{Progress, SNAPSHOT};
-use super::{Done, RestoreArgs, bump, offline};
+use super::{Done, RestoreArgs, offline};
 use crate::daemon::{refuse_etcd_data, stopped};
 
 pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> Result<Done> {
@@ -26,32 +27,30 @@ pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> R
     let (backup, stored) = Progress::new(args.node.json).of_reading(&steps, || {
         #[cfg(feature = "etcd")]
         if raft_node_etcd::files::Database::is_snapshot(&args.file) {
-            return etcd_snapshot::restore(&config, &args.file, bump.by);
+            return etcd_snapshot::restore(&config, &args.file, bump.raise());
         }
-        restore_native(&config, &args.file, bump.by)
+        restore_native(&config, &args.file, bump.raise())
     })?;
     Repair::forget(&config.data_dir, &config.cluster, id).context("cannot give up the repair that was under way")?;
-    let revision = (stored.phase == Phase::On).then_some(stored.revision);
-    if revision.is_some() && bump.by.is_none() {
-        bump::advise(&args.node);
-    }
+    // Without history, the revision of a key is the index of its last change.
+    let revision = if stored.phase == Phase::On { stored.revision } else { stored.index.cast_signed() };
     let next =
         format!("node {id} is the only voter now: start it, and add others, which begin with `raft-node serve --join`");
-    told(args, &backup, revision, &next)
+    told(args, &backup, Some(revision), &next)
 }
 
 /// Also returns what the store has then.
 fn restore_native(
     config: &NodeConfig,
     file: &Path,
-    bump: Option<i64>,
+    raise: Raise,
 ) -> Result<(Backup, raft_node_kv::commands::Progress)> {
     let store = stopped::store(config)?;
     let stored = store.monitor().progress();
     // The node's first snapshot has the new id and revision. So no start, and no node that joins, sees the old ones.
     let cluster_id = new_cluster_id();
-    let restored =
-        stopped::node(config, store)?.restore_with(file, |data, out| convert_snapshot(data, out, cluster_id, bump));
+    let restored = stopped::node(config, store)?
+        .restore_with(file, raise, |data, out| convert_snapshot(data, out, cluster_id, raise));
     let backup = restored.map_err(|error| stopped::explain(config, error))?;
     Ok((backup, *stored.borrow()))
 }

@@ -25,7 +25,7 @@ mod recovery;
 mod repair;
 #[cfg(feature = "etcd")]
 mod secret_peers;
-mod survivor;
+pub(crate) mod survivor;
 
 mod services;
 
@@ -39,4 +39,3 @@ pub(crate) use errors::told;
 pub(crate) use node::{check, refuse_etcd_data, refuse_replica, run};
 pub(crate) use recovery::refuse_beside_leader;
 pub(crate) use repair::End;
-pub(crate) use survivor::{UNKNOWN, recover_with};

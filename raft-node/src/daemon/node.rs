@@ -28,7 +28,7 @@ use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
 use super::users::through_history;
-use super::{damage, founding};
+use super::{damage, founding, survivor};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
 
@@ -185,10 +185,11 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
 /// Opens the store on a thread of its own, so that signals and `/health` are answered meanwhile.
 async fn open_store(config: &NodeConfig) -> Result<KvStore> {
     let identity = KvIdentity { cluster: config.cluster.clone(), node: config.id };
-    let (data_dir, options) = (config.data_dir.clone(), config.kv.clone());
+    let config = config.clone();
     let open = move || {
-        raft_node::prepare_data_dir(&data_dir)?;
-        Ok(KvStore::open(data_dir.join(layout::KV), &identity, &options)?)
+        raft_node::prepare_data_dir(&config.data_dir)?;
+        survivor::finish_interrupted(&config)?;
+        Ok(KvStore::open(config.data_dir.join(layout::KV), &identity, &config.kv)?)
     };
     let (opened, store) = oneshot::channel();
     thread::Builder::new().name("kv-open".into()).spawn(move || drop(opened.send(open())))?;

@@ -1,27 +1,80 @@
-//! Makes a stopped node the only voter of its cluster.
+//! Makes a stopped node the only voter of its cluster, and raises its revision.
+//!
+//! That takes several durable steps. The recovery comes first, because only then may the store apply entries that were
+//! not committed. Without history a revision is an index, so the store and the log then skip to a higher index. The
+//! file `RECOVERING` spans all steps: a start that finds it raises the revision before the node serves.
+
+use std::path::Path;
+use std::{fs, io};
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
+use raft_net::durable;
 use raft_node::config::NodeConfig;
 use raft_node::{Replies, StateMachine as _, Survivor};
+use raft_node_runtime::{Raise, layout};
 
 use super::stopped;
 
 /// The context of an error after which a recovery may or may not have taken effect.
-pub(crate) const UNKNOWN: &str = "it is not known whether that was written: look again";
+const UNKNOWN: &str = "it is not known whether that was written: look again";
 
-/// Returns the new revision. The write that makes the node the only voter also logs the `commands`, so nodes that join
-/// apply them, too. They are applied here, because a node answers stale reads before it has applied its log.
-pub(crate) fn recover_with(survivor: Survivor, config: &NodeConfig, commands: &[Bytes]) -> Result<i64> {
+/// Returns the new revision. The write that makes the node the only voter also logs the `commands`. They are applied
+/// here, because a node answers stale reads before it has applied its log.
+pub(crate) fn recover(survivor: Survivor, config: &NodeConfig, commands: &[Bytes], raise: Raise) -> Result<i64> {
+    let dir = &config.data_dir;
     let mut store = stopped::store(config)?;
-    let unapplied = survivor.recover_with(commands).context(UNKNOWN)?;
-    let apply = || {
-        for entries in unapplied {
+    if raise != Raise::Keep {
+        mark(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
+    }
+    let alone = survivor.recover_with(commands).context(UNKNOWN)?;
+    let finish = || {
+        for entries in alone.unapplied() {
             store.apply(&entries?, &mut Replies::new(false))?;
         }
-        anyhow::Ok(store.flush()?)
+        store.flush()?;
+        if raise != Raise::Keep {
+            let start = alone.raised_end(raise)?;
+            store.skip_to(&start, raise)?;
+            alone.skip_to(start)?;
+        }
+        anyhow::Ok(unmark(dir)?)
     };
-    apply().context("the node is the only voter now, but its log cannot be applied: repeat the command")?;
-    let revision = store.monitor().progress().borrow().revision;
-    Ok(revision)
+    finish().context("the node is the only voter now, but its recovery is not finished: repeat the command")?;
+    Ok(store.last_revision())
+}
+
+/// Whether a recovery was interrupted, perhaps before it had raised the revision.
+pub(crate) fn is_interrupted(config: &NodeConfig) -> bool {
+    config.data_dir.join(layout::RECOVERING).exists()
+}
+
+/// Finishes a recovery that was interrupted after it had made the node the only voter.
+pub(super) fn finish_interrupted(config: &NodeConfig) -> Result<()> {
+    if !is_interrupted(config) {
+        return Ok(());
+    }
+    let survivor = stopped::node(config, stopped::store(config)?)?.survivor();
+    let survivor = survivor.map_err(|error| stopped::explain(config, error))?;
+    if !survivor.is_alone() || !survivor.status().membership.learners().is_empty() {
+        tracing::warn!("a recovery was interrupted before it took effect, so this node is a member as before");
+        return unmark(&config.data_dir).with_context(|| format!("cannot write in {}", config.data_dir.display()));
+    }
+    let revision = recover(survivor, config, &[], Raise::as_of_now())?;
+    tracing::warn!(revision, "a recovery was interrupted, and is finished now");
+    Ok(())
+}
+
+fn mark(dir: &Path) -> io::Result<()> {
+    let file = dir.join(layout::RECOVERING);
+    fs::write(&file, "A recovery is under way. The next start finishes it, and deletes this file.\n")?;
+    durable::sync(&file)
+}
+
+fn unmark(dir: &Path) -> io::Result<()> {
+    let file = dir.join(layout::RECOVERING);
+    match fs::remove_file(&file) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| durable::sync_name(&file)),
+    }
 }

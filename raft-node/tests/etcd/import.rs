@@ -49,7 +49,7 @@ async fn keys_keep_their_revisions_and_leases() {
     nodes.folder.says(&import, 0, "200 keys and 1 leases, verified");
     nodes.folder.says(&import, 1, "new.backup");
     nodes.cluster.configure(1, &nodes.cluster.addresses, "").unwrap();
-    nodes.folder.says("restore --config node-1.toml new.backup", 0, "");
+    nodes.folder.says("restore --config node-1.toml new.backup --bump-revision 0", 0, "");
     nodes.serve(1, "");
 
     let (api, (revision, keys)) = (nodes.api(1).ready().await, oracle.api().contents().await);

@@ -145,7 +145,7 @@ async fn a_snapshot_that_etcdctl_saves_is_restored_with_history_and_leases() {
         fs::write(copy.folder.path(name), bytes).unwrap();
         copy.folder.says(&format!("restore --config node-1.toml --data-dir {name}.data {name}"), 1, name);
     }
-    copy.folder.says("restore --config node-1.toml saved", 0, "");
+    copy.folder.says("restore --config node-1.toml saved --bump-revision 0", 0, "");
     copy.serve(1, "");
     let restored = copy.api(1).ready().await;
     assert!(restored.contents().await == api.contents().await);

@@ -182,6 +182,53 @@ async fn a_cluster_begins_again_from_a_backup_or_from_one_node() {
     }
 }
 
+/// The fence of a node that leads, or is about to.
+async fn fence(node: &Node) -> u64 {
+    let (tell, mut fences) = tokio::sync::mpsc::unbounded_channel();
+    let task =
+        tokio::spawn(node.clone().while_leading(move |leadership| std::future::ready(tell.send(leadership.fence()))));
+    let fence = fences.recv().await.unwrap();
+    task.abort();
+    fence
+}
+
+#[tokio::test]
+async fn fences_rise_across_two_restores_of_one_backup_and_two_recoveries_of_one_copy() {
+    let site = Site::new(3);
+    let place = |id| site.place(builder(), id, &[id]);
+    let (file, copy) = (site.dir.path().join("backup"), site.dir.path().join("copy"));
+    let first = place(1).start().await.unwrap();
+    first.submit(deposit(1, 5)).await.unwrap();
+    first.back_up(&file).await.unwrap();
+    let mut known = first.submit_with_index(deposit(1, 1)).await.unwrap().0;
+    let mut fences = vec![fence(&first).await];
+    first.shutdown().await.unwrap();
+
+    for id in [2, 3] {
+        place(id).restore_async(&file).await.unwrap();
+        let node = place(id).start().await.unwrap();
+        fences.push(fence(&node).await);
+        let index = node.submit_with_index(deposit(1, 1)).await.unwrap().0;
+        assert!(index > known, "{index} after {known}");
+        assert!(matches!(node.changes_after(known).next().await, Err(ReplicaError::Missed { .. })));
+        known = index;
+        node.shutdown().await.unwrap();
+    }
+
+    let dir = site.dir.path().join("3");
+    assert!(std::process::Command::new("cp").arg("-a").args([&dir, &copy]).status().unwrap().success());
+    for is_copy in [false, true] {
+        if is_copy {
+            fs::remove_dir_all(&dir).and_then(|()| fs::rename(&copy, &dir)).unwrap();
+        }
+        place(3).survivor_async().await.unwrap().recover().unwrap();
+        let node = place(3).start().await.unwrap();
+        fences.push(fence(&node).await);
+        node.shutdown().await.unwrap();
+    }
+    assert!(fences.is_sorted_by(|earlier, later| earlier < later), "{fences:?}");
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     StoresNoRecords,

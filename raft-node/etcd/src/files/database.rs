@@ -12,6 +12,7 @@ use raft_node_etcd_proto::mvccpb;
 use raft_node_kv::commands::{ChangeId, KeyValue, MAX_LEASES};
 use raft_node_kv::foreign::{Index, MAX_REVISION, Rest};
 use raft_node_kv::{MAX_KEY_BYTES, MAX_VALUE_BYTES, commands};
+use raft_node_runtime::Raise;
 
 use super::bolt::{Reader, has_magic};
 use super::error::{Error, damaged};
@@ -102,9 +103,9 @@ impl<R: Read + Seek> Database<R> {
         rest.iter().fold(self.checksum, |sum, bytes| crc32c::crc32c_append(sum, bytes))
     }
 
-    /// Skips so many revisions, two at least, as [`commands::Command::Bump`] does.
-    pub fn bump(&mut self, by: i64) -> Result<(), Error> {
-        let raised = self.rest.revision.saturating_add(by.max(2));
+    /// Raises the revision, and gives up all revisions before the new one.
+    pub fn raise(&mut self, raise: Raise) -> Result<(), Error> {
+        let raised = raise.revision(self.rest.revision);
         if raised > MAX_REVISION {
             return Err(Error::Unfit("its revision is too high to be raised by so much".to_owned()));
         }

@@ -124,7 +124,7 @@ fn the_last_record_has_the_revision_even_if_that_has_changed_no_key() {
     let (bytes, mut bumped) =
         (file(vec![(KEYS, vec![change(2, b"a", Some(b"1"), 0)]), (META, Vec::new())]), Vec::new());
     let mut database = read(&bytes).unwrap();
-    database.bump(1000).unwrap();
+    database.raise(raft_node_runtime::Raise::By(1000)).unwrap();
     database.write_state(1, &mut bumped).unwrap();
     let (bytes, mut revisions) = (snapshot(&bumped, Path::new("")).0, Vec::new());
     let note = |name: Bytes, _| {

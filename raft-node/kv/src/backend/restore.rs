@@ -39,6 +39,14 @@ impl Backend {
         Ok(())
     }
 
+    /// Makes the state count as restored from a snapshot of itself that ends with `meta`. All of it must be flushed.
+    pub(crate) fn skip_to(&mut self, meta: &SnapshotMeta) -> Result<(), KvError> {
+        self.switch(self.space, meta)?;
+        self.restored = Some(meta.clone());
+        self.flushed = meta.last.index;
+        Ok(())
+    }
+
     /// Deletes the state that was replaced.
     pub(crate) fn clear_after_restore(&self) -> Result<(), KvError> {
         // Only when the tombstones are in a file does RocksDB give back the room of the old state, which the next

@@ -88,6 +88,9 @@ pub enum KvError {
         /// What failed.
         why: String,
     },
+    /// A restore or a recovery cannot raise the revision.
+    #[error("the revision is too high to be raised by so much")]
+    RevisionTooHigh,
     /// RocksDB failed.
     #[error("{}: {doing}: {source}", dir.display())]
     Database {

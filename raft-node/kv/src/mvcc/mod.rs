@@ -218,6 +218,10 @@ impl Mvcc {
         }
     }
 
+    pub(super) fn state(&self) -> &State {
+        &self.state
+    }
+
     /// Later revisions are only in the buffers.
     fn flushed_revision(&self, backend: &Backend) -> i64 {
         if backend.is_flushing() { self.saved_before } else { self.saved_revision }

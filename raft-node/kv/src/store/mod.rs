@@ -24,16 +24,17 @@ use raft_core::{Entries, EntryKind, EntryRef, LogId, LogIndex, SnapshotMeta};
 use raft_node_api::kv::check_key;
 use raft_node_api::sessions::{SessionLimits, Sessions, Ticket};
 use raft_node_api::{Cut, Replies, RestoreError, Staged, Stager, StateMachine, Work};
+use raft_node_runtime::Raise;
 use raft_storage::Pace;
 use users::{Users, Verdict};
 
 use crate::auth::Caller;
-use crate::backend::{Backend, Content, Reach, Staging, Tag, Validators};
+use crate::backend::{Backend, Content, Reach, STATE_KEY, Staging, Tag, Validators};
 use crate::base::error::KvError;
 use crate::base::identity::KvIdentity;
 use crate::base::monitor::KvMonitor;
 use crate::buffer::AT_ONCE;
-use crate::commands::is_marked;
+use crate::commands::{self, is_marked};
 use crate::db::open::KvOptions;
 use crate::mvcc::{Mvcc, Queried};
 use crate::{Answer, Command, MAX_SESSION_REPLIES, MAX_SESSIONS, MAX_VALUE_BYTES, Query, Refusal, Reply, auth, mvcc};
@@ -109,6 +110,31 @@ impl KvStore {
         self.backend.finish_flush()?;
         self.begin_flush();
         self.backend.finish_flush()
+    }
+
+    /// For the recovery of a stopped node: durably raises the revision of history, and then skips to the entry of `meta`
+    /// as if the store had been restored from a snapshot of itself. No data are copied.
+    ///
+    /// # Errors
+    /// When RocksDB fails, or the revision would be too high.
+    #[doc(hidden)]
+    pub fn skip_to(&mut self, meta: &SnapshotMeta, raise: Raise) -> Result<(), KvError> {
+        self.flush()?;
+        if self.mvcc.is_on() {
+            let state = convert::raised(self.mvcc.state().clone(), raise)?;
+            self.backend.set_tagged(Tag::Meta, STATE_KEY, Some(commands::encode(&state).into()));
+            self.backend.begin_flush(self.applied, Vec::new());
+            self.backend.finish_flush()?;
+        }
+        self.backend.skip_to(meta)?;
+        self.applied = meta.last;
+        self.mvcc.load(&self.backend, self.applied, Users::has_key)
+    }
+
+    /// The revision of history. Without history, the index of the last entry: no key has a higher revision.
+    #[doc(hidden)]
+    pub fn last_revision(&self) -> i64 {
+        if self.mvcc.is_on() { self.mvcc.revision() } else { self.applied.index.0.cast_signed() }
     }
 
     /// Begins to write out the active buffer, unless there is nothing to write, or only a part of a batch. No other may

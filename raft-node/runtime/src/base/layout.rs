@@ -22,6 +22,8 @@ pub const STALE: &str = "STALE";
 pub const NEW_CLUSTER: &str = "NEW_CLUSTER";
 /// Says that the first start of a founder in place of etcd has not stored the initial voters yet.
 pub const FIRST_START: &str = "FIRST_START";
+/// Says that a recovery may not have raised the revision yet.
+pub const RECOVERING: &str = "RECOVERING";
 /// The record of [damage](crate::Damage).
 pub const DAMAGED: &str = "DAMAGED";
 /// The record of a [divergence](crate::Divergence).
@@ -60,7 +62,7 @@ enum Kind {
 }
 
 /// All that a directory may hold which is the node's alone, in the order in which a repair sets it aside.
-const TABLE: [(&str, Kind); 28] = [
+const TABLE: [(&str, Kind); 29] = [
     (LOG, Kind::Folder),
     (KV, Kind::Folder),
     (STATE, Kind::Folder),
@@ -72,6 +74,7 @@ const TABLE: [(&str, Kind); 28] = [
     (STALE, Kind::File),
     (NEW_CLUSTER, Kind::File),
     (FIRST_START, Kind::File),
+    (RECOVERING, Kind::File),
     (DAMAGED, Kind::File),
     (DIVERGED, Kind::Kept),
     (REPLICA, Kind::Kept),

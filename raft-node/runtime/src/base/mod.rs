@@ -15,6 +15,7 @@ pub mod layout;
 pub(crate) mod liveness;
 pub(crate) mod metrics;
 pub(crate) mod pipe;
+pub(crate) mod raise;
 pub(crate) mod reply;
 pub(crate) mod request;
 pub(crate) mod reserve;

@@ -3,9 +3,13 @@
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bytes::Bytes;
-use raft_core::{Entries, EntryKind, GroupId, Instant, LogIndex, Raft as Core, Segment, Status, Write};
+use raft_core::{
+    Entries, EntryKind, GroupId, Instant, LogId, LogIndex, Membership, Raft as Core, Segment, SnapshotMeta, Status,
+    Term, Write, WriteSeq,
+};
 use raft_net::founding::{FoundingId, Stated};
 use raft_node_api::{MemberInfo, StateMachine};
 use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
@@ -13,6 +17,7 @@ use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 use super::builder::Builder;
 use crate::base::cancel::CallOff;
 use crate::base::error::StartError;
+use crate::base::raise::{self, Raise};
 use crate::event_loop::open::{self, Wanted};
 use crate::founding::record::Record;
 use crate::founding::rules::{self, Log};
@@ -57,7 +62,7 @@ impl Survivor {
     /// Makes this node the only voter, in one durable write. This cannot be undone.
     ///
     /// When the node is started the next time, it leads, and its whole log counts as committed. Then others can be
-    /// added.
+    /// added. Its term comes from the clock, and is above the terms of the others and of earlier recoveries.
     ///
     /// **What only the others had is lost**, acknowledged or not: see [`raft_core::Raft::recover_alone`]. The node gets a
     /// new founding id, so it takes nothing from the others any more. Those that find it at a member's address end with
@@ -69,16 +74,12 @@ impl Survivor {
         self.write()
     }
 
-    /// Like [`recover`](Self::recover), and the same write appends `commands` to the log. Returns the entries that the
-    /// state machine has not applied, all of which count as committed now.
+    /// Like [`recover`](Self::recover), and the same write appends `commands` to the log.
     ///
     /// # Errors
     /// As for [`recover`](Self::recover).
     #[doc(hidden)]
-    pub fn recover_with(
-        mut self,
-        commands: &[Bytes],
-    ) -> Result<impl Iterator<Item = Result<Entries, StorageError>> + use<>, StorageError> {
+    pub fn recover_with(mut self, commands: &[Bytes]) -> Result<Alone, StorageError> {
         let entries = &mut self.write.entries;
         if let Some((index, term)) = entries.last_index().zip(entries.last_term()).filter(|_| !commands.is_empty()) {
             let appended = Segment::pack(index.next(), term, EntryKind::Command, commands)
@@ -87,10 +88,13 @@ impl Survivor {
                 return Err(StorageError::engine("append commands", io::Error::other("they do not fit into the log")));
             }
         }
-        let last = entries.last_index().unwrap_or(self.status.last_log.index);
+        let membership = entries.iter().next().and_then(|entry| Membership::decode(entry.payload).ok());
+        let (Some(membership), Some(term), Some(index)) = (membership, entries.last_term(), entries.last_index())
+        else {
+            return Err(StorageError::engine("recover", io::Error::other("the write has no membership")));
+        };
         self.write()?;
-        let mut applied = self.status.applied_index;
-        Ok(std::iter::from_fn(move || self.read(&mut applied, last)))
+        Ok(Alone { survivor: self, end: SnapshotMeta { last: LogId::new(term, index), membership } })
     }
 
     /// The entries that the state machine has not applied.
@@ -127,6 +131,44 @@ impl Survivor {
     }
 }
 
+/// A stopped node that has been made the only voter. Its data directory is still locked.
+#[derive(Debug)]
+pub struct Alone {
+    survivor: Survivor,
+    /// The last entry of the log, and the new membership.
+    end: SnapshotMeta,
+}
+
+impl Alone {
+    /// The entries that the state machine has not applied, all of which count as committed now.
+    pub fn unapplied(&self) -> impl Iterator<Item = Result<Entries, StorageError>> {
+        let mut applied = self.survivor.status.applied_index;
+        std::iter::from_fn(move || self.survivor.read(&mut applied, self.end.last.index))
+    }
+
+    /// The end of the log, with a raised index.
+    ///
+    /// # Errors
+    /// No such index is left.
+    pub fn raised_end(&self, raise: Raise) -> Result<SnapshotMeta, StorageError> {
+        let last = LogId::new(self.end.last.term, raise.index(self.end.last.index));
+        if last.index >= LogIndex::MAX {
+            return Err(StorageError::engine("raise the log's index", io::Error::other("it is too high")));
+        }
+        Ok(SnapshotMeta { last, membership: self.end.membership.clone() })
+    }
+
+    /// Makes the log begin after `start`, as after a snapshot. The state machine must be there already, durably.
+    ///
+    /// # Errors
+    /// Those of the disk. The next start makes up for the write.
+    pub fn skip_to(mut self, start: SnapshotMeta) -> Result<(), StorageError> {
+        let (seq, entries) = (WriteSeq(self.survivor.write.seq.0 + 1), Entries::new());
+        let write = Write { seq, hard_state: None, log_start: Some(start), truncate_from: None, entries };
+        self.survivor.storage.write(&[(GroupId::FIRST, write)])
+    }
+}
+
 impl<M: StateMachine> Builder<M> {
     /// Looks at what the node has on its disk, instead of starting it, to make it the only voter of its cluster.
     ///
@@ -142,7 +184,12 @@ impl<M: StateMachine> Builder<M> {
     /// The node runs ([`StorageError::InUse`]), or could not be started with what is there, either.
     /// [`StartError::Snapshot`] if a snapshot with entries that the node lacks cannot be read to its end: mend that, or
     /// move it away to do without it.
-    pub fn survivor(mut self) -> Result<Survivor, StartError> {
+    pub fn survivor(self) -> Result<Survivor, StartError> {
+        self.survivor_in(|term| raise::term(term, SystemTime::now()))
+    }
+
+    /// A survivor whose recovery is in the term that `next_term` makes of its present term.
+    pub(super) fn survivor_in(mut self, next_term: impl FnOnce(Term) -> Term) -> Result<Survivor, StartError> {
         let mut config = self.plan()?.config;
         let Builder { mut machine, start, .. } = self;
         let cluster = start.cluster.ok_or(StartError::Missing("identity"))?;
@@ -169,7 +216,8 @@ impl<M: StateMachine> Builder<M> {
         founding.id = founding.id.or(log.id);
         let next = *founding.next.insert(FoundingId::random());
         let founder = if is_founder { member::identity_of(log.data_dir) } else { 0 };
-        let write = Core::recover_alone(config.clone(), recovered, member::recovered(&info, founder, next))?;
+        let term = next_term(status.current_term);
+        let write = Core::recover_alone(config.clone(), recovered, term, member::recovered(&info, founder, next))?;
         Ok(Survivor { storage, status, write, snapshots: directory, data_dir, founding })
     }
 }
@@ -304,7 +352,7 @@ pub(crate) mod tests {
     }
 
     /// A state machine with durable state, which can be restored from a snapshot.
-    struct Restorable(Applied, Option<SnapshotMeta>);
+    pub(crate) struct Restorable(pub(crate) Applied, pub(crate) Option<SnapshotMeta>);
 
     impl StateMachine for Restorable {
         type Error = Infallible;

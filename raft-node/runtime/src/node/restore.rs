@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
-use raft_core::{Entries, GroupId, HardState, LogId, LogIndex, SnapshotMeta, Write, WriteSeq};
+use raft_core::{Entries, GroupId, HardState, LogId, LogIndex, SnapshotMeta, Term, Write, WriteSeq};
 use raft_node_api::StateMachine;
 use raft_storage::{Identity, RecoveredLog, Storage, Store};
 
@@ -13,6 +14,7 @@ use super::backup::{Backup, FIRST_ENTRY, newest};
 use super::builder::Builder;
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::pipe::pipe;
+use crate::base::raise::{self, Raise};
 use crate::event_loop::open;
 use crate::founding::record::Record;
 use crate::peers::member;
@@ -42,17 +44,19 @@ impl<M: StateMachine> Builder<M> {
     /// backup is from. The backup is read twice, so it must be a regular file.
     ///
     /// The new cluster has a founding id of its own, so it exchanges nothing with nodes of the former cluster. **Those go
-    /// on by themselves** while they are a majority: stop them.
+    /// on by themselves** while they are a majority: stop them. Its term comes from the clock, and is above the terms of
+    /// the former cluster and of earlier restores. Its log goes on after the backup's last index.
     ///
     /// # Errors
     /// [`StartError::NotEmpty`]: no state was changed. After any other error move the data directory aside, and
     /// begin anew.
     pub fn restore(self, backup: &Path) -> Result<Backup, StartError> {
-        self.restore_with(backup, |data, out| io::copy(data, out).map(drop))
+        self.restore_with(backup, Raise::Keep, |data, out| io::copy(data, out).map(drop))
     }
 
     /// Like [`restore`](Self::restore), with the state that `convert` makes of the backup's. It is called twice, and if
-    /// it fails the first time, nothing was changed.
+    /// it fails the first time, nothing was changed. The log goes on after the index that `raise` gives, so the state must
+    /// not contain its own index.
     ///
     /// # Errors
     /// Also those of `convert`.
@@ -60,6 +64,7 @@ impl<M: StateMachine> Builder<M> {
     pub fn restore_with(
         self,
         backup: &Path,
+        raise: Raise,
         convert: impl Fn(&mut dyn io::Read, &mut dyn io::Write) -> io::Result<()>,
     ) -> Result<Backup, StartError> {
         self.owner()?;
@@ -70,7 +75,7 @@ impl<M: StateMachine> Builder<M> {
         converted.map_err(|source| SnapshotFileError::Io { path: backup.to_owned(), source })?;
         let (last, bytes) = (checked.header.meta.last, std::fs::metadata(backup).map_or(0, |file| file.len()));
         let mut data = FileReader::open_backup(backup)?;
-        self.begin_alone(last, |_, data_dir, meta| {
+        self.begin_alone(last, raise, |_, data_dir, meta| {
             if let Some(directory) = open::open_directory(Some(data_dir), GroupId::FIRST, Arc::default())? {
                 directory.make(meta, |file| convert(&mut data, file))?;
             }
@@ -88,9 +93,10 @@ impl<M: StateMachine> Builder<M> {
     #[doc(hidden)]
     pub fn restore_state(
         self,
+        raise: Raise,
         state: impl FnOnce(&mut dyn io::Write) -> io::Result<()> + Send,
     ) -> Result<LogId, StartError> {
-        self.begin_alone(FIRST_ENTRY, |machine, _, meta| load(machine, &meta, state)).map(|()| FIRST_ENTRY)
+        self.begin_alone(FIRST_ENTRY, raise, |machine, _, meta| load(machine, &meta, state)).map(|()| FIRST_ENTRY)
     }
 
     /// Prepares this node to found a cluster with its [peers](Self::peers), which begins with a `state` that comes from
@@ -141,6 +147,7 @@ impl<M: StateMachine> Builder<M> {
     fn begin_alone(
         mut self,
         last: LogId,
+        raise: Raise,
         store: impl FnOnce(&mut M, &Path, SnapshotMeta) -> Result<(), StartError>,
     ) -> Result<(), StartError> {
         let (Identity { node, .. }, data_dir) = self.owner()?;
@@ -153,8 +160,10 @@ impl<M: StateMachine> Builder<M> {
         Record::default().write(&data_dir).map_err(|error| StartError::data_dir(&data_dir, error))?;
         // Nodes that join may be sent this snapshot, so it must not name members of the former cluster.
         let membership = member::founders(&[node], &self.start.peers).with_identity(node, identity);
+        // The state has the raised numbers, because a node that is started after a crash in the next steps leads with it.
+        let last = LogId::new(raise::term(last.term, SystemTime::now()), raise.index(last.index));
         store(&mut self.machine, &data_dir, SnapshotMeta { last, membership })?;
-        let survivor = self.survivor()?;
+        let survivor = self.survivor_in(|term| Term(term.0 + 1))?;
         // A survivor does without a snapshot that is of no use.
         if survivor.status().applied_index != last.index {
             return Err(StartError::Restore("it takes no snapshots, or the copy of the backup is damaged".into()));
@@ -169,7 +178,7 @@ mod tests {
 
     use super::*;
     use crate::node::backup::tests::snapshot;
-    use crate::node::recover::tests::Applied;
+    use crate::node::recover::tests::{Applied, Restorable};
     use crate::{Raft, back_up};
 
     #[test]
@@ -180,6 +189,20 @@ mod tests {
         let outcome = builder().restore(&snapshot(&from, b"state"));
         assert!(matches!(outcome, Err(StartError::Restore(_))), "{outcome:?}");
         assert!(!builder().survivor().unwrap().is_alone(), "it would serve an empty state");
+    }
+
+    /// A node that is started after a crash within the restore leads with what its snapshot says.
+    #[test]
+    fn the_restored_snapshot_has_the_raised_term_and_index() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, to] = ["from", "to"].map(|name| dir.path().join(name));
+        let builder = Raft::builder(Restorable(Applied(0), None)).identity(NodeId(1), "test").data_dir(&to);
+        let copy = |data: &mut dyn io::Read, out: &mut dyn io::Write| io::copy(data, out).map(drop);
+        let backup = builder.restore_with(&snapshot(&from, b"state"), Raise::By(100), copy).unwrap();
+        let made = newest(&open::folder(&to, GroupId::FIRST)).unwrap().unwrap();
+        let last = FileReader::open(&made).unwrap().header.meta.last;
+        assert_eq!((backup.last.index, last.index), (LogIndex(7), LogIndex(107)));
+        assert!(last.term.is_after_recovery());
     }
 
     /// An unused data directory was left with the log of this node in it.

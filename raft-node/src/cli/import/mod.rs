@@ -86,12 +86,7 @@ pub(super) fn run(args: &ImportArgs) -> Result<Done> {
     let found = verify(&backup, &args.file, copied.keys, &progress).context("the copy cannot be verified")?;
     ensure!(found == copied, "the copy differs from what etcd has sent: {found:?} instead of {copied:?}");
     if !args.allow_writes {
-        let now = runtime.block_on(source.check_unchanged(read_at))?;
-        if now >= copied.revision && !args.json {
-            let warning = "warning: leases have ended in etcd meanwhile, so its watchers know later revisions: \
-                           give `raft-node restore` --bump-revision 1000000000";
-            progress.above(|| output::hint(warning));
-        }
+        runtime.block_on(source.check_unchanged(read_at))?;
     }
     let bytes = backup.finish().with_context(|| format!("cannot write {}", args.file.display()))?;
     drop(progress);

@@ -92,11 +92,10 @@ impl Source<'_> {
     }
 
     /// Fails if anything has happened since `revision`, except that leases have ended. They will in the copy, too.
-    /// Returns the current revision.
-    pub(super) async fn check_unchanged(&mut self, revision: i64) -> Result<i64> {
+    pub(super) async fn check_unchanged(&mut self, revision: i64) -> Result<()> {
         let (now, _) = self.head().await?;
         if now == revision {
-            return Ok(now);
+            return Ok(());
         }
         let leases = self.leases().await?;
         let KeyRange { start: key, end: range_end } = KeyRange::ALL;
@@ -124,7 +123,7 @@ impl Source<'_> {
             && response.events.iter().all(is_expiry)
         {
             if response.events.last().and_then(|event| event.kv.as_ref()).is_some_and(|item| item.mod_revision >= now) {
-                return Ok(now);
+                return Ok(());
             }
         }
         bail!(

@@ -18,6 +18,7 @@ use raft_node::config::flags::is_same_address;
 use raft_node_cluster::repair::Repair;
 use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, V2Keys, WAL};
 use raft_node_etcd::url::{address_of, has_https};
+use raft_node_runtime::Raise;
 use raft_node_runtime::layout::{CONVERTING, IDENTITY, KEPT_FOR_ETCD};
 
 use super::data_dir::{is_mount_point, made_by_conversion, sync};
@@ -124,7 +125,12 @@ pub(super) fn convert(mut config: NodeConfig, drop_in: &DropIn, progress: &impl 
     let Founders { address, others, schemes } = founders(&found, drop_in).with_context(unusable)?;
     let cluster_id = found.cluster_id;
     tracing::info!(dir = %dir.display(), "converting etcd's data");
-    let (database, _lock) = progress.while_reading(|| found.read()).with_context(unusable)?;
+    // The other members may have given out later revisions. `etcdutl` has a flag of its own for its directories.
+    let leaves_peers = drop_in.forces_new_cluster && !found.is_fresh && !found.other_urls.is_empty();
+    let (mut database, _lock) = progress.while_reading(|| found.read()).with_context(unusable)?;
+    if leaves_peers {
+        database.raise(Raise::as_of_now()).with_context(unusable)?;
+    }
     let identity = Identity::of_founder(&address, &others, &format!("data {cluster_id} {}", database.checksum()));
     let (keys, revision) = (database.keys(), database.revision());
     identity.apply(&mut config);

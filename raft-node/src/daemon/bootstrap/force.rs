@@ -5,8 +5,9 @@ use raft_core::LogIndex;
 use raft_node::config::NodeConfig;
 use raft_node_cluster::repair::Repair;
 use raft_node_kv::commands::{self, Command};
+use raft_node_runtime::Raise;
 
-use crate::daemon::{UNKNOWN, recover_with, refuse_beside_leader, stopped};
+use crate::daemon::{refuse_beside_leader, stopped, survivor};
 
 /// Makes this node the only member. Returns whether there were others.
 pub(super) fn new_cluster(config: &NodeConfig) -> Result<bool> {
@@ -19,9 +20,11 @@ pub(super) fn new_cluster(config: &NodeConfig) -> Result<bool> {
     Repair::forget(&config.data_dir, &config.cluster, config.id)
         .context("cannot give up the repair that was under way")?;
     if survivor.is_alone() && survivor.status().membership.learners().is_empty() {
-        // The directory may be a copy from before the cluster grew. Clients keep seeing the same cluster id.
-        return survivor.recover().context(UNKNOWN).map(|()| false);
+        // The directory may be a copy from before the cluster grew. But the flag may also have been left in a unit, and
+        // must not end all watches at each start. So clients keep seeing the same cluster id and revision.
+        let raise = if survivor::is_interrupted(config) { Raise::as_of_now() } else { Raise::Keep };
+        return survivor::recover(survivor, config, &[], raise).map(|_| false);
     }
     let new_id = commands::encode(&Command::SetClusterId { cluster_id: commands::new_cluster_id() });
-    recover_with(survivor, config, &[new_id]).map(|_| true)
+    survivor::recover(survivor, config, &[new_id], Raise::as_of_now()).map(|_| true)
 }

@@ -162,7 +162,7 @@ async fn each_backup_in_our_format_under_writes_and_compactions_equals_the_store
         let mut copy = Nodes::new(1);
         fs::write(copy.folder.path("saved"), bytes).unwrap();
         copy.cluster.configure(1, &copy.cluster.addresses, "").unwrap();
-        copy.folder.says("restore --config node-1.toml saved", 0, "");
+        copy.folder.says("restore --config node-1.toml saved --bump-revision 0", 0, "");
         copy.serve(1, "");
         (copy.api(1).ready().await, copy)
     };

@@ -170,7 +170,11 @@ async fn random_keys_leases_and_users_are_equal_after_restore_and_backup() {
         nodes.folder.says("restore --config node-1.toml bad.db", 1, why);
         assert!(!nodes.folder.path("node-1.data").exists());
     }
-    nodes.folder.says("restore --config node-1.toml old.db", 0, &format!("the revision is {}", before["revision"]));
+    nodes.folder.says(
+        "restore --config node-1.toml old.db --bump-revision 0",
+        0,
+        &format!("the revision is {}", before["revision"]),
+    );
     assert_eq!(
         fs::read_dir(nodes.folder.path("node-1.data/snapshots")).unwrap().count(),
         0,
@@ -252,6 +256,7 @@ async fn a_directory_that_may_lack_writes_is_refused_and_stays_as_it_is() {
 
     let _ours = member.serve(&folder, "--force-new-cluster").await;
     assert!(member.has("later").await && member.listing(&folder, &other).await.is_none());
+    assert!(member.api().contents().await.0 > 1_000_000_000, "the other member may know later revisions");
 }
 
 #[tokio::test]
@@ -287,8 +292,8 @@ async fn a_raised_revision_is_kept_and_data_that_etcd_calls_corrupt_are_refused(
     terminate(etcd).await;
     old.refuses(&folder, "", "the alarm CORRUPT").await;
 
-    restore(&folder, "old.db --bump-revision 1000 --mark-compacted", &member, &[&member]);
-    let _ours = member.serve(&folder, "").await;
+    restore(&folder, "old.db --bump-revision 1000 --mark-compacted", &member, &[&member, &old]);
+    let _ours = member.serve(&folder, "--force-new-cluster").await;
     assert!(member.has("a").await);
     assert_eq!(member.api().put("b", "").await.unwrap(), 1003);
 }

@@ -117,7 +117,12 @@ async fn one_member_goes_on_alone_with_force_new_cluster() {
     one.put("a").await;
     let before = cluster_id(one).await;
     drop(running);
+    let alone = one.serve(&folder, "--force-new-cluster").await;
+    let raised = one.api().ready().await.contents().await.0;
+    assert!(raised > 1_000_000_000, "the others may have given out later revisions");
+    drop(alone);
     let _alone = one.serve(&folder, "--force-new-cluster").await;
+    assert_eq!(one.api().ready().await.contents().await.0, raised, "a flag that is left in a unit ends no watches");
     assert!(one.has("a").await && one.listing(&folder, two).await.is_none());
     assert_ne!(cluster_id(one).await, before);
     for _ in 0..2 {

@@ -2,6 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use raft_node_api::StateMachine as _;
+use raft_node_runtime::Raise;
 use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 
 use super::revisions::{Node, all, delete, numbered};
@@ -93,9 +94,9 @@ fn a_cluster_keeps_an_id_that_clients_may_know() {
 fn a_backup_keeps_its_format_and_a_bump_drops_the_replaced_values() {
     for (mut node, expected) in [(Node::with_history(), None), (upgraded(), Some(5))] {
         (0..10).for_each(|_| node.fill(b'k', 1, &[7; 1000]));
-        for (bump, most_bytes) in [(None, usize::MAX), (Some(100), 2000)] {
+        for (raise, most_bytes) in [(Raise::Keep, usize::MAX), (Raise::By(100), 2000)] {
             let mut converted = Vec::new();
-            convert_snapshot(&mut &node.snapshot()[..], &mut converted, 5, bump).unwrap();
+            convert_snapshot(&mut &node.snapshot()[..], &mut converted, 5, raise).unwrap();
             let mut restored = Node::restored(node.log.clone(), &converted);
             assert_eq!(cluster_id(&restored), expected);
             assert_eq!(restored.read(&Range::of(KeyRange::ALL)), node.read(&Range::of(KeyRange::ALL)));
@@ -117,7 +118,7 @@ fn records_of_members_need_the_format_and_are_in_snapshots_but_not_in_a_restored
     assert_eq!(ids(&mut node), [7]);
     let (snapshot, mut converted) = (node.snapshot(), Vec::new());
     assert_eq!(ids(&mut Node::restored(node.log.clone(), &snapshot)), [7]);
-    convert_snapshot(&mut &snapshot[..], &mut converted, 5, None).unwrap();
+    convert_snapshot(&mut &snapshot[..], &mut converted, 5, Raise::Keep).unwrap();
     assert!(ids(&mut Node::restored(node.log.clone(), &converted)).is_empty());
 }
 
