@@ -68,6 +68,9 @@ impl<A: Replicated> Replica<A> {
 impl<A: Replicated> Leadership<A> {
     /// A number that is higher for each later leader of the cluster: the term. Send it with each request to another system,
     /// and have that system refuse numbers below the highest that it has seen.
+    ///
+    /// A restore or a recovery takes its term from the machine's clock, so numbers do not repeat afterwards, nor after a
+    /// second restore of one backup.
     pub fn fence(&self) -> u64 {
         self.term.0
     }
