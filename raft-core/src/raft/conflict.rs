@@ -7,6 +7,21 @@ use crate::raft::Raft;
 use crate::types::{Anomaly, AppendEntries, Event, LogId, LogIndex, NodeId};
 
 impl Raft {
+    /// Tells a server that has just been [started](Raft::new) of an entry that it applied in an earlier life.
+    ///
+    /// A crash takes what the state machine had not made durable, and with it the knowledge that those entries are
+    /// committed. With this call the server applies them again without a leader, and
+    /// [halts](Event::CommittedConflict) before it lets a leader replace them. An entry that the log does not hold is
+    /// ignored.
+    #[must_use]
+    pub fn having_applied(mut self, entry: LogId) -> Raft {
+        if self.log.contains(entry) && self.log.commit_to(entry.index) {
+            self.verified = entry.index;
+            self.commit_at_start = entry.index;
+        }
+        self
+    }
+
     /// Compares an append with the committed entries: see [`conflicts`](Self::conflicts).
     pub(super) fn append_conflicts(&mut self, from: NodeId, append: &AppendEntries) -> bool {
         // If the last entry that is committed here agrees, all before it do (Log Matching).

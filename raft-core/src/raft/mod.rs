@@ -85,7 +85,7 @@ pub struct Raft {
     heartbeat_commit: LogIndex,
     /// See [`Raft::lost_entries`].
     lost: Option<Lost>,
-    /// What the state machine had applied when this server started.
+    /// What this server knew to be committed when it started.
     commit_at_start: LogIndex,
     /// See [`Event::CommittedConflict`]. Only set on a follower.
     halted: bool,

@@ -158,6 +158,8 @@ pub struct Disk {
     writes: u64,
     /// The high-water mark, which is kept apart from the log: `writes` when it was last written.
     mark: u64,
+    /// An entry that the state machine has applied, noted apart from the log and from the saved state.
+    pub(crate) noted_applied: LogId,
     /// The last vote that became durable, also if its term is over.
     last_vote: Option<HardState>,
     /// Durable at once, and replaced as a whole.
@@ -177,6 +179,7 @@ impl Disk {
             pending: VecDeque::new(),
             writes: 0,
             mark: 0,
+            noted_applied: LogId::ZERO,
             last_vote: None,
             saved: None,
             busy_until: Instant::default(),
@@ -352,6 +355,7 @@ impl Disk {
             pending,
             writes: _,
             mark: _,
+            noted_applied: _,
             last_vote: _,
             saved,
             busy_until: _,

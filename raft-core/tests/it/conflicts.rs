@@ -119,3 +119,35 @@ fn a_leader_that_may_be_deposed_is_a_conflict_only_once_it_commits() {
     server.receive(3, 3, append(2, id(1, 1), &[3], 2));
     assert_eq!(conflicts(&server), [2]);
 }
+
+/// A server whose state machine has lost all of the entries 1@1, 2@2 and 3@2 in a crash, and that recalls one entry.
+fn crashed(recalled: LogId) -> Server {
+    let mut recovered = Recovered::fresh(voters());
+    (recovered.runs, recovered.last_index) = (vec![id(1, 1), id(2, 2)], LogIndex(3));
+    recovered.hard_state.current_term = Term(2);
+    let mut server = Server::new(3);
+    server.raft = Raft::new(config(), recovered, server.now).unwrap().having_applied(recalled);
+    server
+}
+
+#[test]
+fn entries_that_were_applied_before_a_crash_do_not_give_way() {
+    let mut server = crashed(id(2, 2));
+    assert_eq!(server.raft.status().commit_index, LogIndex(2));
+    let mut receive = |leader_commit| {
+        let append = crate::driving::message(3, 3, append(1, id(1, 1), &[3], leader_commit));
+        server.raft.step(server.now, append);
+        let events = server.raft.take_output().events;
+        assert_eq!(server.raft.status().last_log, id(2, 3));
+        events.contains(&Event::CommittedConflict { from: NodeId(3), index: LogIndex(2) })
+    };
+    assert!(!receive(1), "this leader may be a deposed one");
+    assert!(receive(2));
+}
+
+#[test]
+fn a_recalled_entry_that_the_log_does_not_hold_commits_nothing() {
+    for other in [id(1, 2), id(3, 3), id(2, 4), LogId::ZERO] {
+        assert_eq!(crashed(other).raft.status().commit_index, LogIndex::ZERO, "{other}");
+    }
+}

@@ -89,6 +89,22 @@ impl<W: Workload> World<'_, W> {
         self.mark_later();
     }
 
+    /// Tells the new core of server `i` what that server had applied at its last mark, and checks that the core takes
+    /// those entries for committed.
+    pub(super) fn recall_applied(&mut self, i: usize, raft: Raft) -> Raft {
+        let Server { disk, flushed, .. } = &self.servers[i];
+        let noted = disk.noted_applied;
+        let is_news = noted.index > flushed.applied.index && disk.durable().id_at(noted.index) == Some(noted);
+        let raft = raft.having_applied(noted);
+        if is_news {
+            self.counts.saw_disk(DiskSituation::AppliedRecalled);
+            if raft.status().commit_index < noted.index {
+                self.failed(format!("n{} has forgotten that it had applied {noted}", i + 1));
+            }
+        }
+        raft
+    }
+
     fn back_up(&self, i: usize) -> Backup<W> {
         let server = &self.servers[i];
         let mut disk = server.disk.clone();

@@ -167,8 +167,12 @@ impl<W: Workload> Server<W> {
         self.driver.is_some()
     }
 
+    /// Writes what a node writes twice a second: the mark of its log, and the last entry that it has applied.
     pub(super) fn write_mark(&mut self) {
         self.disk.write_mark();
+        if self.replica.applied.index > self.disk.noted_applied.index {
+            self.disk.noted_applied = self.replica.applied;
+        }
         self.marked_writes = self.disk.writes();
     }
 

@@ -153,6 +153,8 @@ pub enum DiskSituation {
     CrashInRepair,
     /// The new disk of a server was damaged before its repair was complete.
     DamagedInRepair,
+    /// A server knew at its start of applied entries that its state machine had lost in a crash.
+    AppliedRecalled,
 }
 
 impl DiskSituation {
@@ -167,6 +169,7 @@ impl DiskSituation {
         Self::RevertSetAside,
         Self::CrashInRepair,
         Self::DamagedInRepair,
+        Self::AppliedRecalled,
     ];
 
     /// Number of seeds among which each must occur at least once.
@@ -184,6 +187,7 @@ impl DiskSituation {
             Self::RevertSetAside => "a server set a reverted disk aside",
             Self::CrashInRepair => "a server crashed during a repair",
             Self::DamagedInRepair => "a new disk was damaged during its repair",
+            Self::AppliedRecalled => "a server recalled entries that it had applied before a crash",
         }
     }
 }

@@ -488,6 +488,7 @@ impl<'w, W: Workload> World<'w, W> {
         self.note(format_args!("n{} starts with a log of {} and {applied} applied", i + 1, recovered.last_index));
         match Raft::new(config, recovered, clock.read(now)) {
             Ok(raft) => {
+                let raft = self.recall_applied(i, raft);
                 self.servers[i].begin(raft, clock);
                 self.checker.started(id_of(i), applied);
                 self.pump(i);
