@@ -103,6 +103,18 @@ pub enum StorageError {
         /// What is wrong.
         what: String,
     },
+    /// An older copy of the directory was written over it, and files that only the newer state has are still there.
+    #[error(
+        "{} mixes an older copy with newer files: {what}. Nothing was changed. To go back to the copy, move all of the node's \
+         files aside first, and put the copy in their place",
+        dir.display()
+    )]
+    Mixed {
+        /// The directory.
+        dir: PathBuf,
+        /// The file that is newer than the others, as a clause.
+        what: String,
+    },
     /// The group was deleted from this store. Its term and vote are forgotten, so this node must not take part in it
     /// again.
     #[error(
@@ -153,7 +165,10 @@ impl StorageError {
     /// `false` for a disk that is full or fails, and for a directory that is in use or belongs to somebody else.
     pub fn is_damage(&self) -> bool {
         match self {
-            StorageError::Gap { .. } | StorageError::Record { .. } | StorageError::Damaged { .. } => true,
+            StorageError::Gap { .. }
+            | StorageError::Record { .. }
+            | StorageError::Damaged { .. }
+            | StorageError::Mixed { .. } => true,
             StorageError::Engine { source, .. } => {
                 source.downcast_ref().is_some_and(is_missing)
                     || source.downcast_ref().is_some_and(is_corrupt_or_missing)

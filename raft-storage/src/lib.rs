@@ -128,6 +128,12 @@
 //! second, if a copy of the mark is damaged, too). Nor is it noticed if log and mark are lost or set back together, as
 //! when a virtual machine is reverted.
 //!
+//! # Copies
+//!
+//! A copy that was taken while the store was open has its files from different moments, and its mark may be newer than
+//! its log. [`Store::open`] refuses such a copy, and [`Store::open_copy`] accepts it. An older copy that was written over
+//! a newer directory either opens as one of the two, or is refused unchanged with [`StorageError::Mixed`].
+//!
 //! # macOS
 //!
 //! The crate compiles for macOS, for development only. `RocksDB`'s syncs do not empty the disk's cache there, so a power
@@ -171,7 +177,7 @@ pub use rocks::{
     cut_unfinished_write, ingested_paths,
 };
 #[doc(hidden)]
-pub use rocks::{Pace, scrub_database};
+pub use rocks::{Pace, roll_back_manifest, scrub_database};
 pub use storage::{RecoveredLog, Storage, StorageReader};
 pub use store::{Engine, Store, StoreOptions, StoreReader};
 pub use turns::head_start;

@@ -81,6 +81,14 @@ impl Mark {
     }
 }
 
+/// What opening does with a log that ends below its mark.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum IfShort {
+    Refuse,
+    /// See [`Store::open_copy`](crate::Store::open_copy).
+    Accept,
+}
+
 /// The file of a mark, which need not exist yet.
 #[derive(Debug)]
 pub(crate) struct MarkFile {
@@ -111,6 +119,19 @@ impl MarkFile {
     /// `None` if there is no file.
     pub(crate) fn mark(&self) -> Option<Mark> {
         self.pages.into_iter().flatten().max()
+    }
+
+    /// A mark that says whose log it is, but not how far that reaches. Only for checks: it must not be written.
+    pub(crate) fn without_end(&self) -> MarkFile {
+        let mark = self.mark().map(|mark| Mark { incarnation: mark.incarnation, ..Mark::default() });
+        MarkFile { path: self.path.clone(), pages: [mark; 2] }
+    }
+
+    /// Durably changes the mark, if there is one. A log that is cut back stays refused that way.
+    pub(crate) fn raise(&mut self, change: impl FnOnce(&mut Mark)) -> Result<(), StorageError> {
+        let Some(mut mark) = self.mark() else { return Ok(()) };
+        change(&mut mark);
+        self.open(mark).map(drop).map_err(|error| failed("raise the log's high-water mark", &self.path, &error))
     }
 
     /// Whether this path is that of the file, now or while it is created.

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use raft_core::{Entries, GroupId, LogIndex, NodeId, Write};
 
 use crate::error::StorageError;
-use crate::journal::{JournalOptions, JournalReader, JournalStorage};
+use crate::journal::{self, JournalOptions, JournalReader, JournalStorage};
+use crate::mark::{IfShort, MarkFile};
 use crate::metrics::StorageMetrics;
-use crate::rocks::{Identity, KnownPeers, Options, Pace, RocksReader, RocksStorage};
+use crate::rocks::{self, Identity, KnownPeers, Options, Pace, RocksReader, RocksStorage};
 use crate::storage::{RecoveredLog, Storage, StorageReader};
 
 /// Storage engine for the logs of a node.
@@ -30,7 +31,7 @@ impl Engine {
         if ["CURRENT", "LOCK", "LOG"].iter().any(|name| dir.join(name).exists()) {
             Some(Engine::RocksDb)
         } else {
-            dir.join(crate::journal::META).exists().then_some(Engine::Journal)
+            dir.join(journal::META).exists().then_some(Engine::Journal)
         }
     }
 }
@@ -99,7 +100,22 @@ impl Store {
     /// The errors of [`RocksStorage::open`] and [`JournalStorage::open`]; [`StorageError::NotALog`] when the directory
     /// was created with another engine than `options` ask for.
     pub fn open(dir: impl AsRef<Path>, owner: &Identity, options: &StoreOptions) -> Result<Store, StorageError> {
-        let dir = dir.as_ref();
+        Store::open_as(dir.as_ref(), owner, options, IfShort::Refuse)
+    }
+
+    /// Like [`open`](Self::open), but also accepts a log that has lost its end, as a [copy](crate#copies) of an open
+    /// store has. [`is_short`](Self::is_short) tells whether this one has.
+    ///
+    /// **A short log may lack acknowledged entries and votes**, so its node must not rejoin its cluster with it. This is
+    /// for a [recovery](raft_core::Raft::recover_alone). `open` goes on refusing the log until it is written to.
+    ///
+    /// # Errors
+    /// As for [`open`](Self::open).
+    pub fn open_copy(dir: impl AsRef<Path>, owner: &Identity, options: &StoreOptions) -> Result<Store, StorageError> {
+        Store::open_as(dir.as_ref(), owner, options, IfShort::Accept)
+    }
+
+    fn open_as(dir: &Path, owner: &Identity, options: &StoreOptions, if_short: IfShort) -> Result<Store, StorageError> {
         let (found, mark_file) = (Engine::found_in(dir), options.mark_file.clone());
         match (options.engine, found) {
             (Some(wanted), Some(found)) if wanted != found => {
@@ -108,13 +124,38 @@ impl Store {
             }
             (wanted, found) => match found.or(wanted).unwrap_or(Engine::RocksDb) {
                 Engine::RocksDb => {
-                    RocksStorage::open_with_mark(dir, owner, &options.rocksdb, mark_file).map(Store::RocksDb)
+                    RocksStorage::open_with_mark(dir, owner, &options.rocksdb, mark_file, if_short).map(Store::RocksDb)
                 }
-                Engine::Journal => {
-                    JournalStorage::open_with_mark(dir, owner, &options.journal, mark_file).map(Store::Journal)
-                }
+                Engine::Journal => JournalStorage::open_with_mark(dir, owner, &options.journal, mark_file, if_short)
+                    .map(Store::Journal),
             },
         }
+    }
+
+    /// Whether [`open_copy`](Self::open_copy) has found that the log lacks its end, and nothing was written since.
+    pub fn is_short(&self) -> bool {
+        either!(self, store => store.is_short())
+    }
+
+    /// The check of [`open`](Self::open) for an older copy among newer files. It changes nothing, so it can come before
+    /// other files of the node are opened.
+    ///
+    /// # Errors
+    /// [`StorageError::Mixed`]. Whatever else is wrong is left to `open`.
+    #[doc(hidden)]
+    pub fn check_unmixed(dir: &Path, mark_file: &Path) -> Result<(), StorageError> {
+        let Ok(marks) = MarkFile::read(mark_file.to_owned()) else { return Ok(()) };
+        journal::copies::check_unmixed(dir, &marks)?;
+        rocks::copies::check_unmixed(&database_in(dir), &marks)
+    }
+
+    /// [`roll_back_manifest`](crate::roll_back_manifest) for a log. If that returns `true`, the log is short.
+    ///
+    /// # Errors
+    /// A file cannot be read or changed, or the directory is [mixed](StorageError::Mixed).
+    #[doc(hidden)]
+    pub fn roll_back_copy(dir: &Path, mark_file: &Path) -> Result<bool, StorageError> {
+        rocks::copies::roll_back_log(&database_in(dir), &mut MarkFile::read(mark_file.to_owned())?)
     }
 
     /// The engine in use.
@@ -152,6 +193,11 @@ impl Store {
     pub fn metrics(&self) -> Arc<StorageMetrics> {
         either!(self, store => store.metrics())
     }
+}
+
+/// The folder of the RocksDB database of the log in `dir`.
+fn database_in(dir: &Path) -> PathBuf {
+    if Engine::found_in(dir) == Some(Engine::Journal) { dir.join(journal::META) } else { dir.to_owned() }
 }
 
 impl Storage for Store {

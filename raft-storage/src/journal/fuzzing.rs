@@ -40,7 +40,7 @@ pub fn journal(data: &[u8]) -> bool {
     let dir = tempfile::tempdir().expect("there is a temporary directory");
     let numbers = author.save(dir.path(), lost, damage);
     let marks = MarkFile::read(dir.path().join(mark::NAME)).expect("there is none");
-    let found = match replay(dir.path(), &owner(), &numbers, &BTreeSet::new(), &marks) {
+    let found = match replay(dir.path(), &owner(), &numbers, &BTreeSet::new(), &marks, None) {
         Ok(Some(found)) => found,
         refused => {
             let why = refused.err().map(|error| error.to_string());
@@ -54,7 +54,7 @@ pub fn journal(data: &[u8]) -> bool {
         assert_eq!((&found.logs, &entries), (&author.outlines(), &author.entries()));
     }
     let (numbers, _) = file::list(dir.path()).expect("the directory can be listed");
-    let again = replay(dir.path(), &owner(), &numbers, &BTreeSet::new(), &marks).expect("it was accepted before");
+    let again = replay(dir.path(), &owner(), &numbers, &BTreeSet::new(), &marks, None).expect("it was accepted before");
     let again = again.expect("it had a segment before");
     assert_eq!((&again.logs, again.end, entries_of(&again)), (&found.logs, found.end, entries.clone()));
     !entries.is_empty()

@@ -1,6 +1,7 @@
 //! A second store for production: the logs and hard states of all groups in a journal of our own, built for one purpose: small writes become durable quickly.
 
 mod active;
+pub(crate) mod copies;
 mod direct;
 mod file;
 mod frame;
@@ -37,10 +38,10 @@ use replay::Replayed;
 use spares::Spares;
 
 use crate::error::StorageError;
-use crate::mark::{self, MarkFile, Position};
+use crate::mark::{self, IfShort, MarkFile, Position};
 use crate::metrics::StorageMetrics;
 use crate::outline;
-use crate::rocks::{Identity, KnownPeers, Options, RocksStorage, check_exists, create_log_dir, has_database};
+use crate::rocks::{self, Identity, KnownPeers, Options, RocksStorage, check_exists, create_log_dir, has_database};
 use crate::storage::{RecoveredLog, Storage};
 
 /// Subdirectory of the [`RocksStorage`] that holds what is rarely written.
@@ -139,6 +140,15 @@ pub struct JournalStorage {
     /// Buffer in which frames are built, kept to save an allocation for each. Empty between writes.
     body: Parts,
     metrics: Arc<StorageMetrics>,
+    /// Until the first write, if the journal is a copy that lacks its end.
+    short: Option<Short>,
+}
+
+/// What stays on the disk as it was found, so that a short journal is refused until it is written to.
+struct Short {
+    marks: MarkFile,
+    /// See [`copies::find_hole`].
+    hole: Option<Position>,
 }
 
 /// A write, and what it adds to the index once it is durable. The byte ranges of `pieces` count from the beginning of the frame's body.
@@ -156,7 +166,7 @@ impl JournalStorage {
     /// The directory is in use, belongs to another node or cluster, was made by another store, comes from a newer version, or is damaged. The message says where, and the data are
     /// left as they are.
     pub fn open(dir: impl AsRef<Path>, owner: &Identity, options: &JournalOptions) -> Result<Self, StorageError> {
-        Self::open_with_mark(dir.as_ref(), owner, options, None)
+        Self::open_with_mark(dir.as_ref(), owner, options, None, IfShort::Refuse)
     }
 
     /// See [`StoreOptions::mark_file`](crate::StoreOptions::mark_file).
@@ -165,18 +175,33 @@ impl JournalStorage {
         owner: &Identity,
         options: &JournalOptions,
         mark_file: Option<PathBuf>,
+        if_short: IfShort,
     ) -> Result<Self, StorageError> {
         let begin = Instant::now();
-        let marks = MarkFile::read(mark_file.unwrap_or_else(|| dir.join(META).join(mark::NAME)))?;
+        let mut marks = MarkFile::read(mark_file.unwrap_or_else(|| dir.join(META).join(mark::NAME)))?;
         check_exists(&dir.join(META), &marks)?;
+        copies::check_unmixed(dir, &marks)?;
         create_log_dir(dir)?;
         check_dir(dir, &marks)?;
+        let accepts_short = if_short == IfShort::Accept;
+        let is_meta_short = accepts_short && rocks::copies::is_short(&dir.join(META), &mut marks)?;
+        let required = if accepts_short { &marks.without_end() } else { &marks };
+        let meta_options = Options { accepts_short_wal: is_meta_short, ..small() };
         // Opening `meta` locks the directory.
-        let mut meta = RocksStorage::open_without_records(&dir.join(META), owner, &small(), &marks)?;
+        let mut meta = RocksStorage::open_without_records(&dir.join(META), owner, &meta_options, required)?;
         file::settle_names(dir).map_err(|error| StorageError::engine("sync the log's directory", error))?;
         let (numbers, _) = file::list(dir).map_err(|error| StorageError::engine("list the log's directory", error))?;
         let deleted: BTreeSet<GroupId> = meta.deleted_groups().collect();
-        let replayed = match replay::replay(dir, owner, &numbers, &deleted, &marks)? {
+        let mut replayed = replay::replay(dir, owner, &numbers, &deleted, required, None);
+        let mut hole = None;
+        if accepts_short && replayed.as_ref().is_err_and(StorageError::is_damage) {
+            hole = copies::find_hole(dir, &numbers).map_err(index::read_error)?;
+        }
+        if let Some(Position { file, .. }) = hole {
+            let before = &numbers[..numbers.partition_point(|number| *number <= file)];
+            replayed = replay::replay(dir, owner, before, &deleted, required, hole);
+        }
+        let replayed = match replayed? {
             Some(replayed) => replayed,
             None if marks.mark().is_none() && meta.is_unused() && replay::never_begun(dir, &numbers)? => {
                 // Either a creation was interrupted, or all segments are lost: that looks the same. So the node gets a new incarnation.
@@ -206,9 +231,8 @@ impl JournalStorage {
             millis = begin.elapsed().as_millis() as u64,
             "journal opened and verified"
         );
+        let is_short = is_meta_short || hole.is_some() || marks.mark().is_some_and(|mark| active.end() < mark.journal);
         let end = Arc::new(Mutex::new(active.end()));
-        let shared = end.clone();
-        meta.keep_mark(marks, move || *shared.lock())?;
         let spares = Spares::start(dir.to_owned(), options.spare_segments)?;
         let mut storage = JournalStorage {
             dir: dir.to_owned(),
@@ -225,12 +249,45 @@ impl JournalStorage {
             moving: VecDeque::new(),
             body: Parts::default(),
             metrics: Arc::default(),
+            short: None,
         };
-        storage.retire();
-        if storage.next.is_none() {
-            storage.prepare(true);
+        if is_short {
+            storage.short = Some(Short { marks, hole });
+        } else {
+            storage.keep_mark(marks)?;
+            storage.order_segments();
         }
         Ok(storage)
+    }
+
+    fn keep_mark(&mut self, marks: MarkFile) -> Result<(), StorageError> {
+        let end = self.end.clone();
+        self.meta.keep_mark(marks, move || *end.lock())
+    }
+
+    /// Gives `spares` its first orders.
+    fn order_segments(&mut self) {
+        self.retire();
+        if self.next.is_none() {
+            self.prepare(true);
+        }
+    }
+
+    pub(crate) fn is_short(&self) -> bool {
+        self.short.is_some()
+    }
+
+    /// The first write to a short journal, after which that counts as whole.
+    fn write_to_short(&mut self, short: Short, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
+        let Short { mut marks, hole } = short;
+        if let Some(hole) = hole {
+            // After a crash in between, nothing else would show that frames are gone.
+            marks.raise(|mark| mark.journal = mark.journal.max(Position { offset: hole.offset + 1, ..hole }))?;
+            copies::cut_at(&self.dir, hole).map_err(|error| StorageError::engine("cut the journal back", error))?;
+        }
+        self.order_segments();
+        self.write_synced(batch)?;
+        self.keep_mark(marks)
     }
 
     /// The directory.
@@ -478,7 +535,11 @@ impl Storage for JournalStorage {
 
     fn write(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
         self.meta.poison().check()?;
-        self.write_synced(batch).inspect_err(|error| {
+        let written = match self.short.take() {
+            Some(short) => self.write_to_short(short, batch),
+            None => self.write_synced(batch),
+        };
+        written.inspect_err(|error| {
             tracing::error!(dir = %self.dir.display(), %error, "the log cannot be written any more");
             self.meta.poison().by(error);
         })

@@ -21,7 +21,7 @@ use crate::rocks::Identity;
 use crate::storage::RecoveredLog;
 
 /// Largest possible size of a segment, in bytes: room for the title and the largest frame.
-const MAX_CAPACITY: u64 = (frame::MAX_BODY + 2 * PAGE) as u64;
+pub(super) const MAX_CAPACITY: u64 = (frame::MAX_BODY + 2 * PAGE) as u64;
 
 /// The content of a journal.
 pub(super) struct Replayed {
@@ -52,6 +52,7 @@ struct Replay<'a> {
     spans: BTreeMap<GroupId, Spans>,
     deleted: &'a BTreeSet<GroupId>,
     marks: &'a MarkFile,
+    hole: Option<Position>,
 }
 
 /// Why some segments could not be replayed.
@@ -89,7 +90,7 @@ struct Ends {
 /// Reads and verifies the whole journal. Returns `None` if no segment was ever begun.
 ///
 /// The oldest segments may be obsolete, and kept only for reuse. If one of them is damaged or missing, it is removed
-/// together with all older ones.
+/// together with all older ones. What its segment has behind a [`hole`](super::copies::find_hole) is ignored.
 ///
 /// # Errors
 /// The journal belongs to another node or cluster, comes from a newer version, is damaged, or ends below its
@@ -100,6 +101,7 @@ pub(super) fn replay(
     numbers: &[u64],
     deleted: &BTreeSet<GroupId>,
     marks: &MarkFile,
+    hole: Option<Position>,
 ) -> Result<Option<Replayed>, StorageError> {
     let (mut titles, mut unreadable) = (Vec::new(), Vec::new());
     for (at, number) in numbers.iter().enumerate() {
@@ -140,7 +142,7 @@ pub(super) fn replay(
     }
     let run = |from: usize, reached: &mut usize| {
         let (states, spans) = (BTreeMap::new(), BTreeMap::new());
-        let replay = Replay { owner, dir, index: Index::default(), states, spans, deleted, marks };
+        let replay = Replay { owner, dir, index: Index::default(), states, spans, deleted, marks, hole };
         replay.run(&begun[from..], &numbers[last + 1..], reached)
     };
     // Each segment begins with a checkpoint of every group. So if all needed entries lie behind the damage, the rest of
@@ -188,7 +190,11 @@ impl Replay<'_> {
                 return Err(damaged(self.dir, title.number - 1, "it does not end where the next one says").into());
             }
             let file = self.open(title.number)?;
-            let bytes = Bytes::from(file.read_whole(std::mem::take(&mut buffer)).map_err(read_error)?);
+            let mut bytes = file.read_whole(std::mem::take(&mut buffer)).map_err(read_error)?;
+            if let Some(hole) = self.hole.filter(|hole| hole.file == title.number) {
+                bytes.get_mut(hole.offset as usize..).unwrap_or_default().fill(0);
+            }
+            let bytes = Bytes::from(bytes);
             let is_last = at + 1 == begun.len();
             // Where the others end is known from the title of the next.
             if is_last && was_shortened(title, &file) {

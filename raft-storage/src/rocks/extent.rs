@@ -48,7 +48,7 @@ pub(super) fn check(dir: &Path, marks: &MarkFile) -> Result<(), StorageError> {
 }
 
 /// The sequence number of the last key in the write-ahead log; zero if that is empty.
-fn last_logged(dir: &Path) -> io::Result<u64> {
+pub(super) fn last_logged(dir: &Path) -> io::Result<u64> {
     for path in write_ahead_logs(dir)?.iter().rev() {
         let file = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -68,7 +68,7 @@ pub(super) fn last_of(batch: &[u8]) -> Option<u64> {
     u64::from_le_bytes(*first).checked_add(u32::from_le_bytes(*rest.first_chunk()?).into())?.checked_sub(1)
 }
 
-fn number_of(manifest: &Path) -> Option<u64> {
+pub(super) fn number_of(manifest: &Path) -> Option<u64> {
     manifest.file_name()?.to_str()?.strip_prefix("MANIFEST-")?.parse().ok()
 }
 

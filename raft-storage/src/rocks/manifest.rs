@@ -13,7 +13,9 @@ use super::framing::{current_manifest, records};
 
 /// Tags of the fields that hold one number, and may come before the new files of a record.
 const COUNTERS: [u64; 6] = [2, 3, 4, 9, 10, 203];
+const NEXT_FILE_NUMBER: u64 = 3;
 const LAST_SEQUENCE: u64 = 4;
+const DELETED_FILE: u64 = 6;
 pub(super) const NEW_FILE: u64 = 103;
 /// The tag that ends the optional properties of a new file.
 pub(super) const NO_MORE: u64 = 1;
@@ -51,6 +53,47 @@ pub(super) fn last_sequence(mut record: &[u8]) -> Option<u64> {
         if tag == LAST_SEQUENCE {
             return Some(value);
         }
+    }
+}
+
+/// What a record does to the table files of its database.
+#[derive(Default)]
+pub(super) struct Edit {
+    /// The records with which a MANIFEST begins have none. They describe one state together.
+    pub(super) has_next_file_number: bool,
+    pub(super) removed: Vec<u64>,
+    /// Number and size of each file.
+    pub(super) added: Vec<(u64, u64)>,
+}
+
+impl Edit {
+    pub(super) fn of(mut record: &[u8]) -> Edit {
+        let mut edit = Edit::default();
+        while let Some(rest) = edit.take_field(record) {
+            record = rest;
+        }
+        edit
+    }
+
+    /// Returns what follows the first field. `None` at a field of another kind: those come last.
+    fn take_field<'a>(&mut self, record: &'a [u8]) -> Option<&'a [u8]> {
+        let mut rest = record;
+        match number(&mut rest)? {
+            NEW_FILE => {
+                rest = record;
+                self.added.push(next_file(&mut rest)?);
+            }
+            DELETED_FILE => {
+                let _level = number(&mut rest)?;
+                self.removed.push(number(&mut rest)?);
+            }
+            tag if COUNTERS.contains(&tag) => {
+                number(&mut rest)?;
+                self.has_next_file_number |= tag == NEXT_FILE_NUMBER;
+            }
+            _ => return None,
+        }
+        Some(rest)
     }
 }
 

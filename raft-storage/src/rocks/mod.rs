@@ -5,6 +5,7 @@ mod bounds;
 mod buffer;
 mod catalog;
 mod changes;
+pub(crate) mod copies;
 mod extent;
 mod framing;
 #[cfg(feature = "fuzzing")]
@@ -39,6 +40,7 @@ use bounds::Bounds;
 use buffer::Buffer;
 use catalog::Catalog;
 use changes::{Changes, Head};
+pub use copies::roll_back_manifest;
 use extent::ManifestEnd;
 pub(crate) use extent::check_exists;
 pub use framing::{FramingError, check_framing};
@@ -56,7 +58,7 @@ pub use torn::cut_unfinished_write;
 
 use crate::error::StorageError;
 use crate::fold::Effect;
-use crate::mark::{self, Mark, MarkFile, Marker, Position};
+use crate::mark::{self, IfShort, Mark, MarkFile, Marker, Position};
 use crate::metrics::StorageMetrics;
 use crate::outline;
 use crate::storage::{RecoveredLog, Storage};
@@ -71,8 +73,10 @@ const META: &str = "meta";
 /// The directory stays locked until the storage *and* all its readers are dropped.
 pub struct RocksStorage {
     buffer: Buffer,
-    /// `None` only while the store is being opened.
+    /// `None` while the store is being opened, or is short.
     marker: Option<Marker>,
+    /// The mark, if the log ends below it. It stays as it is until the first write.
+    short_of: Option<MarkFile>,
     db: Arc<DB>,
     dir: PathBuf,
     incarnation: u128,
@@ -117,7 +121,7 @@ impl RocksStorage {
     /// The directory is in use, belongs to another node or cluster, comes from a newer version, is damaged, or holds
     /// something else. The message says where, and the data are left as they are.
     pub fn open(dir: impl AsRef<Path>, identity: &Identity, options: &Options) -> Result<Self, StorageError> {
-        Self::open_with_mark(dir.as_ref(), identity, options, None)
+        Self::open_with_mark(dir.as_ref(), identity, options, None, IfShort::Refuse)
     }
 
     /// See [`StoreOptions::mark_file`](crate::StoreOptions::mark_file).
@@ -126,8 +130,14 @@ impl RocksStorage {
         identity: &Identity,
         options: &Options,
         mark_file: Option<PathBuf>,
+        if_short: IfShort,
     ) -> Result<Self, StorageError> {
-        let marks = MarkFile::read(mark_file.unwrap_or_else(|| dir.join(mark::NAME)))?;
+        let mut marks = MarkFile::read(mark_file.unwrap_or_else(|| dir.join(mark::NAME)))?;
+        if if_short == IfShort::Accept && copies::is_short(dir, &mut marks)? {
+            let options = Options { accepts_short_wal: true, ..options.clone() };
+            let storage = Self::open_as(meta::STORE_FORMAT, dir, identity, &options, &marks.without_end())?;
+            return Ok(RocksStorage { short_of: Some(marks), ..storage });
+        }
         let mut storage = Self::open_as(meta::STORE_FORMAT, dir, identity, options, &marks)?;
         storage.keep_mark(marks, Position::default)?;
         Ok(storage)
@@ -177,6 +187,7 @@ impl RocksStorage {
         Ok(RocksStorage {
             purger,
             marker: None,
+            short_of: None,
             catalog,
             begun: Arc::default(),
             db,
@@ -215,6 +226,10 @@ impl RocksStorage {
     /// Random id, drawn when the directory was created. A node that has lost its disk can be recognised by its new one.
     pub fn incarnation(&self) -> u128 {
         self.incarnation
+    }
+
+    pub(crate) fn is_short(&self) -> bool {
+        self.short_of.is_some()
     }
 
     /// The directory.
@@ -380,7 +395,11 @@ impl Storage for RocksStorage {
 
     fn write(&mut self, batch: &[(GroupId, Write)]) -> Result<(), StorageError> {
         self.poison.check()?;
-        self.write_synced(batch).inspect_err(|error| {
+        let written = self.write_synced(batch).and_then(|()| match self.short_of.take() {
+            Some(marks) => self.keep_mark(marks, Position::default),
+            None => Ok(()),
+        });
+        written.inspect_err(|error| {
             tracing::error!(dir = %self.dir.display(), %error, "the log cannot be written any more");
             self.poison.by(error);
         })

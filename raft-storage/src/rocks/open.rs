@@ -14,7 +14,7 @@ use super::catalog::Catalog;
 use super::framing::{CURRENT, FramingError, check_framing};
 use super::purge::Sieves;
 use super::upgrade::{self, OLD_RECORDS};
-use super::{Identity, META, Options, RECORDS, column, cut_unfinished_write, extent, meta, read_error};
+use super::{Identity, META, Options, RECORDS, column, copies, cut_unfinished_write, extent, meta, read_error};
 use crate::background::is_left_by_creation;
 use crate::error::StorageError;
 use crate::mark::MarkFile;
@@ -27,6 +27,7 @@ pub(super) fn prepare(dir: &Path, identity: &Identity, marks: &MarkFile) -> Resu
     if !(1..=255).contains(&identity.cluster.len()) {
         return Err(StorageError::BadClusterName(identity.cluster.len()));
     }
+    copies::check_unmixed(dir, marks)?;
     extent::check(dir, marks)?;
     create_log_dir(dir)
 }

@@ -45,6 +45,9 @@ pub struct Options {
     pub block_cache_bytes: usize,
     /// Bytes that the verification at open reads ahead. Default: 4 MiB.
     pub scan_readahead_bytes: usize,
+    /// Whether a file of the write-ahead log may be shorter than the MANIFEST says, or missing. Only for a log that is
+    /// known to be short.
+    pub(crate) accepts_short_wal: bool,
 }
 
 impl Default for Options {
@@ -60,6 +63,7 @@ impl Default for Options {
             level0_stop_files: 60,
             block_cache_bytes: 8 << 20,
             scan_readahead_bytes: 4 << 20,
+            accepts_short_wal: false,
         }
     }
 }
@@ -91,7 +95,7 @@ impl Options {
         db.create_missing_column_families(true);
         db.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
         // Notices at open that a file of the write-ahead log has vanished, unless it is the newest.
-        db.set_track_and_verify_wals_in_manifest(true);
+        db.set_track_and_verify_wals_in_manifest(!self.accepts_short_wal);
         db.set_max_total_wal_size(self.max_wal_bytes);
         // The default of 4 MiB is much on a small disk.
         db.set_manifest_preallocation_size(64 << 10);

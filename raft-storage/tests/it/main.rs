@@ -1,6 +1,7 @@
 //! Integration tests of the stores.
 
 mod conformance;
+mod copies;
 #[path = "../../../raft-core/tests/it/corpus.rs"]
 mod corpus;
 mod damage;

@@ -11,13 +11,13 @@ use tempfile::TempDir;
 use super::waiting::wait_until;
 use super::{GROUP, append, copy_dir, list, me, newest_wal};
 
-const ENGINES: [Engine; 2] = [Engine::RocksDb, Engine::Journal];
+pub(crate) const ENGINES: [Engine; 2] = [Engine::RocksDb, Engine::Journal];
 const PAGE: usize = 4096;
 
 /// A folder with a log, and its mark beside it.
-struct Data {
-    dir: TempDir,
-    options: StoreOptions,
+pub(crate) struct Data {
+    pub(crate) dir: TempDir,
+    pub(crate) options: StoreOptions,
 }
 
 impl Data {
@@ -29,36 +29,36 @@ impl Data {
     }
 
     /// Closed, with the entries 1 to `last`.
-    fn with(engine: Engine, last: u64) -> Data {
+    pub(crate) fn with(engine: Engine, last: u64) -> Data {
         let data = Data::new(engine);
         fill(&mut data.open().unwrap(), last);
         data
     }
 
-    fn log(&self) -> PathBuf {
+    pub(crate) fn log(&self) -> PathBuf {
         self.dir.path().join("log")
     }
 
-    fn mark(&self) -> PathBuf {
+    pub(crate) fn mark(&self) -> PathBuf {
         self.dir.path().join("log.mark")
     }
 
-    fn open(&self) -> Result<Store, StorageError> {
+    pub(crate) fn open(&self) -> Result<Store, StorageError> {
         Store::open(self.log(), &me(), &self.options)
     }
 
-    fn last(&self) -> u64 {
+    pub(crate) fn last(&self) -> u64 {
         self.open().unwrap().recover(GROUP).unwrap().last_index.0
     }
 
     /// As a kill would leave it.
-    fn copy(&self) -> Data {
+    pub(crate) fn copy(&self) -> Data {
         let copy = Data::new(self.options.engine.unwrap());
         copy_dir(self.dir.path(), copy.dir.path());
         copy
     }
 
-    fn replace_log(&self, other: &Data) {
+    pub(crate) fn replace_log(&self, other: &Data) {
         fs::remove_dir_all(self.log()).unwrap();
         copy_dir(&other.log(), &self.log());
     }
@@ -89,14 +89,14 @@ pub(crate) fn file_with(dir: &Path, text: &str) -> (PathBuf, Vec<u8>, usize) {
     files(dir).into_iter().find_map(find).unwrap()
 }
 
-fn change(path: &Path, how: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn change(path: &Path, how: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = fs::read(path).unwrap();
     how(&mut bytes);
     fs::write(path, bytes).unwrap();
 }
 
 /// Appends entries up to `last`, each with a write of its own.
-fn fill(store: &mut Store, last: u64) {
+pub(crate) fn fill(store: &mut Store, last: u64) {
     for index in store.recover(GROUP).unwrap().last_index.0 + 1..=last {
         store.write(&[append(index, 1, &[format!("entry {index}.{:300}", "").as_bytes()])]).unwrap();
     }
