@@ -136,13 +136,19 @@
 //!
 //! # macOS
 //!
-//! The crate compiles for macOS, for development only. `RocksDB`'s syncs do not empty the disk's cache there, so a power
-//! failure can lose writes, in either store. Opening a store logs a warning about that.
+//! On macOS `RocksDB`'s syncs empty the disk's cache only if it was compiled with `-DHAVE_FULLFSYNC`, which
+//! `librocksdb-sys` leaves out. So this crate compiles there only with that flag, as in `.cargo/config.toml`:
+//!
+//! ```toml
+//! [env]
+//! CXXFLAGS_aarch64_apple_darwin = "-DHAVE_FULLFSYNC"
+//! CXXFLAGS_x86_64_apple_darwin = "-DHAVE_FULLFSYNC"
+//! ```
 
 #![forbid(unsafe_code)]
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
-compile_error!("raft-storage needs Linux, or macOS for development: it relies on how they sync and allocate files");
+compile_error!("raft-storage needs Linux or macOS: it relies on how they sync and allocate files");
 
 #[doc(hidden)]
 pub mod background;
@@ -152,6 +158,8 @@ pub mod cache_probe;
 pub mod conformance;
 mod error;
 mod fold;
+#[cfg(any(test, target_os = "macos"))]
+mod full_sync;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
 pub mod fuzzing;

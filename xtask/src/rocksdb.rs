@@ -273,10 +273,11 @@ pub(crate) fn locked_version(lock: &str) -> Result<String> {
         .with_context(|| format!("Cargo.lock does not name a version of {CRATE}"))
 }
 
-/// The lines of `.cargo/config.toml` that choose instructions for the processor of `triple`: the build script passes them
-/// on to the C++ compiler. A change for one processor leaves the libraries of the others valid.
+/// The lines of `.cargo/config.toml` with flags for `triple` or its processor: the build script passes them on to the C++
+/// compiler. A change for one platform leaves the libraries of the others valid.
 fn processor_flags(config: &str, triple: &str) -> String {
     let processor = triple.split('-').next().unwrap_or(triple);
+    let variable = format!("CXXFLAGS_{}", triple.replace('-', "_"));
     let mut flags = String::new();
     let mut table = "";
     let mut inside = false;
@@ -285,7 +286,7 @@ fn processor_flags(config: &str, triple: &str) -> String {
             table = line;
         }
         inside |= line.starts_with("rustflags") && (table == "[build]" || table.contains(processor));
-        if inside || line.starts_with("CXXFLAGS") && line.contains(processor) {
+        if inside || line.starts_with(&variable) {
             flags.push_str(line);
         }
         inside &= !line.ends_with(']');
@@ -399,6 +400,8 @@ mod tests {
         assert_eq!(of_x86, r#"rustflags = ["-Ctarget-feature=+sse4.2,+pclmulqdq"]"#);
         let of_arm = processor_flags(&config, crate::cross::LINUX_ARM64);
         assert!(of_arm.contains("=+crc") && of_arm.contains("-march=") && !of_arm.contains("sse"), "{of_arm}");
+        let of_macos = processor_flags(&config, crate::cross::MACOS_ARM64);
+        assert!(of_macos.contains("-DHAVE_FULLFSYNC") && !of_arm.contains("FULLFSYNC"), "{of_macos}");
     }
 
     #[test]

@@ -161,10 +161,6 @@ impl RocksStorage {
         options: &Options,
         marks: &MarkFile,
     ) -> Result<Self, StorageError> {
-        // `librocksdb-sys` does not define `HAVE_FULLFSYNC`. The journal comes here too, for its hard states.
-        if cfg!(target_os = "macos") {
-            tracing::warn!("on macOS a power failure can lose acknowledged writes: use this node for development only");
-        }
         let (begin, catalog) = (Instant::now(), Arc::default());
         open::prepare(dir, identity, marks)?;
         let options = &options.for_disk(open::disk_bytes(dir));
