@@ -204,9 +204,46 @@ async fn a_follower_that_is_reverted_to_an_older_copy_catches_up() {
     eventually("it has the write again", has_it).await;
 }
 
-/// Node 1 and a later copy of node 3 commit a write. Then nodes 2 and 3 commit another in its place.
+#[tokio::test]
+async fn a_killed_node_applies_what_it_had_applied_before_without_a_leader() {
+    let mut cluster = Cluster::start(2).await;
+    cluster.client().put(b"k", b"v").await.unwrap();
+    let index = cluster.client().put(b"k", b"last").await.unwrap();
+    for id in cluster.ids() {
+        let file = cluster.file(id, "data").join("digest");
+        eventually("the digest has the entry", async || (last_in_digest(&file)? >= index).then_some(())).await;
+    }
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    for id in cluster.ids() {
+        cluster.restart(id).await;
+        let client = cluster.client();
+        assert!(client.status(id).await.unwrap().commit_index >= index, "node {id}");
+        let has_it = async || client.get(b"k", Consistency::Stale).await.ok()?.filter(|found| found.value == "last");
+        eventually("it has the write", has_it).await;
+        cluster.kill(id);
+    }
+}
+
+/// The index of the last entry that the file `digest` covers.
+fn last_in_digest(file: &Path) -> Option<u64> {
+    let (_format, _incarnation, _origin, _term, index): (u8, u128, u64, u64, u64) =
+        postcard::from_bytes(fs::read(file).ok()?.get(4..)?).ok()?;
+    Some(index)
+}
+
 #[tokio::test]
 async fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() {
+    is_contradicted(true).await;
+}
+
+#[tokio::test]
+async fn so_does_a_node_whose_store_has_lost_them_in_a_crash() {
+    is_contradicted(false).await;
+}
+
+/// Node 1 and a later copy of node 3 commit a write. Then nodes 2 and 3 commit another in its place. `is_flushed`: the
+/// store of node 1 has made the write durable before that node is killed.
+async fn is_contradicted(is_flushed: bool) {
     let mut cluster = Cluster::start(3).await;
     let [first, second, third] = [1, 2, 3].map(NodeId);
     let (data, old) = (cluster.file(third, "data"), cluster.file(third, "copy"));
@@ -216,8 +253,12 @@ async fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() 
     copy(&data, &old);
     cluster.restart(third).await;
     cluster.leader().await;
-    cluster.client().put(b"owner", b"alice").await.unwrap();
-    assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+    let index = cluster.client().put(b"owner", b"alice").await.unwrap();
+    if is_flushed {
+        assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
+    }
+    let digest = cluster.file(first, "data").join("digest");
+    eventually("the digest has the entry", async || (last_in_digest(&digest)? >= index).then_some(())).await;
     [first, third].into_iter().for_each(|id| cluster.kill(id));
     fs::remove_dir_all(&data).and_then(|()| fs::rename(old, &data)).unwrap();
     for id in [second, third] {
@@ -234,6 +275,14 @@ async fn a_node_whose_committed_entries_are_contradicted_stops_and_keeps_them() 
     let (code, said) = cluster.run(None, &["status", "--timeout", "3s"]);
     assert!(code == 1 && said.contains("node 1 differs from node "), "{said}");
     assert!(cluster.log(first).contains("does not repair itself: there are two histories"));
-    assert_eq!(cluster.run(Some(first), &["backup", "--stale", "backup"]).0, 0);
-    assert!(fs::read(cluster.dir().join("backup")).unwrap().windows(5).any(|bytes| bytes == b"alice"));
+    if is_flushed {
+        assert_eq!(cluster.run(Some(first), &["backup", "--stale", "backup"]).0, 0);
+        assert!(fs::read(cluster.dir().join("backup")).unwrap().windows(5).any(|bytes| bytes == b"alice"));
+    }
+    [second, third].into_iter().for_each(|id| cluster.kill(id));
+    fs::remove_file(cluster.file(first, "data").join("DIVERGED")).unwrap();
+    cluster.restart(first).await;
+    let client = cluster.client();
+    let has_it = async || client.get(b"owner", Consistency::Stale).await.ok()?.filter(|found| found.value == "alice");
+    eventually("it still has the write", has_it).await;
 }

@@ -192,7 +192,8 @@ pub(crate) fn open<M: StateMachine>(
     tracing::info!(group = %life.group, start = %recovered.log_start, last = %recovered.last_index,
         applied = %recovered.applied, term = %recovered.hard_state.current_term, "recovered");
     let max_unapplied_bytes = config.max_unapplied_bytes;
-    let core = Core::new(config, recovered, tools.now())?;
+    let applied_before = digest.as_ref().map_or(LogId::ZERO, |digest| digest.last_applied());
+    let core = Core::new(config, recovered, tools.now())?.having_applied(applied_before);
 
     let damage = directory.as_ref().map(|directory| directory.damage.clone()).unwrap_or_default();
     let snapshots = SnapshotMetrics { damage, ..SnapshotMetrics::default() };

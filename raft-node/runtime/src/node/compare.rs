@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use raft_core::{LogIndex, Membership, NodeId, Status};
@@ -24,6 +24,8 @@ use crate::workers::periodic::{Periodic, Timer};
 /// Another kind of digest needs another topic.
 const TOPIC: u8 = b'd';
 const INTERVAL: Duration = Duration::from_millis(200);
+/// The digest is saved in every second round, so a crash loses less than half a second of it.
+const SAVE_AFTER: Duration = Duration::from_millis(300);
 
 /// What a node tells the others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,12 +57,18 @@ pub(super) fn spawn(raft: Raft, file: Arc<DigestFile>, reports: &Reports, inbox:
         if let Some(fatal) = run(&raft, &file, &reports, timer) {
             inbox.send(News::Fatal(fatal));
         }
+        file.save_progress();
     })
 }
 
 /// Returns why the node must stop; `None` if it stops anyway.
 fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Option<Fatal> {
+    let mut saved_at = Instant::now();
     loop {
+        if saved_at.elapsed() >= SAVE_AFTER {
+            saved_at = Instant::now();
+            file.save_progress();
+        }
         let status = raft.blocking_status()?;
         let own = Report { identity: status.identity, summary: file.digest.lock().summary() };
         let peers = members(&status.membership, reports.exchange(&own.encode()));

@@ -7,9 +7,13 @@
 //! The file is written before the log is compacted, so a start finds the entries after it in the log. It is one sector,
 //! overwritten in place. A file that does not fit the log is ignored: the digest then has a later origin, so the node is
 //! not compared for a moment, but is never taken to differ.
+//!
+//! The file is also kept within half a second of the applied entries. After a crash it tells the node which entries are
+//! committed, although its state machine has lost them.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
@@ -19,6 +23,7 @@ use raft_storage::{RecoveredLog, StorageError, StorageReader};
 
 use crate::base::digest::{Checkpoint, Digest};
 use crate::base::layout::DIGEST;
+use crate::snapshot::names::sync_dir;
 
 const FORMAT: u8 = 1;
 const SECTOR: usize = 512;
@@ -39,7 +44,29 @@ pub(crate) struct DigestFile {
     pub(crate) differing: Mutex<Differing>,
     incarnation: u128,
     /// Locked while the file is written, and before the others.
-    path: Mutex<PathBuf>,
+    saved: Mutex<Saved>,
+}
+
+#[derive(Debug)]
+struct Saved {
+    data_dir: PathBuf,
+    /// The last entry in the file, once that was written in this life of the node.
+    last: Option<LogId>,
+    /// Whether the last attempt has failed, so that a full disk is logged once.
+    has_failed: bool,
+}
+
+impl Saved {
+    fn write(&self, bytes: &[u8]) -> io::Result<()> {
+        let file =
+            File::options().write(true).create(true).truncate(false).mode(0o600).open(self.data_dir.join(DIGEST))?;
+        file.write_all_at(bytes, 0)?;
+        file.sync_data()?;
+        if self.last.is_none() {
+            sync_dir(&self.data_dir)?;
+        }
+        Ok(())
+    }
 }
 
 impl DigestFile {
@@ -65,18 +92,35 @@ impl DigestFile {
             digest.add(&entries);
         }
         let differing = Mutex::new(differing.unwrap_or_default());
-        Ok(DigestFile { digest: Mutex::new(digest), differing, incarnation, path: Mutex::new(path) })
+        let saved = Mutex::new(Saved { data_dir: data_dir.to_owned(), last: None, has_failed: false });
+        Ok(DigestFile { digest: Mutex::new(digest), differing, incarnation, saved })
+    }
+
+    /// The last entry that is known to have been applied, in this life of the node or in an earlier one.
+    pub(crate) fn last_applied(&self) -> LogId {
+        self.digest.lock().checkpoint().last
+    }
+
+    /// [Saves](Self::save) the digest if entries were applied since the last time.
+    pub(crate) fn save_progress(&self) {
+        let saved = self.saved.lock().last;
+        if saved.unwrap_or(LogId::ZERO) != self.last_applied() {
+            self.save();
+        }
     }
 
     /// Makes the present digest durable. A failure is only logged.
     pub(crate) fn save(&self) {
-        let path = self.path.lock();
+        let mut saved = self.saved.lock();
         let checkpoint = self.digest.lock().checkpoint();
         let bytes = encode(self.incarnation, checkpoint, &self.differing.lock());
-        let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(&*path);
-        if let Err(error) = file.and_then(|file| file.write_all_at(&bytes, 0).and_then(|()| file.sync_data())) {
-            tracing::warn!(file = %path.display(), %error, "the digest is not saved");
+        let written = saved.write(&bytes);
+        match &written {
+            Ok(()) => saved.last = Some(checkpoint.last),
+            Err(_) if saved.has_failed => {}
+            Err(error) => tracing::warn!(dir = %saved.data_dir.display(), %error, "the digest is not saved"),
         }
+        saved.has_failed = written.is_err();
     }
 }
 
