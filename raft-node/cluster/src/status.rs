@@ -84,6 +84,12 @@ pub fn agreed_time_offset(counters: &BTreeMap<String, u64>) -> Option<f64> {
     Some(nanos as f64 / 1e9)
 }
 
+/// Whether the node is one of the program, whose state machine is the key-value store. Beside a `Replica`, only such a node
+/// has the counters of the monitor.
+pub fn is_store(status: &NodeStatus) -> bool {
+    compares_entries(status) && app_version(status).is_none()
+}
+
 /// Whether the node understands a request for a checksum of its state.
 pub fn computes_checksums(status: &NodeStatus) -> bool {
     compares_entries(status) || app_version(status).is_some()

@@ -14,6 +14,7 @@ use raft_node::client::{self, CasOutcome, Client, ClientConfig, Page};
 use raft_node::config::ClientFile;
 use raft_node::config::flags::{Variables, is_descriptor};
 use raft_node::kv::MAX_VALUE_BYTES;
+use raft_node_cluster::status::{app_version, is_store};
 use raft_node_kv::commands::{Command, Put, new_lease_id, request};
 use rustix::fs::{OFlags, Stat, fcntl_getfl, fstat, stat};
 use serde_json::json;
@@ -157,7 +158,23 @@ fn write<F: Future<Output = Result<Done>>>(
     let config = ClientConfig { sessions: !session.no_session, ..client_config(args)? };
     let value = if value == "-" { read_value(args)? } else { bytes(value).to_vec() };
     report_interruption(args);
-    with_config(args, config, |client| work(client, value))
+    with_config(args, config, async |client| {
+        require_store(&client).await?;
+        work(client, value).await
+    })
+}
+
+/// Fails unless the cluster runs the key-value store. Any other state machine would take a command for one of its own.
+pub(super) async fn require_store(client: &Client) -> Result<()> {
+    let status = client.status_of_any().await?;
+    if is_store(&status) {
+        return Ok(());
+    }
+    let what = match app_version(&status) {
+        Some(_) => "is a `Replica`, whose own program calls `Replica::submit`",
+        None => "runs a state machine of its own program",
+    };
+    bail!("node {} has no key-value store: it {what}. Nothing was written", status.node)
 }
 
 /// From now on, SIGINT and SIGTERM say that the outcome is unknown. They still end the process, so a script stops, too.

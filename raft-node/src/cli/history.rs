@@ -73,6 +73,9 @@ impl HistoryCommand {
 
 pub(super) fn run(command: &HistoryCommand) -> Result<Done> {
     commands::with_client(command.client(), false, async |client| {
+        if !matches!(command, HistoryCommand::Status(_)) {
+            commands::require_store(&client).await?;
+        }
         match command {
             HistoryCommand::Status(_) => {}
             HistoryCommand::Enable(_) => enable(&client).await?,

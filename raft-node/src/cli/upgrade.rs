@@ -28,6 +28,7 @@ impl UpgradeCommand {
 
 pub(super) fn run(command: &UpgradeCommand) -> Result<Done> {
     commands::with_client(command.client(), false, async |client| {
+        commands::require_store(&client).await?;
         match finish(&client).await {
             Err(error) if error.is::<TooOld>() => bail!("a node runs version 0.1.0: upgrade all nodes first"),
             outcome => outcome?,

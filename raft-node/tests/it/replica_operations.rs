@@ -212,7 +212,7 @@ async fn the_program_waits_for_a_checksum_that_takes_longer_than_its_timeout() {
 }
 
 #[tokio::test]
-async fn verify_writes_nothing_into_the_log_of_another_state_machine() {
+async fn the_program_writes_nothing_into_the_log_of_another_state_machine() {
     let files = Files::new(1);
     let builder = Raft::builder(crate::guest::Forgetful::default()).identity(NodeId(1), "numbers").tls(files.tls(1));
     let builder = builder.data_dir(files.cluster.dir().join("own")).listen(files.cluster.addresses[&1]);
@@ -222,6 +222,17 @@ async fn verify_writes_nothing_into_the_log_of_another_state_machine() {
     let last = raft.status().await.unwrap().last_log;
     let refusal = files.run("client.toml", "verify").await.unwrap_err();
     assert!(refusal.contains("no node computes checksums"), "{refusal}");
+    for command in [
+        "put key value",
+        "put --no-session key value",
+        "put --ttl 9s key value",
+        "cas --expect 0 key value",
+        "delete key",
+        "history compact 1",
+    ] {
+        let refusal = files.run("client.toml", command).await.unwrap_err();
+        assert!(refusal.contains("node 1 has no key-value store"), "{command}: {refusal}");
+    }
     assert_eq!(raft.status().await.unwrap().last_log, last);
     raft.shutdown();
     raft.stopped().await.unwrap();

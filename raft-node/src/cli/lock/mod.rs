@@ -61,6 +61,7 @@ pub(super) fn run(args: &LockArgs) -> Result<Done> {
     let mut signals = Signals::catch().context("cannot catch signals")?;
     descendants::adopt_orphans().context("the command's processes could not be found again")?;
     commands::with_client(&args.client, false, async |client| {
+        commands::require_store(&client).await?;
         let claim = Claim::new(&client, args).await?;
         let mut running = None;
         let outcome = tokio::select! {
