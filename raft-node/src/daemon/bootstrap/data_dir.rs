@@ -37,7 +37,7 @@ pub(super) enum DataDir {
     WithoutIdentity,
     /// The files that a conversion has kept for etcd, in this folder, but not the data that it has made of them.
     OnlyFormerFiles(PathBuf),
-    /// A copy of the placeholder, which somebody has taken for a backup.
+    /// A copy of the placeholder or of its folder, which somebody has taken for a backup.
     OnlyPlaceholder,
 }
 
@@ -93,10 +93,11 @@ pub(super) fn classify(dir: &Path) -> Result<DataDir> {
         return if folder.is_dir() { Ok(DataDir::OfBoth(dir.join(name))) } else { of_node(dir, dir, folder.exists()) };
     }
     let has_placeholder = placeholder::is_in(&folder)?;
-    if has_placeholder && !folder.join(layout::IDENTITY).exists() && !has_data(&folder) {
+    let has_database = !has_placeholder && folder.join(DATABASE).symlink_metadata().is_ok();
+    let was_of_node = has_placeholder || placeholder::has_note(&folder) && !has_database;
+    if was_of_node && !folder.join(layout::IDENTITY).exists() && !has_data(&folder) {
         return Ok(DataDir::OnlyPlaceholder);
     }
-    let has_database = !has_placeholder && folder.join(DATABASE).symlink_metadata().is_ok();
     if has_database || Directory::has_log(&folder).with_context(|| format!("cannot read {}", folder.display()))? {
         let mut own = made_by_conversion().map(|name| folder.join(name));
         return Ok(own.find(|path| path.symlink_metadata().is_ok()).map_or(DataDir::OfEtcd, DataDir::OfBoth));
@@ -176,6 +177,8 @@ mod tests {
             ("snap/db", DataDir::EtcdsFolder),
             ("member/log/ member/placeholder", DataDir::WithoutIdentity),
             ("member/placeholder", DataDir::OnlyPlaceholder),
+            ("member/snap/README member/wal/", DataDir::OnlyPlaceholder),
+            ("member/snap/README member/snap/db", DataDir::OfEtcd),
             ("member/member.etcd/", former("member/member.etcd")),
             ("member.etcd/", former("member.etcd")),
         ];

@@ -20,7 +20,7 @@ use std::thread;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
-use raft_node_etcd::files::{DATABASE, FOLDER};
+use raft_node_etcd::files::{DATABASE, FOLDER, SNAP};
 use raft_node_etcd::url::address_of;
 use tokio::sync::oneshot;
 
@@ -90,8 +90,8 @@ pub(crate) async fn prepare(
         ),
         DataDir::OnlyPlaceholder => bail!(
             "{} is a placeholder without data, and the member's other files are missing. Restore a snapshot from `etcdctl \
-             snapshot save`, or delete the file to begin empty",
-            folder.join(DATABASE).display()
+             snapshot save`, or delete that folder to begin empty",
+            folder.join(SNAP).display()
         ),
     };
     if config.data_dir == folder {

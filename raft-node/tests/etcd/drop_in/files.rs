@@ -113,8 +113,11 @@ pub(super) fn tree(dir: &Path) -> BTreeMap<PathBuf, u32> {
         let name = PathBuf::from(path.file_name().unwrap());
         if path.is_dir() {
             files.extend(tree(&path).into_iter().map(|(below, sum)| (name.join(below), sum)));
-        } else {
+        } else if path.is_file() {
             files.insert(name, crc32c::crc32c(&fs::read(&path).unwrap()));
+        } else {
+            // The placeholder cannot be read.
+            files.insert(name, 0);
         }
     }
     files

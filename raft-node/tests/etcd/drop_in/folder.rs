@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::process::Command;
 
 use xtask_cluster::etcd::{command, flatten};
 
@@ -79,7 +80,21 @@ async fn a_linked_folder_has_all_data_after_a_conversion() {
 async fn the_placeholder_passes_for_data_nowhere() {
     let (folder, [member, other]) = (Folder::new(), members());
     stopped_member(&folder, &member).await;
-    assert!(folder.path("m1/member/wal").is_dir() && folder.path("m1/member/snap/db").is_file());
+    let database = folder.path("m1/member/snap/db");
+    assert!(folder.path("m1/member/wal").is_dir() && database.exists() && !database.is_dir());
+    assert!(!Command::new("cp").arg(&database).arg(folder.path("copied")).output().unwrap().status.success());
+    let note = fs::read_to_string(database.with_file_name("README")).unwrap();
+    assert!(note.contains("etcdctl snapshot save"), "{note}");
+    assert_ne!(member.start_etcd(&folder, "").exit_code().await, Some(0));
+
+    // An archive of etcd's folders, which has left the socket out.
+    write(&other.dir(&folder), &["member/snap/README"]);
+    other.refuses(&folder, "", "is a placeholder without data").await;
+    fs::remove_dir_all(other.dir(&folder)).unwrap();
+
+    // As version 0.3.0 has written it.
+    let text = "This is a placeholder of raft-node, and no database of etcd.\n";
+    fs::remove_file(&database).and_then(|()| fs::write(&database, text)).unwrap();
     assert_ne!(member.start_etcd(&folder, "").exit_code().await, Some(0));
     for (flag, to) in [("", "checked"), ("--skip-hash-check", "m2")] {
         let line = format!("snapshot restore m1/member/snap/db --data-dir {to} {flag}");
@@ -100,7 +115,7 @@ async fn the_placeholder_passes_for_data_nowhere() {
     nodes.folder.says(&format!("backup --config node-1.toml --data-dir {dir} copy"), 1, "a block is wrong");
     fs::remove_file(record).unwrap();
     let _running = member.serve(&folder, "").await;
-    assert!(member.has("kept").await);
+    assert!(member.has("kept").await && fs::read(&database).is_err());
 }
 
 #[tokio::test]
@@ -113,6 +128,7 @@ async fn a_directory_with_our_data_and_those_of_etcd_is_refused_unchanged() {
         assert_eq!(tree(&dir), before);
     };
     stopped_member(&folder, &member).await;
+    fs::remove_file(dir.join("member/snap/db")).unwrap();
     fs::copy(folder.path("saved.db"), dir.join("member/snap/db")).unwrap();
     refuses().await;
 
