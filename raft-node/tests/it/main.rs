@@ -9,6 +9,7 @@ mod cluster;
 mod command_line;
 mod compare;
 mod conformance;
+mod copies;
 #[path = "../../../raft-core/tests/it/corpus.rs"]
 mod corpus;
 mod damage;

@@ -181,7 +181,8 @@ pub(crate) fn open<M: StateMachine>(
     }
     let founders = member::founders(&founders, &tools.configured);
     let directory = open_directory(tools.data_dir.as_deref(), life.group, tools.limiter.clone())?;
-    let restored = restore(&mut machine, &log, directory.as_deref(), Wanted::WhatItNeeds, &tools.call_off)?;
+    let wanted = Wanted::at_start(tools.id, &log, &founders);
+    let restored = restore(&mut machine, &log, directory.as_deref(), wanted, &tools.call_off)?;
     let state = state_of(machine.applied(), &log, restored.as_ref(), &founders);
     let digest = open_digest(tools, &log, state.last)?;
     let durable = machine.durable();
@@ -429,6 +430,15 @@ pub(crate) enum Wanted {
 }
 
 impl Wanted {
+    /// The only voter has no leader. A snapshot beyond its log is its own, left when an older copy was put over its
+    /// files. If the node went on without that snapshot, it would later send it to new members.
+    fn at_start(id: NodeId, log: &RecoveredLog, founders: &Membership) -> Self {
+        let changed = log.changes.last().map(|(_, membership)| membership);
+        let membership = changed.or(log.membership.as_ref()).unwrap_or(founders);
+        let is_alone = membership.voters() == [id] && !membership.is_joint() && log.last_index > LogIndex::ZERO;
+        if is_alone { Wanted::AllThereIs } else { Wanted::WhatItNeeds }
+    }
+
     /// Whether a machine that has `applied` so much cannot do without a snapshot that ends at `last`.
     fn misses(self, last: LogId, applied: LogIndex, log: &RecoveredLog) -> bool {
         let start = log.log_start.index;

@@ -28,10 +28,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// node's folders in it.
 ///
 /// # Errors
-/// [`StartError::Damaged`] or [`StartError::Diverged`] if that is on record there, or [`StartError::DataDir`].
+/// [`StartError::Damaged`] or [`StartError::Diverged`] if that is on record there, [`StartError::Storage`] if an older
+/// copy was written over newer files, or [`StartError::DataDir`].
 pub fn prepare_data_dir(dir: &Path) -> Result<(), StartError> {
     Divergence::check(dir)?;
     Damage::check(dir)?;
+    // Here, because a state machine that opens its own older files deletes the newer ones.
+    Store::check_unmixed(&dir.join(LOG), &dir.join(MARK))?;
     create(dir).map_err(|source| StartError::DataDir { dir: dir.to_owned(), source })?;
     let mut names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
     if names.all(|name| name.to_str().is_some_and(layout::is_known)) {

@@ -1,0 +1,93 @@
+//! Copies of a node's files: taken while it runs, or put back over newer files.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use raft_core::NodeId;
+use raft_node::Consistency;
+
+use crate::cluster::Cluster;
+use crate::damage::copy;
+
+/// The first has the engine RocksDB, and the second a journal.
+const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
+
+/// A cluster of this node alone, which has the key `before`.
+async fn lone(id: NodeId) -> Cluster {
+    let mut cluster = Cluster::prepare_founded_by(id.0..=id.0, id.0, "");
+    cluster.spawn(id);
+    put(&cluster, id, "before").await;
+    cluster
+}
+
+async fn put(cluster: &Cluster, id: NodeId, key: &str) -> u64 {
+    let client = cluster.client_with(|config| config.nodes.retain(|node, _| *node == id));
+    client.put(key.as_bytes(), b"").await.unwrap()
+}
+
+async fn has(cluster: &Cluster, id: NodeId, key: &str) -> bool {
+    let client = cluster.client_with(|config| config.nodes.retain(|node, _| *node == id));
+    client.get(key.as_bytes(), Consistency::Linearizable).await.unwrap().is_some()
+}
+
+/// A copy of the node's directory as it is at one moment.
+fn copy_of_running(cluster: &mut Cluster, id: NodeId) -> PathBuf {
+    cluster.pause(id);
+    copy(&cluster.file(id, "data"), &cluster.file(id, "copy"));
+    cluster.resume(id);
+    cluster.file(id, "copy")
+}
+
+fn copy_over(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-r").arg(from.join(".")).arg(to).status().unwrap().success());
+}
+
+/// The files below `dir`.
+fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            files.extend(tree(&path));
+        } else {
+            files.insert(path.clone(), fs::read(path).unwrap());
+        }
+    }
+    files
+}
+
+#[tokio::test]
+async fn an_older_copy_over_the_files_of_a_later_start_is_refused_unchanged() {
+    for id in NODES {
+        let mut cluster = lone(id).await;
+        let (older, data) = (copy_of_running(&mut cluster, id), cluster.file(id, "data"));
+        assert!(cluster.terminate(id).success());
+        cluster.restart(id).await;
+        put(&cluster, id, "after").await;
+        assert!(cluster.terminate(id).success());
+        copy_over(&older, &data);
+        let before = tree(&data);
+        for command in [&["serve"][..], &["recover", "--force"]] {
+            let (code, said) = cluster.run(Some(id), command);
+            assert!(code == 1 && said.contains("mixes an older copy with newer files"), "{said}");
+            assert!(tree(&data) == before, "{command:?} has changed a file");
+        }
+        fs::remove_dir_all(&data).and_then(|()| fs::rename(older, &data)).unwrap();
+        cluster.restart(id).await;
+        assert!(has(&cluster, id, "before").await);
+    }
+}
+
+#[tokio::test]
+async fn a_lone_node_goes_on_from_a_newer_snapshot_that_lies_beside_an_older_copy() {
+    let id = NodeId(2);
+    let mut cluster = lone(id).await;
+    let older = copy_of_running(&mut cluster, id);
+    put(&cluster, id, "after").await;
+    assert_eq!(cluster.run(None, &["snapshot", "--node", "2"]).0, 0);
+    cluster.kill(id);
+    copy_over(&older, &cluster.file(id, "data"));
+    cluster.restart(id).await;
+    assert!(has(&cluster, id, "before").await && has(&cluster, id, "after").await);
+}
