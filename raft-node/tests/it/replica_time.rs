@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::groups::sleep::eventually;
 use crate::replica::{Site, assert_refused};
+use crate::replica_operations::get;
 
 const VOTERS: [u64; 3] = [1, 2, 3];
 
@@ -103,4 +104,18 @@ async fn the_time_waits_for_all_members_and_then_keeps_other_programs_out() {
     let restored = alone().start().await.unwrap();
     assert!(restored.submit(Command::New).await.unwrap().is_some());
     restored.shutdown().await.unwrap();
+}
+
+#[tokio::test]
+async fn the_difference_between_the_agreed_time_and_the_clock_is_a_metric() {
+    let site = Site::new(1);
+    let builder = site.builder(Watch::<true>::default(), 1, &[1]).metrics("127.0.0.1:0".parse().unwrap());
+    let node = builder.start().await.unwrap();
+    let offset = async || {
+        let metrics = get(node.metrics_address().unwrap(), "/metrics").await;
+        metrics.lines().find_map(|line| line.strip_prefix("raft_agreed_time_offset_seconds ")?.parse::<f64>().ok())
+    };
+    let seconds = eventually("the metric is there", offset).await;
+    assert!(seconds.abs() < 1.0, "{seconds}");
+    node.shutdown().await.unwrap();
 }

@@ -118,6 +118,21 @@ fn a_learners_clock_does_not_count() {
 }
 
 #[test]
+fn while_the_voters_change_a_majority_of_each_set_counts() {
+    // The fields of a membership, in their order. Only the core makes a joint one.
+    let nothing = std::collections::BTreeMap::<u64, u64>::new();
+    let lists = ([1u64, 2, 3], [1u64, 4, 5], [0u64; 0], &nothing, &nothing);
+    let members: Membership = rmp_serde::from_slice(&rmp_serde::to_vec(&lists).unwrap()).unwrap();
+    let mut node = Node::with_error(DAY);
+    let mut round = Round::new(NodeId(1), node.own(), &members);
+    round.note(NodeId(2), Some(node.time_with(DAY)), node.monotonic);
+    assert!(!round.has_majority());
+    round.note(NodeId(4), Some(node.true_time), node.monotonic);
+    node.estimate.hear(&round, node.monotonic);
+    assert_eq!(node.stamp_error(), Some(0));
+}
+
+#[test]
 fn a_voter_that_tells_no_clock_agrees() {
     let mut node = Node::with_error(DAY);
     let mut round = node.round(&[None, None]);
