@@ -163,8 +163,8 @@ pub use raft_node_api::{
 pub use raft_node_runtime::{
     Applied, Backup, Builder, Checks, Damage, Divergence, Durations, Fatal, GroupError, GroupOptions, GroupStatus,
     Metrics, Node, NodeBuilder, Outcome, Proposal, Raft, ReadRequest, Refusal, ReplySink, RequestError, Responder,
-    SnapshotError, SnapshotFileError, SnapshotMetrics, SnapshotPolicy, SnapshotStats, Stage, StageTimes, Standing,
-    StartError, Survivor, Timings, TransferFailure, back_up, prepare_data_dir,
+    Shortfall, SnapshotError, SnapshotFileError, SnapshotMetrics, SnapshotPolicy, SnapshotStats, Stage, StageTimes,
+    Standing, StartError, Survivor, Timings, TransferFailure, back_up, prepare_data_dir,
 };
 
 /// Compiles and runs the example of `docs/replica.md`.

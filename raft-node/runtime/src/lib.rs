@@ -44,6 +44,7 @@ pub use node::backup::{Backup, back_up};
 pub use node::builder::Builder;
 pub use node::group_options::GroupOptions;
 pub use node::recover::Survivor;
+pub use node::shortfall::Shortfall;
 pub use node::{Node, NodeBuilder};
 pub use peers::status::{Refusal, Standing};
 pub use raft_node_api::{

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail};
 use raft_core::{EntryKind, LogIndex, NodeId, Status};
-use raft_node::Survivor;
+use raft_node::{Shortfall, Survivor};
 use raft_node_cluster::repair::Repair;
 use raft_node_kv::auth::{Caller, Change};
 use raft_node_kv::commands::{Command, Phase, Progress};
@@ -21,6 +21,9 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     if Engine::found_in(config.data_dir.join(layout::LOG)).is_none() {
         bail!("there is no log of a node in {dir}");
     }
+    if args.force {
+        stopped::roll_back_copy(&config)?;
+    }
     let store = stopped::store(&config)?;
     let stored = store.monitor().progress();
     let survivor = stopped::node(&config, store)?.survivor().map_err(|error| stopped::explain(&config, error))?;
@@ -35,6 +38,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         bail!("node {id} has no users, and authentication is off: leave out --disable-auth");
     }
     let is_alone = survivor.is_alone();
+    let shortfall = survivor.shortfall();
     let is_bumped = args.bump.by.is_some_and(|by| by > 0);
     let is_needed = !is_alone || is_bumped || args.disable_auth || survivor::is_interrupted(&config);
     let mut revision = None;
@@ -63,6 +67,10 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
         if let Some(revision) = revision {
             document["revision"] = revision.into();
         }
+        if let Some(Shortfall { last_index, had_applied, .. }) = shortfall {
+            document["shortfall"] =
+                json!({ "last_index": last_index.0, "had_applied": had_applied.map(|index| index.0) });
+        }
         output::json(&document)?;
         return Ok(done);
     }
@@ -73,7 +81,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     };
     let revision = revision.map(|revision| format!("The revision is {revision} now.\n")).unwrap_or_default();
     let auth = if args.disable_auth && args.force { "Authentication is off now.\n" } else { "" };
-    output::text(&format!("{}\n{revision}{auth}{outcome}", describe(&status, &dir)))?;
+    let shortfall = shortfall.map(|shortfall| format!("Warning: {shortfall}.\n")).unwrap_or_default();
+    output::text(&format!("{}\n{shortfall}{revision}{auth}{outcome}", describe(&status, &dir)))?;
     Ok(done)
 }
 

@@ -12,7 +12,8 @@ use super::errors::told;
 
 const IN_PLACE_OF_ETCD: &str = "Move its data directory aside, and replace the member: `etcdctl member remove`, `etcdctl \
     member add`, and a start with the flags that this prints. Without a majority of sound members: --force-new-cluster at \
-    one of them, or `etcdutl snapshot restore` (docs/in-place-of-etcd.md)";
+    one of them, or `etcdutl snapshot restore`. --force-new-cluster also accepts a copy that was taken while the member ran \
+    (docs/in-place-of-etcd.md)";
 
 const TWO_HISTORIES_IN_PLACE_OF_ETCD: &str = "Keep its files, and choose. For the history of the others: `etcdctl member \
     remove` if they list it, move its data directory aside, `etcdctl member add`, and a start with the flags that this \
@@ -60,7 +61,8 @@ fn add_native(id: NodeId, error: anyhow::Error) -> anyhow::Error {
     let remedy = format!(
         "Replace the node as if its disk was lost: move its data directory aside, start it with --join, and `raft-node member \
          replace {id}` (or `raft-node member remove {id}`, to go on without it). Without a majority of sound nodes: \
-         `raft-node recover` at one of them, or `raft-node restore` (docs/operations.md)"
+         `raft-node recover` at one of them, or `raft-node restore`. `recover --force` also accepts a copy that was taken \
+         while the node ran (docs/operations.md)"
     );
     anyhow::Error::new(NeedsRepair { cause: Cause::Damage(told(&error)), remedy })
 }

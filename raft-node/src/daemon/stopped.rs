@@ -10,7 +10,7 @@ use raft_node::kv::{KvError, KvIdentity, KvStore};
 use raft_node::{Builder, Raft, StartError};
 use raft_node_cluster::monitoring::Disk;
 use raft_node_runtime::layout;
-use raft_storage::{Engine, StorageError, StoreOptions};
+use raft_storage::{Engine, StorageError, Store, StoreOptions, roll_back_manifest};
 use rustix::process::{FlockType, fcntl_getlk};
 
 use super::remedy;
@@ -32,6 +32,16 @@ pub(crate) fn store(config: &NodeConfig) -> Result<KvStore> {
             remedy::add(config, anyhow::Error::new(error).context(format!("the state of node {id} cannot be read")))
         }
     })
+}
+
+/// Prepares a forced recovery from a copy of a running node. The copy of the log or of the store may name files that were
+/// made after its folder was listed: it then goes back to the files that it has.
+pub(crate) fn roll_back_copy(config: &NodeConfig) -> Result<()> {
+    let dir = &config.data_dir;
+    raft_node::prepare_data_dir(dir).map_err(|error| explain(config, error))?;
+    let rolled_back = Store::roll_back_copy(&dir.join(layout::LOG), &dir.join(layout::MARK))
+        .and_then(|_| roll_back_manifest(&dir.join(layout::KV)));
+    rolled_back.map(drop).map_err(|error| explain(config, error.into()))
 }
 
 /// A builder with the settings with which the node would be started, except for those of the network.

@@ -91,3 +91,55 @@ async fn a_lone_node_goes_on_from_a_newer_snapshot_that_lies_beside_an_older_cop
     cluster.restart(id).await;
     assert!(has(&cluster, id, "before").await && has(&cluster, id, "after").await);
 }
+
+/// Stops the node, and gives it a directory that has the `later` parts from now, and the others from the `older` copy.
+fn as_if_copied_slowly(cluster: &mut Cluster, id: NodeId, older: &Path, later: &[&str]) {
+    assert!(cluster.terminate(id).success());
+    let data = cluster.file(id, "data");
+    for part in later {
+        if older.join(part).is_dir() {
+            fs::remove_dir_all(older.join(part)).unwrap();
+        }
+        fs::rename(data.join(part), older.join(part)).unwrap();
+    }
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(older, &data)).unwrap();
+}
+
+#[tokio::test]
+async fn a_slow_copy_is_recovered_with_a_higher_revision_and_says_what_it_lacks() {
+    let orders = [(&["log.mark", "digest"][..], false), (&["kv"], true), (&["kv", "log.mark"], true)];
+    for (id, (later, has_after)) in NODES.into_iter().flat_map(|id| orders.map(|order| (id, order))) {
+        let mut cluster = lone(id).await;
+        let older = copy_of_running(&mut cluster, id);
+        let given_out = put(&cluster, id, "after").await;
+        as_if_copied_slowly(&mut cluster, id, &older, later);
+
+        let (code, said) = cluster.run(Some(id), &["recover"]);
+        assert!(code == 6 && said.contains("the log lacks its end"), "{later:?}: {said}");
+        assert_eq!(said.contains(&format!(" to {given_out}.")), !has_after, "{said}");
+        let (code, said) = cluster.run(Some(id), &["serve"]);
+        assert!(code == 1, "looking has not made it start: {said}");
+        let (code, said) = cluster.run(Some(id), &["recover", "--force"]);
+        assert!(code == 0 && said.contains("the log lacks its end"), "{later:?}: {said}");
+
+        cluster.restart(id).await;
+        assert_eq!([has(&cluster, id, "before").await, has(&cluster, id, "after").await], [true, has_after]);
+        assert!(put(&cluster, id, "next").await > given_out + 1_000_000);
+    }
+}
+
+#[tokio::test]
+async fn a_copy_whose_store_names_a_file_of_a_later_flush_is_recovered_from_its_log() {
+    let id = NodeId(1);
+    let mut cluster = lone(id).await;
+    let older = copy_of_running(&mut cluster, id);
+    put(&cluster, id, "after").await;
+    let manifest = format!("kv/{}", fs::read_to_string(older.join("kv/CURRENT")).unwrap().trim());
+    as_if_copied_slowly(&mut cluster, id, &older, &[&manifest, "log", "log.mark"]);
+    let (code, said) = cluster.run(Some(id), &["serve"]);
+    assert!(code == 1 && said.contains("also accepts a copy"), "{said}");
+    let (code, said) = cluster.run(Some(id), &["recover", "--force"]);
+    assert_eq!(code, 0, "{said}");
+    cluster.restart(id).await;
+    assert!(has(&cluster, id, "before").await && has(&cluster, id, "after").await);
+}

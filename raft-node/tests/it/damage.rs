@@ -40,7 +40,7 @@ pub(crate) fn copy(from: &Path, to: &Path) {
 }
 
 /// Checks that the node ends by itself and names the cause and the remedy, and does so again when it is restarted.
-pub(crate) fn stops_for_good(cluster: &mut Cluster, id: NodeId, cause: &str) {
+fn does_not_start(cluster: &mut Cluster, id: NodeId, cause: &str) {
     for is_restart in [false, true] {
         if is_restart {
             cluster.spawn(id);
@@ -50,6 +50,11 @@ pub(crate) fn stops_for_good(cluster: &mut Cluster, id: NodeId, cause: &str) {
         let said = log.lines().rfind(|line| line.starts_with("error: ")).unwrap_or_default();
         assert!(said.contains(cause) && said.contains(&format!("member remove {id}")), "{said}");
     }
+}
+
+/// Checks that the node [does not start](does_not_start), and cannot be recovered either.
+pub(crate) fn stops_for_good(cluster: &mut Cluster, id: NodeId, cause: &str) {
+    does_not_start(cluster, id, cause);
     let (code, said) = cluster.run(Some(id), &["recover", "--force"]);
     assert!(code == 1 && (said.contains(cause) || said.contains("there is no log")), "{said}");
 }
@@ -178,7 +183,7 @@ async fn an_older_copy_of_the_log_alone_is_refused_with_either_engine() {
         let [log, old] = paths(&cluster, id);
         fs::remove_dir_all(&log).and_then(|()| fs::rename(old, log)).unwrap();
         cluster.spawn(id);
-        stops_for_good(&mut cluster, id, "mark");
+        does_not_start(&mut cluster, id, "mark");
     }
 }
 

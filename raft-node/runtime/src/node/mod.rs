@@ -8,6 +8,7 @@ pub(crate) mod launch;
 pub(crate) mod recover;
 mod restore;
 mod scrub;
+pub(crate) mod shortfall;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -15,6 +15,7 @@ use raft_node_api::{MemberInfo, StateMachine};
 use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 
 use super::builder::Builder;
+use super::shortfall::{Shortfall, state_beyond_log};
 use crate::base::cancel::CallOff;
 use crate::base::error::StartError;
 use crate::base::raise::{self, Raise};
@@ -23,7 +24,7 @@ use crate::founding::record::Record;
 use crate::founding::rules::{self, Log};
 use crate::peers::member;
 use crate::snapshot::directory::Directory;
-use crate::workers::data_dir;
+use crate::workers::{data_dir, digest_file};
 
 /// Bytes of the log that are read at a time.
 const PIECE: usize = 1 << 20;
@@ -38,6 +39,7 @@ pub struct Survivor {
     data_dir: PathBuf,
     /// With the present founding id, and the one that `write` has.
     founding: Record,
+    shortfall: Option<Shortfall>,
 }
 
 impl Survivor {
@@ -47,10 +49,18 @@ impl Survivor {
         &self.status
     }
 
-    /// Whether the node is the only voter already. Then it can simply be started.
+    /// Whether the node is the only voter already, and has no [`shortfall`](Self::shortfall). Then it can simply be started.
     pub fn is_alone(&self) -> bool {
         let Status { id, identity, membership, .. } = &self.status;
-        membership.voters() == [*id] && !membership.is_joint() && membership.identity(*id) == *identity
+        let is_only_voter =
+            membership.voters() == [*id] && !membership.is_joint() && membership.identity(*id) == *identity;
+        is_only_voter && self.shortfall.is_none()
+    }
+
+    /// What the files lack, if they show that the node had written more than its log has. A copy that was taken while
+    /// the node ran is like that. A recovery goes on with what is there.
+    pub fn shortfall(&self) -> Option<Shortfall> {
+        self.shortfall
     }
 
     /// What the node states of its founding until it is recovered.
@@ -181,7 +191,8 @@ impl<M: StateMachine> Builder<M> {
     /// without. Nothing else changes.
     ///
     /// # Errors
-    /// The node runs ([`StorageError::InUse`]), or could not be started with what is there, either.
+    /// The node runs ([`StorageError::InUse`]), or could not be started with what is there, for another reason than
+    /// a [`Shortfall`].
     /// [`StartError::Snapshot`] if a snapshot with entries that the node lacks cannot be read to its end: mend that, or
     /// move it away to do without it.
     pub fn survivor(self) -> Result<Survivor, StartError> {
@@ -194,7 +205,7 @@ impl<M: StateMachine> Builder<M> {
         let Builder { mut machine, start, .. } = self;
         let cluster = start.cluster.ok_or(StartError::Missing("identity"))?;
         let data_dir = start.data_dir.ok_or(StartError::Missing("data_dir"))?;
-        let mut storage = data_dir::open_log(&data_dir, &Identity { cluster, node: config.id }, &start.storage)?;
+        let mut storage = data_dir::open_copied_log(&data_dir, &Identity { cluster, node: config.id }, &start.storage)?;
         let log = storage.recover(GroupId::FIRST)?;
         let founders = storage.founders(GroupId::FIRST)?.unwrap_or_default();
         config.identity = open::identity(&founders, storage.incarnation());
@@ -202,7 +213,18 @@ impl<M: StateMachine> Builder<M> {
         let directory = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())?;
         let restored =
             open::restore(&mut machine, &log, directory.as_deref(), Wanted::AllThereIs, &CallOff::default())?;
-        let recovered = log.into_recovered(founders, machine.applied(), restored);
+        let applied = machine.applied();
+        // The state machine's files may have been copied later than the log.
+        let is_explained = restored.as_ref().is_some_and(|restored| restored.last.index == applied);
+        let beyond = if is_explained { None } else { state_beyond_log(applied, &log, &founders, directory.as_deref()) };
+        let last_index = log.last_index.max(applied);
+        let noted = digest_file::stored_applied(&data_dir, storage.incarnation());
+        // An entry of an earlier term than the log's last one was given up by an earlier recovery.
+        let lost = noted.filter(|noted| noted.index > last_index && noted.term >= log.last().term);
+        let had_applied = lost.map(|lost| lost.index);
+        let is_short = storage.is_short() || beyond.is_some() || had_applied.is_some();
+        let shortfall = is_short.then_some(Shortfall { last_index, had_applied });
+        let recovered = log.into_recovered(founders, applied, beyond.or(restored));
         let status = Core::new(config.clone(), recovered.clone(), Instant(0))?.status();
         let known = status.membership.info(config.id);
         let configured = || start.peers.get(&config.id).map(|address| MemberInfo::at(address.clone()).encode());
@@ -218,7 +240,7 @@ impl<M: StateMachine> Builder<M> {
         let founder = if is_founder { member::identity_of(log.data_dir) } else { 0 };
         let term = next_term(status.current_term);
         let write = Core::recover_alone(config.clone(), recovered, term, member::recovered(&info, founder, next))?;
-        Ok(Survivor { storage, status, write, snapshots: directory, data_dir, founding })
+        Ok(Survivor { storage, status, write, snapshots: directory, data_dir, founding, shortfall })
     }
 }
 

@@ -111,9 +111,19 @@ fn rename_new(source: &Path, target: &Path) -> io::Result<()> {
 /// Opens the log in a data directory, which is [prepared](prepare_data_dir) first.
 pub(crate) fn open_log(dir: &Path, owner: &Identity, options: &StoreOptions) -> Result<Store, StartError> {
     prepare_data_dir(dir)?;
+    Ok(Store::open(dir.join(LOG), owner, &with_mark(dir, options))?)
+}
+
+/// The same for a recovery, for which the log may be [short](Store::open_copy).
+pub(crate) fn open_copied_log(dir: &Path, owner: &Identity, options: &StoreOptions) -> Result<Store, StartError> {
+    prepare_data_dir(dir)?;
+    Ok(Store::open_copy(dir.join(LOG), owner, &with_mark(dir, options))?)
+}
+
+fn with_mark(dir: &Path, options: &StoreOptions) -> StoreOptions {
     let mut options = options.clone();
     options.mark_file.get_or_insert_with(|| dir.join(MARK));
-    Ok(Store::open(dir.join(LOG), owner, &options)?)
+    options
 }
 
 /// Stops the node when its log has been deleted, moved, replaced or unmounted. Writes to files that are open would go on

@@ -124,6 +124,12 @@ impl DigestFile {
     }
 }
 
+/// The last applied entry according to the file, whether or not the log has it.
+pub(crate) fn stored_applied(data_dir: &Path, incarnation: u128) -> Option<LogId> {
+    let (checkpoint, _) = decode(&fs::read(data_dir.join(DIGEST)).ok()?, incarnation)?;
+    Some(checkpoint.last)
+}
+
 pub(crate) fn encode(
     incarnation: u128,
     Checkpoint { origin, last, sum }: Checkpoint,

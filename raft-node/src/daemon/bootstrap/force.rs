@@ -9,8 +9,9 @@ use raft_node_runtime::Raise;
 
 use crate::daemon::{refuse_beside_leader, stopped, survivor};
 
-/// Makes this node the only member. Returns whether there were others.
+/// Makes this node the only member. Returns whether there were others, or its log was short.
 pub(super) fn new_cluster(config: &NodeConfig) -> Result<bool> {
+    stopped::roll_back_copy(config)?;
     let survivor = stopped::node(config, stopped::store(config)?)?.survivor();
     let survivor = survivor.map_err(|error| stopped::explain(config, error))?;
     if survivor.status().last_log.index == LogIndex::ZERO {
@@ -19,6 +20,9 @@ pub(super) fn new_cluster(config: &NodeConfig) -> Result<bool> {
     refuse_beside_leader(config, &survivor).context("--force-new-cluster is refused")?;
     Repair::forget(&config.data_dir, &config.cluster, config.id)
         .context("cannot give up the repair that was under way")?;
+    if let Some(shortfall) = survivor.shortfall() {
+        tracing::warn!("{shortfall}");
+    }
     if survivor.is_alone() && survivor.status().membership.learners().is_empty() {
         // The directory may be a copy from before the cluster grew. But the flag may also have been left in a unit, and
         // must not end all watches at each start. So clients keep seeing the same cluster id and revision.

@@ -203,3 +203,22 @@ async fn a_move_that_is_killed_at_any_step_is_finished_at_the_next_start() {
         assert!(interrupted >= 10, "{calls}: {interrupted}");
     }
 }
+
+#[tokio::test]
+async fn a_lone_member_is_forced_to_go_on_from_a_slow_copy_with_a_higher_revision() {
+    let (folder, [member]) = (Folder::new(), members());
+    let (files, copy) = (member.dir(&folder).join("member"), folder.path("copy"));
+    stopped_member(&folder, &member).await;
+    assert!(Command::new("cp").arg("-r").args([&files, &copy]).status().unwrap().success());
+    let running = member.serve(&folder, "").await;
+    let given_out = member.api().ready().await.put("later", "").await.unwrap();
+    terminate(running).await;
+    fs::copy(files.join("log.mark"), copy.join("log.mark")).unwrap();
+    fs::remove_dir_all(&files).and_then(|()| fs::rename(copy, &files)).unwrap();
+
+    member.refuses(&folder, "", "also accepts a copy").await;
+    let running = member.serve(&folder, "--force-new-cluster").await;
+    running.prints("the log lacks its end").await;
+    assert!(member.has("kept").await && !member.has("later").await);
+    assert!(member.api().put("next", "").await.unwrap() > given_out + 1_000_000);
+}
