@@ -29,6 +29,9 @@ pub(crate) fn recover(survivor: Survivor, config: &NodeConfig, commands: &[Bytes
     }
     let alone = survivor.recover_with(commands).context(UNKNOWN)?;
     let finish = || {
+        if let Some(end) = alone.skipped_log() {
+            store.skip_to(end, Raise::Keep)?;
+        }
         for entries in alone.unapplied() {
             store.apply(&entries?, &mut Replies::new(false))?;
         }

@@ -16,7 +16,7 @@ const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
 
 /// A cluster of this node alone, which has the key `before`.
 async fn lone(id: NodeId) -> Cluster {
-    let mut cluster = Cluster::prepare_founded_by(id.0..=id.0, id.0, "");
+    let mut cluster = Cluster::prepare_founded_by(id.0..=id.0, id.0, "[snapshot]\nkeep_entries = 1\nlag_bytes = 0\n");
     cluster.spawn(id);
     put(&cluster, id, "before").await;
     cluster
@@ -142,4 +142,27 @@ async fn a_copy_whose_store_names_a_file_of_a_later_flush_is_recovered_from_its_
     assert_eq!(code, 0, "{said}");
     cluster.restart(id).await;
     assert!(has(&cluster, id, "before").await && has(&cluster, id, "after").await);
+}
+
+#[tokio::test]
+async fn a_copy_whose_log_was_compacted_beyond_its_store_is_recovered_from_the_store() {
+    for id in NODES {
+        let mut cluster = lone(id).await;
+        let compact = |cluster: &Cluster| cluster.run(None, &["snapshot", "--node", &id.to_string()]).0;
+        assert!(cluster.terminate(id).success());
+        cluster.restart(id).await;
+        let older = copy_of_running(&mut cluster, id);
+        let mut given_out = 0;
+        for _ in 0..5 {
+            given_out = put(&cluster, id, "after").await;
+            assert_eq!(compact(&cluster), 0);
+        }
+        as_if_copied_slowly(&mut cluster, id, &older, &["log", "log.mark", "digest"]);
+        assert_eq!(cluster.run(Some(id), &["serve"]).0, 1);
+        let (code, said) = cluster.run(Some(id), &["recover", "--force"]);
+        assert!(code == 0 && said.contains("the log begins later than the store ends"), "{said}");
+        cluster.restart(id).await;
+        assert!(has(&cluster, id, "before").await && !has(&cluster, id, "after").await);
+        assert!(put(&cluster, id, "next").await > given_out + 1_000_000);
+    }
 }

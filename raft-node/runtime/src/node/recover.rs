@@ -15,7 +15,7 @@ use raft_node_api::{MemberInfo, StateMachine};
 use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 
 use super::builder::Builder;
-use super::shortfall::{Shortfall, state_beyond_log};
+use super::shortfall::{Beginning, Files, IfGap, Shortfall};
 use crate::base::cancel::CallOff;
 use crate::base::error::StartError;
 use crate::base::raise::{self, Raise};
@@ -40,6 +40,8 @@ pub struct Survivor {
     /// With the present founding id, and the one that `write` has.
     founding: Record,
     shortfall: Option<Shortfall>,
+    /// See [`Alone::skipped_log`].
+    skips_to: Option<SnapshotMeta>,
 }
 
 impl Survivor {
@@ -150,6 +152,11 @@ pub struct Alone {
 }
 
 impl Alone {
+    /// After [`Builder::survivor_despite_gap`]: where the state machine has to skip to, before it applies anything.
+    pub fn skipped_log(&self) -> Option<&SnapshotMeta> {
+        self.survivor.skips_to.as_ref()
+    }
+
     /// The entries that the state machine has not applied, all of which count as committed now.
     pub fn unapplied(&self) -> impl Iterator<Item = Result<Entries, StorageError>> {
         let mut applied = self.survivor.status.applied_index;
@@ -196,11 +203,22 @@ impl<M: StateMachine> Builder<M> {
     /// [`StartError::Snapshot`] if a snapshot with entries that the node lacks cannot be read to its end: mend that, or
     /// move it away to do without it.
     pub fn survivor(self) -> Result<Survivor, StartError> {
-        self.survivor_in(|term| raise::term(term, SystemTime::now()))
+        self.survivor_in(IfGap::Refuse, |term| raise::term(term, SystemTime::now()))
+    }
+
+    /// Like [`survivor`](Self::survivor), and the log may begin later than the state machine ends. The caller must then use
+    /// [`Survivor::recover_with`], and make the machine skip the log.
+    #[doc(hidden)]
+    pub fn survivor_despite_gap(self) -> Result<Survivor, StartError> {
+        self.survivor_in(IfGap::Skip, |term| raise::term(term, SystemTime::now()))
     }
 
     /// A survivor whose recovery is in the term that `next_term` makes of its present term.
-    pub(super) fn survivor_in(mut self, next_term: impl FnOnce(Term) -> Term) -> Result<Survivor, StartError> {
+    pub(super) fn survivor_in(
+        mut self,
+        if_gap: IfGap,
+        next_term: impl FnOnce(Term) -> Term,
+    ) -> Result<Survivor, StartError> {
         let mut config = self.plan()?.config;
         let Builder { mut machine, start, .. } = self;
         let cluster = start.cluster.ok_or(StartError::Missing("identity"))?;
@@ -213,18 +231,17 @@ impl<M: StateMachine> Builder<M> {
         let directory = open::open_directory(Some(&data_dir), GroupId::FIRST, Arc::default())?;
         let restored =
             open::restore(&mut machine, &log, directory.as_deref(), Wanted::AllThereIs, &CallOff::default())?;
-        let applied = machine.applied();
-        // The state machine's files may have been copied later than the log.
-        let is_explained = restored.as_ref().is_some_and(|restored| restored.last.index == applied);
-        let beyond = if is_explained { None } else { state_beyond_log(applied, &log, &founders, directory.as_deref()) };
-        let last_index = log.last_index.max(applied);
-        let noted = digest_file::stored_applied(&data_dir, storage.incarnation());
-        // An entry of an earlier term than the log's last one was given up by an earlier recovery.
-        let lost = noted.filter(|noted| noted.index > last_index && noted.term >= log.last().term);
-        let had_applied = lost.map(|lost| lost.index);
-        let is_short = storage.is_short() || beyond.is_some() || had_applied.is_some();
-        let shortfall = is_short.then_some(Shortfall { last_index, had_applied });
-        let recovered = log.into_recovered(founders, applied, beyond.or(restored));
+        let files = Files {
+            log: &log,
+            is_log_short: storage.is_short(),
+            founders: &founders,
+            snapshots: directory.as_deref(),
+            applied: machine.applied(),
+            restored,
+            noted: digest_file::stored_applied(&data_dir, storage.incarnation()),
+        };
+        let Beginning { applied, restored, skips_to, shortfall } = files.beginning(if_gap);
+        let recovered = log.into_recovered(founders, applied, restored);
         let status = Core::new(config.clone(), recovered.clone(), Instant(0))?.status();
         let known = status.membership.info(config.id);
         let configured = || start.peers.get(&config.id).map(|address| MemberInfo::at(address.clone()).encode());
@@ -240,7 +257,7 @@ impl<M: StateMachine> Builder<M> {
         let founder = if is_founder { member::identity_of(log.data_dir) } else { 0 };
         let term = next_term(status.current_term);
         let write = Core::recover_alone(config.clone(), recovered, term, member::recovered(&info, founder, next))?;
-        Ok(Survivor { storage, status, write, snapshots: directory, data_dir, founding, shortfall })
+        Ok(Survivor { storage, status, write, snapshots: directory, data_dir, founding, shortfall, skips_to })
     }
 }
 

@@ -12,6 +12,7 @@ use raft_storage::{Identity, RecoveredLog, Storage, Store};
 
 use super::backup::{Backup, FIRST_ENTRY, newest};
 use super::builder::Builder;
+use super::shortfall::IfGap;
 use crate::base::error::{SnapshotFileError, StartError};
 use crate::base::pipe::pipe;
 use crate::base::raise::{self, Raise};
@@ -163,7 +164,7 @@ impl<M: StateMachine> Builder<M> {
         // The state has the raised numbers, because a node that is started after a crash in the next steps leads with it.
         let last = LogId::new(raise::term(last.term, SystemTime::now()), raise.index(last.index));
         store(&mut self.machine, &data_dir, SnapshotMeta { last, membership })?;
-        let survivor = self.survivor_in(|term| Term(term.0 + 1))?;
+        let survivor = self.survivor_in(IfGap::Refuse, |term| Term(term.0 + 1))?;
         // A survivor does without a snapshot that is of no use.
         if survivor.status().applied_index != last.index {
             return Err(StartError::Restore("it takes no snapshots, or the copy of the backup is damaged".into()));

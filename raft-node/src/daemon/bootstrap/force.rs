@@ -12,7 +12,7 @@ use crate::daemon::{refuse_beside_leader, stopped, survivor};
 /// Makes this node the only member. Returns whether there were others, or its log was short.
 pub(super) fn new_cluster(config: &NodeConfig) -> Result<bool> {
     stopped::roll_back_copy(config)?;
-    let survivor = stopped::node(config, stopped::store(config)?)?.survivor();
+    let survivor = stopped::node(config, stopped::store(config)?)?.survivor_despite_gap();
     let survivor = survivor.map_err(|error| stopped::explain(config, error))?;
     if survivor.status().last_log.index == LogIndex::ZERO {
         bail!("--force-new-cluster: this member remembers nothing, so there is nothing to begin with");
