@@ -183,7 +183,7 @@ async fn they_take_over_on_nodes_with_many_groups() {
         let builder = Node::builder().identity(id, "test").tls(site.tls(id));
         let builder = builder.data_dir(site.dir.path().join(id.to_string()));
         let node = builder.listen(site.addresses[&id].parse().expect("an address")).start().await.expect("it starts");
-        let options = GroupOptions::new().join(id != ONE);
+        let options = GroupOptions::new().founders([ONE]).join(id != ONE);
         groups.push(node.create_group(GroupId(7), Blank::default(), options).await.expect("it opens"));
         nodes.push(node);
     }

@@ -21,6 +21,17 @@ pub enum StartError {
     /// A setting cannot work. The text names it, and says why.
     #[error("{0}")]
     Setting(String),
+    /// A new group was to be opened on a [`Node`](crate::Node) without peers, and its options say neither that it joins
+    /// nor who the founders are. Nothing was stored.
+    #[error(
+        "group {group} is not on the disk, and this node has no peers: open it with `join(true)` if it runs on other \
+         nodes, or with `founders(..)` to found it"
+    )]
+    #[non_exhaustive]
+    NoFounders {
+        /// The group.
+        group: GroupId,
+    },
     /// The node's name is not valid.
     #[error("`{name}` cannot be the name of a node: it {problem}")]
     Name {

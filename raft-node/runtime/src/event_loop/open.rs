@@ -325,7 +325,7 @@ fn find(tools: &Tools, group: GroupId, begin: Begin) -> Result<Found, StartError
     let (found, answer) = mpsc::channel();
     let open = Open { group, begin, found };
     tools.writer.send(Order::Open(open)).map_err(|_| StartError::Died)?;
-    Ok(answer.recv().map_err(|_| StartError::Died)??)
+    answer.recv().map_err(|_| StartError::Died)?
 }
 
 /// This node's identity in a group: 0 for a founder. A node that joins knows no `founders`, and has the identity of its

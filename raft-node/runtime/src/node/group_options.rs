@@ -46,6 +46,9 @@ impl Default for GroupOptions {
 
 impl GroupOptions {
     /// Default settings. The founders are this node and all [peers](NodeBuilder::peers) of the node's configuration.
+    ///
+    /// A node without peers founds no group with these: say [`join`](Self::join), or name the node in
+    /// [`founders`](Self::founders). A group that is on the disk opens either way.
     pub fn new() -> Self {
         GroupOptions::default()
     }

@@ -81,7 +81,8 @@ use crate::node::launch::{ClientService, Prepared, Start, node_settings};
 ///
 /// // `Count` is a state machine that counts commands: each group has one of its own.
 /// for id in [1, 2, 70_000] {
-///     let raft = node.create_group(GroupId(id), Count::default(), GroupOptions::new()).await?;
+///     let alone = GroupOptions::new().founders([node.id()]);
+///     let raft = node.create_group(GroupId(id), Count::default(), alone).await?;
 ///     raft.leader().wait_for(Option::is_some).await?;
 ///     assert_eq!(raft.propose("command").await?.reply, "1");
 /// }

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::inbox::{Guard, Inbox, News};
 use crate::base::durations::Durations;
-use crate::base::error::Fatal;
+use crate::base::error::{Fatal, StartError};
 use crate::base::request::Life;
 use crate::base::timings::Timings;
 
@@ -40,7 +40,8 @@ pub(crate) enum Begin {
     /// With these voters, which the caller has named. Opening fails if others are stored, unless the membership may
     /// have changed since.
     Named(Vec<NodeId>),
-    /// With the nodes of the configuration as voters. Others may be stored once the group has entries.
+    /// With the nodes of the configuration as voters. Others may be stored once the group has entries. If this node is
+    /// the only one, a new group is refused: more likely than not it runs elsewhere, and the node was meant to join.
     Configured(Vec<NodeId>),
     /// Without this node, which is no member until the group adds it.
     Join,
@@ -59,7 +60,7 @@ impl Begin {
 pub(crate) struct Open {
     pub(crate) group: GroupId,
     pub(crate) begin: Begin,
-    pub(crate) found: Sender<Result<Found, StorageError>>,
+    pub(crate) found: Sender<Result<Found, StartError>>,
 }
 
 /// Bytes of entries at which a batch is complete. After a disk has hung for a while, it must not be given gigabytes in
@@ -211,9 +212,13 @@ fn report(last: &mut Vec<(Life, WriteSeq)>, inbox: &Inbox) {
 /// Reads what the log holds, and the voters with which the group began.
 ///
 /// The voters are stored when the group is opened for the first time. From then on, the stored ones count.
-fn look<S: Storage>(storage: &mut S, group: GroupId, begin: &Begin) -> Result<Found, StorageError> {
+fn look<S: Storage>(storage: &mut S, group: GroupId, begin: &Begin) -> Result<Found, StartError> {
     let log = storage.recover(group)?;
     let Some(founders) = storage.founders(group)? else {
+        if matches!(begin, Begin::Configured(voters) if voters.len() < 2) && log.last_index == raft_core::LogIndex::ZERO
+        {
+            return Err(StartError::NoFounders { group });
+        }
         storage.pin_founders(group, begin.voters())?;
         return Ok(Found { log, founders: begin.voters().to_vec() });
     };
@@ -427,13 +432,19 @@ pub(crate) mod tests {
         };
         let first = founders(&mut storage, &[1, 2, 3], false).expect("a new group");
         assert!(
-            matches!(founders(&mut storage, &[1, 2, 3, 4], false), Err(StorageError::WrongFounders { .. })),
+            matches!(
+                founders(&mut storage, &[1, 2, 3, 4], false),
+                Err(StartError::Storage(StorageError::WrongFounders { .. }))
+            ),
             "it has not begun"
         );
         let (_, write) = write_of(GroupId(1), 1);
         storage.write(&[(GroupId(1), write)]).expect("written");
         assert_eq!(founders(&mut storage, &[1, 2, 3, 4], false).expect("the same group"), first);
-        assert!(matches!(founders(&mut storage, &[1, 2, 3, 4], true), Err(StorageError::WrongFounders { .. })));
+        assert!(matches!(
+            founders(&mut storage, &[1, 2, 3, 4], true),
+            Err(StartError::Storage(StorageError::WrongFounders { .. }))
+        ));
     }
 
     /// A second sync could succeed without having written what the first one lost.

@@ -81,7 +81,10 @@ async fn fail_a_write(is_prompt: bool) {
     let node = builder.start_with(storage, transport, inbox).await.expect("started");
     let mut rafts = Vec::new();
     for id in 1..=5 {
-        let raft = node.create_group(GroupId(id), Numbers::default(), GroupOptions::new()).await.expect("opened");
+        let raft = node
+            .create_group(GroupId(id), Numbers::default(), GroupOptions::new().founders([node.id()]))
+            .await
+            .expect("opened");
         raft.leader().wait_for(Option::is_some).await.expect("it runs");
         raft.propose(Numbers::command(1)).await.expect("applied");
         rafts.push(raft);
@@ -107,7 +110,10 @@ async fn a_node_without_others_finishes_its_writes_before_it_ends() {
         Fragile { storage: MemoryStorage::new(), broken: Arc::default(), busy: busy.clone(), is_prompt: false };
     let builder = Node::builder().identity(NodeId(1), "groups");
     let node = builder.start_with(storage, transport, inbox).await.expect("started");
-    let raft = node.create_group(GroupId(1), Numbers::default(), GroupOptions::new()).await.expect("opened");
+    let raft = node
+        .create_group(GroupId(1), Numbers::default(), GroupOptions::new().founders([node.id()]))
+        .await
+        .expect("opened");
     raft.leader().wait_for(Option::is_some).await.expect("it runs");
     raft.propose(Numbers::command(1)).await.expect("applied");
     let last = raft.status().await.expect("it runs").last_log.index;

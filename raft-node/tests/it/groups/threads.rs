@@ -252,7 +252,7 @@ async fn a_state_machine_that_takes_long_to_go_holds_up_no_other_group() {
     let (other, _) = group_of(&node, 1).await;
     let leaving = Gate::default();
     let heavy = Heavy { applied: LogIndex::ZERO, leaving: leaving.clone() };
-    node.create_group(GroupId(2), heavy, GroupOptions::new()).await.expect("opened");
+    node.create_group(GroupId(2), heavy, GroupOptions::new().founders([node.id()])).await.expect("opened");
     leaving.close();
     let stopping = node.stop_group(GroupId(2));
     tokio::pin!(stopping);
