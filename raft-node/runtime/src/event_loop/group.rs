@@ -190,6 +190,11 @@ impl Group {
             Request::Read(reads) => self.read(reads),
             Request::ChangeMembership { mut change, responder } => {
                 let core = self.driver.core();
+                if core.is_leader()
+                    && let Err(error) = self.own.origin.check(&change)
+                {
+                    return responder.fail(error.into());
+                }
                 node.roster.complete(core.membership().1, &mut change);
                 let (status, patience) = (core.status(), core.config().election_timeout / 2);
                 let is_silent = |id| status.followers.iter().any(|f| f.id == id && f.silent_for >= patience);
@@ -198,6 +203,7 @@ impl Group {
                 if let Some(binding) = &node.binding {
                     binding.complete(core, &mut change);
                 }
+                self.own.origin.complete(core.membership().1, &mut change);
                 self.driver.change_membership(now, &change, responder);
             }
             Request::Transfer { to, done } => match self.driver.transfer_leadership(now, to) {
@@ -421,6 +427,7 @@ impl Group {
         if core.status().followers.iter().any(|follower| follower.member == MemberRole::Leaving) {
             return;
         }
+        self.own.origin.complete(core.membership().1, &mut change);
         self.driver.change_membership(now, &change, Responder::ignore());
     }
 

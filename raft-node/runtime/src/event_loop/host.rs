@@ -26,6 +26,7 @@ use super::ports::Outlets;
 use crate::base::error::{Fatal, GroupError};
 use crate::base::request::{Life, Request, Stopped, refuse};
 use crate::founding::binding::Binding;
+use crate::peers::origin::Verdict;
 use crate::peers::roster::LocalMember;
 use crate::peers::status::{Advance, Participation, Reception, depends_on_others, is_empty_founder};
 use crate::snapshot::event::SnapshotEvent;
@@ -381,9 +382,13 @@ impl<T: Transport> Host<T> {
             group.own.pulse.received(timings, &messages);
         }
         let Outlets { roster, transport, .. } = &mut self.outlets;
-        for message in messages {
+        for mut message in messages {
             if roster.counts(id, &message, data_dir) {
-                group.driver.step(now, Input::Message(message));
+                match group.own.origin.judge(&mut message) {
+                    Verdict::Take => group.driver.step(now, Input::Message(message)),
+                    Verdict::Refuse(refusal) => transport.send(id, &mut vec![refusal]),
+                    Verdict::Refused => {}
+                }
             } else {
                 roster.ignored(now, id, (message.from, data_dir), transport);
             }
@@ -398,7 +403,9 @@ impl<T: Transport> Host<T> {
             return self.end(life.group, Err(why));
         }
         if let Internal::Snapshot(SnapshotEvent::Received(received, data_dir)) = &internal
-            && !(group.participation.is_free() && self.outlets.roster.may_ask(life.group, (received.from, *data_dir)))
+            && !(group.participation.is_free()
+                && group.own.origin.takes(received)
+                && self.outlets.roster.may_ask(life.group, (received.from, *data_dir)))
         {
             // The core is not told of it, so the next turn discards it.
             group.own.arrived.push(received.id);

@@ -33,6 +33,7 @@ use crate::base::timings::{Probe, Pulse};
 use crate::handle::{Links, Raft};
 use crate::peers::admission::Doorkeeper;
 use crate::peers::member::{self, identity_of};
+use crate::peers::origin::Origin;
 use crate::peers::roster::Addresses;
 use crate::peers::status::{Participation, Standing};
 use crate::snapshot::directory::Directory;
@@ -174,12 +175,12 @@ pub(crate) fn open<M: StateMachine>(
     check_room(&config, tools.room)?;
     // Checks the settings before `find` stores the founders: the next attempt may name others.
     Core::new(config.clone(), Recovered::fresh(Membership::default()), tools.now())?;
-    let Found { log, founders } = find(tools, life.group, begin)?;
-    config.identity = identity(&founders, tools.incarnation);
+    let Found { log, founders: pinned } = find(tools, life.group, begin)?;
+    config.identity = identity(&pinned, tools.incarnation);
     if tools.address.is_some() && log.last_index == LogIndex::ZERO {
-        warn_of_unreachable(tools, life.group, &founders);
+        warn_of_unreachable(tools, life.group, &pinned);
     }
-    let founders = member::founders(&founders, &tools.configured);
+    let founders = member::founders(&pinned, &tools.configured);
     let directory = open_directory(tools.data_dir.as_deref(), life.group, tools.limiter.clone())?;
     let wanted = Wanted::at_start(tools.id, &log, &founders);
     let restored = restore(&mut machine, &log, directory.as_deref(), wanted, &tools.call_off)?;
@@ -196,9 +197,7 @@ pub(crate) fn open<M: StateMachine>(
     let applied_before = digest.as_ref().map_or(LogId::ZERO, |digest| digest.last_applied());
     let core = Core::new(config, recovered, tools.now())?.having_applied(applied_before);
 
-    let damage = directory.as_ref().map(|directory| directory.damage.clone()).unwrap_or_default();
-    let snapshots = SnapshotMetrics { damage, ..SnapshotMetrics::default() };
-    let metrics = Metrics { snapshots: Arc::new(snapshots), ..tools.metrics.clone() };
+    let metrics = group_metrics(tools, directory.as_deref());
     let (inbox, stager) = (tools.inbox.of(life), machine.stager());
     let shelf = Shelf {
         directory,
@@ -226,6 +225,7 @@ pub(crate) fn open<M: StateMachine>(
         life,
         applier: tools.pool.admit(life.group, Applier::new(start)),
         snapshots: Manager::new(ledger, durable.is_some(), shelf.clone()),
+        origin: Origin::new(tools.id, life.group, pinned, core.membership().1, tools.sole_log.is_some()),
         written: None,
         removed: None,
         arrived: Vec::new(),
@@ -274,6 +274,13 @@ pub(crate) fn open<M: StateMachine>(
         over: false,
     };
     Ok(Opened { group, shelf, published, reservation, digest })
+}
+
+/// The node's metrics, with new ones for the snapshots in a group's `directory`.
+fn group_metrics(tools: &Tools, directory: Option<&Directory>) -> Metrics {
+    let damage = directory.map(|directory| directory.damage.clone()).unwrap_or_default();
+    let snapshots = SnapshotMetrics { damage, ..SnapshotMetrics::default() };
+    Metrics { snapshots: Arc::new(snapshots), ..tools.metrics.clone() }
 }
 
 /// Removes the snapshots that neither this log nor the state machine needs.

@@ -17,6 +17,7 @@ use crate::base::reply::{Flusher, Outcome, Responder};
 use crate::base::request::{Life, ReadRequest};
 use crate::base::timings::{Pulse, Timings};
 use crate::founding::binding::Binding;
+use crate::peers::origin::Origin;
 use crate::peers::roster::Roster;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::manager::{Manager, Task};
@@ -61,6 +62,7 @@ pub(crate) struct GroupState {
     pub(crate) life: Life,
     pub(crate) applier: Box<dyn Submit>,
     pub(crate) snapshots: Manager,
+    pub(crate) origin: Origin,
     /// The last write that was durable as soon as it was handed over, until the core hears of it in the same turn.
     pub(crate) written: Option<WriteSeq>,
     /// Index of the entry that has removed this node from the group, until it is applied. The state machine is then
@@ -106,6 +108,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
             self.own.pulse.sent(timings, messages);
         }
         self.node.activity.sends(messages);
+        self.own.origin.mark(messages);
         self.node.transport.send(self.own.life.group, messages);
     }
 
@@ -172,6 +175,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
                 tracing::info!(%group, %index, voters = ?membership.voters(), outgoing = ?membership.outgoing(),
                     learners = ?membership.learners(), "membership");
                 self.own.unsettled = Some(*index);
+                self.own.origin.follow(membership);
                 self.node.roster.follow(group, (*settled, membership), &mut self.node.transport);
                 self.own.look_at_members = Instant(0);
             }
@@ -180,6 +184,7 @@ impl<T: Transport> Ports for Desk<'_, T> {
                 tracing::warn!(%group, %index, "this node has been removed from the cluster; it can be stopped, \
                     unless the list of members shows that it was added again");
                 self.own.removed = Some(*index);
+                self.own.look_at_members = Instant(0);
                 self.node.roster.removed(group, *index);
             }
             Event::Truncated { from } => tracing::info!(%group, %from, "uncommitted entries gave way to the leader's"),

@@ -53,7 +53,8 @@ impl GroupOptions {
         GroupOptions::default()
     }
 
-    /// Sets the voters with which the group begins. All its nodes must be given the same.
+    /// Sets the voters with which the group begins. All its nodes must be given the same: groups with one id and
+    /// different founders are separate groups, and refuse each other's entries.
     ///
     /// They are stored when the group is first opened; from then on the membership is in the group's log. Their
     /// addresses are those of [`NodeBuilder::peers`]. A node that is not among these peers, because it was started

@@ -1,6 +1,8 @@
-//! What the log holds of each member besides its id: address, name, a founder's identity, and the founding id.
+//! What the log holds of each member besides its id: address, name, a founder's identity, the founding id, and the
+//! founders.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use raft_core::{Membership, MembershipChange, NodeId};
@@ -25,9 +27,9 @@ fn over(own: &MemberInfo, known: &MemberInfo) -> MemberInfo {
     MemberInfo { address: newer(&own.address, &known.address), name: newer(&own.name, &known.name) }
 }
 
-/// What [`Membership::info`] holds of a member: the fields of [`MemberInfo`], then `founder`, then `founding`.
+/// What [`Membership::info`] holds of a member: the fields of [`MemberInfo`], then `founder`, `founding` and `origin`.
 ///
-/// So a new field of [`MemberInfo`] must come after these two in the encoding.
+/// So a new field of [`MemberInfo`] must come after these three in the encoding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Entry {
     info: MemberInfo,
@@ -37,12 +39,17 @@ struct Entry {
     /// The id of the cluster's founding. It is kept here because earlier versions pass over it. One member that has it
     /// is enough.
     founding: Option<FoundingId>,
+    /// The voters that have [founded](super::origin) the group. Here, too, one member that has them is enough.
+    origin: Vec<NodeId>,
 }
 
 impl Entry {
     fn encode(&self) -> Bytes {
-        let Entry { info: MemberInfo { address, name }, founder, founding } = self;
+        let Entry { info: MemberInfo { address, name }, founder, founding, origin } = self;
         let bytes = match (founder, founding) {
+            _ if !origin.is_empty() => {
+                postcard::to_stdvec(&(address, name, founder, founding.map_or(0, |id| id.0.get()), origin))
+            }
             (0, None) => return self.info.encode(),
             (_, None) => postcard::to_stdvec(&(address, name, founder)),
             (_, Some(founding)) => postcard::to_stdvec(&(address, name, founder, founding)),
@@ -57,7 +64,13 @@ impl Entry {
             return Some(Entry::default());
         }
         let ((_, _, founder), rest) = postcard::take_from_bytes::<(&str, &str, u64)>(bytes).unwrap_or_default();
-        Some(Entry { info: MemberInfo::decode(bytes)?, founder, founding: postcard::from_bytes(rest).ok() })
+        let (founding, rest) = postcard::take_from_bytes::<u64>(rest).unwrap_or_default();
+        Some(Entry {
+            info: MemberInfo::decode(bytes)?,
+            founder,
+            founding: NonZeroU64::new(founding).map(FoundingId),
+            origin: postcard::from_bytes(rest).unwrap_or_default(),
+        })
     }
 }
 
@@ -83,12 +96,8 @@ pub(crate) fn founding(membership: &Membership) -> Option<FoundingId> {
 
 /// Adds the `founding` id to the information of all members that stay, unless one of them has it after the `change`.
 pub(crate) fn keep_founding(membership: &Membership, change: &mut MembershipChange, founding: FoundingId) {
-    let after = |id: NodeId| {
-        let given = change.info.iter().rfind(|(named, _)| *named == id);
-        Some((id, Entry::decode(&given.map_or_else(|| membership.info(id), |(_, info)| info.clone()))?))
-    };
     let staying: Vec<_> =
-        membership.members().into_iter().filter(|id| !change.removed.contains(id)).filter_map(after).collect();
+        staying(membership, change).filter_map(|(id, info)| Some((id, Entry::decode(&info)?))).collect();
     if staying.iter().any(|(_, entry)| entry.founding == Some(founding)) {
         return;
     }
@@ -96,6 +105,37 @@ pub(crate) fn keep_founding(membership: &Membership, change: &mut MembershipChan
         change.info.retain(|(named, _)| *named != id);
         change.info.push((id, Entry { founding: Some(founding), ..entry }.encode()));
     }
+}
+
+/// The founders in a membership; none if it does not have them.
+pub(crate) fn origin(membership: &Membership) -> Vec<NodeId> {
+    let entries = membership.members().into_iter().filter_map(|id| Entry::decode(&membership.info(id)));
+    entries.map(|entry| entry.origin).find(|origin| !origin.is_empty()).unwrap_or_default()
+}
+
+/// Adds the `founders` to the information of all members that stay, unless one of them has them after the `change`.
+pub(crate) fn keep_origin(membership: &Membership, change: &mut MembershipChange, founders: &[NodeId]) {
+    let staying: Vec<_> = staying(membership, change).filter_map(|(id, info)| Some((id, own_entry(&info)?))).collect();
+    if staying.iter().any(|(_, entry)| entry.origin == founders) {
+        return;
+    }
+    for (id, entry) in staying {
+        change.info.retain(|(named, _)| *named != id);
+        change.info.push((id, Entry { origin: founders.to_vec(), ..entry }.encode()));
+    }
+}
+
+/// The members that a `change` does not remove, each with the information that it has afterwards.
+fn staying(membership: &Membership, change: &MembershipChange) -> impl Iterator<Item = (NodeId, Bytes)> {
+    membership.members().into_iter().filter(move |id| !change.removed.contains(id)).map(move |id| {
+        let given = change.info.iter().rfind(|(named, _)| *named == id);
+        (id, given.map_or_else(|| membership.info(id), |(_, info)| info.clone()))
+    })
+}
+
+/// Decodes information only if encoding it again loses nothing. A format of the user's may begin like an [`Entry`].
+fn own_entry(info: &[u8]) -> Option<Entry> {
+    Entry::decode(info).filter(|entry| info.is_empty() || entry.encode() == info)
 }
 
 /// The information of a node that is recovered: what was `known` of it, with a new `founding` id. `founder` is the
@@ -135,7 +175,7 @@ pub(crate) fn keep_founders(membership: &Membership, info: &mut [(NodeId, Bytes)
         let known = if membership.identity(*id) == 0 { identity(membership, *id) } else { 0 };
         let founder = if known == 0 { given.founder } else { known };
         // A caller may have copied the information from the membership of another cluster.
-        let kept = Entry { info: printable(&given.info), founder, founding: None };
+        let kept = Entry { info: printable(&given.info), founder, ..Entry::default() };
         if kept != given {
             *new = kept.encode();
         }
@@ -155,7 +195,7 @@ pub(crate) fn corrections(
         let known = Entry::decode(&membership.info(id))?;
         let info = told.get(&id).map_or_else(|| known.info.clone(), |own| over(own, &known.info));
         let founder = if identity(membership, id) == 0 { met(id).unwrap_or(0) } else { known.founder };
-        let corrected = Entry { info, founder, founding: known.founding };
+        let corrected = Entry { info, founder, ..known.clone() };
         (corrected != known).then(|| (id, corrected.encode()))
     };
     membership.members().into_iter().filter_map(correction).collect()

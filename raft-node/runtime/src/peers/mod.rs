@@ -2,5 +2,6 @@
 
 pub(crate) mod admission;
 pub(crate) mod member;
+pub(crate) mod origin;
 pub(crate) mod roster;
 pub(crate) mod status;

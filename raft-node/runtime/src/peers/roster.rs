@@ -133,7 +133,9 @@ impl Roster {
         let LocalMember { id, identity, .. } = self.views.get(&group)?.own;
         let (membership, present) = (core.membership().1, core.config().identity);
         if !membership.contains(id) {
-            return Some(present);
+            // After its removal a node shows again that it has joined, and is no founder of another group.
+            let is_removed = core.membership_settled() == core.membership().0;
+            return Some(if is_removed { identity } else { present });
         }
         match member::identity(membership, id) {
             0 => (present == 0 || core.has_caught_up()).then_some(0),

@@ -1,5 +1,6 @@
 //! Many groups on the nodes of one cluster: RocksDB, QUIC and certificates are real, the state machines small.
 
+mod apart;
 mod budgets;
 mod clients;
 mod disk;
