@@ -197,7 +197,7 @@ async fn they_take_over_on_nodes_with_many_groups() {
     }
 }
 
-/// No leader learns of data directories there.
+/// No leader learns of data directories, since this transport passes none on.
 #[tokio::test]
 async fn they_take_over_with_a_transport_of_the_users() {
     let (site, network) = (Site::new(), MemoryNetwork::new());

@@ -195,7 +195,7 @@ impl Group {
                 {
                     return responder.fail(error.into());
                 }
-                node.roster.complete(core.membership().1, &mut change);
+                node.roster.complete(self.own.life.group, core.membership().1, &mut change);
                 let (status, patience) = (core.status(), core.config().election_timeout / 2);
                 let is_silent = |id| status.followers.iter().any(|f| f.id == id && f.silent_for >= patience);
                 // Otherwise what a silent member said of itself before would overwrite the new information.
@@ -421,7 +421,8 @@ impl Group {
             return;
         }
         // The change may be refused now, or another one may come first: check again soon.
-        self.own.look_at_members = if self.holds_commands(node) { now } else { now + core.config().heartbeat_interval };
+        let is_urgent = self.holds_commands(node) || node.roster.records_only_in_log();
+        self.own.look_at_members = if is_urgent { now } else { now + core.config().heartbeat_interval };
         // Another change would cut the connection to a member that was removed by the last one, and may not know of
         // that yet.
         if core.status().followers.iter().any(|follower| follower.member == MemberRole::Leaving) {

@@ -383,6 +383,9 @@ impl<T: Transport> Host<T> {
         }
         let Outlets { roster, transport, .. } = &mut self.outlets;
         for mut message in messages {
+            if roster.meet(id, (message.from, data_dir), transport) {
+                group.own.look_at_members = Instant(0);
+            }
             if roster.counts(id, &message, data_dir) {
                 match group.own.origin.judge(&mut message) {
                     Verdict::Take => group.driver.step(now, Input::Message(message)),
@@ -427,6 +430,7 @@ impl<T: Transport> Host<T> {
             if group.participation.is_free() && self.outlets.roster.concerns(*id, peer) {
                 activate(&mut self.active, group);
                 group.driver.step(now, Input::LinkReset(peer));
+                self.outlets.roster.greet(*id, peer, &mut self.outlets.transport);
             }
         }
     }

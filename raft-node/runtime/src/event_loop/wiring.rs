@@ -163,6 +163,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     let (reader, reader_thread) = reader::spawn(storage.reader(), inbox.clone())?;
     let max_inline_entries = applier::max_inline_entries(storage.is_prompt());
     let watch = writer::Watch { timings: timings.clone(), syncs: metrics.syncs.clone() };
+    let stored_incarnation = storage.incarnation();
     let writer = writer::spawn(storage, inbox.clone(), watch)?;
     let (keeper, keeper_threads) = writers::spawn()?;
     let (pool, mut threads) = Pool::spawn(applier_threads)?;
@@ -211,7 +212,10 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
         configured: tools.configured.clone(),
         metrics: metrics.clone(),
     };
-    let roster = Roster::new(configured, (id, info), doorkeeper);
+    let mut roster = Roster::new(configured, (id, info), doorkeeper);
+    if reports.is_none() {
+        roster.check_disks(stored_incarnation);
+    }
     let outlets = Outlets {
         transport,
         roster,

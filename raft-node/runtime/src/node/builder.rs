@@ -182,11 +182,13 @@ impl<M: StateMachine> Builder<M> {
     ///
     /// Snapshots are kept in the data directory. Without one the log is never compacted.
     ///
-    /// The transport vouches for the peers. It must not accept a node that has lost its disk and returns under its old
-    /// id: such a node has forgotten what it acknowledged, and a majority that includes it can lose committed entries.
-    /// (The built-in transport sees to that; a [`QuicTransport`](raft_net::QuicTransport) of your own needs a
-    /// [`PeerCheck`](raft_net::PeerCheck).) Clients are not served either: [`serve_clients`](Self::serve_clients) is
-    /// refused.
+    /// The transport authenticates the peers. With each message it passes on the sender's [`Storage::incarnation`], as
+    /// the `data_dir` of [`Inbound::Messages`]. By that, this node notices a peer that has lost its disk and returns under
+    /// its old id: such a peer has forgotten what it acknowledged, and a majority that includes it can lose committed
+    /// entries. (A [`QuicTransport`](raft_net::QuicTransport) of your own needs
+    /// [`NetConfig::incarnation`](raft_net::NetConfig::incarnation).) With a `data_dir` of 0 nothing is noticed.
+    ///
+    /// Clients are not served: [`serve_clients`](Self::serve_clients) is refused.
     ///
     /// [`listen`](Self::listen), [`tls`](Self::tls), [`renewed_tls`](Self::renewed_tls),
     /// [`net_limits`](Self::net_limits) (except for `snapshot_bytes_per_second`) and

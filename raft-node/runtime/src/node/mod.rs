@@ -350,10 +350,8 @@ impl NodeBuilder {
     ///
     /// Snapshots are kept in the data directory; without one, logs are never compacted.
     ///
-    /// The transport is responsible for who the peers are. It must refuse a node that has lost its disk and comes back
-    /// under its old id: that node has forgotten what it acknowledged, and a majority that includes it can lose
-    /// committed entries. (The node's own transport takes care of this; a [`QuicTransport`](raft_net::QuicTransport)
-    /// needs a [`PeerCheck`](raft_net::PeerCheck).)
+    /// The transport authenticates the peers, and passes on their data directories: see
+    /// [`Builder::start_with`](crate::Builder::start_with).
     ///
     /// Clients are not served: [`serve_clients`](Self::serve_clients) is refused. [`listen`](Self::listen),
     /// [`tls`](Self::tls), [`renewed_tls`](Self::renewed_tls), [`net_limits`](Self::net_limits) (except for

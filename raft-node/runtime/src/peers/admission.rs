@@ -61,7 +61,7 @@ struct Trusted {
 }
 
 impl Trusted {
-    /// An id under which nobody was ever admitted belongs to a transport of the user's, who vouches for the peers.
+    /// An id under which nobody was ever admitted belongs to a transport of the user's: see [`disks`](super::disks).
     fn includes(&self, (id, data_dir): Sender) -> bool {
         self.peers.get(&id).is_none_or(|meant| *meant == Some(data_dir))
     }
@@ -69,7 +69,7 @@ impl Trusted {
 
 #[derive(Debug, Default)]
 struct State {
-    /// `None` with a storage of the user's, who then vouches for the peers.
+    /// `None` with a storage and a transport of the user's.
     records: Option<Records>,
     /// This node, and the identity of its data directory.
     own: Option<(NodeId, u64)>,
@@ -252,7 +252,7 @@ impl Doorkeeper {
     /// Identity of the data directory of this node, or of the peer last admitted under `id`; `None` for a newcomer.
     pub(crate) fn met(&self, id: NodeId) -> Option<u64> {
         let state = self.lock();
-        // Where the user vouches for the peers, data directories are not checked.
+        // A transport of the user's has nobody admitted.
         state.records.as_ref()?;
         let own = state.own.filter(|(own, _)| *own == id).map(|(_, identity)| identity);
         own.or_else(|| {

@@ -133,6 +133,11 @@ fn staying(membership: &Membership, change: &MembershipChange) -> impl Iterator<
     })
 }
 
+/// Whether a member's information is in this library's format, and not in one of the user's.
+pub(crate) fn is_in_own_format(info: &[u8]) -> bool {
+    own_entry(info).is_some()
+}
+
 /// Decodes information only if encoding it again loses nothing. A format of the user's may begin like an [`Entry`].
 fn own_entry(info: &[u8]) -> Option<Entry> {
     Entry::decode(info).filter(|entry| info.is_empty() || entry.encode() == info)

@@ -187,6 +187,11 @@ impl Origin {
     }
 }
 
+/// Whether a message is from a leader that says that it is one of its group's founders.
+pub(crate) fn is_from_founder(message: &Message) -> bool {
+    leaders_epoch(message).is_some_and(|epoch| epoch & FROM_FOUNDER != 0)
+}
+
 fn leaders_epoch(message: &Message) -> Option<u64> {
     match message {
         Message::AppendEntries(append) => Some(append.epoch),
@@ -278,7 +283,7 @@ mod tests {
         let mut reply = ack(marked);
         assert_eq!((leader.judge(&mut reply), reply), (Verdict::Take, ack(7)));
         let joined = heartbeat_of(&node(1, &[], &[1, 2], &[2]));
-        assert_eq!([heartbeat, joined].map(|message| leaders_epoch(&message.body).unwrap() & FROM_FOUNDER != 0), [true, false]);
+        assert_eq!([heartbeat, joined].map(|message| is_from_founder(&message.body)), [true, false]);
         let bound = Origin::new(NodeId(1), GroupId::FIRST, ids(&[1]), &membership(&[1, 4], &[]), true);
         assert_eq!(heartbeat_of(&bound), unmarked());
     }

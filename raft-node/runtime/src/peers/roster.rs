@@ -11,6 +11,7 @@ use raft_node_api::MemberInfo;
 use tokio::sync::watch;
 
 use super::admission::{Doorkeeper, Sender};
+use super::disks::Disks;
 use super::member;
 
 /// Addresses of nodes (`host:port`).
@@ -27,6 +28,8 @@ pub(crate) struct Roster {
     views: HashMap<GroupId, View>,
     links: BTreeMap<NodeId, Link>,
     doorkeeper: Doorkeeper,
+    /// Only with a transport of the user's, which does not ask the `doorkeeper`.
+    disks: Option<Disks>,
     /// Number of groups that look for unknown peers (`View::seeks`). Unless it is 0, the transport reports nodes that
     /// are no peers.
     seeking: usize,
@@ -86,7 +89,30 @@ impl Roster {
     /// `own`: this node, and what it says of itself.
     pub(crate) fn new(configured: Addresses, own: (NodeId, MemberInfo), doorkeeper: Doorkeeper) -> Self {
         let links = BTreeMap::new();
-        Roster { configured, views: HashMap::new(), links, doorkeeper, own: own.0, told: [own].into(), seeking: 0 }
+        Roster {
+            configured,
+            views: HashMap::new(),
+            links,
+            doorkeeper,
+            disks: None,
+            own: own.0,
+            told: [own].into(),
+            seeking: 0,
+        }
+    }
+
+    /// Has the senders of messages judged by their data directories. For a transport of the user's, before a group is
+    /// opened. `incarnation` is that of this node's storage.
+    pub(crate) fn check_disks(&mut self, incarnation: Option<u128>) {
+        self.disks = Some(Disks::new(self.own, incarnation));
+    }
+
+    /// Identity of the data directory of this node, or of a peer that it has met.
+    fn met(&self, group: GroupId, id: NodeId) -> Option<u64> {
+        match &self.disks {
+            Some(disks) => disks.met(group, id),
+            None => self.doorkeeper.met(id),
+        }
     }
 
     /// Notes what a peer says of itself. Returns whether the peer is a member and this is new.
@@ -112,14 +138,14 @@ impl Roster {
         // one with a founder's id that has lost its disk.
         let has_joined = self.views.get(&group).is_none_or(|view| view.own.identity != 0);
         let is_founder = membership.contains(self.own) && !has_joined;
-        member::corrections(membership, &self.told, |id| self.doorkeeper.met(id).filter(|_| is_founder))
+        member::corrections(membership, &self.told, |id| self.met(group, id).filter(|_| is_founder))
     }
 
     /// Completes the information in a change: see [`member::name_promoted`] and [`member::keep_founders`]. With a
-    /// transport of the user, the information is the user's own, and stays as it is.
-    pub(crate) fn complete(&self, membership: &Membership, change: &mut MembershipChange) {
-        if self.doorkeeper.met(self.own).is_some() {
-            member::name_promoted(membership, change, |id| self.doorkeeper.met(id));
+    /// transport that passes on no data directories, there are no identities to write.
+    pub(crate) fn complete(&self, group: GroupId, membership: &Membership, change: &mut MembershipChange) {
+        if self.met(group, self.own).is_some() {
+            member::name_promoted(membership, change, |id| self.met(group, id));
             member::keep_founders(membership, &mut change.info);
         }
     }
@@ -140,7 +166,9 @@ impl Roster {
         match member::identity(membership, id) {
             0 => (present == 0 || core.has_caught_up()).then_some(0),
             meant if meant == identity => Some(membership.identity(id)),
-            _ => Some(identity),
+            // A founder that has lost its disk must not stand for election with what it has been sent since. The
+            // built-in transport lets nothing reach it.
+            _ => Some(self.disks.as_ref().and_then(|disks| disks.own_if_not_meant(group)).unwrap_or(identity)),
         }
     }
 
@@ -170,6 +198,9 @@ impl Roster {
         };
         self.views.insert(group, view);
         self.follow(group, membership, transport);
+        for peer in membership.1.members() {
+            self.greet(group, peer, transport);
+        }
     }
 
     /// Updates the peers to the newest membership of a group, which is [settled](raft_core::Raft::membership_settled)
@@ -183,6 +214,9 @@ impl Roster {
         transport: &mut impl Transport,
     ) {
         let Some(view) = self.views.get_mut(&group) else { return };
+        if let Some(disks) = &mut self.disks {
+            disks.follow(group, membership);
+        }
         let members = membership.members().into_iter().collect();
         for gone in std::mem::replace(&mut view.members, members).difference(&view.members) {
             if *gone != self.own {
@@ -314,10 +348,33 @@ impl Roster {
         self.tell(changed, &[], transport);
     }
 
+    /// Notes the sender of a message. Returns whether a leader may have a new identity to write into the log.
+    pub(crate) fn meet(&mut self, group: GroupId, sender: Sender, transport: &mut impl Transport) -> bool {
+        let is_new = self.disks.as_mut().is_some_and(|disks| disks.meet(group, sender));
+        if is_new {
+            // The sender may have opened the group after this node's greeting.
+            self.greet(group, sender.0, transport);
+        }
+        is_new
+    }
+
+    /// Shows this node's data directory to a peer, if that needs a [greeting](Disks::greeting) to learn of it.
+    pub(crate) fn greet(&self, group: GroupId, peer: NodeId, transport: &mut impl Transport) {
+        if let Some(greeting) = self.disks.as_ref().and_then(|disks| disks.greeting(group, peer)) {
+            transport.send(group, &mut vec![greeting]);
+        }
+    }
+
+    /// Whether a restart makes this node forget the data directories of founders that its log does not have yet.
+    pub(crate) fn records_only_in_log(&self) -> bool {
+        self.disks.is_some()
+    }
+
     /// Whether a message counts. Votes, acknowledgements and requests for a read index do not if the sender only has a
     /// member's id, and not its disk.
     pub(crate) fn counts(&mut self, group: GroupId, message: &Envelope, data_dir: u128) -> bool {
         self.doorkeeper.counts(group, message, data_dir)
+            && self.disks.as_mut().is_none_or(|disks| disks.counts(group, message, data_dir))
     }
 
     /// Handles a message that did not count. If the peer has not said yet that it belongs to this group, its link is
@@ -338,6 +395,9 @@ impl Roster {
         let Some(view) = self.views.remove(&group) else { return };
         let changed = self.let_go(&view.linked);
         self.doorkeeper.leave(group);
+        if let Some(disks) = &mut self.disks {
+            disks.leave(group);
+        }
         self.tell(changed, &[], transport);
         self.count(view.seeks, false, transport);
     }
@@ -627,6 +687,22 @@ mod tests {
         assert_eq!(hear((2, 4), of(&[2]), (2, 4)), Some(11));
         assert_eq!(hear((2, 5), of(&[1, 2]), (2, 4)), Some(0));
         assert_eq!(hear((2, 6), of(&[1, 2]).with_identity(NodeId(1), 11), (2, 6)), Some(11));
+    }
+
+    /// A leader may send a snapshot to a founder before it misses the answers of that founder's lost disk.
+    #[test]
+    fn a_founder_is_no_voter_if_its_log_names_another_data_directory_for_it() {
+        use raft_core::{Config, Recovered};
+        let named = member::corrections(&of(&[1]), &BTreeMap::new(), |_| Some(7)).remove(0).1;
+        let membership = of(&[1, 2]).with_info(NodeId(1), named);
+        let core = Core::new(Config::new(NodeId(1), 0), Recovered::fresh(membership.clone()), Instant(0)).unwrap();
+        let identities = [Some(7), Some(9), None].map(|incarnation| {
+            let mut roster = Roster::new(Addresses::new(), own(), Doorkeeper::default());
+            roster.check_disks(incarnation);
+            roster.enter(GroupId::FIRST, ONE, (LogIndex(1), &membership), seen().0, &mut Peers::default());
+            roster.own_identity(GroupId::FIRST, &core)
+        });
+        assert_eq!(identities, [Some(0), Some(9), Some(0)]);
     }
 
     /// Two nodes with one id and different data directories: the link to the one that is no member is cut.
