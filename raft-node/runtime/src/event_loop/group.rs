@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use super::alarms::Alarm;
 use super::commits::Commits;
 use super::handover::Handover;
+use super::held::Held;
 use super::ports::{Desk, GroupState, Outlets};
 use crate::base::defaults::STRICT_CATCH_UP_BELOW;
 use crate::base::error::{Fatal, SnapshotError};
@@ -34,17 +35,13 @@ use crate::workers::shutdown::Farewell;
 const MAX_WAITING_READS: usize = 1 << 17;
 const READS_AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// Most requests that wait for the founding id. Beyond that they go to the core, which limits their memory.
-const MAX_HELD: usize = 4096;
-
 /// A group that is open on this node.
 pub(crate) struct Group {
     pub(crate) driver: Driver<Responder, ReadRequest>,
     pub(crate) own: GroupState,
     /// Leadership transfers that somebody waits for.
     pub(crate) handover: Handover,
-    /// Commands and changes of the membership that wait until a new cluster has committed its founding id.
-    pub(crate) held: Vec<Request>,
+    pub(crate) held: Held,
     pub(crate) progress: Arc<Progress>,
     /// What `progress` was last told. It lies elsewhere, and with many groups is not in the processor's cache.
     pub(crate) told_catching_up: bool,
@@ -144,8 +141,13 @@ impl Group {
     pub(crate) fn request<T: Transport>(&mut self, now: Instant, request: Request, node: &mut Outlets<T>) {
         let appends =
             matches!(request, Request::Propose { .. } | Request::Start { .. } | Request::ChangeMembership { .. });
-        if appends && self.held.len() < MAX_HELD && self.holds_commands(node) {
-            return self.held.push(request);
+        if self.holds_commands(node) {
+            if appends {
+                return self.held.push(request, self.driver.core().config().max_uncommitted_bytes);
+            }
+            if matches!(request, Request::Shutdown) {
+                self.held.take().into_iter().for_each(refuse);
+            }
         }
         if appends || matches!(request, Request::Shutdown) {
             self.release(now, node);
@@ -159,7 +161,7 @@ impl Group {
 
     /// Handles the requests that were held, in their order.
     fn release<T: Transport>(&mut self, now: Instant, node: &mut Outlets<T>) {
-        for request in std::mem::take(&mut self.held) {
+        for request in self.held.take() {
             self.handle(now, request, node);
         }
     }
@@ -452,7 +454,7 @@ impl Group {
         if let Err(error) = &result {
             tracing::error!(%group, %error, "the group stops");
         }
-        self.held.drain(..).for_each(refuse);
+        self.held.take().into_iter().for_each(refuse);
         self.driver.stop(&mut Desk { node, own: &mut self.own });
         // Jobs in the outbox must reach the state machine before its end does.
         node.flush();

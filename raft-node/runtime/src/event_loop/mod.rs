@@ -6,6 +6,7 @@ pub(crate) mod commits;
 pub(crate) mod control;
 pub(crate) mod group;
 pub(crate) mod handover;
+mod held;
 pub(crate) mod host;
 pub(crate) mod open;
 pub(crate) mod outbox;

@@ -20,6 +20,7 @@ use super::commits::Commits;
 use super::control::Asked;
 use super::group::Group;
 use super::handover::Handover;
+use super::held::Held;
 use super::ports::GroupState;
 use crate::base::advice::StartedAs;
 use crate::base::cancel::CallOff;
@@ -254,7 +255,7 @@ pub(crate) fn open<M: StateMachine>(
         driver: Driver::new(core),
         own,
         handover: Handover::default(),
-        held: Vec::new(),
+        held: Held::default(),
         progress,
         seen: LogIndex::ZERO,
         // Not `durable`: the log may be compacted only after the applier has reported the durable index once more, and
