@@ -104,8 +104,8 @@ mod wire;
 /// Tells apart clusters that have the same name. For the runtime of `raft-node`.
 #[doc(hidden)]
 pub mod founding {
-    pub use crate::quic::founding::{Foundings, Rules};
-    pub use crate::wire::founding::{Answer, FoundingId, Question, Stated};
+    pub use crate::quic::founding::{Asker, Foundings, Rules};
+    pub use crate::wire::founding::{Answer, Claim, FoundingId, Question, Stated, appended};
 }
 
 pub use quic::client::ClientEndpoint;

@@ -33,8 +33,20 @@ pub trait Rules: Send + Sync + std::fmt::Debug {
     /// The explanation for the refused node.
     fn admit(&self, peer: NodeId, stated: Stated) -> Result<(), String>;
 
-    /// Answers an inquiry. `asker` is `None` if the cluster of the asking node has another name.
-    fn answer(&self, asker: Option<NodeId>, question: Question) -> Answer;
+    /// Answers an inquiry.
+    fn answer(&self, asker: Asker, question: Question) -> Answer;
+}
+
+/// The node that makes an inquiry.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Asker {
+    /// Its id in its own cluster.
+    pub node: NodeId,
+    /// Whether its cluster has the name of this node's.
+    pub has_same_name: bool,
+    /// Whether a client could take its cluster for this node's: it has the same name, or no certificate names a cluster.
+    pub looks_alike: bool,
 }
 
 /// What an endpoint knows of foundings.

@@ -9,6 +9,7 @@ use raft_core::NodeId;
 
 use crate::quic::dial::{self, Dial};
 use crate::quic::endpoint::{Shared, certified_name, dialling};
+use crate::quic::founding::Asker;
 use crate::quic::statement::{receive_whole, send};
 use crate::tls::identity::ALPN_INQUIRY;
 use crate::tls::names::PeerIdentity;
@@ -59,7 +60,8 @@ pub(super) async fn answer(shared: &Shared, connection: &Connection, asker: Node
         if question.founding.is_some() {
             *shared.founding.sought_by.lock() = Some(asker);
         }
-        let answer = rules.answer(has_same_name.then_some(asker), question);
+        let looks_alike = has_same_name || shared.tls.borrow().names_hosts();
+        let answer = rules.answer(Asker { node: asker, has_same_name, looks_alike }, question);
         send(connection, &answer).await;
         // An answer that has not arrived when this end closes the connection would be lost.
         Some(connection.closed().await)

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::num::NonZeroU64;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// The random number that a cluster gets when it is founded, restored or recovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,12 +82,32 @@ impl From<Option<FoundingId>> for Stated {
 
 /// What a node says of itself when it asks another node about that node's cluster. It travels as postcard, and later
 /// versions may append fields.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
     /// See [`Incarnation::data_dir`](crate::Incarnation::data_dir).
     pub data_dir: u128,
     /// The founding that the asking node is bound to.
     pub founding: Option<FoundingId>,
+    /// Only at an address at which the asking node's cluster has admitted a member.
+    #[serde(deserialize_with = "appended")]
+    pub claim: Option<Claim>,
+}
+
+/// What decides whether a restored node at a member's address goes on, or the cluster of that member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// For how many milliseconds that cluster has had a leader, apart from elections.
+    pub served_millis: u64,
+    /// How many milliseconds ago it was founded, restored or recovered, if it knows that.
+    pub age_millis: Option<u64>,
+}
+
+/// Decodes a last field that earlier versions do not write.
+///
+/// # Errors
+/// None: a field that is missing or cannot be decoded is `None`.
+pub fn appended<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
+    Ok(Option::deserialize(deserializer).ok().flatten())
 }
 
 /// The answer to a [`Question`], encoded in the same way.
@@ -97,7 +117,8 @@ pub struct Answer {
     pub has_committed: bool,
     /// That cluster has the asking node as a member, and does not know it with another data directory.
     pub admits: bool,
-    /// The answering node was recovered from the founding of the asking node.
+    /// The answering node goes on in place of the asking node's cluster: it was recovered from that founding, or was
+    /// restored and has served for longer.
     pub was_recovered: bool,
 }
 
@@ -118,8 +139,10 @@ mod tests {
         for wrong in [[1; 9], [2, 0, 0, 0, 0, 0, 0, 0, 0], [3; 9]] {
             assert_eq!(Stated::decode(wrong), None);
         }
-        let question = Question { data_dir: 7, founding: Some(id) };
-        assert_eq!(postcard::to_stdvec(&question).unwrap(), [7, 1, 0x82, 2]);
+        let question =
+            Question { data_dir: 7, founding: Some(id), claim: Some(Claim { served_millis: 5, age_millis: Some(6) }) };
+        assert_eq!(postcard::to_stdvec(&question).unwrap(), [7, 1, 0x82, 2, 1, 5, 1, 6]);
+        assert_eq!(postcard::from_bytes(&[7, 1, 0x82, 2]), Ok(Question { claim: None, ..question }));
         let answer = Answer { has_committed: true, admits: false, was_recovered: true };
         assert_eq!(postcard::to_stdvec(&answer).unwrap(), [1, 0, 1]);
     }

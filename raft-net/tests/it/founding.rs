@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raft_core::NodeId;
-use raft_net::founding::{Answer, FoundingId, Foundings, Question, Rules, Stated};
+use raft_net::founding::{Answer, Asker, FoundingId, Foundings, Question, Rules, Stated};
 use raft_net::{ClientEndpoint, CloseCode, Inbound, Limits, NetConfig, QuicTransport, Transport as _};
 use tokio::sync::mpsc;
 
@@ -37,8 +37,8 @@ impl Rules for NoFounders {
         if stated == Stated::Founder { Err("no founders".to_owned()) } else { Ok(()) }
     }
 
-    fn answer(&self, asker: Option<NodeId>, question: Question) -> Answer {
-        Answer { has_committed: true, admits: asker.is_some(), was_recovered: question.founding.is_some() }
+    fn answer(&self, asker: Asker, question: Question) -> Answer {
+        Answer { has_committed: true, admits: asker.has_same_name, was_recovered: question.founding.is_some() }
     }
 }
 
@@ -132,7 +132,7 @@ async fn a_node_of_another_founding_forwards_nothing() {
 async fn any_node_of_the_authority_answers_an_inquiry_and_no_other() {
     let (pki, foreign) = (Pki::new(), Pki::new());
     let asker = start(pki.config(1), Stated::Founder);
-    let question = Question { data_dir: 1, founding: Some(FoundingId::random()) };
+    let question = Question { data_dir: 1, founding: Some(FoundingId::random()), claim: None };
     let ask = async |node: Node| foundings(&asker).ask(NodeId(2), &node.address.to_string(), question).await;
     let answer = Answer { has_committed: true, admits: true, was_recovered: true };
     assert_eq!(ask(start(pki.config(7), another())).await, Some(answer));

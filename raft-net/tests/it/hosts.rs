@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Connection, Endpoint};
 use raft_core::NodeId;
-use raft_net::founding::{Answer, Question, Rules};
+use raft_net::founding::{Answer, Asker, Question, Rules};
 use raft_net::hosts::{Holder, HostFiles, SecretPeers};
 use raft_net::pki::{CertificateAuthority, Credentials};
 use raft_net::{ALPN_CLIENT, ALPN_HOST, ALPN_HOST_FORWARD, ALPN_NODE, ClientEndpoint, Inbound, Limits};
@@ -405,7 +405,7 @@ async fn a_server_of_the_authority_that_is_no_node_cannot_answer_an_inquiry() {
         Some(connection.closed().await)
     });
     let node = Node::start(ca.pki.config(1));
-    let question = Question { data_dir: 1, founding: None };
+    let question = Question { data_dir: 1, founding: None, claim: None };
     assert_eq!(node.transport.reports().foundings().ask(NodeId(2), &address, question).await, None);
 }
 
@@ -548,13 +548,13 @@ async fn beside_an_authority_only_listed_nodes_inquire_and_answer_with_the_secre
         fn admit(&self, _: NodeId, _: raft_net::founding::Stated) -> Result<(), String> {
             Ok(())
         }
-        fn answer(&self, _: Option<NodeId>, _: Question) -> Answer {
+        fn answer(&self, _: Asker, _: Question) -> Answer {
             Answer { has_committed: true, admits: true, was_recovered: false }
         }
     }
     let is_answered = async |from: &Node, to: &Node| {
         to.transport.reports().foundings().judge_by(Arc::new(Answering));
-        let question = Question { data_dir: 1, founding: None };
+        let question = Question { data_dir: 1, founding: None, claim: None };
         from.transport.reports().foundings().ask(to.id, &to.address.to_string(), question).await.is_some()
     };
     let ca = Authority::new();

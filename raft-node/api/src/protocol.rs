@@ -44,6 +44,13 @@ use raft_core::driver::RequestError;
 #[doc(hidden)]
 pub const CLOSE_TOO_MANY: u32 = 0x3000;
 
+/// The counter in a node's status that has its founding id, once it has one.
+#[doc(hidden)]
+pub const FOUNDING_ID: &str = "founding.id";
+/// The counter in a node's status that has the term of the last entry in its log.
+#[doc(hidden)]
+pub const LAST_TERM: &str = "log.last_term";
+
 /// Bytes of a frame around its body: length, id and kind.
 pub const FRAME_HEADER: usize = 13;
 /// What the length field counts besides the body.

@@ -114,8 +114,8 @@ pub fn addition(id: NodeId, identity: u64, info: MemberInfo) -> MemberChange {
 
 #[cfg(test)]
 mod tests {
+    use raft_node_api::protocol::FOUNDING_ID;
     use raft_node_api::protocol::Member;
-    use raft_node_runtime::founding::FOUNDING_ID;
 
     use super::*;
     use crate::status::{APP_REQUIRED_VERSION, APP_REQUIRES_TIME, APP_USES_TIME, APP_VERSION};

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_core::{GroupId, NodeId};
-use raft_node_api::protocol::{NodeStatus, Request};
+use raft_node_api::protocol::{FOUNDING_ID, NodeStatus, Request};
 use raft_node_client::Forwarder;
-use raft_node_runtime::founding::FOUNDING_ID;
 use tokio::time::Instant;
 
 use super::miss::{Miss, judge};

@@ -60,6 +60,8 @@ pub use base::view::View;
 #[doc(hidden)]
 pub use node::backup::{NewBackup, open_newest_snapshot, read_state, write_backup};
 #[doc(hidden)]
+pub use node::restore::members_in_backup;
+#[doc(hidden)]
 pub use workers::data_dir::move_own;
 // For the key-value store and the configuration file of `raft-node`.
 #[doc(hidden)]

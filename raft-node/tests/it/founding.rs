@@ -4,8 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use raft_core::MembershipChange;
 use raft_net::founding::Stated;
-use raft_node::{App, Fatal, NodeId, Replica, ReplicaBuilder, SnapshotPolicy, StartError};
+use raft_node::{App, Fatal, MemberInfo, NodeId, Replica, ReplicaBuilder, SnapshotPolicy, StartError};
 use serde::{Deserialize, Serialize};
 
 use super::groups::sleep::eventually;
@@ -333,11 +334,9 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test]
-async fn a_copy_at_another_address_and_a_restored_node_stop_nobody() {
+async fn a_copy_at_another_address_stops_nobody_even_if_its_address_is_added() {
     let site = Site::new(4);
     let [one, two, three] = found(&site).await;
-    let backup = site.dir.path().join("backup");
-    three.back_up(&backup).await.unwrap();
     stop([three, two]).await;
     copy(&dir(&site, 3), &dir(&site, 4));
     let elsewhere = || builder(&site, 3, ALL).data_dir(dir(&site, 4)).listen(site.address(4).parse().unwrap());
@@ -348,16 +347,105 @@ async fn a_copy_at_another_address_and_a_restored_node_stop_nobody() {
     has_refused(&copy, 2).await;
     assert_goes_on(&two).await;
 
-    // The file with the former id is left behind.
-    let kept = fs::read(dir(&site, 3).join("founding")).unwrap();
-    wipe(&site, &[3]);
-    fs::create_dir(dir(&site, 3)).and_then(|()| fs::write(dir(&site, 3).join("founding"), kept)).unwrap();
-    builder(&site, 3, ALL).restore(&backup).unwrap();
-    let restored = start(&site, 3, ALL).await;
-    has_refused(&restored, 1).await;
+    let info = MemberInfo::at(site.address(4)).encode();
+    let change = MembershipChange::new().learner(NodeId(4)).info(NodeId(4), info);
+    eventually("the address is added", async || {
+        let _ = one.raft().change_membership(change.clone()).await;
+        let _ = two.raft().change_membership(change.clone()).await;
+        two.raft().addresses().borrow().contains_key(&NodeId(4)).then_some(())
+    })
+    .await;
     assert_goes_on(&one).await;
-    assert_eq!(notes(&restored).await, ["old"]);
-    stop([one, two, copy, restored]).await;
+    assert_goes_on(&two).await;
+    stop([one, two, copy]).await;
+}
+
+#[tokio::test]
+async fn a_member_that_may_have_missed_a_removal_can_be_started_again() {
+    let site = Site::new(3);
+    let [one, two, three] = found(&site).await;
+    stop([two]).await;
+    one.remove_member(NodeId(3)).await.unwrap();
+    stop([one, three]).await;
+    builder(&site, 3, ALL).survivor().unwrap().recover().unwrap();
+    let (two, three) = (start(&site, 2, ALL).await, start(&site, 3, ALL).await);
+    assert_stops_for_recovery(&two).await;
+    let (one, two) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await);
+    assert_goes_on(&two).await;
+    stop([one, two, three]).await;
+}
+
+/// Three founders, of which the third is stopped, and restored from its backup.
+async fn found_and_restore(site: &Site) -> [Node; 2] {
+    let [one, two, three] = found(site).await;
+    let backup = site.dir.path().join("backup");
+    three.back_up(&backup).await.unwrap();
+    stop([three]).await;
+    wipe(site, &[3]);
+    builder(site, 3, ALL).restore(&backup).unwrap();
+    [one, two]
+}
+
+async fn assert_stops_for_original(node: &Node) {
+    let ended = tokio::time::timeout(Duration::from_mins(1), node.stopped()).await.expect("it stops");
+    assert!(matches!(ended.as_ref().map_err(|fatal| &**fatal), Err(Fatal::OriginalGoesOn { .. })), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_restored_node_stops_beside_the_original_that_was_serving_first() {
+    let site = Site::new(3);
+    let [one, two] = found_and_restore(&site).await;
+    assert_goes_on(&one).await;
+    let restored = start(&site, 3, ALL).await;
+    assert_stops_for_original(&restored).await;
+    assert_goes_on(&two).await;
+    assert!(matches!(builder(&site, 3, ALL).start().await, Err(StartError::Diverged(_))));
+    stop([one, two]).await;
+}
+
+#[tokio::test]
+async fn all_members_of_a_restored_cluster_stop_when_one_of_them_meets_the_original() {
+    let site = Site::new(5);
+    let [one, two] = found_and_restore(&site).await;
+    assert_goes_on(&one).await;
+    // The restored cluster grows where the original cannot find it.
+    let hidden = builder(&site, 3, &[3]).listen(site.address(5).parse().unwrap());
+    let hidden = hidden.peers([(NodeId(3), site.address(5))]).start().await.unwrap();
+    let four = start(&site, 4, &[]).await;
+    hidden.add_voter(NodeId(4), site.address(4)).await.unwrap();
+    stop([hidden]).await;
+    let three = start(&site, 3, ALL).await;
+    assert_stops_for_original(&three).await;
+    assert_stops_for_original(&four).await;
+    assert_goes_on(&two).await;
+    stop([one, two]).await;
+}
+
+#[tokio::test]
+async fn former_members_that_return_stop_for_the_restored_node() {
+    let site = Site::new(3);
+    stop(found_and_restore(&site).await).await;
+    let restored = start(&site, 3, ALL).await;
+    assert_goes_on(&restored).await;
+    let (one, two) = (start(&site, 1, ALL).await, start(&site, 2, ALL).await);
+    assert_stops_for_recovery(&one).await;
+    assert_stops_for_recovery(&two).await;
+    assert_eq!(notes(&restored).await, ["old", "later"]);
+    stop([restored]).await;
+}
+
+#[tokio::test]
+async fn a_founding_id_that_cannot_be_stored_is_stored_later() {
+    let site = Site::new(1);
+    let obstacle = dir(&site, 1).join("founding.tmp");
+    fs::create_dir_all(&obstacle).unwrap();
+    let node = start(&site, 1, &[1]).await;
+    node.submit("old".into()).await.unwrap();
+    let stored = || raft_node_runtime::founding::stored(&dir(&site, 1)).unwrap();
+    assert_eq!(stored(), Stated::Nothing);
+    fs::remove_dir(obstacle).unwrap();
+    eventually("it is stored", async || (stored() == founding(&node)).then_some(())).await;
+    stop([node]).await;
 }
 
 /// The second cluster has a founder with the damaged node's id, and would remove that on its word.

@@ -201,16 +201,31 @@ pub enum Fatal {
         /// The histories part at this entry, or before it.
         index: LogIndex,
     },
-    /// The node at a member's address was [recovered](crate::Survivor) from this cluster, and goes on without the other
+    /// The node at a member's address was [recovered](crate::Survivor) or restored, and goes on without the other
     /// members. It ends the node, whose files may hold the only copy of acknowledged writes: keep them.
     #[error(
-        "the node at {address} was recovered from this cluster, and goes on without this node. Only one side may go on, \
-         and this one may have the only copy of acknowledged writes"
+        "the node at {address} was recovered or restored from this cluster, and goes on without this node. Only one side may go on, \
+         and this one may have the only copy of acknowledged writes{}",
+        if *is_certain { "" } else { ". If that node was removed before its recovery, start this node again with the other members" }
     )]
     #[non_exhaustive]
     RecoveredElsewhere {
         /// The member's address.
         address: String,
+        /// Whether this node had a leader just before, and so knows that the address is still a member's. Otherwise
+        /// nothing is [on record](crate::Divergence), and the node can be started again.
+        is_certain: bool,
+    },
+    /// This cluster was restored, but the cluster that has a member at the same address was serving first, and goes on.
+    /// It ends the node, whose files may hold the only copy of acknowledged writes: keep them.
+    #[error(
+        "this cluster was restored from a backup, but the cluster of node {node}, which has a member at the same address, \
+         was serving first and goes on. Only one side may go on, and this one may have the only copy of acknowledged writes"
+    )]
+    #[non_exhaustive]
+    OriginalGoesOn {
+        /// A node of the other cluster.
+        node: NodeId,
     },
 }
 
@@ -218,7 +233,8 @@ impl Fatal {
     /// Whether the cluster has two histories, between which a person has to choose. With the built-in storage that is
     /// [on record](crate::Divergence) in the data directory.
     pub fn is_divergence(&self) -> bool {
-        self.other_history().is_some() || matches!(self, Fatal::RecoveredElsewhere { .. })
+        self.other_history().is_some()
+            || matches!(self, Fatal::RecoveredElsewhere { is_certain: true, .. } | Fatal::OriginalGoesOn { .. })
     }
 
     /// The nodes that have another history, and the index at which that was found.
@@ -241,7 +257,8 @@ impl Fatal {
             | Fatal::ThreadLost(_)
             | Fatal::CommittedConflict { .. }
             | Fatal::Diverged { .. }
-            | Fatal::RecoveredElsewhere { .. } => false,
+            | Fatal::RecoveredElsewhere { .. }
+            | Fatal::OriginalGoesOn { .. } => false,
         }
     }
 }

@@ -331,7 +331,7 @@ impl Group {
         }
         self.hear_progress(now);
         if let Some(binding) = &mut node.binding {
-            binding.follow(self.driver.core());
+            binding.follow(now, self.driver.core());
         }
         if !self.held.is_empty() && !self.holds_commands(node) {
             self.release(now, node);

@@ -26,6 +26,7 @@ use super::ports::Outlets;
 use crate::base::error::{Fatal, GroupError};
 use crate::base::request::{Life, Request, Stopped, refuse};
 use crate::founding::binding::Binding;
+use crate::founding::rules::Stop;
 use crate::peers::origin::Verdict;
 use crate::peers::roster::LocalMember;
 use crate::peers::status::{Advance, Participation, Reception, depends_on_others, is_empty_founder};
@@ -438,9 +439,9 @@ impl<T: Transport> Host<T> {
     /// Handles the `answer` of the node at `address` to an inquiry.
     fn answered(&mut self, now: Instant, peer: NodeId, address: String, answer: Answer) -> Result<(), Fatal> {
         if let (Some(binding), Some(group)) = (&mut self.outlets.binding, self.groups.get(&GroupId::FIRST))
-            && binding.hear(now, group.driver.core(), (peer, &address), answer)
+            && let Some(stop) = binding.hear(now, group.driver.core(), (peer, &address), answer)
         {
-            return Err(Fatal::RecoveredElsewhere { address });
+            return Err(Fatal::RecoveredElsewhere { address, is_certain: stop == Stop::ForGood });
         }
         self.check_kept_out(now);
         Ok(())

@@ -1,46 +1,26 @@
-//! Applies the [rules] in a running node: for its loop, and for the transport.
+//! Applies the [rules] in the loop of a running node.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak, mpsc};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use raft_core::{Instant, LogIndex, Membership, MembershipChange, NodeId, Raft as Core};
-use raft_net::founding::{Answer, FoundingId, Foundings, Question, Rules, Stated};
+use raft_net::founding::{Answer, FoundingId, Foundings, Stated};
 
+use super::judge::Judge;
 use super::record::Record;
-use super::rules::{self, Evidence, Log, Place};
+use super::rules::{self, Evidence, Log, Place, Stop};
 use crate::base::error::StartError;
 use crate::peers::admission::Doorkeeper;
+use crate::peers::beginning::Beginning;
 use crate::peers::member::{self, identity_of};
+use crate::peers::roster::Addresses;
 use crate::workers::writer::Order;
 
-/// The part of a [`Binding`] that the transport consults.
-#[derive(Debug)]
-struct Judge {
-    record: Mutex<Record>,
-    /// Whether the core has known of a committed entry since the start.
-    has_committed: AtomicBool,
-    doorkeeper: Doorkeeper,
-}
-
-impl Rules for Judge {
-    fn admit(&self, peer: NodeId, stated: Stated) -> Result<(), String> {
-        let own = self.record.lock().id.into();
-        if rules::refuses_peer(own, stated, self.doorkeeper.is_member(peer)) {
-            return Err(format!(
-                "node {peer} was started to found a cluster, and is no member of the one that runs here"
-            ));
-        }
-        Ok(())
-    }
-
-    fn answer(&self, asker: Option<NodeId>, question: Question) -> Answer {
-        let admits = asker.is_some_and(|asker| self.doorkeeper.would_admit((asker, question.data_dir)));
-        rules::answer(&self.record.lock(), self.has_committed.load(Ordering::Relaxed), admits, question)
-    }
-}
+/// Time between two attempts to store the record.
+const SAVES_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// What a [`Binding`] needs of its node.
 pub(crate) struct Parts {
@@ -64,6 +44,13 @@ pub(crate) struct Binding {
     committed: (LogIndex, Evidence),
     /// The last answer of each peer that has not admitted this node since.
     answers: BTreeMap<NodeId, Answer>,
+    /// The index of the membership that the judge was last told of. `None` if it is to be told again.
+    followed: Option<LogIndex>,
+    /// When the node last had all that its leader had committed.
+    led_at: Option<Instant>,
+    /// Set by the writer if it could not store the record.
+    is_unsaved: Arc<AtomicBool>,
+    saves_again_at: Instant,
 }
 
 impl Binding {
@@ -72,36 +59,83 @@ impl Binding {
         let Parts { dir, data_dir, transport, doorkeeper, writer } = parts;
         let stored = Record::read(&dir).map_err(|error| StartError::data_dir(&dir, error))?;
         let is_founder = core.config().identity == 0;
-        let record =
+        let mut record =
             rules::at_start(stored.clone(), Log::new(core.config().id, data_dir, is_founder, core.membership().1));
+        record.admitted = Some(rules::admitted(record.admitted, &addresses(core.membership().1)));
         let is_changed = stored != record && stored != Record::default();
         let own = if is_founder && record.id.is_none() { Stated::Founder } else { record.id.into() };
-        let judge = Arc::new(Judge { record: Mutex::new(record), has_committed: false.into(), doorkeeper });
+        let judge = Arc::new(Judge::new(record, doorkeeper, core.config().election_timeout));
         transport.judge_by(judge.clone());
         transport.state(own);
-        let mut binding =
-            Binding { own, judge, transport, dir, writer, committed: Default::default(), answers: BTreeMap::new() };
+        let mut binding = Binding {
+            own,
+            judge,
+            transport,
+            dir,
+            writer,
+            committed: Default::default(),
+            answers: BTreeMap::new(),
+            followed: None,
+            led_at: None,
+            is_unsaved: Arc::default(),
+            saves_again_at: Instant(0),
+        };
         if is_changed {
             binding.save();
         }
-        binding.follow(core);
+        binding.follow(Instant(0), core);
         Ok(binding)
     }
 
-    /// Binds the node if it can be bound now. Called in each turn, before the core's writes are handed to the writer.
-    pub(crate) fn follow(&mut self, core: &Core) {
+    pub(crate) fn judge(&self) -> Arc<Judge> {
+        self.judge.clone()
+    }
+
+    /// Takes in the state of the core. Called in each turn, before the core's writes are handed to the writer.
+    pub(crate) fn follow(&mut self, now: Instant, core: &Core) {
         if core.commit_index() > LogIndex::ZERO {
             self.judge.has_committed.store(true, Ordering::Relaxed);
         }
-        if self.own.id().is_some() {
-            return;
+        let is_led = core.leader().is_some() && has_caught_up(core);
+        self.judge.is_led.store(is_led, Ordering::Relaxed);
+        if is_led {
+            self.led_at = Some(now);
         }
+        if self.own.id().is_none() {
+            self.bind(core);
+        }
+        let (index, membership) = core.membership();
+        if self.followed.replace(index) != Some(index) {
+            self.follow_membership(membership);
+        }
+        if now >= self.saves_again_at {
+            self.saves_again_at = now + SAVES_AGAIN_AFTER;
+            if self.is_unsaved.load(Ordering::Relaxed) {
+                self.save();
+            }
+        }
+    }
+
+    /// Binds the node if it can be bound now.
+    fn bind(&mut self, core: &Core) {
         if let Some(id) = rules::binds_to(self.evidence(core)) {
             tracing::info!(founding = %id, "this node belongs to the cluster with this founding id");
             self.own = Stated::Bound(id);
             self.judge.record.lock().id = Some(id);
+            self.followed = None;
             self.save();
             self.transport.state(self.own);
+        }
+    }
+
+    fn follow_membership(&self, membership: &Membership) {
+        *self.judge.beginning.lock() = self.own.id().and_then(|id| member::beginning(membership, id));
+        let mut record = self.judge.record.lock();
+        let admitted = Some(rules::admitted(record.admitted.clone(), &addresses(membership)));
+        if record.admitted != admitted {
+            record.admitted = admitted;
+            drop(record);
+            self.save();
         }
     }
 
@@ -130,10 +164,13 @@ impl Binding {
     /// Has the writer store the record, ahead of all later writes of the log.
     fn save(&self) {
         let (record, dir) = (self.judge.record.lock().clone(), self.dir.clone());
+        let is_unsaved = self.is_unsaved.clone();
         let write = move || {
-            // The log has the id, too. A node whose disk is full can do without the file.
-            if let Err(error) = record.write(&dir) {
-                tracing::warn!(dir = %dir.display(), %error, "cannot store the founding id");
+            // The log has the id, too. A node whose disk is full can do without the file for a while.
+            let written = record.write(&dir);
+            let has_failed_before = is_unsaved.swap(written.is_err(), Ordering::Relaxed);
+            if let (Err(error), false) = (written, has_failed_before) {
+                tracing::warn!(dir = %dir.display(), %error, "cannot store the founding id; the node keeps trying");
             }
             Ok(())
         };
@@ -152,7 +189,8 @@ impl Binding {
         self.own.id().is_none() && can_change && rules::holds_commands(self.own, index, member::founding(membership))
     }
 
-    /// Makes sure that the membership has the cluster's id after a `change` by this node as the leader.
+    /// Makes sure that the membership has the cluster's id after a `change` by this node as the leader. The first leader adds
+    /// the cluster's beginning.
     pub(crate) fn complete(&self, core: &Core, change: &mut MembershipChange) {
         let (index, membership) = core.membership();
         let others = || membership.members().into_iter().filter(|member| *member != core.config().id);
@@ -160,21 +198,36 @@ impl Binding {
             rules::id_to_log(self.own, others().find_map(|member| self.id_of(member)), member::founding(membership));
         let all_are_connected = others().all(|member| self.transport.takes_part(member));
         if let Some(id) = known.or_else(|| rules::draws_id(index, all_are_connected).then(FoundingId::random)) {
-            member::keep_founding(membership, change, id);
+            let is_restore = rules::begins_from_snapshot(index, core.log_start().index);
+            let first = || rules::is_new_cluster(index).then(|| Beginning::now(is_restore));
+            let beginning = member::beginning(membership, id).map(Beginning::begun).or_else(first);
+            member::keep_founding(membership, change, id, beginning);
         }
     }
 
-    /// Takes in the `answer` of the node at `address`, where `peer` should be. Returns whether this node must stop.
-    pub(crate) fn hear(&mut self, now: Instant, core: &Core, (peer, address): (NodeId, &str), answer: Answer) -> bool {
+    /// Takes in the `answer` of the node at `address`, where `peer` should be. Returns whether this node stops.
+    pub(crate) fn hear(
+        &mut self,
+        now: Instant,
+        core: &Core,
+        (peer, address): (NodeId, &str),
+        answer: Answer,
+    ) -> Option<Stop> {
         self.answers.insert(peer, answer);
-        let has_address = |membership: &Membership| {
-            member::addresses(membership, &BTreeMap::new()).get(&peer).is_some_and(|known| known == address)
-        };
+        let has_address = |membership: &Membership| addresses(membership).get(&peer).is_some_and(|at| at == address);
+        let is_admitted = self.judge.is_admitted(peer, address);
+        let shows_member = rules::shows_member(self.own, self.transport.stated_by(peer), answer);
+        if !is_admitted && shows_member && has_address(core.membership().1) {
+            self.judge.record.lock().admitted.get_or_insert_default().insert(peer, address.to_owned());
+            self.save();
+        }
         // The entry of the settled membership may have been compacted, but the commit index never is.
         let committed = core.membership_at(core.membership_settled().max(core.commit_index()));
         let place = Place {
             is_committed: has_address(core.membership().1) && committed.is_some_and(has_address),
+            is_admitted,
             has_caught_up: core.leader().map(|_| has_caught_up(core)),
+            since_led: self.led_at.map(|at| now.since(at)),
             since_start: now.since(Instant(0)),
         };
         rules::stops_for_recovery(answer, place)
@@ -191,6 +244,11 @@ impl Binding {
         let is_admitted = self.own.id().is_some() || accepted.any(|peer| self.id_of(peer).is_some());
         rules::kept_out_by(&self.answers, is_admitted)
     }
+}
+
+/// The addresses that the log has of the members.
+fn addresses(membership: &Membership) -> Addresses {
+    member::addresses(membership, &BTreeMap::new())
 }
 
 fn has_caught_up(core: &Core) -> bool {

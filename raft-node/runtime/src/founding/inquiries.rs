@@ -2,16 +2,25 @@
 //!
 //! A refusal does not tell whether the other node's cluster has data, or was recovered from this node's. And a node
 //! with another id or name does not even complete the handshake of a peer.
+//!
+//! A member that is connected is asked too, until it has [answered at its address](super::rules::admitted).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft_core::NodeId;
-use raft_net::founding::{Foundings, Question, Stated};
+use raft_net::Reports;
+use raft_net::founding::{Claim, Question, Stated};
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::judge::Judge;
+use super::seniority::Seniority;
+use crate::base::error::Fatal;
 use crate::peers::roster::Addresses;
 use crate::peers::status::Standing;
 use crate::workers::inbox::{Inbox, News};
@@ -20,13 +29,26 @@ use crate::workers::inbox::{Inbox, News};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two rounds.
 const PAUSE: Duration = Duration::from_millis(100);
+/// Topic of the [`Report`]s.
+const TOPIC: u8 = b'f';
+/// How long a restored node that stops tells its peers so. They look once in each round.
+const ANNOUNCED_FOR: Duration = Duration::from_millis(1500);
+
+/// What a node tells its peers in each round.
+#[derive(Debug, Serialize, Deserialize)]
+struct Report {
+    served_millis: u64,
+    /// See [`Judge::original`].
+    original: Option<NodeId>,
+}
 
 /// The task of a node that sends the answers to its loop.
 pub(crate) struct Inquiries {
     pub(crate) id: NodeId,
     /// The random number of the log.
     pub(crate) data_dir: u128,
-    pub(crate) transport: Foundings,
+    pub(crate) judge: Arc<Judge>,
+    pub(crate) reports: Reports,
     pub(crate) addresses: watch::Receiver<Addresses>,
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) inbox: Inbox,
@@ -35,29 +57,70 @@ pub(crate) struct Inquiries {
 impl Inquiries {
     /// Runs until the node's loop has ended.
     pub(crate) async fn run(mut self) {
-        let own = self.transport.own();
+        let transport = self.reports.foundings();
+        let own = transport.own();
         let mut running = BTreeMap::<NodeId, JoinHandle<()>>::new();
+        let mut seniority = Seniority::default();
         // A founder asks at once. A member first gives its peers time to connect.
         if *own.borrow() == Stated::Founder {
             self.standing.mark_changed();
         }
         while !matches!(timeout(INTERVAL, self.standing.changed()).await, Ok(Err(_))) {
+            self.exchange_reports(&mut seniority);
+            if let Some(&node) = self.judge.original.get() {
+                self.announce(&mut seniority).await;
+                return self.inbox.send(News::Fatal(Fatal::OriginalGoesOn { node }));
+            }
             running.retain(|_, inquiry| !inquiry.is_finished());
             let stated = *own.borrow();
             let addresses = self.addresses.borrow().clone();
-            for (peer, address) in addresses {
-                let is_missing = peer != self.id && self.transport.stated_by(peer).is_none();
-                if is_missing && stated != Stated::Nothing {
-                    running.entry(peer).or_insert_with(|| self.ask(peer, address, stated));
+            for (peer, address) in addresses.into_iter().filter(|(peer, _)| *peer != self.id) {
+                let is_admitted = self.judge.is_admitted(peer, &address);
+                let is_missing = transport.stated_by(peer).is_none();
+                if is_missing && stated != Stated::Nothing || !is_admitted && stated.id().is_some() {
+                    let claim = self.claim(&seniority).filter(|_| is_admitted);
+                    let question = Question { data_dir: self.data_dir, founding: stated.id(), claim };
+                    running.entry(peer).or_insert_with(|| self.ask(peer, address, question));
                 }
             }
             sleep(PAUSE).await;
         }
     }
 
-    fn ask(&self, peer: NodeId, address: String, own: Stated) -> JoinHandle<()> {
-        let question = Question { data_dir: self.data_dir, founding: own.id() };
-        let (transport, inbox) = (self.transport.clone(), self.inbox.clone());
+    fn claim(&self, seniority: &Seniority) -> Option<Claim> {
+        let age_millis = self.judge.beginning.lock().map(|beginning| beginning.age().as_millis() as u64);
+        Some(Claim { served_millis: seniority.stated()?.as_millis() as u64, age_millis })
+    }
+
+    /// Sends this node's report, and takes in those of its peers. Returns whether a peer is connected.
+    fn exchange_reports(&self, seniority: &mut Seniority) -> bool {
+        let own = Report {
+            served_millis: seniority.served().as_millis() as u64,
+            original: self.judge.original.get().copied(),
+        };
+        // Writing to memory does not fail.
+        let peers = self.reports.on_topic(TOPIC).exchange(&postcard::to_stdvec(&own).unwrap_or_default().into());
+        let reports: Vec<Report> =
+            peers.values().flatten().filter_map(|bytes| postcard::from_bytes(bytes).ok()).collect();
+        let longest = reports.iter().map(|report| report.served_millis).max().unwrap_or(0);
+        seniority.observe(Instant::now(), self.judge.is_led.load(Ordering::Relaxed), Duration::from_millis(longest));
+        let original = reports.iter().find_map(|report| report.original);
+        if let Some(original) = original.filter(|_| self.judge.restore().is_some()) {
+            self.judge.original.get_or_init(|| original);
+        }
+        !peers.is_empty()
+    }
+
+    /// Tells the peers that this restored cluster stops. The original may not know their addresses.
+    async fn announce(&self, seniority: &mut Seniority) {
+        let end = Instant::now() + ANNOUNCED_FOR;
+        while self.exchange_reports(seniority) && Instant::now() < end {
+            sleep(PAUSE).await;
+        }
+    }
+
+    fn ask(&self, peer: NodeId, address: String, question: Question) -> JoinHandle<()> {
+        let (transport, inbox) = (self.reports.foundings(), self.inbox.clone());
         tokio::spawn(async move {
             if let Some(answer) = transport.ask(peer, &address, question).await {
                 inbox.send(News::Answered { peer, address, answer });

@@ -11,10 +11,10 @@ pub(crate) mod record;
 
 pub mod rules;
 
+pub(crate) mod judge;
+pub(crate) mod seniority;
+
 pub(crate) mod binding;
 pub(crate) mod inquiries;
 
 pub use record::stored;
-
-/// The counter in a node's status that has its founding id, once it is bound.
-pub const FOUNDING_ID: &str = "founding.id";

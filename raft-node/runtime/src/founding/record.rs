@@ -4,11 +4,12 @@ use std::path::Path;
 use std::{fs, io};
 
 use raft_net::durable;
-use raft_net::founding::{FoundingId, Stated};
+use raft_net::founding::{FoundingId, Stated, appended};
 use serde::{Deserialize, Serialize};
 
 use crate::base::layout::FOUNDING;
 use crate::base::small_file;
+use crate::peers::roster::Addresses;
 
 const FORMAT: u8 = 1;
 
@@ -21,6 +22,10 @@ pub(crate) struct Record {
     pub(crate) next: Option<FoundingId>,
     /// The foundings from which this very node was recovered, the oldest first.
     pub(crate) recovered_from: Vec<FoundingId>,
+    /// The addresses at which the cluster has admitted its members, as far as this node has seen that. `None` until the
+    /// node has run with this log.
+    #[serde(deserialize_with = "appended")]
+    pub(crate) admitted: Option<Addresses>,
 }
 
 impl Record {
@@ -59,11 +64,15 @@ mod tests {
     fn the_file_has_a_fixed_format_and_a_damaged_one_gives_no_id() {
         let dir = tempfile::tempdir().unwrap();
         let id = |number| FoundingId(NonZeroU64::new(number).unwrap());
-        let record = Record { data_dir: 9, id: Some(id(7)), next: None, recovered_from: vec![id(5)] };
+        let record = Record { data_dir: 9, id: Some(id(7)), next: None, recovered_from: vec![id(5)], admitted: None };
+        let without_addresses = small_file::encode(FORMAT, &(9_u128, Some(id(7)), None::<u64>, vec![id(5)]));
+        fs::write(dir.path().join(FOUNDING), without_addresses).unwrap();
+        assert_eq!(Record::read(dir.path()).unwrap(), record);
+        let record = Record { admitted: Some([(raft_core::NodeId(2), "a".to_owned())].into()), ..record };
         record.write(dir.path()).unwrap();
         let path = dir.path().join(FOUNDING);
         let bytes = fs::read(&path).unwrap();
-        assert_eq!(bytes[..bytes.len() - 4], [1, 9, 1, 7, 0, 1, 5]);
+        assert_eq!(bytes[..bytes.len() - 4], [1, 9, 1, 7, 0, 1, 5, 1, 1, 2, 1, b'a']);
         assert_eq!(Record::read(dir.path()).unwrap(), record);
         for at in 0..bytes.len() {
             let mut flipped = bytes.clone();

@@ -5,19 +5,22 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{LogIndex, Membership, NodeId, Status};
+use raft_core::{LogId, LogIndex, Membership, NodeId, Status};
 use raft_net::CloseCode;
 use raft_net::founding::{Answer, FoundingId, Question, Stated};
-use raft_node_api::protocol::{Member, NodeStatus};
+use raft_node_api::protocol::{LAST_TERM, Member, NodeStatus};
 
 use super::record::Record;
 use crate::peers::member::{self, identity_of};
+use crate::peers::roster::Addresses;
 use crate::peers::status::Standing;
 
 /// Most earlier foundings that a recovered node remembers.
 const MOST_RECOVERIES: usize = 16;
 /// Time after its start in which a node has heard from its leader, if there is one that it can reach.
 const LEADER_HEARD_WITHIN: Duration = Duration::from_secs(5);
+/// Time after the loss of its leader in which a node still knows who the members are. It asks once a second.
+const LED_LATELY_WITHIN: Duration = Duration::from_secs(2);
 
 /// What a node finds in its log when that is opened.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +48,9 @@ pub(crate) fn at_start(stored: Record, log: Log) -> Record {
     let is_left_over = log.is_founder && stored.data_dir != log.data_dir;
     let mut record = if is_left_over { Record::default() } else { stored };
     let is_same_log = std::mem::replace(&mut record.data_dir, log.data_dir) == log.data_dir;
+    if !is_same_log {
+        record.admitted = None;
+    }
     if let Some(next) = record.next.take().filter(|next| log.id == Some(*next)) {
         record.recovered_from.extend(record.id.replace(next));
         // A flag that is left in a node's settings recovers it at each start, so the oldest ids still have members.
@@ -57,6 +63,22 @@ pub(crate) fn at_start(stored: Record, log: Log) -> Record {
         record.id = None;
     }
     record
+}
+
+/// The addresses at which the `members` count as admitted, if these were `known` to be.
+///
+/// An address that the operator has given for a new or a moved member may be anybody's, such as that of a recovered copy.
+/// It counts once the member has [answered there](shows_member). Only those that a log begins with count at once.
+pub(crate) fn admitted(known: Option<Addresses>, members: &Addresses) -> Addresses {
+    let mut admitted = known.unwrap_or_else(|| members.clone());
+    admitted.retain(|id, address| members.get(id) == Some(address));
+    admitted
+}
+
+/// Whether the `answer` at a member's address shows that the member is there. `of_member` is what the member states, if it
+/// is connected.
+pub(crate) fn shows_member(own: Stated, of_member: Option<Stated>, answer: Answer) -> bool {
+    own.id().is_some() && of_member == Some(own) && answer.admits
 }
 
 /// What a node that is not bound yet knows of its cluster's id.
@@ -96,8 +118,13 @@ pub(crate) fn draws_id(membership_index: LogIndex, all_are_connected: bool) -> b
 }
 
 /// The founders' membership has the index 0, or 1 in the snapshot that they were given.
-fn is_new_cluster(membership_index: LogIndex) -> bool {
+pub(crate) fn is_new_cluster(membership_index: LogIndex) -> bool {
     membership_index <= LogIndex(1)
+}
+
+/// Whether the founders of a new cluster were given a snapshot. Such a cluster counts as restored.
+pub(crate) fn begins_from_snapshot(membership_index: LogIndex, log_start: LogIndex) -> bool {
+    membership_index == LogIndex(1) && log_start == LogIndex(1)
 }
 
 /// Whether a leader lets commands wait until it is bound. Then every log with a command has a committed id, and no
@@ -126,6 +153,35 @@ pub(crate) fn answer(record: &Record, has_committed: bool, admits: bool, questio
     }
 }
 
+/// The side that goes on when a restored cluster meets another that has admitted a member at the same address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Side {
+    Restored,
+    Original,
+}
+
+/// Decides that at a node of the restored cluster `own`, which has `served` so long, by the `question` of another node.
+/// `None` if there is nothing to decide, or not yet.
+///
+/// The side that was serving first goes on. Each side measures that time by its own clock.
+pub(crate) fn goes_on(
+    own: FoundingId,
+    served: Duration,
+    election_timeout: Duration,
+    question: Question,
+) -> Option<Side> {
+    let claim = question.claim.filter(|_| question.founding.is_some_and(|id| id != own))?;
+    // A cluster that began later is not the original: an old disk of this cluster has been started in its place.
+    if claim.age_millis.is_some_and(|age| Duration::from_millis(age) < served) {
+        return None;
+    }
+    if Duration::from_millis(claim.served_millis) <= served {
+        return Some(Side::Restored);
+    }
+    // A member whose majority was lost just before the restore takes up to two timeouts to notice that.
+    (served > election_timeout.saturating_mul(3)).then_some(Side::Original)
+}
+
 /// The peer that keeps an empty founder from beginning a cluster, by the last `answers` of the listed peers.
 ///
 /// A founder that `is_admitted` by a node with an id begins nothing: it is late for a cluster that exists.
@@ -139,21 +195,41 @@ pub(crate) fn kept_out_by(answers: &BTreeMap<NodeId, Answer>, is_admitted: bool)
 pub(crate) struct Place {
     /// It is a member's address, both in the newest membership and in the newest one that is committed.
     pub(crate) is_committed: bool,
+    /// The member was [admitted] there.
+    pub(crate) is_admitted: bool,
     /// Whether this node has all that its leader has committed. `None` without a leader.
     pub(crate) has_caught_up: Option<bool>,
+    /// The time since that was last so, if it has been since the start.
+    pub(crate) since_led: Option<Duration>,
     pub(crate) since_start: Duration,
+}
+
+/// How a member stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stop {
+    /// Until a person has chosen between the two histories.
+    ForGood,
+    /// Until it is started again: it may have missed that the member at the address was removed.
+    ForNow,
 }
 
 /// Whether a member stops, because the node that has given this `answer` goes on in place of its cluster.
 ///
 /// A copy that was recovered at another address stops nobody. So a node that may have missed a member's move first has
 /// time to hear of that. It acknowledges nothing meanwhile.
-pub(crate) fn stops_for_recovery(answer: Answer, place: Place) -> bool {
-    let is_informed = place.has_caught_up.unwrap_or(place.since_start >= LEADER_HEARD_WITHIN);
-    answer.was_recovered && place.is_committed && is_informed
+pub(crate) fn stops_for_recovery(answer: Answer, place: Place) -> Option<Stop> {
+    if !(answer.was_recovered && place.is_committed && place.is_admitted) {
+        return None;
+    }
+    match place.has_caught_up {
+        Some(true) => Some(Stop::ForGood),
+        Some(false) => None,
+        None if place.since_led.is_some_and(|since| since <= LED_LATELY_WITHIN) => Some(Stop::ForGood),
+        None => (place.since_start >= LEADER_HEARD_WITHIN).then_some(Stop::ForNow),
+    }
 }
 
-/// Whether a node may be recovered.
+/// Whether a node may be recovered or restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recovery {
     /// No: this node leads its cluster.
@@ -164,7 +240,7 @@ pub enum Recovery {
     Allowed,
 }
 
-/// Judges the recovery of the node `own` by the statuses of the `others` in its cluster that have answered.
+/// Judges the recovery or restore of the node `own` by the statuses of the `others` in its cluster that have answered.
 pub fn recovery(own: NodeId, others: &[NodeStatus]) -> Recovery {
     if let Some(leader) = others.iter().find(|other| other.is_leader()) {
         return Recovery::Refused(leader.node);
@@ -176,6 +252,17 @@ pub fn recovery(own: NodeId, others: &[NodeStatus]) -> Recovery {
         are_majority || other.leader.is_some_and(|leader| leader != own)
     };
     if others.iter().any(may_get_leader) { Recovery::Undecided } else { Recovery::Allowed }
+}
+
+/// The survivor among the `others` that knows of the most committed entries which the node `own` lacks, if any does.
+pub fn newer_survivor<'a>(own: &Status, others: &'a [NodeStatus]) -> Option<&'a NodeStatus> {
+    let LogId { term, index } = own.last_log;
+    let knows_more = |other: &&NodeStatus| {
+        // The end of the own log may be from a leader that has lost its term, and may differ from what was committed.
+        let has_later_term = other.metrics.get(LAST_TERM).is_some_and(|last| *last > term.0);
+        other.commit_index > index.0 || has_later_term && other.commit_index > own.applied_index.0
+    };
+    others.iter().filter(knows_more).max_by_key(|other| other.commit_index)
 }
 
 /// Whether a node has been removed, by the statuses of the `others` in its cluster.

@@ -284,7 +284,7 @@ fn open_sole<M: StateMachine, T: Transport>(
         let opened = open::open(&tools, reservation, machine, plan)?;
         let raft = opened.group.raft.clone().ends_with(ends.stopped);
         let (digest, snapshots) = (opened.digest.clone(), opened.shelf.directory.clone());
-        if let (Some(dir), Some(_)) = (&tools.data_dir, &tools.reports) {
+        if let (Some(dir), Some(reports)) = (&tools.data_dir, &tools.reports) {
             let parts = binding::Parts {
                 dir: dir.clone(),
                 data_dir: tools.incarnation,
@@ -292,14 +292,17 @@ fn open_sole<M: StateMachine, T: Transport>(
                 doorkeeper: tools.doorkeeper.clone(),
                 writer: Arc::downgrade(&tools.writer),
             };
-            host.bind(Binding::open(parts, opened.group.driver.core())?);
+            let binding = Binding::open(parts, opened.group.driver.core())?;
+            let judge = binding.judge();
+            host.bind(binding);
             if is_reachable {
                 host.listen_to(raft.foundings());
             }
             let inquiries = Inquiries {
                 id: tools.id,
                 data_dir: tools.incarnation,
-                transport: raft.foundings(),
+                judge,
+                reports: reports.clone(),
                 addresses: raft.addresses(),
                 standing: raft.standing(),
                 inbox: tools.inbox.clone(),

@@ -6,7 +6,7 @@ mod compare;
 pub(crate) mod group_options;
 pub(crate) mod launch;
 pub(crate) mod recover;
-mod restore;
+pub(crate) mod restore;
 mod scrub;
 pub(crate) mod shortfall;
 

@@ -15,13 +15,14 @@ use raft_node_api::{MemberInfo, StateMachine};
 use raft_storage::{Identity, Storage, StorageError, StorageReader as _, Store};
 
 use super::builder::Builder;
-use super::shortfall::{Beginning, Files, IfGap, Shortfall};
+use super::shortfall::{self, Files, IfGap, Shortfall};
 use crate::base::cancel::CallOff;
 use crate::base::error::StartError;
 use crate::base::raise::{self, Raise};
 use crate::event_loop::open::{self, Wanted};
 use crate::founding::record::Record;
 use crate::founding::rules::{self, Log};
+use crate::peers::beginning::Beginning;
 use crate::peers::member;
 use crate::snapshot::directory::Directory;
 use crate::workers::{data_dir, digest_file};
@@ -203,19 +204,20 @@ impl<M: StateMachine> Builder<M> {
     /// [`StartError::Snapshot`] if a snapshot with entries that the node lacks cannot be read to its end: mend that, or
     /// move it away to do without it.
     pub fn survivor(self) -> Result<Survivor, StartError> {
-        self.survivor_in(IfGap::Refuse, |term| raise::term(term, SystemTime::now()))
+        self.survivor_in(Beginning::now(false), IfGap::Refuse, |term| raise::term(term, SystemTime::now()))
     }
 
     /// Like [`survivor`](Self::survivor), and the log may begin later than the state machine ends. The caller must then use
     /// [`Survivor::recover_with`], and make the machine skip the log.
     #[doc(hidden)]
     pub fn survivor_despite_gap(self) -> Result<Survivor, StartError> {
-        self.survivor_in(IfGap::Skip, |term| raise::term(term, SystemTime::now()))
+        self.survivor_in(Beginning::now(false), IfGap::Skip, |term| raise::term(term, SystemTime::now()))
     }
 
-    /// A survivor whose recovery is in the term that `next_term` makes of its present term.
+    /// A survivor whose cluster has this `beginning`, and whose recovery is in the term that `next_term` makes of its present term.
     pub(super) fn survivor_in(
         mut self,
+        beginning: Beginning,
         if_gap: IfGap,
         next_term: impl FnOnce(Term) -> Term,
     ) -> Result<Survivor, StartError> {
@@ -240,7 +242,7 @@ impl<M: StateMachine> Builder<M> {
             restored,
             noted: digest_file::stored_applied(&data_dir, storage.incarnation()),
         };
-        let Beginning { applied, restored, skips_to, shortfall } = files.beginning(if_gap);
+        let shortfall::Beginning { applied, restored, skips_to, shortfall } = files.beginning(if_gap);
         let recovered = log.into_recovered(founders, applied, restored);
         let status = Core::new(config.clone(), recovered.clone(), Instant(0))?.status();
         let known = status.membership.info(config.id);
@@ -256,7 +258,8 @@ impl<M: StateMachine> Builder<M> {
         let next = *founding.next.insert(FoundingId::random());
         let founder = if is_founder { member::identity_of(log.data_dir) } else { 0 };
         let term = next_term(status.current_term);
-        let write = Core::recover_alone(config.clone(), recovered, term, member::recovered(&info, founder, next))?;
+        let write =
+            Core::recover_alone(config.clone(), recovered, term, member::recovered(&info, founder, next, beginning))?;
         Ok(Survivor { storage, status, write, snapshots: directory, data_dir, founding, shortfall, skips_to })
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use raft_core::{Entries, GroupId, HardState, LogId, LogIndex, SnapshotMeta, Term, Write, WriteSeq};
+use raft_core::{Entries, GroupId, HardState, LogId, LogIndex, Membership, SnapshotMeta, Term, Write, WriteSeq};
 use raft_node_api::StateMachine;
 use raft_storage::{Identity, RecoveredLog, Storage, Store};
 
@@ -18,9 +18,10 @@ use crate::base::pipe::pipe;
 use crate::base::raise::{self, Raise};
 use crate::event_loop::open;
 use crate::founding::record::Record;
+use crate::peers::beginning::Beginning;
 use crate::peers::member;
 use crate::snapshot::file::FileReader;
-use crate::workers::data_dir;
+use crate::workers::{data_dir, new_cluster};
 
 /// Restores the state machine straight from what `state` writes, so that the data reach the disk only once.
 fn load(
@@ -36,6 +37,15 @@ fn load(
     restored.map_err(|error| StartError::Restore(Box::new(error)))
 }
 
+/// The members that the cluster had when this native backup was made.
+///
+/// # Errors
+/// The file's header cannot be read.
+#[doc(hidden)]
+pub fn members_in_backup(backup: &Path) -> Result<Membership, SnapshotFileError> {
+    Ok(FileReader::open_backup(backup)?.header.meta.membership.clone())
+}
+
 impl<M: StateMachine> Builder<M> {
     /// Prepares this node to start a new cluster with the state in a [backup](crate::back_up).
     ///
@@ -44,8 +54,11 @@ impl<M: StateMachine> Builder<M> {
     /// used by a node, and the state machine must be empty. The new cluster may have another name than the one that the
     /// backup is from. The backup is read twice, so it must be a regular file.
     ///
-    /// The new cluster has a founding id of its own, so it exchanges nothing with nodes of the former cluster. **Those go
-    /// on by themselves** while they are a majority: stop them. Its term comes from the clock, and is above the terms of
+    /// The new cluster has a founding id of its own, so it exchanges nothing with nodes of the former cluster. If those
+    /// find it at a member's address, the side that was serving first goes on, and the other side ends with
+    /// [`Fatal::RecoveredElsewhere`](crate::Fatal::RecoveredElsewhere) or [`Fatal::OriginalGoesOn`](crate::Fatal::OriginalGoesOn).
+    ///
+    /// Its term comes from the clock, and is above the terms of
     /// the former cluster and of earlier restores. Its log goes on after the backup's last index.
     ///
     /// # Errors
@@ -135,6 +148,7 @@ impl<M: StateMachine> Builder<M> {
             return Err(StartError::NotEmpty(data_dir));
         }
         let mut storage = data_dir::open_log(&data_dir, &owner, &self.start.storage)?;
+        new_cluster::stop_joining(&mut storage)?;
         let is_new =
             storage.recover(GroupId::FIRST)? == RecoveredLog::default() && storage.founders(GroupId::FIRST)?.is_none();
         if !is_new {
@@ -164,7 +178,7 @@ impl<M: StateMachine> Builder<M> {
         // The state has the raised numbers, because a node that is started after a crash in the next steps leads with it.
         let last = LogId::new(raise::term(last.term, SystemTime::now()), raise.index(last.index));
         store(&mut self.machine, &data_dir, SnapshotMeta { last, membership })?;
-        let survivor = self.survivor_in(IfGap::Refuse, |term| Term(term.0 + 1))?;
+        let survivor = self.survivor_in(Beginning::RESTORE, IfGap::Refuse, |term| Term(term.0 + 1))?;
         // A survivor does without a snapshot that is of no use.
         if survivor.status().applied_index != last.index {
             return Err(StartError::Restore("it takes no snapshots, or the copy of the backup is damaged".into()));

@@ -10,6 +10,8 @@ use raft_net::founding::FoundingId;
 use raft_net::harmless;
 use raft_node_api::MemberInfo;
 
+use super::beginning::Beginning;
+
 /// The [`Membership::identity`] of a node with this data directory that joins a running cluster.
 pub(crate) fn identity_of(data_dir: u128) -> u64 {
     // Never 0, which is the identity of founders.
@@ -27,9 +29,10 @@ fn over(own: &MemberInfo, known: &MemberInfo) -> MemberInfo {
     MemberInfo { address: newer(&own.address, &known.address), name: newer(&own.name, &known.name) }
 }
 
-/// What [`Membership::info`] holds of a member: the fields of [`MemberInfo`], then `founder`, `founding` and `origin`.
+/// What [`Membership::info`] holds of a member: the fields of [`MemberInfo`], then `founder`, `founding`, `origin` and
+/// `beginning`.
 ///
-/// So a new field of [`MemberInfo`] must come after these three in the encoding.
+/// So a new field of [`MemberInfo`] must come after these four in the encoding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Entry {
     info: MemberInfo,
@@ -41,12 +44,17 @@ struct Entry {
     founding: Option<FoundingId>,
     /// The voters that have [founded](super::origin) the group. Here, too, one member that has them is enough.
     origin: Vec<NodeId>,
+    /// Beside `founding`, unless an earlier version has drawn that.
+    beginning: Option<Beginning>,
 }
 
 impl Entry {
     fn encode(&self) -> Bytes {
-        let Entry { info: MemberInfo { address, name }, founder, founding, origin } = self;
+        let Entry { info: MemberInfo { address, name }, founder, founding, origin, beginning } = self;
         let bytes = match (founder, founding) {
+            (_, Some(founding)) if beginning.is_some() => {
+                postcard::to_stdvec(&(address, name, founder, founding, origin, beginning))
+            }
             _ if !origin.is_empty() => {
                 postcard::to_stdvec(&(address, name, founder, founding.map_or(0, |id| id.0.get()), origin))
             }
@@ -65,11 +73,13 @@ impl Entry {
         }
         let ((_, _, founder), rest) = postcard::take_from_bytes::<(&str, &str, u64)>(bytes).unwrap_or_default();
         let (founding, rest) = postcard::take_from_bytes::<u64>(rest).unwrap_or_default();
+        let (origin, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
         Some(Entry {
             info: MemberInfo::decode(bytes)?,
             founder,
             founding: NonZeroU64::new(founding).map(FoundingId),
-            origin: postcard::from_bytes(rest).unwrap_or_default(),
+            origin,
+            beginning: postcard::from_bytes(rest).unwrap_or_default(),
         })
     }
 }
@@ -94,16 +104,28 @@ pub(crate) fn founding(membership: &Membership) -> Option<FoundingId> {
     membership.members().into_iter().find_map(|id| Entry::decode(&membership.info(id))?.founding)
 }
 
-/// Adds the `founding` id to the information of all members that stay, unless one of them has it after the `change`.
-pub(crate) fn keep_founding(membership: &Membership, change: &mut MembershipChange, founding: FoundingId) {
+/// What a membership says of the beginning of this `founding`.
+pub(crate) fn beginning(membership: &Membership, founding: FoundingId) -> Option<Beginning> {
+    let entries = membership.members().into_iter().filter_map(|id| Entry::decode(&membership.info(id)));
+    entries.filter(|entry| entry.founding == Some(founding)).filter_map(|entry| entry.beginning).max()
+}
+
+/// Adds the `founding` id and its `beginning` to the information of all members that stay, unless one of them has both
+/// after the `change`.
+pub(crate) fn keep_founding(
+    membership: &Membership,
+    change: &mut MembershipChange,
+    founding: FoundingId,
+    beginning: Option<Beginning>,
+) {
     let staying: Vec<_> =
         staying(membership, change).filter_map(|(id, info)| Some((id, Entry::decode(&info)?))).collect();
-    if staying.iter().any(|(_, entry)| entry.founding == Some(founding)) {
+    if staying.iter().any(|(_, entry)| entry.founding == Some(founding) && entry.beginning == beginning) {
         return;
     }
     for (id, entry) in staying {
         change.info.retain(|(named, _)| *named != id);
-        change.info.push((id, Entry { founding: Some(founding), ..entry }.encode()));
+        change.info.push((id, Entry { founding: Some(founding), beginning, ..entry }.encode()));
     }
 }
 
@@ -145,8 +167,9 @@ fn own_entry(info: &[u8]) -> Option<Entry> {
 
 /// The information of a node that is recovered: what was `known` of it, with a new `founding` id. `founder` is the
 /// identity of its data directory if the core has 0 for it, and otherwise 0.
-pub(crate) fn recovered(known: &[u8], founder: u64, founding: FoundingId) -> Bytes {
-    Entry { founder, founding: Some(founding), ..Entry::decode(known).unwrap_or_default() }.encode()
+pub(crate) fn recovered(known: &[u8], founder: u64, founding: FoundingId, beginning: Beginning) -> Bytes {
+    Entry { founder, founding: Some(founding), beginning: Some(beginning), ..Entry::decode(known).unwrap_or_default() }
+        .encode()
 }
 
 /// Writes the identities of learners that were added without one into the change that gives them the vote. So they can
@@ -291,7 +314,7 @@ mod tests {
         let (id, configured) = (FoundingId::random(), [(NodeId(1), "a:1".to_owned())].into());
         let changed = |membership: &Membership, mut change: MembershipChange| {
             keep_founders(membership, &mut change.info);
-            keep_founding(membership, &mut change, id);
+            keep_founding(membership, &mut change, id, None);
             let staying =
                 membership.members().into_iter().chain(change.voters).filter(|id| !change.removed.contains(id));
             let staying: Vec<_> = staying.map(|id| (id, membership.info(id))).collect();
@@ -311,6 +334,20 @@ mod tests {
         for change in [MembershipChange::new().remove(NodeId(1)), MembershipChange::new().info(NodeId(1), given)] {
             assert_eq!(founding(&changed(&grown, change)), Some(id));
         }
+    }
+
+    #[test]
+    fn the_beginning_stays_in_the_membership_when_the_restored_node_leaves() {
+        let (id, restore) = (FoundingId(7.try_into().unwrap()), Beginning { is_restore: true, at: Some(9) });
+        let info = recovered(&MemberInfo::at("a").encode(), 0, id, restore);
+        assert_eq!(info[..], [1, b'a', 0, 0, 7, 0, 1, 1, 1, 9]);
+        let grown = Membership::of_voters([1, 2].map(NodeId)).with_info(NodeId(1), info);
+        assert_eq!((founding(&grown), beginning(&grown, id)), (Some(id), Some(restore)));
+        assert_eq!(beginning(&grown, FoundingId::random()), None);
+        let mut change = MembershipChange::new().remove(NodeId(1));
+        keep_founding(&grown, &mut change, id, Some(restore));
+        let left = Membership::of_voters([NodeId(2)]).with_info(NodeId(2), change.info.remove(0).1);
+        assert_eq!(beginning(&left, id), Some(restore));
     }
 
     /// A client need not be this library's, which refuses them.

@@ -1,6 +1,7 @@
 //! Which nodes this one talks to and admits, and whether they admit it.
 
 pub(crate) mod admission;
+pub(crate) mod beginning;
 pub(crate) mod disks;
 pub(crate) mod member;
 pub(crate) mod origin;

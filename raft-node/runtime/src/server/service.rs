@@ -14,7 +14,8 @@ use raft_core::{GroupId, NodeId, Status, TransferError};
 use raft_net::ClientConnection;
 use raft_node_api::MemberInfo;
 use raft_node_api::protocol::{
-    CLOSE_TOO_MANY, FRAME_HEADER, Frame, FrameError, FrameReader, Member, NodeStatus, Request, Response,
+    CLOSE_TOO_MANY, FOUNDING_ID, FRAME_HEADER, Frame, FrameError, FrameReader, LAST_TERM, Member, NodeStatus, Request,
+    Response,
 };
 use tokio::sync::mpsc;
 
@@ -26,7 +27,6 @@ use super::sink::{Addresses, Closing, ConnectionSink, SHARE};
 use crate::base::error::{SnapshotError, TransferFailure};
 use crate::base::reply::{ReplySink as _, RequestError, Responder};
 use crate::base::request::{Proposal, ReadRequest};
-use crate::founding::FOUNDING_ID;
 use crate::handle::Raft;
 use crate::node::Node;
 
@@ -396,6 +396,7 @@ impl Service {
     pub fn describe(&self, raft: &Raft, status: &Status) -> NodeStatus {
         let mut metrics = (self.metrics)();
         metrics.insert("log.start".to_owned(), status.log_start.index.0);
+        metrics.insert(LAST_TERM.to_owned(), status.last_log.term.0);
         let deferred = status.followers.iter().map(|follower| follower.deferred_appends).sum();
         metrics.insert("appends.deferred".to_owned(), deferred);
         let transfers = raft.metrics().snapshots.snapshot();

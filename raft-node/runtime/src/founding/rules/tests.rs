@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use raft_core::{Config, Instant, LogId, Membership, Raft as Core, Recovered, Term};
+use raft_net::founding::Claim;
 
 use super::*;
 use crate::peers::status::Refusal;
@@ -37,7 +38,8 @@ fn a_start_keeps_the_binding_and_finishes_a_recovery() {
         ("a recovery that did", &recovering, recovered, Some(B), &[A]),
         ("a restore", &restoring, recovered, Some(B), &[]),
     ] {
-        let expected = Record { data_dir: log.data_dir, id, next: None, recovered_from: recovered_from.to_vec() };
+        let expected =
+            Record { data_dir: log.data_dir, id, next: None, recovered_from: recovered_from.to_vec(), admitted: None };
         assert_eq!(at_start(stored.clone(), log), expected, "{case}");
     }
     let often = at_start(Record { recovered_from: vec![B; MOST_RECOVERIES], ..recovering }, recovered).recovered_from;
@@ -115,7 +117,7 @@ fn only_a_node_that_was_recovered_from_the_askers_id_says_so() {
         ("its own member asks", &recovered, true, Some(B), [true, false]),
         ("it has lost its log since", &recovered, false, Some(A), [true, false]),
     ] {
-        let answer = answer(record, has_committed, false, Question { data_dir: 1, founding });
+        let answer = answer(record, has_committed, false, Question { founding, ..Question::default() });
         assert_eq!([answer.has_committed, answer.was_recovered], expected, "{case}");
     }
 }
@@ -135,20 +137,68 @@ fn an_empty_founder_is_kept_out_by_a_cluster_that_has_committed_and_does_not_adm
 }
 
 #[test]
-fn a_member_stops_only_for_a_recovered_node_at_a_committed_address() {
+fn a_member_stops_only_for_a_recovered_node_at_an_admitted_address_and_for_good_only_if_it_is_informed() {
     let recovered = Answer { has_committed: true, admits: false, was_recovered: true };
-    let led = Place { is_committed: true, has_caught_up: Some(true), since_start: Duration::ZERO };
+    let (since_led, since_start) = (None, Duration::ZERO);
+    let led = Place { is_committed: true, is_admitted: true, has_caught_up: Some(true), since_led, since_start };
     let late = Place { since_start: LEADER_HEARD_WITHIN, ..led };
+    let alone = Place { has_caught_up: None, ..late };
     for (case, answer, place, expected) in [
-        ("the former majority", recovered, led, true),
-        ("a restored node", Answer { was_recovered: false, ..recovered }, led, false),
-        ("a copy elsewhere", recovered, Place { is_committed: false, ..led }, false),
-        ("it may have missed a move", recovered, Place { has_caught_up: Some(false), ..late }, false),
-        ("it has just started", recovered, Place { has_caught_up: None, ..led }, false),
-        ("it has no leader", recovered, Place { has_caught_up: None, ..late }, true),
+        ("the former majority", recovered, led, Some(Stop::ForGood)),
+        ("another cluster", Answer { was_recovered: false, ..recovered }, led, None),
+        ("a copy elsewhere", recovered, Place { is_committed: false, ..led }, None),
+        ("a copy whose address was added", recovered, Place { is_admitted: false, ..led }, None),
+        ("it may have missed a move", recovered, Place { has_caught_up: Some(false), ..late }, None),
+        ("it has just started", recovered, Place { has_caught_up: None, ..led }, None),
+        (
+            "its leader has just stopped",
+            recovered,
+            Place { since_led: Some(Duration::ZERO), ..alone },
+            Some(Stop::ForGood),
+        ),
+        ("it was cut off", recovered, Place { since_led: Some(LEADER_HEARD_WITHIN), ..alone }, Some(Stop::ForNow)),
+        ("it has had no leader", recovered, alone, Some(Stop::ForNow)),
     ] {
         assert_eq!(stops_for_recovery(answer, place), expected, "{case}");
     }
+}
+
+#[test]
+fn a_new_address_counts_once_the_member_has_answered_there() {
+    let at = |list: &[(u64, &str)]| list.iter().map(|(id, at)| (NodeId(*id), (*at).to_owned())).collect::<Addresses>();
+    let founders = at(&[(1, "a"), (2, "b"), (3, "c")]);
+    assert_eq!(admitted(None, &founders), founders);
+    assert_eq!(admitted(Some(founders), &at(&[(1, "a"), (2, "moved"), (4, "added")])), at(&[(1, "a")]));
+    let (own, member) = (Stated::Bound(A), Answer { has_committed: true, admits: true, was_recovered: false });
+    assert!(shows_member(own, Some(own), member));
+    assert!(!shows_member(own, None, member), "it is not connected");
+    assert!(!shows_member(own, Some(own), Answer { admits: false, ..member }), "it is connected from elsewhere");
+}
+
+#[test]
+fn of_a_restored_cluster_and_its_original_the_side_goes_on_that_was_serving_first() {
+    let second = Duration::from_secs(1);
+    for (case, founding, served_millis, expected) in [
+        ("the original has never stopped", Some(A), Some(9001), Some(Side::Original)),
+        ("it has come back", Some(A), Some(2000), Some(Side::Restored)),
+        ("a member without a leader", Some(A), Some(0), Some(Side::Restored)),
+        ("a drill at another address", Some(A), None, None),
+        ("its own member asks", Some(B), Some(9001), None),
+        ("an empty founder", None, Some(0), None),
+    ] {
+        let claim = served_millis.map(|served_millis| Claim { served_millis, age_millis: None });
+        let question = Question { data_dir: 1, founding, claim };
+        assert_eq!(goes_on(B, 9 * second, second, question), expected, "{case}");
+    }
+    let of = |served_millis, age| Question {
+        data_dir: 1,
+        founding: Some(A),
+        claim: Some(Claim { served_millis, age_millis: Some(age) }),
+    };
+    assert_eq!(goes_on(B, 9 * second, second, of(2000, 8000)), None, "a later cluster");
+    assert_eq!(goes_on(B, 9 * second, second, of(2000, 50_000)), Some(Side::Restored), "an earlier cluster");
+    let unaware = of(9001, 50_000);
+    assert_eq!(goes_on(B, 2 * second, second, unaware), None, "it may not have missed its majority yet");
 }
 
 /// A node in term 2 whose committed membership has these voters, each at the address `host-ID`.
@@ -188,6 +238,24 @@ fn a_node_is_recovered_only_if_the_others_have_no_leader_and_can_elect_none() {
         ("a leader", vec![other(1, None, &all), other(2, Some(2), &all)], Recovery::Refused(NodeId(2))),
     ] {
         assert_eq!(recovery(OWN, &others), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_survivor_is_newer_if_it_knows_of_committed_entries_that_this_node_lacks() {
+    let survivor = |last_term, last_index, commit_index| {
+        let metrics = [(LAST_TERM.to_owned(), last_term)].into();
+        [NodeStatus { last_index, commit_index, metrics, ..other(1, None, &[1, 2, 3]) }]
+    };
+    let own = Status { applied_index: LogIndex(4), ..own(2, 7) };
+    for (case, others, expected) in [
+        ("it has more", survivor(2, 9, 8), true),
+        ("it has the same", survivor(2, 7, 7), false),
+        ("it has more that is not known to be committed", survivor(2, 9, 7), false),
+        ("the own log ends with entries that were replaced", survivor(3, 6, 6), true),
+        ("it has only begun a later term", survivor(3, 5, 4), false),
+    ] {
+        assert_eq!(newer_survivor(&own, &others).is_some(), expected, "{case}");
     }
 }
 
