@@ -42,6 +42,12 @@
 //! There, a second copy of a write has no effect of its own, so everything is repeated until [`ClientConfig::timeout`].
 //! For your own state machine see [`sessions`](raft_node_api::sessions).
 //!
+//! # Which cluster it talks to
+//!
+//! A client stays with the founding id of the cluster that has served it first, and skips nodes with another id. It
+//! follows a cluster that was recovered or restored later, once no node of its own cluster answers. Otherwise requests
+//! fail with an error that names both ids. Only [`Client::status`] is answered by a node of any cluster.
+//!
 //! Texts that come from a node, in errors and in a status, have been made [`harmless`], so they can be printed. Keys,
 //! values and the replies of state machines are bytes, and are handed on as they are.
 #![forbid(unsafe_code)]
@@ -52,6 +58,7 @@ mod config;
 mod error;
 mod failure;
 mod forward;
+mod founding;
 mod kv;
 mod link;
 mod lookups;
@@ -505,7 +512,7 @@ impl Client {
             && let Some(link) = self.inner.nodes.ready_link(node)
         {
             let own = Purpose::of(request).attempt_span(self, Instant::now(), span.end);
-            match self.call(&link, request, own, span.end).await {
+            match self.call((node, &link), request, own, span.end).await {
                 Attempt::Response(Response::Done(body)) => {
                     Purpose::of(request).was_served(self, node);
                     return Ok((body, None));
@@ -587,12 +594,23 @@ impl Client {
                 Err(why) => return Attempt::NotSent(why),
             },
         };
-        self.call(&link, request, Span { start: Instant::now(), end: deadline }, end).await
+        self.call((node, &link), request, Span { start: Instant::now(), end: deadline }, end).await
     }
 
     /// Sends a request once, and waits for the response during `span`, which begins now. While a response is arriving,
     /// perhaps a large one over a slow link, the span is extended, up to `end`.
-    async fn call(&self, link: &Link, request: &Request, mut span: Span, end: Instant) -> Attempt {
+    async fn call(&self, (node, link): (NodeId, &Arc<Link>), request: &Request, span: Span, end: Instant) -> Attempt {
+        match self.inner.nodes.founding() {
+            Some(founding) if !founding.has_checked(link) && !matches!(request, Request::Status { .. }) => {
+                // Boxed: the future is large and rarely needed.
+                Box::pin(self.call_unchecked(founding, (node, link), request, span, end)).await
+            }
+            _ => self.exchange(link, request, span, end).await,
+        }
+    }
+
+    /// [`call`](Self::call), whichever cluster the node belongs to.
+    async fn exchange(&self, link: &Link, request: &Request, mut span: Span, end: Instant) -> Attempt {
         if span.start >= end {
             // Its outcome would be unknown.
             return Attempt::NotSent("there was no time left to ask it".into());

@@ -15,6 +15,7 @@ use tokio::runtime::{self, Handle};
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use crate::founding::Check;
 use crate::pending::{Outcome, Pending, Waiter};
 use crate::span::Span;
 
@@ -40,6 +41,13 @@ pub(crate) enum LinkError {
     Unusable(String),
 }
 
+impl LinkError {
+    pub(crate) fn why(self) -> String {
+        let (LinkError::NotSent(why) | LinkError::MaybeSent(why) | LinkError::Unusable(why)) = self;
+        why
+    }
+}
+
 /// Length of a request, in bytes, from which sending it may take longer than a node may be silent.
 const LONG: usize = 16 << 10;
 /// Datagrams received between two turns of the watchdog that show that a long request is being sent: they acknowledge
@@ -60,6 +68,7 @@ pub(crate) struct Link {
     turn: Duration,
     /// The runtime of the link's tasks.
     runtime: runtime::Id,
+    pub(crate) founding: Check,
 }
 
 #[derive(Default)]
@@ -104,7 +113,16 @@ impl Link {
         let (send, recv) = connection.open_bi().await.map_err(|e| explain(&e))?;
         let (work, room, alarm) = Default::default();
         let (turn, runtime) = ((silence / SILENT_TURNS).max(Duration::from_millis(1)), Handle::current().id());
-        let link = Arc::new(Link { connection, state: Mutex::default(), work, room, alarm, turn, runtime });
+        let link = Arc::new(Link {
+            connection,
+            state: Mutex::default(),
+            work,
+            room,
+            alarm,
+            turn,
+            runtime,
+            founding: Check::default(),
+        });
         let writer = tokio::spawn(link.clone().write(send));
         let reading = CloseOnDrop(link.clone());
         tokio::spawn(async move {

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::error::Error;
 use crate::failure::{Failure, Failures, Miss};
+use crate::founding::Founding;
 use crate::link::{Link, MAX_RESPONSE_BYTES};
 use crate::lookups::Lookups;
 use crate::reach::race;
@@ -39,6 +40,8 @@ const LONGEST_ADDRESS: usize = 1024;
 pub(crate) struct Nodes {
     dialler: Dialler,
     slots: Mutex<BTreeMap<NodeId, Arc<Slot>>>,
+    /// `None` if a node is the caller: it states its founding id, and the other end compares that.
+    founding: Option<Arc<Founding>>,
 }
 
 /// Connects to nodes.
@@ -116,6 +119,7 @@ impl Nodes {
                 lookups: Lookups::default(),
             },
             slots: Mutex::new(slots),
+            founding: matches!(tls.name().identity, PeerIdentity::Client { .. }).then(Arc::default),
         })
     }
 
@@ -130,7 +134,15 @@ impl Nodes {
     /// With the same socket and settings, without nodes, and with this `founding` for new connections.
     pub(crate) fn stating(&self, founding: raft_net::founding::Stated) -> Self {
         let endpoint = self.dialler.endpoint.clone().stating(founding);
-        Nodes { dialler: Dialler { endpoint, lookups: Lookups::default(), ..self.dialler }, slots: Mutex::default() }
+        Nodes {
+            dialler: Dialler { endpoint, lookups: Lookups::default(), ..self.dialler },
+            slots: Mutex::default(),
+            founding: None,
+        }
+    }
+
+    pub(crate) fn founding(&self) -> Option<&Arc<Founding>> {
+        self.founding.as_ref()
     }
 
     pub(crate) fn accept_responses_up_to(&mut self, bytes: usize) {

@@ -143,7 +143,7 @@ impl Client {
         };
         let own = Purpose::of(request).attempt_span(self, Instant::now(), span.end);
         let attempt = match link {
-            Ok(link) => self.call(&link, request, own, span.end).await,
+            Ok(link) => self.call((reader.node, &link), request, own, span.end).await,
             Err(why) => Attempt::NotSent(why),
         };
         if is_failure(&attempt) {

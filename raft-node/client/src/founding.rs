@@ -1,0 +1,192 @@
+//! Keeps a client with one cluster.
+//!
+//! Clusters that were founded, restored or recovered apart may have the same name, certificates and addresses. Only
+//! their founding ids differ. The client takes the id of the first node that serves it. From then on, it asks for the id
+//! on each new link before it sends anything else there.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raft_core::{GroupId, NodeId, Term};
+use raft_node_api::protocol::{FOUNDING_ID, NodeStatus, Request, Response};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::Client;
+use crate::link::{Link, LinkError};
+use crate::reach::race;
+use crate::search::Attempt;
+use crate::span::Span;
+
+/// How long the first answer waits for the id, which was asked for at the same time. The client learns it later, too.
+const ID_AWAITED_FOR: Duration = Duration::from_millis(50);
+/// In place of an id: the client knows none, or the node has none.
+const NO_ID: u64 = 0;
+
+/// The cluster that a client stays with.
+#[derive(Debug, Default)]
+pub(crate) struct Founding {
+    seen: Mutex<Option<Seen>>,
+    /// The id in `seen`, which each request reads.
+    id: AtomicU64,
+}
+
+/// What a node says of its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Seen {
+    id: u64,
+    term: Term,
+}
+
+impl Seen {
+    /// Whether this cluster began with a recovery or restore after the `other` was seen. Those skip many terms, and more
+    /// the later they are made.
+    fn succeeds(self, other: Seen) -> bool {
+        self.id != NO_ID && self.term.is_after_recovery() && self.term > other.term
+    }
+}
+
+/// What is known of the cluster at the other end of a link.
+#[derive(Debug, Default)]
+pub(crate) struct Check {
+    has_passed: AtomicBool,
+    /// The client's id when the check was passed.
+    id: AtomicU64,
+    /// Whether a client without an id has asked for it with its first request, and again after the first answer.
+    was_asked: [AtomicBool; 2],
+    /// Held by the request that asks on behalf of all.
+    asking: tokio::sync::Mutex<()>,
+}
+
+impl Check {
+    fn pass(&self, id: u64) {
+        self.id.store(id, Ordering::Relaxed);
+        self.has_passed.store(true, Ordering::Release);
+    }
+}
+
+impl Founding {
+    /// Whether requests may be sent on this link at once.
+    pub(crate) fn has_checked(&self, link: &Link) -> bool {
+        let Check { has_passed, id, .. } = &link.founding;
+        has_passed.load(Ordering::Acquire) && id.load(Ordering::Relaxed) == self.id.load(Ordering::Relaxed)
+    }
+
+    /// Stays with the cluster `next` from now on, unless another request has moved on from `before` meanwhile.
+    fn change(&self, before: Option<Seen>, next: Seen) {
+        let mut seen = self.seen.lock();
+        if *seen == before {
+            *seen = Some(next);
+            self.id.store(next.id, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Asks a node for its cluster. `None` if the node does not tell this client, or does not have the first group.
+async fn ask(link: &Link, span: Span) -> Result<Option<Seen>, String> {
+    let mut call = link.call(&Request::Status { group: GroupId::FIRST }).map_err(LinkError::why)?;
+    let response = call.outcome(span).await.ok_or("no reply in time")?.map_err(LinkError::why)?;
+    let body = match response {
+        Response::Done(body) => body,
+        Response::ShuttingDown => return Err("is shutting down".to_owned()),
+        _ => return Ok(None),
+    };
+    let status = postcard::from_bytes::<NodeStatus>(&body).ok();
+    Ok(status
+        .map(|status| Seen { id: status.metrics.get(FOUNDING_ID).copied().unwrap_or(NO_ID), term: Term(status.term) }))
+}
+
+impl Client {
+    /// [`call`](Self::call), on a link that is not known to lead to the client's cluster.
+    pub(crate) async fn call_unchecked(
+        &self,
+        founding: &Arc<Founding>,
+        (node, link): (NodeId, &Arc<Link>),
+        request: &Request,
+        span: Span,
+        end: Instant,
+    ) -> Attempt {
+        if founding.seen.lock().is_some() {
+            let checked = timeout_at(span.end, self.check_founding(founding, node, link, span)).await;
+            return match checked.unwrap_or_else(|_| Err("no reply in time".to_owned())) {
+                Ok(()) => self.exchange(link, request, Span { start: Instant::now(), end: span.end }, end).await,
+                Err(why) => Attempt::NotSent(why),
+            };
+        }
+        let learning = self.learn_founding(founding, link, false);
+        let attempt = self.exchange(link, request, span, end).await;
+        if matches!(attempt, Attempt::Response(Response::Done(_))) {
+            if let Some(learning) = learning {
+                let _ = timeout(ID_AWAITED_FOR, learning).await;
+            }
+            // A new cluster has its id before it serves, but may not have had it before this request.
+            if let Some(learning) = self.learn_founding(founding, link, true) {
+                let _ = timeout(ID_AWAITED_FOR, learning).await;
+            }
+        }
+        attempt
+    }
+
+    /// Asks for the id in the background, for a client that has none: once before the node `has_served`, and once after.
+    fn learn_founding(&self, founding: &Arc<Founding>, link: &Arc<Link>, has_served: bool) -> Option<JoinHandle<()>> {
+        let was_asked = &link.founding.was_asked[usize::from(has_served)];
+        if founding.has_checked(link) || was_asked.swap(true, Ordering::Relaxed) {
+            return None;
+        }
+        let (founding, link, span) = (founding.clone(), link.clone(), self.span());
+        Some(tokio::spawn(async move {
+            let seen = ask(&link, span).await.ok().flatten().filter(|seen| seen.id != NO_ID);
+            match seen {
+                Some(seen) => {
+                    founding.change(None, seen);
+                    link.founding.pass(seen.id);
+                }
+                None if has_served => link.founding.pass(NO_ID),
+                None => {}
+            }
+        }))
+    }
+
+    /// Fails unless `node` belongs to the client's cluster, or to one that has taken its place.
+    async fn check_founding(&self, founding: &Founding, node: NodeId, link: &Link, span: Span) -> Result<(), String> {
+        let _asking = link.founding.asking.lock().await;
+        let Some(own) = *founding.seen.lock() else { return Ok(()) };
+        if founding.has_checked(link) {
+            return Ok(());
+        }
+        let other = ask(link, span).await?.unwrap_or(own);
+        if other.id == own.id {
+            link.founding.pass(own.id);
+            return Ok(());
+        }
+        // A copy that was restored for a drill must not draw clients away from a cluster that runs.
+        if other.succeeds(own) && !self.finds_node_of(own, node, span).await {
+            founding.change(Some(own), other);
+            link.founding.pass(other.id);
+            return Ok(());
+        }
+        // The member with this id may be at another address.
+        self.inner.nodes.doubt(node);
+        let found = match other.id {
+            NO_ID => "belongs to no cluster".to_owned(),
+            id => format!("belongs to a separate cluster, with the founding id {id:016x}"),
+        };
+        Err(format!("{found}, and this client stays with the cluster that has the founding id {:016x}", own.id))
+    }
+
+    /// Whether a node other than `except` answers for the cluster `own`, within half of what is left of the `span`.
+    async fn finds_node_of(&self, own: Seen, except: NodeId, span: Span) -> bool {
+        let span = Span::from_now(span.left().min(self.inner.attempt_timeout) / 2);
+        let asked = self.inner.nodes.in_turn(None).into_iter().filter(|node| *node != except).map(|node| {
+            let nodes = self.inner.nodes.clone();
+            async move {
+                let link = nodes.link(node).await?;
+                let seen = ask(&link, span).await?;
+                seen.filter(|seen| seen.id == own.id).ok_or_else(String::new)
+            }
+        });
+        matches!(timeout_at(span.end, race(asked.collect::<Vec<_>>())).await, Ok(Ok(_)))
+    }
+}
