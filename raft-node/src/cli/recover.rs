@@ -12,7 +12,7 @@ use raft_storage::{Engine, StorageError};
 use serde_json::json;
 
 use super::{Done, RecoverArgs, offline, output};
-use crate::daemon::{refuse_beside_leader, stopped, survivor};
+use crate::daemon::{check_recovery, stopped, survivor};
 
 pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
@@ -44,7 +44,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let is_needed = !is_alone || is_bumped || args.disable_auth || survivor::is_interrupted(&config);
     let mut revision = None;
     if args.force {
-        refuse_beside_leader(&config, &survivor)?;
+        check_recovery(&config, &survivor)?;
         Repair::forget(&config.data_dir, &config.cluster, id)
             .context("cannot give up the repair that was under way")?;
         let mut commands = Vec::new();

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
+use raft_core::Membership;
 use raft_node::Backup;
 use raft_node::config::NodeConfig;
 use raft_node_cluster::repair::Repair;
@@ -15,7 +16,7 @@ use super::backup::{name, told};
 use super::etcd_snapshot;
 use super::progress::{Progress, SNAPSHOT};
 use super::{Done, RestoreArgs, offline};
-use crate::daemon::{refuse_etcd_data, stopped};
+use crate::daemon::{check_restore, refuse_etcd_data, stopped};
 
 pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> Result<Done> {
     offline::prepare(&args.node)?;
@@ -23,6 +24,7 @@ pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> R
     config.engine = engine.map(Into::into).or(config.engine);
     let id = config.id;
     refuse_etcd_data(&config)?;
+    check_restore(&config, &members_in(&args.file))?;
     let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
     let (backup, stored) = Progress::new(args.node.json).of_reading(&steps, || {
         #[cfg(feature = "etcd")]
@@ -37,6 +39,11 @@ pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> R
     let next =
         format!("node {id} is the only voter now: start it, and add others, which begin with `raft-node serve --join`");
     told(args, &backup, Some(revision), &next)
+}
+
+/// The members that a backup names. A snapshot of etcd names none of ours, and the restore reports a file that is damaged.
+fn members_in(file: &Path) -> Membership {
+    raft_node_runtime::members_in_backup(file).unwrap_or_default()
 }
 
 /// Also returns what the store has then.

@@ -37,5 +37,5 @@ pub(crate) mod bootstrap;
 pub(crate) use application::UNFINISHED_UPGRADE;
 pub(crate) use errors::told;
 pub(crate) use node::{check, refuse_etcd_data, refuse_replica, run};
-pub(crate) use recovery::refuse_beside_leader;
+pub(crate) use recovery::{check_recovery, check_restore};
 pub(crate) use repair::End;

@@ -55,3 +55,4 @@ mod space;
 mod synced_files;
 mod transfer;
 mod tutorial;
+mod two_clusters;

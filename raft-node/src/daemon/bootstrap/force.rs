@@ -7,7 +7,7 @@ use raft_node_cluster::repair::Repair;
 use raft_node_kv::commands::{self, Command};
 use raft_node_runtime::Raise;
 
-use crate::daemon::{refuse_beside_leader, stopped, survivor};
+use crate::daemon::{check_recovery, stopped, survivor};
 
 /// Makes this node the only member. Returns whether there were others, or its log was short.
 pub(super) fn new_cluster(config: &NodeConfig) -> Result<bool> {
@@ -17,7 +17,7 @@ pub(super) fn new_cluster(config: &NodeConfig) -> Result<bool> {
     if survivor.status().last_log.index == LogIndex::ZERO {
         bail!("--force-new-cluster: this member remembers nothing, so there is nothing to begin with");
     }
-    refuse_beside_leader(config, &survivor).context("--force-new-cluster is refused")?;
+    check_recovery(config, &survivor).context("--force-new-cluster is refused")?;
     Repair::forget(&config.data_dir, &config.cluster, config.id)
         .context("cannot give up the repair that was under way")?;
     if let Some(shortfall) = survivor.shortfall() {
