@@ -160,7 +160,7 @@ async fn has_everything(cluster: &Cluster) {
 
 #[tokio::test]
 async fn where_there_is_nothing_there_is_nothing_to_recover() {
-    let cluster = Cluster::prepare(1, "");
+    let cluster = Cluster::prepare(2, "");
     let (code, text) = recover(&cluster, NodeId(1), &["--force"]);
     assert!(code == 1 && text.contains("there is no log of a node in"), "{code} {text}");
     assert!(!cluster.file(NodeId(1), "data").exists(), "nothing was made");

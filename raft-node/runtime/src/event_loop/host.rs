@@ -452,6 +452,10 @@ impl<T: Transport> Host<T> {
         let (Some(binding), Some(group)) = (&self.outlets.binding, self.groups.get_mut(&GroupId::FIRST)) else {
             return;
         };
+        // A lone founder is kept out by calls, whatever the callers answer when it asks them in turn.
+        if group.participation.holds_outputs() {
+            return;
+        }
         let by = binding.kept_out_by(self.reception.accepted_by()).filter(|_| is_empty_founder(group.driver.core()));
         if !self.reception.keep_out(by) || group.participation == Participation::Barred {
             return;

@@ -250,6 +250,7 @@ impl Reception {
             }
             Participation::Listens { until } if now >= *until => {
                 let caller = self.callers.as_ref().and_then(Foundings::sought_by);
+                let caller = caller.or(self.estranged.first().copied());
                 self.published.send_modify(|standing| {
                     standing.is_listening = false;
                     standing.kept_out_by = caller;
