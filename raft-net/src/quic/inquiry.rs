@@ -2,7 +2,7 @@
 //!
 //! Each end opens one stream. Both must be nodes with certificates of the same authority, under any name.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quinn::Connection;
 use raft_core::NodeId;
@@ -36,7 +36,8 @@ pub(super) fn dial(shared: &Shared, peer: NodeId, address: &str) -> Option<Dial>
     })
 }
 
-pub(super) async fn ask(dial: Dial, question: Question) -> Option<Answer> {
+pub(super) async fn ask(dial: Dial, mut question: Question) -> Option<Answer> {
+    let asked = Instant::now();
     let found = dial::resolve(&dial.endpoints, &dial.home).await.ok()?;
     let connection = dial.race(found, TIMEOUT).await?.ok()?;
     // The authority may also have certified servers that are no nodes. `Dial` checks certificates that name hosts.
@@ -44,6 +45,9 @@ pub(super) async fn ask(dial: Dial, question: Question) -> Option<Answer> {
         || certified_name(&connection).is_ok_and(|name| matches!(name.identity, PeerIdentity::Node(_)));
     if !is_node {
         return None;
+    }
+    if let Some(claim) = &mut question.claim {
+        claim.grow(asked.elapsed());
     }
     let exchange = async {
         send(&connection, &question).await;

@@ -4,6 +4,7 @@
 
 use std::fmt;
 use std::num::NonZeroU64;
+use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -100,6 +101,17 @@ pub struct Claim {
     pub served_millis: u64,
     /// How many milliseconds ago it was founded, restored or recovered, if it knows that.
     pub age_millis: Option<u64>,
+}
+
+impl Claim {
+    /// Adds the time that has passed until the claim is sent. A cluster that did not serve has not begun to.
+    pub(crate) fn grow(&mut self, passed: Duration) {
+        let passed = passed.as_millis() as u64;
+        if self.served_millis > 0 {
+            self.served_millis = self.served_millis.saturating_add(passed);
+        }
+        self.age_millis = self.age_millis.map(|age| age.saturating_add(passed));
+    }
 }
 
 /// Decodes a last field that earlier versions do not write.

@@ -362,11 +362,13 @@ async fn a_copy_at_another_address_stops_nobody_even_if_its_address_is_added() {
 
 #[tokio::test]
 async fn a_member_that_may_have_missed_a_removal_can_be_started_again() {
-    let site = Site::new(3);
+    let site = Site::new(4);
     let [one, two, three] = found(&site).await;
+    let four = start(&site, 4, &[]).await;
+    one.add_voter(NodeId(4), site.address(4)).await.unwrap();
     stop([two]).await;
     one.remove_member(NodeId(3)).await.unwrap();
-    stop([one, three]).await;
+    stop([one, three, four]).await;
     builder(&site, 3, ALL).survivor().unwrap().recover().unwrap();
     let (two, three) = (start(&site, 2, ALL).await, start(&site, 3, ALL).await);
     assert_stops_for_recovery(&two).await;

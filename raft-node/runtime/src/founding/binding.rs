@@ -46,6 +46,8 @@ pub(crate) struct Binding {
     answers: BTreeMap<NodeId, Answer>,
     /// The index of the membership that the judge was last told of. `None` if it is to be told again.
     followed: Option<LogIndex>,
+    /// What the judge was last told.
+    has_leader: bool,
     /// When the node last had all that its leader had committed.
     led_at: Option<Instant>,
     /// Set by the writer if it could not store the record.
@@ -76,6 +78,7 @@ impl Binding {
             committed: Default::default(),
             answers: BTreeMap::new(),
             followed: None,
+            has_leader: false,
             led_at: None,
             is_unsaved: Arc::default(),
             saves_again_at: Instant(0),
@@ -96,9 +99,13 @@ impl Binding {
         if core.commit_index() > LogIndex::ZERO {
             self.judge.has_committed.store(true, Ordering::Relaxed);
         }
-        let is_led = core.leader().is_some() && has_caught_up(core);
-        self.judge.is_led.store(is_led, Ordering::Relaxed);
-        if is_led {
+        let has_leader = core.leader().is_some();
+        if std::mem::replace(&mut self.has_leader, has_leader) != has_leader {
+            *self.judge.led_since.lock() = has_leader.then(tokio::time::Instant::now);
+        }
+        let is_informed = has_leader && has_caught_up(core);
+        self.judge.has_caught_up.store(is_informed, Ordering::Relaxed);
+        if is_informed {
             self.led_at = Some(now);
         }
         if self.own.id().is_none() {

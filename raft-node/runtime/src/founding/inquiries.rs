@@ -60,7 +60,7 @@ impl Inquiries {
         let transport = self.reports.foundings();
         let own = transport.own();
         let mut running = BTreeMap::<NodeId, JoinHandle<()>>::new();
-        let mut seniority = Seniority::default();
+        let mut seniority = Seniority::new(Instant::now());
         // A founder asks at once. A member first gives its peers time to connect.
         if *own.borrow() == Stated::Founder {
             self.standing.mark_changed();
@@ -88,8 +88,12 @@ impl Inquiries {
     }
 
     fn claim(&self, seniority: &Seniority) -> Option<Claim> {
+        // A node that is behind may have missed the removal of the member.
+        if self.judge.has_leader() && !self.judge.has_caught_up.load(Ordering::Relaxed) {
+            return None;
+        }
         let age_millis = self.judge.beginning.lock().map(|beginning| beginning.age().as_millis() as u64);
-        Some(Claim { served_millis: seniority.stated()?.as_millis() as u64, age_millis })
+        Some(Claim { served_millis: seniority.stated(Instant::now())?.as_millis() as u64, age_millis })
     }
 
     /// Sends this node's report, and takes in those of its peers. Returns whether a peer is connected.
@@ -103,7 +107,7 @@ impl Inquiries {
         let reports: Vec<Report> =
             peers.values().flatten().filter_map(|bytes| postcard::from_bytes(bytes).ok()).collect();
         let longest = reports.iter().map(|report| report.served_millis).max().unwrap_or(0);
-        seniority.observe(Instant::now(), self.judge.is_led.load(Ordering::Relaxed), Duration::from_millis(longest));
+        seniority.observe(Instant::now(), *self.judge.led_since.lock(), Duration::from_millis(longest));
         let original = reports.iter().find_map(|report| report.original);
         if let Some(original) = original.filter(|_| self.judge.restore().is_some()) {
             self.judge.original.get_or_init(|| original);
@@ -121,8 +125,13 @@ impl Inquiries {
 
     fn ask(&self, peer: NodeId, address: String, question: Question) -> JoinHandle<()> {
         let (transport, inbox) = (self.reports.foundings(), self.inbox.clone());
+        let judge = self.judge.clone();
+        let claims_no_service = question.claim.is_some_and(|claim| claim.served_millis == 0);
         tokio::spawn(async move {
-            if let Some(answer) = transport.ask(peer, &address, question).await {
+            let Some(answer) = transport.ask(peer, &address, question).await else { return };
+            // The node has found a leader meanwhile, whose cluster may have been serving all the time.
+            let is_outdated = claims_no_service && judge.has_leader();
+            if !is_outdated {
                 inbox.send(News::Answered { peer, address, answer });
             }
         })

@@ -7,6 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_net::founding::{Answer, Asker, Question, Rules, Stated};
+use tokio::time::Instant;
 
 use super::record::Record;
 use super::rules::{self, Side};
@@ -19,8 +20,10 @@ pub(crate) struct Judge {
     pub(crate) record: Mutex<Record>,
     /// Whether the core has known of a committed entry since the start.
     pub(crate) has_committed: AtomicBool,
+    /// Since when the node has had a leader, if it has one.
+    pub(crate) led_since: Mutex<Option<Instant>>,
     /// Whether the node leads, or has all that its leader has committed.
-    pub(crate) is_led: AtomicBool,
+    pub(crate) has_caught_up: AtomicBool,
     pub(crate) beginning: Mutex<Option<Beginning>>,
     /// A node of the cluster that goes on in place of this restored one.
     pub(crate) original: OnceLock<NodeId>,
@@ -33,12 +36,17 @@ impl Judge {
         Judge {
             record: Mutex::new(record),
             has_committed: false.into(),
-            is_led: false.into(),
+            led_since: Mutex::default(),
+            has_caught_up: false.into(),
             beginning: Mutex::default(),
             original: OnceLock::new(),
             doorkeeper,
             election_timeout,
         }
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        self.led_since.lock().is_some()
     }
 
     /// Whether the cluster has admitted the member `peer` at this address.
@@ -55,7 +63,7 @@ impl Judge {
     fn replaces(&self, asker: NodeId, question: Question) -> bool {
         let own = self.record.lock().id;
         let (Some(own), Some(restore)) = (own, self.restore()) else { return false };
-        if !self.is_led.load(Ordering::Relaxed) {
+        if !self.has_leader() {
             return false;
         }
         match rules::goes_on(own, restore.age(), self.election_timeout, question) {

@@ -18,7 +18,7 @@ use crate::peers::status::Standing;
 /// Most earlier foundings that a recovered node remembers.
 const MOST_RECOVERIES: usize = 16;
 /// Time after its start in which a node has heard from its leader, if there is one that it can reach.
-const LEADER_HEARD_WITHIN: Duration = Duration::from_secs(5);
+pub(super) const LEADER_HEARD_WITHIN: Duration = Duration::from_secs(5);
 /// Time after the loss of its leader in which a node still knows who the members are. It asks once a second.
 const LED_LATELY_WITHIN: Duration = Duration::from_secs(2);
 

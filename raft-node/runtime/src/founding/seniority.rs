@@ -7,14 +7,20 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::rules::LEADER_HEARD_WITHIN;
+
 /// Time without a leader after which the cluster's service has been interrupted, unless a peer knows better.
 const LONGEST_ELECTION: Duration = Duration::from_secs(10);
 /// Time with a leader in which a node has heard its peers' reports.
-const REPORTED_WITHIN: Duration = Duration::from_millis(1500);
+const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 
 /// What one node knows.
-#[derive(Debug, Default)]
-pub(crate) struct Seniority(Option<Service>);
+#[derive(Debug)]
+pub(crate) struct Seniority {
+    started: Instant,
+    service: Option<Service>,
+    has_leader: bool,
+}
 
 /// A time in which the node has had a leader, apart from elections.
 #[derive(Clone, Copy, Debug)]
@@ -23,37 +29,38 @@ struct Service {
     last_led: Instant,
     /// For how long the cluster had been serving at `last_led`.
     served: Duration,
-    /// Whether the node had a leader when it last looked.
-    is_led: bool,
 }
 
 impl Seniority {
-    /// Takes in whether the node has a leader `now`, and the longest time that a peer has `reported`.
-    pub(crate) fn observe(&mut self, now: Instant, is_led: bool, reported: Duration) {
-        self.0.take_if(|service| now - service.last_led > LONGEST_ELECTION);
-        if is_led {
-            let service =
-                self.0.get_or_insert(Service { first_led: now, last_led: now, served: Duration::ZERO, is_led });
-            service.served = service.served.saturating_add(now - service.last_led).max(reported);
-            service.last_led = now;
-        }
-        if let Some(service) = &mut self.0 {
-            service.is_led = is_led;
-        }
+    pub(crate) fn new(started: Instant) -> Self {
+        Seniority { started, service: None, has_leader: false }
+    }
+
+    /// Takes in since when the node has had its leader, if it has one, and the longest time that a peer has `reported`.
+    pub(crate) fn observe(&mut self, now: Instant, led_since: Option<Instant>, reported: Duration) {
+        self.has_leader = led_since.is_some();
+        let was_interrupted = self.service.take_if(|service| now - service.last_led > LONGEST_ELECTION).is_some();
+        let Some(since) = led_since else { return };
+        // A process that was paused has not seen whether it had a leader.
+        let since = if was_interrupted { now } else { since };
+        let service = self.service.get_or_insert(Service { first_led: since, last_led: since, served: Duration::ZERO });
+        service.served = service.served.saturating_add(now - service.last_led).max(reported);
+        service.last_led = now;
     }
 
     /// What the node reports to its peers.
     pub(crate) fn served(&self) -> Duration {
-        self.0.map_or(Duration::ZERO, |service| service.served)
+        self.service.map_or(Duration::ZERO, |service| service.served)
     }
 
-    /// What the node states to a restored node. `None` while its peers may know of a longer time, and during what may be
-    /// an election or the end of the service.
-    pub(crate) fn stated(&self) -> Option<Duration> {
-        match self.0 {
-            Some(service) if !service.is_led || service.last_led - service.first_led < REPORTED_WITHIN => None,
-            _ => Some(self.served()),
-        }
+    /// What the node states to a restored node. `None` while it cannot tell: it has not heard its leader or its peers yet,
+    /// or it has lost its leader, which may be an election or the end of the service.
+    pub(crate) fn stated(&self, now: Instant) -> Option<Duration> {
+        let is_known = match self.service {
+            Some(service) => self.has_leader && service.last_led - service.first_led >= REPORTED_WITHIN,
+            None => now - self.started >= LEADER_HEARD_WITHIN,
+        };
+        is_known.then(|| self.served())
     }
 }
 
@@ -64,18 +71,21 @@ mod tests {
     #[test]
     fn the_time_outlasts_elections_and_restarts_but_not_an_outage() {
         let (start, seconds) = (Instant::now(), Duration::from_secs);
-        let mut seniority = Seniority::default();
-        let mut observe = |second, is_led, reported| {
-            seniority.observe(start + seconds(second), is_led, seconds(reported));
-            seniority.stated().map(|served| served.as_secs())
+        let mut seniority = Seniority::new(start);
+        let mut observe = |second, led_since: Option<u64>, reported| {
+            let now = start + seconds(second);
+            seniority.observe(now, led_since.map(|since| start + seconds(since)), seconds(reported));
+            seniority.stated(now).map(|served| served.as_secs())
         };
-        assert_eq!(observe(0, false, 500), Some(0), "without a leader it is not part of that service");
-        assert_eq!(observe(1, true, 0), None, "its peers have not reported yet");
-        assert_eq!(observe(3, true, 500), Some(500));
-        assert_eq!(observe(6, false, 0), None, "its majority may be lost");
-        assert_eq!(observe(8, true, 0), Some(505));
-        assert_eq!(observe(60, true, 0), None, "it was paused");
-        assert_eq!(observe(62, true, 0), Some(2));
-        assert_eq!(observe(80, false, 0), Some(0));
+        assert_eq!(observe(1, None, 500), None, "it has just started");
+        assert_eq!(observe(5, None, 500), Some(0), "without a leader it is not part of that service");
+        assert_eq!(observe(7, Some(6), 0), None, "its peers have not reported yet");
+        assert_eq!(observe(8, Some(6), 0), Some(2));
+        assert_eq!(observe(9, Some(6), 500), Some(500));
+        assert_eq!(observe(12, None, 0), None, "its majority may be lost");
+        assert_eq!(observe(14, Some(13), 0), Some(505));
+        assert_eq!(observe(60, Some(13), 0), None, "it was paused");
+        assert_eq!(observe(62, Some(13), 0), Some(2));
+        assert_eq!(observe(80, None, 0), Some(0));
     }
 }
