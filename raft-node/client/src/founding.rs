@@ -11,12 +11,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId, Term};
 use raft_node_api::protocol::{FOUNDING_ID, NodeStatus, Request, Response};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::Client;
 use crate::link::{Link, LinkError};
-use crate::reach::race;
 use crate::search::Attempt;
 use crate::span::Span;
 
@@ -41,6 +40,10 @@ struct Seen {
 }
 
 impl Seen {
+    fn of(status: &NodeStatus) -> Self {
+        Seen { id: status.metrics.get(FOUNDING_ID).copied().unwrap_or(NO_ID), term: Term(status.term) }
+    }
+
     /// Whether this cluster began with a recovery or restore after the `other` was seen. Those skip many terms, and more
     /// the later they are made.
     fn succeeds(self, other: Seen) -> bool {
@@ -84,18 +87,23 @@ impl Founding {
     }
 }
 
-/// Asks a node for its cluster. `None` if the node does not tell this client, or does not have the first group.
-async fn ask(link: &Link, span: Span) -> Result<Option<Seen>, String> {
+/// Asks a node for its status. `None` if the node does not tell this client, or does not have the first group.
+async fn ask(link: &Link, span: Span) -> Result<Option<NodeStatus>, String> {
     let mut call = link.call(&Request::Status { group: GroupId::FIRST }).map_err(LinkError::why)?;
-    let response = call.outcome(span).await.ok_or("no reply in time")?.map_err(LinkError::why)?;
-    let body = match response {
-        Response::Done(body) => body,
-        Response::ShuttingDown => return Err("is shutting down".to_owned()),
-        _ => return Ok(None),
-    };
-    let status = postcard::from_bytes::<NodeStatus>(&body).ok();
-    Ok(status
-        .map(|status| Seen { id: status.metrics.get(FOUNDING_ID).copied().unwrap_or(NO_ID), term: Term(status.term) }))
+    match call.outcome(span).await.ok_or("no reply in time")?.map_err(LinkError::why)? {
+        Response::Done(body) => Ok(postcard::from_bytes(&body).ok()),
+        Response::ShuttingDown => Err("is shutting down".to_owned()),
+        _ => Ok(None),
+    }
+}
+
+/// Whether a cluster of which these nodes have answered has a leader, or enough voters to elect one.
+fn can_serve(answers: &[NodeStatus]) -> bool {
+    answers.iter().any(|status| {
+        let voters = || status.members.iter().filter(|(_, member)| !member.is_learner()).map(|(id, _)| id);
+        let running = voters().filter(|id| answers.iter().any(|answer| answer.node == **id)).count();
+        status.leader.is_some() || running > voters().count() / 2
+    })
 }
 
 impl Client {
@@ -137,7 +145,7 @@ impl Client {
         }
         let (founding, link, span) = (founding.clone(), link.clone(), self.span());
         Some(tokio::spawn(async move {
-            let seen = ask(&link, span).await.ok().flatten().filter(|seen| seen.id != NO_ID);
+            let seen = ask(&link, span).await.ok().flatten().as_ref().map(Seen::of).filter(|seen| seen.id != NO_ID);
             match seen {
                 Some(seen) => {
                     founding.change(None, seen);
@@ -156,13 +164,13 @@ impl Client {
         if founding.has_checked(link) {
             return Ok(());
         }
-        let other = ask(link, span).await?.unwrap_or(own);
+        let other = ask(link, span).await?.as_ref().map_or(own, Seen::of);
         if other.id == own.id {
             link.founding.pass(own.id);
             return Ok(());
         }
         // A copy that was restored for a drill must not draw clients away from a cluster that runs.
-        if other.succeeds(own) && !self.finds_node_of(own, node, span).await {
+        if other.succeeds(own) && !self.still_serves(own, node, span).await {
             founding.change(Some(own), other);
             link.founding.pass(other.id);
             return Ok(());
@@ -176,17 +184,25 @@ impl Client {
         Err(format!("{found}, and this client stays with the cluster that has the founding id {:016x}", own.id))
     }
 
-    /// Whether a node other than `except` answers for the cluster `own`, within half of what is left of the `span`.
-    async fn finds_node_of(&self, own: Seen, except: NodeId, span: Span) -> bool {
+    /// Whether the cluster `own` [can serve](can_serve), by what the nodes other than `except` answer within half of what
+    /// is left of the `span`.
+    async fn still_serves(&self, own: Seen, except: NodeId, span: Span) -> bool {
         let span = Span::from_now(span.left().min(self.inner.attempt_timeout) / 2);
-        let asked = self.inner.nodes.in_turn(None).into_iter().filter(|node| *node != except).map(|node| {
+        let mut asked = JoinSet::new();
+        for node in self.nodes().into_iter().filter(|node| *node != except) {
             let nodes = self.inner.nodes.clone();
-            async move {
-                let link = nodes.link(node).await?;
-                let seen = ask(&link, span).await?;
-                seen.filter(|seen| seen.id == own.id).ok_or_else(String::new)
+            asked.spawn(async move { ask(&*nodes.link(node).await?, span).await });
+        }
+        let mut answers = Vec::new();
+        while let Ok(Some(answer)) = timeout_at(span.end, asked.join_next()).await {
+            let Ok(Ok(Some(status))) = answer else { continue };
+            if Seen::of(&status).id == own.id {
+                answers.push(status);
             }
-        });
-        matches!(timeout_at(span.end, race(asked.collect::<Vec<_>>())).await, Ok(Ok(_)))
+            if can_serve(&answers) {
+                return true;
+            }
+        }
+        false
     }
 }

@@ -45,7 +45,7 @@
 //! # Which cluster it talks to
 //!
 //! A client stays with the founding id of the cluster that has served it first, and skips nodes with another id. It
-//! follows a cluster that was recovered or restored later, once no node of its own cluster answers. Otherwise requests
+//! follows a cluster that was recovered or restored later, once its own cluster has neither a leader nor a majority. Otherwise requests
 //! fail with an error that names both ids. Only [`Client::status`] is answered by a node of any cluster.
 //!
 //! Texts that come from a node, in errors and in a status, have been made [`harmless`], so they can be printed. Keys,

@@ -403,7 +403,8 @@ async fn a_change_is_made_although_nobody_can_be_reached_afterwards() {
     let looks = AtomicUsize::new(0);
     let _leader = Actor::start(&cluster, 1, move |request| match request {
         Request::Member { .. } => done(&[42]),
-        _ if looks.fetch_add(1, Ordering::Relaxed) > 0 => HangUp,
+        // The command looks once before the change, and its client asks twice for a founding id.
+        _ if looks.fetch_add(1, Ordering::Relaxed) > 2 => HangUp,
         _ => status(&leader_with(Some("voter"))),
     });
     let (code, _, error) = run(&cluster, "member", &["update", "2", "--name", "two"]).await;
