@@ -24,7 +24,10 @@ pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> R
     config.engine = engine.map(Into::into).or(config.engine);
     let id = config.id;
     refuse_etcd_data(&config)?;
-    check_restore(&config, &members_in(&args.file))?;
+    // The restore itself refuses a node that runs, and says so.
+    if !stopped::is_running(&config.data_dir) {
+        check_restore(&config, &members_in(&args.file))?;
+    }
     let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
     let (backup, stored) = Progress::new(args.node.json).of_reading(&steps, || {
         #[cfg(feature = "etcd")]
