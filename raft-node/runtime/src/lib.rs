@@ -58,7 +58,7 @@ pub use base::raise::Raise;
 #[doc(hidden)]
 pub use base::view::View;
 #[doc(hidden)]
-pub use node::backup::{NewBackup, open_newest_snapshot, read_state, write_backup};
+pub use node::backup::{NewBackup, open_backup, open_newest_snapshot, read_state, write_backup, write_state};
 #[doc(hidden)]
 pub use node::restore::members_in_backup;
 #[doc(hidden)]

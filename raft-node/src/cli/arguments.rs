@@ -62,6 +62,9 @@ fn configured(cli: Cli) -> Result<Cli, Error> {
         (super::Command::Serve(ServeArgs { config, .. }), ..) => {
             (config, Variables::of_node(environment), "RAFT_NODE_ID")
         }
+        (super::Command::Backup(args), ..) if !args.needs_no_node() => {
+            (&args.config, Variables::of_node(environment), "RAFT_NODE_ID")
+        }
         (_, Some(node), _) => (&node.config, Variables::of_node(environment), "RAFT_NODE_ID"),
         (_, _, Some(client)) => (&client.config, Variables::of_client(environment), "RAFT_CLIENT_NODES"),
         _ => return Ok(cli),

@@ -1,154 +1,126 @@
-//! `raft-node snapshot` and `raft-node backup`.
+//! `raft-node backup`: writes the state of a cluster into a file, with every write that was acknowledged before.
 
-use std::collections::BTreeMap;
-use std::os::unix::ffi::OsStrExt as _;
+// Each module imports only those above it.
+mod inspect;
 
-use anyhow::{Result, bail};
-use bytes::Bytes;
-use raft_core::NodeId;
-use raft_node::client::protocol::NodeStatus;
-use raft_node::client::{self, Client};
-use raft_node::{Backup, Consistency};
+mod file;
+
+mod origin;
+
+mod running;
+mod stopped;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::Args;
+use raft_core::LogId;
 use serde_json::json;
 
-#[cfg(feature = "etcd")]
-use super::etcd_snapshot;
-use super::progress::{Progress, SNAPSHOT};
-use super::{BackupArgs, BackupFormat, Done, MakeBackupArgs, SnapshotArgs, commands, offline, output, stale};
-use crate::daemon::stopped;
+use self::file::{Format, Saved, Target};
+use self::inspect::Contents;
+use self::origin::Origin;
+use super::{ClientArgs, Done, OfflineArgs, offline, output, parse_duration};
 
-pub(super) fn snapshot(args: &SnapshotArgs) -> Result<Done> {
-    commands::with_client(&args.client, false, async |client| {
-        let nodes = match args.node {
-            Some(id) => vec![NodeId(id)],
-            // Members that the configuration does not name are found by their answers.
-            None => members(client.status_of_all().await),
-        };
-        let (mut made, mut failure) = (Vec::new(), None);
-        for node in nodes {
-            if args.node.is_some() && client.status(node).await.is_err() {
-                // The node may have moved: the other nodes may know its address.
-                client.status_of_all().await;
-            }
-            match snapshot_at(&client, node, args).await {
-                Ok(index) => {
-                    made.push(json!({ "node": node.0, "index": index }));
-                    if !args.client.json {
-                        output::text(&format!("node {node}: everything up to index {index}"))?;
-                    }
-                }
-                // The other nodes make their snapshots all the same.
-                Err(error) => {
-                    made.push(json!({ "node": node.0, "error": super::told(&error) }));
-                    failure = failure.or(Some(error));
-                }
-            }
-        }
-        if args.client.json {
-            output::json(&json!({ "nodes": made }))?;
-        }
-        failure.map_or(Ok(Done::Ok), Err)
-    })
+#[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(super) struct MakeBackupArgs {
+    /// TOML file of a client or of a node [default: a node's variables, or else a client's, such as `RAFT_CLIENT_CONFIG`]
+    #[arg(long, value_name = "FILE", env = "RAFT_NODE_CONFIG")]
+    pub(super) config: Option<PathBuf>,
+    /// Instead of `node.data_dir`. That of a stopped member that was started as etcd needs no settings
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Also from a node that is stopped, cut off, removed or damaged, whose data may lack acknowledged writes
+    #[arg(long)]
+    stale: bool,
+    /// The format of the file [default: etcd for a member that was started as etcd, otherwise native]
+    #[arg(long, value_enum)]
+    format: Option<Format>,
+    /// Make no backup: verify the file, and print its revision, keys and size
+    #[arg(long, conflicts_with_all = ["stale", "format", "data_dir"])]
+    inspect: bool,
+    /// How long a node may take to begin the backup, like 5 (seconds) or 2m [default: 5s, or `timeout_ms` of a client's file]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    timeout: Option<Duration>,
+    /// With a client's file: connect over TCP at once, and not only when UDP brings no answer
+    #[arg(long)]
+    tcp: bool,
+    /// Print JSON, errors too
+    #[arg(long)]
+    pub(super) json: bool,
+    /// The backup: a regular file
+    #[arg(value_name = "BACKUP")]
+    file: PathBuf,
 }
 
-/// Has one node make a snapshot: one with every write that has been acknowledged, unless old data are asked for.
-async fn snapshot_at(client: &Client, node: NodeId, args: &SnapshotArgs) -> Result<u64> {
-    if !args.stale {
-        let status = client.status(node).await.map_err(|error| no_snapshot(node, error))?;
-        let is_old = |why: &str| {
-            format!("no snapshot at node {node}, whose data may be old ({why}; --stale takes them all the same)")
-        };
-        if status.members.get(&node).is_none_or(|member| member.identity != status.identity) {
-            bail!(is_old("it is no member of the cluster"));
-        }
-        if let Err(error) = client.read_at(node, Bytes::new(), Consistency::Linearizable).await {
-            let said = client.status(node).await.map(|status| status.not_ready).ok().filter(|why| !why.is_empty());
-            let why = said.unwrap_or_else(|| "it is cut off, or far behind".to_owned());
-            return Err(anyhow::Error::new(error).context(is_old(&why)));
-        }
+impl MakeBackupArgs {
+    /// Whether the command can do without the settings of a node.
+    pub(super) fn needs_no_node(&self) -> bool {
+        self.inspect || self.config.is_none() && (self.data_dir.is_some() || origin::has_client_variables())
     }
-    client.snapshot(node, args.wait).await.map_err(|error| no_snapshot(node, error))
+
+    fn as_client(&self) -> ClientArgs {
+        ClientArgs { config: self.config.clone(), timeout: self.timeout, tcp: self.tcp, json: self.json }
+    }
+
+    fn as_node(&self) -> OfflineArgs {
+        OfflineArgs { config: self.config.clone(), data_dir: self.data_dir.clone(), json: self.json }
+    }
 }
 
-fn no_snapshot(node: NodeId, error: client::Error) -> anyhow::Error {
-    let what = match error {
-        client::Error::OutcomeUnknown { .. } => {
-            format!("node {node} may still be writing its snapshot; --wait gives it more time")
+pub(super) fn run(args: &MakeBackupArgs) -> Result<Done> {
+    if args.inspect {
+        return report(args, &inspect::file(&args.file, args.json)?, None);
+    }
+    offline::keep_files_private();
+    let (client, node) = (args.as_client(), args.as_node());
+    let origin = Origin::find(&client, &node)?;
+    let target = Target::create(&args.file, args.format.unwrap_or(origin.usual_format()), args.json)?;
+    let Saved { last, caveat } = match origin {
+        Origin::Cluster(config) => running::from_cluster(&client, *config, args.stale, &target)?,
+        Origin::Running(config) => running::from_node(&config, args.timeout, args.stale, &target)?,
+        Origin::Stopped(directory) => {
+            offline::prepare(&node)?;
+            stopped::from_directory(&directory, args.stale, &target)?
         }
-        _ => format!("no snapshot at node {node}"),
     };
-    anyhow::Error::new(error).context(what)
-}
-
-/// The members, according to the node with the newest membership; or all nodes that were asked, if none has answered.
-fn members(answers: BTreeMap<NodeId, Result<NodeStatus, client::Error>>) -> Vec<NodeId> {
-    let newest = answers.values().flatten().max_by_key(|status| status.membership_index);
-    match newest.map(|status| status.members.keys().copied().collect::<Vec<_>>()) {
-        Some(members) if !members.is_empty() => members,
-        _ => answers.into_keys().collect(),
+    let contents = target.finish()?;
+    if let Some(caveat) = caveat {
+        output::notice(&client, "warning", &caveat);
     }
+    report(args, &contents, Some(last))
 }
 
-pub(super) fn back_up(MakeBackupArgs { backup: args, stale, format }: &MakeBackupArgs) -> Result<Done> {
-    let config = offline::config_with_data(&args.node, "Replica::back_up")?;
-    if !stale && let Some(why) = stale::lasting(&config.data_dir) {
-        bail!(
-            "no backup at node {}, whose data may be old: {why}. Take another node; --stale takes them all the same",
-            config.id
-        );
-    }
-    let progress = Progress::new(args.node.json);
-    let (made, next) = match format {
-        BackupFormat::Native => {
-            let steps = [(SNAPSHOT, "copying the snapshot"), (name(args), "verifying the backup")];
-            let made = progress.of_reading(&steps, || raft_node::back_up(&config.data_dir, &args.file));
-            (
-                made.map_err(anyhow::Error::new),
-                "a node with an empty data directory can begin a cluster with it: `raft-node restore`",
-            )
-        }
-        #[cfg(feature = "etcd")]
-        BackupFormat::Etcd => (
-            etcd_snapshot::write(&config.data_dir, &args.file, progress),
-            "`etcdutl snapshot restore` and `raft-node restore` take it; old revisions and sessions are not in it",
-        ),
-    };
-    let Some(backup) = made? else {
-        bail!(
-            "node {id} has no snapshot: `raft-node snapshot --node {id}` makes one, which stays until the log is compacted beyond it",
-            id = config.id
-        );
-    };
-    if !stale && !args.node.json && !stopped::is_running(&config.data_dir) {
-        output::hint(&format!(
-            "warning: node {} is stopped, so the backup lacks whatever the cluster has written since",
-            config.id
-        ));
-    }
-    told(args, &backup, None, next)
-}
-
-/// The name of the backup's file, without its folder.
-pub(super) fn name(args: &BackupArgs) -> &[u8] {
-    args.file.file_name().unwrap_or(args.file.as_os_str()).as_bytes()
-}
-
-/// `revision` is that of a restored store with history.
-pub(super) fn told(args: &BackupArgs, backup: &Backup, revision: Option<i64>, next: &str) -> Result<Done> {
-    let Backup { last, bytes } = backup;
-    if args.node.json {
-        let mut document = json!({ "last_index": last.index.0, "last_term": last.term.0, "bytes": bytes });
-        if let Some(revision) = revision {
-            document["revision"] = revision.into();
+/// `made` is the last entry in a backup that has just been made.
+fn report(args: &MakeBackupArgs, contents: &Contents, made: Option<LogId>) -> Result<Done> {
+    let Contents { is_native, revision, keys, bytes, last } = *contents;
+    let last = made.or(last);
+    if args.json {
+        let format = if is_native { "native" } else { "etcd" };
+        let mut document = json!({ "format": format, "revision": revision, "keys": keys, "bytes": bytes });
+        if let Some(last) = last {
+            document["last_index"] = last.index.0.into();
+            document["last_term"] = last.term.0.into();
         }
         output::json(&document)?;
     } else {
-        let file = args.file.display();
-        let revision = revision.map(|revision| format!("; the revision is {revision}")).unwrap_or_default();
-        output::text(&format!(
-            "{file}: {bytes} bytes, everything up to entry {} of term {}{revision}\n{next}",
-            last.index, last.term
-        ))?;
+        output::text(&describe(&args.file, contents, last))?;
     }
     Ok(Done::Ok)
+}
+
+fn describe(file: &Path, &Contents { is_native, revision, keys, bytes, .. }: &Contents, last: Option<LogId>) -> String {
+    let entries = last.map(|last| format!(", everything up to entry {} of term {}", last.index, last.term));
+    let next = if is_native {
+        "a node with an empty data directory can begin a cluster with it: `raft-node restore`"
+    } else {
+        "`etcdutl snapshot restore` and `raft-node restore` take it"
+    };
+    format!(
+        "{}: {bytes} bytes, {keys} keys, revision {revision}{}; verified\n{next}",
+        file.display(),
+        entries.unwrap_or_default()
+    )
 }

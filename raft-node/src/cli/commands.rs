@@ -235,7 +235,11 @@ pub(super) fn with_own_client<F: Future<Output = Result<Done>>>(
 
 /// Settings of the client, from its file and the environment. The timeout of the arguments comes first.
 pub(super) fn client_config(args: &ClientArgs) -> Result<ClientConfig> {
-    let file = ClientFile::of_program(args.config.as_deref(), Variables::of_client(std::env::vars_os()))?;
+    client_config_of(args, ClientFile::of_program(args.config.as_deref(), Variables::of_client(std::env::vars_os()))?)
+}
+
+/// The same with a `file` that has been read.
+pub(super) fn client_config_of(args: &ClientArgs, file: ClientFile) -> Result<ClientConfig> {
     let tls = file.tls.load()?;
     let name = tls.name();
     if name.cluster != file.cluster || !matches!(name.identity, PeerIdentity::Client { .. }) {

@@ -27,10 +27,11 @@ mod output;
 mod progress;
 mod recover;
 mod restore;
+mod scratch;
 mod serve;
 mod settings;
 mod signals;
-mod stale;
+mod snapshot;
 mod status;
 mod templates;
 mod upgrade;
@@ -171,10 +172,11 @@ enum Command {
     ///
     /// Shows what the node has and what would follow; only with --force it is done. What only the others had is lost.
     Recover(RecoverArgs),
-    /// Copy the newest snapshot of a node into a file, on the node's machine; the node may run
+    /// Write a backup with every write that was acknowledged before, or fail; or verify one with --inspect
     ///
-    /// `raft-node snapshot` makes a new one before.
-    Backup(MakeBackupArgs),
+    /// With a client's file it works on any machine. With a node's file it works on that node's machine, and also if the
+    /// node is stopped. A node that is stopped or cut off needs --stale, unless it is the only voter.
+    Backup(backup::MakeBackupArgs),
     /// Begin a cluster with the state in a backup, or in a snapshot of etcd: this node, whose data directory must be empty, becomes its only voter
     Restore(RestoreArgs),
     /// Copy the keys and leases of a running etcd into a backup, for `raft-node restore`
@@ -263,28 +265,6 @@ struct BackupArgs {
     /// The backup: a regular file
     #[arg(value_name = "BACKUP")]
     file: PathBuf,
-}
-
-#[derive(Debug, Args)]
-struct MakeBackupArgs {
-    #[command(flatten)]
-    backup: BackupArgs,
-    /// Also if the node is removed, cut off or damaged, so that its data may be old
-    #[arg(long)]
-    stale: bool,
-    /// The format of the file
-    #[arg(long, value_enum, default_value_t)]
-    format: BackupFormat,
-}
-
-#[derive(Clone, Copy, Debug, Default, ValueEnum)]
-enum BackupFormat {
-    /// The whole state
-    #[default]
-    Native,
-    /// A snapshot that etcd restores: keys, leases and users. Its disk needs room for twice the keys
-    #[cfg(feature = "etcd")]
-    Etcd,
 }
 
 #[derive(Debug, Args)]
@@ -570,9 +550,9 @@ fn run(cli: Cli) -> ExitCode {
         Command::Verify(args) => verify::run(&args),
         Command::Member(args) => member::run(&args),
         Command::Transfer(args) => commands::transfer(&args),
-        Command::Snapshot(args) => backup::snapshot(&args),
+        Command::Snapshot(args) => snapshot::run(&args),
         Command::Recover(args) => recover::run(&args),
-        Command::Backup(args) => backup::back_up(&args),
+        Command::Backup(args) => backup::run(&args),
         Command::Restore(args) => restore::run(&args),
         Command::Completions { shell } => manual::completions(shell),
         Command::Man { out } => manual::man(&out),
@@ -611,6 +591,9 @@ impl Command {
         if let Command::Import(args) = self {
             return args.json;
         }
+        if let Command::Backup(args) = self {
+            return args.json;
+        }
         self.offline().is_some_and(|node| node.json) || self.client().is_some_and(|client| client.json)
     }
 
@@ -619,7 +602,6 @@ impl Command {
         match self {
             Command::NewCluster(node)
             | Command::Recover(RecoverArgs { node, .. })
-            | Command::Backup(MakeBackupArgs { backup: BackupArgs { node, .. }, .. })
             | Command::Restore(RestoreArgs { backup: BackupArgs { node, .. }, .. }) => Some(node),
             _ => None,
         }

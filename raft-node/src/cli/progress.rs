@@ -21,6 +21,8 @@ pub(super) enum Amount {
         done: u64,
         total: u64,
     },
+    /// Of a total that is not known.
+    BytesSoFar(u64),
     Entries {
         done: u64,
         total: u64,
@@ -44,6 +46,7 @@ impl Progress {
     pub(super) fn show(&self, step: &str, amount: Amount) {
         let (done, total, template) = match amount {
             Amount::Bytes { done, total } => (done, total, "{msg} {wide_bar} {bytes}/{total_bytes} {elapsed}"),
+            Amount::BytesSoFar(done) => (done, done, "{msg} {bytes} {elapsed}"),
             Amount::Entries { done, total } => (done, total, "{msg} {wide_bar} {pos}/{len} entries {elapsed}"),
             #[cfg(feature = "etcd")]
             Amount::Keys { done, total } => (done, total, "{msg} {wide_bar} {pos}/{len} keys {elapsed}"),

@@ -1,5 +1,6 @@
 //! `raft-node restore`: a node begins a cluster with the state in a backup.
 
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -10,12 +11,12 @@ use raft_node_cluster::repair::Repair;
 use raft_node_kv::commands::{Phase, new_cluster_id};
 use raft_node_kv::convert_snapshot;
 use raft_node_runtime::Raise;
+use serde_json::json;
 
-use super::backup::{name, told};
 #[cfg(feature = "etcd")]
 use super::etcd_snapshot;
 use super::progress::{Progress, SNAPSHOT};
-use super::{Done, RestoreArgs, offline};
+use super::{BackupArgs, Done, RestoreArgs, offline, output};
 use crate::daemon::{check_restore, refuse_etcd_data, stopped};
 
 pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> Result<Done> {
@@ -63,4 +64,29 @@ fn restore_native(
         .restore_with(file, raise, |data, out| convert_snapshot(data, out, cluster_id, raise));
     let backup = restored.map_err(|error| stopped::explain(config, error))?;
     Ok((backup, *stored.borrow()))
+}
+
+/// The name of the backup's file, without its folder.
+fn name(args: &BackupArgs) -> &[u8] {
+    args.file.file_name().unwrap_or(args.file.as_os_str()).as_bytes()
+}
+
+/// `revision` is that of a restored store with history.
+fn told(args: &BackupArgs, backup: &Backup, revision: Option<i64>, next: &str) -> Result<Done> {
+    let Backup { last, bytes } = backup;
+    if args.node.json {
+        let mut document = json!({ "last_index": last.index.0, "last_term": last.term.0, "bytes": bytes });
+        if let Some(revision) = revision {
+            document["revision"] = revision.into();
+        }
+        output::json(&document)?;
+    } else {
+        let file = args.file.display();
+        let revision = revision.map(|revision| format!("; the revision is {revision}")).unwrap_or_default();
+        output::text(&format!(
+            "{file}: {bytes} bytes, everything up to entry {} of term {}{revision}\n{next}",
+            last.index, last.term
+        ))?;
+    }
+    Ok(Done::Ok)
 }

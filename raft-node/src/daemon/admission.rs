@@ -84,7 +84,10 @@ impl Admission {
     }
 
     fn admit_member(&self, node: NodeId, request: &Request) -> Result<(), Response> {
-        let may = matches!(request, Request::Status { .. }) || self.raft.addresses().borrow().contains_key(&node);
+        let is_own_backup = matches!(request, Request::Backup { .. }) && node == self.raft.id();
+        let may = is_own_backup
+            || matches!(request, Request::Status { .. })
+            || self.raft.addresses().borrow().contains_key(&node);
         if may { Ok(()) } else { Err(self.refusal(format!("node {node} is no member"))) }
     }
 

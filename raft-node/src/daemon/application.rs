@@ -1,7 +1,9 @@
 //! What the key-value store adds to the monitoring of its node.
 
+mod backups;
+
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::SystemTime;
 
 use prometheus_client::metrics::gauge::ConstGauge;
@@ -15,6 +17,7 @@ use raft_node_kv::commands::{Phase, Progress};
 use raft_node_kv::service::KvService;
 use tokio::sync::watch;
 
+use self::backups::Backups;
 use super::checks::StoreComparison;
 use super::space::{Quota, needed_bytes};
 
@@ -34,7 +37,7 @@ pub(super) struct KvApplication {
     /// The certificate of `[etcd]`, if there is one.
     pub(super) port_certificate: Option<watch::Receiver<ServerIdentity>>,
     #[cfg(feature = "etcd")]
-    pub(super) port_metrics: Option<std::sync::Arc<raft_node_etcd::Metrics>>,
+    pub(super) port_metrics: Option<Arc<raft_node_etcd::Metrics>>,
     /// Whether the node is not ready until its port is open and the list of members has its name.
     #[cfg(feature = "etcd")]
     pub(super) is_ready_only_when_listed: bool,
@@ -43,6 +46,7 @@ pub(super) struct KvApplication {
     /// There once the node runs.
     pub(super) store: OnceLock<KvMonitor>,
     pub(super) kv_service: OnceLock<Weak<KvService>>,
+    pub(super) backups: Arc<Backups>,
     pub(super) quota: Quota,
     pub(super) comparison: StoreComparison,
 }

@@ -164,6 +164,7 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
     };
     monitor.stop();
     services.stop().await;
+    application.backups.stop();
     raft.shutdown();
     let stopped = raft.stopped().await;
     // Whichever part has noticed that first. Without a record, a restart would begin anew in an empty directory.
@@ -290,8 +291,10 @@ fn service(admission: Admission, cluster: String, limits: Limits, parts: Parts) 
     let Parts { application, findings, repair } = parts;
     let raft = admission.raft.clone();
     let admission = repair.admission(&raft, Arc::new(move |name, request| admission.admit(name, request)));
-    let service = Service::new(raft.clone(), cluster, limits.service)
-        .admission(admission)
-        .handler(move |name, request| through_history(&application, name, request));
+    let own = raft.clone();
+    let service =
+        Service::new(raft.clone(), cluster, limits.service).admission(admission).handler(move |name, request| {
+            application.backups.handle(&own, name, request).or_else(|| through_history(&application, name, request))
+        });
     monitoring::with_findings(service, &raft, findings)
 }

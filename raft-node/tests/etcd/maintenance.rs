@@ -164,26 +164,17 @@ async fn a_snapshot_that_etcdctl_saves_is_restored_with_history_and_leases() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_majority_gives_a_snapshot_only_if_that_has_its_whole_log() {
-    let (mut nodes, mut copy) = (Nodes::start_with(2, STEADY).await, Nodes::new(1));
+async fn a_node_without_a_majority_refuses_a_snapshot_and_names_the_way_to_its_data() {
+    let mut nodes = Nodes::start_with(2, STEADY).await;
     let survivor = nodes.leader(1).await;
-    let save = format!("etcdctl --endpoints {} snapshot save saved", nodes.address(survivor));
     nodes.api(survivor).put("a", "1").await.unwrap();
     nodes.cluster.kill(3 - survivor).unwrap();
-    copy.folder.says(&save, 0, "Snapshot saved");
-    copy.cluster.configure(1, &copy.cluster.addresses, "").unwrap();
-    copy.folder.says("restore --config node-1.toml saved", 0, "");
-    copy.serve(1, "");
-    assert_eq!(copy.api(1).ready().await.get("a").await.unwrap().value, "1");
-
-    // After a crash, a node does not know that its last entries are committed.
-    nodes.serve(3 - survivor, STEADY);
-    eventually("a put", async || nodes.api(survivor).put("b", "2").await.ok()).await;
-    nodes.api(survivor).get("b").await.unwrap();
-    nodes.cluster.kill(3 - survivor).unwrap();
-    nodes.serve(survivor, STEADY);
-    let api = nodes.api(survivor);
-    eventually("the port opens", async || api.maintenance().status(StatusRequest {}).await.ok()).await;
-    let (code, said) = copy.folder.run(&save);
-    assert!(code != Some(0) && said.contains("raft-node recover") && said.contains("--stale"), "{said}");
+    let save = format!("etcdctl --endpoints {} snapshot save saved", nodes.address(survivor));
+    let names_the_way = async || {
+        let (code, said) = nodes.folder.run(&save);
+        assert_ne!(code, Some(0), "{said}");
+        (said.contains("raft-node backup --stale") && said.contains("raft-node recover")).then_some(())
+    };
+    eventually("it knows that it has no majority", names_the_way).await;
+    nodes.folder.says(&format!("backup --stale --config node-{survivor}.toml --timeout 60s saved"), 0, "1 keys");
 }

@@ -95,12 +95,10 @@ async fn a_leader_that_finds_its_store_damaged_stops_and_another_sends_the_snaps
 }
 
 #[tokio::test]
-async fn a_leader_that_finds_its_snapshot_damaged_stops_and_no_backup_is_made_of_it() {
+async fn a_leader_that_finds_its_snapshot_damaged_stops() {
     let (mut cluster, id) = (filled(1000).await, NodeId(1));
     let snapshot = largest(&cluster.file(id, "data").join("snapshots"), "snapshot-");
     flip_a_bit(&snapshot, |_| 100_000);
-    let (code, said) = cluster.run(Some(id), &["backup", "backup"]);
-    assert!(code == 1 && said.contains("snapshots/snapshot-") && !cluster.dir().join("backup").exists(), "{said}");
     add_a_node_through_the_first(&mut cluster).await;
     stops_for_good(&mut cluster, id, "not a whole snapshot");
 }

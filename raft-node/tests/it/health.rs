@@ -123,25 +123,15 @@ async fn a_node_that_is_removed_or_cut_off_gives_old_data_only_on_request() {
     cluster.kill(NodeId(3));
     for id in [2, 1].map(NodeId) {
         let (node, file) = (id.to_string(), format!("backup-{id}"));
-        eventually("it notices", async || cluster.file(id, "data").join("STALE").exists().then_some(())).await;
-        for (config, words) in
-            [(None, &["snapshot", "--node", &node, "--timeout", "3s"][..]), (Some(id), &["backup", &file])]
-        {
+        for (config, words) in [
+            (None, &["snapshot", "--node", &node, "--timeout", "3s"][..]),
+            (Some(id), &["backup", &file, "--timeout", "3s"]),
+        ] {
             let (code, said) = cluster.run(config, words);
             assert!(code != 0 && said.contains("may be old") && said.contains("--stale"), "{words:?}: {said}");
             let (code, said) = cluster.run(config, &[words, &["--stale"]].concat());
             assert_eq!(code, 0, "{words:?}: {said}");
         }
-    }
-    cluster.restart(NodeId(3)).await;
-    cluster.leader().await;
-    assert_eq!(cluster.run(None, &["snapshot", "--node", "1"]).0, 0);
-    for (file, is_stopped) in [("running", false), ("stopped", true)] {
-        if is_stopped {
-            assert!(cluster.terminate(NodeId(1)).success());
-        }
-        let (code, said) = cluster.run(Some(NodeId(1)), &["backup", file]);
-        assert_eq!((code, said.contains("is stopped")), (0, is_stopped), "{said}");
     }
 }
 

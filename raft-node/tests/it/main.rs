@@ -2,6 +2,7 @@
 
 mod actor;
 mod admission;
+mod backups;
 mod catch_up;
 mod certificates;
 mod clients;

@@ -41,7 +41,7 @@ async fn backup_restore_and_catch_up_show_a_bar_on_a_terminal() {
         command.current_dir(cluster.dir()).args(words).args(["--config", "node-1.toml"]);
         command
     };
-    assert!(on_terminal(offline(&["backup", "a"])).contains("copying the snapshot"));
+    assert!(on_terminal(offline(&["backup", "a"])).contains("writing the backup"));
     assert!(on_terminal(offline(&["restore", "a", "--data-dir", "new"])).contains("reading the backup"));
     assert_eq!(on_terminal(offline(&["backup", "b", "--json"])), "");
     let piped = offline(&["backup", "c"]).env("TERM", "xterm").output().unwrap();

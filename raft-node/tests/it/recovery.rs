@@ -197,11 +197,9 @@ async fn a_backup_is_where_a_new_cluster_begins() {
         let output = program.output().expect("it runs");
         (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
     };
-    catches_up(&client, from).await;
-    client.snapshot(from, Duration::from_secs(30)).await.expect("made");
-    client.put(b"later", b"is not in it").await.expect("written");
     let (code, text) = backup(&old, from, "backup");
     assert!(code == Some(0) && text.contains("everything up to entry"), "{code:?} {text}");
+    client.put(b"later", b"is not in it").await.expect("written");
     let (code, text) = backup(&old, from, "backup");
     assert!(code == Some(1) && text.contains("exists"), "it is not overwritten: {code:?} {text}");
     let (code, text) = backup(&old, from, "restore");

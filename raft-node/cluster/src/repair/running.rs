@@ -49,6 +49,8 @@ impl Repair {
                 Request::Member { change, .. } if place::allows(this.record.lock().place, node, change, now()) => {
                     Ok(())
                 }
+                // `raft-node backup` has the node's own certificate, and the node may have been removed.
+                Request::Backup { .. } if node == this.id => others(name, request),
                 _ if is_member => others(name, request),
                 // Only the leader's refusal is final: another node may be behind.
                 _ if leads => Err(Response::BadRequest(format!("node {node} is no member"))),

@@ -140,10 +140,7 @@ pub(crate) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<
     stream::once(begin).try_flatten().boxed()
 }
 
-/// Waits until the node has applied every write that has been acknowledged.
-///
-/// Without a leader it cannot know of all, and what it has will do, as in etcd. But it must have applied its whole log:
-/// the rest may have been acknowledged, and after a restart that rest can be long.
+/// Waits until the node has applied every write that has been acknowledged. Without a leader it cannot know of all.
 async fn state_to_back_up(kv_service: &KvService) -> Result<Done<State>, Status> {
     let error = match kv_service.state().await {
         Ok(state) => return Ok(state),
@@ -153,23 +150,16 @@ async fn state_to_back_up(kv_service: &KvService) -> Result<Done<State>, Status>
     if node.leader.is_some() {
         return Err(error.into());
     }
-    let unapplied = node.last_log.index.0.saturating_sub(node.applied_index.0);
-    if unapplied > 0 {
-        let (id, way) = (node.id, kv_service.raft().started_as());
-        // A node in place of etcd takes no native clients.
-        let without_them = match way {
-            StartedAs::Etcd => String::new(),
-            _ => format!(
-                ". For a backup without them, run `raft-node snapshot --node {id} --stale`, and then `raft-node backup --stale`"
-            ),
-        };
-        let why = format!(
-            "no leader, and a backup would lack the last {unapplied} entries of this node's log, which may have been \
-             acknowledged. If the majority is lost for good, {} keeps them{without_them}",
-            way.recover()
-        );
-        return Err(status(Code::FailedPrecondition, why));
-    }
-    tracing::warn!("sending a backup without a leader: it lacks what the other nodes may have written since");
-    Ok(kv_service.peek(None, request::State).await?)
+    let way = kv_service.raft().started_as();
+    // A node in place of etcd takes no native clients.
+    let stale_backup = match way {
+        StartedAs::Etcd => "stop it, and run `raft-node backup --stale --data-dir DIR FILE`",
+        _ => "run `raft-node backup --stale --config NODE.toml FILE` on its machine",
+    };
+    let why = format!(
+        "this member has no majority, so a backup may lack writes that were acknowledged: take another member. To save \
+         the data of this one all the same, {stale_backup}. If the majority is lost for good, {} goes on with them",
+        way.recover()
+    );
+    Err(status(Code::FailedPrecondition, why))
 }

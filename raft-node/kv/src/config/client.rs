@@ -80,6 +80,13 @@ impl ClientFile {
         Self::validate(&source, source.read()?)
     }
 
+    /// Like [`of_program`](Self::of_program), with the `text` of a file that has been read.
+    #[doc(hidden)]
+    pub fn of_program_text(file: &Path, text: &str, variables: Variables) -> Result<Self, ConfigError> {
+        let source = Source { file: Some(file), variables: variables.checked(Some(file))? };
+        Self::validate(&source, source.parse(text)?)
+    }
+
     fn validate(source: &Source<'_>, file: File) -> Result<Self, ConfigError> {
         let cluster = file.cluster.trim().to_owned();
         if let Err(error) = raft_net::CertifiedName::node(cluster.as_str(), NodeId(1)).dns_name() {

@@ -23,6 +23,11 @@ pub struct View {
 }
 
 impl View {
+    /// The view of a state machine that belongs to no running group.
+    pub fn of(cut: Box<dyn Cut>, meta: SnapshotMeta) -> Self {
+        View { cut, meta, call_off: CallOff::default(), presence: Presence::default() }
+    }
+
     /// Lets `read` read what [`StateMachine::restore`](raft_node_api::StateMachine::restore) takes.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Backups: copies of a node's newest snapshot.
+//! The files of backups. They have the format of a snapshot.
 
 use std::fs::{File, TryLockError};
 use std::io::{self, Read as _, Write as _};
@@ -72,14 +72,28 @@ pub fn open_newest_snapshot(data_dir: &Path) -> Result<Option<File>, SnapshotFil
     file::check(&path).map(|_| Some(file))
 }
 
-/// The state in a snapshot that was [opened](open_newest_snapshot) in `data_dir`, and its last entry.
+/// The state in a `snapshot` or a backup. It fails at the first damage, and ends only if all was whole. Errors call the
+/// snapshot by this `name`.
 ///
 /// # Errors
 /// Its header cannot be read.
 #[doc(hidden)]
-pub fn read_state(snapshot: File, data_dir: &Path) -> Result<(LogId, impl io::Read + use<>), SnapshotFileError> {
-    let state = FileReader::read(snapshot, &open::folder(data_dir, GroupId::FIRST))?;
-    Ok((state.header.meta.last, state))
+pub fn read_state<R: io::Read>(
+    snapshot: R,
+    name: &Path,
+) -> Result<(SnapshotMeta, impl io::Read + use<R>), SnapshotFileError> {
+    let state = FileReader::read(snapshot, name)?;
+    Ok((state.header.meta.clone(), state))
+}
+
+/// Like [`read_state`], for the file of a backup.
+///
+/// # Errors
+/// It is no regular file, or its header cannot be read.
+#[doc(hidden)]
+pub fn open_backup(path: &Path) -> Result<(SnapshotMeta, impl io::Read + use<>), SnapshotFileError> {
+    let state = FileReader::open_backup(path)?;
+    Ok((state.header.meta.clone(), state))
 }
 
 /// Writes the `view` to `out` as a backup.
@@ -88,8 +102,22 @@ pub fn read_state(snapshot: File, data_dir: &Path) -> Result<(LogId, impl io::Re
 /// Those of `out` and of the state machine.
 #[doc(hidden)]
 pub fn write_backup(view: View, out: &mut dyn io::Write) -> io::Result<()> {
-    out.write_all(&FileHeader { group: GroupId::FIRST, id: rand::random(), meta: view.meta.clone() }.encode())?;
+    write_header(view.meta.clone(), out)?;
     write_body(out, |chunks| view.write_to(chunks))
+}
+
+/// Writes a `state` that is being read to `out` as a backup.
+///
+/// # Errors
+/// Those of `state` and `out`.
+#[doc(hidden)]
+pub fn write_state(meta: SnapshotMeta, state: &mut dyn io::Read, out: &mut dyn io::Write) -> io::Result<()> {
+    write_header(meta, out)?;
+    write_body(out, |chunks| io::copy(state, chunks).map(drop))
+}
+
+fn write_header(meta: SnapshotMeta, out: &mut dyn io::Write) -> io::Result<()> {
+    out.write_all(&FileHeader { group: GroupId::FIRST, id: rand::random(), meta }.encode())
 }
 
 /// Writes what follows the header of a backup: the `state` in chunks, and the footer.
@@ -100,7 +128,7 @@ fn write_body(out: &mut dyn io::Write, state: impl FnOnce(&mut dyn io::Write) ->
     out.write_all(&file::footer(count, bytes))
 }
 
-/// A backup of a state that comes from elsewhere, while it is written to `<to>.part`. That is removed when this is
+/// A backup while it is written to `<to>.part`. That is removed when this is
 /// dropped.
 #[doc(hidden)]
 pub struct NewBackup {
@@ -132,6 +160,25 @@ impl NewBackup {
         file.write_all(&vec![0; Self::header().encode().len()])?;
         write_body(&mut file, state)?;
         file.sync_all()
+    }
+
+    /// Has `write` write the whole file, in any format and in place of what it had. That leaves time and space on the disk to
+    /// a node that may be running.
+    ///
+    /// # Errors
+    /// Those of `write` and of the disk.
+    pub fn fill(&self, write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<()> {
+        fill(&File::options().write(true).truncate(true).open(&self.part)?, self.folder(), write)
+    }
+
+    /// The file, as long as it is not finished.
+    pub fn part(&self) -> &Path {
+        &self.part
+    }
+
+    /// The folder that the file is in.
+    pub fn folder(&self) -> &Path {
+        folder_of(&self.to)
     }
 
     /// Reads back the state.
@@ -224,7 +271,11 @@ fn copy(from: &Path, to: &Path) -> Result<Backup, SnapshotFileError> {
     let write = || {
         // Again with the lock: whoever had it before may have just finished.
         check_unused(to).map_err(io(to))?;
-        fill(&source, &target, folder).map_err(io(&part))?;
+        let fill = || {
+            Reserve::full(folder)?.check(folder, source.metadata()?.len())?;
+            fill(&target, folder, |out| io::copy(&mut &source, out).map(drop))
+        };
+        fill().map_err(io(&part))?;
         // If the copy is damaged because the snapshot is, the error names the snapshot.
         let (header, bytes) = file::check(&part).or_else(|error| file::check(from).and(Err(error)))?;
         check_unused(to).and_then(|()| std::fs::rename(&part, to)).map_err(io(to))?;
@@ -266,26 +317,39 @@ fn check_unused(name: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes `target`, which is in `folder`, a durable copy of `source`.
+/// Has `write` write `target`, which is in `folder`, and makes that durable.
+fn fill(target: &File, folder: &Path, write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>) -> io::Result<()> {
+    let mut out = io::BufWriter::with_capacity(PIECE, Paced { target, folder, reserve: Reserve::full(folder)? });
+    write(&mut out)?;
+    out.flush()?;
+    target.sync_all()
+}
+
+/// Writes a file in durable pieces.
 ///
 /// A node that uses this disk may be running: its writes must not be delayed, and its log must not run out of space.
 /// Whether it does cannot be told: file systems may share their space.
-fn fill(mut source: &File, mut target: &File, folder: &Path) -> io::Result<()> {
-    let reserve = Reserve::full(folder)?;
-    let mut piece = vec![0; PIECE];
-    let mut left = source.metadata()?.len();
-    while left > 0 {
-        reserve.check(folder, left)?;
-        let piece = &mut piece[..left.min(PIECE as u64) as usize];
-        source.read_exact(piece)?;
+struct Paced<'a> {
+    target: &'a File,
+    folder: &'a Path,
+    reserve: Reserve,
+}
+
+impl io::Write for Paced<'_> {
+    fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+        let piece = &data[..data.len().min(PIECE)];
+        self.reserve.check(self.folder, piece.len() as u64)?;
         let begun = Instant::now();
-        target.write_all(piece)?;
-        target.sync_data()?;
+        self.target.write_all(piece)?;
+        self.target.sync_data()?;
         // Leaves the disk to others for half of the time.
         std::thread::sleep(begun.elapsed());
-        left -= piece.len() as u64;
+        Ok(piece.len())
     }
-    target.sync_all()
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// The newest complete snapshot in a directory. File names sort by log index.

@@ -22,6 +22,7 @@ use self::access::{Access, AccessArgs};
 use self::connection::Connection;
 use self::source::Source;
 use super::progress::{Amount, Progress};
+use super::scratch::Scratch;
 use super::{Done, limits, offline, output};
 
 #[derive(Debug, Args)]
@@ -115,7 +116,7 @@ fn verify(backup: &NewBackup, file: &Path, total: u64, progress: &Progress) -> R
     progress.show("verifying the copy", Amount::Keys { done: 0, total });
     let dir = Scratch::create(file.with_added_extension("verify"))?;
     let mut store =
-        KvStore::open(&dir.0, &KvIdentity { cluster: "import".into(), node: NodeId(1) }, &KvOptions::default())?;
+        KvStore::open(dir.path(), &KvIdentity { cluster: "import".into(), node: NodeId(1) }, &KvOptions::default())?;
     let (meta, mut state) = backup.read()?;
     store.restore(&meta, &mut state)?;
     let mut found = Summary { leases: ask(&mut store, request::Leases)?.len(), ..Summary::default() };
@@ -127,30 +128,4 @@ fn verify(backup: &NewBackup, file: &Path, total: u64, progress: &Progress) -> R
         progress.show("verifying the copy", Amount::Keys { done: found.keys, total });
     }
     Ok(found)
-}
-
-/// A folder that is removed when this is dropped.
-struct Scratch(PathBuf);
-
-impl Scratch {
-    /// One that an interrupted import has left is replaced. It has a file that says so.
-    fn create(dir: PathBuf) -> Result<Scratch> {
-        const MARK: &str = "LOG.import";
-        let create = || {
-            if dir.join(MARK).exists() {
-                std::fs::remove_dir_all(&dir)?;
-            }
-            std::fs::create_dir(&dir)?;
-            std::fs::write(dir.join(MARK), "")
-        };
-        create().with_context(|| format!("cannot create {}", dir.display()))?;
-        Ok(Scratch(dir))
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        // What stays is replaced the next time.
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
 }

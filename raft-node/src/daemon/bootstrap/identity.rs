@@ -24,11 +24,11 @@ pub(crate) const DEFAULT_ADDRESS: &str = "localhost:2380";
 const FORMAT: u8 = 1;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Identity {
-    pub(super) cluster: String,
-    pub(super) id: NodeId,
+pub(crate) struct Identity {
+    pub(crate) cluster: String,
+    pub(crate) id: NodeId,
     /// The addresses of the members at the first start, this node's included.
-    pub(super) peers: BTreeMap<NodeId, String>,
+    pub(crate) peers: BTreeMap<NodeId, String>,
     /// See [`DropIn`](raft_node::config::drop_in::DropIn).
     pub(super) has_begun_alone: bool,
 }
@@ -44,7 +44,7 @@ impl Identity {
         Identity { cluster, id: member_id(address), peers, has_begun_alone: false }
     }
 
-    pub(super) fn read(dir: &Path) -> Result<Option<Self>> {
+    pub(crate) fn read(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(IDENTITY);
         let bytes = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

@@ -26,8 +26,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::convert::ShowProgress;
 use self::data_dir::DataDir;
-pub(crate) use self::identity::DEFAULT_ADDRESS;
-use self::identity::Identity;
+pub(crate) use self::identity::{DEFAULT_ADDRESS, Identity};
 use super::node::check_certificates;
 use super::{founding, schemes, stopped};
 

@@ -18,7 +18,7 @@ use raft_node_etcd_proto::mvccpb::KeyValue;
 use tokio::sync::watch;
 use tonic::transport::Endpoint;
 
-use super::{members, restore};
+use super::{found, members, restore};
 use crate::client::{Api, next, one, put};
 use crate::cluster::{Folder, Nodes};
 
@@ -180,4 +180,19 @@ async fn a_restore_writes_no_snapshot_file_and_a_new_member_still_gets_the_data(
     assert_eq!(fs::read_dir(restored.dir(&folder).join("member/snapshots")).unwrap().count(), 0);
     let _new = restored.admit(&folder, &new).await;
     assert!(new.has("kept").await);
+}
+
+#[tokio::test]
+async fn the_directory_of_a_stopped_member_gives_a_snapshot_that_etcd_restores() {
+    let (folder, [one, two, copy]) = (Folder::new(), members());
+    let running = found(&folder, &[one.clone(), two]).await;
+    one.put("kept").await;
+    folder.says("backup --stale --data-dir m1 saved.db", 1, "stop it first");
+    drop(running);
+    folder.says("backup --data-dir m1 saved.db", 1, "--stale");
+    folder.says("backup --stale --data-dir m1/member --format native saved", 0, "1 keys");
+    folder.says("backup --stale --data-dir m1 saved.db", 0, "1 keys");
+    restore(&folder, "saved.db", &copy, &[&copy]);
+    let _etcd = copy.serve_etcd(&folder, "").await;
+    assert!(copy.has("kept").await);
 }

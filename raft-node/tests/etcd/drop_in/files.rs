@@ -171,7 +171,8 @@ async fn random_keys_leases_and_users_are_equal_after_restore_and_backup() {
     {
         fs::write(nodes.folder.path("bad.db"), bytes).unwrap();
         nodes.folder.says("restore --config node-1.toml bad.db", 1, why);
-        assert!(!nodes.folder.path("node-1.data").exists());
+        let mut names = fs::read_dir(nodes.folder.path("node-1.data")).unwrap();
+        assert!(names.all(|entry| entry.unwrap().file_name() == "NEW_CLUSTER"));
     }
     nodes.folder.says(
         "restore --config node-1.toml old.db --bump-revision 0",
@@ -187,8 +188,7 @@ async fn random_keys_leases_and_users_are_equal_after_restore_and_backup() {
     let ours = Member { client: nodes.address(1), ..old.clone() };
     assert!(everything(&ours, &nodes.folder).await == before);
 
-    nodes.folder.says("snapshot --timeout 60s", 0, "");
-    nodes.folder.says("backup --config node-1.toml --format etcd back.db", 0, "etcdutl");
+    nodes.folder.says("backup --config node-1.toml --timeout 60s --format etcd back.db", 0, "etcdutl");
     restore(&nodes.folder, "back.db", &back, &[&back]);
     let _back = back.serve_etcd(&nodes.folder, "").await;
     assert!(everything(&back, &nodes.folder).await == before);

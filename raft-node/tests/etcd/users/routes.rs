@@ -122,6 +122,8 @@ async fn walk_the_native_port(client: &Client) {
         denied(client.read(query, Consistency::Stale).await.map(drop));
     }
     denied(client.snapshot(node, Duration::from_secs(1)).await.map(drop));
+    let first = raft_node::client::protocol::BackupPiece::first(1, true);
+    denied(client.backup_piece(node, first, client.timeout()).await.map(drop));
     denied(client.transfer_leadership(None).await.map(drop));
     let removal = raft_node::client::protocol::MemberChange { removed: vec![NodeId(9)], ..Default::default() };
     denied(client.change_membership(removal).await.map(drop));

@@ -1,0 +1,85 @@
+//! `raft-node snapshot`: has nodes write their state into a file, and compact their logs.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail};
+use bytes::Bytes;
+use raft_core::NodeId;
+use raft_node::Consistency;
+use raft_node::client::protocol::NodeStatus;
+use raft_node::client::{self, Client};
+use serde_json::json;
+
+use super::{Done, SnapshotArgs, commands, output};
+
+pub(super) fn run(args: &SnapshotArgs) -> Result<Done> {
+    commands::with_client(&args.client, false, async |client| {
+        let nodes = match args.node {
+            Some(id) => vec![NodeId(id)],
+            // Members that the configuration does not name are found by their answers.
+            None => members(client.status_of_all().await),
+        };
+        let (mut made, mut failure) = (Vec::new(), None);
+        for node in nodes {
+            if args.node.is_some() && client.status(node).await.is_err() {
+                // The node may have moved: the other nodes may know its address.
+                client.status_of_all().await;
+            }
+            match snapshot_at(&client, node, args).await {
+                Ok(index) => {
+                    made.push(json!({ "node": node.0, "index": index }));
+                    if !args.client.json {
+                        output::text(&format!("node {node}: everything up to index {index}"))?;
+                    }
+                }
+                // The other nodes make their snapshots all the same.
+                Err(error) => {
+                    made.push(json!({ "node": node.0, "error": super::told(&error) }));
+                    failure = failure.or(Some(error));
+                }
+            }
+        }
+        if args.client.json {
+            output::json(&json!({ "nodes": made }))?;
+        }
+        failure.map_or(Ok(Done::Ok), Err)
+    })
+}
+
+/// Has one node make a snapshot: one with every write that has been acknowledged, unless old data are asked for.
+async fn snapshot_at(client: &Client, node: NodeId, args: &SnapshotArgs) -> Result<u64> {
+    if !args.stale {
+        let status = client.status(node).await.map_err(|error| no_snapshot(node, error))?;
+        let is_old = |why: &str| {
+            format!("no snapshot at node {node}, whose data may be old ({why}; --stale takes them all the same)")
+        };
+        if status.members.get(&node).is_none_or(|member| member.identity != status.identity) {
+            bail!(is_old("it is no member of the cluster"));
+        }
+        if let Err(error) = client.read_at(node, Bytes::new(), Consistency::Linearizable).await {
+            let said = client.status(node).await.map(|status| status.not_ready).ok().filter(|why| !why.is_empty());
+            let why = said.unwrap_or_else(|| "it is cut off, or far behind".to_owned());
+            return Err(anyhow::Error::new(error).context(is_old(&why)));
+        }
+    }
+    client.snapshot(node, args.wait).await.map_err(|error| no_snapshot(node, error))
+}
+
+fn no_snapshot(node: NodeId, error: client::Error) -> anyhow::Error {
+    let what = match error {
+        client::Error::OutcomeUnknown { .. } => {
+            format!("node {node} may still be writing its snapshot; --wait gives it more time")
+        }
+        _ => format!("no snapshot at node {node}"),
+    };
+    anyhow::Error::new(error).context(what)
+}
+
+/// The members, according to the node with the newest membership; or all nodes that were asked, if none has answered.
+fn members(answers: BTreeMap<NodeId, Result<NodeStatus, client::Error>>) -> Vec<NodeId> {
+    let newest = answers.values().flatten().max_by_key(|status| status.membership_index);
+    match newest.map(|status| status.members.keys().copied().collect::<Vec<_>>()) {
+        Some(members) if !members.is_empty() => members,
+        _ => answers.into_keys().collect(),
+    }
+}

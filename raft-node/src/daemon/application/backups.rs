@@ -1,0 +1,245 @@
+//! Sends backups at the native port. Each comes from a view of the store, as fast as its client asks for the pieces, and
+//! needs no file.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use raft_core::GroupId;
+use raft_node::client::protocol::{BackupPiece, Request, Response};
+use raft_node::{Consistency, Raft, SnapshotError};
+use raft_node_runtime::{View, write_backup};
+use tokio::sync::{Semaphore, oneshot};
+
+/// Bytes of a piece, except for the last.
+const PIECE: usize = 1 << 20;
+/// Most backups at a time.
+const MAX_BACKUPS: usize = 4;
+/// Most requests in progress. Each gets a piece, so this limits the memory for a client that sends many at once.
+const MAX_REQUESTS: usize = 4 * MAX_BACKUPS;
+/// A backup is given up if its client asks for no further piece for so long, because a view keeps the store's old files on
+/// the disk. Also the time that the node has to catch up before a backup begins.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const BUSY: Response = Response::Busy { retry_after: Duration::from_millis(100) };
+
+/// The name of a client, and the id that it has given its backup.
+type Key = (String, u64);
+
+/// The backups in progress.
+pub(crate) struct Backups {
+    /// The way to the thread of each. `None` once the node stops.
+    threads: Mutex<Option<BTreeMap<Key, Sender<Ask>>>>,
+    requests: Arc<Semaphore>,
+}
+
+/// A request for the piece with this number.
+struct Ask {
+    number: u64,
+    response: oneshot::Sender<Response>,
+}
+
+impl Default for Backups {
+    fn default() -> Self {
+        Backups { threads: Mutex::new(Some(BTreeMap::new())), requests: Arc::new(Semaphore::new(MAX_REQUESTS)) }
+    }
+}
+
+impl Backups {
+    /// Carries out a request for a backup that was admitted. `None` for any other request.
+    pub(crate) fn handle(
+        self: &Arc<Self>,
+        raft: &Raft,
+        client: &str,
+        request: &Request,
+    ) -> Option<BoxFuture<'static, Response>> {
+        let &Request::Backup { group: GroupId::FIRST, piece } = request else { return None };
+        let permit = self.requests.clone().try_acquire_owned();
+        let (backups, raft, key) = (self.clone(), raft.clone(), (client.to_owned(), piece.backup));
+        Some(Box::pin(async move {
+            let Ok(_permit) = permit else { return BUSY };
+            backups.fetch(&raft, key, piece).await.unwrap_or_else(|refusal| refusal)
+        }))
+    }
+
+    /// Gives up all backups. A node does not stop before their views are dropped.
+    pub(crate) fn stop(&self) {
+        self.threads.lock().take();
+    }
+
+    async fn fetch(self: Arc<Self>, raft: &Raft, key: Key, piece: BackupPiece) -> Result<Response, Response> {
+        let known = self.threads.lock().as_ref().and_then(|threads| threads.get(&key).cloned());
+        let given_up = || Response::BadRequest("the node has given up the backup, or was restarted".to_owned());
+        let thread = match known {
+            Some(thread) => thread,
+            None if piece.number == 0 => self.begin(key, view(raft, piece.may_be_stale).await?)?,
+            None => return Err(given_up()),
+        };
+        let (response, answer) = oneshot::channel();
+        thread.send(Ask { number: piece.number, response }).map_err(|_| given_up())?;
+        drop(thread);
+        answer.await.map_err(|_| given_up())
+    }
+
+    fn begin(self: &Arc<Self>, key: Key, view: View) -> Result<Sender<Ask>, Response> {
+        let mut threads = self.threads.lock();
+        let threads = threads.as_mut().ok_or(Response::ShuttingDown)?;
+        // The client has repeated its first request.
+        if let Some(thread) = threads.get(&key) {
+            return Ok(thread.clone());
+        }
+        if threads.len() >= MAX_BACKUPS {
+            return Err(Response::BadRequest(format!("the node is sending {MAX_BACKUPS} backups already")));
+        }
+        let (thread, asks) = mpsc::channel();
+        let (backups, own_key) = (self.clone(), key.clone());
+        let spawned = thread::Builder::new().name("backup".into()).spawn(move || {
+            Pieces::new(asks, TIMEOUT).send(|out| write_backup(view, out));
+            if let Some(threads) = &mut *backups.threads.lock() {
+                threads.remove(&own_key);
+            }
+        });
+        spawned.map_err(|error| Response::BadRequest(format!("the node cannot start a thread: {error}")))?;
+        threads.insert(key, thread.clone());
+        Ok(thread)
+    }
+}
+
+/// A view with every write that has been acknowledged, unless it `may_be_stale`.
+async fn view(raft: &Raft, may_be_stale: bool) -> Result<View, Response> {
+    if !may_be_stale {
+        let read = tokio::time::timeout(TIMEOUT, raft.read(Bytes::new(), Consistency::Linearizable)).await;
+        read.map_err(|_| BUSY)?.map_err(|error| Response::from_error(&error, |_| None))?;
+    }
+    raft.view().await.map_err(|error| match error {
+        SnapshotError::ShuttingDown => Response::ShuttingDown,
+        SnapshotError::Unsupported => Response::BadRequest("the node has no data yet".to_owned()),
+        error => Response::BadRequest(error.to_string()),
+    })
+}
+
+/// Cuts what is written into pieces, and waits until the client asks for each.
+struct Pieces {
+    asks: Receiver<Ask>,
+    timeout: Duration,
+    /// The beginning of the next piece, and its number.
+    next: Vec<u8>,
+    number: u64,
+    /// The client asks for this piece again if its connection was lost.
+    previous: Bytes,
+    is_abandoned: bool,
+}
+
+impl Pieces {
+    fn new(asks: Receiver<Ask>, timeout: Duration) -> Self {
+        Pieces { asks, timeout, next: Vec::new(), number: 0, previous: Bytes::new(), is_abandoned: false }
+    }
+
+    /// Sends what `write` writes, and then an empty piece; or else the error of `write`.
+    fn send(mut self, write: impl FnOnce(&mut dyn Write) -> io::Result<()>) {
+        let mut sent = write(&mut self);
+        if !self.next.is_empty() {
+            sent = sent.and_then(|()| self.send_next());
+        }
+        if let Err(error) = sent.and_then(|()| self.send_next()) {
+            tracing::warn!(%error, "a backup has failed");
+            // The client may be gone.
+            let _ = self.respond(Response::BadRequest(format!("the backup has failed: {error}")));
+        }
+    }
+
+    fn send_next(&mut self) -> io::Result<()> {
+        let piece = Bytes::from(std::mem::take(&mut self.next));
+        self.respond(Response::Done(piece.clone()))?;
+        self.previous = piece;
+        self.number += 1;
+        Ok(())
+    }
+
+    /// Waits for the request for the next piece, and gives it this `response`.
+    fn respond(&mut self, response: Response) -> io::Result<()> {
+        let deadline = Instant::now() + self.timeout;
+        while !self.is_abandoned
+            && let Some(left) = deadline.checked_duration_since(Instant::now())
+            && let Ok(ask) = self.asks.recv_timeout(left)
+        {
+            // A response that nobody takes is asked for again.
+            if ask.number == self.number {
+                let _ = ask.response.send(response);
+                return Ok(());
+            }
+            let _ = ask.response.send(if Some(ask.number) == self.number.checked_sub(1) {
+                Response::Done(self.previous.clone())
+            } else {
+                Response::BadRequest(format!("the next piece of the backup is {}, not {}", self.number, ask.number))
+            });
+        }
+        self.is_abandoned = true;
+        Err(io::Error::other("its client asks for no more, or the node stops"))
+    }
+}
+
+impl Write for Pieces {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.next.len() == PIECE {
+            self.send_next()?;
+        }
+        let length = bytes.len().min(PIECE - self.next.len());
+        self.next.extend_from_slice(&bytes[..length]);
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The responses to requests for these pieces: the length of each piece, or the refusal.
+    fn responses(numbers: &[u64], write: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> Vec<Result<usize, String>> {
+        let (thread, asks) = mpsc::channel();
+        let ask = |&number: &u64| {
+            let (response, answer) = oneshot::channel();
+            thread.send(Ask { number, response }).unwrap();
+            answer
+        };
+        let answers: Vec<_> = numbers.iter().map(ask).collect();
+        drop(thread);
+        Pieces::new(asks, Duration::from_hours(1)).send(write);
+        let outcome = |mut answer: oneshot::Receiver<Response>| match answer.try_recv().unwrap() {
+            Response::Done(piece) => Ok(piece.len()),
+            Response::BadRequest(why) => Err(why),
+            other => panic!("{other:?}"),
+        };
+        answers.into_iter().map(outcome).collect()
+    }
+
+    #[test]
+    fn a_piece_can_be_asked_for_again_but_none_is_skipped() {
+        let skipped = Err("the next piece of the backup is 1, not 2".to_owned());
+        let found = responses(&[0, 0, 2, 1, 1, 2], |out| out.write_all(&vec![7; PIECE + 5]));
+        assert_eq!(found, [Ok(PIECE), Ok(PIECE), skipped, Ok(5), Ok(5), Ok(0)]);
+        assert_eq!(responses(&[0, 1], |out| out.write_all(&vec![7; PIECE])), [Ok(PIECE), Ok(0)]);
+    }
+
+    #[test]
+    fn a_backup_that_fails_ends_with_its_error_and_not_with_an_empty_piece() {
+        let write = |out: &mut dyn Write| out.write_all(&vec![7; PIECE + 5]).and(Err(io::Error::other("damage")));
+        assert_eq!(responses(&[0, 1], write), [Ok(PIECE), Err("the backup has failed: damage".to_owned())]);
+    }
+
+    #[test]
+    fn a_backup_whose_client_asks_for_nothing_is_given_up() {
+        let (_thread, asks) = mpsc::channel();
+        let mut pieces = Pieces::new(asks, Duration::from_millis(1));
+        assert!(io::copy(&mut io::repeat(7), &mut pieces).is_err());
+    }
+}
