@@ -4,10 +4,9 @@ use std::net::SocketAddr;
 
 use raft_node_etcd_proto::health::HealthCheckRequest;
 use raft_node_etcd_proto::health::health_client::HealthClient;
-use rustix::fs::{CWD, Mode, mkfifoat};
 use xtask_cluster::free_tcp_address;
 
-use crate::client::{Api, Http, next, one};
+use crate::client::{Api, Http, next};
 use crate::cluster::{Nodes, Oracle, eventually};
 
 const PATHS: [&str; 16] = [
@@ -79,20 +78,6 @@ async fn a_node_without_a_majority_is_alive_and_not_ready() {
         assert!(status == 503 && lines[3].starts_with("[-]linearizable_read failed: "), "{lines:?}");
     }
     assert!(get(nodes.address(1), "/health").await.1[0].contains("RAFT NO LEADER"));
-}
-
-#[tokio::test]
-async fn the_metrics_port_answers_while_a_write_to_the_data_directory_hangs() {
-    let (mut nodes, metrics) = (Nodes::start(2).await, free_tcp_address().unwrap());
-    nodes.serve(1, &format!("[metrics]\nlisten = \"{metrics}\"\n"));
-    let api = nodes.api(1).ready().await;
-    // A node without a leader writes this file, and nobody reads the pipe.
-    let stale = nodes.cluster.file(1, "data").join("STALE");
-    eventually("the file is gone", async || mkfifoat(CWD, &stale, Mode::RWXU).ok()).await;
-    nodes.cluster.kill(2).unwrap();
-    // That takes seconds.
-    assert!(api.range(one("a")).await.is_err());
-    assert_eq!(get(metrics, "/livez").await.0, 200);
 }
 
 #[tokio::test]

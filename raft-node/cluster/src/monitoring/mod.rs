@@ -10,7 +10,6 @@
 mod application;
 mod disk;
 mod leaders;
-pub mod stale;
 pub mod text;
 
 mod findings;

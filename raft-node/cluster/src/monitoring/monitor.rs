@@ -5,7 +5,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use parking_lot::Mutex;
 use raft_core::{LogIndex, NodeId, Status};
 use raft_node_runtime::Raft;
 use tokio::task::JoinHandle;
@@ -13,7 +12,6 @@ use tokio::task::JoinHandle;
 use super::application::UsedUp;
 use super::disk::Disk;
 use super::findings::{Findings, Problems};
-use super::stale::StaleFile;
 use super::voters::{Progress, Report, Shortage, Voters};
 
 /// Time between two looks.
@@ -35,9 +33,6 @@ pub struct Monitor {
     findings: Arc<Findings>,
     progress: Progress,
     shortage: Shortage,
-    /// `None` once the node stops.
-    stale: Arc<Mutex<Option<StaleFile>>>,
-    updating_stale: Option<JoinHandle<()>>,
     /// The report that is sent next.
     report: Option<Report>,
     handing_over: Option<JoinHandle<()>>,
@@ -50,14 +45,11 @@ pub struct Monitor {
 impl Monitor {
     /// `priority` is the node's configured one, as a leader.
     pub fn new(findings: Arc<Findings>, priority: u8) -> Self {
-        let stale = StaleFile::new(&findings.node.data_dir, Instant::now());
         Monitor {
             priority: (priority, false),
             findings,
             progress: Progress::default(),
             shortage: Shortage::default(),
-            stale: Arc::new(Mutex::new(Some(stale))),
-            updating_stale: None,
             report: None,
             handing_over: None,
             compacted: None,
@@ -81,9 +73,6 @@ impl Monitor {
     pub fn stop(&mut self) {
         let problem = Some("it is stopping".to_owned());
         self.findings.last.lock().problems = Problems { first: problem.clone(), besides_space: problem };
-        if let Some(mut stale) = self.stale.lock().take() {
-            stale.stop(Instant::now());
-        }
     }
 
     fn look(&mut self, raft: &Raft, status: &Status) {
@@ -94,7 +83,6 @@ impl Monitor {
         findings.last.lock().certificate_expires = Some(expires.as_secs());
         let (now, time) = (Instant::now(), SystemTime::now());
         let clock = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        self.update_stale(status, now);
         let checks = raft.checks();
         findings.last.lock().checks.clone_from(&checks);
         application.observe(raft, status, &checks);
@@ -135,18 +123,6 @@ impl Monitor {
         if self.shortage.counts(report, is_cluster_full, now) {
             self.set_priority(raft, report, reserve);
             self.hand_over(raft, status, voters.better_leaders(report));
-        }
-    }
-
-    /// Writes on another thread: this one also serves the metrics port, which must answer while the disk hangs.
-    fn update_stale(&mut self, status: &Status, now: Instant) {
-        if self.updating_stale.as_ref().is_none_or(JoinHandle::is_finished) {
-            let (stale, status) = (self.stale.clone(), status.clone());
-            self.updating_stale = Some(tokio::task::spawn_blocking(move || {
-                if let Some(stale) = &mut *stale.lock() {
-                    stale.update(&status, now);
-                }
-            }));
         }
     }
 

@@ -16,7 +16,7 @@ pub const SNAPSHOTS: &str = "snapshots";
 pub const MARK: &str = "log.mark";
 /// The digest of the applied entries.
 pub const DIGEST: &str = "digest";
-/// Says why the node's state may be old.
+/// Versions before 0.4.0 may have left this file. Nothing reads it.
 pub const STALE: &str = "STALE";
 /// The operator's request for a new cluster.
 pub const NEW_CLUSTER: &str = "NEW_CLUSTER";
