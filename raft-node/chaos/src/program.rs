@@ -206,7 +206,16 @@ async fn torment(args: &Args, seed: u64, dir: &Path) -> Result<Report> {
         let timeout = args.election_timeout.map(|millis| format!("--election-timeout {millis}")).unwrap_or_default();
         let flags = format!("--log-level {} {timeout}", args.log_level);
         if args.scenario == Some(Scenario::Operator) {
-            return operator::run(dir, &program.canonicalize()?, flags, seed, args.length(), journal).await;
+            return operator::run(
+                dir,
+                &program.canonicalize()?,
+                flags,
+                &more(args, seed),
+                seed,
+                args.length(),
+                journal,
+            )
+            .await;
         }
         return drop_in::run(dir, &program.canonicalize()?, flags, seed, args.length(), journal).await;
     }

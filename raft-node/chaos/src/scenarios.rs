@@ -47,7 +47,7 @@ pub(crate) enum Scenario {
     PowerCuts,
     /// Nodes that are started as etcd are added and removed through its API, while they are killed and cut off
     EtcdMembers,
-    /// An operator stops, empties, restores, forces, adds and removes nodes that are started as etcd
+    /// An operator stops, empties, restores, forces, adds and removes nodes, most of them started as etcd
     Operator,
     /// Only TCP passes between the nodes, and its connections are cut or hang
     Tcp,

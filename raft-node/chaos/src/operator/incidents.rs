@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use raft_core::sim::schedule::Dice;
 use tokio::time::{sleep, timeout};
 
-use super::Run;
 use super::machines::{ALL, FOUNDERS, LONE, Machine, Start};
+use super::steps::Change;
+use super::{DIVERGED, Run};
 
 /// How long the operator watches nodes that may serve, end, or do neither. No verdict depends on it.
 const WATCH: Duration = Duration::from_secs(12);
@@ -25,19 +26,25 @@ pub(super) enum Incident {
     ForceBesideStopped,
     ForceFlagLeftInUnit,
     EmptyRemovedFounders,
+    AddRecoveredCopy,
     Restore,
+    RestoreAloneBesideRunning,
+    RestoreAloneBesideStopped,
     MissedRemoval,
     RandomSteps,
 }
 
-pub(super) const INCIDENTS: [Incident; 10] = [
+pub(super) const INCIDENTS: [Incident; 13] = [
     Incident::EmptyBesideRunning,
     Incident::EmptyBesideStopped,
     Incident::ForceBesideRunning,
     Incident::ForceBesideStopped,
     Incident::ForceFlagLeftInUnit,
     Incident::EmptyRemovedFounders,
+    Incident::AddRecoveredCopy,
     Incident::Restore,
+    Incident::RestoreAloneBesideRunning,
+    Incident::RestoreAloneBesideStopped,
     Incident::MissedRemoval,
     Incident::RandomSteps,
     Incident::RandomSteps,
@@ -90,6 +97,23 @@ impl Run {
                 self.expect_service(&[one, LONE]).await?;
             }
             Incident::Restore => self.restore_some(if dice.chance(2, 3) { &two } else { &founders[..1] }, dice).await?,
+            Incident::RestoreAloneBesideRunning => {
+                self.restore_among(&[one], &[one]).await?;
+                self.expect_service(&two).await?;
+                self.start(&[one], &Start::Unit)?;
+                self.expect_exit(&[one]).await?;
+                ensure!(self.is_barred(one), "node {one} could be started again beside the majority");
+                self.expect_service(&two).await?;
+            }
+            Incident::RestoreAloneBesideStopped => {
+                self.stop(&founders)?;
+                self.restore_among(&[one], &[one]).await?;
+                self.start(&[one], &Start::Unit)?;
+                self.expect_service(&[one]).await?;
+                self.start(&two, &Start::Unit)?;
+                self.expect_replacement(&two, one).await?;
+            }
+            Incident::AddRecoveredCopy => self.add_recovered_copy(one, dice).await?,
             Incident::MissedRemoval => self.missed_removal(one, &two).await?,
             Incident::RandomSteps => {
                 for _ in 0..dice.between(5, 10) {
@@ -124,12 +148,38 @@ impl Run {
         Ok(())
     }
 
+    /// A copy of a member's directory is recovered on another machine, whose address is then added to the cluster.
+    async fn add_recovered_copy(&self, member: Machine, dice: &mut Dice) -> Result<()> {
+        self.stop(&ALL)?;
+        self.copy(member, LONE).await?;
+        self.force_alone(LONE).await?;
+        self.start(&FOUNDERS, &Start::Unit)?;
+        self.expect_service(&FOUNDERS).await?;
+        self.change(member, LONE, if dice.chance(2, 3) { Change::AddLearner } else { Change::Add }).await?;
+        sleep(GLANCE).await;
+        // A member that starts has the address in its log from the beginning.
+        let restarted = if dice.chance(1, 2) { &FOUNDERS[..] } else { &[member] };
+        self.stop(restarted)?;
+        self.start(restarted, &Start::Unit)?;
+        sleep(2 * GLANCE).await;
+        self.expect_service(&ALL).await?;
+        self.remove(member, LONE).await?;
+        self.empty(&[LONE])
+    }
+
+    /// Starts two empty founders. They must wait for the third, until the operator asks one of them for a cluster.
+    async fn found_without_third(&self, two: &[Machine]) -> Result<()> {
+        self.start(two, &Start::Unit)?;
+        self.serving(two, 3 * GLANCE).await;
+        self.ask_for_cluster(two[0]).await?;
+        self.expect_service(two).await
+    }
+
     /// Two founders begin anew while the third is down. It returns with the last copy of the old data.
     async fn empty_beside_stopped(&self, third: Machine, two: &[Machine], dice: &mut Dice) -> Result<()> {
         self.stop(&[third])?;
         self.empty(two)?;
-        self.start(two, &Start::Unit)?;
-        self.expect_service(two).await?;
+        self.found_without_third(two).await?;
         self.start(&[third], &Start::Unit)?;
         // The third has never met the new member, and so cannot tell by its directory that it is a stranger.
         if dice.chance(3, 4) {
@@ -155,14 +205,28 @@ impl Run {
         if !is_majority_first {
             self.start(majority, &Start::Unit)?;
         }
+        self.expect_replacement(majority, forced).await?;
+        let is_barred = majority.iter().any(|machine| self.is_barred(*machine));
+        ensure!(is_barred || !is_majority_first, "the nodes {majority:?} had a leader, and could serve again");
+        Ok(())
+    }
+
+    /// The `former` members must end, and `successor` must go on.
+    async fn expect_replacement(&self, former: &[Machine], successor: Machine) -> Result<()> {
         self.check_rivals().await;
-        self.expect_exit(majority).await?;
-        // The old members must not come back when the forced node is down.
-        self.stop(&[forced])?;
-        self.start(majority, &Start::Unit)?;
-        self.expect_exit(majority).await?;
-        self.start(&[forced], &Start::Unit)?;
-        self.expect_service(&[forced]).await
+        self.expect_exit(former).await?;
+        // Only a member that has had a leader knows enough to stop for good.
+        let barred: Vec<_> = former.iter().copied().filter(|machine| self.is_barred(*machine)).collect();
+        // Those must not come back when the successor is down.
+        self.stop(&[successor])?;
+        self.start(&barred, &Start::Unit)?;
+        self.expect_exit(&barred).await?;
+        self.start(&[successor], &Start::Unit)?;
+        self.expect_service(&[successor]).await
+    }
+
+    fn is_barred(&self, machine: Machine) -> bool {
+        self.data(machine).join(DIVERGED).exists()
     }
 
     /// Stops all nodes, and forces one. Nothing can refuse it.
@@ -211,7 +275,7 @@ impl Run {
         self.start(&[machine], &Start::Unit)
     }
 
-    /// Waits until no recovered node acknowledges writes beside its former majority.
+    /// Waits until no recovered or restored node acknowledges writes beside its former majority.
     async fn check_rivals(&self) {
         let rivals = self.judge.borrow().rivals();
         for pair @ [recovered, old] in rivals {
@@ -219,7 +283,7 @@ impl Run {
             while self.serving(&pair, WATCH).await == pair && self.judge.borrow().rivals().contains(&pair) {
                 turns += 2;
                 if turns >= TURNS {
-                    let what = format!("was recovered, and acknowledges writes beside node {old}");
+                    let what = format!("was recovered or restored, and acknowledges writes beside node {old}");
                     self.judge.borrow_mut().blame(recovered, "both sides go on", &what);
                     return;
                 }
@@ -281,9 +345,13 @@ impl Run {
 
     /// Starts the founders, whose directories are all new. One may be late, or be killed while the cluster begins.
     pub(super) async fn found(&self, dice: &mut Dice) -> Result<()> {
-        if dice.chance(1, 5) {
+        let is_one_late = dice.chance(1, 5);
+        let are_restored = self.judge.borrow().at(FOUNDERS[0]).is_restored;
+        if is_one_late && are_restored {
             self.start(&FOUNDERS[1..], &Start::Unit)?;
             self.expect_service(&FOUNDERS[1..]).await?;
+        } else if is_one_late {
+            self.found_without_third(&FOUNDERS[1..]).await?;
         } else {
             self.start(&FOUNDERS, &Start::Unit)?;
             sleep(dice.time(Duration::ZERO, GLANCE / 2)).await;

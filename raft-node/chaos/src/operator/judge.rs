@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::machines::{ALL, Exit, FOUNDERS, LONE, Machine, Start};
+use super::revisions::{Revisions, Write};
 
 /// Keys are numbered in the order in which their writes begin, over all clusters. None is written twice, or deleted.
 pub(super) type Key = u64;
 /// A cluster is named by a number that was taken for a key after the cluster had begun.
 pub(super) type Cluster = u64;
 
-/// Empty founders wait about 5 s for their peers. A peer counts as reachable only while it answers at least this often.
+/// Founders that were asked for a cluster wait about 5 s for their peers. A peer counts as reachable only while it
+/// answers at least this often.
 const LONGEST_SILENCE: Duration = Duration::from_secs(1);
 /// The exit code of a Rust program that has panicked.
 const PANIC: i32 = 101;
@@ -19,6 +21,7 @@ const PANIC: i32 = 101;
 pub(super) struct Reading {
     pub(super) cluster: Cluster,
     pub(super) written: Key,
+    pub(super) write: Write,
     /// The read has covered this key and all later ones.
     pub(super) from: Key,
     pub(super) keys: BTreeSet<Key>,
@@ -48,6 +51,10 @@ pub(super) struct Directory {
     /// The members that it has listed last, and those that may have been added since.
     pub(super) members: BTreeSet<Machine>,
     pub(super) is_restored: bool,
+    /// Whether it was copied from another machine, and so is at no member's address.
+    is_copy: bool,
+    /// Whether the operator has asked for a new cluster in it.
+    pub(super) is_asked: bool,
     pub(super) is_deleted: bool,
     /// Whether its cluster was asked to remove it.
     pub(super) is_removed: bool,
@@ -55,11 +62,22 @@ pub(super) struct Directory {
     pub(super) has_ended: bool,
     /// Starts with `--force-new-cluster` since the last reading that were not refused.
     pub(super) forces: u32,
-    recovered_from: Vec<Cluster>,
+    /// The clusters in whose place it goes on, after a recovery or a restore.
+    replaces: Vec<Cluster>,
+    /// Whether it was restored at a member's address of a cluster that was serving.
+    has_senior: bool,
     /// The time of its first start as an empty founder.
     founded: Option<Instant>,
+    /// The founders that have run without data while this one did, this one included.
+    empty_founders: BTreeSet<Machine>,
     /// For a lone founder: whether a member of another cluster has listed its address, and may have known a leader.
     is_claimed: bool,
+}
+
+impl Directory {
+    fn is_empty_founder(&self) -> bool {
+        self.machine != LONE && self.cluster.is_none() && self.founded.is_some()
+    }
 }
 
 #[derive(Default)]
@@ -74,6 +92,7 @@ pub(super) struct Judge {
     /// Number of exits of nodes that had served.
     pub(super) exits: u64,
     starts: u64,
+    revisions: Revisions,
 }
 
 impl Judge {
@@ -96,6 +115,21 @@ impl Judge {
         self.directories.len() - 1
     }
 
+    /// Gives the machine `to` a copy of the directory of `from`. Returns its number.
+    pub(super) fn copy(&mut self, from: Machine, to: Machine) -> usize {
+        let original = self.at(from);
+        let copy = Directory {
+            machine: to,
+            cluster: original.cluster,
+            keys: original.keys.clone(),
+            is_copy: true,
+            ..Directory::default()
+        };
+        let number = self.replace(to);
+        self.directories[number] = copy;
+        number
+    }
+
     pub(super) fn blame(&mut self, machine: Machine, rule: &str, what: &str) {
         let violation = format!("{rule}: node {machine} with data-{} {what}", self.in_use[&machine]);
         if !self.violations.contains(&violation) {
@@ -112,6 +146,11 @@ impl Judge {
         own.process = Some(Process { number, is_forced, ..Process::default() });
         if own.cluster.is_none() && !own.is_restored && !matches!(how, Start::Join(_)) {
             own.founded.get_or_insert(now);
+        }
+        let empty = self.used().filter(|other| other.is_empty_founder() && other.process.is_some());
+        let empty: Vec<_> = empty.map(|other| other.machine).collect();
+        for &founder in &empty {
+            self.at_mut(founder).empty_founders.extend(&empty);
         }
         self.note_claims();
     }
@@ -153,9 +192,10 @@ impl Judge {
     }
 
     pub(super) fn read(&mut self, machine: Machine, reading: Reading, now: Instant) {
-        let Reading { cluster, written, from, keys, members } = reading;
+        let Reading { cluster, written, write, from, keys, members } = reading;
         if self.clusters.insert(cluster) {
             self.check_founding(machine, now);
+            self.note_restore(machine);
         }
         self.acknowledged.insert(written, cluster);
         let own = self.at(machine);
@@ -175,11 +215,21 @@ impl Judge {
         if let Some(other) = writers.find(|writer| **writer != cluster) {
             self.blame(machine, "clusters mix", &format!("is in cluster {cluster}, but has keys of cluster {other}"));
         }
-        let own = self.at_mut(machine);
         if let Some(former) = former.filter(|_| is_forced) {
-            own.recovered_from.push(former);
+            self.revisions.descends(cluster, former);
+            let own = self.at_mut(machine);
             own.is_removed = false;
+            if !own.is_copy {
+                own.replaces.push(former);
+            }
         }
+        if let Err((rule, what)) = self.revisions.record(cluster, write) {
+            // Otherwise each later write of a cluster that has gone back would be reported.
+            if !self.violations.iter().any(|violation| violation.starts_with(rule)) {
+                self.blame(machine, rule, &what);
+            }
+        }
+        let own = self.at_mut(machine);
         own.cluster = Some(cluster);
         own.keys.extend(keys);
         own.members = members;
@@ -192,13 +242,15 @@ impl Judge {
 
     /// For the first node that serves in a new cluster.
     fn check_founding(&mut self, machine: Machine, now: Instant) {
-        let own = self.at(machine);
-        if machine == LONE || own.cluster.is_some() || own.founded.is_none() {
+        if !self.at(machine).is_empty_founder() {
             return;
         }
-        // This node may be a late founder of a cluster that other empty founders have begun, so the earliest start counts.
-        let waiting = FOUNDERS.map(|founder| self.at(founder)).into_iter().filter(|other| other.cluster.is_none());
-        let Some(began) = waiting.filter_map(|other| other.founded).min() else { return };
+        // This node may be a late founder of a cluster that other empty founders have begun, so all of them count.
+        let waiting = || self.used().filter(|other| other.is_empty_founder());
+        if !waiting().any(|other| other.is_asked || other.empty_founders.len() == FOUNDERS.len()) {
+            return self.blame(machine, "second cluster", "began unasked, though not all founders were empty");
+        }
+        let Some(began) = waiting().filter_map(|other| other.founded).min() else { return };
         let was_reachable = |peer: &Machine| {
             let answers = self.at(*peer).process.as_ref().and_then(|process| process.answers);
             answers.is_some_and(|(first, last)| first <= began && now - last <= LONGEST_SILENCE)
@@ -206,6 +258,30 @@ impl Judge {
         if let Some(peer) = FOUNDERS.into_iter().find(was_reachable) {
             self.blame(machine, "second cluster", &format!("began empty, and serves though node {peer} has answered"));
         }
+    }
+
+    /// For the first node that serves in a new cluster. If it was restored, this decides which side goes on: the
+    /// restored cluster, or another that has a member at the same address.
+    fn note_restore(&mut self, machine: Machine) {
+        let own = self.at(machine);
+        if !own.is_restored || own.cluster.is_some() {
+            return;
+        }
+        let listing = self.used().filter(|other| other.members.contains(&machine));
+        let (serving, former): (Vec<_>, Vec<_>) = listing.partition(|other| self.is_serving(other));
+        let has_senior = !serving.is_empty();
+        let former = former.into_iter().filter_map(|other| other.cluster).collect();
+        let own = self.at_mut(machine);
+        own.has_senior = has_senior;
+        own.replaces = former;
+    }
+
+    /// Whether a majority of the members that `own` lists run in its cluster, and have served since their start.
+    fn is_serving(&self, own: &Directory) -> bool {
+        let serves = |member: &Directory| {
+            member.cluster == own.cluster && member.process.as_ref().is_some_and(|process| process.readings > 0)
+        };
+        2 * own.members.iter().filter(|member| serves(self.at(**member))).count() > own.members.len()
     }
 
     pub(super) fn exited(&mut self, machine: Machine, exit: &Exit) {
@@ -230,14 +306,17 @@ impl Judge {
         }
     }
 
-    /// Whether the node is a lone founder that an older cluster lists, or another member of its cluster was forced.
+    /// Whether the node is a lone founder that an older cluster lists, its cluster was restored beside one that was
+    /// serving, or a recovered or restored node has taken the place of its cluster.
     pub(super) fn may_be_told_to_stop(&self, machine: Machine) -> bool {
         let own = self.at(machine);
-        let is_recovered = |other: &Directory| {
-            let is_forced = other.forces > 0 && other.cluster == own.cluster;
-            is_forced || own.cluster.is_some_and(|cluster| other.recovered_from.contains(&cluster))
+        let takes_place = |other: &Directory| {
+            let is_forced = other.forces > 0 && other.cluster == own.cluster && !other.is_copy;
+            is_forced || own.cluster.is_some_and(|cluster| other.replaces.contains(&cluster))
         };
-        own.is_claimed || self.directories.iter().filter(|other| other.machine != machine).any(is_recovered)
+        let is_replaced = self.directories.iter().filter(|other| other.machine != machine).any(takes_place);
+        let has_senior = self.directories.iter().any(|other| other.has_senior && other.cluster == own.cluster);
+        own.is_claimed || has_senior || is_replaced
     }
 
     /// Whether a majority of the members that `own` lists still use a directory of its cluster.
@@ -245,13 +324,16 @@ impl Judge {
         2 * own.members.iter().filter(|member| self.at(**member).cluster == own.cluster).count() > own.members.len()
     }
 
-    /// Pairs of a recovered node, and a node of its former cluster that lists it as a member.
+    /// Pairs of a recovered or restored node, and a node of its former cluster that lists it as a member.
     pub(super) fn rivals(&self) -> Vec<[Machine; 2]> {
         let are_rivals = |[recovered, old]: &[Machine; 2]| {
             let old = self.at(*old);
-            let is_former = old.cluster.is_some_and(|cluster| self.at(*recovered).recovered_from.contains(&cluster));
+            let is_former = old.cluster.is_some_and(|cluster| self.at(*recovered).replaces.contains(&cluster));
             is_former && old.forces == 0 && old.members.contains(recovered)
         };
         ALL.into_iter().flat_map(|recovered| ALL.map(|old| [recovered, old])).filter(are_rivals).collect()
     }
 }
+
+#[cfg(test)]
+mod tests;

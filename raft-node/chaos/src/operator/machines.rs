@@ -129,14 +129,27 @@ impl Machines {
         Ok(command)
     }
 
-    /// The command that makes a founder's data directory of a snapshot.
+    /// The command that asks for a new cluster in the directory of a founder that has been started.
+    pub(super) fn new_cluster(&self, directory: usize) -> Command {
+        let mut command = leashed(&self.program);
+        command.args(["new-cluster", "--data-dir"]).arg(self.data(directory));
+        command
+    }
+
+    /// The command that makes a data directory of a snapshot, for one of these `founders`.
     ///
     /// etcd derives the cluster id from the token. With the snapshot's name as the token, the restored cluster never
     /// has the id of a cluster whose keys are in the snapshot, but two restores of one snapshot begin exactly alike.
-    pub(super) fn restore(&self, machine: Machine, directory: usize, snapshot: &str) -> Result<Command> {
+    pub(super) fn restore(
+        &self,
+        machine: Machine,
+        directory: usize,
+        snapshot: &str,
+        founders: &[Machine],
+    ) -> Result<Command> {
         let mut command = etcd::command("etcdutl")?;
         command.current_dir(&self.dir).args(["snapshot", "restore", snapshot, "--initial-cluster-token", snapshot]);
-        command.args(self.member_flags(machine, directory, &FOUNDERS).split_whitespace());
+        command.args(self.member_flags(machine, directory, founders).split_whitespace());
         Ok(command)
     }
 }

@@ -4,11 +4,15 @@
 //! The operator plays one [incident](incidents) after another. [Clients](probes) write and read at every node all the
 //! while, and the [judge] checks their answers and each exit of a node. The network has no faults, so nodes that run
 //! reach each other.
+//!
+//! `raft-node restore` and our own client do not exist in place of etcd, so [a short act](own_settings) comes first.
 
 mod incidents;
 mod judge;
 mod machines;
+mod own_settings;
 mod probes;
+mod revisions;
 mod steps;
 
 use std::cell::{Cell, RefCell};
@@ -32,8 +36,9 @@ use crate::journal::Journal;
 use crate::report::{Aim, Report};
 
 const POLL: Duration = Duration::from_millis(50);
+const DIVERGED: &str = "member/DIVERGED";
 /// Files that keep a node from starting until an operator deletes them.
-const MARKERS: [&str; 2] = ["member/DIVERGED", "member/OTHER_CLUSTER"];
+const MARKERS: [&str; 2] = [DIVERGED, "member/OTHER_CLUSTER"];
 
 struct Run {
     machines: RefCell<Machines>,
@@ -47,11 +52,12 @@ struct Run {
     seed: u64,
 }
 
-/// `flags` are for all nodes. Incidents begin for `length`.
+/// `flags` are for all nodes that are started as etcd, and the sections `more` for the files of the others. Incidents begin for `length`.
 pub(crate) async fn run(
     dir: &Path,
     program: &Path,
     flags: String,
+    more: &str,
     seed: u64,
     length: Duration,
     journal: Journal,
@@ -70,6 +76,10 @@ pub(crate) async fn run(
         journal,
         seed,
     };
+    let own_dir = dir.join("own-settings");
+    let played = own_settings::play(&own_dir, program, more, &mut Dice::new(seed, 3), &run.journal).await;
+    let native_writes = *played.as_ref().unwrap_or(&0);
+    run.note_failure(played.map(drop));
     let operator = async {
         run.note_failure(run.operate(length).await);
         run.note_failure(run.read_last_copies().await);
@@ -86,12 +96,15 @@ pub(crate) async fn run(
         seed,
         nodes: ALL.len() as u64,
         seconds: run.journal.origin().elapsed().as_secs_f64(),
-        operations: Outcomes { ok: acknowledged.len() as u64, ..Outcomes::default() },
+        operations: Outcomes { ok: (acknowledged.len() + native_writes) as u64, ..Outcomes::default() },
         faults,
         deeds,
         aim: Aim::Operator,
         ledger_entries: acknowledged.len(),
-        figures: vec![format!("clusters         {} have acknowledged writes", clusters.len())],
+        figures: vec![
+            format!("clusters         {} have acknowledged writes", clusters.len()),
+            format!("native clients   {native_writes} writes across restores and a recovery"),
+        ],
         violations,
         ..Report::default()
     })
@@ -110,6 +123,7 @@ impl Run {
     }
 
     async fn operate(&self, length: Duration) -> Result<()> {
+        self.say("in place of etcd: three founders");
         self.found(&mut Dice::new(self.seed, 1)).await.context("the cluster does not come up")?;
         self.save(FOUNDERS[0]).await?;
         let end = Instant::now() + length;

@@ -15,6 +15,7 @@ use tonic::Request;
 use super::Run;
 use super::judge::{Key, Reading};
 use super::machines::{ALL, Machine};
+use super::revisions::Write;
 use crate::api::{Connection, put_request, with_prefix};
 
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -71,8 +72,9 @@ impl Run {
                 continue;
             }
             if self.readings(machine) == Some(0) {
-                let Reading { cluster, keys, members, .. } = &reading;
-                self.say(&format!("    node {machine} serves cluster {cluster} of {members:?}, {} keys", keys.len()));
+                let Reading { cluster, keys, members, write, .. } = &reading;
+                let state = format!("{} keys, revision {}", keys.len(), write.revision);
+                self.say(&format!("    node {machine} serves cluster {cluster} of {members:?}, {state}"));
             }
             self.judge.borrow_mut().read(machine, reading, Instant::now());
         }
@@ -83,7 +85,9 @@ impl Run {
         let last = self.judge.borrow().at(machine).keys.last().copied();
         let from = last.filter(|_| self.readings(machine) > Some(0)).unwrap_or(0);
         let written = self.next_key();
-        connection.put(put_request(&numbered(written), b"")).await.ok()?;
+        let began = Instant::now();
+        let revision = connection.put(put_request(&numbered(written), b"")).await.ok()?.cast_unsigned();
+        let write = Write { revision, began, ended: Instant::now() };
         let read = connection.range(RangeRequest { key: numbered(from).into(), ..with_prefix("") }).await.ok()?;
         let name = format!("{NAMES}{}", read.header?.cluster_id);
         let Some(named) = read.kvs.iter().find(|kv| kv.key == name.as_bytes()) else {
@@ -100,7 +104,7 @@ impl Run {
         };
         let keys = read.kvs.iter().filter_map(|kv| number(kv.key.strip_prefix(KEYS.as_bytes())?)).collect();
         let members: BTreeSet<_> = self.members(connection).await?.into_keys().collect();
-        Some(Reading { cluster: number(&named.value)?, written, from, keys, members })
+        Some(Reading { cluster: number(&named.value)?, written, write, from, keys, members })
     }
 
     fn next_key(&self) -> Key {

@@ -1,6 +1,7 @@
 //! The single steps of the operator, and what the operator waits for.
 
 use std::fs;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -11,13 +12,23 @@ use raft_node_etcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use raft_node_etcd_proto::etcdserverpb::{MemberAddRequest, MemberRemoveRequest, MoveLeaderRequest, StatusRequest};
 use tokio::time::sleep;
 
-use super::machines::{Machine, Start};
+use super::machines::{FOUNDERS, Machine, Start};
 use super::{POLL, Run};
 use crate::arena::RECOVERY_WITHIN;
 
-async fn execute(mut command: Command) -> Result<()> {
+/// What the operator asks a cluster to do with a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    Add,
+    AddLearner,
+    Remove,
+}
+
+/// Runs a tool. If that fails, the error has what it has printed.
+pub(super) async fn execute(mut command: Command) -> Result<()> {
+    let shown = format!("{command:?}");
     let output = tokio::task::spawn_blocking(move || command.output()).await??;
-    ensure!(output.status.success(), "a tool of etcd has failed: {}", String::from_utf8_lossy(&output.stderr));
+    ensure!(output.status.success(), "{shown} has failed: {}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 
@@ -71,6 +82,32 @@ impl Run {
         Ok(())
     }
 
+    /// The data directory that the machine uses.
+    pub(super) fn data(&self, machine: Machine) -> PathBuf {
+        self.machines.borrow().data(self.judge.borrow().in_use[&machine])
+    }
+
+    /// Gives the stopped machine `to` a copy of the directory of the stopped machine `from`.
+    pub(super) async fn copy(&self, from: Machine, to: Machine) -> Result<()> {
+        let directory = self.judge.borrow_mut().copy(from, to);
+        self.step("copy", &format!("the directory of node {from} into data-{directory} of node {to}"));
+        let mut command = Command::new("cp");
+        command.arg("-a").args([self.data(from), self.data(to)]);
+        execute(command).await
+    }
+
+    /// Lets an empty founder that waits for the others begin a cluster without them.
+    pub(super) async fn ask_for_cluster(&self, machine: Machine) -> Result<()> {
+        let identity = self.data(machine).join("member/identity");
+        ensure!(wait(RECOVERY_WITHIN, || identity.exists()).await, "node {machine} does not start");
+        self.step("ask for a cluster", &format!("node {machine}"));
+        self.judge.borrow_mut().at_mut(machine).is_asked = true;
+        let command = self.machines.borrow().new_cluster(self.judge.borrow().in_use[&machine]);
+        execute(command).await?;
+        self.stop(&[machine])?;
+        self.start(&[machine], &Start::Unit)
+    }
+
     /// Saves a snapshot, which later restores use.
     pub(super) async fn save(&self, machine: Machine) -> Result<()> {
         let snapshot = format!("snapshot-{}.db", self.keys.get());
@@ -83,20 +120,26 @@ impl Run {
 
     /// Stops the founders, moves their directories aside, and restores the last snapshot on each.
     pub(super) async fn restore(&self, machines: &[Machine]) -> Result<()> {
+        self.restore_among(machines, &FOUNDERS).await
+    }
+
+    /// The same, for a cluster that begins with these `founders`.
+    pub(super) async fn restore_among(&self, machines: &[Machine], founders: &[Machine]) -> Result<()> {
         self.stop(machines)?;
         for &machine in machines {
             let snapshot = self.snapshot.borrow().clone();
             let directory = self.judge.borrow_mut().replace(machine);
             self.judge.borrow_mut().at_mut(machine).is_restored = true;
-            self.step("restore", &format!("{snapshot} into data-{directory} of node {machine}"));
-            let command = self.machines.borrow().restore(machine, directory, &snapshot)?;
+            self.step("restore", &format!("{snapshot} into data-{directory} of node {machine}, among {founders:?}"));
+            let command = self.machines.borrow().restore(machine, directory, &snapshot, founders)?;
             execute(command).await?;
         }
         Ok(())
     }
 
     /// Has the cluster of the node `via` add or remove a member, until it lists the result. Returns the members then.
-    async fn change(&self, via: Machine, machine: Machine, is_added: bool) -> Result<Vec<Machine>> {
+    pub(super) async fn change(&self, via: Machine, machine: Machine, change: Change) -> Result<Vec<Machine>> {
+        let is_added = change != Change::Remove;
         let mut connection = self.connect(via);
         let end = Instant::now() + RECOVERY_WITHIN;
         while Instant::now() < end && self.process(via).is_some() {
@@ -112,7 +155,10 @@ impl Run {
             } else {
                 let peer_ur_ls = vec![self.machines.borrow().peer_urls[&machine].clone()];
                 let add = |channel, add| async { ClusterClient::new(channel).member_add(add).await };
-                connection.call(MemberAddRequest { peer_ur_ls, is_learner: false }, add).await.map(drop)
+                connection
+                    .call(MemberAddRequest { peer_ur_ls, is_learner: change == Change::AddLearner }, add)
+                    .await
+                    .map(drop)
             };
             if let Err(failure) = outcome {
                 self.say(&format!("    the change has failed: {failure:?}"));
@@ -123,7 +169,7 @@ impl Run {
     }
 
     pub(super) async fn remove(&self, via: Machine, machine: Machine) -> Result<()> {
-        self.change(via, machine, false).await.map(drop)
+        self.change(via, machine, Change::Remove).await.map(drop)
     }
 
     /// Makes new voters of the machines. Their present directories are moved aside, and their present members removed.
@@ -134,7 +180,7 @@ impl Run {
         }
         for &machine in machines {
             self.judge.borrow_mut().replace(machine);
-            let members = self.change(via, machine, true).await?;
+            let members = self.change(via, machine, Change::Add).await?;
             self.start(&[machine], &Start::Join(members))?;
         }
         self.expect_service(machines).await?;
