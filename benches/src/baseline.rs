@@ -72,23 +72,7 @@ pub(crate) fn compare(now: &Run<'_>, then: &Run<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
-    use crate::report::{self, Report};
-    use crate::trials::Outcome;
-
-    /// Version 0.1.0 wrote both files. That of the run is cut down to two repetitions of its first scenario.
-    #[test]
-    fn files_of_the_first_release_still_load_as_baselines() {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/baseline");
-        let run = Report::load(&dir.join("run-0.1.0.json")).unwrap();
-        let text = run.beside(&run);
-        assert!(text.contains(&format!("| {}, op/s ", run.scenarios[0].name)), "{text}");
-        let stall: Outcome = report::load(&dir.join("stall-0.1.0.json")).unwrap();
-        let text = stall.beside(&stall);
-        assert!(text.contains("| gap_ms ") && text.contains(" 1247.78 |"), "{text}");
-    }
 
     #[test]
     fn figures_of_an_earlier_run_stand_beside_the_new_ones() {

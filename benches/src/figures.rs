@@ -1,7 +1,5 @@
 //! The figures of a scenario: what each is called, and how repetitions become one number and its uncertainty.
 
-use serde::{Deserialize, Serialize};
-
 use crate::scenario::Repetition;
 
 /// One number of a repetition.
@@ -21,6 +19,7 @@ pub(crate) const FIGURES: &[Figure] = &[
     Figure { name: "p99", unit: "us", of: |r| Some(r.latency.p99) },
     Figure { name: "p99.9", unit: "us", of: |r| Some(r.latency.p999) },
     Figure { name: "max", unit: "us", of: |r| Some(r.latency.max) },
+    Figure { name: "lateness p99", unit: "us", of: |r| r.lateness.map(|late| late.p99) },
     Figure { name: "node_cpu", unit: "us/op", of: |r| r.node_cpu },
     Figure { name: "loader_cpu", unit: "us/op", of: |r| r.loader_cpu },
     Figure { name: "fsyncs", unit: "/op", of: |r| r.fsyncs },
@@ -28,6 +27,7 @@ pub(crate) const FIGURES: &[Figure] = &[
     Figure { name: "client_bytes", unit: "B/op", of: |r| r.client_bytes },
     Figure { name: "log_bytes", unit: "B/op", of: |r| r.log_bytes },
     Figure { name: "disk_bytes", unit: "B/op", of: |r| r.disk_bytes },
+    Figure { name: "disk_bytes_read", unit: "B/op", of: |r| r.disk_bytes_read },
     Figure { name: "udp_sends", unit: "/op", of: |r| r.udp_sends },
     Figure { name: "resident", unit: "B", of: |r| r.resident.map(|bytes| bytes as f64) },
     // Memory without mapped files: etcd maps its database into memory, and RocksDB reads it.
@@ -35,7 +35,7 @@ pub(crate) const FIGURES: &[Figure] = &[
 ];
 
 /// Median and range of a figure over repetitions.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Summary {
     /// The middle one, or the mean of the two in the middle.
     pub(crate) median: f64,
@@ -63,11 +63,6 @@ impl Summary {
         Summary::of(values?).map(|summary| summary.median)
     }
 
-    /// A figure over all repetitions; `None` unless all have it.
-    pub(crate) fn of_figure(figure: &Figure, repetitions: &[Repetition]) -> Option<Self> {
-        Summary::of(repetitions.iter().map(figure.of).collect::<Option<Vec<f64>>>()?)
-    }
-
     /// Half the distance between the extremes, in percent of the median.
     pub(crate) fn spread(&self) -> f64 {
         if self.median == 0.0 { 0.0 } else { (self.max - self.min) / 2.0 / self.median * 100.0 }
@@ -89,10 +84,8 @@ mod tests {
 
     #[test]
     fn a_figure_that_one_repetition_lacks_is_unknown() {
-        let figure = FIGURES.iter().find(|figure| figure.name == "fsyncs").unwrap();
         let with = Repetition { fsyncs: Some(3.0), ..Repetition::default() };
-        let summary = Summary::of_figure(figure, &[with.clone(), with.clone()]);
-        assert_eq!(summary.map(|summary| summary.median), Some(3.0));
-        assert_eq!(Summary::of_figure(figure, &[with, Repetition::default()]), None);
+        assert_eq!(Summary::median(&[with.clone(), with.clone()], |one| one.fsyncs), Some(3.0));
+        assert_eq!(Summary::median(&[with, Repetition::default()], |one| one.fsyncs), None);
     }
 }

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
 use hdrhistogram::Histogram;
-use serde::{Deserialize, Serialize};
 
 /// Longest latency in a histogram, in nanoseconds. Longer ones count as this long.
 const LONGEST: u64 = 120_000_000_000;
@@ -22,29 +21,16 @@ pub(crate) fn refusals(errors: &BTreeMap<String, u64>) -> u64 {
 }
 
 /// Latencies in microseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Latency {
     /// Half of the requests were faster.
     pub(crate) p50: f64,
-    /// 90 of 100 were faster.
-    pub(crate) p90: f64,
     /// 99 of 100 were faster.
     pub(crate) p99: f64,
     /// 999 of 1000 were faster.
     pub(crate) p999: f64,
     /// The slowest.
     pub(crate) max: f64,
-    /// Arithmetic mean.
-    pub(crate) mean: f64,
-}
-
-/// One step of a distribution: this share of the requests took at most so many microseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Step {
-    /// From 0 to 1.
-    pub(crate) share: f64,
-    /// In microseconds.
-    pub(crate) micros: f64,
 }
 
 /// An empty histogram of nanoseconds with three significant digits.
@@ -56,27 +42,7 @@ pub(crate) fn histogram() -> Result<Histogram<u64>> {
 pub(crate) fn latency(histogram: &Histogram<u64>) -> Latency {
     let micros = |nanos: u64| nanos as f64 / 1000.0;
     let at = |quantile| micros(histogram.value_at_quantile(quantile));
-    Latency {
-        p50: at(0.5),
-        p90: at(0.9),
-        p99: at(0.99),
-        p999: at(0.999),
-        max: micros(histogram.max()),
-        mean: histogram.mean() / 1000.0,
-    }
-}
-
-/// The distribution in a histogram of nanoseconds. Its steps are finer towards the slowest requests, and end where
-/// there are no requests beyond them.
-pub(crate) fn distribution(histogram: &Histogram<u64>) -> Vec<Step> {
-    const TENTHS: [f64; 9] = [0.0, 0.1, 0.2, 0.3, 0.4, 0.5, 0.6, 0.7, 0.8];
-    let nines = (1..=5).flat_map(|digits| {
-        let rest = 0.1f64.powi(digits);
-        [1.0, 0.7, 0.5, 0.3, 0.2].map(|part| 1.0 - rest * part)
-    });
-    let known = |share: &f64| (1.0 - share) * histogram.len() as f64 >= 1.0;
-    let step = |share| Step { share, micros: histogram.value_at_quantile(share) as f64 / 1000.0 };
-    TENTHS.into_iter().chain(nines).filter(known).map(step).collect()
+    Latency { p50: at(0.5), p99: at(0.99), p999: at(0.999), max: micros(histogram.max()) }
 }
 
 /// Nanoseconds of a duration.
@@ -149,11 +115,6 @@ impl Meter {
         latency(&self.latencies.borrow())
     }
 
-    /// The distribution of the latencies so far.
-    pub(crate) fn distribution(&self) -> Vec<Step> {
-        distribution(&self.latencies.borrow())
-    }
-
     /// Returns the latencies so far, and begins a new histogram. For measurements with several phases.
     pub(crate) fn take_latencies(&self) -> Result<Histogram<u64>> {
         Ok(self.latencies.replace(histogram()?))
@@ -187,18 +148,6 @@ mod tests {
         assert!(close(latency.p50, 500_000.0) && close(latency.p99, 990_000.0), "{latency:?}");
         assert!(close(latency.p999, 999_000.0) && close(latency.max, 1_000_000.0), "{latency:?}");
         assert_eq!(meter.lateness(), None);
-    }
-
-    #[test]
-    fn a_distribution_rises_and_ends_where_requests_end() {
-        let meter = Meter::new().unwrap();
-        assert!(meter.distribution().is_empty());
-        let begin = Instant::now();
-        (1..=1000).for_each(|micros| meter.record(begin, begin + Duration::from_micros(micros)));
-        let steps = meter.distribution();
-        assert!(steps.windows(2).all(|two| two[0].share < two[1].share && two[0].micros <= two[1].micros), "{steps:?}");
-        let last = steps.last().unwrap();
-        assert!((last.share - 0.999).abs() < 1e-6 && (last.micros - 999.0).abs() < 2.0, "{last:?}");
     }
 
     #[test]

@@ -5,15 +5,12 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::comparison::{self, Rounds, Row};
-use crate::machine::Machine;
-use crate::report::{self, ETCD, Other, Report, Scenario};
-use crate::scenario::{Load, Repetition};
-use crate::trials::{Outcome, etcd_api};
-use crate::{plot, table};
+use crate::files;
+use crate::steal::Steal;
+use crate::trials::Outcome;
 
-/// Marks the figures of `raft-load measure`.
-const BEGIN: &str = "<!-- figures: written by `cargo xtask bench page` -->";
+/// The trial whose figures the README must show, whose plot the page has, and whose machine is that of the page.
+const MAIN: &str = "writes";
 /// Marks the figures of a trial, followed by its name and ` -->`.
 const BEGIN_OF_TRIAL: &str = "<!-- figures of ";
 const END: &str = "<!-- end of the figures -->";
@@ -36,81 +33,29 @@ pub(crate) struct Args {
     readme: Option<PathBuf>,
 }
 
-/// The results of a run or a trial, as Markdown.
-struct Figures {
-    /// The marker that they follow.
-    begin: String,
-    machine: Machine,
-    /// The README shows only the first.
-    tables: Vec<String>,
-    notes: Vec<String>,
-    /// Whether the notes have a warning. The README only says that the machine was noisy.
-    is_disturbed: bool,
+/// The marker that the figures of a trial follow.
+fn begin_of(trial: &str) -> String {
+    format!("{BEGIN_OF_TRIAL}{trial} -->")
 }
 
-impl Figures {
-    fn of_run(report: &Report) -> Self {
-        let mut others: Vec<&Other> = report.others.iter().collect();
-        others.sort_by_key(|other| other.name != ETCD);
-        let mut tables: Vec<String> = others.iter().map(|other| beside(report, other)).collect();
-        if tables.is_empty() {
-            tables.push(comparison::alone(report.scenarios.iter().map(|ours| row(ours, None))));
-        }
-        let settings = &report.settings;
-        let mut notes = vec![format!(
-            "{} nodes; engine of the log: {}; {} B values, {} keys; rounds: {} of {} s",
-            report.nodes,
-            report.engine.as_deref().unwrap_or("unknown"),
-            settings.value_size,
-            settings.keys,
-            settings.repetitions,
-            settings.seconds
-        )];
-        // `about` begins with the program and its version, and goes on with the method.
-        notes.extend(
-            others.iter().filter_map(|other| Some(format!("{}: {}", other.name, other.about.split(',').next()?))),
-        );
-        let sum =
-            |count: fn(&Repetition) -> u64| report.rows().flat_map(|(_, one)| &one.repetitions).map(count).sum::<u64>();
-        notes.push(format!(
-            "refused writes: {}; failed writes: {}",
-            sum(Repetition::refusals),
-            sum(Repetition::failures)
-        ));
-        let warnings = table::warnings(report);
-        let is_disturbed = !warnings.is_empty();
-        notes.extend(warnings);
-        Figures { begin: BEGIN.to_owned(), machine: report.machine.clone(), tables, notes, is_disturbed }
-    }
+/// The short tables of an outcome, or else its whole table, as Markdown.
+fn tables(outcome: &Outcome) -> Vec<String> {
+    if outcome.summaries.is_empty() { vec![unpadded(&outcome.table())] } else { outcome.summaries.clone() }
+}
 
-    fn of_trial(trial: &str, outcome: &Outcome) -> Self {
-        let tables = match trial {
-            "etcd-api" => etcd_api::report::comparisons(outcome),
-            _ => vec![unpadded(&outcome.table())],
-        };
-        let steal = outcome.stolen_percent.filter(|steal| steal.disturbs());
-        let has_warning = outcome.notes().iter().any(|note| note.starts_with("warning: "));
-        Figures {
-            begin: format!("{BEGIN_OF_TRIAL}{trial} -->"),
-            machine: outcome.machine.clone(),
-            tables,
-            notes: outcome.notes(),
-            is_disturbed: steal.is_some() || has_warning,
-        }
-    }
+/// The figures for a page that names the `machine` of its figures, if it does.
+fn for_page(outcome: &Outcome, machine: Option<&str>) -> String {
+    let text = format!("{}\n\n- {}", tables(outcome).join("\n\n"), outcome.notes().join("\n- "));
+    let own = outcome.machine.to_string();
+    if machine == Some(&own) { text } else { format!("{text}\n{OTHER_MACHINE}{own}") }
+}
 
-    /// For a page that names the `machine` of its figures, if it does.
-    fn for_page(&self, machine: Option<&str>) -> String {
-        let text = format!("{}\n\n- {}", self.tables.join("\n\n"), self.notes.join("\n- "));
-        let own = self.machine.to_string();
-        if machine == Some(&own) { text } else { format!("{text}\n{OTHER_MACHINE}{own}") }
-    }
-
-    fn for_readme(&self) -> String {
-        let table = self.tables.first().map_or("", String::as_str);
-        let noise = if self.is_disturbed { " of a noisy machine" } else { "" };
-        format!("{table}\n\nMeasured on {} cores{noise}.", self.machine.cores)
-    }
+/// The README shows only the first table, and of the notes only that the machine was noisy.
+fn for_readme(outcome: &Outcome) -> String {
+    let has_warning = outcome.notes().iter().any(|note| note.starts_with("warning: "));
+    let is_disturbed = has_warning || outcome.stolen_percent.is_some_and(Steal::disturbs);
+    let noise = if is_disturbed { " of a noisy machine" } else { "" };
+    format!("{}\n\nMeasured on {} cores{noise}.", tables(outcome)[0], outcome.machine.cores)
 }
 
 pub(crate) fn run(args: &Args) -> Result<()> {
@@ -119,34 +64,32 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     let mut all = Vec::new();
     for trial in trials(&text) {
         let Some(file) = newest(&args.from, &format!("-{trial}.json"))? else { continue };
-        all.push(Figures::of_trial(&trial, &report::load(&file)?));
-    }
-    if let Some(file) = newest(&args.from, ".json")? {
-        let report = Report::load(&file)?;
-        all.push(Figures::of_run(&report));
-        text = with_machine(text, &report.machine.to_string())?;
-        let mut pictures = plot::of_report(&report)?;
-        pictures.retain(|(name, _)| text.contains(&format!("(plots/run-{name}.svg)")));
-        plot::save(&args.docs.join("plots"), "run", &pictures)?;
+        let outcome: Outcome = files::load(&file)?;
+        if trial == MAIN {
+            text = with_machine(text, &outcome.machine.to_string())?;
+            files::write(&args.docs.join(format!("plots/{MAIN}.svg")), &read(&file.with_extension("svg"))?)?;
+        }
+        all.push((trial, outcome));
     }
     ensure!(!all.is_empty(), "{} has no results that the page shows", args.from.display());
-    for figures in &all {
-        let new = figures.for_page(marked(&text, BEGIN_OF_MACHINE));
-        text = replace(&text, &figures.begin, &new).with_context(|| page.display().to_string())?;
+    for (trial, outcome) in &all {
+        let new = for_page(outcome, marked(&text, BEGIN_OF_MACHINE));
+        text = replace(&text, &begin_of(trial), &new).with_context(|| page.display().to_string())?;
     }
-    report::write(&page, &text)?;
+    files::write(&page, &text)?;
     args.readme.iter().try_for_each(|readme| update_readme(readme, &all))
 }
 
-/// The README must show the run, and may show trials.
-fn update_readme(path: &Path, all: &[Figures]) -> Result<()> {
+/// The README must show the [`MAIN`] trial, and may show others.
+fn update_readme(path: &Path, all: &[(String, Outcome)]) -> Result<()> {
     let mut text = read(path)?;
-    for figures in all {
-        if figures.begin == BEGIN || text.contains(&figures.begin) {
-            text = replace(&text, &figures.begin, &figures.for_readme()).with_context(|| path.display().to_string())?;
+    for (trial, outcome) in all {
+        let begin = begin_of(trial);
+        if trial == MAIN || text.contains(&begin) {
+            text = replace(&text, &begin, &for_readme(outcome)).with_context(|| path.display().to_string())?;
         }
     }
-    report::write(path, &text)
+    files::write(path, &text)
 }
 
 /// The trials that a page has markers for.
@@ -160,7 +103,7 @@ fn with_machine(mut text: String, machine: &str) -> Result<String> {
         return Ok(text);
     };
     for trial in trials(&text) {
-        let begin = format!("{BEGIN_OF_TRIAL}{trial} -->");
+        let begin = begin_of(&trial);
         let needs_note = |figures: &&str| !figures.is_empty() && !figures.contains(OTHER_MACHINE);
         if let Some(figures) = marked(&text, &begin).filter(needs_note) {
             text = replace(&text, &begin, &format!("{figures}\n{OTHER_MACHINE}{former}"))?;
@@ -203,30 +146,10 @@ fn unpadded(table: &comfy_table::Table) -> String {
     table.lines().enumerate().map(line).collect::<Vec<_>>().join("\n")
 }
 
-fn beside(report: &Report, other: &Other) -> String {
-    let rows = report.scenarios.iter().enumerate().map(|(at, ours)| row(ours, other.scenarios.get(at)));
-    comparison::table(&other.name, rows)
-}
-
-fn row(ours: &Scenario, theirs: Option<&Scenario>) -> Row {
-    let rounds = |scenario: &Scenario| Rounds {
-        rates: scenario.repetitions.iter().map(|one| one.throughput).collect(),
-        p99: scenario.repetitions.iter().map(|one| one.latency.p99).collect(),
-    };
-    let load = match ours.load {
-        Load::Closed { clients: 1 } => "put, 1 client".to_owned(),
-        Load::Closed { clients } => format!("put, {clients} clients"),
-        Load::Open { rate } => format!("put, {rate} a second"),
-    };
-    let is_rate_given = matches!(ours.load, Load::Open { .. });
-    Row { load, is_rate_given, ours: rounds(ours), theirs: theirs.map(rounds).unwrap_or_default() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::tests::{report, scenario};
-    use crate::steal::Steal;
+    use crate::trials::{etcd_api, writes};
 
     const PAGE: &str = include_str!("../../docs/performance.md");
     const README: &str = include_str!("../../README.md");
@@ -237,31 +160,19 @@ mod tests {
         Args { from: dir.into(), docs: dir.into(), readme: Some(dir.join("README.md")) }
     }
 
-    /// A run beside the journal and etcd, on the machine of the tests.
-    fn compared() -> Report {
-        let mut report = report();
-        report.machine = Machine::find_out(".".as_ref());
-        report.scenarios = vec![scenario(1, &[200.0, 400.0])];
-        for (name, about, rate) in [("journal", "this build", 400.0), (ETCD, "etcd 3.5.16, and more", 100.0)] {
-            let scenarios = vec![scenario(1, &[rate, 2.0 * rate])];
-            report.others.push(Other { name: name.into(), about: about.into(), scenarios });
-        }
-        report
-    }
-
     #[test]
     fn only_marked_figures_with_a_result_are_replaced_and_the_newest_counts() {
         let dir = tempfile::tempdir().unwrap();
         let (page, readme) = (dir.path().join("performance.md"), dir.path().join("README.md"));
-        let trial = |name| format!("{BEGIN_OF_TRIAL}{name} -->\nold {name}\n{END}\n");
-        let text = format!("a\n{BEGIN}\nold run\n{END}\n{}{}(plots/run-latency.svg)", trial("log"), trial("core"));
+        let trial = |name| format!("{}\nold {name}\n{END}\n", begin_of(name));
+        let text = format!("a\n{}{}{}", trial(MAIN), trial("log"), trial("core"));
         let args = args(dir.path(), &text, &text);
         assert!(run(&args).unwrap_err().to_string().contains("has no results"));
 
         for (started, rate) in [("2T", 222.0), ("1T", 111.0)] {
-            let mut report = report();
-            (report.started, report.scenarios) = (started.into(), vec![scenario(1, &[rate])]);
-            report.save(dir.path()).unwrap();
+            let mut outcome = writes::tests::outcome(rate);
+            outcome.started = started.into();
+            outcome.save(dir.path()).unwrap();
         }
         let mut log = Outcome::new("log", dir.path(), &["entries"]);
         log.row(vec!["777".into()]);
@@ -269,9 +180,11 @@ mod tests {
         run(&args).unwrap();
         let text = read(&page).unwrap();
         assert!(text.starts_with("a\n") && text.contains(" 222 |") && text.contains("| 777"), "{text}");
-        assert_eq!(["old run", "old log", "old core"].map(|old| text.contains(old)), [false, false, true]);
-        assert!(read(&readme).unwrap().contains("| put, 1 client | 222 |"));
-        assert!(dir.path().join("plots/run-latency.svg").exists());
+        assert_eq!(["old writes", "old log", "old core"].map(|old| text.contains(old)), [false, false, true]);
+        let short = read(&readme).unwrap();
+        assert!(short.contains("| put, 1 client | 222 |") && short.contains(" cores of a noisy machine."), "{short}");
+        assert!(!short.contains("journal"), "{short}");
+        assert!(dir.path().join("plots/writes.svg").exists());
         fs::write(&readme, "no marks").unwrap();
         assert!(format!("{:#}", run(&args).unwrap_err()).contains("README.md: it lacks"));
     }
@@ -292,34 +205,10 @@ mod tests {
     }
 
     #[test]
-    fn a_run_gets_a_table_for_each_other_cluster_and_etcd_comes_first() {
-        let mut report = compared();
-        report.scenarios[0].repetitions[0].errors = [("busy".into(), 7), ("unanswered".into(), 2)].into();
-        report.scenarios[0].repetitions[0].foreign_cpu = Some(0.5);
-        let expected = "| load | ours, op/s | etcd, op/s | ratio | ours, p99 | etcd, p99 |
-|---|--:|--:|--:|--:|--:|
-| put, 1 client | 300 | 150 | 2.00 (2.00 .. 2.00) | 0.00 ms | 0.00 ms |
-
-| load | ours, op/s | journal, op/s | ratio | ours, p99 | journal, p99 |
-|---|--:|--:|--:|--:|--:|
-| put, 1 client | 300 | 600 | 0.50 (0.50 .. 0.50) | 0.00 ms | 0.00 ms |
-
-- 3 nodes; engine of the log: unknown; 256 B values, 10 keys; rounds: 2 of 1 s
-- etcd: etcd 3.5.16
-- journal: this build
-- refused writes: 7; failed writes: 2
-- warning: in 1 of 6 repetitions the host and other programs had more than 5 % of the machine";
-        let figures = Figures::of_run(&report);
-        assert_eq!(figures.for_page(Some(&report.machine.to_string())), expected);
-        let readme = figures.for_readme();
-        assert!(readme.ends_with(" cores of a noisy machine.") && !readme.contains("journal"), "{readme}");
-    }
-
-    #[test]
     fn the_documentation_keeps_its_form_and_old_figures_keep_their_machine() {
         let dir = tempfile::tempdir().unwrap();
         let args = args(dir.path(), PAGE, README);
-        let mut report = compared();
+        let mut report = writes::tests::outcome(200.0);
         report.machine.cpu = "another processor".into();
         report.save(dir.path()).unwrap();
         let mut outcome = etcd_api::report::tests::outcome();

@@ -115,8 +115,6 @@ pub(crate) struct Memory {
     /// Resident memory without pages of files. A file that is mapped into memory counts as resident, one that is read
     /// does not.
     pub(crate) anonymous: Option<u64>,
-    /// The most that was ever resident, summed over nodes.
-    pub(crate) peak: Option<u64>,
 }
 
 impl Memory {
@@ -124,7 +122,7 @@ impl Memory {
     pub(crate) fn read(pids: &[u32]) -> Self {
         let all: Option<Vec<Status>> = pids.iter().map(|pid| process(*pid)?.status().ok()).collect();
         let sum = |kib: fn(&Status) -> Option<u64>| Some(all.as_ref()?.iter().map(kib).sum::<Option<u64>>()? << 10);
-        Memory { resident: sum(|one| one.vmrss), anonymous: sum(|one| one.rssanon), peak: sum(|one| one.vmhwm) }
+        Memory { resident: sum(|one| one.vmrss), anonymous: sum(|one| one.rssanon) }
     }
 }
 

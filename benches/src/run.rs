@@ -58,14 +58,10 @@ impl Bench {
         Bench { target, waiting: Vec::new() }
     }
 
-    /// Gives each cluster the processes of all others, so that the CPU time of waiting clusters does not count as that
-    /// of other programs.
-    pub(crate) fn introduce(all: &mut [Bench]) {
-        let pids: Vec<Vec<u32>> = all.iter().map(|bench| bench.pids().to_vec()).collect();
-        for (at, bench) in all.iter_mut().enumerate() {
-            let others = pids.iter().enumerate().filter(|(other, _)| *other != at);
-            bench.waiting = others.flat_map(|(_, pids)| pids).copied().collect();
-        }
+    /// Names the processes of all clusters, so that the CPU time of waiting clusters does not count as that of other
+    /// programs.
+    pub(crate) fn introduce(&mut self, all: &[u32]) {
+        self.waiting = all.iter().copied().filter(|pid| !self.pids().contains(pid)).collect();
     }
 
     /// The processes of the nodes.
@@ -88,13 +84,8 @@ impl Bench {
         self.target.close().await;
     }
 
-    /// One repetition with writes. An error means that its figures are worthless (there was an election, for example): repeat it.
-    pub(crate) async fn repetition(&self, load: Load, settings: &Settings, number: u64) -> Result<Repetition> {
-        self.repetition_of(Traffic::Writes, load, settings, number).await
-    }
-
-    /// Like [`repetition`](Self::repetition), with any kind of requests.
-    pub(crate) async fn repetition_of(
+    /// One repetition. An error means that its figures are worthless (there was an election, for example): repeat it.
+    pub(crate) async fn repetition(
         &self,
         traffic: Traffic,
         load: Load,
@@ -108,7 +99,7 @@ impl Bench {
             Load::Open { .. } => (Loop::Open, u32::MAX),
         };
         let workload = |lane: u32| {
-            let seed = settings.seed.wrapping_add(number << 16).wrapping_add(u64::from(lane));
+            let seed = 1 + (number << 16) + u64::from(lane);
             let puts = self.target.workload(settings.keys, settings.value_size, seed)?;
             match traffic {
                 Traffic::Writes | Traffic::Calls(_) => Ok(puts),
@@ -238,7 +229,7 @@ impl Bench {
             let done = meter.done() - done;
             let after = self.look(leadership, meter, all).await?;
             let used = Used { seconds, cpu, done };
-            Ok(self.judge(leadership, &before, &after, &used))
+            Ok(self.judge(&before, &after, &used))
         };
         let mut repetition = tokio::select! {
             outcome = watched => outcome,
@@ -252,7 +243,6 @@ impl Bench {
             ensure!(unanswered == 0, "{unanswered} requests were not answered within {} s", PATIENCE.as_secs());
         }
         repetition.latency = meter.latency();
-        repetition.distribution = meter.distribution();
         repetition.lateness = meter.lateness();
         repetition.errors = meter.errors();
         ensure!(repetition.operations > 0, "not one request was done");
@@ -274,7 +264,7 @@ impl Bench {
         Ok(Look { done: done_before.midpoint(done_after), counters, client })
     }
 
-    fn judge(&self, leadership: Leadership, before: &Look, after: &Look, used: &Used) -> Repetition {
+    fn judge(&self, before: &Look, after: &Look, used: &Used) -> Repetition {
         let &Used { seconds, cpu, done } = used;
         // Counters are read a moment before and after the measured time, so they are divided by the number of
         // operations between these two moments.
@@ -286,15 +276,11 @@ impl Bench {
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
         let memory = Memory::read(self.pids());
         Repetition {
-            leader: leadership.leader.0,
-            term: leadership.term,
-            seconds,
             operations: done,
             throughput: done as f64 / seconds,
             node_cpu: cpu_each(cpu.nodes),
             loader_cpu: cpu_each(cpu.loader),
             foreign_cpu: cpu.others().map(|micros| micros / (seconds * 1e6 * cores)),
-            stolen_cpu: cpu.stolen.map(|micros| micros / (seconds * 1e6 * cores)),
             fsyncs: each(counters.syncs),
             log_bytes: each(counters.log_bytes),
             disk_bytes: each(counters.disk_bytes),
@@ -304,7 +290,6 @@ impl Bench {
             udp_sends: each(counters.udp_sends),
             resident: memory.resident,
             anonymous: memory.anonymous,
-            peak_resident: memory.peak,
             ..Repetition::default()
         }
     }

@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raft_node::Consistency;
-use serde::{Deserialize, Serialize};
 
-use crate::meter::{self, Latency, Step};
+use crate::meter::{self, Latency};
 
 /// The load of one scenario.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(tag = "kind", rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Load {
     /// Each client sends its next request when the last one is answered.
     Closed {
@@ -22,17 +20,6 @@ pub(crate) enum Load {
         /// Requests a second.
         rate: u64,
     },
-}
-
-impl Load {
-    /// Its name in tables and files.
-    pub(crate) fn name(&self) -> String {
-        match self {
-            Load::Closed { clients: 1 } => "closed, 1 client".to_owned(),
-            Load::Closed { clients } => format!("closed, {clients} clients"),
-            Load::Open { rate } => format!("open, {rate}/s"),
-        }
-    }
 }
 
 /// Kind of requests.
@@ -78,29 +65,25 @@ pub(crate) enum Place {
 }
 
 /// How each repetition is made.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug)]
 pub(crate) struct Settings {
     /// Seconds that are measured.
     pub(crate) seconds: f64,
     /// Seconds of load before the measurement.
     pub(crate) warm_up_seconds: f64,
-    /// Accepted repetitions of each scenario.
-    pub(crate) repetitions: u32,
     /// Bytes of a value.
     pub(crate) value_size: usize,
     /// Keys that are written, at random.
     pub(crate) keys: u64,
     /// Connections, at most; never more than clients.
     pub(crate) connections: u32,
-    /// Seed of keys and values.
-    pub(crate) seed: u64,
 }
 
 impl Settings {
-    /// For a single repetition over 10 000 keys and up to 4 connections.
+    /// Over 10 000 keys and up to 4 connections.
     pub(crate) fn once(seconds: f64, value_size: usize) -> Self {
         let warm_up_seconds = (seconds / 4.0).min(1.0);
-        Settings { seconds, warm_up_seconds, repetitions: 1, value_size, keys: 10_000, connections: 4, seed: 1 }
+        Settings { seconds, warm_up_seconds, value_size, keys: 10_000, connections: 4 }
     }
 
     /// The measured time.
@@ -115,15 +98,9 @@ impl Settings {
 }
 
 /// Figures of one repetition.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Repetition {
-    /// The node that led, from beginning to end.
-    pub(crate) leader: u64,
-    /// The term it led in.
-    pub(crate) term: u64,
-    /// Seconds measured.
-    pub(crate) seconds: f64,
-    /// Requests done in them.
+    /// Requests done in the measured time.
     pub(crate) operations: u64,
     /// Failures by kind, warm-up included.
     pub(crate) errors: BTreeMap<String, u64>,
@@ -131,9 +108,6 @@ pub(crate) struct Repetition {
     pub(crate) throughput: f64,
     /// In microseconds; in an open loop from the intended moment of sending.
     pub(crate) latency: Latency,
-    /// The distribution of the latencies, in steps.
-    #[serde(default)]
-    pub(crate) distribution: Vec<Step>,
     /// Open loop: how much later than intended requests were sent, in microseconds. It is part of the latency.
     pub(crate) lateness: Option<Latency>,
     /// CPU time of all nodes for an operation, in microseconds.
@@ -142,9 +116,6 @@ pub(crate) struct Repetition {
     pub(crate) loader_cpu: Option<f64>,
     /// CPU time that other programs used, or that the host gave to other machines, as a share of all there was.
     pub(crate) foreign_cpu: Option<f64>,
-    /// The part of `foreign_cpu` that the host gave to other machines. Absent in older files.
-    #[serde(default)]
-    pub(crate) stolen_cpu: Option<f64>,
     /// Synced batches of the log for an operation, all nodes.
     pub(crate) fsyncs: Option<f64>,
     /// Bytes handed to the log for an operation, all nodes.
@@ -161,11 +132,8 @@ pub(crate) struct Repetition {
     pub(crate) udp_sends: Option<f64>,
     /// Resident memory of all nodes at the end, in bytes.
     pub(crate) resident: Option<u64>,
-    /// `resident` without pages of mapped files. Absent in older files.
-    #[serde(default)]
+    /// `resident` without pages of mapped files.
     pub(crate) anonymous: Option<u64>,
-    /// The most that was ever resident until then, in bytes.
-    pub(crate) peak_resident: Option<u64>,
 }
 
 impl Repetition {

@@ -5,9 +5,7 @@ use comfy_table::{CellAlignment, ContentArrangement, Table};
 
 use crate::figures::Summary;
 use crate::ratio::Ratio;
-use crate::report::{Report, Scenario};
-use crate::scenario::{Load, Repetition};
-use crate::steal::DISTURBED;
+use crate::scenario::Repetition;
 
 /// Titles of the [`cells`] of a measurement.
 pub(crate) const COLUMNS: [&str; 10] =
@@ -65,92 +63,4 @@ pub(crate) fn table(header: &[impl AsRef<str>]) -> Table {
         column.set_cell_alignment(CellAlignment::Right);
     }
     table
-}
-
-/// The table of a run. The row of another cluster also has our figures divided by its own.
-pub(crate) fn of_report(report: &Report) -> Table {
-    let ratios: &[&str] = if report.others.is_empty() { &[] } else { &["our op/s, times", "our p50, times"] };
-    let mut table = table(&[&["load", "cluster"][..], &COLUMNS, ratios].concat());
-    for (at, ours) in report.scenarios.iter().enumerate() {
-        for (target, name) in report.targets().into_iter().enumerate() {
-            let Some(Scenario { repetitions, .. }) = report.of(target).get(at) else { continue };
-            let mut row = vec![ours.name.clone(), name.to_owned()];
-            row.extend(cells(repetitions));
-            if target > 0 {
-                let times = |figure| ratio_of(&ours.repetitions, repetitions, figure);
-                // The rate of an open loop is given, not found.
-                let is_closed = matches!(ours.load, Load::Closed { .. });
-                row.push(if is_closed { times(|one| one.throughput) } else { ratio(None) });
-                row.push(times(|one| one.latency.p50));
-            }
-            table.add_row(row);
-        }
-    }
-    table
-}
-
-/// What a reader must know to judge the table of a run, one line each.
-pub(crate) fn notes(report: &Report) -> Vec<String> {
-    let (settings, engine) = (&report.settings, report.engine.as_deref().unwrap_or("unknown"));
-    let mut notes = vec![
-        format!("machine: {}", report.machine),
-        format!("this build: {}; engine of the log: {engine}", report.durability),
-    ];
-    notes.extend(report.others.iter().map(|other| format!("{}: {}", other.name, other.about)));
-    notes.push(format!(
-        "{} B values, {} keys, up to {} connections, {} rounds of {} s; {LEGEND}",
-        settings.value_size, settings.keys, settings.connections, settings.repetitions, settings.seconds,
-    ));
-    if !report.others.is_empty() {
-        notes.push("times: this build's figure divided by the other cluster's, with the 95 % interval".to_owned());
-    }
-    notes.extend(warnings(report));
-    notes
-}
-
-/// What has disturbed a run, one line each.
-pub(crate) fn warnings(report: &Report) -> Vec<String> {
-    let mut notes = Vec::new();
-    notes.extend(report.rejected.iter().map(|one| format!("rejected and repeated: {}: {}", one.scenario, one.reason)));
-    notes.extend(report.dropped.iter().map(|one| format!("LEFT OUT: {}: {}", one.scenario, one.reason)));
-    let all = || report.rows().flat_map(|(_, scenario)| &scenario.repetitions);
-    let disturbed = all().filter(|one| one.foreign_cpu.is_some_and(|share| share > DISTURBED)).count();
-    if disturbed > 0 {
-        let (all, percent) = (all().count(), DISTURBED * 100.0);
-        notes.push(format!(
-            "warning: in {disturbed} of {all} repetitions the host and other programs had more than {percent:.0} % of the machine"
-        ));
-    }
-    notes
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::report::Other;
-    use crate::report::tests::{report, scenario};
-
-    fn row(report: &Report, at: usize) -> Vec<String> {
-        let text = of_report(report).to_string();
-        text.lines().nth(2 + at).unwrap().split('|').skip(1).map(|cell| cell.trim().to_owned()).collect()
-    }
-
-    #[test]
-    fn refusals_are_counted_apart_from_failures() {
-        let mut report = report();
-        report.scenarios = vec![scenario(16, &[1000.0, 1100.0, 900.0])];
-        report.scenarios[0].repetitions[1].errors = [("busy".into(), 7), ("unanswered".into(), 2)].into();
-        let row = row(&report, 0);
-        assert_eq!(row[..4], ["closed, 16 clients", "this build", "1000", "10"]);
-        assert_eq!(row[10..12], ["7", "2"]);
-    }
-
-    #[test]
-    fn another_cluster_is_compared_over_the_rounds_that_both_have_made() {
-        let mut report = report();
-        report.scenarios = vec![scenario(16, &[200.0, 400.0, 1.0])];
-        let scenarios = vec![scenario(16, &[100.0, 200.0])];
-        report.others.push(Other { name: "old".into(), about: String::new(), scenarios });
-        assert_eq!([&row(&report, 1)[1], &row(&report, 1)[12]], ["old", "2.00 (2.00 .. 2.00)"]);
-    }
 }

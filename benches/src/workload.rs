@@ -136,12 +136,6 @@ impl Workload {
         Ok(Workload { keys: Keys::Scattered { next: first, step }, ..Workload::ascending(first, step, value_size)? })
     }
 
-    /// Length in bytes of an encoded put: key, value, and a few bytes around them.
-    pub(crate) fn command_bytes(value_size: usize) -> Result<u64> {
-        let (key, value) = (format!("{PREFIX}{:0DIGITS$}", 0), vec![0; value_size]);
-        Ok(u64::try_from(Command::Put { key: key.as_bytes(), value: &value }.encode().len())?)
-    }
-
     /// Makes `percent` of 100 requests gets of the same keys, in our client protocol.
     pub(crate) fn reading(self, percent: u32, consistency: Consistency) -> Result<Self> {
         self.reading_with(percent, |key| {

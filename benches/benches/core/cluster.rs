@@ -4,12 +4,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{
-    Config, Entries, EntryKind, Input, Instant, LogIndex, Membership, MembershipChange, NodeId, Output, Raft,
-    ReadOutcome, Recovered,
-};
+use raft_core::{Config, Entries, EntryKind, Input, Instant, LogIndex, Membership, NodeId, Output, Raft, Recovered};
 
-pub(crate) const SERVERS: u64 = 3;
+const SERVERS: u64 = 3;
 /// Entries applied by all servers after which the log is compacted, and (`KEPT`) those that remain. Few, as in the
 /// raft-rs cluster: the protocol is measured, not access to memory that the processor's caches do not hold.
 const COMPACTED_AFTER: u64 = 1024;
@@ -20,19 +17,17 @@ const NEWS_DELAY: Duration = Duration::from_millis(2);
 
 /// One of the servers, with its disk and its state machine.
 pub(crate) struct Server {
-    pub(crate) raft: Raft,
+    raft: Raft,
     disk: VecDeque<Entries>,
     pub(crate) commands: u64,
     pub(crate) checksum: u64,
-    /// ReadIndex reads that may be answered by now.
-    reads: u64,
 }
 
 /// Three servers in one thread.
 pub(crate) struct Cluster {
     pub(crate) servers: Vec<Server>,
-    pub(crate) now: Instant,
-    pub(crate) leader: usize,
+    now: Instant,
+    leader: usize,
     compacted: LogIndex,
     /// Output of the server whose turn it is. Kept, so that its buffers are used again.
     output: Output,
@@ -52,7 +47,6 @@ impl Cluster {
             disk: VecDeque::new(),
             commands: 0,
             checksum: 0,
-            reads: 0,
         };
         let mut cluster = Cluster {
             servers: ids().map(server).collect(),
@@ -111,29 +105,6 @@ impl Cluster {
         }
     }
 
-    /// Asks the leader for `count` reads at once, and runs until it may answer all of them.
-    pub(crate) fn read(&mut self, count: u64) {
-        self.now = self.now + Duration::from_micros(50);
-        let leader = &mut self.servers[self.leader];
-        let expected = leader.reads + count;
-        for _ in 0..count {
-            leader.raft.read_index(self.now).expect("it leads");
-        }
-        self.run();
-        assert_eq!(self.servers[self.leader].reads, expected, "not all reads may be answered");
-    }
-
-    /// Changes the membership, and runs until the new one is committed and no longer joint.
-    pub(crate) fn change(&mut self, change: &MembershipChange) {
-        self.now = self.now + Duration::from_micros(50);
-        let leader = &mut self.servers[self.leader];
-        leader.raft.change_membership(self.now, change).expect("the leader accepts the change");
-        self.run();
-        let leader = &self.servers[self.leader].raft;
-        let (index, membership) = leader.membership();
-        assert!(!membership.is_joint() && leader.commit_index() >= index, "the change is not complete");
-    }
-
     /// Carries out the servers' output and delivers their messages, until there is no more output.
     fn run(&mut self) {
         let mut busy = true;
@@ -157,7 +128,7 @@ impl Cluster {
 
 impl Server {
     /// Carries out everything in `output` but the messages.
-    pub(crate) fn carry_out(&mut self, now: Instant, output: &mut Output) {
+    fn carry_out(&mut self, now: Instant, output: &mut Output) {
         if let Some(write) = output.write.take() {
             if let Some(start) = &write.log_start {
                 let forgotten = |entries: &Entries| entries.last_index().is_some_and(|last| last <= start.last.index);
@@ -177,7 +148,5 @@ impl Server {
             // This input causes no output at once: its effects come with the next input, as in a node.
             self.raft.step(now, Input::Applied(last));
         }
-        let ready = output.reads.iter().filter(|read| matches!(read, ReadOutcome::Ready { .. }));
-        self.reads += ready.count() as u64;
     }
 }

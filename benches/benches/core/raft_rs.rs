@@ -6,7 +6,7 @@
 //! new commit index goes with the next append or heartbeat, and logging is off.
 
 use bytes::Bytes;
-use raft::eraftpb::{Entry, EntryType, HardState, Message, MessageType};
+use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::storage::MemStorage;
 use raft::{Config, RawNode, StateRole};
 
@@ -19,8 +19,8 @@ const KEPT: u64 = 256;
 const BATCHES_PER_TICK: u64 = 2000;
 
 /// A raft-rs node, with its storage and its state machine.
-pub(crate) struct Server {
-    pub(crate) node: RawNode<MemStorage>,
+struct Server {
+    node: RawNode<MemStorage>,
     store: MemStorage,
     commands: u64,
     applied: u64,
@@ -39,7 +39,7 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) fn new() -> Self {
-        let servers = (1..=SERVERS).map(|id| Server::new(id, SERVERS, &[])).collect();
+        let servers = (1..=SERVERS).map(Server::new).collect();
         let mut cluster = Cluster { servers, leader: 0, batches: 0, compacted: 0, messages: 0 };
         cluster.servers[0].node.campaign().expect("it may campaign");
         cluster.run();
@@ -115,17 +115,8 @@ impl Cluster {
 }
 
 impl Server {
-    /// Creates node `id` of `count`. Its log has one entry for each of `terms`.
-    pub(crate) fn new(id: u64, count: u64, terms: &[u64]) -> Self {
-        let store = MemStorage::new_with_conf_state(((1..=count).collect::<Vec<u64>>(), Vec::new()));
-        let entries = (1..).zip(terms).map(|(index, &term)| Entry { index, term, ..Entry::default() });
-        let entries: Vec<Entry> = entries.collect();
-        if let Some(last) = entries.last() {
-            let state = HardState { term: last.term, commit: 1, ..HardState::default() };
-            let mut store = store.wl();
-            store.append(&entries).expect("the entries follow each other");
-            store.set_hardstate(state);
-        }
+    fn new(id: u64) -> Self {
+        let store = MemStorage::new_with_conf_state(((1..=SERVERS).collect::<Vec<u64>>(), Vec::new()));
         let config = Config {
             id,
             election_tick: 10,
@@ -144,7 +135,7 @@ impl Server {
     }
 
     /// Carries out what the node asks for (its `Ready`), and returns its messages.
-    pub(crate) fn carry_out(&mut self) -> [Vec<Message>; 3] {
+    fn carry_out(&mut self) -> [Vec<Message>; 3] {
         let mut ready = self.node.ready();
         let messages = ready.take_messages();
         self.apply(&ready.take_committed_entries());

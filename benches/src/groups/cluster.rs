@@ -65,10 +65,9 @@ impl Loaded {
 /// The processes, and a folder for everything. Both are gone when it is dropped.
 pub(crate) struct Cluster {
     members: Vec<Member>,
-    engine: EngineName,
     /// Whether the state machines say that their work is prompt.
     prompt: bool,
-    dir: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 struct Member {
@@ -108,9 +107,6 @@ impl Drop for Member {
 }
 
 impl Cluster {
-    /// Number of nodes that stay when the last one is killed.
-    pub(crate) const STAY: u64 = NODES - 1;
-
     /// Starts the processes, with their logs in this engine.
     pub(crate) fn start(engine: EngineName, prompt: bool) -> Result<Cluster> {
         let dir = tempfile::tempdir()?;
@@ -128,7 +124,7 @@ impl Cluster {
         fs::write(dir.path().join("peers"), peers)?;
         drop(sockets);
         let members = (1..=NODES).map(|id| Member::start(id, dir.path(), engine)).collect::<Result<Vec<_>>>()?;
-        Ok(Cluster { members, engine, prompt, dir })
+        Ok(Cluster { members, prompt, _dir: dir })
     }
 
     /// Asks all members the same question at the same time. Returns the numbers in their answers.
@@ -162,14 +158,14 @@ impl Cluster {
         }
     }
 
-    /// Moves leadership so that each of the first `nodes` leads as many groups as the others.
-    pub(crate) fn spread_leaders(&mut self, groups: RangeInclusive<u64>, nodes: u64) -> Result<()> {
+    /// Moves leadership so that each node leads as many groups as the others.
+    pub(crate) fn spread_leaders(&mut self, groups: RangeInclusive<u64>) -> Result<()> {
         let start = Instant::now();
         let count = groups.count() as u64;
         loop {
-            self.ask(&format!("spread {nodes}"))?;
-            let leads: Vec<u64> = self.figures()?.iter().take(nodes as usize).map(|one| one.leads).collect();
-            let fair = leads.iter().all(|leads| *leads >= count / nodes) && leads.iter().sum::<u64>() == count;
+            self.ask("spread")?;
+            let leads: Vec<u64> = self.figures()?.iter().map(|one| one.leads).collect();
+            let fair = leads.iter().all(|leads| *leads >= count / NODES) && leads.iter().sum::<u64>() == count;
             if fair {
                 return Ok(());
             }
@@ -183,38 +179,6 @@ impl Cluster {
         let loaded = Loaded::of(self.ask(&format!("load {clients} {size} {seconds}"))?)?;
         let failures = loaded.failures;
         ensure!(failures == 0, "{failures} writes failed: there was an election, or the machine is too busy");
-        Ok(loaded)
-    }
-
-    /// Has each process write `rate` times a second for `seconds`, to the groups that it leads in turn.
-    pub(crate) fn pace(&mut self, rate: u64, size: usize, seconds: u64) -> Result<Loaded> {
-        Loaded::of(self.ask(&format!("pace {rate} {size} {seconds}"))?)
-    }
-
-    /// Writes this many commands to each group, as fast as possible.
-    pub(crate) fn fill(&mut self, writes: u64, size: usize) -> Result<()> {
-        self.ask(&format!("fill {writes} {size}")).map(drop)
-    }
-
-    /// Most resident memory that any process has had since the last call, in bytes.
-    pub(crate) fn peak(&mut self) -> Result<u64> {
-        self.ask("peak")?.into_iter().flatten().max().context("no process")
-    }
-
-    /// Kills the process with the highest id.
-    pub(crate) fn kill_last(&mut self) {
-        self.members.pop();
-    }
-
-    /// Starts the killed process again, with these groups. The others write as with [`pace`](Self::pace) until it has
-    /// caught up.
-    pub(crate) fn bring_back(&mut self, groups: RangeInclusive<u64>, rate: u64, size: usize) -> Result<Loaded> {
-        let mut back = Member::start(NODES, self.dir.path(), self.engine)?;
-        let open = format!("open {} {} false {}", groups.start(), groups.end(), self.prompt);
-        writeln!(back.input, "{open}")?;
-        let loaded = Loaded::of(self.ask(&format!("await {rate} {size} {NODES}"))?)?;
-        back.answer(&open)?;
-        self.members.push(back);
         Ok(loaded)
     }
 

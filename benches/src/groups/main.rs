@@ -6,8 +6,6 @@
 //! cargo xtask bench groups --repetitions 1 -- --idle 200   # a short one
 //! cargo xtask bench groups -- --awake --groups 1           # what idle groups would cost if they did not sleep
 //! cargo xtask bench groups -- --not-prompt                 # state machines that may not work on the loop's thread
-//! cargo xtask bench embedded                               # one group, with 1 to 1024 clients
-//! cargo xtask bench absence                                # a node misses a gigabyte, and comes back
 //! ```
 //!
 //! First all groups are idle: memory, CPU time and messages of a process, for each group. Then the same number of clients writes to 1, 10, 100 or more groups, whose leaders
@@ -16,7 +14,6 @@
 //! This process starts the others (the same program with `--node`) and talks to them over their standard input and output, a line each way.
 #![forbid(unsafe_code)]
 
-mod absence;
 mod cluster;
 mod counter;
 mod load;
@@ -59,15 +56,6 @@ struct Args {
     /// Length of each measurement
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Instead of that load: a node is killed, misses this many MiB of commands in all groups together, and comes back
-    #[arg(long, value_name = "MIB", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=1 << 20))]
-    away: u64,
-    /// Writes a second, in all groups together, while that node catches up
-    #[arg(long, default_value_t = 2000, value_parser = clap::value_parser!(u64).range(2..=1_000_000))]
-    rate: u64,
-    /// Has no effect: the figures are always printed as JSON
-    #[arg(long, hide = true)]
-    json: bool,
     /// Run as this node, for the process that started it
     #[arg(long, hide = true)]
     node: Option<u64>,
@@ -95,10 +83,6 @@ fn main() -> Result<()> {
         rows.push(idle(&args, engine)?);
     }
     for groups in args.groups.iter().map(|groups| *groups.max(&1)) {
-        if args.away > 0 {
-            rows.push(absence::measure(&args, engine, groups)?);
-            continue;
-        }
         for &clients in &args.clients {
             for engine in args.engines(groups) {
                 rows.push(spread(&args, engine, groups, clients)?);
@@ -147,7 +131,7 @@ fn idle(args: &Args, engine: EngineName) -> Result<Row> {
 fn spread(args: &Args, engine: EngineName, groups: u64, clients: u64) -> Result<Row> {
     let mut cluster = Cluster::start(engine, !args.not_prompt)?;
     cluster.open(1..=groups, false)?;
-    cluster.spread_leaders(1..=groups, NODES)?;
+    cluster.spread_leaders(1..=groups)?;
     let each = (clients / groups).max(1);
     cluster.load(each, args.size, 1).context("warm-up")?;
     let before = cluster.figures()?;

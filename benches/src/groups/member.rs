@@ -4,9 +4,8 @@ use std::fs;
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, bail};
 use procfs::process::Process;
 use raft_core::{GroupId, NodeId, Role};
 use raft_net::TlsIdentity;
@@ -15,14 +14,12 @@ use raft_node::{GroupOptions, Node, Raft};
 use raft_storage::StoreOptions;
 use tokio::task::JoinSet;
 
-use crate::cluster::CLUSTER;
+use crate::cluster::{CLUSTER, NODES};
 use crate::counter::Counter;
 use crate::load;
 
 /// Groups that are opened at a time.
 const AT_A_TIME: usize = 32;
-/// How long a node may take to catch up.
-const PATIENCE: Duration = Duration::from_mins(15);
 
 /// Runs until it is told to stop, or its input ends.
 pub(crate) fn run(id: u64, dir: &Path, engine: EngineName) -> Result<()> {
@@ -36,23 +33,9 @@ pub(crate) fn run(id: u64, dir: &Path, engine: EngineName) -> Result<()> {
             ["open", first, last, awake, prompt] => {
                 runtime.block_on(open(&node, first.parse()?, last.parse()?, awake.parse()?, prompt.parse()?))?
             }
-            ["peak"] => peak()?,
-            ["spread", nodes] => runtime.block_on(spread(&node, nodes.parse()?))?,
+            ["spread"] => runtime.block_on(spread(&node))?,
             ["load", clients, size, seconds] => {
                 runtime.block_on(load::closed(led()?, clients.parse()?, size.parse()?, seconds.parse()?))?
-            }
-            ["fill", writes, size] => runtime.block_on(load::fill(led()?, writes.parse()?, size.parse()?))?,
-            ["pace", rate, size, seconds] => {
-                let time = Duration::from_secs(seconds.parse()?);
-                let end = async {
-                    tokio::time::sleep(time).await;
-                    Ok(())
-                };
-                runtime.block_on(load::paced(&led()?, rate.parse()?, size.parse()?, end))?
-            }
-            ["await", rate, size, follower] => {
-                let (led, follower) = (led()?, NodeId(follower.parse()?));
-                runtime.block_on(load::paced(&led, rate.parse()?, size.parse()?, caught_up(&led, follower)))?
             }
             ["stop"] => {
                 runtime.block_on(async {
@@ -126,10 +109,10 @@ async fn open(node: &Node, first: u64, last: u64, awake: bool, prompt: bool) -> 
     Ok(Vec::new())
 }
 
-/// Hands over the groups that another one of the first `nodes` should lead.
-async fn spread(node: &Node, nodes: u64) -> Result<Vec<u64>> {
+/// Hands over the groups that another node should lead.
+async fn spread(node: &Node) -> Result<Vec<u64>> {
     for raft in led(node).await? {
-        let next = NodeId(raft.group().0 % nodes + 1);
+        let next = NodeId(raft.group().0 % NODES + 1);
         if next != node.id() {
             // If it fails, it is tried again.
             let _ = raft.transfer_leadership(Some(next)).await;
@@ -145,30 +128,6 @@ async fn led(node: &Node) -> Result<Vec<Raft>> {
         led.push(node.group(status.group).await?);
     }
     Ok(led)
-}
-
-/// Waits until `follower` has, in one group after the other, what was committed a moment before.
-async fn caught_up(led: &[Raft], follower: NodeId) -> Result<()> {
-    let end = Instant::now() + PATIENCE;
-    for raft in led {
-        let mut status = raft.status().await?;
-        let mut wanted = status.commit_index;
-        while status.followers.iter().all(|one| one.id != follower || one.match_index < wanted) {
-            ensure!(status.role == Role::Leader, "there was an election in group {}", raft.group());
-            ensure!(Instant::now() < end, "node {follower} does not catch up in group {}", raft.group());
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            wanted = std::mem::replace(&mut status, raft.status().await?).commit_index;
-        }
-    }
-    Ok(())
-}
-
-/// Most resident memory since the last call.
-fn peak() -> Result<Vec<u64>> {
-    let peak = Process::myself()?.status()?.vmhwm.context("no peak of memory")? << 10;
-    // See proc_pid_clear_refs(5).
-    fs::write("/proc/self/clear_refs", "5").context("cannot reset the peak of resident memory")?;
-    Ok(vec![peak])
 }
 
 async fn figures(node: &Node) -> Result<Vec<u64>> {

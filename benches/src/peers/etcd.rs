@@ -52,15 +52,6 @@ impl Etcd {
         Ok(Etcd { clients: members.clients(), pids: members.pids(), members: members.into(), version })
     }
 
-    /// What must be known to judge its figures.
-    pub(crate) fn about(&self) -> String {
-        format!(
-            "etcd {}, one process for each member, its own defaults (fsync before an acknowledgement); gRPC without TLS, also between members: in its favour; \
-             it keeps old versions of keys, as ours does not; syncs are those of its write-ahead log, bytes between members as it counts them itself",
-            self.version
-        )
-    }
-
     /// The members, numbered from 1.
     pub(crate) fn members(&self) -> Vec<NodeId> {
         (1..=self.clients.len() as u64).map(NodeId).collect()
@@ -302,17 +293,9 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
             let etcd = Etcd::start(&program(None).unwrap(), &dir.path().join("etcd"), 3, Network::Loopback).unwrap();
-            assert!(etcd.about().starts_with("etcd 3."), "{}", etcd.about());
+            assert!(etcd.version().starts_with("3."), "{}", etcd.version());
             let bench = Bench::of(Target::Etcd(etcd.into()));
-            let settings = Settings {
-                seconds: 0.3,
-                warm_up_seconds: 0.1,
-                repetitions: 1,
-                value_size: 256,
-                keys: 10,
-                connections: 2,
-                seed: 1,
-            };
+            let settings = Settings { seconds: 0.3, warm_up_seconds: 0.1, value_size: 256, keys: 10, connections: 2 };
             let few = Load::Closed { clients: 3 };
             let gets = |consistency, at| Traffic::Reads { percent: 100, consistency, at };
             let empty = repeated(&bench, gets(Consistency::Stale, Place::Leader), few, &settings).await;
@@ -364,10 +347,10 @@ mod tests {
     /// Makes a repetition, and tries again if it fails: on a busy machine an election may spoil it.
     async fn repeated(bench: &Bench, traffic: Traffic, load: Load, settings: &Settings) -> Result<Repetition> {
         for number in 1..5 {
-            if let Ok(found) = bench.repetition_of(traffic, load, settings, number).await {
+            if let Ok(found) = bench.repetition(traffic, load, settings, number).await {
                 return Ok(found);
             }
         }
-        bench.repetition_of(traffic, load, settings, 0).await
+        bench.repetition(traffic, load, settings, 0).await
     }
 }

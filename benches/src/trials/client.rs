@@ -7,7 +7,8 @@ use xtask_cluster::flags::{ClientArgs, ClientKind};
 use super::Arena;
 use super::grid::{Grid, Point};
 use super::outcome::Outcome;
-use crate::scenario::{Call, Place, Settings, Traffic};
+use crate::scenario::{Call, Load, Place, Settings, Traffic};
+use crate::turns;
 
 const NODES: u64 = 3;
 const KEYS: u64 = 10_000;
@@ -33,28 +34,29 @@ pub(super) async fn run(args: &ClientArgs) -> Result<Outcome> {
     let (arena, _) = Arena::open(&args.stage, &args.stage.dir, NODES, "").await?;
     let bench = arena.bench()?;
     bench.fill_keys(KEYS, args.value_size).await?;
-    let mut kinds = args.kinds();
-    let mut grid = Grid::new("client");
-    for _ in 0..args.repetitions {
-        for &tasks in &args.tasks {
-            for &kind in &kinds {
-                let is_spread = kind == ClientKind::PutsOfManyClients;
-                // A lone task would have one client in any case.
-                if is_spread && tasks == 1 {
-                    continue;
-                }
-                let connections = if is_spread { args.connections } else { 1 };
-                let settings = Settings { keys: KEYS, connections, ..Settings::once(args.seconds, args.value_size) };
-                let (traffic, beside) = traffic(kind);
-                let point = Point { what: kind.name(), clients: tasks, at: None, beside: beside.map(ClientKind::name) };
-                grid.measure(point, &bench, traffic, &settings).await?;
-            }
+    let kinds = args.kinds();
+    let mut grid = Grid::default();
+    for turn in turns::all(args.repetitions, args.tasks.len(), kinds.len()) {
+        let clients = args.tasks[turn.load];
+        let kind = kinds[turn.side];
+        let is_spread = kind == ClientKind::PutsOfManyClients;
+        // A lone task would have one client in any case.
+        if is_spread && clients == 1 {
+            continue;
         }
-        kinds.reverse();
+        let connections = if is_spread { args.connections } else { 1 };
+        let settings = Settings { keys: KEYS, connections, ..Settings::once(args.seconds, args.value_size) };
+        let (traffic, beside) = traffic(kind);
+        let ratio = kinds.iter().position(|other| Some(*other) == beside).map(|beside| (turn.side, beside));
+        let point = Point { ratio, ..Point::closed(&kind.name(), clients) };
+        grid.measure(turn, point, &bench, (traffic, Load::Closed { clients }), &settings).await?;
     }
     bench.close().await;
     arena.close().await;
-    let mut outcome = grid.report(&args.stage, "requests");
+    let mut outcome = Grid::outcome("client", &args.stage);
+    outcome.setting("rounds", format!("{} of {} s", args.repetitions, args.seconds));
+    outcome.setting("value bytes", args.value_size);
+    grid.write("tasks", &mut outcome);
     outcome
         .note(format!("clients: tasks on one thread; they share one `Client`, or up to {} of them", args.connections));
     Ok(outcome)

@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{Seek as _, Write as _};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,7 +21,7 @@ use crate::workload::Workload;
 
 const NODES: u64 = 3;
 const CONNECTIONS: u32 = 4;
-/// Load before perf starts. The benchmark of the library elects its leader in this time, too.
+/// Load before perf starts.
 const WARM_UP: Duration = Duration::from_secs(4);
 /// How long a program may take to end after its time.
 const ENDS_WITHIN: Duration = Duration::from_mins(1);
@@ -39,12 +38,7 @@ pub(super) async fn run(args: &FlameArgs) -> Result<Outcome> {
     outcome.setting("seconds", args.seconds);
     outcome.setting("samples a second", args.frequency);
     outcome.note("a sample counts for the innermost function of its stack");
-    if args.library {
-        let program = args.benchmark.as_deref().context("--library needs --benchmark")?;
-        libraries(args, program, &mut outcome).await?;
-    } else {
-        nodes(args, &mut outcome).await?;
-    }
+    nodes(args, &mut outcome).await?;
     Ok(outcome)
 }
 
@@ -73,25 +67,6 @@ async fn nodes(args: &FlameArgs, outcome: &mut Outcome) -> Result<()> {
     }
     bench.close().await;
     arena.close().await;
-    Ok(())
-}
-
-/// Profiles three nodes and their clients in one process: ours, and openraft's.
-async fn libraries(args: &FlameArgs, program: &Path, outcome: &mut Outcome) -> Result<()> {
-    outcome.variant("library");
-    std::fs::create_dir_all(&args.stage.dir)?;
-    for (clients, side) in args.clients.iter().flat_map(|&clients| [(clients, "ours"), (clients, "openraft")]) {
-        eprintln!("flame: {side}, {clients} clients");
-        let mut command = xtask_cluster::leashed(program);
-        // Its load must outlast the recording.
-        let seconds = (args.seconds + 2.0 * WARM_UP.as_secs_f64()).to_string();
-        command.args(["--only", side, "--repetitions", "1", "--clients", &clients.to_string(), "--seconds", &seconds]);
-        command.env("TMPDIR", &args.stage.dir).stdin(Stdio::null()).stdout(Stdio::null());
-        let mut benchmark = Running::start("the benchmark", &mut command)?;
-        let recording = record(args, benchmark.id()).await?;
-        benchmark.end(ENDS_WITHIN).await?;
-        draw(outcome, side, clients, &recording)?;
-    }
     Ok(())
 }
 

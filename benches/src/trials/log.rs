@@ -14,6 +14,7 @@ use super::outcome::Outcome;
 use crate::meter::{self, nanos};
 use crate::ratio::Ratio;
 use crate::table::{self, short};
+use crate::turns;
 
 /// Appends to one log before it is the next one's turn. Few, since the disk is not the same from one second to the
 /// next.
@@ -78,25 +79,19 @@ pub(super) async fn run(args: &LogArgs) -> Result<Outcome> {
 /// All logs get the same entries; the first is what the others are compared with.
 async fn measure(args: &LogArgs, count: u64, mut logs: [(&str, Log); 3], outcome: &mut Outcome) -> Result<()> {
     let payloads = vec![vec![0xA5; args.value_size]; usize::try_from(count)?];
-    let (mut next, mut found) = (LogIndex(1), [(); 3].map(|()| Vec::new()));
+    let mut found = [(); 3].map(|()| Vec::new());
     let mut all = [meter::histogram()?, meter::histogram()?, meter::histogram()?];
-    for turn in 0..args.turns {
-        // The order changes, so that what one log still writes in the background does not always disturb the same other
-        // one.
-        let order = if turn % 2 == 0 { [0, 1, 2] } else { [2, 1, 0] };
-        for at in order {
-            let log = &mut logs[at].1;
-            let mut turn = Vec::with_capacity(TURN);
-            for step in 0..TURN as u64 {
-                let segment = Segment::pack(next + step * count, Term(1), EntryKind::Command, &payloads);
-                let took = log.append(segment.context("the entries are too long for one append")?)?;
-                all[at].saturating_record(nanos(took));
-                turn.push(took.as_secs_f64() * 1e6);
-            }
-            turn.sort_by(f64::total_cmp);
-            found[at].push(turn[TURN / 2]);
+    for turn in turns::all(args.turns, 1, logs.len()) {
+        let first = LogIndex(1) + u64::from(turn.round) * TURN as u64 * count;
+        let mut micros = Vec::with_capacity(TURN);
+        for step in 0..TURN as u64 {
+            let segment = Segment::pack(first + step * count, Term(1), EntryKind::Command, &payloads);
+            let took = logs[turn.side].1.append(segment.context("the entries are too long for one append")?)?;
+            all[turn.side].saturating_record(nanos(took));
+            micros.push(took.as_secs_f64() * 1e6);
         }
-        next = next + TURN as u64 * count;
+        micros.sort_by(f64::total_cmp);
+        found[turn.side].push(micros[TURN / 2]);
         // The appends block this thread: this lets a signal end the trial.
         tokio::task::yield_now().await;
     }

@@ -1,32 +1,26 @@
-//! Trials: each makes something happen to a cluster on purpose, mostly several times, while clients go on, and measures
-//! what they notice of it.
+//! Trials: each starts its own clusters, measures them, and has an [`Outcome`].
 //!
-//! Each has a cluster of its own: release processes on this machine, QUIC with mutual TLS, every write fsynced on a majority.
+//! The nodes are release processes on this machine, with QUIC and mutual TLS, and every write is fsynced on a majority.
 
 mod catchup;
 mod client;
+mod comparison;
 mod delay;
 pub(crate) mod etcd_api;
-mod failover;
 mod flame;
-mod fleet;
 mod grid;
 mod groups;
 mod interrupt;
 mod log;
 mod outcome;
-mod overload;
 mod processes;
+mod quiet;
 mod reads;
-mod restart;
 mod running;
-mod space;
-mod stages;
-mod stall;
-mod sustained;
+mod side;
+mod submit;
 mod sweep;
-mod transfer;
-mod writers;
+pub(crate) mod writes;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -46,11 +40,11 @@ use crate::lines::Lanes;
 use crate::meter::Meter;
 use crate::network::{self, Network};
 use crate::run::Bench;
-use crate::scenario::{Load, Repetition, Settings, Traffic};
 use crate::steal::Steal;
-use crate::{machine, pgo, probe, report};
+use crate::{files, machine, pgo, probe};
 
-const MIB: f64 = (1 << 20) as f64;
+/// Name of etcd in comparisons.
+const ETCD: &str = "etcd";
 const GIB: f64 = (1u64 << 30) as f64;
 /// Time limit for a cluster to have a leader that all nodes follow, and whose log they have. A busy machine needs time.
 const SETTLED_WITHIN: Duration = Duration::from_mins(1);
@@ -76,17 +70,14 @@ fn nowhere() -> Stage {
 /// Runs a trial, prints and saves its outcome, and cleans up.
 pub(crate) fn run(command: &Trial) -> Result<()> {
     let stage = command.stage();
-    if stage.engine.is_some()
-        && matches!(command, Trial::Groups(_) | Trial::Embedded(_) | Trial::Absence(_) | Trial::Log(_))
-    {
+    if stage.engine.is_some() && !command.runs_the_program() {
         bail!("this trial chooses for itself what keeps the logs: without --engine");
     }
-    let baseline = stage.baseline.as_deref().map(report::load::<Outcome>).transpose()?;
+    let baseline = stage.baseline.as_deref().map(files::load::<Outcome>).transpose()?;
     // The folder must be empty: everything that is in it later may then be removed.
     ensure!(is_vacant(&stage.dir)?, "{} is not empty", stage.dir.display());
     match command {
         Trial::Catchup(args) => network::enter_delayed(args.delay).and_then(|()| network::enter_narrow(args.link))?,
-        Trial::Absence(args) => network::enter_narrow(args.link)?,
         Trial::Delay(args) => delay::enter(args)?,
         _ => {}
     }
@@ -95,30 +86,18 @@ pub(crate) fn run(command: &Trial) -> Result<()> {
     let end = tokio::task::LocalSet::new().block_on(&runtime, async {
         let trial = async {
             match command {
-                Trial::Failover(args) => failover::run(args).await,
-                Trial::Flame(args) => flame::run(args).await,
-                Trial::Catchup(args) => catchup::run(args).await,
+                Trial::Writes(args) => writes::run(args).await,
                 Trial::Delay(args) => delay::run(args).await,
-                Trial::Transfer(args) => transfer::run(args).await,
-                Trial::Overload(args) => overload::run(args).await,
-                Trial::Stall(args) => stall::run(args).await,
-                Trial::Restart(args) => restart::run(args).await,
-                Trial::Saturation(args) => sustained::saturation(args).await,
-                Trial::Growth(args) => sustained::growth(args).await,
-                Trial::Reads(args) => reads::run(args).await,
-                Trial::Client(args) => client::run(args).await,
                 Trial::EtcdApi(args) => etcd_api::run(args).await,
-                Trial::Fleet(args) => fleet::run(args).await,
-                Trial::Stages(args) => stages::run(args).await,
-                Trial::Payload(args) => sweep::payload(args).await,
-                Trial::Keys(args) => sweep::keys(args).await,
                 Trial::Log(args) => log::run(args).await,
-                Trial::Space(args) => space::run(args).await,
-                Trial::Nodes(args) => sweep::nodes(args).await,
-                Trial::Groups(args) => groups::groups(args).await,
-                Trial::Embedded(args) => groups::embedded(args).await,
-                Trial::Absence(args) => groups::absence(args).await,
-                Trial::Amplification(args) => sustained::amplification(args).await,
+                Trial::Keys(args) => sweep::keys(args).await,
+                Trial::Client(args) => client::run(args).await,
+                Trial::Submit(args) => submit::run(args).await,
+                Trial::Groups(args) => groups::run(args).await,
+                Trial::Reads(args) => reads::run(args).await,
+                Trial::Payload(args) => sweep::payload(args).await,
+                Trial::Catchup(args) => catchup::run(args).await,
+                Trial::Flame(args) => flame::run(args).await,
             }
         };
         // After a signal the trial's future is dropped, and with it the nodes' processes.
@@ -147,7 +126,7 @@ pub(crate) fn run(command: &Trial) -> Result<()> {
         outcome.setting("engine", engine);
         outcome.variant(engine);
     }
-    if pgo::has_built(&stage.program) {
+    if command.runs_the_program() && pgo::has_built(&stage.program) {
         outcome.commit += pgo::MARK;
         outcome.variant(pgo::VARIANT);
     }
@@ -187,15 +166,6 @@ fn check_room(dir: &Path, needed: u64, instead: &str) -> Result<()> {
     Ok(())
 }
 
-/// Bytes on the disk of everything in a folder. Files that are deleted meanwhile do not count.
-fn size_of(dir: &Path) -> u64 {
-    let size = |entry: fs::DirEntry| {
-        let metadata = entry.metadata().ok()?;
-        Some(if metadata.is_dir() { size_of(&entry.path()) } else { machine::allocated(&metadata) })
-    };
-    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(size).sum()
-}
-
 /// Removes a folder with all that is in it, if it is there. Processes that have just been told to end may still write into it for a moment.
 fn remove(dir: &Path) -> io::Result<()> {
     let begin = Instant::now();
@@ -227,22 +197,20 @@ fn remove_data(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes one measurement for the trial `name`. A failed one is made again, since anything else on the machine may spoil
-/// it.
-async fn repeat(
-    name: &str,
-    bench: &Bench,
-    (traffic, load): (Traffic, Load),
-    settings: &Settings,
-    number: u64,
-) -> Result<Repetition> {
+/// Makes one measurement. A failed one is made again, since anything else on the machine may spoil it, and is added to
+/// the `rejected` ones.
+async fn attempt<T>(name: &str, rejected: &mut Vec<String>, mut measure: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     for _ in 0..ATTEMPTS {
-        match bench.repetition_of(traffic, load, settings, number).await {
+        match measure().await {
             Ok(found) => return Ok(found),
-            Err(error) => eprintln!("{name}: {}: rejected, made again: {error:#}", load.name()),
+            Err(error) => {
+                let note = format!("rejected and repeated: {name}: {error:#}");
+                eprintln!("{note}");
+                rejected.push(note);
+            }
         }
     }
-    bench.repetition_of(traffic, load, settings, number).await.with_context(|| load.name())
+    measure().await.with_context(|| format!("{name}: {} attempts failed", ATTEMPTS + 1))
 }
 
 /// A running cluster of a trial, and an observer that reads its nodes' status.
@@ -372,8 +340,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let precious = dir.path().join("node-1.data");
         fs::create_dir(&precious).unwrap();
-        let words = ["raft-load", "stages", "--program", "/bin/false", "--dir", dir.path().to_str().unwrap()];
-        let crate::Cli::Trial(command) = crate::Cli::parse_from(words) else { panic!("stages is a trial") };
+        let words = ["raft-load", "writes", "--program", "/bin/false", "--dir", dir.path().to_str().unwrap()];
+        let crate::Cli::Trial(command) = crate::Cli::parse_from(words) else { panic!("writes is a trial") };
         let error = run(&command).unwrap_err().to_string();
         assert!(error.contains("is not empty") && precious.exists(), "{error}");
     }
@@ -391,6 +359,16 @@ mod tests {
             let error = crate::Cli::try_parse_from(["raft-load", name, "--value-size", &too_large]).err().unwrap();
             assert!(error.to_string().contains("the store takes at most"), "{name}: {error}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_failed_measurement_is_listed_and_made_again_but_not_for_ever() {
+        let mut rejected = Vec::new();
+        let mut results = [Err(anyhow::anyhow!("an election")), Ok(7)].into_iter();
+        assert_eq!(attempt("put", &mut rejected, async || results.next().unwrap()).await.unwrap(), 7);
+        assert_eq!(rejected, ["rejected and repeated: put: an election"]);
+        let error = attempt::<()>("put", &mut rejected, async || bail!("no leader")).await.unwrap_err();
+        assert_eq!(format!("{error:#}"), "put: 4 attempts failed: no leader");
     }
 
     #[test]

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use comfy_table::Table;
 use serde::{Deserialize, Serialize};
 
 use crate::baseline::{self, Run, Samples};
+use crate::files;
 use crate::machine::{self, Machine};
 use crate::meter::{self, Meter};
 use crate::plot::{self, Axis, Chart, Picture, Series};
-use crate::report;
 use crate::steal::Steal;
-use crate::table::{short, table};
+use crate::table::table;
 
 /// Version of the JSON file's format.
 const FORMAT: u32 = 1;
@@ -25,7 +24,7 @@ pub(crate) struct Outcome {
     format: u32,
     /// The trial's name, and its variants.
     trial: String,
-    pub(super) started: String,
+    pub(crate) started: String,
     pub(super) commit: String,
     pub(crate) machine: Machine,
     /// What the host of a virtual machine took from it during the trial.
@@ -33,9 +32,9 @@ pub(crate) struct Outcome {
     settings: BTreeMap<String, String>,
     header: Vec<String>,
     rows: Vec<Vec<String>>,
-    /// Tables of figures that do not fit these columns, as Markdown.
+    /// Short tables as Markdown, which the documentation shows instead of the whole table.
     #[serde(default)]
-    pub(super) more_tables: Vec<String>,
+    pub(crate) summaries: Vec<String>,
     /// What the columns mean.
     #[serde(default)]
     legend: Option<String>,
@@ -92,13 +91,6 @@ impl Outcome {
         self.rows.push(cells);
     }
 
-    /// Adds a row with the number of some times, their p50, p99 and maximum. The header is [`TIMES`].
-    pub(super) fn times(&mut self, what: &str, millis: &[f64]) {
-        let cells = Quantiles::of(millis.iter().copied()).cells();
-        self.row([what.to_owned(), millis.len().to_string()].into_iter().chain(cells).collect());
-        self.samples.add(format!("{what}, ms"), millis.iter().copied());
-    }
-
     /// Adds a chart.
     pub(super) fn chart(&mut self, title: &str, x: Axis, y: Axis, series: Vec<Series>) {
         self.charts.push(Chart { title: title.to_owned(), x, y, series });
@@ -127,12 +119,6 @@ impl Outcome {
         }
     }
 
-    /// Like [`never`](Self::never), for the errors of writes. Shows the first few.
-    pub(super) fn failed_writes(&mut self, errors: &[String]) {
-        self.never("failed writes", errors.len() as u64);
-        errors.iter().take(3).for_each(|why| self.note(format!("failed: {why}")));
-    }
-
     /// Shows the failed and the refused `requests` of a load, and the elections. Refusals are no failure.
     pub(super) fn ending(&mut self, requests: &str, meter: &Meter, ending: Ending) {
         let errors = meter.errors();
@@ -156,6 +142,7 @@ impl Outcome {
     }
 
     /// The cells below this title of the table.
+    #[cfg(test)]
     pub(super) fn column(&self, title: &str) -> Vec<&str> {
         let at = self.header.iter().position(|other| other == title);
         self.rows.iter().filter_map(|row| Some(row.get(at?)?.as_str())).collect()
@@ -175,7 +162,7 @@ impl Outcome {
         let mut lines = vec![format!("machine: {}", self.machine)];
         lines.extend(self.legend.clone());
         lines.extend(self.notes());
-        let tables = [&[self.table().to_string()], &self.more_tables[..]].concat();
+        let tables = [&[self.table().to_string()], &self.summaries[..]].concat();
         format!("\n{}\n\n{}", tables.join("\n\n"), lines.join("\n"))
     }
 
@@ -191,7 +178,7 @@ impl Outcome {
     pub(crate) fn save(&self, dir: &Path) -> Result<(PathBuf, Vec<PathBuf>)> {
         let stem = format!("{}-{}", self.started, self.trial);
         let path = dir.join(format!("{stem}.json"));
-        report::write(&path, &serde_json::to_string_pretty(self)?)?;
+        files::write(&path, &serde_json::to_string_pretty(self)?)?;
         let mut pictures = plot::save(dir, &stem, &self.pictures)?;
         if !self.charts.is_empty() {
             pictures.extend(plot::save(dir, &self.started, &[(self.trial.clone(), plot::draw(&self.charts)?)])?);
@@ -206,49 +193,9 @@ impl Outcome {
     }
 }
 
-/// Header of a table of [`Outcome::times`].
-pub(super) const TIMES: [&str; 5] = ["what", "times", "p50 ms", "p99 ms", "max ms"];
-
-/// Milliseconds.
-pub(crate) fn millis(duration: Duration) -> f64 {
-    duration.as_secs_f64() * 1e3
-}
-
-/// Quantiles of a few values: each of them was there.
-#[derive(Clone, Debug)]
-pub(crate) struct Quantiles(Vec<f64>);
-
-impl Quantiles {
-    pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Self {
-        let mut values: Vec<f64> = values.into_iter().collect();
-        values.sort_by(f64::total_cmp);
-        Quantiles(values)
-    }
-
-    /// The smallest value that at least this share of all does not exceed; 0 when there are none.
-    pub(crate) fn at(&self, share: f64) -> f64 {
-        let rank = (share * self.0.len() as f64).ceil() as usize;
-        self.0.get(rank.clamp(1, self.0.len().max(1)) - 1).copied().unwrap_or(0.0)
-    }
-
-    /// p50, p99 and the largest, as cells of a table.
-    pub(crate) fn cells(&self) -> [String; 3] {
-        [0.5, 0.99, 1.0].map(|share| short(self.at(share)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_quantile_is_one_of_the_values() {
-        let quantiles = Quantiles::of((1..=100).rev().map(f64::from));
-        assert_eq!([0.0, 0.5, 0.99, 1.0].map(|share| short(quantiles.at(share))), ["1", "50", "99", "100"]);
-        let few = Quantiles::of([3.0, 1.0]);
-        assert_eq!(few.cells(), ["1", "3", "3"]);
-        assert_eq!(Quantiles::of([]).cells(), ["0", "0", "0"]);
-    }
 
     #[test]
     fn failed_writes_elections_and_an_early_end_fail_a_trial_but_refusals_do_not() {

@@ -12,7 +12,7 @@ use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_node::client::{Client, ClientConfig};
 use tempfile::TempDir;
-use xtask_cluster::{Addresses, Cluster, Injection, Signal, Syncs, Tracer, free_addresses};
+use xtask_cluster::{Addresses, Cluster, Signal, free_addresses};
 
 use crate::cluster::Description;
 use crate::network::Network;
@@ -92,8 +92,7 @@ impl Nodes {
 
     /// The cluster as it is at present, for [`Bench`](crate::run::Bench) and the like.
     pub(crate) fn description(&self) -> Description {
-        // Without a program, an observer does not take a node that is down for one of another build.
-        Description(xtask_cluster::Description { program: None, ..self.cluster.describe() })
+        Description(self.cluster.describe())
     }
 
     /// Starts a node that does not run, with `--join` if it `joins`.
@@ -109,23 +108,6 @@ impl Nodes {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         self.cluster.kill(id.0)
-    }
-
-    /// Stops the node's process (SIGSTOP), as on a machine that is suspended: the kernel keeps its sockets, and the
-    /// node is silent.
-    pub(crate) fn pause(&self, id: NodeId) -> Result<()> {
-        self.cluster.signal(id.0, Signal::STOP)
-    }
-
-    /// Lets a paused node go on.
-    pub(crate) fn resume(&self, id: NodeId) -> Result<()> {
-        self.cluster.signal(id.0, Signal::CONT)
-    }
-
-    /// Delays the next sync of the node's log by `delay`, but none after it. Returns when strace has attached.
-    pub(crate) async fn stall(&self, id: NodeId, delay: Duration) -> Result<Tracer> {
-        let tracer = self.cluster.trace(id.0, Syncs::Writer, Injection::DelayOnce(delay))?;
-        tokio::task::spawn_blocking(|| tracer.attached()).await?
     }
 
     /// Empties the data directory of a node that does not run, as if its disk had been replaced.

@@ -1,20 +1,15 @@
 //! Reads beside writes, in the same run: at the leader by a round of heartbeats (ReadIndex) and by its lease, at followers, stale ones, and reads mixed with writes.
 
-use std::path::Path;
-
 use anyhow::Result;
 use raft_node::Consistency;
 use xtask_cluster::flags::{ReadsArgs, Rival};
 
 use super::grid::{Grid, Point};
 use super::outcome::Outcome;
-use super::{Arena, Stage};
+use super::{ETCD, side};
 use crate::network::Network;
-use crate::peers::etcd;
-use crate::report::ETCD;
-use crate::run::Bench;
-use crate::scenario::{Place, Settings, Traffic};
-use crate::suite::quiet;
+use crate::scenario::{Load, Place, Settings, Traffic};
+use crate::turns;
 
 const NODES: u64 = 3;
 /// Settings of the nodes.
@@ -40,78 +35,57 @@ fn takes(rival: &Rival, traffic: Traffic) -> bool {
     matches!(traffic, Traffic::Reads { consistency, .. } if consistency != Consistency::Lease || *rival != Rival::Etcd)
 }
 
-/// Starts the rival, and gives each key a value. Also returns what must be known to judge its figures.
-async fn start(rival: &Rival, args: &ReadsArgs) -> Result<(Option<Arena>, Bench, String)> {
-    let dir = args.stage.dir.join("theirs");
-    match args.stage.of(rival).zip(rival.name()) {
-        Some((stage, name)) => {
-            let (arena, bench) = filled(args, &stage, &dir).await?;
-            Ok((Some(arena), bench, format!("{name}, the program {}", crate::shorten(&stage.program).display())))
-        }
-        None => {
-            let etcd = etcd::Etcd::start(&etcd::program(None)?, &dir, NODES as usize, Network::Loopback)?;
-            let about = etcd.about() + "; gRPC costs the load generator more than our protocol, so compare CPU, too";
-            let bench = Bench::of(crate::target::Target::Etcd(etcd.into()));
-            bench.fill_keys(args.keys, args.value_size).await?;
-            Ok((None, bench, about))
-        }
-    }
+/// One of the things that are compared under a load.
+struct Side {
+    /// Index of its cluster.
+    cluster: usize,
+    name: String,
+    traffic: Traffic,
+}
+
+/// What is compared with each number of clients: all kinds with the first, or each kind of reads with the rival's.
+fn comparisons(rival: Option<&Rival>) -> Vec<Vec<Side>> {
+    let ours = |(name, traffic): (&str, Traffic)| Side { cluster: 0, name: name.to_owned(), traffic };
+    let Some(rival) = rival else { return vec![KINDS.map(ours).into()] };
+    let theirs = |(name, traffic): (&str, Traffic)| Side { cluster: 1, name: format!("theirs: {name}"), traffic };
+    let kinds = KINDS.into_iter().filter(|(_, traffic)| takes(rival, *traffic));
+    kinds.map(|kind| vec![theirs(kind), ours(kind)]).collect()
 }
 
 pub(super) async fn run(args: &ReadsArgs) -> Result<Outcome> {
-    let (arena, ours) = filled(args, &args.stage, &args.stage.dir.join("ours")).await?;
-    let (mut arenas, mut benches, mut about) = (vec![arena], vec![ours], None);
-    // For each row: which cluster, its name, its requests, and the row that it is compared with.
-    let mut rows = Vec::new();
-    if let Some(rival) = &args.against {
-        let (arena, bench, text) = start(rival, args).await?;
-        arenas.extend(arena);
-        benches.push(bench);
-        about = Some(text);
-        for (name, traffic) in KINDS.into_iter().filter(|(_, traffic)| takes(rival, *traffic)) {
-            let theirs = format!("theirs: {name}");
-            rows.extend([(0, name.to_owned(), traffic, Some(theirs.clone())), (1, theirs, traffic, None)]);
-        }
-    } else {
-        let beside = |traffic| (traffic != Traffic::Writes).then(|| KINDS[0].0.to_owned());
-        rows.extend(KINDS.map(|(name, traffic)| (0, name.to_owned(), traffic, beside(traffic))));
+    let mut clusters = side::start(&args.stage, args.against.as_slice(), NODES, Network::Loopback, LEASES).await?;
+    for cluster in &mut clusters {
+        cluster.fill_keys(args.keys, args.value_size).await?;
     }
-    Bench::introduce(&mut benches);
     let settings =
         Settings { keys: args.keys, connections: args.connections, ..Settings::once(args.seconds, args.value_size) };
-    let mut grid = Grid::new("reads");
-    for _ in 0..args.repetitions {
-        for &clients in &args.clients {
-            for (side, what, traffic, beside) in rows.clone() {
-                if benches.len() > 1 {
-                    quiet(benches.iter()).await;
-                }
-                grid.measure(Point { what, clients, at: None, beside }, &benches[side], traffic, &settings).await?;
-            }
+    let comparisons = comparisons(args.against.as_ref());
+    let mut grid = Grid::default();
+    for turn in turns::all(args.repetitions, args.clients.len() * comparisons.len(), comparisons[0].len()) {
+        let clients = args.clients[turn.load / comparisons.len()];
+        let Side { cluster, name, traffic } = &comparisons[turn.load % comparisons.len()][turn.side];
+        let point = Point { ratio: (turn.side > 0).then_some((turn.side, 0)), ..Point::closed(name, clients) };
+        side::quiet(&clusters).await;
+        grid.measure(turn, point, &clusters[*cluster].bench, (*traffic, Load::Closed { clients }), &settings).await?;
+    }
+    let mut outcome = Grid::outcome("reads", &args.stage);
+    outcome.setting("rounds", format!("{} of {} s", args.repetitions, args.seconds));
+    outcome.setting("value bytes", args.value_size);
+    outcome.setting("keys", args.keys);
+    for cluster in clusters {
+        cluster.about.iter().for_each(|about| outcome.note(format!("theirs: {about}")));
+        cluster.close().await;
+    }
+    match args.against {
+        Some(Rival::Etcd) => {
+            outcome.variant(ETCD);
+            outcome.note("gRPC costs the load generator more than our protocol, so compare CPU, too");
         }
-        rows.reverse();
+        Some(_) => outcome.variant("against"),
+        None => {}
     }
-    for bench in benches {
-        bench.close().await;
-    }
-    for arena in arenas {
-        arena.close().await;
-    }
-    let mut outcome = grid.report(&args.stage, "requests");
-    if let Some(about) = about {
-        outcome.variant(if args.against == Some(Rival::Etcd) { ETCD } else { "against" });
-        outcome.note(format!("theirs: {about}"));
-    }
+    grid.write("clients", &mut outcome);
     Ok(outcome)
-}
-
-/// Starts a cluster in `dir`, and waits until all its nodes have a value for each key.
-async fn filled(args: &ReadsArgs, stage: &Stage, dir: &Path) -> Result<(Arena, Bench)> {
-    let (mut arena, _) = Arena::open(stage, dir, NODES, LEASES).await?;
-    let bench = arena.bench()?;
-    bench.fill_keys(args.keys, args.value_size).await?;
-    arena.settled_within(0).await?;
-    Ok((arena, bench))
 }
 
 #[cfg(test)]

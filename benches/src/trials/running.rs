@@ -18,10 +18,6 @@ impl Running {
         Ok(Running { name, process })
     }
 
-    pub(super) fn id(&self) -> u32 {
-        self.process.id()
-    }
-
     /// Waits until the process has ended. Fails if that takes longer than `patience`, or if the process has failed.
     pub(super) async fn end(&mut self, patience: Duration) -> Result<()> {
         let begin = Instant::now();

@@ -1,5 +1,4 @@
-//! What benchmarks need besides what builds need: programs, rights, and disk space. If something is missing, only the
-//! benchmarks that need it are skipped.
+//! What benchmarks need besides what builds need: programs, rights, and disk space.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -57,37 +56,11 @@ const PARANOID: &str = "/proc/sys/kernel/perf_event_paranoid";
 fn forbidden(paranoid: &str) -> String {
     match paranoid.trim().parse::<i32>() {
         Ok(level) if level > 1 => format!(
-            "this user may not look at programs with perf (kernel.perf_event_paranoid is {level}); {}",
-            allowed_by("kernel.perf_event_paranoid=1")
+            "this user may not look at programs with perf (kernel.perf_event_paranoid is {level}); `{}` allows it until the next start of the machine",
+            as_root("sysctl kernel.perf_event_paranoid=1")
         ),
         _ => "perf may not look at programs here; a container or a virtual machine may forbid it".to_owned(),
     }
-}
-
-/// For messages: the command that makes this setting of the kernel.
-fn allowed_by(setting: &str) -> String {
-    format!("`{}` allows it until the next start of the machine", as_root(&format!("sysctl {setting}")))
-}
-
-/// Looks for strace, which holds up a disk, and installs it when it is missing.
-///
-/// # Errors
-///
-/// When it is missing and cannot be installed from here, or may not attach to a program that runs; the message holds the line to type.
-pub(super) fn ensure_strace() -> Result<()> {
-    ensure_programs(&["strace"], "strace", ". There is none but for Linux")?;
-    // strace ends with the program that it is attached to.
-    let mut other = Command::new("sleep").arg("2").spawn().context("cannot start `sleep`")?;
-    let mut attempt = Command::new("strace");
-    attempt.args(["-qq", "-e", "trace=fsync", "-p", &other.id().to_string()]).stdin(Stdio::null());
-    let attached = workspace::read(&mut attempt);
-    // It may have ended.
-    let _ = other.kill();
-    let _ = other.wait();
-    attached.map(drop).with_context(|| {
-        let how = allowed_by("kernel.yama.ptrace_scope=0");
-        format!("strace may not attach to other programs; where the kernel forbids it, {how}; a container may forbid it, too")
-    })
 }
 
 /// Looks for room on the disk of `dir` for so many GiB.

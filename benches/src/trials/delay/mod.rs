@@ -1,20 +1,22 @@
 //! Nodes that are far apart: the loads that a long or lossy link limits, in turn with other clusters.
 
+mod catch_up;
 mod report;
-mod side;
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use xtask_cluster::flags::{DelayArgs, Rival};
 
+use self::catch_up::{MB, MISSED};
 use self::report::Column;
-use self::side::{MB, MISSED, Side};
+use super::ETCD;
 use super::outcome::Outcome;
-use crate::network;
+use super::side::{self, Side};
+use crate::network::{self, Network};
 use crate::peers::etcd;
-use crate::report::ETCD;
 use crate::table::short;
+use crate::turns;
 
 const SMALL: usize = 256;
 const MANY: u32 = 64;
@@ -49,7 +51,7 @@ impl Load {
 
     /// Returns the figure of one round, and adds to the `refused` writes.
     async fn measure(self, side: &mut Side, duration: Duration, refused: &mut u64) -> Result<f64> {
-        let Load::Puts { clients, bytes } = self else { return Ok(side.catch_up().await?.as_secs_f64()) };
+        let Load::Puts { clients, bytes } = self else { return Ok(catch_up::measure(side).await?.as_secs_f64()) };
         let leader = side.bench.leadership().await?.leader;
         *refused += side.bench.burst(leader, clients, bytes, WARM_UP).await?.refused;
         let burst = side.bench.burst(leader, clients, bytes, duration).await?;
@@ -86,50 +88,31 @@ fn loads(args: &DelayArgs) -> Vec<Load> {
     loads
 }
 
-/// Starts our cluster and those of the rivals, and names them.
-async fn start(args: &DelayArgs) -> Result<Vec<(String, Side)>> {
-    let ours = Side::raft(&args.stage, &args.stage.dir.join("ours"), args.nodes).await;
-    let mut all = vec![("ours".to_owned(), ours.context("our cluster does not start over this link")?)];
-    for (number, rival) in (1..).zip(&args.against) {
-        let dir = args.stage.dir.join(format!("against-{number}"));
-        let name = rival.name().unwrap_or(ETCD);
-        let side = match args.stage.of(rival) {
-            Some(stage) => Side::raft(&stage, &dir, args.nodes).await,
-            None => Side::etcd(&dir, args.nodes),
-        };
-        all.push((name.to_owned(), side.with_context(|| format!("{name} does not start over this link"))?));
-    }
-    Ok(all)
-}
-
 pub(super) async fn run(args: &DelayArgs) -> Result<Outcome> {
     let seconds = args.seconds.unwrap_or(if args.quick { 1.5 } else { 3.0 });
     let rounds = args.repetitions.unwrap_or(if args.quick { 2 } else { 3 });
     let loads = loads(args);
-    let mut clusters = Vec::new();
-    for (name, side) in start(args).await? {
-        let first_term = side.bench.leadership().await.with_context(|| name.clone())?.term;
+    let mut sides = side::start(&args.stage, &args.against, args.nodes, Network::Delayed, "").await?;
+    let mut first_terms = Vec::new();
+    let mut columns = Vec::new();
+    for side in &sides {
+        first_terms.push(side.bench.leadership().await.with_context(|| side.name.clone())?.term);
+        let name = if columns.is_empty() { "ours".to_owned() } else { side.name.clone() };
         let figures = loads.iter().map(|_| Vec::new()).collect();
-        clusters.push((side, first_term, Column { name, figures, refused: 0, elections: Ok(0) }));
+        columns.push(Column { name, figures, refused: 0, elections: Ok(0) });
     }
-    let mut order: Vec<usize> = (0..clusters.len()).collect();
-    for round in 1..=rounds {
-        for (at, load) in loads.iter().enumerate() {
-            for &cluster in &order {
-                let (side, _, column) = &mut clusters[cluster];
-                let figure = load.measure(side, Duration::from_secs_f64(seconds), &mut column.refused).await;
-                let shown = figure.as_ref().map_or_else(|error| format!("FAILED: {error:#}"), |figure| short(*figure));
-                eprintln!("delay: round {round} of {rounds}, {}: {}: {shown}", column.name, load.name());
-                column.figures[at].push(figure);
-            }
-        }
-        order.reverse();
+    for turn in turns::all(rounds, loads.len(), sides.len()) {
+        let load = loads[turn.load];
+        let column = &mut columns[turn.side];
+        let figure = load.measure(&mut sides[turn.side], Duration::from_secs_f64(seconds), &mut column.refused).await;
+        let shown = figure.as_ref().map_or_else(|error| format!("FAILED: {error:#}"), |figure| short(*figure));
+        eprintln!("round {}: {}, {}: {shown}", turn.round + 1, load.name(), column.name);
+        column.figures[turn.load].push(figure);
     }
-    let (mut columns, mut about) = (Vec::new(), Vec::new());
-    for (side, first_term, column) in clusters {
-        let elections = side.bench.leadership().await.map(|now| now.term.saturating_sub(first_term));
-        columns.push(Column { elections, ..column });
-        about.extend(side.about());
+    let mut about = Vec::new();
+    for ((side, first_term), column) in sides.into_iter().zip(first_terms).zip(&mut columns) {
+        column.elections = side.bench.leadership().await.map(|now| now.term.saturating_sub(first_term));
+        about.extend(side.about.clone());
         side.close().await;
     }
     let names: Vec<String> = loads.into_iter().map(Load::name).collect();
@@ -139,6 +122,7 @@ pub(super) async fn run(args: &DelayArgs) -> Result<Outcome> {
     outcome.setting("rounds", format!("{rounds} of {seconds} s"));
     about.into_iter().for_each(|about| outcome.note(about));
     if args.against.contains(&Rival::Etcd) {
+        outcome.note("etcd's TCP uses Cubic");
         outcome.variant(ETCD);
     }
     Ok(outcome)

@@ -44,7 +44,6 @@ impl Plan {
         let each = |micros: Option<f64>| micros.filter(|_| operations > 0).map(|micros| micros / operations as f64);
         let cores = std::thread::available_parallelism().map_or(1, usize::from) as f64;
         Repetition {
-            seconds,
             operations,
             throughput: operations as f64 / seconds,
             latency: meter.latency(),

@@ -16,17 +16,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use clap::ValueEnum as _;
 use xtask_cluster::flags::{EtcdApiArgs, EtcdLoad};
 
 use self::gauge::Plan;
-use self::report::Row;
 use self::side::Side;
+use super::grid::Grid;
 use super::outcome::Outcome;
+use super::quiet::quiet_processes;
 use super::{ATTEMPTS, check_room, remove};
 use crate::peers::etcd;
 use crate::scenario::Repetition;
-use crate::suite::quiet_processes;
+use crate::turns;
 
 /// Bytes on the disk for each key, in all six servers, and for what the loads write.
 const ROOM: (u64, u64) = (16_000, 4 << 30);
@@ -38,14 +38,14 @@ pub(super) async fn run(args: &EtcdApiArgs) -> Result<Outcome> {
     check_room(&args.stage.dir, u64::from(most) * ROOM.0 + ROOM.1, "--quick or fewer --keys need less")?;
     let etcd = etcd::program(args.etcd.as_deref())?;
     let version = etcd::version(&etcd)?;
-    let mut outcome = Outcome::new("etcd-api", &args.stage.dir, &report::HEADER);
-    let mut rows = Vec::new();
-    for (number, &keys) in args.sizes().iter().enumerate() {
+    let mut outcome = Grid::outcome("etcd-api", &args.stage);
+    let mut grid = Grid::default();
+    for (number, keys) in args.sizes().iter().enumerate() {
         let dir = args.stage.dir.join(format!("clusters-{number}"));
-        match compare(args, (&etcd, &dir), keys, &mut rows, &mut outcome).await {
+        match compare(args, (&etcd, &dir), number, &mut grid, &mut outcome).await {
             Ok(()) if args.stage.keep => {}
             Ok(()) => remove(&dir)?,
-            Err(error) if rows.is_empty() => return Err(error),
+            Err(error) if grid.all().next().is_none() => return Err(error),
             // The figures so far are still shown.
             Err(error) => {
                 outcome.fail(format!("{keys} keys: {error:#}"));
@@ -54,46 +54,39 @@ pub(super) async fn run(args: &EtcdApiArgs) -> Result<Outcome> {
             }
         }
     }
-    report::write(args, &version, &rows, &mut outcome);
+    report::write(args, &version, &grid, &mut outcome);
     Ok(outcome)
 }
 
-/// Starts both clusters in `dir`, fills them with `keys` keys, and adds a row for each load.
+/// Starts both clusters in `dir`, fills them with the number of keys that has the index `size`, and measures each load.
 async fn compare(
     args: &EtcdApiArgs,
     (etcd, dir): (&Path, &Path),
-    keys: u32,
-    rows: &mut Vec<Row>,
+    size: usize,
+    grid: &mut Grid,
     outcome: &mut Outcome,
 ) -> Result<()> {
+    let keys = args.sizes()[size];
     let theirs = Side::etcd(etcd, &dir.join("etcd"), keys).await.context("etcd")?;
     let ours = Side::ours(&args.stage, &dir.join("ours"), keys).await.context("this build")?;
     let mut sides = [ours, theirs];
     if args.only.is_empty() {
         upkeep::measure(&mut sides, keys, outcome).await?;
-        let table = upkeep::table(&keys.to_string(), outcome);
-        outcome.more_tables.extend(table);
         for side in &mut sides {
             side.restart().await?;
         }
     }
     let pids: Vec<u32> = sides.iter().flat_map(Side::pids).collect();
     quiet_processes(&pids, sides.len(), QUIET_WITHIN.1).await;
-    for &load in EtcdLoad::value_variants().iter().filter(|load| args.only.is_empty() || args.only.contains(load)) {
-        let mut row = Row { load, keys, sides: Default::default() };
-        for round in 0..args.rounds() {
-            for at in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
-                let side = &mut sides[at];
-                let name = format!("{keys} keys, {}, round {}, {}", load.name(), round + 1, side.name());
-                let measured =
-                    measure(args, side, (load, round), &pids, |note| outcome.note(format!("{name}: {note}")));
-                let found = measured.await.with_context(|| name.clone())?;
-                let (rate, p50, p99) = (found.throughput, found.latency.p50, found.latency.p99);
-                eprintln!("etcd-api: {name}: {rate:.0} op/s, p50 {p50:.0} us, p99 {p99:.0} us");
-                row.sides[at].push(found);
-            }
+    // The rounds of a load come one after the other, since later loads change the values that the first ones check.
+    for (at, load) in report::loads(size).filter(|(_, load)| args.only.is_empty() || args.only.contains(load)) {
+        for turn in (0..args.rounds()).flat_map(|round| turns::of_load(round, at, 2)) {
+            let point = report::point(load, keys, turn.side);
+            let name = format!("{}, round {}", point.name(), turn.round + 1);
+            let note = |note| grid.notes.push(format!("{name}: {note}"));
+            let found = measure(args, &mut sides[turn.side], (load, turn.round), &pids, note).await;
+            grid.add(turn, point, found.context(name)?);
         }
-        rows.push(row);
     }
     Ok(())
 }
@@ -120,8 +113,7 @@ async fn measure(
         let is_right = !client.meter.errors().contains_key(client::WRONG);
         // No election excuses a wrong answer.
         if side.leadership().await? == before || !is_right {
-            let found = Repetition { leader: before.leader.0, term: before.term, ..found? };
-            return Ok(Repetition { errors: client.meter.errors(), ..found });
+            return Ok(Repetition { errors: client.meter.errors(), ..found? });
         }
         note("rejected and repeated: an election".to_owned());
     }
@@ -130,7 +122,7 @@ async fn measure(
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser as _;
+    use clap::{Parser as _, ValueEnum as _};
 
     use super::*;
     use crate::trials::Trial;

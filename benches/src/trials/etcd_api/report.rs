@@ -1,95 +1,36 @@
-//! The table of all figures, and the shorter ones for the documentation.
+//! The rows of the table, its notes, and the short tables for the documentation.
 
 use clap::ValueEnum as _;
-use xtask_cluster::flags::{EtcdApiArgs, EtcdLoad};
+use xtask_cluster::flags::{EtcdApiArgs, EtcdLoad, OURS};
 
-use crate::comparison::{self, Rounds};
+use super::upkeep;
 use crate::figures::Summary;
 use crate::peers::members::QUOTA;
-use crate::ratio::Ratio;
-use crate::report::{ETCD, OURS};
 use crate::scenario::Repetition;
-use crate::steal::DISTURBED;
-use crate::table::{ratio, shown};
+use crate::table::shown;
+use crate::trials::grid::{Grid, Point};
 use crate::trials::outcome::Outcome;
+use crate::trials::{ETCD, comparison};
 
-pub(super) const HEADER: [&str; 17] = [
-    "load",
-    "keys",
-    "cluster",
-    "op/s",
-    "±%",
-    "p50 us",
-    "p99 us",
-    "CPU us/op",
-    "generator us/op",
-    "disk read B/op",
-    "RSS MB",
-    "without files",
-    "refused",
-    "failed",
-    "our op/s, times",
-    "our p50, times",
-    "our p99, times",
-];
-
-/// The rounds of one load.
-pub(super) struct Row {
-    pub(super) load: EtcdLoad,
-    pub(super) keys: u32,
-    /// Ours and etcd's.
-    pub(super) sides: [Vec<Repetition>; 2],
+/// All loads, each with its index in the grid, for the number of keys that has the index `size`.
+pub(super) fn loads(size: usize) -> impl Iterator<Item = (usize, EtcdLoad)> {
+    let all = EtcdLoad::value_variants();
+    (size * all.len()..).zip(all.iter().copied())
 }
 
-type Figure = fn(&Repetition) -> Option<f64>;
-
-const RATE: Figure = |one| Some(one.throughput);
-const P50: Figure = |one| Some(one.latency.p50);
-const P99: Figure = |one| Some(one.latency.p99);
-const RESIDENT: Figure = |one| Some(one.resident? as f64 / 1e6);
-const ANONYMOUS: Figure = |one| Some(one.anonymous? as f64 / 1e6);
-
-impl Row {
-    /// Our figure divided by etcd's.
-    fn times(&self, figure: Figure) -> Option<Ratio> {
-        let [ours, theirs] = self.sides.each_ref().map(|all| all.iter().map(figure).collect::<Option<Vec<f64>>>());
-        Ratio::of_pairs(&ours?, &theirs?)
-    }
-
-    fn cells(&self, name: &str, all: &[Repetition]) -> Vec<String> {
-        let median = |figure: Figure, digits| shown(Summary::median(all, figure), digits);
-        // The rate of events is given, not found.
-        let rate = self.times(RATE).filter(|_| self.load != EtcdLoad::Watch);
-        let times = [rate, self.times(P50), self.times(P99)];
-        let mut cells = vec![
-            self.load.name().to_owned(),
-            self.keys.to_string(),
-            name.to_owned(),
-            median(RATE, 0),
-            shown(Summary::of(all.iter().filter_map(RATE)).map(|summary| summary.spread()), 0),
-            median(P50, 0),
-            median(P99, 0),
-            median(|one| one.node_cpu, 1),
-            median(|one| one.loader_cpu, 1),
-            median(|one| one.disk_bytes_read, 0),
-            median(RESIDENT, 0),
-            median(ANONYMOUS, 0),
-            all.iter().map(Repetition::refusals).sum::<u64>().to_string(),
-            all.iter().map(Repetition::failures).sum::<u64>().to_string(),
-        ];
-        cells.extend(times.map(|times| if name == ETCD { ratio(times) } else { String::new() }));
-        cells
+/// The row of our side (0), or of etcd's (1).
+pub(super) fn point(load: EtcdLoad, keys: u32, side: usize) -> Point {
+    Point {
+        side: [OURS, ETCD][side].to_owned(),
+        load: format!("{}, {keys} keys", load.name()),
+        at: None,
+        ratio: (side > 0).then_some((0, side)),
+        is_rate_given: load == EtcdLoad::Watch,
     }
 }
 
-/// Puts the rows into the outcome, with all that a reader must know to judge them.
-pub(super) fn write(args: &EtcdApiArgs, version: &str, rows: &[Row], outcome: &mut Outcome) {
-    for row in rows {
-        for (name, all) in [OURS, ETCD].into_iter().zip(&row.sides) {
-            outcome.row(row.cells(name, all));
-            outcome.samples.add_repetitions(&measurement(row.load, &row.keys.to_string(), name), all);
-        }
-    }
+/// Puts the grid into the outcome, with all that a reader must know to judge it.
+pub(super) fn write(args: &EtcdApiArgs, version: &str, grid: &Grid, outcome: &mut Outcome) {
     outcome.setting("rounds", format!("{} of {} s", args.rounds(), args.seconds));
     outcome.setting("requests go to", if args.at_leader { "the leader" } else { "all nodes in turn" });
     outcome.setting("files before a round", if args.cold { "dropped from the page cache" } else { "read" });
@@ -100,57 +41,35 @@ pub(super) fn write(args: &EtcdApiArgs, version: &str, rows: &[Row], outcome: &m
          majority, clients on plain TCP; only this build encrypts between nodes",
         QUOTA >> 30
     ));
-    outcome.legend(
-        "medians; ±: half the range; CPU, RSS: of all 3 nodes; without files: RSS without mapped files, such as etcd's database; \
-         refused, failed: sums; times: this build's figure divided by etcd's, with the 95 % interval",
-    );
-    let all = || rows.iter().flat_map(|row| &row.sides).flatten();
-    outcome.never("failed requests and wrong answers", all().map(Repetition::failures).sum());
-    let disturbed = all().filter(|one| one.foreign_cpu.is_some_and(|share| share > DISTURBED)).count();
-    if disturbed > 0 {
-        let (all, percent) = (all().count(), DISTURBED * 100.0);
-        outcome.note(format!(
-            "warning: in {disturbed} of {all} repetitions the host and other programs had more than {percent:.0} % of the machine"
-        ));
-    }
+    outcome.never("failed requests and wrong answers", grid.all().map(Repetition::failures).sum());
+    grid.write("", outcome);
+    let mut tables: Vec<String> =
+        args.sizes().iter().enumerate().filter_map(|(size, &keys)| summary(grid, size, keys)).collect();
+    tables.extend(args.sizes().iter().filter_map(|keys| upkeep::table(&keys.to_string(), outcome)));
+    outcome.summaries = tables;
 }
 
-/// The name under which the samples of one side are kept.
-fn measurement(load: EtcdLoad, keys: &str, cluster: &str) -> String {
-    format!("{}, {keys} keys, {cluster}", load.name())
-}
-
-/// For the documentation: a table for each number of keys, with the memory that both sides ended with. The tables of
-/// [upkeep](super::upkeep) follow.
-pub(crate) fn comparisons(outcome: &Outcome) -> Vec<String> {
-    let mut sizes = outcome.column("keys");
-    sizes.dedup();
-    sizes.into_iter().filter_map(|keys| comparison_with(keys, outcome)).chain(outcome.more_tables.clone()).collect()
-}
-
-fn comparison_with(keys: &str, outcome: &Outcome) -> Option<String> {
-    let samples =
-        |load, cluster, figure| outcome.samples.of(&format!("{}, {figure}", measurement(load, keys, cluster)));
-    let rounds =
-        |load, cluster| Rounds { rates: samples(load, cluster, "op/s"), p99: samples(load, cluster, "p99 us") };
-    let was_measured = |load: &EtcdLoad| !samples(*load, OURS, "op/s").is_empty();
-    let loads: Vec<EtcdLoad> = EtcdLoad::value_variants().iter().copied().filter(was_measured).collect();
-    let last = *loads.last()?;
-    let rows = loads.into_iter().map(|load| comparison::Row {
-        load: load.name().to_owned(),
+/// The short table for one number of keys, with the memory that both sides ended with.
+fn summary(grid: &Grid, size: usize, keys: u32) -> Option<String> {
+    let measured = || loads(size).filter(|(at, _)| !grid.of(*at, 0).is_empty());
+    let (last, _) = measured().last()?;
+    let rows = measured().map(|(at, load)| comparison::Row {
+        load: load.name(),
         is_rate_given: load == EtcdLoad::Watch,
-        ours: rounds(load, OURS),
-        theirs: rounds(load, ETCD),
+        ours: grid.of(at, 0),
+        theirs: grid.of(at, 1),
     });
-    let megabytes = |cluster, figure| shown(Summary::of(samples(last, cluster, figure)).map(|all| all.median / 1e6), 0);
-    let memory = |cluster| {
-        format!("{} MB ({} without mapped files)", megabytes(cluster, "resident B"), megabytes(cluster, "own_memory B"))
+    let memory = |side| {
+        let megabytes = |bytes: fn(&Repetition) -> Option<u64>| {
+            shown(Summary::median(grid.of(last, side), |one| Some(bytes(one)? as f64 / 1e6)), 0)
+        };
+        format!("{} MB ({} without mapped files)", megabytes(|one| one.resident), megabytes(|one| one.anonymous))
     };
     Some(format!(
         "With {keys} keys:\n\n{}\n\nMemory of all nodes in the last load: ours {}, etcd {}.",
         comparison::table(ETCD, rows),
-        memory(OURS),
-        memory(ETCD)
+        memory(0),
+        memory(1)
     ))
 }
 
@@ -160,6 +79,7 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::trials::Trial;
+    use crate::turns;
 
     /// A run with two numbers of keys, in which the host disturbed etcd's rounds.
     pub(crate) fn outcome() -> Outcome {
@@ -172,24 +92,26 @@ pub(crate) mod tests {
                 ..Repetition::default()
             };
             round.latency.p99 = p99;
-            vec![round; 2]
+            round
         };
-        let row = |load, keys, megabytes| Row {
-            load,
-            keys,
-            sides: [side(300.0, 2500.0, megabytes, None), side(200.0, 40_000.0, 800, Some(0.5))],
-        };
-        let rows = [row(EtcdLoad::Watch, 1000, 100), row(EtcdLoad::Put, 1000, 400), row(EtcdLoad::Put, 2000, 600)];
-        let line = "raft-load etcd-api --program none --dir none";
+        let mut grid = Grid::default();
+        for (load, size, megabytes) in [(EtcdLoad::Watch, 0, 100), (EtcdLoad::Put, 0, 400), (EtcdLoad::Put, 1, 600)] {
+            let (at, _) = loads(size).find(|(_, other)| *other == load).unwrap();
+            let sides = [side(300.0, 2500.0, megabytes, None), side(200.0, 40_000.0, 800, Some(0.5))];
+            for turn in (0..2).flat_map(|round| turns::of_load(round, at, 2)) {
+                grid.add(turn, point(load, [1000, 2000][size], turn.side), sides[turn.side].clone());
+            }
+        }
+        let line = "raft-load etcd-api --program none --dir none --keys 1000,2000";
         let crate::Cli::Trial(Trial::EtcdApi(args)) = crate::Cli::parse_from(line.split(' ')) else { panic!("{line}") };
-        let mut outcome = Outcome::new("etcd-api", ".".as_ref(), &HEADER);
-        write(&args, "3.5.16", &rows, &mut outcome);
+        let mut outcome = Grid::outcome("etcd-api", &crate::trials::nowhere());
+        write(&args, "3.5.16", &grid, &mut outcome);
         outcome
     }
 
     #[test]
     fn each_number_of_keys_gets_a_table() {
-        let tables = comparisons(&outcome());
+        let tables = outcome().summaries;
         let first = "With 1000 keys:
 
 | load | ours, op/s | etcd, op/s | ratio | ours, p99 | etcd, p99 |

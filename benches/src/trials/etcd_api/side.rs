@@ -11,6 +11,7 @@ use raft_core::NodeId;
 use raft_node_etcd_proto::etcdserverpb::{
     MemberAddRequest, MemberAddResponse, MemberRemoveRequest, MemberRemoveResponse, StatusRequest, StatusResponse,
 };
+use xtask_cluster::flags::OURS;
 
 use super::client::{Client, Keys};
 use crate::cluster::{Leadership, Observer};
@@ -18,9 +19,8 @@ use crate::network::Network;
 use crate::peers::etcd::agreement;
 use crate::peers::grpc;
 use crate::peers::members::Members;
-use crate::report::{ETCD, OURS};
 use crate::trials::processes::Nodes;
-use crate::trials::{Stage, catchup, with_engine};
+use crate::trials::{ETCD, Stage, catchup, with_engine};
 
 pub(super) const NODES: usize = 3;
 /// Time limit for a cluster to have a leader, and to serve. etcd reads all its keys at a start.

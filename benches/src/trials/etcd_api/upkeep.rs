@@ -10,16 +10,17 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use raft_node_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use xtask_cluster::flags::OURS;
 
 use super::side::{NODES, Side};
 use super::{QUIET_WITHIN, page_cache};
 use crate::figures::Summary;
 use crate::peers::grpc;
 use crate::ratio::Ratio;
-use crate::report::{ETCD, OURS};
-use crate::suite::quiet_processes;
 use crate::table::{ratio, short};
+use crate::trials::ETCD;
 use crate::trials::outcome::Outcome;
+use crate::trials::quiet::quiet_processes;
 
 /// With a million keys, a round of etcd takes a minute.
 const ROUNDS: u32 = 3;

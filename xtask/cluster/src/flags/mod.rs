@@ -26,60 +26,41 @@ const ENGINES: [&str; 2] = ["rocksdb", "journal"];
 /// Which trial.
 #[derive(Debug, clap::Subcommand)]
 pub enum Trial {
-    Failover(FailoverArgs),
-    Transfer(TransferArgs),
-    Overload(OverloadArgs),
-    Stall(StallArgs),
-    Saturation(SaturationArgs),
-    Growth(GrowthArgs),
-    Flame(FlameArgs),
-    Reads(ReadsArgs),
-    Client(ClientArgs),
-    EtcdApi(EtcdApiArgs),
-    Fleet(FleetArgs),
-    Stages(StagesArgs),
-    Payload(PayloadArgs),
-    Keys(KeysArgs),
-    Log(LogArgs),
-    Space(SpaceArgs),
-    Nodes(NodesArgs),
-    Groups(GroupsArgs),
-    Embedded(EmbeddedArgs),
-    Absence(AbsenceArgs),
-    Amplification(AmplificationArgs),
-    Restart(RestartArgs),
-    Catchup(CatchupArgs),
+    Writes(WritesArgs),
     Delay(DelayArgs),
+    EtcdApi(EtcdApiArgs),
+    Log(LogArgs),
+    Keys(KeysArgs),
+    Client(ClientArgs),
+    Submit(SubmitArgs),
+    Groups(GroupsArgs),
+    Reads(ReadsArgs),
+    Payload(PayloadArgs),
+    Catchup(CatchupArgs),
+    Flame(FlameArgs),
 }
 
 impl Trial {
+    /// Whether it measures the program `raft-node`. The other trials measure the library, and choose their own engines.
+    pub fn runs_the_program(&self) -> bool {
+        !matches!(self, Trial::Log(_) | Trial::Submit(_) | Trial::Groups(_))
+    }
+
     /// Where it takes place.
     pub fn stage(&self) -> &Stage {
         match self {
-            Trial::Failover(args) => &args.stage,
-            Trial::Flame(args) => &args.stage,
-            Trial::Catchup(args) => &args.stage,
+            Trial::Writes(args) => &args.stage,
             Trial::Delay(args) => &args.stage,
-            Trial::Transfer(args) => &args.stage,
-            Trial::Overload(args) => &args.stage,
-            Trial::Stall(args) => &args.stage,
-            Trial::Restart(args) => &args.stage,
-            Trial::Saturation(args) => &args.stage,
-            Trial::Growth(args) => &args.stage,
-            Trial::Reads(args) => &args.stage,
-            Trial::Client(args) => &args.stage,
             Trial::EtcdApi(args) => &args.stage,
-            Trial::Fleet(args) => &args.stage,
-            Trial::Stages(args) => &args.stage,
-            Trial::Payload(args) => &args.stage,
-            Trial::Keys(args) => &args.stage,
             Trial::Log(args) => &args.stage,
-            Trial::Space(args) => &args.stage,
-            Trial::Nodes(args) => &args.stage,
+            Trial::Keys(args) => &args.stage,
+            Trial::Client(args) => &args.stage,
+            Trial::Submit(args) => &args.stage,
             Trial::Groups(args) => &args.stage,
-            Trial::Embedded(args) => &args.stage,
-            Trial::Absence(args) => &args.stage,
-            Trial::Amplification(args) => &args.stage,
+            Trial::Reads(args) => &args.stage,
+            Trial::Payload(args) => &args.stage,
+            Trial::Catchup(args) => &args.stage,
+            Trial::Flame(args) => &args.stage,
         }
     }
 }
@@ -124,13 +105,13 @@ fn file(text: &str) -> Result<PathBuf, String> {
 }
 
 /// Parses a number of seconds.
-pub fn positive(text: &str) -> Result<f64, String> {
+fn positive(text: &str) -> Result<f64, String> {
     let value: f64 = text.parse().map_err(|error| format!("{error}"))?;
     if value > 0.0 && value <= 86_400.0 { Ok(value) } else { Err("must be more than 0 and at most a day".to_owned()) }
 }
 
 /// Parses the bytes of a value.
-pub fn value_size(text: &str) -> Result<usize, String> {
+fn value_size(text: &str) -> Result<usize, String> {
     let value: usize = text.parse().map_err(|error| format!("{error}"))?;
     let limit = MAX_VALUE_BYTES;
     if value <= limit { Ok(value) } else { Err(format!("the store takes at most {limit} bytes")) }

@@ -1,40 +1,25 @@
 //! `Replica::submit` beside `Raft::propose`: three nodes in one process, with logs on the disk and QUIC between them.
 //!
 //! All three ways write to the same cluster, in turn. What is proposed has no session, and is not decoded.
-#![forbid(unsafe_code)]
 
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
-use clap::Parser;
 use raft_node::pki::{CertificateAuthority, DEFAULT_VALIDITY};
 use raft_node::{App, NodeId, Replica, TlsIdentity};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
+use xtask_cluster::flags::SubmitArgs;
+
+use super::attempt;
+use super::outcome::Outcome;
+use crate::figures::Summary;
+use crate::ratio::Ratio;
+use crate::table::{ratio, shown};
+use crate::turns;
 
 /// Bytes of a command.
 const PAYLOAD: usize = 256;
-
-/// Measures typed commands at a follower and at the leader, beside bytes proposed at the leader.
-#[derive(Parser)]
-struct Args {
-    /// Folder in which the nodes get a temporary one
-    #[arg(long)]
-    dir: PathBuf,
-    /// Tasks that each wait for one write after another
-    #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    tasks: u32,
-    /// Seconds of each measurement
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
-    seconds: u64,
-    /// Measurements of each way, after one to warm up
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
-    rounds: u32,
-    /// Lets the application use the agreed time
-    #[arg(long)]
-    time: bool,
-}
 
 #[derive(Default, Serialize, Deserialize)]
 struct Length<const USES_TIME: bool>(u64);
@@ -64,10 +49,10 @@ const WAYS: [(Way, &str); 3] = [
 ];
 
 /// Writes a second.
-async fn measure<A: App<Command = String>>(nodes: &[Replica<A>], way: Way, args: &Args) -> Result<f64> {
+async fn measure<A: App<Command = String>>(nodes: &[Replica<A>], way: Way, args: &SubmitArgs) -> Result<f64> {
     let leader = nodes[0].ready().await?;
     let node = nodes.iter().find(|node| (node.id() == leader) != (way == Way::SubmitAtFollower)).context("no node")?;
-    let (begin, time, mut tasks) = (Instant::now(), Duration::from_secs(args.seconds), JoinSet::new());
+    let (begin, time, mut tasks) = (Instant::now(), Duration::from_secs_f64(args.seconds), JoinSet::new());
     for _ in 0..args.tasks {
         let node = node.clone();
         tasks.spawn(async move {
@@ -86,49 +71,51 @@ async fn measure<A: App<Command = String>>(nodes: &[Replica<A>], way: Way, args:
     }
     let writes: u64 = tasks.join_all().await.into_iter().sum::<Result<u64>>()?;
     let rate = writes as f64 / begin.elapsed().as_secs_f64();
-    (nodes[0].ready().await? == leader).then_some(rate).ok_or_else(|| anyhow!("the leader has changed: measure again"))
+    (nodes[0].ready().await? == leader).then_some(rate).ok_or_else(|| anyhow!("the leader has changed"))
 }
 
-async fn report<A: App<Command = String>>(nodes: &[Replica<A>], args: &Args) -> Result<()> {
+async fn compare<A: App<Command = String>>(nodes: &[Replica<A>], args: &SubmitArgs) -> Result<Outcome> {
     let mut rates = WAYS.map(|_| Vec::new());
-    for round in 0..=args.rounds {
-        for ((way, _), rates) in WAYS.iter().zip(&mut rates) {
-            let rate = measure(nodes, *way, args).await?;
-            rates.extend((round > 0).then_some(rate));
+    let mut rejected = Vec::new();
+    for turn in turns::all(1 + args.repetitions, 1, WAYS.len()) {
+        let (way, name) = WAYS[turn.side];
+        let rate = attempt(name, &mut rejected, async || measure(nodes, way, args).await).await?;
+        // The first round warms up.
+        if turn.round > 0 {
+            rates[turn.side].push(rate);
         }
     }
-    println!("{} tasks, {PAYLOAD} bytes, medians of {} rounds of {} s", args.tasks, args.rounds, args.seconds);
-    for ((_, name), own) in WAYS.iter().zip(&rates) {
-        let ratio = median(own.iter().zip(&rates[0]).map(|(own, proposed)| own / proposed).collect());
-        println!("{name:22} {:8.0} writes/s  {ratio:.2} of propose", median(own.clone()));
+    let mut outcome = Outcome::new("submit", &args.stage.dir, &["way", "op/s", "times propose (95 %)"]);
+    outcome.setting("tasks", args.tasks);
+    outcome.setting("command bytes", PAYLOAD);
+    outcome.setting("rounds", format!("{} of {} s", args.repetitions, args.seconds));
+    outcome.setting("agreed time", if args.time { "used" } else { "not used" });
+    rejected.into_iter().for_each(|note| outcome.note(note));
+    for ((way, name), own) in WAYS.into_iter().zip(&rates) {
+        let median = Summary::of(own.iter().copied()).map(|summary| summary.median);
+        let times = Ratio::of_pairs(own, &rates[0]).filter(|_| way != Way::Propose);
+        outcome.row(vec![name.to_owned(), shown(median, 0), ratio(times)]);
+        outcome.samples.add(format!("{name}, op/s"), own.iter().copied());
     }
-    Ok(())
+    Ok(outcome)
 }
 
-fn median(mut values: Vec<f64>) -> f64 {
-    values.sort_by(f64::total_cmp);
-    f64::midpoint(values[(values.len() - 1) / 2], values[values.len() / 2])
+pub(super) async fn run(args: &SubmitArgs) -> Result<Outcome> {
+    if args.time { run_with::<true>(args).await } else { run_with::<false>(args).await }
 }
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<()> {
-    let args = Args::parse();
-    if args.time { run::<true>(&args).await } else { run::<false>(&args).await }
-}
-
-async fn run<const USES_TIME: bool>(args: &Args) -> Result<()> {
-    std::fs::create_dir_all(&args.dir).with_context(|| format!("cannot create {}", args.dir.display()))?;
-    let (dir, authority) = (tempfile::tempdir_in(&args.dir)?, CertificateAuthority::generate(DEFAULT_VALIDITY)?);
+async fn run_with<const USES_TIME: bool>(args: &SubmitArgs) -> Result<Outcome> {
+    let authority = CertificateAuthority::generate(DEFAULT_VALIDITY)?;
     let (addresses, mut nodes) = (xtask_cluster::free_addresses(3)?, Vec::new());
     for id in addresses.keys() {
         let own = authority.issue_node("bench", NodeId(*id), DEFAULT_VALIDITY)?;
         let builder = Replica::builder(Length::<USES_TIME>::default())
             .tls(TlsIdentity::from_pem(&authority.credentials().cert_pem, &own.cert_pem, &own.key_pem)?)
-            .data_dir(dir.path().join(id.to_string()))
+            .data_dir(args.stage.dir.join(format!("node-{id}.data")))
             .peers(addresses.iter().map(|(id, address)| (NodeId(*id), address.to_string())));
         nodes.push(builder.start().await?);
     }
-    let outcome = report(&nodes, args).await;
+    let outcome = compare(&nodes, args).await;
     for node in nodes {
         node.shutdown().await?;
     }
