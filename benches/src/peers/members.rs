@@ -69,10 +69,23 @@ impl Members {
         Ok(format!("http://{}", self.network.advertised(*peer)))
     }
 
-    /// Starts a member that was wiped, and then added to the cluster again.
+    /// Starts a member that was wiped, and then added to the cluster again. Its log file begins anew.
     pub(crate) fn join_member(&mut self, id: usize) -> Result<()> {
+        File::create(self.log(id))?;
         *self.process(id)? = self.spawn(id, &["--initial-cluster-state=existing"])?;
         Ok(())
+    }
+
+    /// Whether a member that has [joined](Self::join_member) had its snapshot, and then waited for a timeout.
+    ///
+    /// A new member proposes its own addresses, and serves once it has applied that entry. If the entry is part of the
+    /// snapshot that the member gets, the member misses it, and proposes it again 7 s after its start.
+    pub(crate) fn waited_for_timeout(&self, id: usize) -> Result<bool> {
+        Ok(shows_idle_timeout(&fs::read_to_string(self.log(id))?))
+    }
+
+    fn log(&self, id: usize) -> PathBuf {
+        self.dir.join(format!("member-{id}.log"))
     }
 
     fn data_dir(&self, id: usize) -> PathBuf {
@@ -91,7 +104,7 @@ impl Members {
         let mut command = xtask_cluster::leashed(&self.program);
         command.args(flags(id, peer, self.network.advertised(peer), client, &initial.join(","))).args(more);
         command.arg("--data-dir").arg(self.data_dir(id));
-        let log = File::options().create(true).append(true).open(self.dir.join(format!("member-{id}.log")))?;
+        let log = File::options().create(true).append(true).open(self.log(id))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         without_settings(&mut command);
         // Otherwise a member would use the environment's proxy for peers that are not on the loopback device.
@@ -131,6 +144,11 @@ impl Drop for Members {
     }
 }
 
+/// A timeout while the snapshot is still on its way costs no time, so only a later one counts.
+fn shows_idle_timeout(log: &str) -> bool {
+    log.split_once("applied snapshot").is_some_and(|(_, later)| later.contains("failed to publish local member"))
+}
+
 fn flags(id: usize, peer: SocketAddr, advertised: SocketAddr, client: SocketAddr, initial: &str) -> Vec<String> {
     let url = |address: SocketAddr| format!("http://{address}");
     let flags = [
@@ -154,5 +172,20 @@ pub(super) fn without_settings(command: &mut Command) {
         if name.to_string_lossy().starts_with("ETCD_") && name != "ETCD_UNSUPPORTED_ARCH" {
             command.env_remove(name);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_timeout_after_the_snapshot_spoils_the_time_of_a_new_member() {
+        let snapshot = r#"{"level":"info","msg":"applied snapshot"}"#;
+        let timeout = r#"{"level":"warn","msg":"failed to publish local member to cluster through raft"}"#;
+        let ready = r#"{"level":"info","msg":"ready to serve client requests"}"#;
+        assert!(shows_idle_timeout(&[snapshot, timeout, ready].join("\n")));
+        assert!(!shows_idle_timeout(&[timeout, snapshot, ready].join("\n")));
+        assert!(!shows_idle_timeout(&[snapshot, ready].join("\n")));
     }
 }

@@ -231,7 +231,7 @@ impl Trial<'_> {
         let caught_up = async {
             if self.args.mode == CatchupMode::Wiped {
                 let address = Network::of(self.args.delay).advertised(self.arena.nodes.address(self.follower)?);
-                add(&self.operator, &self.arena.observer, self.follower, address).await?;
+                add(&self.operator, &self.arena.observer, self.follower, address, LOOK).await?;
             }
             let look = |id| tokio::time::timeout(LOOK_WITHIN, self.arena.observer.status_of(id));
             loop {
@@ -263,14 +263,21 @@ async fn phase(
     Ok((begin.elapsed().as_secs_f64(), meter.take_latencies()?))
 }
 
-/// As `raft-node member add` does it: a learner first, and a vote as soon as the leader agrees.
-pub(super) async fn add(operator: &Client, observer: &Observer, id: NodeId, address: SocketAddr) -> Result<()> {
+/// As `raft-node member add` does it: a learner first, and a vote as soon as the leader agrees. `pause` is the time
+/// between two attempts.
+pub(super) async fn add(
+    operator: &Client,
+    observer: &Observer,
+    id: NodeId,
+    address: SocketAddr,
+    pause: Duration,
+) -> Result<()> {
     let begin = Instant::now();
     let identity = loop {
         match tokio::time::timeout(LOOK_WITHIN, observer.status_of(id)).await {
             Ok(Ok(status)) => break status.identity,
             _ if begin.elapsed() > SETTLED_WITHIN => bail!("node {id} does not answer"),
-            _ => tokio::time::sleep(LOOK).await,
+            _ => tokio::time::sleep(pause).await,
         }
     };
     let learner = MemberChange {
@@ -284,7 +291,7 @@ pub(super) async fn add(operator: &Client, observer: &Observer, id: NodeId, addr
         let voter = MemberChange { voters: vec![id], ..MemberChange::default() };
         match operator.change_membership(voter).await {
             Ok(_) => return Ok(()),
-            Err(Error::ChangeRefused { later: true, .. }) => tokio::time::sleep(Duration::from_millis(200)).await,
+            Err(Error::ChangeRefused { later: true, .. }) => tokio::time::sleep(pause).await,
             Err(error) => return Err(error).context("the follower gets no vote"),
         }
     }

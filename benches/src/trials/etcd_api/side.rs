@@ -111,7 +111,10 @@ impl Side {
     }
 
     /// Replaces a follower by an empty member at its address. Returns the time from that member's start until it serves.
-    pub(super) async fn replace_follower(&mut self) -> Result<Duration> {
+    ///
+    /// Returns `None` if that time is etcd's timeout of 7 s, see [`Members::waited_for_timeout`]. A mix of such rounds and
+    /// others has no meaningful ratio.
+    pub(super) async fn replace_follower(&mut self) -> Result<Option<Duration>> {
         let leader = self.leadership().await?.leader;
         let follower = follower_of(leader);
         let client = self.client(Some(leader), 0).await?;
@@ -127,7 +130,10 @@ impl Side {
                 let observer = Observer::new(&nodes.description(), nodes.tls().clone())?;
                 let begin = Instant::now();
                 nodes.spawn(follower, true)?;
-                catchup::add(&operator, &observer, follower, nodes.address(follower)?).await?;
+                let address = nodes.address(follower)?;
+                // A QUIC handshake that comes too early would wait for its retransmission.
+                listens(address).await?;
+                catchup::add(&operator, &observer, follower, address, RETRY).await?;
                 begin
             }
             Servers::Etcd(members) => {
@@ -140,7 +146,11 @@ impl Side {
             }
         };
         self.serves(follower).await?;
-        Ok(begin.elapsed())
+        let took = begin.elapsed();
+        match &self.servers {
+            Servers::Etcd(members) if members.waited_for_timeout(follower.0 as usize)? => Ok(None),
+            _ => Ok(Some(took)),
+        }
     }
 
     async fn kill(&mut self, node: NodeId) -> Result<()> {
@@ -211,6 +221,16 @@ impl Side {
 
 fn follower_of(leader: NodeId) -> NodeId {
     NodeId(leader.0 % NODES as u64 + 1)
+}
+
+/// Waits until a node that starts has bound its UDP socket.
+async fn listens(address: SocketAddr) -> Result<()> {
+    let begin = Instant::now();
+    while !procfs::net::udp()?.iter().any(|socket| socket.local_address == address) {
+        ensure!(begin.elapsed() < READY_WITHIN, "nobody listens at {address}");
+        tokio::time::sleep(RETRY).await;
+    }
+    Ok(())
 }
 
 /// Repeats the request while it is refused: etcd changes its members only when they have been connected for some seconds.

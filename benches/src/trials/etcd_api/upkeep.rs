@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use raft_node_etcd_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use xtask_cluster::flags::OURS;
 
@@ -21,9 +21,10 @@ use crate::table::{ratio, short};
 use crate::trials::ETCD;
 use crate::trials::outcome::Outcome;
 use crate::trials::quiet::quiet_processes;
+use crate::turns;
 
-/// With a million keys, a round of etcd takes a minute.
-const ROUNDS: u32 = 3;
+/// Attempts at one round. Only a new member of etcd needs more than one, see [`Side::replace_follower`].
+const ATTEMPTS: u32 = 12;
 
 #[derive(Clone, Copy)]
 enum Cost {
@@ -45,44 +46,65 @@ impl Cost {
         }
     }
 
+    /// Few, since with a million keys a round of etcd takes a minute. The time of a new member varies most.
+    fn rounds(self) -> u32 {
+        match self {
+            Cost::Disk => 1,
+            Cost::Restart | Cost::Backup => 3,
+            Cost::NewMember => 5,
+        }
+    }
+
     /// The name under which the samples of one side are kept.
     fn samples(self, keys: &str, cluster: &str) -> String {
         format!("{keys} keys, {cluster}, {}", self.name())
     }
 
-    async fn measure(self, side: &mut Side) -> Result<f64> {
-        let time = match self {
-            Cost::Disk => return Ok(disk_bytes(side.dir())? as f64 / NODES as f64 / 1e6),
-            Cost::Restart => side.restart_follower().await?,
+    /// `None` if the measurement must be made again.
+    async fn measure(self, side: &mut Side) -> Result<Option<f64>> {
+        Ok(match self {
+            Cost::Disk => Some(disk_bytes(side.dir())? as f64 / NODES as f64 / 1e6),
+            Cost::Restart => Some(side.restart_follower().await?.as_secs_f64()),
             Cost::Backup => {
                 let begin = Instant::now();
                 back_up(side).await?;
-                begin.elapsed()
+                Some(begin.elapsed().as_secs_f64())
             }
-            Cost::NewMember => side.replace_follower().await?,
-        };
-        Ok(time.as_secs_f64())
+            Cost::NewMember => side.replace_follower().await?.map(|time| time.as_secs_f64()),
+        })
     }
 }
 
 /// Measures each cost for both sides in turn, and adds the samples to the outcome.
 pub(super) async fn measure(sides: &mut [Side; 2], keys: u32, outcome: &mut Outcome) -> Result<()> {
+    let mut repeated = 0;
     for cost in Cost::ALL {
-        let rounds = if matches!(cost, Cost::Disk) { 1 } else { ROUNDS };
-        for round in 0..rounds {
-            for at in if round % 2 == 0 { [0, 1] } else { [1, 0] } {
-                let pids: Vec<u32> = sides.iter().flat_map(Side::pids).collect();
-                quiet_processes(&pids, sides.len(), QUIET_WITHIN.1).await;
-                let side = &mut sides[at];
-                page_cache::prepare(side.dir(), false)?;
-                let name = cost.samples(&keys.to_string(), side.name());
-                let figure = cost.measure(side).await.with_context(|| name.clone())?;
-                eprintln!("etcd-api: {name}: {figure:.2}");
-                outcome.samples.add(name, [figure]);
-            }
+        for turn in turns::all(cost.rounds(), 1, sides.len()) {
+            let name = cost.samples(&keys.to_string(), sides[turn.side].name());
+            let figure = round(cost, sides, turn.side, &mut repeated).await.with_context(|| name.clone())?;
+            eprintln!("round {}: {name}: {figure:.2}", turn.round + 1);
+            outcome.samples.add(name, [figure]);
         }
     }
+    if repeated > 0 {
+        outcome
+            .note(format!("{keys} keys: rounds made again, since etcd's new member waited for a timeout: {repeated}"));
+    }
     Ok(())
+}
+
+/// One round of the side with the index `at`. Counts the attempts that are `repeated`.
+async fn round(cost: Cost, sides: &mut [Side; 2], at: usize, repeated: &mut u32) -> Result<f64> {
+    for _ in 0..ATTEMPTS {
+        let pids: Vec<u32> = sides.iter().flat_map(Side::pids).collect();
+        quiet_processes(&pids, sides.len(), QUIET_WITHIN.1).await;
+        page_cache::prepare(sides[at].dir(), false)?;
+        if let Some(figure) = cost.measure(&mut sides[at]).await? {
+            return Ok(figure);
+        }
+        *repeated += 1;
+    }
+    bail!("the new member waited for a timeout in each of {ATTEMPTS} attempts")
 }
 
 /// Reads a snapshot from the leader, and keeps nothing of it.
@@ -138,7 +160,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async {
             let mut side = Side::etcd(&etcd::program(None).unwrap(), dir.path(), 1100).await.unwrap();
-            assert!(Cost::Disk.measure(&mut side).await.unwrap() > 1.1, "the values alone have 1.1 MB");
+            assert!(Cost::Disk.measure(&mut side).await.unwrap().unwrap() > 1.1, "the values alone have 1.1 MB");
             for cost in [Cost::Restart, Cost::Backup, Cost::NewMember] {
                 cost.measure(&mut side).await.unwrap();
             }
