@@ -90,12 +90,7 @@
 //! its membership ([`raft_core::Membership::encode`]) is the one as of the log start. Format 1 ends after `link`: there
 //! the first record begins right after the log start.
 //!
-//! ## Upgrade from format 1
-//!
-//! A directory of format 1 has its records in a column family `log`, under keys without a generation. Opening it copies
-//! them, which needs room for its files once more, and verifies the copy. Only then is the format raised, from when on
-//! older versions refuse the directory, and that family dropped. The database within a journal has no records, and stays at
-//! format 1.
+//! The database within a journal has no records, and its identity has format 1.
 //!
 //! # What is noticed, and what is not
 //!

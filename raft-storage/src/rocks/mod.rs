@@ -22,7 +22,6 @@ mod record;
 mod scan;
 mod scrub;
 mod torn;
-mod upgrade;
 mod waste;
 
 use std::collections::BTreeMap;
@@ -115,7 +114,7 @@ impl Poison {
 
 impl RocksStorage {
     /// Opens the directory of `identity`, creates it when it is absent or empty, and verifies every record in it: a second or two for
-    /// each GiB. A directory of format 1 is [upgraded](crate#upgrade-from-format-1) first.
+    /// each GiB.
     ///
     /// # Errors
     /// The directory is in use, belongs to another node or cluster, comes from a newer version, is damaged, or holds

@@ -13,14 +13,13 @@ use rocksdb::{ColumnFamilyDescriptor, DB, ErrorKind, IteratorMode, WriteOptions}
 use super::catalog::Catalog;
 use super::framing::{CURRENT, FramingError, check_framing};
 use super::purge::Sieves;
-use super::upgrade::{self, OLD_RECORDS};
 use super::{Identity, META, Options, RECORDS, column, copies, cut_unfinished_write, extent, meta, read_error};
 use crate::background::is_left_by_creation;
 use crate::error::StorageError;
 use crate::mark::MarkFile;
 
 /// All column families that a directory may have.
-const FAMILIES: [&str; 3] = [RECORDS, OLD_RECORDS, META];
+const FAMILIES: [&str; 2] = [RECORDS, META];
 
 /// Makes the checks that change nothing, and then creates the directory if there is none.
 pub(super) fn prepare(dir: &Path, identity: &Identity, marks: &MarkFile) -> Result<(), StorageError> {
@@ -32,7 +31,7 @@ pub(super) fn prepare(dir: &Path, identity: &Identity, marks: &MarkFile) -> Resu
     create_log_dir(dir)
 }
 
-/// Opens the database in a [prepared](prepare) directory, raises it to `format`, and returns it with its incarnation.
+/// Opens the database in a [prepared](prepare) directory, and returns it with its incarnation. A new one gets `format`.
 pub(super) fn open(
     dir: &Path,
     identity: &Identity,
@@ -41,7 +40,7 @@ pub(super) fn open(
     catalog: &Arc<Catalog>,
     marks: &MarkFile,
 ) -> Result<(DB, u128), StorageError> {
-    let mut db = match open_database(dir, options, catalog) {
+    let db = match open_database(dir, options, catalog) {
         Err(StorageError::Damaged { .. }) if cut(dir)? => open_database(dir, options, catalog),
         opened => opened,
     }?;
@@ -52,9 +51,10 @@ pub(super) fn open(
             let (found, incarnation) = identity.verify(&value, dir)?;
             marks.check_incarnation(dir, Some(incarnation))?;
             if found < format {
-                tracing::info!(dir = %dir.display(), "the log is upgraded from format {found} to {format}");
-                upgrade::copy_records(&db, options)?;
-                put_identity(&db, &identity.encode(format, incarnation))?;
+                return Err(not_a_log(
+                    dir,
+                    format!("it has format {found}, as the folder `meta` within a journal has"),
+                ));
             }
             incarnation
         }
@@ -64,24 +64,19 @@ pub(super) fn open(
             begin_life(&db, identity, format)?
         }
     };
-    upgrade::drop_old_records(&mut db)?;
     Ok((db, incarnation))
 }
 
 fn open_database(dir: &Path, options: &Options, catalog: &Arc<Catalog>) -> Result<DB, StorageError> {
     let mut records = options.records_family()?;
     records.set_compaction_filter_factory(Sieves(catalog.clone()));
-    let mut families = vec![(RECORDS, records), (META, options.meta_family())];
+    let families = [(RECORDS, records), (META, options.meta_family())];
     if has_database(dir)? {
         check_framing(dir).map_err(|error| match error {
             FramingError::Damaged { file, what } => StorageError::Damaged { place: file.display().to_string(), what },
             error => StorageError::engine("look at the files of the log", error),
         })?;
-        if check_column_families(dir, options)?.iter().any(|name| name == OLD_RECORDS) {
-            let mut old = options.meta_family();
-            old.set_disable_auto_compactions(true);
-            families.push((OLD_RECORDS, old));
-        }
+        check_column_families(dir, options)?;
     } else {
         check_leftovers(dir)?;
     }
@@ -157,8 +152,8 @@ fn check_leftovers(dir: &Path) -> Result<(), StorageError> {
     Ok(())
 }
 
-/// Refuses a database that this crate did not create, before it is opened for writing. Returns its column families.
-fn check_column_families(dir: &Path, options: &Options) -> Result<Vec<String>, StorageError> {
+/// Refuses a database that this crate did not create, before it is opened for writing.
+fn check_column_families(dir: &Path, options: &Options) -> Result<(), StorageError> {
     let db_options = options.database()?;
     let families = DB::list_cf(&db_options, dir).map_err(|error| open_error(dir, error))?;
     if let Some(other) = families.iter().find(|name| !FAMILIES.contains(&name.as_str())) {
@@ -170,7 +165,7 @@ fn check_column_families(dir: &Path, options: &Options) -> Result<Vec<String>, S
             DB::open_cf_for_read_only(&db_options, dir, &families, false).map_err(|error| open_error(dir, error))?;
         check_empty(&db, dir, &families)?;
     }
-    Ok(families)
+    Ok(())
 }
 
 fn check_empty<S: AsRef<str>>(db: &DB, dir: &Path, families: &[S]) -> Result<(), StorageError> {
@@ -191,15 +186,11 @@ pub(super) fn begin_life(db: &DB, identity: &Identity, format: u32) -> Result<u1
         .try_fill_bytes(&mut random)
         .map_err(|error| StorageError::engine("draw a random number", error.to_string()))?;
     let incarnation = u128::from_be_bytes(random);
-    put_identity(db, &identity.encode(format, incarnation))?;
-    Ok(incarnation)
-}
-
-fn put_identity(db: &DB, value: &[u8]) -> Result<(), StorageError> {
     let mut synced = WriteOptions::default();
     synced.set_sync(true);
-    db.put_cf_opt(column(db, META)?, meta::identity_key(), value, &synced)
-        .map_err(|error| StorageError::engine("write the identity", error))
+    db.put_cf_opt(column(db, META)?, meta::identity_key(), identity.encode(format, incarnation), &synced)
+        .map_err(|error| StorageError::engine("write the identity", error))?;
+    Ok(incarnation)
 }
 
 fn open_error(dir: &Path, error: rocksdb::Error) -> StorageError {

@@ -1,11 +1,9 @@
-//! Directories of earlier versions: of format 1, in which the keys of records have no generation, and with files that
-//! name a prefix extractor.
+//! What keeps a directory readable by other releases: the format of a journal, and files that name a prefix extractor.
 
 use std::path::Path;
 
-use raft_core::{GroupId, LogId, LogIndex, Membership, NodeId, SnapshotMeta, Term, Write};
-use raft_storage::{JournalOptions, JournalStorage, Storage, StorageError, StorageReader};
-use rocksdb::{BlockBasedOptions, DB, IteratorMode, Options, SliceTransform};
+use raft_storage::{JournalOptions, JournalStorage, Storage, StorageError};
+use rocksdb::{BlockBasedOptions, DB, Options, SliceTransform};
 
 use super::{append, list, me, open, payloads};
 
@@ -19,64 +17,21 @@ fn identity(db: &DB) -> Vec<u8> {
     db.get_cf(db.cf_handle("meta").unwrap(), IDENTITY).unwrap().unwrap()
 }
 
-/// Puts all records where format 1 has them. The first `copied` ones also stay where they are.
-fn downgrade(dir: &Path, format: u8, copied: usize) {
-    let mut db = raw(dir);
-    db.create_cf("log", &Options::default()).unwrap();
-    for (number, (key, value)) in db.iterator(IteratorMode::Start).map(Result::unwrap).enumerate() {
-        db.put_cf(db.cf_handle("log").unwrap(), &key[8..], value).unwrap();
-        if number >= copied {
-            db.delete(key).unwrap();
-        }
-    }
-    let mut value = identity(&db);
-    value.truncate(value.len() - 4);
-    value[3] = format;
-    value.extend(crc32c::crc32c_append(crc32c::crc32c(&IDENTITY), &value).to_be_bytes());
-    db.put_cf(db.cf_handle("meta").unwrap(), IDENTITY, value).unwrap();
-}
-
+/// No release has written such a log. To open it without that column family would present it as empty.
 #[test]
-fn an_old_log_is_taken_over_also_after_an_interrupted_attempt() {
-    let (dir, groups) = (tempfile::tempdir().unwrap(), [0, 1, u64::MAX].map(GroupId));
-    let mut storage = open(dir.path()).unwrap();
-    // More than one generation.
-    for index in 1..=8 {
-        storage.write(&groups.map(|group| (group, append(index, index, &[&vec![7; 900_000]]).1))).unwrap();
-    }
-    let start = SnapshotMeta { last: LogId::new(Term(2), LogIndex(2)), membership: Membership::of_voters([NodeId(1)]) };
-    storage.write(&[(groups[0], Write { log_start: Some(start), ..append(9, 8, &[]).1 })]).unwrap();
-    drop(storage);
-    let content = || {
-        let mut storage = open(dir.path()).unwrap();
-        let entries =
-            groups.map(|group| storage.reader().entries(group, LogIndex(3), LogIndex::MAX, usize::MAX).unwrap());
-        (storage.incarnation(), groups.map(|group| storage.recover(group).unwrap()), entries)
-    };
-    let expected = content();
-    for (format, copied) in [(1, 5), (1, 0), (2, usize::MAX)] {
-        downgrade(dir.path(), format, copied);
-        assert!(content() == expected, "{copied} were copied");
-        let db = raw(dir.path());
-        assert!(db.cf_handle("log").is_none());
-        assert_eq!(identity(&db)[..4], [0, 0, 0, 2], "an older version would take the log for empty");
-    }
-    open(dir.path()).unwrap().write(&[append(9, 9, &[b"new"])]).unwrap();
-    assert_eq!(content().1.map(|log| log.last_index.0), [8, 9, 8]);
-}
-
-#[test]
-fn an_old_log_with_a_gap_is_left_as_it_is() {
+fn a_log_with_its_records_in_another_column_family_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    (1..=2).for_each(|index| open(dir.path()).unwrap().write(&[append(index, 1, &[b"x"])]).unwrap());
-    downgrade(dir.path(), 1, 0);
-    let db = raw(dir.path());
-    db.delete_cf(db.cf_handle("log").unwrap(), [1u64, 1].map(u64::to_be_bytes).concat()).unwrap();
-    drop(db);
-    assert!(matches!(open(dir.path()), Err(StorageError::Gap { .. })));
-    let db = raw(dir.path());
-    let old = db.iterator_cf(db.cf_handle("log").unwrap(), IteratorMode::Start);
-    assert_eq!((identity(&db)[3], old.count(), db.iterator(IteratorMode::Start).count()), (1, 1, 0));
+    drop(open(dir.path()).unwrap());
+    raw(dir.path()).create_cf("log", &Options::default()).unwrap();
+    assert!(matches!(open(dir.path()), Err(StorageError::NotALog { found, .. }) if found.contains("`log`")));
+}
+
+#[test]
+fn the_database_within_a_journal_is_not_taken_for_an_empty_log() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(JournalStorage::open(dir.path(), &me(), &JournalOptions::default()).unwrap());
+    let error = open(&dir.path().join("meta")).unwrap_err();
+    assert!(matches!(&error, StorageError::NotALog { found, .. } if found.contains("format 1")), "{error}");
 }
 
 #[test]
@@ -85,7 +40,6 @@ fn a_journal_keeps_the_format_that_older_versions_read() {
     for _ in 0..2 {
         drop(JournalStorage::open(dir.path(), &me(), &JournalOptions::default()).unwrap());
         assert_eq!(identity(&raw(&dir.path().join("meta")))[..4], [0, 0, 0, 1]);
-        downgrade(&dir.path().join("meta"), 1, 0);
     }
 }
 
