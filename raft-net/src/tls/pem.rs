@@ -1,4 +1,4 @@
-//! Reads certificates and keys from files, in the forms that tools, editors and secret stores leave them in.
+//! Reads certificates and keys from files in PEM or DER, and says what is wrong with any other file.
 //!
 //! Any file may hold a key, whatever it was given as. So no error quotes a file, or a parser that has read one.
 
@@ -6,7 +6,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use data_encoding::{BASE64, BASE64_NOPAD};
+use data_encoding::BASE64;
+use rustls::pki_types::pem::{PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::der_parser::parse_der;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate, X509CertificationRequest};
@@ -18,6 +19,9 @@ use crate::tls::identity::{TlsError, provider};
 const MAX_FILE: u64 = 16 << 20;
 
 const BEGIN: &str = "-----BEGIN";
+const BEGIN_IN_BASE64: &str = "LS0tLS1CRUdJTi";
+/// How certificates and keys begin in base64.
+const DER_IN_BASE64: [&str; 4] = ["MI", "MH", "MC4C", "MFEC"];
 const CERTIFICATE: &str = "a certificate";
 const KEY: &str = "a private key";
 const REVOCATIONS: &str = "a revocation list";
@@ -32,14 +36,6 @@ pub(crate) struct Source {
     /// The file, or `in memory`.
     pub(crate) origin: String,
     bytes: Vec<u8>,
-}
-
-/// A PEM section, or an object in DER.
-struct Item {
-    /// What it is, in words.
-    kind: &'static str,
-    /// `None` if it is damaged.
-    der: Option<Vec<u8>>,
 }
 
 impl Source {
@@ -70,7 +66,7 @@ impl Source {
     /// All certificates; at least one. `what` is their purpose.
     pub(crate) fn certificates(&self, what: &'static str) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let found = self.all(what, CERTIFICATE)?;
-        if found.iter().any(|der| X509Certificate::from_der(der).is_err()) {
+        if found.iter().any(|der| !matches!(X509Certificate::from_der(der), Ok(([], _)))) {
             return Err(self.unusable(what, "it holds a damaged certificate: has a line been lost or changed?"));
         }
         Ok(found.into_iter().map(CertificateDer::from).collect())
@@ -104,19 +100,29 @@ impl Source {
 
     /// All items of this kind; at least one.
     fn all(&self, what: &'static str, kind: &'static str) -> Result<Vec<Vec<u8>>, TlsError> {
-        let (wanted, others): (Vec<_>, Vec<_>) = items(&self.bytes).into_iter().partition(|item| item.kind == kind);
-        if wanted.is_empty() {
-            // A certificate beside an encrypted key is not what is wrong with the file.
-            let other = others.iter().min_by_key(|item| [CERTIFICATE, KEY].contains(&item.kind));
-            return Err(match other.map(|item| item.kind) {
-                Some(other @ (CERTIFICATE | KEY)) => self.unusable(what, format!("it holds {other}, not {kind}")),
-                Some(other) => self.unusable(what, format!("it holds {other}")),
-                None if compact(&self.bytes).is_empty() => self.unusable(what, "it is empty"),
-                None => self.unusable(what, format!("it does not hold {kind}, in PEM (`{BEGIN} ...`) or in DER")),
-            });
+        let (text, ..) = encoding_rs::UTF_8.decode(&self.bytes);
+        let mut held: Vec<_> = section_labels(&text).filter_map(|(label, _)| kind_of_label(label)).collect();
+        let found = if held.is_empty() {
+            let objects = der_objects(&self.bytes);
+            held.extend(objects.iter().map(|object| object.kind));
+            objects.iter().filter(|object| object.kind == kind).map(|object| object.der.to_vec()).collect()
+        } else {
+            pem_sections(&text, kind)
+        };
+        // The parser skips what it does not recognise. A bundle must not lose an authority or a revocation that way.
+        if found.len() < held.iter().filter(|held| **held == kind).count() {
+            return Err(self.unusable(what, why_unreadable(&text, kind)));
         }
-        let damaged = || self.unusable(what, format!("it holds {kind} that is cut off or damaged"));
-        wanted.into_iter().map(|item| item.der.ok_or_else(damaged)).collect()
+        if found.is_empty() {
+            // A certificate beside an encrypted key is not what is wrong with the file.
+            let reason = match held.into_iter().min_by_key(|other| [CERTIFICATE, KEY].contains(other)) {
+                Some(other @ (CERTIFICATE | KEY)) => format!("it holds {other}, not {kind}"),
+                Some(other) => format!("it holds {other}"),
+                None => why_neither_pem_nor_der(&self.bytes, &text, kind),
+            };
+            return Err(self.unusable(what, reason));
+        }
+        Ok(found)
     }
 }
 
@@ -141,63 +147,99 @@ fn is_contents(name: &str) -> bool {
     let is_der =
         |(at, _)| name[at..].bytes().take_while(|c| c.is_ascii_alphanumeric() || b"+/".contains(c)).count() >= 64;
     name.contains(BEGIN)
-        || name.contains("LS0tLS1CRUdJTi")
-        || ["MI", "MH", "MC4C", "MFEC"].iter().any(|start| name.match_indices(start).any(is_der))
+        || name.contains(BEGIN_IN_BASE64)
+        || DER_IN_BASE64.iter().any(|start| name.match_indices(start).any(is_der))
 }
 
-/// The text without its layout, which has no meaning in PEM: blanks, line breaks (also as `\n`), the zeros of UTF-16,
-/// byte order marks, and the beginnings of sections that are commented out.
-fn compact(bytes: &[u8]) -> String {
-    let text: String = bytes.iter().filter(|c| c.is_ascii() && **c != 0).map(|c| char::from(*c)).collect();
-    let is_off = |line: &str| line.contains(BEGIN) && ["#", ";", "//"].iter().any(|c| line.trim_start().starts_with(c));
-    let text: String = text.split(['\n', '\r']).filter(|line| !is_off(line)).collect();
-    text.replace("\\n", "").replace("\\r", "").replace("\\t", "").replace(|c: char| c == '\\' || c.is_whitespace(), "")
+/// The contents of the sections of this kind that can be read.
+fn pem_sections(text: &str, kind: &str) -> Vec<Vec<u8>> {
+    let is_wanted = |section: SectionKind| match section {
+        SectionKind::Certificate => kind == CERTIFICATE,
+        SectionKind::PrivateKey | SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey => kind == KEY,
+        SectionKind::Crl => kind == REVOCATIONS,
+        _ => false,
+    };
+    let sections = <(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()).flatten();
+    sections.filter(|(section, _)| is_wanted(*section)).map(|(_, der)| der).collect()
 }
 
-fn items(bytes: &[u8]) -> Vec<Item> {
-    let text = compact(bytes);
-    if text.contains(BEGIN) {
-        return text.split(BEGIN).skip(1).filter_map(section).collect();
-    }
-    let kind = match base64(&text) {
-        Some(inner) if contains(&inner, BEGIN.as_bytes()) => {
-            "PEM that is encoded once more: decode it with `base64 -d`"
+/// The label of each section that a person would see in the text, with its line. Comments do not count.
+fn section_labels(text: &str) -> impl Iterator<Item = (&str, &str)> {
+    let is_comment = |line: &str| ["#", ";", "//"].iter().any(|mark| line.trim_start().starts_with(mark));
+    text.split(['\n', '\r']).filter(move |line| !is_comment(line)).flat_map(|line| {
+        let labels = line.split("BEGIN ").skip(1);
+        let labels = labels.filter_map(|rest| rest.split(|c: char| !c.is_ascii_alphanumeric() && c != ' ').next());
+        labels.map(move |label| (label, line))
+    })
+}
+
+/// `None` for sections that only accompany others, like `EC PARAMETERS`.
+fn kind_of_label(label: &str) -> Option<&'static str> {
+    Some(match label.trim() {
+        "CERTIFICATE" | "X509 CERTIFICATE" => CERTIFICATE,
+        "ENCRYPTED PRIVATE KEY" => ENCRYPTED,
+        "PRIVATE KEY" | "RSA PRIVATE KEY" | "EC PRIVATE KEY" => KEY,
+        "DSA PRIVATE KEY" => "a DSA key, which is not supported",
+        "OPENSSH PRIVATE KEY" => SSH,
+        "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => REQUEST,
+        "PUBLIC KEY" | "RSA PUBLIC KEY" => "only a public key",
+        "TRUSTED CERTIFICATE" => {
+            "a certificate with OpenSSL's trust settings: remove them with `openssl x509 -in FILE`"
         }
-        Some(inner) if !der_items(&inner).is_empty() => "base64 without the lines `-----BEGIN ...` and `-----END ...`",
-        _ if ["ssh-", "ecdsa-sha2-", "PuTTY-"].iter().any(|start| text.starts_with(start)) => SSH,
-        _ if bytes.starts_with(b"\xfe\xed\xfe\xed") => "a Java key store: export its contents as PEM",
-        _ => return der_items(bytes),
-    };
-    vec![Item { kind, der: None }]
-}
-
-/// Reads what follows [`BEGIN`]. `None` for sections that only accompany others, like `EC PARAMETERS`.
-fn section(text: &str) -> Option<Item> {
-    let (label, rest) = text.split_once("-----")?;
-    let kind = match label {
-        "CERTIFICATE" | "X509CERTIFICATE" => CERTIFICATE,
-        "ENCRYPTEDPRIVATEKEY" => ENCRYPTED,
-        _ if rest.starts_with("Proc-Type:4,ENCRYPTED") => ENCRYPTED,
-        "PRIVATEKEY" | "RSAPRIVATEKEY" | "ECPRIVATEKEY" => KEY,
-        "DSAPRIVATEKEY" => "a DSA key, which is not supported",
-        "OPENSSHPRIVATEKEY" => SSH,
-        "CERTIFICATEREQUEST" | "NEWCERTIFICATEREQUEST" => REQUEST,
-        "PUBLICKEY" | "RSAPUBLICKEY" => "only a public key",
-        "TRUSTEDCERTIFICATE" => "a certificate with OpenSSL's trust settings: remove them with `openssl x509 -in FILE`",
         "PKCS7" | "CMS" => PKCS7,
-        "X509CRL" => REVOCATIONS,
+        "X509 CRL" => REVOCATIONS,
         _ => return None,
-    };
-    Some(Item { kind, der: rest.split_once(&format!("-----END{label}-----")).and_then(|(body, _)| base64(body)) })
+    })
 }
 
-fn base64(text: &str) -> Option<Vec<u8>> {
-    BASE64_NOPAD.decode(text.trim_end_matches('=').as_bytes()).ok()
+/// Why the parser has not read a section of this kind.
+fn why_unreadable(text: &str, kind: &str) -> String {
+    let is_misplaced = |(label, line): (&str, &str)| line.trim_end_matches(' ') != format!("{BEGIN} {label}-----");
+    if kind == KEY && text.contains("Proc-Type: 4,ENCRYPTED") {
+        format!("it holds {ENCRYPTED}")
+    } else if section_labels(text).any(is_misplaced) {
+        format!(
+            "it holds {kind} whose `{BEGIN} ...-----` is not alone on its line: restore the line breaks, and remove \
+             indentation, quotes and invisible characters"
+        )
+    } else if text.contains("BEGIN X509 CERTIFICATE") {
+        "it has the obsolete label `X509 CERTIFICATE`: write `CERTIFICATE`".to_owned()
+    } else {
+        format!("it holds {kind} that is cut off or damaged")
+    }
+}
+
+fn why_neither_pem_nor_der(bytes: &[u8], text: &str, kind: &str) -> String {
+    let text = text.trim_start();
+    let held = if text.is_empty() {
+        return "it is empty".to_owned();
+    } else if text.starts_with(BEGIN_IN_BASE64) {
+        "PEM that is encoded once more: decode it with `base64 -d`"
+    } else if DER_IN_BASE64.iter().any(|start| text.starts_with(start)) {
+        "base64 without the lines `-----BEGIN ...` and `-----END ...`"
+    } else if ["ssh-", "ecdsa-sha2-", "PuTTY-"].iter().any(|start| text.starts_with(start)) {
+        SSH
+    } else if bytes.starts_with(b"\xfe\xed\xfe\xed") {
+        "a Java key store: export its contents as PEM"
+    } else if matches!(bytes, [0x30, 0x81 | 0x82, ..]) {
+        "DER that is cut off, damaged, or neither a certificate nor a private key"
+    } else if text.contains('\0') {
+        "binary data, or UTF-16 without a byte order mark: save PEM as UTF-8"
+    } else {
+        return format!("it does not hold {kind}, in PEM (`{BEGIN} ...`) or in DER");
+    };
+    format!("it holds {held}")
+}
+
+struct DerObject<'a> {
+    /// What it is, in words.
+    kind: &'static str,
+    der: &'a [u8],
 }
 
 /// The objects in DER with which `bytes` begin.
-fn der_items(mut bytes: &[u8]) -> Vec<Item> {
-    let mut items = Vec::new();
+fn der_objects(mut bytes: &[u8]) -> Vec<DerObject<'_>> {
+    let mut objects = Vec::new();
     while let Ok((rest, object)) = parse_der(bytes) {
         let der = &bytes[..bytes.len() - rest.len()];
         let version = object.as_sequence().ok().and_then(|fields| fields.first()?.as_u32().ok());
@@ -218,14 +260,10 @@ fn der_items(mut bytes: &[u8]) -> Vec<Item> {
         } else {
             break;
         };
-        items.push(Item { kind, der: Some(der.to_vec()) });
+        objects.push(DerObject { kind, der });
         bytes = rest;
     }
-    if items.is_empty() && matches!(bytes, [0x30, 0x81 | 0x82, ..]) {
-        items
-            .push(Item { kind: "DER that is cut off, damaged, or neither a certificate nor a private key", der: None });
-    }
-    items
+    objects
 }
 
 /// Why the TLS library cannot sign with this key.

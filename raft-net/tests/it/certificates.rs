@@ -41,16 +41,37 @@ fn layouts(pem: &str) -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("CRLF and a byte order mark", windows.clone().into()),
         ("UTF-16 LE", windows.encode_utf16().flat_map(u16::to_le_bytes).collect()),
-        ("UTF-16 BE without a mark", pem.encode_utf16().flat_map(u16::to_be_bytes).collect()),
         ("CR", pem.replace('\n', "\r").into()),
-        ("indented", format!("    {}", pem.replace('\n', "\n\t  ")).into()),
-        ("trailing blanks and empty lines", pem.replace('\n', " \t\n\n").into()),
+        ("trailing blanks and empty lines", pem.replace('\n', "  \n\n").into()),
         ("no final line break", pem.trim_end().into()),
+        ("text around it", format!("# Schlüssel\nsubject=CN = x\n{pem}-- \nregards\n").into()),
+    ]
+}
+
+/// A PEM text in layouts that are no PEM any more.
+fn broken_layouts(pem: &str) -> Vec<(&'static str, Vec<u8>)> {
+    vec![
+        ("indented", format!("    {}", pem.replace('\n', "\n\t  ")).into()),
         ("blanks for line breaks", pem.replace('\n', " ").into()),
         ("no line breaks", pem.replace('\n', "").into()),
         ("a JSON string", format!("\"{}\"", pem.replace('/', "\\/").replace('\n', "\\r\\n")).into()),
-        ("text around it", format!("# Schlüssel\nsubject=CN = x\n{pem}-- \nregards\n").into()),
+        ("a byte order mark within the file", format!("\n\u{feff}{pem}").into()),
+        ("typographic dashes", pem.replace("-----", "—–").into()),
     ]
+}
+
+#[test]
+fn no_certificate_of_a_bundle_is_skipped_in_silence() {
+    let refusal = |ca: Vec<u8>| load([ca, file("node.pem"), file("node.key")]).unwrap_err().to_string();
+    let other = text("ca-rsa.pem");
+    for (layout, broken) in broken_layouts(&other) {
+        let error = refusal([file("ca.pem"), broken].concat());
+        assert!(error.contains("the-ca") && error.contains("not alone on its line"), "{layout}: {error}");
+    }
+    let without_end = other.replace("-----END CERTIFICATE-----\n", "");
+    assert!(refusal([without_end.into(), file("ca.pem")].concat()).contains("cut off"));
+    let obsolete = other.replace(" CERTIFICATE", " X509 CERTIFICATE");
+    assert!(refusal([file("ca.pem"), obsolete.into()].concat()).contains("obsolete label"));
 }
 
 #[test]
@@ -130,6 +151,7 @@ fn what_cannot_be_used_is_refused_with_its_file_and_the_cause() {
         (body.into(), "without the lines"),
         (node[..node.len() - 40].into(), "cut off"),
         (without_a_line("rsa.key").into(), "damaged"),
+        (node.encode_utf16().flat_map(u16::to_be_bytes).collect(), "UTF-16 without a byte order mark"),
         (b" \r\n".into(), "empty"),
         (b"${KEY}".into(), "does not hold a private key"),
     ] {
@@ -183,7 +205,7 @@ fn no_error_shows_a_key() {
             [key.replacen("-----\n", "----", 1), key.replace("-----END", "END"), key.replace(line, &line[1..])];
         let mislabelled = format!("-----BEGIN CERTIFICATE-----\n{line}\n-----END CERTIFICATE-----\n");
         let others = damaged.into_iter().chain([mislabelled, encoded.clone()]).map(String::into_bytes);
-        for form in layouts(&key).into_iter().map(|(_, form)| form).chain(others) {
+        for form in layouts(&key).into_iter().chain(broken_layouts(&key)).map(|(_, form)| form).chain(others) {
             for place in 0..3 {
                 let mut contents = ["ca.pem", "node.pem", "node.key"].map(file);
                 contents[place].clone_from(&form);

@@ -1,6 +1,5 @@
 //! `raft-node cert`: a private certificate authority in a folder.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -8,6 +7,7 @@ use anyhow::{Context as _, Result, bail};
 use raft_core::NodeId;
 use raft_net::pki::{CertificateAuthority, Credentials};
 use raft_net::{TlsIdentity, durable};
+use raft_node::config::flags::read_text;
 
 use super::{AuthorityArgs, CertCommand, Done, OutArgs, output};
 
@@ -81,15 +81,15 @@ fn load(args: &AuthorityArgs) -> Result<(CertificateAuthority, String)> {
     let authority = CertificateAuthority::load(&args.dir.join("ca.pem"), &args.dir.join("ca.key"))
         .context("cannot use the certificate authority (`raft-node cert ca` makes one)")?;
     let file = args.dir.join(CLUSTER_FILE);
-    let cluster = fs::read(&file)
+    let cluster = read_text(&file)
         .with_context(|| format!("cannot read {}, which holds the name of the cluster", file.display()))?;
-    // Editors on Windows add a byte order mark, or write UTF-16.
-    let marks: [&[u8]; 3] = [b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
-    let cluster = marks.iter().find_map(|mark| cluster.strip_prefix(*mark)).unwrap_or(&cluster);
-    let cluster = String::from_utf8_lossy(cluster).replace('\0', "").trim().to_owned();
+    let cluster = cluster.trim().to_owned();
     // The contents are not quoted: they may be a key.
     if raft_net::CertifiedName::node(cluster.as_str(), NodeId(1)).dns_name().is_err() {
-        bail!("{} must hold only the cluster's name: lower-case letters, digits and inner hyphens", file.display());
+        bail!(
+            "{} must hold only the cluster's name, in UTF-8: lower-case letters, digits and inner hyphens",
+            file.display()
+        );
     }
     Ok((authority, cluster))
 }

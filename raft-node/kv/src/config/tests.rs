@@ -60,12 +60,11 @@ fn encodings_and_line_ends_make_no_difference() {
     let folder = Folder::new();
     let text = format!("# Zürich\n{}", NODE.replace("\"data\"", "\"données-東京\""));
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    let forms: [Vec<u8>; 7] = [
+    let forms: [Vec<u8>; 6] = [
         windows.clone().into(),
         text.replace('\n', "\r").into(),
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         [b"# Z\xfcrich, in Latin-1\n", text.as_bytes()].concat(),
         text.replace("\"demo\"", "\" demo \"").replace("id = 1", "id = \"1\"").into(),
     ];
@@ -73,6 +72,7 @@ fn encodings_and_line_ends_make_no_difference() {
     for form in forms {
         assert_eq!(folder.settings(form), folder.settings(&text));
     }
+    folder.refuses(NODE.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>(), "with a byte order mark");
     let (before, after) = NODE.split_once("\"data").unwrap();
     folder.refuses(
         [before.as_bytes(), b"\"donn\xe9es", after.as_bytes()].concat(),

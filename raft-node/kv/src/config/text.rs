@@ -2,6 +2,7 @@
 //!
 //! No message quotes a line of the file: it may be a private key that was given by mistake.
 
+use std::char::REPLACEMENT_CHARACTER;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::fd::AsFd as _;
@@ -15,13 +16,12 @@ use super::{ConfigError, Content, Source};
 
 /// Most bytes of a file. A device or a pipe may have no end.
 const MAX_FILE_BYTES: u64 = 16 << 20;
-/// Stands for bytes that cannot be decoded, which do no harm in a comment. Unicode keeps this code out of all text.
-const UNDECODABLE: char = '\u{ffff}';
 const NOT_UTF_8: &str = "has characters that are not in UTF-8: save the file as UTF-8";
 const PASTED_KEY: &str = "holds a key or a certificate itself (not shown): \
                           keep that in a file of its own, and write the file's path into `[tls]`";
 
-/// Reads a file in UTF-8, or in UTF-16 as Windows PowerShell writes it.
+/// Reads a file in UTF-8, or in UTF-16 with a byte order mark. Bytes that cannot be decoded become
+/// [`REPLACEMENT_CHARACTER`], which does no harm in a comment, and which the caller refuses in a value.
 ///
 /// # Errors
 /// It cannot be read, or is too long.
@@ -41,19 +41,8 @@ pub fn read(path: &Path) -> io::Result<String> {
         let why = format!("has more than {} MiB, so it is no configuration file", MAX_FILE_BYTES >> 20);
         return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
     }
-    let utf_16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let chars = char::decode_utf16(pairs.iter().copied().map(unit)).map(|c| c.unwrap_or(UNDECODABLE));
-        chars.chain(rest.iter().map(|_| UNDECODABLE)).collect()
-    };
-    Ok(match bytes[..] {
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => utf_16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => utf_16(u16::from_be_bytes),
-        _ => bytes
-            .utf8_chunks()
-            .flat_map(|chunk| chunk.valid().chars().chain(chunk.invalid().first().map(|_| UNDECODABLE)))
-            .collect(),
-    })
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    Ok(text.into_owned())
 }
 
 impl Source<'_> {
@@ -92,7 +81,7 @@ impl Source<'_> {
 fn prepare(key: &str, value: &mut DeValue<'_>) -> Result<(), String> {
     match value {
         DeValue::String(text) if is_key_material(text) => return Err(format!("`{key}` {PASTED_KEY}")),
-        DeValue::String(text) if text.contains(UNDECODABLE) => return Err(format!("`{key}` {NOT_UTF_8}")),
+        DeValue::String(text) if text.contains(REPLACEMENT_CHARACTER) => return Err(format!("`{key}` {NOT_UTF_8}")),
         DeValue::Float(number) => *value = DeValue::String(number.as_str().to_owned().into()),
         DeValue::Integer(number) => {
             if let Ok(large) = u64::from_str_radix(number.as_str(), number.radix())
@@ -148,7 +137,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
         (_, None) => format!("line {}", lines.len()),
     };
     let cause = if text.contains('\0') {
-        return "is not text in UTF-8 or UTF-16, but a TOML file is needed".to_owned();
+        return "is not text in UTF-8, or in UTF-16 with a byte order mark, but a TOML file is needed".to_owned();
     } else if text.trim_start().starts_with("-----BEGIN") {
         return "is a key or a certificate (not shown), but a TOML file is needed, which names it in `[tls]`"
             .to_owned();
@@ -156,7 +145,7 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
         PASTED_KEY.to_owned()
     } else if error.message().starts_with("duplicate key") {
         "repeats a key or a section: keep one of the two".to_owned()
-    } else if code.contains(UNDECODABLE) {
+    } else if code.contains(REPLACEMENT_CHARACTER) {
         NOT_UTF_8.to_owned()
     } else if let Some(c) = code.chars().find(|c| is_invisible(*c)).or(line.chars().find(|c| is_control(*c))) {
         let what = if matches!(c, '\u{a0}' | '\u{202f}') { "a no-break space" } else { "an invisible character" };

@@ -238,6 +238,18 @@ fn a_former_secret_must_be_long_and_needs_a_new_one() {
     assert!(parse("", &format!("RAFT_NODE_PEER_SECRET_FORMER={former}")).unwrap_err().contains("the new secret"));
 }
 
+#[test]
+fn a_file_in_another_encoding_gives_no_other_secret() {
+    let (file, secret) = (tempfile::NamedTempFile::new().unwrap(), "a".repeat(32));
+    let unmarked_utf_16: Vec<u8> = secret.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let latin_1 = [secret.as_bytes(), b"\xfc"].concat();
+    for bytes in [unmarked_utf_16, latin_1] {
+        std::fs::write(file.path(), bytes).unwrap();
+        let error = parse("", &format!("RAFT_NODE_PEER_SECRET_FILE={}", file.path().display())).unwrap_err();
+        assert!(error.contains("in UTF-8") && !error.contains(&secret), "{error}");
+    }
+}
+
 const PEER_FILES: &str = "--peer-trusted-ca-file ca --peer-cert-file c --peer-key-file k";
 const HTTPS: &str = "--listen-peer-urls https://localhost:2380";
 

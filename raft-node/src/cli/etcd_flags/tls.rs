@@ -201,9 +201,10 @@ fn read_secret(variable: &str, environment: &[(OsString, OsString)]) -> Result<O
         }
     };
     let text = text.trim_start_matches('\u{feff}').trim();
+    // Zeros come from UTF-16 without a byte order mark. They would make it another secret.
     ensure!(
-        text.chars().count() >= SECRET_LENGTH && !text.contains('\u{ffff}'),
-        "{variable} must be a text of at least {SECRET_LENGTH} random characters, as from `openssl rand -hex 32`"
+        text.chars().count() >= SECRET_LENGTH && !text.contains([char::REPLACEMENT_CHARACTER, '\0']),
+        "{variable} must be a text of at least {SECRET_LENGTH} random characters in UTF-8, as from `openssl rand -hex 32`"
     );
     Ok(Some(text.to_owned()))
 }

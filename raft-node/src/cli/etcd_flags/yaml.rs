@@ -28,7 +28,9 @@ pub(crate) fn read(text: &str) -> Result<Given> {
     for Setting { key, found } in file.map(|file| file.0).unwrap_or_default() {
         let key = if is_key_material(&key) { "(not shown)".to_owned() } else { visible(&key) };
         match found {
-            Some((_, value)) if value.contains('\u{ffff}') => bail!("`{key}` is not in UTF-8: save the file as UTF-8"),
+            Some((_, value)) if value.contains(char::REPLACEMENT_CHARACTER) => {
+                bail!("`{key}` is not in UTF-8: save the file as UTF-8")
+            }
             Some((flag, value)) => given.set(flag, &value, format!("`{key}`")).map_err(|error| anyhow!("{error}"))?,
             None => given.unknown.push(format!("`{key}`")),
         }
