@@ -119,6 +119,6 @@ pub use types::{
     HeartbeatReply, Input, Instant, Lease, LogId, LogIndex, MemberRole, Membership, MembershipChange, MembershipError,
     Message, NodeId, Output, ProposeError, Proposed, Quiesce, ReadError, ReadId, ReadIndex, ReadIndexReply,
     ReadOutcome, Recovered, Restore, Role, Segment, SendSnapshot, SnapshotId, SnapshotMeta, SnapshotReceived,
-    SnapshotStatus, Status, StepDownReason, Term, Thrift, TimeoutNow, TransferError, VoteReply, VoteRequest,
-    WakeReason, Write, WriteSeq,
+    SnapshotStatus, Status, StepDownReason, Term, TimeoutNow, TransferError, VoteReply, VoteRequest, WakeReason, Write,
+    WriteSeq,
 };

@@ -18,7 +18,7 @@ use crate::types::{
     AppendAck, AppendEntries, AppendReject, Config, ENTRY_HEADER, Entries, EntryKind, Envelope, Event, FetchId,
     Heartbeat, HeartbeatReply, Input, Instant, LogId, LogIndex, Membership, MembershipChange, Message, NodeId, Output,
     Quiesce, ReadId, ReadIndex, ReadIndexReply, ReadOutcome, Recovered, Restore, Role, Segment, SnapshotId,
-    SnapshotMeta, SnapshotReceived, Status, Term, Thrift, TimeoutNow, VoteReply, VoteRequest, WriteSeq,
+    SnapshotMeta, SnapshotReceived, Status, Term, TimeoutNow, VoteReply, VoteRequest, WriteSeq,
 };
 
 const ME: NodeId = NodeId(1);
@@ -73,7 +73,7 @@ impl Server {
             ..Config::new(ME, 0)
         };
         config.commit_notification_delay = Duration::from_millis(if config.seed % 5 == 1 { 2 } else { 0 });
-        config.thrift = (config.seed % 3 == 1).then(Thrift::default);
+        config.early_election = config.seed % 3 == 1;
         config.quiesce_after = config.seed.is_multiple_of(2).then_some(Duration::from_millis(200));
         let recovered = Recovered::fresh(Membership::of_voters((1..=members).map(NodeId)));
         let raft = Raft::new(config.clone(), recovered, Instant(0)).expect("the settings are fine");

@@ -254,7 +254,7 @@ impl Raft {
             // again.
             && !self.quiesced
             && self.is_up_to_date(from, request);
-        if self.config.thrift.is_some() && term == self.hard_state.current_term && !self.is_up_to_date(from, request) {
+        if self.config.early_election && term == self.hard_state.current_term && !self.is_up_to_date(from, request) {
             self.stand_early(from);
         }
         // Answering does not restart the timer: it is not a vote.

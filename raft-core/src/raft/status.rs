@@ -38,7 +38,6 @@ impl Raft {
                         missing_bytes,
                         missing_is_exact,
                         silent_for: self.now.since(progress.contact.last),
-                        deferred_appends: 0,
                     }
                 });
                 (Role::Leader, followers.collect())

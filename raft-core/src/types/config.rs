@@ -39,12 +39,10 @@ pub struct Config {
     /// answered. If the clients do not come back, that is seldom tried again; then commands only wait while two batches
     /// are uncommitted. They never wait for longer than a heartbeat interval.
     pub batch_delay: Duration,
-    /// With `Some`, a follower stands for election early when a server with an older log asks for its pre-vote. That
-    /// server may not win, so the follower stands as soon as it misses the leader, too, and does not wait for the rest of
-    /// its random timeout. This needs [`pre_vote`](Self::pre_vote). `None` by default.
-    ///
-    /// The values in [`Thrift`] have no effect.
-    pub thrift: Option<Thrift>,
+    /// Shortens a failover in which a server with an older log is the first to miss the leader. That server cannot win.
+    /// So a follower that gets its pre-vote request stands for election as soon as it misses the leader, too, and does not
+    /// wait for the rest of its random timeout. This needs [`pre_vote`](Self::pre_vote). Off by default.
+    pub early_election: bool,
     /// Ask before raising the term, so that a server that cannot win does no harm (thesis, section 9.6).
     pub pre_vote: bool,
     /// A leader that hears no majority for an election timeout steps down (thesis, section 6.2). Without that, a leader
@@ -146,30 +144,6 @@ pub struct Lease {
     pub drift_per_mille: u32,
 }
 
-/// The value of [`Config::thrift`].
-///
-/// Its fields are accepted for compatibility with version 0.2, in which a leader could defer entries for some followers.
-/// They have no effect: every batch goes to every follower at once.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Thrift {
-    /// Has no effect.
-    pub max_delay: Duration,
-    /// Has no effect.
-    pub max_bytes: usize,
-    /// Has no effect.
-    pub patience: Duration,
-    /// Has no effect.
-    pub only_if_quicker: bool,
-}
-
-impl Default for Thrift {
-    /// 10 ms, 256 KiB, a patience of 2 ms, and `only_if_quicker`.
-    fn default() -> Self {
-        let (max_delay, patience) = (Duration::from_millis(10), Duration::from_millis(2));
-        Thrift { max_delay, max_bytes: 256 << 10, patience, only_if_quicker: true }
-    }
-}
-
 impl Config {
     /// The defaults, for server `id`. Draw a new [`seed`](Self::seed) at every start.
     pub fn new(id: NodeId, seed: u64) -> Self {
@@ -181,7 +155,7 @@ impl Config {
             align_timers: false,
             commit_notification_delay: Duration::ZERO,
             batch_delay: Duration::ZERO,
-            thrift: None,
+            early_election: false,
             pre_vote: true,
             check_quorum: true,
             no_op_on_election: true,

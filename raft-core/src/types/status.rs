@@ -84,8 +84,6 @@ pub struct FollowerStatus {
     ///
     /// In a group that [sleeps](crate::Config::quiesce_after), followers do not reply.
     pub silent_for: Duration,
-    /// Always 0, since a leader defers no appends. The field remains for compatibility.
-    pub deferred_appends: u64,
 }
 
 /// A snapshot on its way to a follower, as the leader's core knows it; the transport knows how far it has got.

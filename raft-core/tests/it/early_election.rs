@@ -1,13 +1,14 @@
-//! A follower stands early when a server that lacks entries misses the leader (`Config::thrift`).
+//! A follower stands early when a server that lacks entries misses the leader (`Config::early_election`).
 
-use raft_core::{Config, LogId, Message, Role, Thrift, VoteRequest};
+use raft_core::{Config, LogId, Message, Role, VoteRequest};
 
 use crate::hand::{Server, append, ask_vote, config, id};
 
 /// Server 1 follows server 2, and has two entries. After `silence` ms, `from` asks it for a pre-vote. Returns how many ms
 /// after the leader's last word it stands itself.
-fn stands_after(thrift: Option<Thrift>, seed: u64, voters: u64, silence: u64, from: u64, last_log: LogId) -> u64 {
-    let mut server = Server::with(Config { pre_vote: true, check_quorum: true, thrift, seed, ..config() }, voters);
+fn stands_after(early_election: bool, seed: u64, voters: u64, silence: u64, from: u64, last_log: LogId) -> u64 {
+    let mut server =
+        Server::with(Config { pre_vote: true, check_quorum: true, early_election, seed, ..config() }, voters);
     server.receive(2, 1, append(1, LogId::ZERO, &[1, 1], 0));
     server.pass(silence);
     server.receive(from, 1, Message::PreVote(VoteRequest { last_log, transfer: false }));
@@ -19,14 +20,13 @@ fn stands_after(thrift: Option<Thrift>, seed: u64, voters: u64, silence: u64, fr
 
 #[test]
 fn when_a_server_that_lags_misses_the_leader_those_who_can_win_stand_as_soon_as_they_do_too() {
-    let early = Some(Thrift::default());
     let mut among_five = Vec::new();
     for seed in 0..40 {
-        let usual = stands_after(None, seed, 3, 300, 3, id(1, 1));
-        assert_eq!(stands_after(early, seed, 3, 300, 3, id(1, 1)), 300);
-        assert_eq!(stands_after(early, seed, 3, 100, 3, id(1, 1)), 300, "not while it hears the leader");
-        assert_eq!(stands_after(early, seed, 3, 300, 3, id(1, 2)), usual, "the other one can win");
-        among_five.push(stands_after(early, seed, 5, 300, 3, id(1, 1)));
+        let usual = stands_after(false, seed, 3, 300, 3, id(1, 1));
+        assert_eq!(stands_after(true, seed, 3, 300, 3, id(1, 1)), 300);
+        assert_eq!(stands_after(true, seed, 3, 100, 3, id(1, 1)), 300, "not while it hears the leader");
+        assert_eq!(stands_after(true, seed, 3, 300, 3, id(1, 2)), usual, "the other one can win");
+        among_five.push(stands_after(true, seed, 5, 300, 3, id(1, 1)));
     }
     assert!(among_five.iter().all(|at| (300..=375).contains(at)), "{among_five:?}");
     assert!(among_five.iter().filter(|at| **at > 310).count() > 20, "they would split the votes: {among_five:?}");
@@ -35,9 +35,9 @@ fn when_a_server_that_lags_misses_the_leader_those_who_can_win_stand_as_soon_as_
 /// Its log is shorter than this server's, and yet it has got a majority. To stand now would end that leadership.
 #[test]
 fn nobody_stands_early_against_a_candidate_that_may_win() {
-    let thrift = Some(Thrift::default());
     for seed in 0..20 {
-        let mut server = Server::with(Config { seed, pre_vote: true, check_quorum: true, thrift, ..config() }, 5);
+        let mut server =
+            Server::with(Config { seed, pre_vote: true, check_quorum: true, early_election: true, ..config() }, 5);
         server.receive(2, 1, append(1, LogId::ZERO, &[1, 1], 0));
         let drawn = server.raft.deadline();
         server.pass(300);

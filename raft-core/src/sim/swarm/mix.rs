@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::sim::schedule::Dice;
-use crate::types::{Config, Lease, NodeId, Thrift};
+use crate::types::{Config, Lease, NodeId};
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -340,7 +340,7 @@ fn config(seed: u64, dice: &mut Dice) -> Config {
     config.commit_notification_delay =
         [0, 2, 50][(seed / 3 % 3) as usize] * millis(1).min(config.heartbeat_interval / 50);
     config.batch_delay = [0, 5, 60][(seed / 7 % 3) as usize] * millis(1);
-    config.thrift = (seed / 11 % 5 >= 2).then(Thrift::default);
+    config.early_election = seed / 11 % 5 >= 2;
     config.catch_up_bytes_per_second = [usize::MAX, 100_000, 20_000][(seed / 5 % 3) as usize];
     config.max_promotion_lag = [1000, 10, 0][(seed % 3) as usize];
     config

@@ -70,7 +70,6 @@ situations! {
     SessionEnded: 300, "a command was refused because its session had ended";
     Crash: 100, "a server crashed";
     Stopped: 20, "a server stopped: by a crash, because of its disk, or because its time was over";
-    DiedThrifty: 0, "a leader stopped with deferred entries (never happens: no entries are deferred)";
     AllCrashed: 300, "all servers were down at once";
     WritesLost: 100, "a crash lost writes that were not synced";
     WritesKept: 100, "a crash kept writes that were not synced";

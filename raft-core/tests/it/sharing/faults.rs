@@ -3,7 +3,7 @@
 use std::panic::catch_unwind;
 use std::time::Duration;
 
-use raft_core::{Config, Instant, NodeId, Thrift};
+use raft_core::{Config, Instant, NodeId};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 
@@ -18,7 +18,7 @@ fn mixed(group: u64, config: &mut Config) {
         config.election_timeout = Duration::from_millis(900);
     }
     config.quiesce_after = group.is_multiple_of(2).then(|| config.heartbeat_interval * 2);
-    config.thrift = group.is_multiple_of(3).then(Thrift::default);
+    config.early_election = group.is_multiple_of(3);
     config.catch_up_bytes_per_second = [RATE, RATE, RATE, RATE / 8, usize::MAX][group as usize % 5];
     config.max_inflight_bytes = [4 * MIB, 4 * MIB, MIB / 4][group as usize / 2 % 3];
     config.max_cached_bytes = 4 * MIB;

@@ -369,12 +369,6 @@ impl Collector for Figures {
                 let label = [("node", follower.id.to_string())];
                 ConstGauge::new(signed(follower.missing_entries)).encode(metric.encode_family(&label)?)?;
             }
-            let help = "Always 0: a leader defers no appends";
-            let mut metric = encoder.encode_descriptor("follower_deferred_appends", help, None, MetricType::Counter)?;
-            for follower in &status.followers {
-                let label = [("node", follower.id.to_string())];
-                ConstCounter::new(follower.deferred_appends).encode(metric.encode_family(&label)?)?;
-            }
         }
         Ok(())
     }

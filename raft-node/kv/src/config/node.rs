@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raft_core::{Lease, NodeId, Thrift};
+use raft_core::{Lease, NodeId};
 use raft_net::CongestionControl;
 use raft_node_api::MemberInfo;
 use raft_node_cluster::address::{is_same, parse_listen_address, parse_peer_address};
@@ -301,11 +301,12 @@ struct RaftSection {
     catch_up_bytes_per_second: Option<usize>,
     #[serde(deserialize_with = "word")]
     thrift: ThriftMode,
-    #[serde(deserialize_with = "millis")]
-    thrift_patience_ms: Option<u64>,
+    /// Has no effect. Files that began as a copy of the manual's sample have this key.
+    #[serde(rename = "thrift_patience_ms", deserialize_with = "millis")]
+    _thrift_patience_ms: Option<u64>,
 }
 
-/// Whether [`raft_core::Config::thrift`] is set. `Auto` and `Always` have the same effect.
+/// Whether [`raft_core::Config::early_election`] is on. `Auto` and `Always` have the same effect.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum ThriftMode {
@@ -554,10 +555,7 @@ impl RaftSection {
         ] {
             *switch = value.unwrap_or(*switch);
         }
-        let usual = config.thrift.unwrap_or_default();
-        let patience = millis("thrift_patience_ms", self.thrift_patience_ms, usual.patience)?;
-        let thrift = Thrift { patience, only_if_quicker: self.thrift == ThriftMode::Auto, ..usual };
-        config.thrift = (self.thrift != ThriftMode::Never).then_some(thrift);
+        config.early_election = self.thrift != ThriftMode::Never;
         config.priority = self.priority.unwrap_or(config.priority);
         config.max_promotion_lag = self.max_promotion_lag.unwrap_or(config.max_promotion_lag);
         if let Some(drift_per_mille) = self.lease_drift_per_mille {

@@ -158,7 +158,7 @@ fn values_in_other_forms_mean_the_same() {
         ("raft.priority", "7", &["'7'", "7.0"]),
         ("raft.pre_vote", "false", &["'false'", "'False'", "'no'", "0"]),
         ("metrics.timings", "true", &["'TRUE'", "'on'"]),
-        ("raft.thrift", "'always'", &["'Always'"]),
+        ("raft.thrift", "'never'", &["'Never'"]),
         ("storage.engine", "'rocksdb'", &["'RocksDB'", "' rocksdb'"]),
         ("log.format", "'json'", &["'JSON'"]),
         ("log.level", "'warn,raft_net=debug'", &["'WARNING, raft_net=debug,'"]),

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use raft_core::{Config, GroupId, NodeId, Thrift};
+use raft_core::{Config, GroupId, NodeId};
 
 /// How long a leader waits for another write that can carry the news of a commit. That saves one message for each
 /// follower.
@@ -35,7 +35,7 @@ pub fn suited(id: NodeId, seed: u64) -> Config {
     (config.commit_notification_delay, config.batch_delay) = (COMMIT_NOTIFICATION_DELAY, BATCH_DELAY);
     (config.max_append_bytes, config.max_inflight_bytes) = (APPEND_BYTES, INFLIGHT_BYTES);
     config.catch_up_bytes_per_second = CATCH_UP_RATE;
-    config.thrift = Some(Thrift::default());
+    config.early_election = true;
     config
 }
 

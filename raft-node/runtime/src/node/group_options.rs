@@ -15,8 +15,7 @@ use crate::{NodeBuilder, Raft};
 
 /// How long nothing must happen in a group before it goes to sleep.
 const QUIESCE_AFTER: Duration = Duration::from_secs(1);
-/// Followers hear of commits at multiples of this, in all groups at once, unless an append comes first. Deferred entries
-/// leave at the same moments.
+/// Followers hear of commits at multiples of this, in all groups at once, unless an append comes first.
 const COMMITS_ANNOUNCED_EVERY: Duration = Duration::from_millis(10);
 
 /// Settings of a group.

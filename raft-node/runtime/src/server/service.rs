@@ -397,8 +397,6 @@ impl Service {
         let mut metrics = (self.metrics)();
         metrics.insert("log.start".to_owned(), status.log_start.index.0);
         metrics.insert(LAST_TERM.to_owned(), status.last_log.term.0);
-        let deferred = status.followers.iter().map(|follower| follower.deferred_appends).sum();
-        metrics.insert("appends.deferred".to_owned(), deferred);
         let transfers = raft.metrics().snapshots.snapshot();
         let standing = readiness::standing(raft);
         let not_ready = readiness::not_ready(status, &transfers, &standing, raft.started_as());

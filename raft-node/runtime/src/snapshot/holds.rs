@@ -126,7 +126,6 @@ pub(super) mod tests {
             missing_entries: 0,
             missing_bytes: 0,
             missing_is_exact: true,
-            deferred_appends: 0,
             silent_for: std::time::Duration::ZERO,
         }
     }

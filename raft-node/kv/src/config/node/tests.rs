@@ -114,15 +114,13 @@ fn congestion_control_is_cubic_unless_the_file_says_bbr() {
 }
 
 #[test]
-fn thrift_is_the_default_of_the_core_unless_the_file_says_otherwise() {
-    let thrift = |more: &str| parse(&format!("{GOOD}[raft]\n{more}")).map(|config| config.raft.thrift);
-    let usual = Thrift { only_if_quicker: true, ..Thrift::default() };
-    assert_eq!((thrift(""), thrift("thrift = \"auto\"")), (Ok(Some(usual)), Ok(Some(usual))));
-    assert_eq!(thrift("thrift = \"never\""), Ok(None));
-    let always = Thrift { only_if_quicker: false, patience: Duration::from_millis(7), ..usual };
-    assert_eq!(thrift("thrift = \"always\"\nthrift_patience_ms = 7"), Ok(Some(always)));
-    assert!(thrift("thrift = \"yes\"").unwrap_err().contains("`auto`, `always`, `never`"));
-    assert!(thrift("thrift_patience_ms = 0").unwrap_err().contains("raft.thrift_patience_ms"));
+fn elections_are_early_unless_thrift_is_never() {
+    let is_early = |more: &str| parse(&format!("{GOOD}[raft]\n{more}")).map(|config| config.raft.early_election);
+    for more in ["", "thrift = \"auto\"", "thrift = \"always\"\nthrift_patience_ms = 7"] {
+        assert_eq!(is_early(more), Ok(true), "{more}");
+    }
+    assert_eq!(is_early("thrift = \"never\""), Ok(false));
+    assert!(is_early("thrift = \"yes\"").unwrap_err().contains("`auto`, `always`, `never`"));
 }
 
 #[test]
