@@ -34,7 +34,7 @@
 //! Snapshots travel on separate streams ([`snapshot`]) of the lowest priority, no faster than the receiver takes them.
 //!
 //! Packets travel over UDP. Where a handshake gets no answer, they travel in a TCP connection to the port of the same
-//! number, if the other node [listens there](BindOptions::tcp).
+//! number, if the other node [listens there](NetConfig::tcp).
 //!
 //! Failure detection is Raft's job. Idle timeouts here only replace dead connections and wake groups that sleep.
 //!
@@ -109,7 +109,7 @@ pub mod founding {
 }
 
 pub use quic::client::ClientEndpoint;
-pub use quic::config::{BindOptions, Limits, NetConfig};
+pub use quic::config::{Limits, NetConfig};
 pub use quic::congestion::CongestionControl;
 pub use quic::endpoint::{Certificates, ClientConnection, QuicTransport};
 pub use quic::error::{DialError, NetError};

@@ -1,7 +1,6 @@
 //! What every transport does for a node, and the events that it reports.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -62,14 +61,8 @@ pub enum Inbound {
     Introduced {
         /// Id of the node, from its certificate.
         peer: NodeId,
-        /// Source address of the connection. The node listens there, too: nodes dial from their listening socket.
-        address: SocketAddr,
-    },
-    /// Like [`Introduced`](Self::Introduced), between nodes whose certificates name hosts. Only the program has those.
-    IntroducedByHost {
-        /// Id of the node, as it states it.
-        peer: NodeId,
-        /// Its address (`host:port`), whose host its certificate names.
+        /// Where the node listens, as `host:port`. That is the source of the connection, since nodes dial from their listening
+        /// socket. If certificates name hosts, it is the address that the node states.
         address: String,
     },
     /// The transport can neither send nor receive any more, and will not recover: stop the node, and start it again.

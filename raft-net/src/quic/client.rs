@@ -46,7 +46,7 @@ impl ClientEndpoint {
     }
 
     /// Like [`new`](Self::new), for a node that forwards requests with its own certificate. Only nodes that were
-    /// [bound with forwarding](crate::QuicTransport::bind_with_forwarding) complete the handshake.
+    /// [with forwarding](crate::NetConfig::forwarding) complete the handshake.
     ///
     /// # Errors
     /// As for `new`.

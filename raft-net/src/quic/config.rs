@@ -22,6 +22,7 @@ const FIRST_SEND_WINDOW: u32 = 1 << 20;
 
 /// Settings of one node. [`NetConfig::new`] gives the defaults; change the fields you care about.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct NetConfig {
     /// This node. Its certificate must say the same.
     pub node: NodeId,
@@ -29,6 +30,9 @@ pub struct NetConfig {
     pub cluster: String,
     /// Where to listen (UDP). Port 0 takes any free port.
     pub listen: SocketAddr,
+    /// Further addresses to listen at, as etcd does: a wildcard here stands for both IPv4 and IPv6, and takes in the other
+    /// addresses with its port. If there are any, only `listen` must be free, and only for UDP; the others get a warning.
+    pub listen_at_each: Vec<SocketAddr>,
     /// The other nodes and their addresses, `host:port`, resolved at each dial. An entry for this node itself is
     /// ignored.
     pub peers: BTreeMap<NodeId, String>,
@@ -49,6 +53,17 @@ pub struct NetConfig {
     pub peer_check: PeerCheck,
     /// Sizes and times.
     pub limits: Limits,
+    /// Whether nodes of the cluster may also connect as clients do, with their own certificates
+    /// ([`ClientEndpoint::forwarding`](crate::ClientEndpoint::forwarding)). They need not be peers: the receiver of the
+    /// clients decides what each may do.
+    pub forwarding: bool,
+    /// For all that this node sends, to peers and to clients.
+    pub congestion_control: CongestionControl,
+    /// Whether the node also listens at the TCP port of the same number, for peers and clients whose UDP does not pass.
+    /// With or without this, it tries TCP for a peer that does not answer over UDP.
+    pub tcp: bool,
+    /// Whether peers are dialled over TCP at once, and never over UDP.
+    pub tcp_at_once: bool,
 }
 
 impl NetConfig {
@@ -58,6 +73,7 @@ impl NetConfig {
             node,
             cluster: cluster.into(),
             listen,
+            listen_at_each: Vec::new(),
             peers: BTreeMap::new(),
             elsewhere: BTreeMap::new(),
             about: Bytes::new(),
@@ -66,23 +82,12 @@ impl NetConfig {
             incarnation: OwnIncarnation::default(),
             peer_check: PeerCheck::default(),
             limits: Limits::default(),
+            forwarding: false,
+            congestion_control: CongestionControl::default(),
+            tcp: false,
+            tcp_at_once: false,
         }
     }
-}
-
-/// Further settings of a node, for [`QuicTransport::bind_with`](crate::QuicTransport::bind_with).
-#[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
-pub struct BindOptions {
-    /// Whether nodes may [connect as clients do](crate::QuicTransport::bind_with_forwarding).
-    pub forwarding: bool,
-    /// For all that this node sends, to peers and to clients.
-    pub congestion_control: CongestionControl,
-    /// Whether the node also listens at the TCP port of the same number, for peers and clients whose UDP does not pass.
-    /// With or without this, it tries TCP for a peer that does not answer over UDP.
-    pub tcp: bool,
-    /// Whether peers are dialled over TCP at once, and never over UDP.
-    pub tcp_at_once: bool,
 }
 
 /// Sizes and times. The defaults are based on measurements.

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::AbortHandle;
 
-use crate::quic::config::{BindOptions, Limits, NetConfig, with_first_windows};
+use crate::quic::config::{Limits, NetConfig, with_first_windows};
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{Dial, keep_dialling, keep_knocking};
 use crate::quic::endpoints::{Endpoints, Sockets};
@@ -54,7 +54,7 @@ const DISTANT: Duration = Duration::from_millis(5);
 pub struct ClientConnection {
     /// The connection. The client may open bidirectional streams, [`Limits::max_client_streams`] at a time.
     pub connection: Connection,
-    /// The name in the client's certificate. For a node that [forwards](QuicTransport::bind_with_forwarding) it is
+    /// The name in the client's certificate. For a node that [forwards](NetConfig::forwarding) it is
     /// like `node 2`, which no client can be called.
     pub name: String,
 }
@@ -83,7 +83,9 @@ pub(crate) struct Shared {
     pub(crate) tls: watch::Sender<TlsIdentity>,
     pub(crate) dialling: Mutex<ClientConfig>,
     accepting: Mutex<ServerConfig>,
-    pub(crate) options: BindOptions,
+    forwarding: bool,
+    pub(crate) congestion_control: CongestionControl,
+    tcp_at_once: bool,
     pub(crate) founding: founding::State,
     /// Notified when the addresses of the peers are those of a committed membership.
     pub(crate) addresses_committed: watch::Sender<()>,
@@ -131,7 +133,7 @@ impl Shared {
 
     /// When TCP is tried in a dial that has this `timeout`.
     pub(crate) fn fallback(&self, timeout: Duration) -> Fallback {
-        Fallback::new(self.options.tcp_at_once, timeout)
+        Fallback::new(self.tcp_at_once, timeout)
     }
 
     /// Whether `ip` is a known address of a peer.
@@ -251,8 +253,8 @@ impl Certificates {
     pub fn replace(&self, tls: &TlsIdentity) -> Result<(), NetError> {
         let Some(shared) = self.0.upgrade() else { return Ok(()) };
         tls.expect_node(&shared.cluster, shared.node)?;
-        let server = accepting(tls, &shared.limits, shared.options)?;
-        let client = dialling(tls, &shared.limits, shared.options.congestion_control, ALPN_NODE)?;
+        let server = accepting(tls, &shared.limits, shared.forwarding, shared.congestion_control)?;
+        let client = dialling(tls, &shared.limits, shared.congestion_control, ALPN_NODE)?;
         for endpoint in shared.endpoints.all() {
             endpoint.set_server_config(Some(server.clone()));
         }
@@ -288,59 +290,17 @@ impl QuicTransport {
         inbound: mpsc::Sender<Inbound>,
         clients: mpsc::Sender<ClientConnection>,
     ) -> Result<Self, NetError> {
-        Self::bind_with(config, BindOptions::default(), inbound, clients)
-    }
-
-    /// Like [`bind`](Self::bind), but nodes of the cluster may also connect as clients do, with their own certificates
-    /// ([`ClientEndpoint::forwarding`](crate::ClientEndpoint::forwarding)). They need not be peers: the receiver of
-    /// `clients` decides what each may do.
-    ///
-    /// # Errors
-    /// As for `bind`.
-    pub fn bind_with_forwarding(
-        config: NetConfig,
-        inbound: mpsc::Sender<Inbound>,
-        clients: mpsc::Sender<ClientConnection>,
-    ) -> Result<Self, NetError> {
-        Self::bind_with(config, BindOptions { forwarding: true, ..BindOptions::default() }, inbound, clients)
-    }
-
-    /// Like [`bind`](Self::bind), with further settings.
-    ///
-    /// # Errors
-    /// As for `bind`.
-    pub fn bind_with(
-        config: NetConfig,
-        options: BindOptions,
-        inbound: mpsc::Sender<Inbound>,
-        clients: mpsc::Sender<ClientConnection>,
-    ) -> Result<Self, NetError> {
-        Self::bind_at_each(config, &[], options, inbound, clients)
-    }
-
-    /// Like [`bind_with`](Self::bind_with), but also listens at `each` address, as etcd does: a wildcard there stands for
-    /// both IPv4 and IPv6, and takes in the other addresses with its port.
-    ///
-    /// # Errors
-    /// As for `bind`. Only [`NetConfig::listen`] must be free, and only for UDP; of the others it warns.
-    #[doc(hidden)]
-    pub fn bind_at_each(
-        config: NetConfig,
-        each: &[SocketAddr],
-        options: BindOptions,
-        inbound: mpsc::Sender<Inbound>,
-        clients: mpsc::Sender<ClientConnection>,
-    ) -> Result<Self, NetError> {
         let NetConfig { node, cluster, listen, peers, tls, data_dir, incarnation, peer_check, limits, .. } = config;
-        let NetConfig { elsewhere, about, .. } = config;
+        let NetConfig { listen_at_each, elsewhere, about, forwarding, congestion_control, tcp, tcp_at_once, .. } =
+            config;
         limits.check().map_err(|(key, reason)| NetError::Setting { key, reason })?;
         if about.len() > MAX_ABOUT {
             return Err(NetError::Setting { key: "about", reason: "is longer than 448 bytes" });
         }
         tls.expect_node(&cluster, node)?;
         let runtime = Handle::try_current().map_err(|_| NetError::NoRuntime)?;
-        let server = accepting(&tls, &limits, options)?;
-        let sockets = Sockets::bind(listen, each, options.tcp, &limits)?;
+        let server = accepting(&tls, &limits, forwarding, congestion_control)?;
+        let sockets = Sockets::bind(listen, &listen_at_each, tcp, &limits)?;
         let (endpoints, listeners) = Endpoints::of_node(sockets, &server, data_dir.as_deref(), &limits)?;
         let shared = Arc::new(Shared {
             node,
@@ -349,10 +309,12 @@ impl QuicTransport {
             peer_check,
             about,
             elsewhere,
-            dialling: Mutex::new(dialling(&tls, &limits, options.congestion_control, ALPN_NODE)?),
+            dialling: Mutex::new(dialling(&tls, &limits, congestion_control, ALPN_NODE)?),
             accepting: Mutex::new(server),
             tls: watch::Sender::new(tls),
-            options,
+            forwarding,
+            congestion_control,
+            tcp_at_once,
             founding: founding::State::default(),
             addresses_committed: watch::Sender::default(),
             wide_clients: Semaphore::new(WIDE_CLIENTS),
@@ -486,9 +448,14 @@ impl Transport for QuicTransport {
     }
 }
 
-fn accepting(tls: &TlsIdentity, limits: &Limits, options: BindOptions) -> Result<ServerConfig, NetError> {
-    let mut config = ServerConfig::with_crypto(Arc::new(tls.server_config(options.forwarding)?));
-    let transport = with_first_windows(limits.transport(options.congestion_control));
+fn accepting(
+    tls: &TlsIdentity,
+    limits: &Limits,
+    forwarding: bool,
+    congestion_control: CongestionControl,
+) -> Result<ServerConfig, NetError> {
+    let mut config = ServerConfig::with_crypto(Arc::new(tls.server_config(forwarding)?));
+    let transport = with_first_windows(limits.transport(congestion_control));
     // Nodes do not roam: their address does not change in the middle of a connection.
     config.migration(false).max_incoming(64).transport_config(Arc::new(transport));
     Ok(config)
@@ -709,7 +676,7 @@ async fn identify_by_host(
 async fn shake_hands(shared: &Shared, incoming: Incoming) -> Result<Connection, ConnectionError> {
     let Some(payload) = mtu::told(&incoming.orig_dst_cid()) else { return incoming.await };
     let mut config = shared.accepting.lock().clone();
-    config.transport_config(Arc::new(shared.limits.transport_to_client(payload, shared.options.congestion_control)));
+    config.transport_config(Arc::new(shared.limits.transport_to_client(payload, shared.congestion_control)));
     incoming.accept_with(Arc::new(config))?.await
 }
 
@@ -774,11 +741,8 @@ fn admit(shared: &Shared, connection: &Connection, name: CertifiedName) -> Resul
 async fn introduce(shared: &Shared, connection: &Connection, peer: NodeId, stated_address: Option<String>) {
     let address = origin(connection);
     tracing::info!(%peer, %address, "a node of the cluster introduces itself");
-    let event = match stated_address {
-        Some(address) => Inbound::IntroducedByHost { peer, address },
-        None => Inbound::Introduced { peer, address },
-    };
-    let _ = shared.inbound.send(event).await;
+    let address = stated_address.unwrap_or_else(|| address.to_string());
+    let _ = shared.inbound.send(Inbound::Introduced { peer, address }).await;
     // A node with a lower id dials again in a moment; one with a higher id waits to be dialled.
     let code = if peer < shared.node { CloseCode::CannotTell } else { CloseCode::WrongDirection };
     code.close(connection, "not known here until now");

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) fn dial(shared: &Shared, peer: NodeId, address: &str) -> Option<Dial> {
     let tls = shared.tls.borrow().clone();
     // The transport has made the same settings for its peers, so this does not fail.
-    let config = dialling(&tls, &shared.limits, shared.options.congestion_control, ALPN_INQUIRY).ok()?;
+    let config = dialling(&tls, &shared.limits, shared.congestion_control, ALPN_INQUIRY).ok()?;
     let (endpoints, home) = (shared.endpoints.clone(), address.to_owned());
     Some(Dial {
         endpoints,

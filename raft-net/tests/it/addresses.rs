@@ -2,9 +2,7 @@
 
 use std::net::{SocketAddr, UdpSocket};
 
-use raft_core::NodeId;
-use raft_net::{BindOptions, ClientEndpoint, Inbound, Limits, NetConfig, NetError, QuicTransport, Transport as _};
-use tokio::sync::mpsc;
+use raft_net::{ClientEndpoint, Inbound, Limits, NetError, Transport as _};
 
 use crate::support::{Node, Pki, soon};
 
@@ -30,10 +28,10 @@ fn listening_at(pki: &Pki, hosts: &[&str]) -> Node {
 }
 
 fn start(pki: &Pki, each: &[SocketAddr]) -> Result<Node, NetError> {
-    let ((inbound, inbox), (client_sender, clients)) = (mpsc::channel(1024), mpsc::channel(16));
-    let config = NetConfig { listen: each[0], ..pki.config(1) };
-    let transport = QuicTransport::bind_at_each(config, each, BindOptions::default(), inbound, client_sender)?;
-    Ok(Node { id: NodeId(1), address: transport.local_addr()?, transport, inbox, clients })
+    let mut config = pki.config(1);
+    config.listen = each[0];
+    config.listen_at_each = each.to_vec();
+    Node::bind(config, 1024)
 }
 
 async fn assert_serves(pki: &Pki, node: &mut Node, host: &str) {
@@ -44,11 +42,11 @@ async fn assert_serves(pki: &Pki, node: &mut Node, host: &str) {
 
 /// The address from which `node` dials a peer at this host.
 async fn source_towards(pki: &Pki, node: &mut Node, host: &str) -> SocketAddr {
-    let mut peer = Node::start(NetConfig { listen: at(host, 0), ..pki.config(2) });
+    let mut peer = Node::start(pki.config_with(2, |config| config.listen = at(host, 0)));
     peer.transport.take_introductions(true);
     node.transport.set_peers(&[(peer.id, peer.address.to_string())].into());
     match peer.next().await {
-        Inbound::Introduced { address, .. } => address,
+        Inbound::Introduced { address, .. } => address.parse().unwrap(),
         other => panic!("{other:?}"),
     }
 }

@@ -314,7 +314,7 @@ async fn a_failed_handshake_says_whose_certificate_is_at_fault_and_why() {
         said.contains("this end's certificate, which has expired at 2") && said.contains("its clock says 2"),
         "{said}"
     );
-    let said = complaint(&alice, &Node::start(NetConfig { tls, ..pki.config(1) })).await;
+    let said = complaint(&alice, &Node::start(pki.config_with(1, |config| config.tls = tls))).await;
     assert!(
         said.contains("its certificate has expired at 2") && said.contains("this machine's clock says 2"),
         "{said}"

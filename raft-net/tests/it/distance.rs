@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quinn::Connection;
 use raft_core::{Entries, Message, NodeId};
-use raft_net::{BindOptions, ClientEndpoint, CongestionControl, Limits, QuicTransport};
+use raft_net::{ClientEndpoint, CongestionControl, Limits, QuicTransport};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -81,11 +81,10 @@ async fn each_end_sends_with_its_own_congestion_control() {
     let used = |end: &Connection| if end.congestion_state().metrics().ssthresh.is_some() { Cubic } else { Bbr };
     let pki = Pki::new();
     for (of_node, of_client) in [(Bbr, Cubic), (Cubic, Bbr)] {
-        let mut options = BindOptions::default();
-        options.congestion_control = of_node;
+        let config = pki.config_with(1, |config| config.congestion_control = of_node);
         let (inbound, _inbox) = mpsc::channel(16);
         let (client_sender, mut clients) = mpsc::channel(16);
-        let node = QuicTransport::bind_with(pki.config(1), options, inbound, client_sender).unwrap();
+        let node = QuicTransport::bind(config, inbound, client_sender).unwrap();
         let endpoint = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap();
         let endpoint = endpoint.with_congestion_control(of_client);
         let dialled = endpoint.connect(NodeId(1), &node.local_addr().unwrap().to_string()).await.unwrap();

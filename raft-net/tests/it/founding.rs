@@ -4,21 +4,17 @@ use std::sync::Arc;
 
 use raft_core::NodeId;
 use raft_net::founding::{Answer, Asker, FoundingId, Foundings, Question, Rules, Stated};
-use raft_net::{ClientEndpoint, CloseCode, Inbound, Limits, NetConfig, QuicTransport, Transport as _};
-use tokio::sync::mpsc;
+use raft_net::{ClientEndpoint, CloseCode, Inbound, Limits, NetConfig, Transport as _};
 
-use super::support::{CLUSTER, Node, Pki, connect, heartbeat, on_the_way, options, soon};
+use super::support::{CLUSTER, Node, Pki, connect, heartbeat, on_the_way, soon};
 
 fn foundings(node: &Node) -> Foundings {
     node.transport.reports().foundings()
 }
 
-fn start(config: NetConfig, stated: Stated) -> Node {
-    let ((inbound, inbox), (client_sender, clients)) = (mpsc::channel(1024), mpsc::channel(16));
-    let (id, mut options) = (config.node, options());
-    options.forwarding = true;
-    let transport = QuicTransport::bind_with(config, options, inbound, client_sender).unwrap();
-    let node = Node { id, address: transport.local_addr().unwrap(), transport, inbox, clients };
+fn start(mut config: NetConfig, stated: Stated) -> Node {
+    config.forwarding = true;
+    let node = Node::start(config);
     foundings(&node).state(stated);
     foundings(&node).judge_by(Arc::new(NoFounders));
     node
@@ -55,7 +51,7 @@ async fn peers_with_different_ids_exchange_nothing_and_name_each_other() {
     let pki = Pki::new();
     let mut nodes = [1, 2].map(|id| {
         let about = "its address".into();
-        start(NetConfig { about, ..pki.config(id) }, another())
+        start(pki.config_with(id, |config| config.about = about), another())
     });
     let peers = nodes.iter().map(|node| (node.id, node.address.to_string())).collect();
     nodes.iter_mut().for_each(|node| node.transport.set_peers(&peers));
@@ -136,12 +132,14 @@ async fn any_node_of_the_authority_answers_an_inquiry_and_no_other() {
     let ask = async |node: Node| foundings(&asker).ask(NodeId(2), &node.address.to_string(), question).await;
     let answer = Answer { has_committed: true, admits: true, was_recovered: true };
     assert_eq!(ask(start(pki.config(7), another())).await, Some(answer));
-    let renamed = NetConfig { cluster: "other".into(), tls: pki.identity(&pki.node("other", 2)), ..pki.config(2) };
+    let mut renamed = pki.config(2);
+    renamed.cluster = "other".into();
+    renamed.tls = pki.identity(&pki.node("other", 2));
     assert_eq!(ask(start(renamed, another())).await, Some(Answer { admits: false, ..answer }));
     assert_eq!(ask(Node::start(pki.config(2))).await, None, "it has no rules");
     // This node trusts the asker's authority, but its own certificate is from another.
     let (own, both) =
         (foreign.node(CLUSTER, 2), [&pki, &foreign].map(|pki| pki.0.credentials().cert_pem.clone()).concat());
     let tls = raft_net::TlsIdentity::from_pem(&both, &own.cert_pem, &own.key_pem).unwrap();
-    assert_eq!(ask(start(NetConfig { tls, ..pki.config(2) }, another())).await, None);
+    assert_eq!(ask(start(pki.config_with(2, |config| config.tls = tls), another())).await, None);
 }

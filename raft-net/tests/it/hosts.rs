@@ -11,15 +11,14 @@ use raft_net::founding::{Answer, Asker, Question, Rules};
 use raft_net::hosts::{Holder, HostFiles, SecretPeers};
 use raft_net::pki::{CertificateAuthority, Credentials};
 use raft_net::{ALPN_CLIENT, ALPN_HOST, ALPN_HOST_FORWARD, ALPN_NODE, ClientEndpoint, Inbound, Limits};
-use raft_net::{NetConfig, QuicTransport, TlsIdentity, Transport as _};
+use raft_net::{NetConfig, TlsIdentity, Transport as _};
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, CertificateRevocationListParams, DnType, Issuer, KeyPair, RevokedCertParams};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tempfile::TempDir;
-use tokio::sync::mpsc;
 
-use super::support::{CLUSTER, Node, Pki, connect, heartbeat, on_the_way, options, soon, way_to_node, way_to_server};
+use super::support::{CLUSTER, Node, Pki, connect, heartbeat, on_the_way, soon, way_to_node, way_to_server};
 
 const BOTH: &[ExtendedKeyUsagePurpose] = &[ServerAuth, ClientAuth];
 /// The hosts of node 1, of node 2, and of no member.
@@ -202,12 +201,9 @@ fn identity(id: u64, host: &str, files: &HostFiles) -> TlsIdentity {
 }
 
 fn start(id: u64, host: &str, tls: TlsIdentity) -> Node {
-    let ((inbound, inbox), (client_sender, clients)) = (mpsc::channel(1024), mpsc::channel(16));
-    let mut options = options();
-    options.forwarding = true;
-    let config = NetConfig::new(NodeId(id), CLUSTER, any_port(host), tls);
-    let transport = QuicTransport::bind_with(config, options, inbound, client_sender).unwrap();
-    Node { id: NodeId(id), address: transport.local_addr().unwrap(), transport, inbox, clients }
+    let mut config = NetConfig::new(NodeId(id), CLUSTER, any_port(host), tls);
+    config.forwarding = true;
+    Node::start(config)
 }
 
 /// Node 2, which has node 1 as its peer at this host. Nobody listens there.
@@ -428,7 +424,7 @@ async fn a_stranger_is_introduced_with_the_address_that_its_certificate_names() 
     node.transport.take_introductions(true);
     let stated = (CLUSTER, 1, "localhost:2380", Some(2));
     let _connection = ca.call(&node, &ca.issue(&["localhost"], BOTH), "127.0.0.1", ALPN_HOST, stated).await.unwrap();
-    assert_eq!(node.next().await, Inbound::IntroducedByHost { peer: NodeId(1), address: "localhost:2380".to_owned() });
+    assert_eq!(node.next().await, Inbound::Introduced { peer: NodeId(1), address: "localhost:2380".to_owned() });
 }
 
 #[tokio::test]

@@ -17,7 +17,7 @@ async fn who_knows_nobody_hears_who_wants_it_and_where_that_one_is() {
         newcomer.transport.take_introductions(true);
         member.transport.set_peers(&[(newcomer.id, newcomer.address.to_string())].into());
         // The event may come again before the member is a peer.
-        let introduced = Inbound::Introduced { peer: member.id, address: member.address };
+        let introduced = Inbound::Introduced { peer: member.id, address: member.address.to_string() };
         assert_eq!(newcomer.next().await, introduced);
         newcomer.transport.set_peers(&[(member.id, member.address.to_string())].into());
         newcomer.link_reset(member.id).await;
@@ -50,7 +50,8 @@ async fn only_nodes_of_the_cluster_introduce_themselves_and_only_where_they_may(
     }
     assert!(node.inbox.try_recv().is_err(), "nobody was introduced");
     assert_eq!(refusal(&pki, pki.node(CLUSTER, 1), address).await, CloseCode::CannotTell as u64);
-    let Inbound::Introduced { peer: NodeId(1), address: SocketAddr::V4(_) } = node.next().await else { panic!() };
+    let Inbound::Introduced { peer: NodeId(1), address: source } = node.next().await else { panic!() };
+    assert!(source.parse::<SocketAddr>().unwrap().is_ipv4());
     assert_eq!(node.stats().rejected(Reject::WrongNode), 0);
     node.transport.take_introductions(false);
     assert_eq!(refusal(&pki, pki.node(CLUSTER, 1), address).await, CloseCode::WrongNode as u64);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::NodeId;
-use raft_net::{Inbound, NetConfig, NetError, Transport};
+use raft_net::{Inbound, NetError, Transport};
 
 use crate::support::{Node, Pki, heartbeat, soon};
 
@@ -21,7 +21,7 @@ async fn a_peer_is_found_elsewhere() {
     let pki = Pki::new();
     let mut two = Node::start(pki.config(2));
     let elsewhere = [(NodeId(2), two.address.to_string())].into();
-    let mut one = Node::start(NetConfig { elsewhere, ..pki.config(1) });
+    let mut one = Node::start(pki.config_with(1, |config| config.elsewhere = elsewhere));
     one.transport.set_peers(&[(NodeId(2), nowhere())].into());
     two.transport.set_peers(&[(NodeId(1), one.address.to_string())].into());
     one.link_reset(NodeId(2)).await;
@@ -101,7 +101,10 @@ async fn who_has_moved_is_found_where_it_comes_from() {
     let (limits, listen) = (pki.config(2).limits, two.address);
     drop(two);
     one.link_reset(NodeId(2)).await;
-    let mut two = Node::restart(&NetConfig { listen, limits, ..pki.config(2) }).await;
+    let mut config = pki.config(2);
+    config.listen = listen;
+    config.limits = limits;
+    let mut two = Node::restart(&config).await;
     two.transport.set_peers(&[(NodeId(1), nowhere())].into());
     one.link_reset(NodeId(2)).await;
     one.send(heartbeat(1, 2, 7));
@@ -112,7 +115,7 @@ async fn who_has_moved_is_found_where_it_comes_from() {
 async fn each_hears_what_the_other_says_of_itself() {
     let pki = Pki::new();
     let about = Bytes::from(vec![7; 448]);
-    let mut one = Node::start(NetConfig { about: about.clone(), ..pki.config(1) });
+    let mut one = Node::start(pki.config_with(1, |config| config.about = about.clone()));
     let mut two = Node::start(pki.config(2));
     one.transport.set_peers(&[(NodeId(2), two.address.to_string())].into());
     two.transport.set_peers(&[(NodeId(1), one.address.to_string())].into());
@@ -130,7 +133,7 @@ async fn each_hears_what_the_other_says_of_itself() {
     }
     let (inbound, _inbox) = tokio::sync::mpsc::channel(1);
     let (clients, _clients) = tokio::sync::mpsc::channel(1);
-    let wordy = NetConfig { about: vec![7; 449].into(), ..pki.config(3) };
+    let wordy = pki.config_with(3, |config| config.about = vec![7; 449].into());
     let refused = raft_net::QuicTransport::bind(wordy, inbound, clients);
     assert!(matches!(refused, Err(NetError::Setting { key: "about", .. })));
 }

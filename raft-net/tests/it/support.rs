@@ -12,7 +12,7 @@ use raft_core::{
 };
 use raft_net::pki::{CertificateAuthority, Credentials, DEFAULT_VALIDITY};
 use raft_net::{
-    BindOptions, ClientConnection, ClientEndpoint, Inbound, NetConfig, NetStats, QuicTransport, TlsIdentity, Transport,
+    ClientConnection, ClientEndpoint, Inbound, NetConfig, NetError, NetStats, QuicTransport, TlsIdentity, Transport,
 };
 use rcgen::{CertificateParams, Issuer, KeyPair};
 use rustls::pki_types::pem::PemObject;
@@ -33,11 +33,10 @@ pub(crate) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
 }
 
 /// For a node that is reached, and dials, in the way that is being tested.
-pub(crate) fn options() -> BindOptions {
-    let mut options = BindOptions::default();
-    options.tcp = OVER_TCP;
-    options.tcp_at_once = OVER_TCP;
-    options
+pub(crate) fn in_the_tested_way(mut config: NetConfig) -> NetConfig {
+    config.tcp = OVER_TCP;
+    config.tcp_at_once = OVER_TCP;
+    config
 }
 
 /// The same for a client.
@@ -89,6 +88,12 @@ impl Pki {
         NetConfig::new(NodeId(id), CLUSTER, listen, self.identity(&self.node(CLUSTER, id)))
     }
 
+    pub(crate) fn config_with(&self, id: u64, change: impl FnOnce(&mut NetConfig)) -> NetConfig {
+        let mut config = self.config(id);
+        change(&mut config);
+        config
+    }
+
     /// Dials by hand, with a certificate or without.
     pub(crate) async fn dial(
         &self,
@@ -136,29 +141,25 @@ impl Node {
     }
 
     pub(crate) fn with_inbox(config: NetConfig, capacity: usize) -> Node {
-        Node::with_options(config, options(), capacity)
+        Node::bind(in_the_tested_way(config), capacity).unwrap()
     }
 
-    pub(crate) fn with_options(config: NetConfig, options: BindOptions, capacity: usize) -> Node {
+    pub(crate) fn bind(config: NetConfig, capacity: usize) -> Result<Node, NetError> {
         let id = config.node;
         let (inbound, inbox) = mpsc::channel(capacity);
         let (client_sender, clients) = mpsc::channel(16);
-        let transport = QuicTransport::bind_with(config, options, inbound, client_sender).unwrap();
-        let address = transport.local_addr().unwrap();
-        Node { id, transport, inbox, clients, address }
+        let transport = QuicTransport::bind(config, inbound, client_sender)?;
+        let address = transport.local_addr()?;
+        Ok(Node { id, transport, inbox, clients, address })
     }
 
     /// Starts a node on an address that another socket may be about to release.
     pub(crate) async fn restart(config: &NetConfig) -> Node {
         let attempt = async {
             loop {
-                let (inbound, inbox) = mpsc::channel(1024);
-                let (client_sender, clients) = mpsc::channel(16);
-                match QuicTransport::bind_with(config.clone(), options(), inbound, client_sender) {
-                    Ok(transport) => {
-                        return Node { id: config.node, transport, inbox, clients, address: config.listen };
-                    }
-                    Err(raft_net::NetError::AddressInUse(_) | raft_net::NetError::BindTcp { .. }) => {
+                match Node::bind(in_the_tested_way(config.clone()), 1024) {
+                    Ok(node) => return node,
+                    Err(NetError::AddressInUse(_) | NetError::BindTcp { .. }) => {
                         tokio::time::sleep(Duration::from_millis(10)).await;
                     }
                     Err(other) => panic!("{other}"),

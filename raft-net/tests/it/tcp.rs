@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
-use raft_net::{BindOptions, ClientEndpoint, Limits, NetConfig, NetError, QuicTransport, Transport as _};
+use raft_net::{ClientEndpoint, Limits, NetConfig, NetError, Transport as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::bridge::PREFACE;
@@ -17,20 +16,15 @@ use crate::support::{Node, Pki, append, connect, heartbeat, soon};
 
 const DAY: Duration = Duration::from_hours(24);
 
-fn with_tcp() -> BindOptions {
-    let mut options = BindOptions::default();
-    options.tcp = true;
-    options
-}
-
-fn start(config: NetConfig) -> Node {
-    Node::with_options(config, with_tcp(), 1024)
+fn start(mut config: NetConfig) -> Node {
+    config.tcp = true;
+    Node::bind(config, 1024).unwrap()
 }
 
 /// A node at which nothing ends by a timeout.
 fn start_without_timeouts(pki: &Pki, id: u64) -> Node {
     let limits = Limits { idle_timeout: DAY, handshake_timeout: DAY, ..Limits::default() };
-    start(NetConfig { limits, ..pki.config(id) })
+    start(pki.config_with(id, |config| config.limits = limits))
 }
 
 fn uses_tcp(node: &Node, peer: NodeId) -> bool {
@@ -141,7 +135,7 @@ async fn a_client_falls_back_by_itself_and_leaves_no_connection_behind() {
 async fn the_tcp_port_is_closed_unless_it_is_asked_for() {
     let pki = Pki::new();
     // No other test listens at this host.
-    let node = Node::start(NetConfig { listen: ([127, 0, 0, 77], 0).into(), ..pki.config(1) });
+    let node = Node::start(pki.config_with(1, |config| config.listen = ([127, 0, 0, 77], 0).into()));
     let client = ClientEndpoint::new(&pki.identity(&pki.client("alice")), Limits::default()).unwrap().over_tcp();
     let error = client.connect(node.id, &node.address.to_string()).await.unwrap_err().to_string();
     assert!(error.contains("over TCP") && error.contains("refused"), "{error}");
@@ -153,11 +147,14 @@ async fn a_tcp_port_that_is_taken_ends_the_start_except_in_place_of_etcd() {
     let taken = TcpListener::bind("127.0.0.78:0").await.unwrap();
     let listen = taken.local_addr().unwrap();
     let bind = |each: &[SocketAddr]| {
-        let config = NetConfig { listen, ..pki.config(1) };
-        QuicTransport::bind_at_each(config, each, with_tcp(), mpsc::channel(1).0, mpsc::channel(1).0)
+        let mut config = pki.config(1);
+        config.listen = listen;
+        config.listen_at_each = each.to_vec();
+        config.tcp = true;
+        Node::bind(config, 1).map(|node| node.address)
     };
     assert!(matches!(bind(&[]), Err(NetError::BindTcp { address, .. }) if address == listen));
-    assert_eq!(bind(&[listen]).unwrap().local_addr().unwrap(), listen);
+    assert_eq!(bind(&[listen]).unwrap(), listen);
 }
 
 #[tokio::test]
@@ -174,7 +171,7 @@ async fn another_protocol_or_a_wrong_length_closes_the_connection() {
 #[tokio::test]
 async fn a_caller_without_a_handshake_has_little_time() {
     let limits = Limits { idle_timeout: DAY, handshake_timeout: Duration::from_millis(50), ..Limits::default() };
-    let node = start(NetConfig { limits, ..Pki::new().config(1) });
+    let node = start(Pki::new().config_with(1, |config| config.limits = limits));
     for sent in [&[][..], &PREFACE[..4], PREFACE, &[PREFACE, &[100, 0, 1]].concat()] {
         let mut stream = TcpStream::connect(node.address).await.unwrap();
         stream.write_all(sent).await.unwrap();

@@ -323,10 +323,6 @@ impl<T: Transport> Host<T> {
             Happened::Network(Inbound::Refused { peer, code, reason }) => self.refused(peer, code, reason),
             Happened::Network(Inbound::Introduced { peer, address }) => {
                 let Outlets { roster, transport, .. } = &mut self.outlets;
-                roster.introduce(peer, &address.to_string(), transport);
-            }
-            Happened::Network(Inbound::IntroducedByHost { peer, address }) => {
-                let Outlets { roster, transport, .. } = &mut self.outlets;
                 roster.introduce(peer, &address, transport);
             }
             Happened::Network(Inbound::About { peer, about }) => self.tells(peer, &about),

@@ -146,7 +146,7 @@ impl<M: StateMachine> Builder<M> {
     /// Lets other nodes connect to the [service](Self::serve_clients), with their own certificates. For `Replica` and the program.
     #[doc(hidden)]
     pub fn accept_forwarding(mut self) -> Self {
-        self.start.bind_options.forwarding = true;
+        self.start.forwarding = true;
         self
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{Config, GroupId, LogIndex, NodeId};
 use raft_net::{
-    BindOptions, Certificates, ClientConnection, Inbound, NetConfig, QuicTransport, TlsIdentity, Transport,
+    Certificates, ClientConnection, CongestionControl, Inbound, NetConfig, QuicTransport, TlsIdentity, Transport,
 };
 use raft_node_api::MemberInfo;
 use raft_storage::{Identity, Storage, StorageError, Store, StoreOptions};
@@ -56,7 +56,10 @@ pub(crate) struct Start {
     pub(crate) storage: StoreOptions,
     pub(crate) applier_threads: usize,
     pub(crate) timings: bool,
-    pub(crate) bind_options: BindOptions,
+    pub(crate) forwarding: bool,
+    pub(crate) congestion_control: CongestionControl,
+    pub(crate) tcp: bool,
+    pub(crate) tcp_at_once: bool,
     pub(crate) started_as: StartedAs,
     /// Whether a node with one group is to join a cluster. `None` for a node with many groups.
     pub(crate) join: Option<bool>,
@@ -97,13 +100,13 @@ macro_rules! node_settings {
 
         /// Also listens at the TCP port of the same number, for peers and clients whose UDP does not pass. Off by default.
         pub fn tcp(mut self, listens: bool) -> Self {
-            self.start.bind_options.tcp = listens;
+            self.start.tcp = listens;
             self
         }
 
         /// Dials peers over TCP at once, and not only when UDP brings no answer. Off by default.
         pub fn tcp_at_once(mut self, at_once: bool) -> Self {
-            self.start.bind_options.tcp_at_once = at_once;
+            self.start.tcp_at_once = at_once;
             self
         }
 
@@ -137,7 +140,7 @@ macro_rules! node_settings {
 
         /// The congestion control for all that this node sends. Cubic by default.
         pub fn congestion_control(mut self, algorithm: raft_net::CongestionControl) -> Self {
-            self.start.bind_options.congestion_control = algorithm;
+            self.start.congestion_control = algorithm;
             self
         }
 
@@ -201,9 +204,8 @@ impl Start {
     /// Prepares a node with a log on the disk, and QUIC.
     pub(crate) fn quic(self) -> Result<Prepared<Store, QuicTransport>, StartError> {
         let site = self.site()?;
-        let bind_options = self.bind_options;
         let join = self.join;
-        let each = self.listen_at_each.clone();
+        let Start { listen_at_each, forwarding, congestion_control, tcp, tcp_at_once, .. } = self;
         let Start { cluster, data_dir, listen, tls, renewed_tls, limits, storage: options, peers: elsewhere, .. } =
             self;
         let cluster = cluster.ok_or(StartError::Missing("identity"))?;
@@ -243,7 +245,12 @@ impl Start {
             (net.elsewhere, net.about) = (elsewhere, about);
             let room = Room { frame: limits.max_append_frame, queue: limits.append_queue_bytes };
             net.limits = limits;
-            let transport = QuicTransport::bind_at_each(net, &each, bind_options, inbound, client_sender)?;
+            net.listen_at_each = listen_at_each;
+            net.forwarding = forwarding;
+            net.congestion_control = congestion_control;
+            net.tcp = tcp;
+            net.tcp_at_once = tcp_at_once;
+            let transport = QuicTransport::bind(net, inbound, client_sender)?;
             if let Some(renewed) = renewed_tls {
                 tokio::spawn(renew(transport.certificates(), renewed));
             }
