@@ -7,6 +7,7 @@ use raft_core::NodeId;
 use raft_net::{PeerIdentity, TlsIdentity};
 
 use crate::Error;
+use crate::link::MAX_RESPONSE_BYTES;
 
 /// Settings of a [`Client`](crate::Client).
 #[derive(Clone, Debug)]
@@ -33,15 +34,9 @@ pub struct ClientConfig {
     /// `attempt_timeout`, is repeated where writes go, in what is left of `timeout`. Later reads go to the next of these
     /// nodes, if there is one. Meanwhile the node that failed gets a copy of a read, once a second at most, until it answers.
     pub read_from: BTreeSet<NodeId>,
-}
-
-/// Further settings, for the program `raft-node`.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    /// Instead of the usual limit.
-    pub max_answer_bytes: Option<usize>,
-    /// See [`Client::over_tcp`](crate::Client::over_tcp).
+    /// The largest answer that the client accepts, in bytes. 64 MiB by default.
+    pub max_answer_bytes: usize,
+    /// Whether to connect over TCP at once. Otherwise the client tries TCP only when UDP brings no answer.
     pub tcp_at_once: bool,
 }
 
@@ -56,6 +51,8 @@ impl ClientConfig {
             silence_timeout: Duration::from_millis(500),
             sessions: true,
             read_from: BTreeSet::new(),
+            max_answer_bytes: MAX_RESPONSE_BYTES,
+            tcp_at_once: false,
         }
     }
 

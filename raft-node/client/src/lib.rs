@@ -85,8 +85,6 @@ use raft_node_api::sessions::{Route, has_expired};
 use tokio::time::Instant;
 
 pub use config::ClientConfig;
-#[doc(hidden)]
-pub use config::Options;
 pub use error::{Complaints, Error, Missing};
 #[doc(hidden)]
 pub use forward::{Forwarder, NoResponse};
@@ -94,7 +92,7 @@ pub use kv::{CasOutcome, KeyValue, Page, Versioned};
 pub use raft_node_api::{Consistency, MemberInfo, protocol};
 
 use conditions::Conditions;
-use link::{Link, MAX_RESPONSE_BYTES};
+use link::Link;
 use nodes::Nodes;
 use protocol::{MemberChange, NodeStatus, Request, Response};
 use readers::Reader;
@@ -203,33 +201,24 @@ impl Client {
     /// # Errors
     /// [`Error::Config`]: no nodes, an unknown one to read from, not a client's certificate, or no socket to be had.
     pub fn new(config: ClientConfig) -> Result<Self, Error> {
-        Self::with_options(config, Options::default())
-    }
-
-    /// Like [`new`](Self::new), but connects over TCP at once. Other clients try TCP only when UDP brings no answer.
-    ///
-    /// # Errors
-    /// As for [`new`](Self::new).
-    pub fn over_tcp(config: ClientConfig) -> Result<Self, Error> {
-        Self::with_options(config, Options { tcp_at_once: true, ..Options::default() })
-    }
-
-    /// Like [`new`](Self::new), with further settings.
-    ///
-    /// # Errors
-    /// As for [`new`](Self::new).
-    #[doc(hidden)]
-    pub fn with_options(config: ClientConfig, options: Options) -> Result<Self, Error> {
         config.validate()?;
-        let ClientConfig { nodes, tls, timeout, attempt_timeout, silence_timeout, sessions, read_from } = config;
+        let ClientConfig { nodes, tls, timeout, attempt_timeout, silence_timeout, sessions, read_from, .. } = config;
         let mut nodes = Nodes::new(nodes, &tls, attempt_timeout, silence_timeout)?;
-        nodes.accept_responses_up_to(options.max_answer_bytes.unwrap_or(MAX_RESPONSE_BYTES));
-        if options.tcp_at_once {
+        nodes.accept_responses_up_to(config.max_answer_bytes);
+        if config.tcp_at_once {
             nodes.use_tcp_at_once();
         }
         let nodes = Arc::new(nodes);
         let session = sessions.then(Session::default);
         Ok(Client { inner: Arc::new(Inner::new(GroupId::FIRST, nodes, timeout, attempt_timeout, session, read_from)) })
+    }
+
+    /// Like [`new`](Self::new), with [`ClientConfig::tcp_at_once`].
+    ///
+    /// # Errors
+    /// As for [`new`](Self::new).
+    pub fn over_tcp(config: ClientConfig) -> Result<Self, Error> {
+        Self::new(ClientConfig { tcp_at_once: true, ..config })
     }
 
     /// A client of another group on the same nodes, over the same connections.

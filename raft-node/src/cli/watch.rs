@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use raft_node::client::{Client, ClientConfig};
-use raft_node_client::Options;
+use raft_node::client::Client;
 use raft_node_kv::commands::{Change, Changes, Failure, KeyRange, Phase, request};
 
 use super::history::{self, PAUSE};
@@ -40,10 +39,12 @@ pub(super) fn run(args: &WatchArgs) -> Result<Done> {
         None => KeyRange::prefix(args.prefix.as_deref().unwrap_or_default().as_encoded_bytes()),
     };
     ensure!(!keys.start.is_empty(), "the key is empty");
-    let config = ClientConfig { sessions: false, ..commands::client_config(&args.client)? };
+    let mut config = commands::client_config(&args.client)?;
+    config.sessions = false;
+    config.tcp_at_once = args.client.tcp;
     // An answer has whole revisions, and one of them may delete all that the store holds.
-    let options = Options { max_answer_bytes: Some(usize::MAX), tcp_at_once: args.client.tcp };
-    let make = || Client::with_options(config, options);
+    config.max_answer_bytes = usize::MAX;
+    let make = || Client::new(config);
     commands::with_own_client(make, async |client| {
         let state = history::state(&client).await?;
         ensure!(state.phase == Phase::On, Failure::Off);
