@@ -190,11 +190,7 @@ fn complaints_name_the_key_and_the_fix() {
         ("2 = \"host-2:7402\"", "2 = \"host-2:0\"", "`peers.2` is `host-2:0`"),
         ("2 = \"host-2:7402\"", "two = \"host-2:7402\"", "`peers.two` must be a node id"),
         ("2 = \"host-2:7402\"", "01 = \"host-2:7402\"", "names node 1 a second time"),
-        (
-            "        1 = \"127.0.0.1:7401\"",
-            "        3 = \"127.0.0.1:7401\"",
-            "`peers` must also name this node: add 1 =",
-        ),
+        ("[peers]\n        1 =", "join = false\n[peers]\n3 =", "`peers` must also name this node: add 1 ="),
         ("data_dir", "datadir", "unknown field `datadir`, expected one of"),
         ("[peers]", "[[peers]]", "peers"),
         ("key = \"node-1.key\"", "", "missing field `key`"),
@@ -214,7 +210,7 @@ fn a_node_that_joins_need_not_say_where_it_is_reached() {
     let (start, end) = (GOOD.find("[peers]").unwrap(), GOOD.find("[tls]").unwrap());
     let nobody = [&GOOD[..start], "MORE", &GOOD[end..]].concat();
     assert!(parse(&nobody.replace("MORE", "join = true\n")).unwrap().peers.is_empty(), "nor who the others are");
-    let error = parse(&nobody.replace("MORE", "")).unwrap_err();
+    let error = parse(&nobody.replace("MORE", "join = false\n")).unwrap_err();
     assert!(error.contains("`peers` must name every node"), "{error}");
 }
 
