@@ -135,7 +135,7 @@
 //! # As a program
 //!
 //! The binary `raft-node` serves the replicated key-value store in [`kv`] to the clients in [`client`]; [`config`] is its
-//! configuration file. With the default feature `etcd`, it also serves etcd's v3 API as gRPC and JSON: transactions,
+//! configuration file. It also serves etcd's v3 API as gRPC and JSON: transactions,
 //! watches, leases, locks and elections. Use one of etcd's clients for these; `docs/etcd.md` in the repository has the
 //! set-up and the differences.
 #![forbid(unsafe_code)]

@@ -1,20 +1,16 @@
 //! The command line.
 
 mod arguments;
-#[cfg(feature = "etcd")]
 mod as_etcd;
 mod backup;
 mod bump;
 mod cert;
 mod commands;
 mod dev;
-#[cfg(feature = "etcd")]
 mod etcd_flags;
 mod etcd_log;
-#[cfg(feature = "etcd")]
 mod etcd_snapshot;
 mod history;
-#[cfg(feature = "etcd")]
 mod import;
 mod init;
 mod limits;
@@ -118,7 +114,6 @@ enum Command {
     /// Run a node in place of etcd, with etcd's flags, variables and data; `raft-node etcd --help` lists the flags
     ///
     /// The program does the same when it is called by a link with the name `etcd`.
-    #[cfg(feature = "etcd")]
     #[command(disable_help_flag = true)]
     Etcd {
         /// The flags of etcd
@@ -182,7 +177,6 @@ enum Command {
     /// Copy the keys and leases of a running etcd into a backup, for `raft-node restore`
     ///
     /// Stop etcd's writers first. The keys keep their revisions; old revisions, users and roles stay behind.
-    #[cfg(feature = "etcd")]
     Import(import::ImportArgs),
     /// Print a script with which a shell completes commands and flags
     Completions {
@@ -516,7 +510,6 @@ pub(crate) fn main() -> ExitCode {
             Err(error) => arguments::report(&error),
         };
     }
-    #[cfg(feature = "etcd")]
     if let Some(flags) = as_etcd::flags(&line) {
         return as_etcd::main(flags);
     }
@@ -532,7 +525,6 @@ fn run(cli: Cli) -> ExitCode {
         Command::Init(args) => init::run(&args),
         Command::NewCluster(args) => new_cluster::run(&args),
         Command::Serve(args) => serve::run(args),
-        #[cfg(feature = "etcd")]
         Command::Etcd { flags } => return as_etcd::main(&flags),
         Command::Cert(command) => cert::run(command),
         Command::Put(args) => commands::put(&args),
@@ -544,7 +536,6 @@ fn run(cli: Cli) -> ExitCode {
         Command::Lock(args) => lock::run(&args),
         Command::History(command) => history::run(&command),
         Command::Upgrade(command) => upgrade::run(&command),
-        #[cfg(feature = "etcd")]
         Command::Import(args) => import::run(&args),
         Command::Status(args) => status::run(&args.client, args.timings),
         Command::Verify(args) => verify::run(&args),
@@ -587,7 +578,6 @@ fn report(outcome: Result<Done, anyhow::Error>, json: bool, if_damaged: Option<u
 
 impl Command {
     fn wants_json(&self) -> bool {
-        #[cfg(feature = "etcd")]
         if let Command::Import(args) = self {
             return args.json;
         }

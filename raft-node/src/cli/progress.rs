@@ -27,7 +27,6 @@ pub(super) enum Amount {
         done: u64,
         total: u64,
     },
-    #[cfg(feature = "etcd")]
     Keys {
         done: u64,
         total: u64,
@@ -48,7 +47,6 @@ impl Progress {
             Amount::Bytes { done, total } => (done, total, "{msg} {wide_bar} {bytes}/{total_bytes} {elapsed}"),
             Amount::BytesSoFar(done) => (done, done, "{msg} {bytes} {elapsed}"),
             Amount::Entries { done, total } => (done, total, "{msg} {wide_bar} {pos}/{len} entries {elapsed}"),
-            #[cfg(feature = "etcd")]
             Amount::Keys { done, total } => (done, total, "{msg} {wide_bar} {pos}/{len} keys {elapsed}"),
         };
         if let Ok(style) = ProgressStyle::with_template(template) {

@@ -13,7 +13,6 @@ use raft_node_kv::convert_snapshot;
 use raft_node_runtime::Raise;
 use serde_json::json;
 
-#[cfg(feature = "etcd")]
 use super::etcd_snapshot;
 use super::progress::{Progress, SNAPSHOT};
 use super::{BackupArgs, Done, RestoreArgs, offline, output};
@@ -31,7 +30,6 @@ pub(super) fn run(RestoreArgs { backup: args, engine, bump }: &RestoreArgs) -> R
     }
     let steps = [(name(args), "reading the backup"), (SNAPSHOT, "loading the state")];
     let (backup, stored) = Progress::new(args.node.json).of_reading(&steps, || {
-        #[cfg(feature = "etcd")]
         if raft_node_etcd::files::Database::is_snapshot(&args.file) {
             return etcd_snapshot::restore(&config, &args.file, bump.raise());
         }

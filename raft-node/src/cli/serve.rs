@@ -112,7 +112,6 @@ fn last_words(config: NodeConfig, signal: &'static str) {
 }
 
 /// Whether this process has started itself again, for a repair.
-#[cfg(feature = "etcd")]
 pub(super) fn is_restart() -> bool {
     std::env::var_os(RESTARTED).is_some()
 }

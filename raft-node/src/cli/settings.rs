@@ -29,7 +29,6 @@ impl Settings {
         Ok(Settings { file: Some(file.to_owned()), text })
     }
 
-    #[cfg(feature = "etcd")]
     pub(super) fn text(&self) -> &str {
         &self.text
     }

@@ -36,10 +36,8 @@ pub(super) struct KvApplication {
     pub(super) max_value_bytes: usize,
     /// The certificate of `[etcd]`, if there is one.
     pub(super) port_certificate: Option<watch::Receiver<ServerIdentity>>,
-    #[cfg(feature = "etcd")]
     pub(super) port_metrics: Option<Arc<raft_node_etcd::Metrics>>,
     /// Whether the node is not ready until its port is open and the list of members has its name.
-    #[cfg(feature = "etcd")]
     pub(super) is_ready_only_when_listed: bool,
     /// See [`ONLY_HTTPS`].
     pub(super) has_only_https_peers: AtomicBool,
@@ -107,7 +105,6 @@ impl Application for KvApplication {
     }
 
     /// Tools list the members as soon as a node in place of etcd is ready.
-    #[cfg(feature = "etcd")]
     fn lacks(&self) -> Option<String> {
         let is_open = self.port_metrics.as_ref().is_some_and(|port| port.is_open());
         let is_listed =
@@ -115,7 +112,6 @@ impl Application for KvApplication {
         (self.is_ready_only_when_listed && !(is_open && is_listed)).then(|| "it does not serve clients yet".to_owned())
     }
 
-    #[cfg(feature = "etcd")]
     fn register_unprefixed(
         &self,
         registry: &mut Registry,
@@ -131,7 +127,6 @@ impl Application for KvApplication {
     }
 
     fn register(&self, registry: &mut Registry) {
-        #[cfg(feature = "etcd")]
         self.port_metrics.iter().for_each(|api| api.register(registry));
         let Some(now) = self.progress().filter(|now| now.phase == Phase::On) else { return };
         for (name, help, value) in [

@@ -109,7 +109,6 @@ impl Certificates<TlsIdentity> {
     }
 
     /// Changes the identity in use.
-    #[cfg(feature = "etcd")]
     pub(super) fn sender(&self) -> watch::Sender<TlsIdentity> {
         self.current.clone()
     }

@@ -24,7 +24,6 @@ pub(crate) fn mark(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Makes a node in place of etcd one of the initial voters.
-#[cfg(feature = "etcd")]
 pub(crate) fn mark_first_start(data_dir: &Path) -> io::Result<()> {
     write(
         &data_dir.join(FIRST_START),
@@ -33,7 +32,6 @@ pub(crate) fn mark_first_start(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Whether one of the two files makes the node an initial voter.
-#[cfg(feature = "etcd")]
 pub(crate) fn is_marked(data_dir: &Path) -> bool {
     [NEW_CLUSTER, FIRST_START].iter().any(|name| data_dir.join(name).exists())
 }

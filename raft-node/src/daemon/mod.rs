@@ -23,7 +23,6 @@ mod damage;
 mod drop_in;
 mod recovery;
 mod repair;
-#[cfg(feature = "etcd")]
 mod secret_peers;
 pub(crate) mod survivor;
 
@@ -31,7 +30,6 @@ mod services;
 
 mod node;
 
-#[cfg(feature = "etcd")]
 pub(crate) mod bootstrap;
 
 pub(crate) use application::UNFINISHED_UPGRADE;

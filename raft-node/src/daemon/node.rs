@@ -111,7 +111,6 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
     let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
     let mut services = Services::prepare(&config)?;
     let application = services.application.clone();
-    #[cfg(feature = "etcd")]
     let secret_peers = super::secret_peers::follow(config.clone(), application.clone(), certificates.sender());
     let findings = Findings::new(monitoring::Node {
         id: config.id,
@@ -147,7 +146,6 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
         }
     };
     tokio::spawn(repair.clone().run(raft.clone(), certificates.current(), true));
-    #[cfg(feature = "etcd")]
     tokio::spawn(secret_peers);
     services.keep_certificates(certificates, reload);
     let failure = tokio::select! {

@@ -29,7 +29,6 @@ pub(super) fn read(config: &NodeConfig) -> Result<Option<PeerSchemes>> {
     Ok(Some(schemes).filter(|_| cluster == config.cluster))
 }
 
-#[cfg(feature = "etcd")]
 pub(super) fn write(config: &NodeConfig, schemes: &PeerSchemes) -> Result<()> {
     let path = config.data_dir.join(PEER_SCHEMES);
     raft_net::durable::write(

@@ -11,9 +11,7 @@ use raft_node::config::drop_in::DropIn;
 use raft_node::kv::KvMonitor;
 use raft_node_cluster::monitoring::Findings;
 use raft_node_cluster::repair::Repair;
-#[cfg(feature = "etcd")]
 use raft_node_etcd as etcd;
-#[cfg(feature = "etcd")]
 use raft_node_kv::commands::Failure;
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Announcement, Duties, KvService};
@@ -32,9 +30,7 @@ pub(super) struct Services {
     pub(super) application: Arc<KvApplication>,
     /// Those of `[etcd]`, until they are [kept](Self::keep_certificates).
     certificates: Option<Certificates<ServerIdentity>>,
-    #[cfg(feature = "etcd")]
     port: Option<etcd::Port>,
-    #[cfg(feature = "etcd")]
     server: Option<etcd::Server>,
 }
 
@@ -45,11 +41,6 @@ pub(super) fn check(config: &NodeConfig) -> Result<Vec<String>> {
 
 fn port_certificates(config: &NodeConfig) -> Result<Option<Certificates<ServerIdentity>>> {
     let Some(etcd) = &config.etcd else { return Ok(None) };
-    anyhow::ensure!(
-        cfg!(feature = "etcd"),
-        "`[etcd]` cannot listen at {}: this build lacks the feature `etcd`",
-        etcd.listen
-    );
     let whose = if config.drop_in.is_some() { "for clients" } else { "of `[etcd]`" };
     let loaded = etcd.options.tls.clone().map(Certificates::load_for_port).transpose();
     loaded.with_context(|| format!("the certificates {whose} cannot be used"))
@@ -98,19 +89,14 @@ impl Services {
             election_timeout,
             congestion_control: config.congestion_control,
         };
-        #[cfg(feature = "etcd")]
         let port =
             config.etcd.as_ref().map(|etcd| etcd::Port::bind(etcd, certificates.as_ref().map(Certificates::current)));
-        #[cfg(feature = "etcd")]
         let port = port.transpose()?;
-        #[cfg(feature = "etcd")]
         let duties = Duties { url: port.as_ref().map(etcd::Port::url), ..duties };
         let application = KvApplication {
             max_value_bytes: config.limits.max_value_bytes,
             port_certificate: certificates.as_ref().map(Certificates::current),
-            #[cfg(feature = "etcd")]
             port_metrics: port.as_ref().map(etcd::Port::metrics),
-            #[cfg(feature = "etcd")]
             is_ready_only_when_listed: config.drop_in.is_some(),
             ..KvApplication::default()
         };
@@ -119,17 +105,13 @@ impl Services {
             duties,
             application: Arc::new(application),
             certificates,
-            #[cfg(feature = "etcd")]
             port,
-            #[cfg(feature = "etcd")]
             server: None,
         })
     }
 
     /// Listens at `--listen-metrics-urls`.
-    #[cfg_attr(not(feature = "etcd"), expect(unused_variables, clippy::unused_self, clippy::unnecessary_wraps))]
     pub(super) fn serve_probes(&self, findings: &Arc<Findings>) -> Result<()> {
-        #[cfg(feature = "etcd")]
         if let Some(drop_in) = &self.config.drop_in {
             let served = etcd::serve_probes(&drop_in.metrics, findings, self.application.port_certificate.as_ref());
             served.context("metrics cannot be served (--listen-metrics-urls)")?;
@@ -137,10 +119,6 @@ impl Services {
         Ok(())
     }
 
-    #[cfg_attr(
-        not(feature = "etcd"),
-        expect(unused_variables, clippy::needless_pass_by_value, clippy::unnecessary_wraps)
-    )]
     pub(super) fn start(
         &mut self,
         raft: &Raft,
@@ -153,7 +131,6 @@ impl Services {
         let mut progress = application.store.get_or_init(|| store.clone()).progress();
         let disks =
             Disks { application: application.clone(), store: store.clone(), data_dir: self.config.data_dir.clone() };
-        #[cfg(feature = "etcd")]
         let health = raft_node_cluster::monitoring::Health::new(raft.clone(), findings.clone());
         let (raft, room, duties) = (raft.clone(), Arc::new(disks), self.duties.clone());
         let start = move || {
@@ -162,7 +139,6 @@ impl Services {
             application.kv_service.get_or_init(|| Arc::downgrade(&kv_service));
             anyhow::Ok(kv_service)
         };
-        #[cfg(feature = "etcd")]
         if let Some(port) = self.port.take() {
             let NodeConfig { cluster, data_dir, access, raft, drop_in, .. } = self.config.clone();
             let peer_scheme = drop_in.as_ref().and_then(|own| own.peer_urls.first()?.split_once("://"));
@@ -217,7 +193,6 @@ impl Services {
 
     /// Returns if the node is started as etcd, and its port cannot open. Such a node has no other way to serve clients.
     pub(super) async fn cannot_serve(&mut self) -> anyhow::Error {
-        #[cfg(feature = "etcd")]
         if let Some(server) = self.server.as_mut().filter(|_| self.config.drop_in.is_some()) {
             return server.cannot_open().await.into();
         }
@@ -225,9 +200,7 @@ impl Services {
     }
 
     /// Before the node stops, so that the requests in progress get their answers.
-    #[cfg_attr(not(feature = "etcd"), expect(clippy::unused_async))]
     pub(super) async fn stop(&self) {
-        #[cfg(feature = "etcd")]
         if let Some(server) = &self.server {
             server.stop().await;
         }

@@ -14,9 +14,9 @@ pub use config::config;
 pub use frames::{requests, responses};
 pub use raft_core::fuzzing::Target;
 pub use raft_node_cluster::repair::fuzzing::member;
-#[cfg(feature = "etcd")]
+#[cfg(feature = "program")]
 pub use raft_node_etcd::files::fuzzing::{etcd_files, etcd_members};
-#[cfg(feature = "etcd")]
+#[cfg(feature = "program")]
 pub use raft_node_etcd::fuzzing::{authority, gateway, grpc};
 pub use raft_node_replica::fuzzing::typed;
 pub use raft_node_runtime::fuzzing::{digest, snapshots};
@@ -25,18 +25,18 @@ pub use transactions::history;
 
 /// The targets of this crate.
 pub const TARGETS: &[Target] = &[
-    #[cfg(feature = "etcd")]
+    #[cfg(feature = "program")]
     Target { name: "authority", run: authority },
     Target { name: "commands", run: commands },
     Target { name: "config", run: config },
     Target { name: "digest", run: digest },
-    #[cfg(feature = "etcd")]
+    #[cfg(feature = "program")]
     Target { name: "etcd_files", run: etcd_files },
-    #[cfg(feature = "etcd")]
+    #[cfg(feature = "program")]
     Target { name: "etcd_members", run: etcd_members },
-    #[cfg(feature = "etcd")]
+    #[cfg(feature = "program")]
     Target { name: "gateway", run: gateway },
-    #[cfg(feature = "etcd")]
+    #[cfg(feature = "program")]
     Target { name: "grpc", run: grpc },
     Target { name: "history", run: history },
     Target { name: "member", run: member },

@@ -57,9 +57,8 @@ async fn a_backup_has_the_writes_after_the_last_snapshot_with_either_file_and_in
     assert_eq!(cluster.run(None, &["snapshot", "--timeout", "60s"]).0, 0);
     // More than one piece.
     let value: Vec<u8> = (0..700_000).map(|_| rand::random()).collect();
-    let formats = if cfg!(feature = "etcd") { &["native", "etcd"][..] } else { &["native"] };
     let mut keys = 0;
-    for format in formats {
+    for format in ["native", "etcd"] {
         for node in [None, Some(NodeId(2))] {
             keys += 1;
             let name = format!("backup-{keys}");
@@ -143,7 +142,7 @@ async fn the_only_voter_needs_stale_if_its_log_has_lost_its_end() {
 async fn inspect_refuses_a_file_that_is_damaged_or_cut_off() {
     let cluster = Cluster::start(1).await;
     cluster.client().put(b"key", &[7; 10_000]).await.unwrap();
-    for format in if cfg!(feature = "etcd") { &["native", "etcd"][..] } else { &["native"] } {
+    for format in ["native", "etcd"] {
         back_up(&cluster, None, &["--format", format, format]);
         let sound = fs::read(cluster.dir().join(format)).unwrap();
         let mut flipped = sound.clone();

@@ -22,7 +22,6 @@ async fn what_needs_a_regular_file_says_so_without_opening_a_pipe() {
         (None, "backup --config node-1.toml pipe"),
         (None, "backup --config node-1.toml /dev/fd/1"),
         (None, "backup --config node-1.toml -"),
-        #[cfg(feature = "etcd")]
         (None, &format!("import --endpoints {} pipe", cluster.address(NodeId(1)))),
         (None, "recover --config node-1.toml --data-dir pipe"),
         (None, "cert client --ca pipe --name other --out new"),

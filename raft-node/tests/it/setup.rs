@@ -389,7 +389,6 @@ async fn a_node_from_init_is_reached_through_a_forwarded_tcp_port() {
     place.comes_to_say(&format!("{nowhere} status --config out/client/client.toml --tcp"), "over TCP");
 }
 
-#[cfg(feature = "etcd")]
 #[test]
 fn the_port_of_etcds_api_is_not_taken_for_quic() {
     let (place, port) = (Place::new(), free_port());

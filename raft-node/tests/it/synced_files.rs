@@ -123,10 +123,8 @@ async fn backup_and_restore_sync_their_files() {
     cluster.client().put(b"key", b"value").await.unwrap();
     cluster.client().snapshot(NodeId(1), Duration::from_mins(1)).await.unwrap();
     assert_syncs(cluster.dir(), "backup --config node-1.toml saved", 0, "saved");
-    if cfg!(feature = "etcd") {
-        // `import` finishes its file in the same way.
-        assert_syncs(cluster.dir(), "backup --config node-1.toml --format etcd saved.db", 0, "saved.db");
-    }
+    // `import` finishes its file in the same way.
+    assert_syncs(cluster.dir(), "backup --config node-1.toml --format etcd saved.db", 0, "saved.db");
     for engine in ["rocksdb", "journal"] {
         let line = format!("restore --config node-1.toml --data-dir {engine}/data --engine {engine} saved");
         assert_syncs(cluster.dir(), &line, 0, &format!("{engine}/data/log"));

@@ -17,7 +17,6 @@ pub(super) enum Format {
     /// The whole state
     Native,
     /// A snapshot that etcd restores: keys, leases and users, without old revisions. Its disk needs room for twice the keys
-    #[cfg(feature = "etcd")]
     Etcd,
 }
 
@@ -53,7 +52,6 @@ impl Target {
         let mut state = Shown { state, bytes: 0, progress: Progress::new(self.json) };
         let written = self.backup.fill(|out| match self.format {
             Format::Native => write_state(meta, &mut state, out),
-            #[cfg(feature = "etcd")]
             Format::Etcd => {
                 raft_node_etcd::files::export(&mut state, self.backup.folder(), |_| Ok(out))?;
                 // Only its end shows that the state was whole.

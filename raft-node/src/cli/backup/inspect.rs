@@ -29,7 +29,6 @@ pub(super) fn file(path: &Path, json: bool) -> Result<Contents> {
 
 fn read(path: &Path) -> Result<Contents> {
     let bytes = path.metadata().with_context(|| format!("cannot read {}", path.display()))?.len();
-    #[cfg(feature = "etcd")]
     if raft_node_etcd::files::Database::is_snapshot(path) {
         let database = raft_node_etcd::files::Database::of_snapshot(path)
             .with_context(|| format!("{}, a snapshot of etcd, cannot be used", path.display()))?;

@@ -105,7 +105,6 @@ fn is_of_client(text: &str) -> bool {
 }
 
 /// `None` unless `dir` is the data directory of a member that was started as etcd, or the folder `member` in it.
-#[cfg(feature = "etcd")]
 fn started_as_etcd(dir: &Path) -> Result<Option<Directory>> {
     use crate::daemon::bootstrap::Identity;
 
@@ -123,14 +122,4 @@ fn started_as_etcd(dir: &Path) -> Result<Option<Directory>> {
         dir.display()
     );
     Ok(Some(Directory { path, cluster, id, peers, usual_format: Format::Etcd }))
-}
-
-#[cfg(not(feature = "etcd"))]
-fn started_as_etcd(dir: &Path) -> Result<Option<Directory>> {
-    ensure!(
-        !dir.join(layout::MEMBER).join(layout::IDENTITY).exists(),
-        "{} has the data of a member that was started as etcd, but this build lacks the feature `etcd`",
-        dir.display()
-    );
-    Ok(None)
 }
