@@ -320,6 +320,14 @@ pub enum SnapshotFileError {
         /// Its format.
         found: u32,
     },
+    /// A backup holds only the first group, and the data directory has another.
+    #[error("{}: the node has group {group}, but a backup can hold only group 1", dir.display())]
+    OtherGroup {
+        /// The data directory.
+        dir: PathBuf,
+        /// One of its other groups.
+        group: GroupId,
+    },
     /// The file cannot be read or written.
     #[error("{}: {source}", path.display())]
     Io {

@@ -356,17 +356,24 @@ pub(crate) fn open_directory(
     Ok(Some(Arc::new(Directory::open(&own, group, limiter)?)))
 }
 
-/// Deletes the snapshots of deleted groups that a crash has left behind.
-pub(crate) fn delete_leftovers(data_dir: &Path, storage: &mut impl Storage) -> std::io::Result<()> {
+/// The groups beside the first that have a [`folder`] in this data directory. A group gets its folder when it is opened.
+pub(crate) fn other_groups(data_dir: &Path) -> std::io::Result<Vec<GroupId>> {
     let folders = match std::fs::read_dir(data_dir.join(layout::SNAPSHOTS)) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         folders => folders?,
     };
-    let mut groups = vec![GroupId::FIRST];
+    let mut groups = Vec::new();
     for folder in folders {
         let name = folder?.file_name();
         groups.extend(name.to_str().and_then(|name| name.strip_prefix("group-")?.parse().ok()).map(GroupId));
     }
+    Ok(groups)
+}
+
+/// Deletes the snapshots of deleted groups that a crash has left behind.
+pub(crate) fn delete_leftovers(data_dir: &Path, storage: &mut impl Storage) -> std::io::Result<()> {
+    let mut groups = other_groups(data_dir)?;
+    groups.push(GroupId::FIRST);
     let known = Storage::groups(storage);
     // Only groups that the log has on record as deleted. Snapshots of an unknown group may belong to another log that
     // is not mounted now.

@@ -34,18 +34,26 @@ pub struct Backup {
 /// Copies the newest snapshot of a node into the new file `to`, verifies the copy, and makes it durable. Only its owner
 /// may read it.
 ///
-/// `data_dir` is the node's data directory; the node may be running. Returns `None` if there is no snapshot yet:
-/// [`Raft::snapshot`](crate::Raft::snapshot) makes one.
+/// `data_dir` is the node's data directory; the node may be running. Returns `None` if there is no snapshot yet.
+///
+/// The backup is as old as that snapshot. It has every command that was acknowledged before a linearizable
+/// [read](crate::Raft::read) at this node, if [`Raft::snapshot`](crate::Raft::snapshot) is called after that read.
 ///
 /// A snapshot holds the replicated state up to one committed entry, sessions included, and nothing that belongs to the
 /// node. [`Builder::restore`](crate::Builder::restore) starts a cluster from it.
 ///
 /// # Errors
-/// [`SnapshotFileError`], for example if `to` exists already or the disk is full. A backup leaves
+/// [`SnapshotFileError::OtherGroup`] for the directory of a [`Node`](crate::Node) with any group but the first.
+///
+/// Another [`SnapshotFileError`], for example if `to` exists already or the disk is full. A backup leaves
 /// as much space for a log on that disk as a received snapshot does. No partial copy is left, unless the process is killed: that
 /// leaves `<to>.part`, which the next backup to the same file replaces.
 pub fn back_up(data_dir: &Path, to: &Path) -> Result<Option<Backup>, SnapshotFileError> {
     let dir = open::folder(data_dir, GroupId::FIRST);
+    let others = open::other_groups(data_dir).map_err(|source| SnapshotFileError::Io { path: dir.clone(), source })?;
+    if let Some(group) = others.into_iter().min() {
+        return Err(SnapshotFileError::OtherGroup { dir: data_dir.to_owned(), group });
+    }
     let mut tries = 0;
     loop {
         let Some(newest) = newest(&dir)? else { return Ok(None) };
@@ -385,6 +393,19 @@ pub(super) mod tests {
         fs::write(own.with_file_name("snapshot-2026-01-01.db"), "a backup").unwrap();
         fs::copy(&own, own.with_added_extension("bak")).unwrap();
         assert_eq!(newest(own.parent().unwrap()).unwrap(), Some(own));
+    }
+
+    #[test]
+    fn a_directory_with_another_group_gives_no_backup() {
+        let dir = tempfile::tempdir().unwrap();
+        let [from, file] = ["from", "backup"].map(|name| dir.path().join(name));
+        // The group has no snapshot yet.
+        open::open_directory(Some(&from), GroupId(7), Arc::default()).unwrap();
+        let is_refused =
+            || matches!(back_up(&from, &file), Err(SnapshotFileError::OtherGroup { group: GroupId(7), .. }));
+        assert!(is_refused());
+        snapshot(&from, b"state");
+        assert!(is_refused() && !file.exists());
     }
 
     /// What can be seen while a backup is made is what a kill would leave.
