@@ -30,6 +30,8 @@ pub(crate) struct Founding {
     seen: Mutex<Option<Seen>>,
     /// The id in `seen`, which each request reads.
     id: AtomicU64,
+    /// Held by the task that finds out whether that cluster still serves.
+    surveying: tokio::sync::Mutex<()>,
 }
 
 /// What a node says of its cluster.
@@ -75,6 +77,14 @@ impl Founding {
     pub(crate) fn has_checked(&self, link: &Link) -> bool {
         let Check { has_passed, id, .. } = &link.founding;
         has_passed.load(Ordering::Acquire) && id.load(Ordering::Relaxed) == self.id.load(Ordering::Relaxed)
+    }
+
+    /// Stays with the cluster that has served on `link`, unless the client has one by now.
+    fn begin_with(&self, link: &Link, seen: Option<Seen>) {
+        if let Some(seen) = seen {
+            self.change(None, seen);
+        }
+        link.founding.pass(seen.map_or(NO_ID, |seen| seen.id));
     }
 
     /// Stays with the cluster `next` from now on, unless another request has moved on from `before` meanwhile.
@@ -123,42 +133,53 @@ impl Client {
                 Err(why) => Attempt::NotSent(why),
             };
         }
-        let learning = self.learn_founding(founding, link, false);
+        let early = self.ask_once(link, false);
         let attempt = self.exchange(link, request, span, end).await;
         if matches!(attempt, Attempt::Response(Response::Done(_))) {
-            if let Some(learning) = learning {
-                let _ = timeout(ID_AWAITED_FOR, learning).await;
-            }
-            // A new cluster has its id before it serves, but may not have had it before this request.
-            if let Some(learning) = self.learn_founding(founding, link, true) {
-                let _ = timeout(ID_AWAITED_FOR, learning).await;
-            }
+            self.learn_founding(founding, link, early).await;
         }
         attempt
     }
 
-    /// Asks for the id in the background, for a client that has none: once before the node `has_served`, and once after.
-    fn learn_founding(&self, founding: &Arc<Founding>, link: &Arc<Link>, has_served: bool) -> Option<JoinHandle<()>> {
-        let was_asked = &link.founding.was_asked[usize::from(has_served)];
-        if founding.has_checked(link) || was_asked.swap(true, Ordering::Relaxed) {
+    /// Asks for the node's cluster in the background: once on each link before the node `has_served`, and once after.
+    fn ask_once(&self, link: &Arc<Link>, has_served: bool) -> Option<JoinHandle<Option<Seen>>> {
+        if link.founding.was_asked[usize::from(has_served)].swap(true, Ordering::Relaxed) {
             return None;
         }
-        let (founding, link, span) = (founding.clone(), link.clone(), self.span());
+        let (link, span) = (link.clone(), self.span());
         Some(tokio::spawn(async move {
-            let seen = ask(&link, span).await.ok().flatten().as_ref().map(Seen::of).filter(|seen| seen.id != NO_ID);
-            match seen {
-                Some(seen) => {
-                    founding.change(None, seen);
-                    link.founding.pass(seen.id);
-                }
-                None if has_served => link.founding.pass(NO_ID),
-                None => {}
-            }
+            let status = ask(&link, span).await.ok().flatten();
+            status.as_ref().map(Seen::of).filter(|seen| seen.id != NO_ID)
         }))
     }
 
+    /// Takes the id of a node that has just served a client without one. `early` has asked beside the request.
+    async fn learn_founding(
+        &self,
+        founding: &Arc<Founding>,
+        link: &Arc<Link>,
+        early: Option<JoinHandle<Option<Seen>>>,
+    ) {
+        if let Some(early) = early
+            && let Ok(Ok(Some(seen))) = timeout(ID_AWAITED_FOR, early).await
+        {
+            return founding.begin_with(link, Some(seen));
+        }
+        // A new cluster has its id before it serves, but may not have had it before the request.
+        let Some(late) = self.ask_once(link, true) else { return };
+        let (founding, link) = (founding.clone(), link.clone());
+        let learning = tokio::spawn(async move { founding.begin_with(&link, late.await.ok().flatten()) });
+        let _ = timeout(ID_AWAITED_FOR, learning).await;
+    }
+
     /// Fails unless `node` belongs to the client's cluster, or to one that has taken its place.
-    async fn check_founding(&self, founding: &Founding, node: NodeId, link: &Link, span: Span) -> Result<(), String> {
+    async fn check_founding(
+        &self,
+        founding: &Arc<Founding>,
+        node: NodeId,
+        link: &Link,
+        span: Span,
+    ) -> Result<(), String> {
         let _asking = link.founding.asking.lock().await;
         let Some(own) = *founding.seen.lock() else { return Ok(()) };
         if founding.has_checked(link) {
@@ -169,11 +190,13 @@ impl Client {
             link.founding.pass(own.id);
             return Ok(());
         }
-        // A copy that was restored for a drill must not draw clients away from a cluster that runs.
-        if other.succeeds(own) && !self.still_serves(own, node, span).await {
-            founding.change(Some(own), other);
-            link.founding.pass(other.id);
-            return Ok(());
+        if other.succeeds(own) {
+            // In a task, so that a request with little time left neither cuts the survey short nor ends it.
+            let _ = tokio::spawn(self.clone().follow(founding.clone(), own, (node, other))).await;
+            if founding.id.load(Ordering::Relaxed) == other.id {
+                link.founding.pass(other.id);
+                return Ok(());
+            }
         }
         // The member with this id may be at another address.
         self.inner.nodes.doubt(node);
@@ -184,10 +207,21 @@ impl Client {
         Err(format!("{found}, and this client stays with the cluster that has the founding id {:016x}", own.id))
     }
 
-    /// Whether the cluster `own` [can serve](can_serve), by what the nodes other than `except` answer within half of what
-    /// is left of the `span`.
-    async fn still_serves(&self, own: Seen, except: NodeId, span: Span) -> bool {
-        let span = Span::from_now(span.left().min(self.inner.attempt_timeout) / 2);
+    /// Goes over from the cluster `own` to its successor `next`, which has answered as `node`. But a copy that was restored
+    /// for a drill must not draw clients away from a cluster that runs.
+    async fn follow(self, founding: Arc<Founding>, own: Seen, (node, next): (NodeId, Seen)) {
+        let Ok(_surveying) = founding.surveying.try_lock() else {
+            // The task that is under way decides.
+            return drop(founding.surveying.lock().await);
+        };
+        if !self.still_serves(own, node).await {
+            founding.change(Some(own), next);
+        }
+    }
+
+    /// Whether the cluster `own` [can serve](can_serve), by what the nodes other than `except` answer within an attempt.
+    async fn still_serves(&self, own: Seen, except: NodeId) -> bool {
+        let span = Span::from_now(self.inner.attempt_timeout);
         let mut asked = JoinSet::new();
         for node in self.nodes().into_iter().filter(|node| *node != except) {
             let nodes = self.inner.nodes.clone();

@@ -110,3 +110,24 @@ async fn a_node_is_not_recovered_while_a_survivor_has_more() {
     let (is_done, text) = run(&cluster, newer, "recover", "--force");
     assert!(is_done, "{text}");
 }
+
+#[tokio::test]
+async fn a_client_does_not_stay_with_a_node_that_has_never_served_it() {
+    let mut cluster = Cluster::start(3).await;
+    let (old, others) = (NodeId(1), [NodeId(2), NodeId(3)]);
+    cluster.client().put(b"k", b"old").await.expect("written");
+    catches_up(&cluster.client(), old).await;
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    for id in others {
+        cluster.wipe(id);
+        cluster.nodes.ask_for_cluster(id.0).expect("written");
+        cluster.spawn(id);
+    }
+    cluster.client_with(|config| config.timeout = Duration::from_mins(1)).put(b"k", b"new").await.expect("written");
+    cluster.restart(old).await;
+    let client = cluster.client_with(|config| config.read_from = [old].into());
+    client.status(old).await.expect("it is connected");
+    for _ in 0..2 {
+        assert_eq!(value(&client).await, Ok(Some(b"new".to_vec())));
+    }
+}
