@@ -109,6 +109,11 @@ async fn a_node_is_not_recovered_while_a_survivor_has_more() {
     cluster.restart(behind).await;
     let (is_done, text) = run(&cluster, newer, "recover", "--force");
     assert!(is_done, "{text}");
+
+    cluster.kill(behind);
+    cluster.restart(newer).await;
+    let (is_done, text) = run(&cluster, behind, "recover", "--force");
+    assert!(!is_done && text.contains("has been recovered or restored already"), "{text}");
 }
 
 #[tokio::test]
@@ -130,4 +135,19 @@ async fn a_client_does_not_stay_with_a_node_that_has_never_served_it() {
     for _ in 0..2 {
         assert_eq!(value(&client).await, Ok(Some(b"new".to_vec())));
     }
+}
+
+#[tokio::test]
+async fn a_restore_asks_the_listed_peers_also_if_the_backup_has_other_addresses() {
+    let mut cluster = Cluster::start(3).await;
+    let (id, all) = (NodeId(1), cluster.ids());
+    cluster.client().put(b"k", b"old").await.expect("written");
+    let backup = back_up(&cluster, id).await;
+    all.iter().for_each(|id| cluster.kill(*id));
+    cluster.wipe(id);
+    cluster.relocate(&all[1..], &all);
+    all[1..].iter().for_each(|id| cluster.spawn(*id));
+    cluster.leader().await;
+    let (is_done, text) = run(&cluster, id, "restore", &backup);
+    assert!(!is_done && text.contains("so nothing was restored"), "{text}");
 }

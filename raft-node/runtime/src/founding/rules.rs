@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{LogId, LogIndex, Membership, NodeId, Status};
+use raft_core::{LogId, LogIndex, Membership, NodeId, Status, Term};
 use raft_net::CloseCode;
 use raft_net::founding::{Answer, FoundingId, Question, Stated};
 use raft_node_api::protocol::{LAST_TERM, Member, NodeStatus};
@@ -263,6 +263,13 @@ pub fn newer_survivor<'a>(own: &Status, others: &'a [NodeStatus]) -> Option<&'a 
         other.commit_index > index.0 || has_later_term && other.commit_index > own.applied_index.0
     };
     others.iter().filter(knows_more).max_by_key(|other| other.commit_index)
+}
+
+/// The member of the cluster of `own` that has gone on from a later recovery or restore, if one is among the `foreign`
+/// nodes, which have other founding ids.
+pub fn successor<'a>(own: &Status, foreign: &'a [NodeStatus]) -> Option<&'a NodeStatus> {
+    let is_later = |other: &NodeStatus| Term(other.term).is_after_recovery() && Term(other.term) > own.current_term;
+    foreign.iter().find(|other| own.membership.contains(other.node) && is_later(other))
 }
 
 /// Whether a node has been removed, by the statuses of the `others` in its cluster.
