@@ -79,9 +79,7 @@ async fn one_is_left(kept: u64) {
     fs::rename(&aside, cluster.file(other, "data")).expect("renamed");
     cluster.restart(other).await;
     says(&cluster, other, "separate clusters").await;
-    assert!(
-        !cluster.ended(other).success() && cluster.log(other).contains("was recovered or restored from this cluster")
-    );
+    assert!(!cluster.ended(other).success() && cluster.log(other).contains("was recovered from this cluster"));
     assert!(cluster.file(other, "data").join("log").exists());
     cluster.client().put(b"k", b"2").await.expect("it goes on alone");
     cluster.wipe(other);

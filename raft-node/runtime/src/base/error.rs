@@ -204,7 +204,7 @@ pub enum Fatal {
     /// The node at a member's address was [recovered](crate::Survivor) or restored, and goes on without the other
     /// members. It ends the node, whose files may hold the only copy of acknowledged writes: keep them.
     #[error(
-        "the node at {address} was recovered or restored from this cluster, and goes on without this node. Only one side may go on, \
+        "the node at {address} was recovered from this cluster, or restored from a backup, and goes on without this node. Only one side may go on, \
          and this one may have the only copy of acknowledged writes{}",
         if *is_certain { "" } else { ". If that node was removed before its recovery, start this node again with the other members" }
     )]

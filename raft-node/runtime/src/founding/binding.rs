@@ -63,7 +63,7 @@ impl Binding {
         let is_founder = core.config().identity == 0;
         let mut record =
             rules::at_start(stored.clone(), Log::new(core.config().id, data_dir, is_founder, core.membership().1));
-        record.admitted = Some(rules::admitted(record.admitted, &addresses(core.membership().1)));
+        record.admitted = Some(rules::admitted(record.admitted, core.membership().1));
         let is_changed = stored != record && stored != Record::default();
         let own = if is_founder && record.id.is_none() { Stated::Founder } else { record.id.into() };
         let judge = Arc::new(Judge::new(record, doorkeeper, core.config().election_timeout));
@@ -138,7 +138,7 @@ impl Binding {
     fn follow_membership(&self, membership: &Membership) {
         *self.judge.beginning.lock() = self.own.id().and_then(|id| member::beginning(membership, id));
         let mut record = self.judge.record.lock();
-        let admitted = Some(rules::admitted(record.admitted.clone(), &addresses(membership)));
+        let admitted = Some(rules::admitted(record.admitted.clone(), membership));
         if record.admitted != admitted {
             record.admitted = admitted;
             drop(record);

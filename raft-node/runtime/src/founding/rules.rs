@@ -65,13 +65,18 @@ pub(crate) fn at_start(stored: Record, log: Log) -> Record {
     record
 }
 
-/// The addresses at which the `members` count as admitted, if these were `known` to be.
+/// The addresses at which the members count as admitted, if these were `known` to be.
 ///
 /// An address that the operator has given for a new or a moved member may be anybody's, such as that of a recovered copy.
-/// It counts once the member has [answered there](shows_member). Only those that a log begins with count at once.
-pub(crate) fn admitted(known: Option<Addresses>, members: &Addresses) -> Addresses {
-    let mut admitted = known.unwrap_or_else(|| members.clone());
-    admitted.retain(|id, address| members.get(id) == Some(address));
+/// It counts once the member has [answered there](shows_member), or a new member has got its vote, for which it had to
+/// catch up. The addresses that a log begins with count at once.
+pub(crate) fn admitted(known: Option<Addresses>, membership: &Membership) -> Addresses {
+    let members = member::addresses(membership, &BTreeMap::new());
+    let Some(mut admitted) = known else { return members };
+    admitted.retain(|id, _| members.contains_key(id));
+    for (id, address) in members.into_iter().filter(|(id, _)| membership.is_voter(*id)) {
+        admitted.entry(id).or_insert(address);
+    }
     admitted
 }
 

@@ -2,8 +2,9 @@
 
 use std::num::NonZeroU64;
 
-use raft_core::{Config, Instant, LogId, Membership, Raft as Core, Recovered, Term};
+use raft_core::{Config, Instant, LogId, Membership, MembershipChange, Raft as Core, Recovered, Term};
 use raft_net::founding::Claim;
+use raft_node_api::MemberInfo;
 
 use super::*;
 use crate::peers::status::Refusal;
@@ -167,8 +168,12 @@ fn a_member_stops_only_for_a_recovered_node_at_an_admitted_address_and_for_good_
 fn a_new_address_counts_once_the_member_has_answered_there() {
     let at = |list: &[(u64, &str)]| list.iter().map(|(id, at)| (NodeId(*id), (*at).to_owned())).collect::<Addresses>();
     let founders = at(&[(1, "a"), (2, "b"), (3, "c")]);
-    assert_eq!(admitted(None, &founders), founders);
-    assert_eq!(admitted(Some(founders), &at(&[(1, "a"), (2, "moved"), (4, "added")])), at(&[(1, "a")]));
+    let of = |addresses: &Addresses| member::founders(&Vec::from_iter(addresses.keys().copied()), addresses);
+    assert_eq!(admitted(None, &of(&founders)), founders);
+    let changed = of(&at(&[(1, "a"), (2, "moved"), (4, "promoted")]));
+    let added = MembershipChange::new().learner(NodeId(5)).info(NodeId(5), MemberInfo::at("added").encode());
+    let changed = changed.changed(&added).unwrap();
+    assert_eq!(admitted(Some(founders), &changed), at(&[(1, "a"), (2, "b"), (4, "promoted")]));
     let (own, member) = (Stated::Bound(A), Answer { has_committed: true, admits: true, was_recovered: false });
     assert!(shows_member(own, Some(own), member));
     assert!(!shows_member(own, None, member), "it is not connected");
