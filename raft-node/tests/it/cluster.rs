@@ -137,6 +137,11 @@ impl Cluster {
         fs::write(&file, text.replace("[node]\n", &format!("[node]\n{line}\n"))).expect("writable");
     }
 
+    /// Lets a node begin a cluster at its next start, without the founders that do not answer.
+    pub(crate) fn ask_for_cluster(&self, id: NodeId) {
+        self.nodes.ask_for_cluster(id.0).expect("writable");
+    }
+
     /// Empties the data directory of a node that does not run, as if its disk had been replaced.
     pub(crate) fn wipe(&self, id: NodeId) {
         fs::remove_dir_all(self.file(id, "data")).expect("it can be removed");

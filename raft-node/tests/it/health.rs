@@ -107,6 +107,8 @@ async fn status_fails_if_a_backup_was_restored_on_every_node_but_not_if_a_node_i
     for id in cluster.ids() {
         cluster.wipe(id);
         assert_eq!(cluster.run(Some(id), &["restore", "backup"]).0, 0);
+    }
+    for id in cluster.ids() {
         cluster.restart(id).await;
     }
     let fails = async || Some(cluster.run(None, &["status"])).filter(|(code, _)| *code == 1);

@@ -464,6 +464,8 @@ impl Transport for Nowhere {
 async fn two_founders_to_whom_somebody_speaks_while_they_wait_for_the_third_elect_a_leader() {
     let mut cluster = Cluster::prepare(never(), |config| config.pre_vote = false);
     for id in [NodeId(1), NodeId(2)] {
+        std::fs::create_dir(cluster.data(id)).expect("made");
+        std::fs::write(cluster.data(id).join("NEW_CLUSTER"), "").expect("written");
         cluster.open(id).await;
     }
     // Longer than their election timeouts.

@@ -98,6 +98,7 @@ async fn a_cluster_that_began_anew_does_not_take_over_the_founder_that_remembers
     }
     for id in [2, 3].map(NodeId) {
         cluster.wipe(id);
+        cluster.ask_for_cluster(id);
         cluster.spawn(id);
     }
     cluster.leader().await;
@@ -119,9 +120,10 @@ async fn a_cluster_that_began_anew_does_not_take_over_the_founder_that_remembers
 }
 
 #[tokio::test]
-async fn a_cluster_begins_although_one_of_its_founders_is_absent() {
+async fn a_cluster_that_is_asked_for_begins_although_one_of_its_founders_is_absent() {
     let mut cluster = Cluster::prepare(3, "");
     for id in [1, 3].map(NodeId) {
+        cluster.ask_for_cluster(id);
         cluster.spawn(id);
     }
     cluster.leader().await;

@@ -133,12 +133,20 @@ async fn without_a_session_a_lost_reply_is_an_unknown_outcome() {
 #[tokio::test]
 async fn a_client_that_outlives_its_cluster_is_not_told_the_replies_of_others() {
     let mut cluster = Cluster::start(1).await;
+    let (data, copy) = (cluster.file(NodeId(1), "data"), cluster.dir().join("copy"));
+    // The copy has the founding id, so the clients cannot tell that the log has begun anew.
+    cluster.client_with(|config| config.sessions = false).put(b"a", b"0").await.expect("written");
+    cluster.kill(NodeId(1));
+    assert!(std::process::Command::new("cp").arg("-a").args([&data, &copy]).status().expect("it runs").success());
+    cluster.restart(NodeId(1)).await;
+    cluster.leader().await;
     let (old, hasty) = (cluster.client(), cluster.client());
     for client in [&old, &hasty] {
         client.put(b"a", b"1").await.expect("written");
     }
     cluster.kill(NodeId(1));
     cluster.wipe(NodeId(1));
+    std::fs::rename(copy, data).expect("renamed");
     cluster.restart(NodeId(1)).await;
     cluster.leader().await;
     let new = cluster.client();

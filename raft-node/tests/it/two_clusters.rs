@@ -125,7 +125,7 @@ async fn a_client_does_not_stay_with_a_node_that_has_never_served_it() {
     cluster.ids().into_iter().for_each(|id| cluster.kill(id));
     for id in others {
         cluster.wipe(id);
-        cluster.nodes.ask_for_cluster(id.0).expect("written");
+        cluster.ask_for_cluster(id);
         cluster.spawn(id);
     }
     cluster.client_with(|config| config.timeout = Duration::from_mins(1)).put(b"k", b"new").await.expect("written");

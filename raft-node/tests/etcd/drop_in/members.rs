@@ -27,7 +27,7 @@ async fn cluster_id(member: &Member) -> u64 {
 async fn a_majority_of_the_founders_serves_and_says_that_the_third_is_silent_over_udp() {
     let (folder, all @ [one, two, three]) = (Folder::new(), &members());
     let founders = initial(&all.each_ref());
-    let running = [two, three].map(|member| member.start(&folder, &founders));
+    let running = [two.start_as_asked(&folder, &founders).await, three.start(&folder, &founders)];
     two.ready().await;
     assert_eq!(two.api().put("a", "").await.unwrap(), 2);
     assert_eq!(two.listing(&folder, one).await, Some(unstarted(one)));

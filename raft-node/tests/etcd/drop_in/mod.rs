@@ -114,6 +114,15 @@ impl Member {
         running
     }
 
+    /// Starts a founder as an operator does who wants a cluster without one that is down: it waits, and is started again.
+    async fn start_as_asked(&self, folder: &Folder, more: &str) -> Running {
+        let waiting = self.start(folder, more);
+        waiting.prints("raft-node new-cluster --data-dir").await;
+        folder.says(&format!("new-cluster --data-dir {}", self.name), 0, "Restart the node");
+        drop(waiting);
+        self.start(folder, more)
+    }
+
     /// The real etcd in this place.
     fn start_etcd(&self, folder: &Folder, more: &str) -> Running {
         let mut command = xtask_cluster::etcd::command("etcd").unwrap();

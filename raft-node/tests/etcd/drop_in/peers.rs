@@ -146,10 +146,11 @@ async fn a_second_cluster_cannot_tell_a_member_that_it_was_removed() {
     let signal = |signal| kill_process(Pid::from_child(&third.process), signal).unwrap();
     signal(Signal::STOP);
     drop((first, second));
-    let anew = [one, two].map(|member| {
+    for member in [one, two] {
         fs::remove_dir_all(member.dir(&folder)).unwrap();
-        member.start(&folder, &initial(&all.each_ref()))
-    });
+    }
+    let founders = initial(&all.each_ref());
+    let anew = [one.start_as_asked(&folder, &founders).await, two.start(&folder, &founders)];
     one.ctl(&folder, &format!("member remove {}", three.id())).await;
     signal(Signal::CONT);
     third.prints("belong to separate clusters").await;
