@@ -35,7 +35,7 @@ pub(super) fn run(args: &OfflineArgs) -> Result<Done> {
 }
 
 /// The folder with the files of a member that was started as etcd, which has no configuration file.
-fn folder_in_place_of_etcd(args: &OfflineArgs) -> Option<PathBuf> {
+pub(super) fn folder_in_place_of_etcd(args: &OfflineArgs) -> Option<PathBuf> {
     let folder = args.data_dir.as_ref()?.join(layout::MEMBER);
     folder.join(layout::IDENTITY).exists().then_some(folder)
 }

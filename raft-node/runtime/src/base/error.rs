@@ -206,7 +206,7 @@ pub enum Fatal {
     #[error(
         "the node at {address} was recovered from this cluster, or restored from a backup, and goes on without this node. Only one side may go on, \
          and this one may have the only copy of acknowledged writes{}",
-        if *is_certain { "" } else { ". If that node was removed before its recovery, start this node again with the other members" }
+        if *is_certain { "" } else { ". Keep its files. If that node was removed before it went on alone, start this node again with the other members" }
     )]
     #[non_exhaustive]
     RecoveredElsewhere {

@@ -166,6 +166,7 @@ mod tests {
             ("member/lost+found/ member/snap/ member/wal/notes.wal", DataDir::Empty),
             ("log/etcd.log kv/notes snapshots/snapshot-1.db", DataDir::Empty),
             ("member/identity member/NEW_CLUSTER member/placeholder", DataDir::Empty),
+            ("member/identity member/FIRST_START member/placeholder", DataDir::Empty),
             ("member/identity", member(false)),
             ("member/identity member/log/ member/placeholder log/etcd.log member.etcd/", member(false)),
             ("member/identity member/kv/", member(true)),
@@ -184,7 +185,6 @@ mod tests {
         ];
         let flat = [
             ("identity NEW_CLUSTER", DataDir::Empty),
-            ("member/identity member/FIRST_START member/placeholder", DataDir::Empty),
             ("identity", member(false)),
             ("log/ identity NEW_CLUSTER member", member(false)),
             ("kv/ member.etcd/ identity", member(true)),

@@ -163,7 +163,6 @@ async fn random_keys_leases_and_users_are_equal_after_restore_and_backup() {
     old.ctl(&nodes.folder, &format!("{ROOT} snapshot save old.db")).await;
 
     nodes.cluster.configure(1, &nodes.cluster.addresses, "").unwrap();
-    fs::remove_dir_all(nodes.folder.path("node-1.data")).unwrap();
     let sound = fs::read(nodes.folder.path("old.db")).unwrap();
     let mut flipped = sound.clone();
     flipped[sound.len() / 2] ^= 1;
