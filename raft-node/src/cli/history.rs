@@ -18,19 +18,19 @@ use super::{ClientArgs, Done, commands, output};
 
 /// Time between two looks at the cluster, for commands that wait.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
-/// How long the switch may take at least. It needs a few rounds through all members.
+/// The least time for which a command waits for a switch of the store.
 const SWITCH_WITHIN: Duration = Duration::from_secs(30);
 
 /// A node does not know a command or a query.
 #[derive(Debug, thiserror::Error)]
 #[error("a node runs a version without history: upgrade all nodes")]
-pub(super) struct TooOld;
+struct TooOld;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum HistoryCommand {
     /// Show whether history is on, its revision, and how far it is compacted
     Status(ClientArgs),
-    /// Switch history on, for good; all members must be running, and none with version 0.1.0
+    /// Switch history on, for good
     ///
     /// The keys stay. Writes then cost more, and old values take room until they are compacted.
     Enable(ClientArgs),
@@ -90,10 +90,7 @@ pub(super) fn run(command: &HistoryCommand) -> Result<Done> {
         let oldest = compacted.max(1);
         let (document, text) = match phase {
             Phase::Off => (json!({ "history": "off" }), "history is off".to_owned()),
-            Phase::Prepared => (
-                json!({ "history": "switching" }),
-                "history is being switched on, and waits for all members".to_owned(),
-            ),
+            Phase::Prepared => (json!({ "history": "switching" }), "history is being switched on".to_owned()),
             Phase::On => (
                 json!({ "history": "on", "revision": revision, "oldest_revision": oldest }),
                 format!("history is on: revisions {oldest} to {revision}"),

@@ -148,7 +148,7 @@ enum Command {
     /// Show, switch on or compact the history of the keys, which watches, locks and etcd's API need
     #[command(subcommand)]
     History(history::HistoryCommand),
-    /// Finish an upgrade from version 0.1.0
+    /// Wait for the end of an upgrade
     #[command(subcommand)]
     Upgrade(upgrade::UpgradeCommand),
     /// Show what each node knows of itself

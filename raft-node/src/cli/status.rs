@@ -11,7 +11,7 @@ use raft_node_cluster::monitoring::separate_leaders;
 use raft_node_cluster::monitoring::text::{lacks, size};
 use serde_json::{Value, json};
 
-use super::{ClientArgs, Done, commands, output, upgrade, verify};
+use super::{ClientArgs, Done, commands, output, verify};
 
 type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
 
@@ -35,9 +35,6 @@ pub(super) fn run(args: &ClientArgs, timings: bool) -> Result<Done> {
         }
         if let Some(note) = verify::not_compared(answers.values().flatten()).filter(|_| !args.json) {
             output::hint(&note);
-        }
-        if let Some(advice) = upgrade::advice(answers.values().flatten()).filter(|_| !args.json) {
-            output::hint(advice);
         }
         verify::check_histories(answers.values().flatten())?;
         let led = answers.values().flatten().any(NodeStatus::is_leader);

@@ -1,21 +1,19 @@
-//! `raft-node upgrade`, and the advice to run it.
+//! `raft-node upgrade`.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use clap::Subcommand;
 use raft_node::client::Client;
-use raft_node::client::protocol::NodeStatus;
 use raft_node_kv::commands::{Phase, request};
 use serde_json::json;
 
-use super::history::{TooOld, read, wait_until_on, write};
+use super::history::{read, wait_until_on, write};
 use super::{ClientArgs, Done, commands, output};
-use crate::daemon::UNFINISHED_UPGRADE;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum UpgradeCommand {
-    /// Switch the store to its newest format, for good; all members must be running, and none with version 0.1.0
+    /// Wait until the store has its newest format
     ///
-    /// Nothing is rewritten, and the cluster serves meanwhile. Afterwards no node can go back to version 0.1.0.
+    /// A cluster with history switches to that format by itself. Nothing is rewritten, and the cluster serves meanwhile.
     Finish(ClientArgs),
 }
 
@@ -29,27 +27,17 @@ impl UpgradeCommand {
 pub(super) fn run(command: &UpgradeCommand) -> Result<Done> {
     commands::with_client(command.client(), false, async |client| {
         commands::require_store(&client).await?;
-        match finish(&client).await {
-            Err(error) if error.is::<TooOld>() => bail!("a node runs version 0.1.0: upgrade all nodes first"),
-            outcome => outcome?,
-        }
-        output::line(command.client(), &json!({ "format": 4 }), "the upgrade is finished: the store has format 4")?;
+        finish(&client).await?;
+        output::line(command.client(), &json!({ "format": 4 }), "the upgrade is finished")?;
         Ok(Done::Ok)
     })
 }
 
 async fn finish(client: &Client) -> Result<()> {
     let phase = async || Ok(read(client, request::Upgrade).await?.1);
+    // A leader of version 0.3.0 switches only on request.
     if phase().await? == Phase::Off {
         write(client, request::PrepareUpgrade).await?;
     }
     wait_until_on(client, "the upgrade is finished", phase).await
-}
-
-/// What `status` says if a node's history lacks the newest format.
-pub(super) fn advice<'a>(mut statuses: impl Iterator<Item = &'a NodeStatus>) -> Option<&'static str> {
-    statuses.any(|status| status.metrics.contains_key(UNFINISHED_UPGRADE)).then_some(
-        "note: the store has the format of version 0.1.0, which is slower. When all members are upgraded and none has to \
-         go back, run `raft-node upgrade finish`",
-    )
 }

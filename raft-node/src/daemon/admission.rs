@@ -4,14 +4,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use raft_core::NodeId;
-use raft_net::{ClientConnection, Protocol};
+use raft_net::ClientConnection;
 use raft_node::Raft;
 use raft_node::client::protocol::{Request, Response};
 use raft_node::config::{Access, Right};
 use raft_node::kv::{Command, KvMonitor, Refusal};
 use raft_node_cluster::monitoring::Disk;
 use raft_node_kv::commands::{Progress, Query};
-use raft_node_kv::service::{FreeSpace, Room, member_without};
+use raft_node_kv::service::{FreeSpace, Room};
 use raft_node_kv::{auth, commands};
 use tokio::sync::watch;
 
@@ -120,9 +120,9 @@ impl Admission {
             | Command::Upgrade { .. }
             | Command::Member { .. }
             | Command::SetClusterId { .. } => Err(Response::BadRequest("only nodes propose this command".to_owned())),
-            Command::Prepare => self.admit_switch(name, Protocol::Raft9, "a version without history"),
-            Command::PrepareUpgrade => self.admit_switch(name, Protocol::Raft10, "version 0.1.0"),
-            Command::Bump { .. } => self.access.require(name, Right::Administer),
+            Command::Prepare | Command::PrepareUpgrade | Command::Bump { .. } => {
+                self.access.require(name, Right::Administer)
+            }
             Command::Put(_) | Command::Txn(_) => match command.longest_value() {
                 Some(size) if size > self.max_value_bytes => {
                     Err(Response::TooLarge { size: size as u64, limit: self.max_value_bytes as u64 })
@@ -130,18 +130,6 @@ impl Admission {
                 _ => Ok(()),
             },
             Command::Compact { .. } | Command::Grant { .. } | Command::Revoke { .. } | Command::Renew { .. } => Ok(()),
-        }
-    }
-
-    /// For the first entry of a switch that needs a `protocol` of all members. Others run what is `too_old`.
-    fn admit_switch(&self, name: &str, protocol: Protocol, too_old: &str) -> Result<(), Response> {
-        self.access.require(name, Right::Administer)?;
-        let members = self.raft.addresses().borrow().clone();
-        match member_without(&self.raft, members.into_keys(), protocol).filter(|_| self.leads()) {
-            Some(node) => Err(Response::BadRequest(format!(
-                "node {node} is down, or runs {too_old}: upgrade and start it, or remove it"
-            ))),
-            None => Ok(()),
         }
     }
 }

@@ -24,9 +24,6 @@ use super::space::{Quota, needed_bytes};
 /// What clients and probes are told of the alarm.
 pub(super) const ALARM: &str = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it";
 
-/// A counter that a node has while its history lacks the newest format.
-pub(crate) const UNFINISHED_UPGRADE: &str = "history.unfinished_upgrade";
-
 /// A counter that a node in place of etcd has while the first peer URLs of all members have https.
 pub(super) const ONLY_HTTPS: &str = "etcd.only_https_peers";
 
@@ -94,9 +91,6 @@ impl Application for KvApplication {
         if let Some(certificate) = &self.port_certificate {
             let expires = certificate.borrow().valid_until().duration_since(SystemTime::UNIX_EPOCH);
             counters.push(("etcd.certificate.expires", expires.unwrap_or_default().as_secs()));
-        }
-        if self.progress().is_some_and(|now| now.phase == Phase::On && now.upgrade != Phase::On) {
-            counters.push((UNFINISHED_UPGRADE, 1));
         }
         if self.has_only_https_peers.load(Ordering::Relaxed) {
             counters.push((ONLY_HTTPS, 1));

@@ -32,7 +32,6 @@ mod node;
 
 pub(crate) mod bootstrap;
 
-pub(crate) use application::UNFINISHED_UPGRADE;
 pub(crate) use errors::told;
 pub(crate) use node::{check, refuse_etcd_data, refuse_replica, run};
 pub(crate) use recovery::{check_recovery, check_restore};

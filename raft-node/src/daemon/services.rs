@@ -84,7 +84,7 @@ impl Services {
             founded: !config.join && !founding::has_log(config),
             retention,
             kept_revisions: config.drop_in.as_ref().and_then(|drop_in| drop_in.kept_revisions),
-            has_only_new_peers: config.drop_in.is_some(),
+            takes_native_clients: config.drop_in.is_none(),
             announcement: announcement(config),
             election_timeout,
             congestion_control: config.congestion_control,

@@ -142,19 +142,6 @@ impl Nodes {
         nodes
     }
 
-    /// A cluster whose history has format 3: it is switched on after the founders' first processes have ended.
-    pub(crate) async fn before_the_upgrade(count: u64, more: &str) -> Nodes {
-        let mut nodes = Nodes::new(count);
-        (1..=count).for_each(|id| nodes.serve_with(id, STEADY));
-        nodes.folder.says("put native kept --timeout 60s", 0, "");
-        (1..=count).for_each(|id| nodes.serve(id, &format!("{more}{STEADY}")));
-        eventually("history is on", async || (nodes.folder.run("history enable").0 == Some(0)).then_some(())).await;
-        for id in 1..=count {
-            nodes.api(id).ready().await;
-        }
-        nodes
-    }
-
     /// Starts a node with `[etcd]`. `more` has further keys of that section, then further sections.
     pub(crate) fn serve(&mut self, id: u64, more: &str) {
         self.serve_with(id, &format!("{}{more}", self.section(id)));

@@ -40,7 +40,7 @@ async fn old_revisions_are_compacted_after_the_retention_time() {
 
 #[tokio::test]
 async fn a_full_disk_raises_the_alarm_until_keys_are_deleted_and_compacted() {
-    let (_nodes, api) = on_a_small_disk(true).await;
+    let (_nodes, api) = on_a_small_disk(Nodes::new(1)).await;
     let mut value = vec![0; 500_000];
     rand::fill(&mut value[..]);
     let alarms = async || api.maintenance().alarm(AlarmRequest::default()).await.unwrap().into_inner().alarms.len();

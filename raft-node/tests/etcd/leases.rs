@@ -9,13 +9,14 @@ use raft_node_client::Forwarder;
 use raft_node_etcd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, StatusRequest,
 };
-use raft_node_kv::commands::{Command, Query, encode};
+use raft_node_kv::commands::{Command, Put, Query, encode};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 use xtask_cluster::Signal;
 
 use crate::client::{Api, assert_fails, next, put, stream};
 use crate::cluster::{Nodes, PATIENCE, STEADY, eventually};
+use crate::unattended::{Unattended, upgraded};
 
 /// Returns the time to live.
 async fn renew(api: &Api, id: i64) -> Result<i64, Status> {
@@ -146,25 +147,28 @@ async fn a_burst_of_keep_alives_is_answered_in_order() {
 
 #[tokio::test]
 async fn a_lease_takes_no_more_than_can_end_in_one_revision() {
-    // With format 4 the values would not count.
-    let nodes = Nodes::before_the_upgrade(1, "").await;
-    let api = nodes.api(1);
-    api.grant(1, 600).await;
+    // Only inline values count.
+    let mut nodes = Nodes::new(1);
+    let old = Unattended::with_format_3(&nodes).await;
+    old.write(Command::Grant { lease: 1, ttl: 600 }).await;
+    for key in 0..256 {
+        old.write(Command::Put(Put { lease: 1, ..Put::new(key.to_string(), vec![7; 1 << 20]) })).await;
+    }
+    old.stop().await;
+    nodes.serve(1, "");
+    let api = upgraded(&nodes, 1).await;
     api.grant(2, 600).await;
     let attach = async |key: usize, lease, bytes| {
         api.kv().put(PutRequest { lease, ..put(&key.to_string(), vec![7; bytes]) }).await
     };
-    for key in 0..255 {
-        attach(key, 1, 1 << 20).await.unwrap();
-    }
     let limit = "the keys of one lease may have at most 256 MiB: spread them over several leases";
-    assert_fails(attach(255, 1, 1 << 20).await, Code::InvalidArgument, limit);
+    assert_fails(attach(256, 1, 1).await, Code::InvalidArgument, limit);
     attach(0, 1, 1 << 20).await.expect("the lease does not grow");
-    attach(255, 2, 1 << 20).await.expect("it is another lease");
-    let before = attach(256, 1, 1).await.unwrap().into_inner().header.unwrap().revision;
+    attach(256, 2, 1 << 20).await.expect("it is another lease");
+    let before = attach(257, 1, 1).await.unwrap().into_inner().header.unwrap().revision;
     // It may take longer than a request waits.
     let _ = api.lease().lease_revoke(LeaseRevokeRequest { id: 1 }).await;
     eventually("the lease ends", async || remaining(&api, 1).await.filter(|ttl| *ttl < 0)).await;
     let (revision, keys) = api.contents().await;
-    assert_eq!((revision, keys.len()), (before + 1, 2), "a native key, and that of the other lease");
+    assert_eq!((revision, keys.len()), (before + 1, 1), "the key of the other lease");
 }

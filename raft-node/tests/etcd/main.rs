@@ -22,6 +22,7 @@ mod probes;
 mod requests;
 mod space;
 mod tls;
+mod unattended;
 mod upgrade;
 mod users;
 mod watches;

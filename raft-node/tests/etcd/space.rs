@@ -6,15 +6,15 @@ use futures_util::future::join_all;
 use raft_node_etcd_proto::etcdserverpb::request_op::Request as Op;
 use raft_node_etcd_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, PutRequest};
 use raft_node_etcd_proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest, WatchCreateRequest};
+use raft_node_kv::commands::{self, Put};
 use tonic::{Code, Status};
 
 use crate::client::{Api, one, put, watch_all};
 use crate::cluster::{Nodes, eventually};
+use crate::unattended::{Unattended, upgraded};
 
-/// One node on a disk of 128 MiB, which only it sees. Its store has format 4 if it `is_upgraded`, and otherwise 3.
-pub(crate) async fn on_a_small_disk(is_upgraded: bool) -> (Nodes, Api) {
-    let mut nodes = if is_upgraded { Nodes::new(1) } else { Nodes::before_the_upgrade(1, "").await };
-    nodes.cluster.kill(1).unwrap();
+/// One node on a disk of 128 MiB, which only it sees. It begins with the data that it has.
+pub(crate) async fn on_a_small_disk(mut nodes: Nodes) -> (Nodes, Api) {
     let dir = nodes.cluster.file(1, "data");
     std::fs::create_dir_all(&dir).unwrap();
     let small_disk = || {
@@ -29,8 +29,23 @@ pub(crate) async fn on_a_small_disk(is_upgraded: bool) -> (Nodes, Api) {
     nodes.cluster.configure(1, &nodes.cluster.addresses, &nodes.section(1)).unwrap();
     let mut serve = nodes.cluster.serve(1, Some(&small_disk())).unwrap();
     nodes.cluster.spawn(1, &mut serve).unwrap();
-    let api = nodes.api(1).ready().await;
+    let api = upgraded(&nodes, 1).await;
     (nodes, api)
+}
+
+/// A stopped node with 18 MB of inline values, which a delete copies. They are spread over the leases 1 to `leases`.
+async fn with_inline_values(leases: i64) -> Nodes {
+    let nodes = Nodes::new(1);
+    let old = Unattended::with_format_3(&nodes).await;
+    for lease in 1..=leases {
+        old.write(commands::Command::Grant { lease, ttl: 600 }).await;
+    }
+    for key in 0..36 {
+        let lease = if leases == 0 { 0 } else { key % leases + 1 };
+        old.write(commands::Command::Put(Put { lease, ..Put::new(format!("inline/{key}"), noise()) })).await;
+    }
+    old.stop().await;
+    nodes
 }
 
 fn noise() -> Vec<u8> {
@@ -85,10 +100,12 @@ async fn puts_return_after_a_compaction(api: &Api) {
 
 #[tokio::test]
 async fn leases_that_fill_the_disk_end_without_a_compaction() {
-    for (leases, is_upgraded) in [(1, false), (6, false), (6, true)] {
-        let (_nodes, api) = on_a_small_disk(is_upgraded).await;
-        api.kv().delete_range(DeleteRangeRequest { key: "native".into(), ..Default::default() }).await.unwrap();
-        join_all((1..=leases).map(|id| api.grant(id, 600))).await;
+    for (leases, has_inline_values) in [(1, true), (6, true), (6, false)] {
+        let nodes = if has_inline_values { with_inline_values(leases).await } else { Nodes::new(1) };
+        let (_nodes, api) = on_a_small_disk(nodes).await;
+        if !has_inline_values {
+            join_all((1..=leases).map(|id| api.grant(id, 600))).await;
+        }
         fill(&api, |key| key % leases + 1).await;
         let revoke = async |id| api.lease().lease_revoke(LeaseRevokeRequest { id }).await;
         for outcome in join_all((1..=leases).map(revoke)).await {
@@ -101,16 +118,17 @@ async fn leases_that_fill_the_disk_end_without_a_compaction() {
 
 #[tokio::test]
 async fn requests_are_admitted_by_what_they_write_and_not_by_their_length() {
-    for is_upgraded in [false, true] {
-        let (nodes, api) = on_a_small_disk(is_upgraded).await;
-        copy_many_values(&api).await;
+    for has_inline_values in [true, false] {
+        let nodes = if has_inline_values { with_inline_values(0).await } else { Nodes::new(1) };
+        let (_nodes, api) = on_a_small_disk(nodes).await;
+        if !has_inline_values {
+            copy_many_values(&api).await;
+        }
         fill(&api, |_| 0).await;
-        // Values from before the switch are still copied when they are deleted.
-        nodes.folder.says("upgrade finish --timeout 60s", 0, "format 4");
         let mut watch = api.watch(WatchCreateRequest { prev_kv: true, ..watch_all(0) }).await;
         let all = DeleteRangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let deleted = api.kv().delete_range(all).await.map(|response| response.into_inner().deleted);
-        assert_eq!((deleted.is_ok(), api.get("0").await.is_none()), (is_upgraded, is_upgraded), "{deleted:?}");
+        assert_eq!([deleted.is_err(), api.get("0").await.is_some()], [has_inline_values; 2], "{deleted:?}");
         if let Ok(deleted) = deleted {
             assert_eq!(watch.next().await.events.len(), deleted as usize);
         }

@@ -128,7 +128,7 @@ fn check_format(client: &Client) -> Result<(), Status> {
     if client.kv_service().progress().upgrade == Phase::On {
         return Ok(());
     }
-    Err(status(Code::FailedPrecondition, "this needs the store's format 4: run `raft-node upgrade finish`"))
+    Err(status(Code::FailedPrecondition, "this needs a finished upgrade: run `raft-node upgrade finish`"))
 }
 
 pub(crate) async fn list(

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The texts are etcd's, where it has one. Variants are only ever appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AuthFailure {
-    #[error("users and roles need the store's format 4: run `raft-node upgrade finish`")]
+    #[error("users and roles need a finished upgrade: run `raft-node upgrade finish`")]
     NotUpgraded,
     #[error("authentication is not enabled")]
     NotEnabled,

@@ -52,7 +52,7 @@ pub(crate) const FIRST_CHECKSUM_SESSION: u64 = u64::MAX << 32;
 /// A change of the store. Each variant names the type of its reply, unless that is `()`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Raises the format of the directory, so that versions without history refuse it. Changes no data.
+    /// Asks for history, which the leader then switches on. Raises the format of the directory, and changes no data.
     Prepare,
     /// Switches history on. The revision begins at the entry's index, above all earlier ones; or at 1, if the proposer
     /// knows that the cluster `is_new`, and there is no key.
@@ -77,7 +77,7 @@ pub enum Command {
     Publish { node: u64, url: String },
     /// Raises or clears a node's alarm for lack of space. Whether it had one before, as `bool`.
     Alarm { node: u64, alarm: Option<Alarm> },
-    /// Raises the format of the directory, so that versions without format 4 refuse it. Changes no data.
+    /// Asks for format 4, to which the leader then switches. Raises the format of the directory, and changes no data.
     PrepareUpgrade,
     /// Switches to format 4, whether history is on or not. New values are separate from their keys then, and a transaction
     /// may have up to [`MAX_TOTAL`] operations. The id counts only if history is off: otherwise clients know another.

@@ -1,28 +1,16 @@
 //! What a node does for history by itself. Each duty checks the node again and again, so a failure is only logged.
-//!
-//! History is switched on in two entries, because version 0.1.0 would pass over its commands and diverge in silence:
-//!
-//! 1. [`Command::Prepare`] is proposed when all members speak `raft/9`. A node that applies it gives its directory a
-//!    format that 0.1.0 refuses, and from then on refuses peers that do not speak that.
-//! 2. [`Command::Enable`] follows when all members say that they are prepared.
-//!
-//! A new cluster [switches to format 4](upgrade) before that. One whose peers cannot be released builds makes both
-//! switches at once, with a majority.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use raft_core::Status;
-use raft_net::Protocol;
-use raft_node_api::{Consistency, kv};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::leading::{INTERVAL, Setback, SetbackLog, ask_member, leading, propose};
+use super::leading::{INTERVAL, Setback, SetbackLog, leading, propose};
 use super::leases::{self, Expiry};
 use super::members::{self, Announcement};
-use super::upgrade::{self, least_protocol, member_without};
-use super::{Done, KvService, until_answered};
-use crate::commands::{Alarm, Command, Phase, State, new_cluster_id, request};
+use super::{Done, KvService, switch, until_answered};
+use crate::commands::{Alarm, Command, Phase, State, request};
 
 /// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.
 const FIRST_COMPACTION: Duration = Duration::from_secs(5);
@@ -46,8 +34,8 @@ pub struct Duties {
     pub retention: Option<Duration>,
     /// All but so many revisions are compacted.
     pub kept_revisions: Option<i64>,
-    /// Whether its peers speak a protocol that no released build has.
-    pub has_only_new_peers: bool,
+    /// If not, no key can be written before history is on.
+    pub takes_native_clients: bool,
     pub announcement: Announcement,
     pub election_timeout: Duration,
     /// For the requests that this node forwards.
@@ -56,19 +44,13 @@ pub struct Duties {
 
 impl Duties {
     pub(super) async fn run(&self, service: &KvService) {
-        tokio::join!(self.serve(service), finish_upgrade(service));
+        tokio::join!(switch::run(self, service), self.serve(service));
     }
 
     async fn serve(&self, service: &KvService) {
-        let mut log = SetbackLog::default();
-        while service.progress().phase != Phase::On {
-            let outcome =
-                if self.has_only_new_peers { switch_at_once(service).await } else { self.switch(service).await };
-            log.note(outcome, "history is not switched on yet");
-            let mut progress = service.progress.clone();
-            let _ = timeout(INTERVAL / 4, progress.wait_for(|progress| progress.phase == Phase::On)).await;
+        if service.progress.clone().wait_for(|progress| progress.phase == Phase::On).await.is_err() {
+            return;
         }
-        require_upgraded_peers(service);
         // From then on the node answers stale reads, also without a majority.
         let catch_up = async { drop(until_answered(|| service.state()).await) };
         tokio::join!(
@@ -82,45 +64,6 @@ impl Duties {
             members::announce(service, &self.announcement),
             members::promote(service)
         );
-    }
-
-    /// Proposes the next entry of the switch to history, if the switch is wanted and this node leads.
-    async fn switch(&self, service: &KvService) -> Result<(), Setback> {
-        let is_prepared = service.progress().phase == Phase::Prepared;
-        if is_prepared {
-            require_upgraded_peers(service);
-        } else {
-            let is_wanted = self.url.is_some() && (self.founded || has_no_keys(service).await?);
-            service.is_switching.send_replace(is_wanted);
-            if !is_wanted {
-                return Ok(());
-            }
-        }
-        let Some(status) = leading(service).await else { return Ok(()) };
-        let members = status.membership.members();
-        // A founder in its first process. A node that has joined with an empty directory has an identity.
-        let is_new = self.founded && status.identity == 0;
-        if is_new && member_without(service.raft(), members.clone(), Protocol::Raft10).is_none() {
-            // With history, clients would know the cluster's id already.
-            while service.progress().upgrade != Phase::On {
-                upgrade::advance(service).await?;
-                require_upgraded_peers(service);
-            }
-        }
-        if let Some(member) = member_without(service.raft(), members.clone(), Protocol::Raft9) {
-            return Err(Setback::Unable(member));
-        }
-        let mut least = service.progress().phase;
-        for member in members.into_iter().filter(|id| *id != status.id) {
-            least = least.min(ask_member(service, member, request::State).await?.phase);
-        }
-        // A member may have passed over the first `Prepare`, while it ran the older version once more.
-        let enable = Command::Enable { is_new: service.progress().is_untouched };
-        propose(service, if is_prepared && least > Phase::Off { &enable } else { &Command::Prepare }).await?;
-        if service.progress().phase == Phase::On {
-            tracing::info!("history is on");
-        }
-        Ok(())
     }
 
     /// Keeps this node's URL up to date in the replicated state, and the leader's alarm.
@@ -194,40 +137,6 @@ async fn compact(service: &KvService, revision: i64) {
     if let Err(cause) = propose(service, &Command::Compact { revision }).await {
         tracing::info!(revision, %cause, "old revisions are not compacted this time");
     }
-}
-
-/// For a cluster that takes no native clients, and so has no keys yet.
-async fn switch_at_once(service: &KvService) -> Result<(), Setback> {
-    if leading(service).await.is_none() {
-        return Ok(());
-    }
-    propose(service, &Command::Upgrade { cluster_id: new_cluster_id() }).await?;
-    propose(service, &Command::Enable { is_new: true }).await
-}
-
-fn require_upgraded_peers(service: &KvService) {
-    service.raft().reports().inspect(|reports| reports.require(least_protocol(&service.progress())));
-}
-
-/// Takes the switch to format 4 to its end, once somebody has begun it.
-async fn finish_upgrade(service: &KvService) {
-    let mut log = SetbackLog::default();
-    loop {
-        let phase = service.progress().upgrade;
-        require_upgraded_peers(service);
-        match phase {
-            Phase::Off => {}
-            Phase::Prepared => log.note(upgrade::advance(service).await, "the switch to format 4 is not finished yet"),
-            Phase::On => return,
-        }
-        sleep(INTERVAL / 2).await;
-    }
-}
-
-async fn has_no_keys(service: &KvService) -> Result<bool, Setback> {
-    let scan = kv::Query::Scan { start: b"", end: None, limit: 0 }.encode();
-    let answer = service.raft().read(scan, Consistency::Linearizable).await?;
-    Ok(matches!(kv::Answer::decode(&answer), Ok(kv::Answer::Items { more: false, .. })))
 }
 
 async fn expire(service: &KvService) {

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
-use raft_core::{GroupId, NodeId, Role, Status};
-use raft_node_api::{Consistency, protocol};
+use raft_core::{Role, Status};
 use raft_node_runtime::RequestError;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::KvService;
 use crate::auth::Caller;
 use crate::commands;
-use crate::commands::{Command, Query, Request, Response};
+use crate::commands::Command;
 
 /// Time between two checks of a duty. A lease outlives its time to live by about as much.
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
@@ -18,12 +17,8 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// Why a step of a duty was not taken.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Setback {
-    #[error("this node does not lead")]
-    NotLeader,
-    #[error("node {0} is not connected, or runs an older version")]
-    Unable(NodeId),
-    #[error("node {0} has not said how far it has come")]
-    Unanswered(NodeId),
+    #[error("the cluster has no founding id: it gets one when all members are connected to the leader")]
+    NoFoundingId,
     #[error("the command was not applied in time")]
     TimedOut,
     #[error(transparent)]
@@ -49,22 +44,6 @@ impl SetbackLog {
         }
         self.last_cause = cause;
     }
-}
-
-/// What another member answers to a query, as far as it has applied the log.
-pub(super) async fn ask_member<R: Request<Message = Query>>(
-    service: &KvService,
-    member: NodeId,
-    query: R,
-) -> Result<R::Reply, Setback> {
-    let query = commands::encode(&query.into_message());
-    let request = protocol::Request::Read { group: GroupId::FIRST, consistency: Consistency::Stale, query };
-    let end = Instant::now() + service.router.policy.timeout;
-    let Ok(protocol::Response::Done(answer)) = service.router.forwarder().ask(member, &request, end).await else {
-        return Err(Setback::Unanswered(member));
-    };
-    let reply = commands::decode::<Response<R::Reply>>(&answer).and_then(|response| response.result);
-    reply.map_err(|_| Setback::Unanswered(member))
 }
 
 /// This node's status, if it leads.

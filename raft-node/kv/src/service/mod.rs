@@ -13,7 +13,7 @@ mod peers;
 pub mod queue;
 mod read_txn;
 mod space;
-mod upgrade;
+mod switch;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -35,9 +35,9 @@ use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat
 use raft_node_runtime::Raft;
 use serde::de::DeserializeOwned;
 pub use space::FreeSpace;
+pub use switch::least_protocol;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
-pub use upgrade::{least_protocol, member_without};
 
 use crate::auth::Caller;
 use crate::commands::{

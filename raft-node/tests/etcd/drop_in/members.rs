@@ -3,7 +3,7 @@
 use std::fs;
 
 use raft_node_etcd::url::member_id;
-use raft_node_etcd_proto::etcdserverpb::{MemberAddRequest, MemberListRequest, MemberUpdateRequest};
+use raft_node_etcd_proto::etcdserverpb::{MemberAddRequest, MemberListRequest};
 use tonic::Code;
 use xtask_cluster::free_tcp_address;
 
@@ -184,17 +184,10 @@ async fn a_damaged_member_repairs_itself_and_the_members_are_compared_and_shown(
 
 #[tokio::test]
 async fn a_cluster_with_our_certificates_takes_a_member_under_the_id_that_it_has_returned() {
-    let mut nodes = Nodes::before_the_upgrade(1, "").await;
+    let mut nodes = Nodes::start(1).await;
     let (mut cluster, address) = (nodes.api(1).cluster(), free_tcp_address().unwrap());
     let peer_ur_ls = vec![format!("https://{address}")];
     let add = MemberAddRequest { peer_ur_ls: peer_ur_ls.clone(), is_learner: false };
-    let update = MemberUpdateRequest { id: 1, peer_ur_ls: peer_ur_ls.clone() };
-    for refusal in
-        [cluster.member_add(add.clone()).await.unwrap_err(), cluster.member_update(update).await.unwrap_err()]
-    {
-        assert!(refusal.code() == Code::FailedPrecondition && refusal.message().contains("raft-node upgrade finish"));
-    }
-    nodes.folder.says("upgrade finish --timeout 60s", 0, "");
     let id = cluster.member_add(add).await.unwrap().into_inner().member.unwrap().id;
     assert_eq!(id, member_id(&address.to_string()).0);
     let mut listed =

@@ -8,8 +8,6 @@ use futures_util::future::join_all;
 use serde_json::json;
 
 use super::{BAD_TOKEN, NO_USER, User, key, password, secured, serves};
-use crate::client::Http;
-use crate::cluster::{Nodes, eventually};
 
 fn contents(path: &Path) -> Vec<u8> {
     match fs::read_dir(path) {
@@ -111,13 +109,4 @@ async fn a_public_list_of_members_needs_no_login_and_opens_nothing_else() {
     for path in ["maintenance/status", "cluster/member/remove", "lease/leases"] {
         assert_eq!(anybody.call(path, json!({})).await.unwrap_err(), NO_USER);
     }
-}
-
-#[tokio::test]
-async fn users_wait_for_the_end_of_the_upgrade() {
-    let nodes = Nodes::before_the_upgrade(1, "").await;
-    let add = async || Http::send(nodes.address(1), "POST /v3/auth/role/add", r#"{"name": "app"}"#).await.json().await;
-    assert!(add().await["message"].as_str().unwrap().contains("raft-node upgrade finish"));
-    nodes.folder.says("upgrade finish --timeout 60s", 0, "");
-    eventually("a role is added", async || add().await["header"].is_object().then_some(())).await;
 }

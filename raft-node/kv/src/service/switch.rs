@@ -1,0 +1,120 @@
+//! How a store gets history. The leader proposes [`Command::Upgrade`] if the store lacks format 4, and then
+//! [`Command::Enable`] if history is off. So a store that has history in format 3 moves on by itself.
+//!
+//! The leader first waits for the cluster's founding id. That id shows that all members have reached version 0.3.0, which
+//! applies both commands. Version 0.1.0 would pass over them, and diverge in silence.
+
+use raft_net::Protocol;
+use raft_node_api::{Consistency, kv};
+use tokio::time::timeout;
+
+use super::leading::{INTERVAL, Setback, SetbackLog, leading, propose};
+use super::{Duties, KvService};
+use crate::commands::{Command, Phase, Progress, new_cluster_id};
+
+/// The oldest protocol whose builds understand the log of a store that has come so far.
+pub fn least_protocol(progress: &Progress) -> Protocol {
+    match (progress.upgrade, progress.phase) {
+        (Phase::Off, Phase::Off) => Protocol::Raft8,
+        (Phase::Off, _) => Protocol::Raft9,
+        _ => Protocol::Raft10,
+    }
+}
+
+/// An entry of the switch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Upgrade,
+    Enable,
+}
+
+/// What a store lacks next. History `is_wanted` by this node's settings; a user's request for it is in `progress`.
+fn next_step(progress: &Progress, is_wanted: bool, has_founding_id: bool) -> Result<Option<Step>, Setback> {
+    let needs_history = is_wanted || progress.phase != Phase::Off;
+    let step = match progress.upgrade {
+        Phase::Off if needs_history => Step::Upgrade,
+        Phase::Prepared => Step::Upgrade,
+        Phase::On if needs_history && progress.phase != Phase::On => Step::Enable,
+        Phase::Off | Phase::On => return Ok(None),
+    };
+    if has_founding_id { Ok(Some(step)) } else { Err(Setback::NoFoundingId) }
+}
+
+/// Returns when the store has history in format 4.
+pub(super) async fn run(duties: &Duties, service: &KvService) {
+    let is_done = |progress: &Progress| progress.phase == Phase::On && progress.upgrade == Phase::On;
+    let mut progress = service.progress.clone();
+    let mut log = SetbackLog::default();
+    loop {
+        let present = service.progress();
+        service.raft().reports().inspect(|reports| reports.require(least_protocol(&present)));
+        if is_done(&present) {
+            return;
+        }
+        log.note(advance(duties, service).await, "the store has not switched to history in its newest format yet");
+        let _ = timeout(INTERVAL / 4, progress.wait_for(is_done)).await;
+    }
+}
+
+/// Proposes the entries that the store lacks, if this node leads.
+async fn advance(duties: &Duties, service: &KvService) -> Result<(), Setback> {
+    let mut is_wanted = false;
+    if service.progress().phase == Phase::Off {
+        is_wanted = duties.url.is_some() && (duties.founded || has_no_keys(service).await?);
+        service.is_switching.send_replace(is_wanted);
+    }
+    if leading(service).await.is_none() {
+        return Ok(());
+    }
+    let has_founding_id = service.raft().foundings().own().borrow().id().is_some();
+    let lacking = || next_step(&service.progress(), is_wanted, has_founding_id);
+    if lacking()?.is_some() {
+        // A new leader may not have applied all of its log yet.
+        service.state().await?;
+    }
+    if lacking()? == Some(Step::Upgrade) {
+        propose(service, &Command::Upgrade { cluster_id: new_cluster_id() }).await?;
+        tracing::info!("the store has switched to its newest format");
+    }
+    if lacking()? == Some(Step::Enable) {
+        let is_new = !duties.takes_native_clients || service.progress().is_untouched;
+        propose(service, &Command::Enable { is_new }).await?;
+        tracing::info!("history is on");
+    }
+    Ok(())
+}
+
+async fn has_no_keys(service: &KvService) -> Result<bool, Setback> {
+    let scan = kv::Query::Scan { start: b"", end: None, limit: 0 }.encode();
+    let answer = service.raft().read(scan, Consistency::Linearizable).await?;
+    Ok(matches!(kv::Answer::decode(&answer), Ok(kv::Answer::Items { more: false, .. })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_gets_the_format_and_then_history_but_nothing_without_a_founding_id() {
+        use Phase::{Off, On, Prepared};
+        // History, the format, whether the settings want history, and the step.
+        let cases = [
+            (Off, Off, false, None),
+            (Off, Off, true, Some(Step::Upgrade)),
+            (Prepared, Off, false, Some(Step::Upgrade)),
+            (On, Off, false, Some(Step::Upgrade)),
+            (On, Prepared, false, Some(Step::Upgrade)),
+            (Off, Prepared, false, Some(Step::Upgrade)),
+            (Off, On, false, None),
+            (Off, On, true, Some(Step::Enable)),
+            (Prepared, On, false, Some(Step::Enable)),
+            (On, On, true, None),
+        ];
+        for (phase, upgrade, is_wanted, step) in cases {
+            let progress = Progress { phase, upgrade, ..Progress::default() };
+            assert_eq!(next_step(&progress, is_wanted, true).unwrap(), step, "{phase:?}, {upgrade:?}");
+            let waits = matches!(next_step(&progress, is_wanted, false), Err(Setback::NoFoundingId));
+            assert_eq!(waits, step.is_some(), "{phase:?}, {upgrade:?}");
+        }
+    }
+}
