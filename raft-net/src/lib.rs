@@ -124,7 +124,7 @@ pub use tls::hosts;
 pub use tls::identity::{ALPN_CLIENT, ALPN_NODE, TlsError, TlsIdentity};
 // For the program `raft-node`.
 #[doc(hidden)]
-pub use tls::identity::{ALPN_FORWARD, ALPN_FORWARD_2, ALPN_HOST, ALPN_HOST_FORWARD, Protocol};
+pub use tls::identity::{ALPN_FORWARD, ALPN_HOST, ALPN_HOST_FORWARD, Protocol};
 pub use tls::names::{CertifiedName, NameError, PeerIdentity};
 pub use tls::pki;
 #[doc(hidden)]

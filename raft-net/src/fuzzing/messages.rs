@@ -40,7 +40,7 @@ fn check(envelope: &Envelope, size: usize) {
         assert_eq!(Channel::of(&envelope.body), Channel::Control);
         return;
     };
-    assert_eq!(Channel::of(&envelope.body) == Channel::Append, !append.entries.is_empty());
+    assert_eq!(Channel::of(&envelope.body), Channel::Append);
     assert!(append.entries.first_index().is_none_or(|first| first == append.prev_log.index.next()));
     assert!(size <= append_frame_len(append.entries.byte_len()), "the limit of a frame is too small for its entries");
 }

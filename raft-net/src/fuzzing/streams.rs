@@ -50,10 +50,7 @@ fn check(batches: &Batches, channel: Option<Channel>) -> u64 {
         assert_eq!(batches.groups.iter().filter(|(other, _)| other == group).count(), 1, "two batches for {group}");
         for envelope in messages {
             assert_eq!((envelope.from, envelope.to), (PEER, ME), "misaddressed: {envelope:?}");
-            assert!(
-                channel.is_some_and(|channel: Channel| channel.carries(&envelope.body)),
-                "on the wrong stream: {envelope:?}"
-            );
+            assert!(channel == Some(Channel::of(&envelope.body)), "on the wrong stream: {envelope:?}");
             count += 1;
         }
     }

@@ -91,8 +91,6 @@ pub(crate) struct Shared {
     pub(crate) addresses_committed: watch::Sender<()>,
     /// Permits for the [`WIDE_CLIENTS`].
     wide_clients: Semaphore,
-    /// The oldest protocol that peers may speak.
-    pub(crate) least_protocol: Mutex<Protocol>,
     clients: mpsc::Sender<ClientConnection>,
     pub(crate) links: Mutex<BTreeMap<NodeId, Arc<Link>>>,
     handshakes: AtomicUsize,
@@ -184,20 +182,6 @@ impl Shared {
         self.metrics.reject(reason);
         tracing::debug!(address = %origin(connection), ?reason, detail, "connection refused, as before");
         code.close(connection, detail);
-    }
-
-    /// Refuses a peer whose protocol is too old. Returns whether it has done so.
-    pub(crate) fn refuses_older(&self, peer: NodeId, connection: &Connection) -> bool {
-        let least = *self.least_protocol.lock();
-        let refuses = !speaks(connection, least);
-        if refuses {
-            let detail = format!(
-                "node {peer} is too old for this cluster, which needs the protocol {}: upgrade it",
-                least.name()
-            );
-            self.reject_node(connection, (&self.cluster, peer), Reject::WrongRole, CloseCode::WrongRole, &detail);
-        }
-        refuses
     }
 
     /// [`reject`](Self::reject) for a client. Clients may be many, and connect anew for each request: so only some refusals are logged.
@@ -318,7 +302,6 @@ impl QuicTransport {
             founding: founding::State::default(),
             addresses_committed: watch::Sender::default(),
             wide_clients: Semaphore::new(WIDE_CLIENTS),
-            least_protocol: Mutex::new(Protocol::Raft8),
             sending: Semaphore::new(limits.max_snapshots),
             receiving: Semaphore::new(limits.max_snapshots),
             receiver: Mutex::new(None),

@@ -13,7 +13,7 @@ use quinn::{Connection, RecvStream, SendStream};
 use raft_core::NodeId;
 use tokio::sync::watch;
 
-use crate::quic::endpoint::{Shared, origin, protocol, speaks};
+use crate::quic::endpoint::{Shared, origin, protocol};
 use crate::quic::inquiry;
 use crate::quic::metrics::Reject;
 use crate::tls::identity::{Protocol, states_founding};
@@ -88,12 +88,6 @@ impl Foundings {
     /// What a peer states; `None` if it is not connected.
     pub fn stated_by(&self, peer: NodeId) -> Option<Stated> {
         self.0.upgrade()?.links.lock().get(&peer)?.stated()
-    }
-
-    /// Whether a peer is connected, and its version knows of founding ids.
-    pub fn takes_part(&self, peer: NodeId) -> bool {
-        let connection = self.0.upgrade().and_then(|shared| shared.links.lock().get(&peer)?.connection());
-        connection.is_some_and(|connection| speaks(&connection, Protocol::Raft11))
     }
 
     /// The nodes of other foundings that have called lately, each with an explanation.

@@ -12,10 +12,9 @@ use raft_core::{Envelope, GroupId, Message, NodeId};
 use tokio::sync::{Notify, OnceCell, Semaphore, watch};
 
 use crate::quic::config::Limits;
-use crate::quic::endpoint::{Shared, speaks};
+use crate::quic::endpoint::Shared;
 use crate::quic::metrics::{NetMetrics, bump};
 use crate::quic::refusal::{Outage, Seldom};
-use crate::tls::identity::Protocol;
 use crate::wire::close::CloseCode;
 use crate::wire::codec::{self, Channel, Preface};
 use crate::wire::founding::Stated;
@@ -111,7 +110,7 @@ impl Link {
     /// Queues a message, or drops and counts it. Never blocks.
     pub(crate) fn post(&self, group: GroupId, envelope: &Envelope, limits: &Limits, metrics: &NetMetrics) {
         let is_queued = match &*self.session.lock() {
-            Some(session) => session.lane(session.channel_for(&envelope.body)).post(group, envelope, limits, metrics),
+            Some(session) => session.lane(Channel::of(&envelope.body)).post(group, envelope, limits, metrics),
             None => {
                 bump(&metrics.dropped_unconnected, 1);
                 false
@@ -201,8 +200,6 @@ pub(crate) struct Stopped;
 pub(crate) struct Session {
     pub(crate) connection: Connection,
     lanes: [Lane; 2],
-    /// Whether the peer takes an AppendEntries without entries on the append stream.
-    takes_probes_in_order: bool,
     /// The peer has sent a valid preface and passed the [`PeerCheck`](crate::PeerCheck). The TLS handshake alone does
     /// not set this.
     proven: AtomicBool,
@@ -224,7 +221,6 @@ impl Session {
             Lane::new(&Preface { channel, from: shared.node, to, incarnation: incarnation.clone(), about })
         };
         Session {
-            takes_probes_in_order: speaks(&connection, Protocol::Raft10),
             connection,
             // `about` is sent on one of the two streams only.
             lanes: [lane(Channel::Control, shared.about.clone()), lane(Channel::Append, Bytes::new())],
@@ -233,14 +229,6 @@ impl Session {
             opened: AtomicU8::new(0),
             in_use: OnceCell::new(),
             stated: watch::Sender::default(),
-        }
-    }
-
-    /// A probe that overtook the entries before it would be rejected, and these would be sent again.
-    fn channel_for(&self, message: &Message) -> Channel {
-        match message {
-            Message::AppendEntries(_) if self.takes_probes_in_order => Channel::Append,
-            _ => Channel::of(message),
         }
     }
 

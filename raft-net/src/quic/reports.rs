@@ -1,6 +1,5 @@
 //! Short reports that nodes exchange beside the protocol, as QUIC datagrams (RFC 9221).
 //!
-//! Each end says in the handshake whether it takes datagrams. So a node that knows of no reports is sent none.
 //! The first byte of a datagram is its topic, and the rest is the report.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,43 +116,16 @@ impl Reports {
         connected.into_keys().map(|peer| (peer, report(peer))).collect()
     }
 
-    /// The peers that are connected, and speak `raft/9`. Nodes of version 0.1.0 speak only `raft/8`.
-    pub fn upgraded_peers(&self) -> BTreeSet<NodeId> {
-        self.peers_speaking(Protocol::Raft9)
+    /// The peers that are connected.
+    pub fn connected_peers(&self) -> BTreeSet<NodeId> {
+        self.shared.upgrade().map(|shared| connected(&shared)).unwrap_or_default().into_keys().collect()
     }
 
-    /// The same for any protocol.
+    /// The peers that are connected, and speak this protocol or a newer one.
     #[doc(hidden)]
     pub fn peers_speaking(&self, protocol: Protocol) -> BTreeSet<NodeId> {
         let connected = self.shared.upgrade().map(|shared| connected(&shared)).unwrap_or_default();
         connected.into_iter().filter(|(_, connection)| speaks(connection, protocol)).map(|(peer, _)| peer).collect()
-    }
-
-    /// Refuses peers that do not speak `raft/9`, until the node stops, and cuts off those that are connected. For a
-    /// state machine that is about to get commands which they would misunderstand.
-    pub fn require_upgraded_peers(&self) {
-        self.require(Protocol::Raft9);
-    }
-
-    /// The same for any protocol.
-    #[doc(hidden)]
-    pub fn require(&self, protocol: Protocol) {
-        let Some(shared) = self.shared.upgrade() else { return };
-        let mut least = shared.least_protocol.lock();
-        if protocol <= *least {
-            return;
-        }
-        *least = protocol;
-        drop(least);
-        for (peer, connection) in connected(&shared) {
-            shared.refuses_older(peer, &connection);
-        }
-    }
-
-    /// The protocol that peers must speak. `None` once the transport has stopped.
-    #[doc(hidden)]
-    pub fn required(&self) -> Option<Protocol> {
-        Some(*self.shared.upgrade()?.least_protocol.lock())
     }
 }
 

@@ -11,17 +11,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::crypto::{CryptoError, HmacKey};
 use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
-use quinn_proto::{HashedConnectionIdGenerator, InvalidCid};
+use quinn_proto::InvalidCid;
 use rand::RngCore;
 use ring::hmac;
 
 use crate::tls::pki::{PkiError, write_file};
 
-/// Length of each half of a connection id, and of a whole one of version 0.1.0, in bytes.
+/// Length of each half of a connection id, in bytes.
 const HALF: usize = 8;
-/// Length of the file: 32 bytes for the HMACs, and 8 with which version 0.1.0 hashes its ids.
+/// Length of the file: 32 bytes for the HMACs, and 8 that are not used.
 const FILE_LEN: usize = 40;
 
 /// Keys for stateless resets and connection ids.
@@ -29,7 +28,6 @@ const FILE_LEN: usize = 40;
 pub(crate) struct ResetKeys {
     tokens: hmac::Key,
     ids: hmac::Key,
-    short_ids: u64,
 }
 
 impl ResetKeys {
@@ -57,11 +55,11 @@ impl ResetKeys {
         let tokens = hmac::Key::new(hmac::HMAC_SHA256, &bytes[..32]);
         // No id is as long as this label, so no token reveals the key.
         let ids = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&tokens, b"the key for connection ids").as_ref());
-        ResetKeys { tokens, ids, short_ids: u64::from_le_bytes(std::array::from_fn(|i| bytes[32 + i])) }
+        ResetKeys { tokens, ids }
     }
 
     pub(crate) fn endpoint_config(self) -> EndpointConfig {
-        let mut config = EndpointConfig::new(Arc::new(self.clone()));
+        let mut config = EndpointConfig::new(Arc::new(self.tokens.clone()));
         config.cid_generator(move || Box::new(self.clone()));
         // By default one reset leaves in 20 ms, and former clients would use up those that peers need. A reset is
         // smaller than the packet that it answers, so none amplifies an attack.
@@ -71,12 +69,6 @@ impl ResetKeys {
 
     fn id_of(&self, random: &[u8]) -> ConnectionId {
         ConnectionId::new(&[random, &hmac::sign(&self.ids, random).as_ref()[..HALF]].concat())
-    }
-
-    /// The id of a former process of version 0.1.0 with which `id` begins, if it does. Such ids are never issued.
-    fn short_id<'a>(&self, id: &'a [u8]) -> Option<&'a [u8]> {
-        let generator = HashedConnectionIdGenerator::from_key(self.short_ids);
-        id.get(..HALF).filter(|short| generator.validate(&ConnectionId::new(short)).is_ok())
     }
 }
 
@@ -88,17 +80,12 @@ fn random_bytes<const N: usize>() -> [u8; N] {
 
 impl ConnectionIdGenerator for ResetKeys {
     fn generate_cid(&mut self) -> ConnectionId {
-        loop {
-            let id = self.id_of(&random_bytes::<HALF>());
-            if self.short_id(&id).is_none() {
-                return id;
-            }
-        }
+        self.id_of(&random_bytes::<HALF>())
     }
 
     fn validate(&self, id: &ConnectionId) -> Result<(), InvalidCid> {
         let is_own = id.get(..HALF).is_some_and(|random| self.id_of(random) == *id);
-        if is_own || self.short_id(id).is_some() { Ok(()) } else { Err(InvalidCid) }
+        if is_own { Ok(()) } else { Err(InvalidCid) }
     }
 
     fn cid_len(&self) -> usize {
@@ -107,21 +94,6 @@ impl ConnectionIdGenerator for ResetKeys {
 
     fn cid_lifetime(&self) -> Option<Duration> {
         None
-    }
-}
-
-/// Makes the reset token of a connection id.
-impl HmacKey for ResetKeys {
-    fn sign(&self, id: &[u8], token: &mut [u8]) {
-        HmacKey::sign(&self.tokens, self.short_id(id).unwrap_or(id), token);
-    }
-
-    fn signature_len(&self) -> usize {
-        self.tokens.signature_len()
-    }
-
-    fn verify(&self, id: &[u8], token: &[u8]) -> Result<(), CryptoError> {
-        HmacKey::verify(&self.tokens, self.short_id(id).unwrap_or(id), token)
     }
 }
 
@@ -159,8 +131,7 @@ mod tests {
         }
     }
 
-    /// After a restart, the packets of a peer arrive among those of all former clients. The former process may have
-    /// been of version 0.1.0.
+    /// After a restart, the packets of a peer arrive among those of all former clients.
     #[tokio::test]
     async fn every_packet_for_the_former_process_is_answered_with_its_reset_token() {
         let dir = tempfile::tempdir().unwrap();
@@ -168,8 +139,7 @@ mod tests {
         let socket = bind(([127, 0, 0, 1], 0).into(), 1 << 16, Role::Node).unwrap();
         let node = endpoint(endpoint_config(Some(dir.path()), 1452).unwrap(), None, socket, None).unwrap();
         let mut former = ResetKeys::from_bytes(&[7; FILE_LEN]);
-        let mut released = HashedConnectionIdGenerator::from_key(u64::from_le_bytes([7; 8]));
-        let ids: Vec<_> = (0..10).flat_map(|_| [former.generate_cid(), released.generate_cid()]).collect();
+        let ids: Vec<_> = (0..20).map(|_| former.generate_cid()).collect();
         let others = UdpSocket::bind("127.0.0.1:0").unwrap();
         for id in std::iter::once(&ResetKeys::random().generate_cid()).chain(&ids) {
             // A short header (RFC 9000, section 17.3.1).

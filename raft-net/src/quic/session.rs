@@ -47,9 +47,6 @@ pub(crate) async fn run(
     heard: Option<Heard>,
     shown: Option<Shown>,
 ) -> Outcome {
-    if shared.refuses_older(link.peer, &connection) {
-        return Outcome::Refused;
-    }
     let metrics = &shared.metrics;
     let session = Arc::new(Session::new(connection.clone(), shared, link.peer));
     metrics.add_peer(&connection);

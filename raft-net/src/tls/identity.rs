@@ -31,41 +31,30 @@ use crate::tls::pem::Source;
 ///
 /// The number is the version of the wire format and of its meaning: nodes with the same number may run side by side,
 /// whatever else is new in one of them.
-pub const ALPN_NODE: &[u8] = b"raft/8";
+pub const ALPN_NODE: &[u8] = b"raft/11";
 
-/// The protocols between nodes, the oldest first. All have the messages of [`ALPN_NODE`], and tell which commands of
-/// the key-value store a build knows. Nodes speak all of them, and prefer the newest.
+/// The protocols between nodes, the oldest first. Nodes speak all of them, and prefer the newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Protocol {
-    /// [`ALPN_NODE`].
-    Raft8,
-    /// With those of history.
-    Raft9,
-    /// With those of the store's format 4. And an AppendEntries without entries stays behind those with entries.
-    Raft10,
-    /// Each end first states its [founding](crate::founding).
+    /// [`ALPN_NODE`]. Each end first states its [founding](crate::founding).
     Raft11,
 }
 
 impl Protocol {
     /// In the order of preference.
-    pub const ALL: [Protocol; 4] = [Protocol::Raft11, Protocol::Raft10, Protocol::Raft9, Protocol::Raft8];
+    pub const ALL: [Protocol; 1] = [Protocol::Raft11];
 
     /// Its name in ALPN.
     pub fn name(self) -> &'static str {
         match self {
-            Protocol::Raft8 => "raft/8",
-            Protocol::Raft9 => "raft/9",
-            Protocol::Raft10 => "raft/10",
             Protocol::Raft11 => "raft/11",
         }
     }
 
     pub(crate) fn named(alpn: &[u8]) -> Option<Protocol> {
         match alpn {
-            ALPN_HOST => Some(Protocol::Raft10),
-            ALPN_HOST_2 => Some(Protocol::Raft11),
+            ALPN_HOST => Some(Protocol::Raft11),
             _ => Protocol::ALL.into_iter().find(|protocol| protocol.name().as_bytes() == alpn),
         }
     }
@@ -77,25 +66,20 @@ impl Protocol {
 
 /// ALPN protocol between clients and nodes. The number is the version of its format.
 pub const ALPN_CLIENT: &[u8] = b"raft-client/2";
-/// ALPN protocol in which a node forwards requests to another. It has the format of [`ALPN_CLIENT`].
-pub const ALPN_FORWARD: &[u8] = b"raft-forward/1";
-/// ALPN protocol between nodes whose certificates name [hosts](crate::hosts): a statement, and then `raft/10`.
-pub const ALPN_HOST: &[u8] = b"raft-host/1";
-/// The same with [`ALPN_FORWARD`] after the statement.
-pub const ALPN_HOST_FORWARD: &[u8] = b"raft-host-forward/1";
-/// [`ALPN_FORWARD`], before which the node that dials states its [founding](crate::founding).
-pub const ALPN_FORWARD_2: &[u8] = b"raft-forward/2";
-/// A statement, and then `raft/11`.
-const ALPN_HOST_2: &[u8] = b"raft-host/2";
-/// A statement, and then [`ALPN_FORWARD_2`].
-const ALPN_HOST_FORWARD_2: &[u8] = b"raft-host-forward/2";
+/// ALPN protocol in which a node forwards requests to another. The node that dials states its
+/// [founding](crate::founding), and goes on in the format of [`ALPN_CLIENT`].
+pub const ALPN_FORWARD: &[u8] = b"raft-forward/2";
+/// ALPN protocol between nodes whose certificates name [hosts](crate::hosts): a statement, and then [`ALPN_NODE`].
+pub const ALPN_HOST: &[u8] = b"raft-host/2";
+/// A statement, and then [`ALPN_FORWARD`].
+pub const ALPN_HOST_FORWARD: &[u8] = b"raft-host-forward/2";
 /// ALPN protocol in which a node asks another node about that node's cluster.
 pub(crate) const ALPN_INQUIRY: &[u8] = b"raft-inquiry/1";
 /// A statement, and then [`ALPN_INQUIRY`].
 const ALPN_HOST_INQUIRY: &[u8] = b"raft-host-inquiry/1";
 
 pub(crate) fn is_forwarding(alpn: &[u8]) -> bool {
-    [ALPN_FORWARD, ALPN_FORWARD_2, ALPN_HOST_FORWARD, ALPN_HOST_FORWARD_2].contains(&alpn)
+    [ALPN_FORWARD, ALPN_HOST_FORWARD].contains(&alpn)
 }
 
 pub(crate) fn is_inquiry(alpn: &[u8]) -> bool {
@@ -104,7 +88,7 @@ pub(crate) fn is_inquiry(alpn: &[u8]) -> bool {
 
 /// Whether the node that dials states its founding in this protocol.
 pub(crate) fn states_founding(alpn: &[u8]) -> bool {
-    Protocol::named(alpn) >= Some(Protocol::Raft11) || [ALPN_FORWARD_2, ALPN_HOST_FORWARD_2].contains(&alpn)
+    Protocol::named(alpn).is_some() || is_forwarding(alpn)
 }
 
 /// Why certificates and keys cannot be used.
@@ -425,10 +409,9 @@ impl TlsIdentity {
     fn offer(&self, alpn: &[u8]) -> Vec<Vec<u8>> {
         match (alpn, &self.hosts) {
             (ALPN_NODE, None) => Protocol::offer(),
-            (ALPN_FORWARD, None) => vec![ALPN_FORWARD_2.to_vec(), ALPN_FORWARD.to_vec()],
             (_, None) => vec![alpn.to_vec()],
-            (ALPN_NODE, Some(_)) => vec![ALPN_HOST_2.to_vec(), ALPN_HOST.to_vec()],
-            (ALPN_FORWARD, Some(_)) => vec![ALPN_HOST_FORWARD_2.to_vec(), ALPN_HOST_FORWARD.to_vec()],
+            (ALPN_NODE, Some(_)) => vec![ALPN_HOST.to_vec()],
+            (ALPN_FORWARD, Some(_)) => vec![ALPN_HOST_FORWARD.to_vec()],
             (ALPN_INQUIRY, Some(_)) => vec![ALPN_HOST_INQUIRY.to_vec()],
             (_, Some(_)) => Vec::new(),
         }

@@ -17,7 +17,7 @@ pub enum CloseCode {
     CannotTell = 4,
     /// The certificate is for another cluster, or the node belongs to another cluster with the same name.
     WrongCluster = 16,
-    /// A client spoke the node protocol, or a node the client protocol, or one that is too old.
+    /// A client spoke the node protocol, or a node the client protocol.
     WrongRole = 17,
     /// The certificate's node is not a peer.
     WrongNode = 18,

@@ -42,9 +42,10 @@ pub(crate) const MAX_ABOUT: usize = 448;
 /// What a stream between nodes is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Channel {
-    /// Everything but entries: votes, heartbeats, all replies. Goes ahead of everything else.
+    /// All other messages: votes, heartbeats, all replies. Goes ahead of everything else.
     Control,
-    /// AppendEntries that carry entries. Between nodes that speak `raft/10`, all of them.
+    /// All AppendEntries. If one without entries overtook the entries before it, it would be rejected, and those entries
+    /// would be sent again.
     Append,
 }
 
@@ -52,14 +53,9 @@ impl Channel {
     /// The channel on which a message travels.
     pub fn of(message: &Message) -> Channel {
         match message {
-            Message::AppendEntries(append) if !append.entries.is_empty() => Channel::Append,
+            Message::AppendEntries(_) => Channel::Append,
             _ => Channel::Control,
         }
-    }
-
-    /// Whether a message may travel on this channel. An AppendEntries without entries may take either.
-    pub(crate) fn carries(self, message: &Message) -> bool {
-        Channel::of(message) == self || self == Channel::Append && matches!(message, Message::AppendEntries(_))
     }
 
     /// A small number, for arrays.

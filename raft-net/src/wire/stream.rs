@@ -85,7 +85,7 @@ impl StreamReader {
                     if envelope.from != self.peer || envelope.to != self.node {
                         return Err(Violation::Misaddressed);
                     }
-                    if !channel.carries(&envelope.body) {
+                    if channel != Channel::of(&envelope.body) {
                         return Err(Violation::Stream("a message on the wrong stream"));
                     }
                     batches.frames += 1;

@@ -98,7 +98,6 @@ async fn a_connection_outlasts_a_binding_to_the_same_id_and_ends_at_one_to_anoth
     };
     soon("the new statement", is_restated).await;
     assert_eq!(foundings(&nodes[0]).stated_by(NodeId(3)), None);
-    assert_eq!([2, 3].map(|peer| foundings(&nodes[0]).takes_part(NodeId(peer))), [true, false]);
     nodes[0].send(heartbeat(1, 2, 7));
     while !matches!(nodes[1].next().await, Inbound::Messages { .. }) {}
     assert_eq!(nodes[1].stats().connects, 2);

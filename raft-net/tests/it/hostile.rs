@@ -370,20 +370,15 @@ async fn a_connection_that_stands_is_not_cut_by_who_is_refused() {
     assert!(real.close_reason().is_none());
 }
 
-/// The test's node speaks only `raft/8`, like version 0.1.0.
 #[tokio::test]
-async fn an_older_peer_is_served_until_upgraded_ones_are_required() {
+async fn a_node_from_before_version_0_3_0_is_refused_with_the_way_to_upgrade() {
     let pki = Pki::new();
-    let (mut victim, own) = (victim(&pki), pki.node(CLUSTER, 1));
-    let reports = victim.transport.reports();
-    let before = pki.dial(Some(&own), ALPN_NODE, victim.address, 2).await.unwrap();
-    let mut stream = before.open_uni().await.unwrap();
-    stream.write_all(&control(&[])).await.unwrap();
-    victim.link_reset(NodeId(1)).await;
-    assert!(reports.upgraded_peers().is_empty());
-    let foundings = reports.foundings();
-    assert!(foundings.stated_by(NodeId(1)).is_some() && !foundings.takes_part(NodeId(1)));
-    reports.require_upgraded_peers();
-    let after = pki.dial(Some(&own), ALPN_NODE, victim.address, 2).await.unwrap();
-    assert_eq!([closed_with(&before).await, closed_with(&after).await], [CloseCode::WrongRole as u64; 2]);
+    for alpn in ["raft/8", "raft/9", "raft/10", "raft-forward/1"] {
+        let mut victim = victim(&pki);
+        let refusal = pki.dial(Some(&pki.node(CLUSTER, 1)), alpn.as_bytes(), victim.address, 2).await.unwrap_err();
+        assert_rejected(&mut victim, Reject::Handshake).await;
+        // A node that dials an old node gets the same alert, and logs this explanation.
+        let why = raft_net::explain(&refusal);
+        assert!(why.contains("upgrade all nodes to 0.3.0 first, or stop them all and upgrade them together"), "{why}");
+    }
 }

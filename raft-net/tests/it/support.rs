@@ -123,7 +123,18 @@ impl Pki {
         let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).unwrap();
         let address = way_to_node([127, 0, 0, 1].into(), address).await;
         let name = format!("node-{node}.{CLUSTER}.raft.internal");
-        soon("handshake", endpoint.connect_with(config, address, &name).unwrap()).await
+        let connection = soon("handshake", endpoint.connect_with(config, address, &name).unwrap()).await?;
+        if alpn == raft_net::ALPN_NODE {
+            state_no_founding(&connection).await;
+        }
+        Ok(connection)
+    }
+}
+
+/// Says what a node without a founding id says first. The other end may have closed the connection already.
+pub(crate) async fn state_no_founding(connection: &quinn::Connection) {
+    if let Ok(mut stream) = connection.open_uni().await {
+        let _ = stream.write_all(&[0; 9]).await;
     }
 }
 

@@ -87,7 +87,6 @@ pub trait App: Serialize + DeserializeOwned + Send + Sync + 'static {
     ///
     /// The command is [refused](crate::ReplicaError::Refused) until all members, learners too, run and have that version.
     /// After it was accepted once, the cluster requires the version for good, and older programs do not start any more.
-    /// A program that is built on `raft-node` 0.1.0 lacks that check, so do not go back to one.
     fn needs(command: &Self::Command) -> u32 {
         let _ = command;
         0

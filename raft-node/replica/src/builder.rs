@@ -312,13 +312,8 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let checker = checker::<A>()?;
         let view = shared.events.clone().start()?;
         let (counted, watched) = (shared.clone(), shared.clone());
-        let requires_time = marker.requires_time();
         let node = node.listen(listen).started_as(StartedAs::Replica).accept_forwarding().serve_clients(
             move |raft, clients| {
-                // This runs before any peer is let in.
-                if requires_time {
-                    timekeeper::refuse_older_peers(&raft);
-                }
                 let stamping = counted.clone();
                 let service = Service::new(raft.clone(), cluster, *limits.borrow())
                     .admission(rules.admission(&raft, admission(&raft)))

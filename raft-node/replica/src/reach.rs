@@ -41,7 +41,7 @@ async fn rounds(router: &Router, shared: &Shared) -> Infallible {
     loop {
         sleep(INTERVAL).await;
         let addresses = raft.addresses().borrow().clone();
-        let connected = raft.reports().map(Reports::upgraded_peers).unwrap_or_default();
+        let connected = raft.reports().map(Reports::connected_peers).unwrap_or_default();
         let (forwarder, end) = (router.forwarder(), Instant::now() + TIMEOUT);
         let ask = async |peer| (peer, status::fetch(&forwarder, peer, end).await);
         let peers: Vec<NodeId> = connected.into_iter().filter(|peer| addresses.contains_key(peer)).collect();

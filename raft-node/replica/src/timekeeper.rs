@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_net::Protocol;
 use raft_node_cluster::route::{Repeat, Router};
 use raft_node_cluster::status::uses_time;
 use raft_node_runtime::{Raft, RequestError};
@@ -49,20 +48,12 @@ pub(super) async fn run(router: Arc<Router>, shared: Arc<Shared>) {
             _ = schedule.wait_for(|schedule| schedule.is_on) => {}
             () = switch_on(&router, &shared) => {}
         }
-        refuse_older_peers(&router.raft);
         meet_deadlines(&router.raft, &shared.clock).await;
     };
     tokio::select! {
         () = keep_time => {}
         () = listen::to_clocks(&router, &shared) => {}
         _ = router.raft.stopped() => {}
-    }
-}
-
-/// For a node whose log has a stamp.
-pub(super) fn refuse_older_peers(raft: &Raft) {
-    if let Some(reports) = raft.reports() {
-        reports.require(Protocol::Raft11);
     }
 }
 

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use raft_node::Consistency;
 use raft_node::client::{self, Client};
 use raft_node_kv::commands::{
-    Command, Failure, MAX_OPERATIONS, MAX_TTL, MIN_TTL, Phase, Query, Request, Response, State, encode, is_marked,
-    request,
+    Command, MAX_OPERATIONS, MAX_TTL, MIN_TTL, Phase, Query, Request, Response, State, encode, is_marked, request,
 };
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -20,11 +19,6 @@ use super::{ClientArgs, Done, commands, output};
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 /// The least time for which a command waits for a switch of the store.
 const SWITCH_WITHIN: Duration = Duration::from_secs(30);
-
-/// A node does not know a command or a query.
-#[derive(Debug, thiserror::Error)]
-#[error("a node runs a version without history: upgrade all nodes")]
-struct TooOld;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum HistoryCommand {
@@ -129,10 +123,7 @@ pub(super) async fn state(client: &Client) -> Result<State> {
 pub(super) async fn write<R: Request<Message = Command>>(client: &Client, command: R) -> Result<(i64, R::Reply)> {
     let command = &command.into_message();
     command.check(MAX_OPERATIONS)?;
-    match client.write(encode(command)).await {
-        Err(client::Error::BadRequest(why)) if why == Failure::Malformed.to_string() => bail!(TooOld),
-        reply => decode(&reply?),
-    }
+    decode(&client.write(encode(command)).await?)
 }
 
 /// Returns the current revision, and the answer.
@@ -142,14 +133,9 @@ pub(super) async fn read<R: Request<Message = Query>>(client: &Client, query: R)
 }
 
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(i64, T)> {
-    if !is_marked(bytes) {
-        bail!(TooOld);
-    }
+    ensure!(is_marked(bytes), "the cluster is no key-value store that can keep history");
     let response: Response<T> = raft_node_kv::commands::decode(bytes)?;
-    match response.result {
-        Err(Failure::Malformed) => bail!(TooOld),
-        result => Ok((response.revision, result?)),
-    }
+    Ok((response.revision, response.result?))
 }
 
 /// Whether a command that waits should try again after this error: the cluster may be back in a moment.

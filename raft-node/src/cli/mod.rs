@@ -43,7 +43,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use raft_net::{ALPN_CLIENT, ALPN_FORWARD, ALPN_FORWARD_2, Protocol};
+use raft_net::{ALPN_CLIENT, ALPN_FORWARD, Protocol};
 use raft_node::client;
 use raft_node::config::flags::parse_listen_address;
 use raft_node::config::{EngineName, LogFormat};
@@ -71,8 +71,7 @@ Exit codes:
 /// test `the_key_value_store_does_what_it_did`.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let between_nodes = Protocol::ALL.map(Protocol::name).join(", ");
-    let protocols =
-        [between_nodes.as_bytes(), ALPN_CLIENT, ALPN_FORWARD_2, ALPN_FORWARD].map(String::from_utf8_lossy).join(", ");
+    let protocols = [between_nodes.as_bytes(), ALPN_CLIENT, ALPN_FORWARD].map(String::from_utf8_lossy).join(", ");
     // Set by `cargo xtask pgo`.
     let build = option_env!("RAFT_NODE_BUILD").map(|kind| format!(", {kind}")).unwrap_or_default();
     format!("{} (protocols {protocols}){build}", env!("CARGO_PKG_VERSION"))
@@ -635,9 +634,7 @@ mod tests {
     fn the_version_names_all_protocols() {
         let printed = Cli::try_parse_from(["raft-node", "--version"]).unwrap_err().to_string();
         let version = env!("CARGO_PKG_VERSION");
-        let expected = format!(
-            "raft-node {version} (protocols raft/11, raft/10, raft/9, raft/8, raft-client/2, raft-forward/2, raft-forward/1)"
-        );
+        let expected = format!("raft-node {version} (protocols raft/11, raft-client/2, raft-forward/2)");
         assert!(printed.starts_with(&expected), "{printed}");
     }
 

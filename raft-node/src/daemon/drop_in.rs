@@ -239,7 +239,7 @@ async fn ask_others(raft: &Raft, application: &KvApplication) -> Vec<NodeStatus>
 /// enough: a peer that is behind admits a removed member too.
 async fn log_when_accepted(raft: &Raft, application: &KvApplication) {
     loop {
-        if let Some(peer) = raft.reports().and_then(|reports| reports.upgraded_peers().pop_first()) {
+        if let Some(peer) = raft.reports().and_then(|reports| reports.connected_peers().pop_first()) {
             let newest = ask_others(raft, application).await.into_iter().max_by_key(|other| other.membership_index);
             if newest.is_some_and(|other| other.members.contains_key(&raft.id())) {
                 return tracing::info!(%peer, etcd_msg = ACCEPTED, "a peer has accepted this member");

@@ -15,7 +15,6 @@ use raft_node_cluster::monitoring;
 use raft_node_cluster::monitoring::{Disk, Findings, Monitor};
 use raft_node_cluster::repair::Repair;
 use raft_node_kv::commands::Phase;
-use raft_node_kv::service::least_protocol;
 use raft_node_runtime::{StartedAs, layout};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
@@ -258,10 +257,6 @@ async fn start(config: NodeConfig, store: KvStore, tls: watch::Receiver<TlsIdent
         .started_as(started_as)
         .accept_forwarding()
         .serve_clients(move |raft, clients| {
-            // This runs before any peer is let in.
-            if let Some(reports) = raft.reports() {
-                reports.require(least_protocol(&progress.borrow()));
-            }
             let (leader, max_value_bytes) = (raft.leader(), limits.max_value_bytes);
             let admission = Admission { raft, leader, access, max_value_bytes, disks, progress };
             service(admission, service_cluster, limits, parts).run(clients)

@@ -9,10 +9,10 @@ use anyhow::Result;
 use raft_core::{NodeId, Status};
 use raft_net::TlsIdentity;
 use raft_net::hosts::SecretPeers;
+use raft_node::MemberInfo;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::{DropIn, PEER_SECRET, PeerSchemes, PeerTrust};
 use raft_node::config::flags::is_same_address;
-use raft_node::{MemberInfo, Raft};
 use raft_node_etcd::url::{address_of, has_https};
 use raft_node_kv::commands::Members;
 use raft_node_kv::service::{Error, KvService, until_answered};
@@ -79,9 +79,6 @@ impl Follower<'_> {
             let flags =
                 PeerSchemes { own_urls: self.drop_in.peer_urls.clone(), ..self.drop_in.initial_schemes.clone() };
             let known = judge(own, &members, &records().await?, &flags);
-            if known.has_https {
-                self.keep_secret_during_upgrade(raft).await;
-            }
             self.publish(&known);
             self.store(&known).await;
             known
@@ -100,27 +97,6 @@ impl Follower<'_> {
             }
             self.publish(&known);
             self.store(&known).await;
-            sleep(INTERVAL).await;
-        }
-    }
-
-    /// At an http listener, version 0.2.0 has ignored the files and used the secret, whatever the peer URLs are. Such a
-    /// node goes on like that until all members are upgraded, which the founding id shows, and its files can take over.
-    async fn keep_secret_during_upgrade(&self, raft: &Raft) {
-        let PeerTrust::Both { files, has_tls: false, .. } = &self.drop_in.peer_trust else { return };
-        let holder = self.drop_in.holder(&self.config.cluster, self.config.id, self.config.listen);
-        let are_files_usable = TlsIdentity::of_hosts(holder, files).is_ok_and(|tls| tls.names_own_host());
-        let is_upgraded = || raft.foundings().own().borrow().id().is_some();
-        if is_upgraded() && are_files_usable {
-            return;
-        }
-        tracing::warn!(
-            are_files_usable,
-            "members have peer URLs with https://, but this one listens at http://: as in version 0.2.0, it accepts \
-             {PEER_SECRET} from anybody. That ends when all members are upgraded, if it has started with usable files"
-        );
-        self.allow(SecretPeers::Any);
-        while !(is_upgraded() && are_files_usable) {
             sleep(INTERVAL).await;
         }
     }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use raft_net::Protocol;
 use raft_node::{App, NodeId, Replica, ReplicaBuilder, ReplicaError};
 use serde::{Deserialize, Serialize};
 
@@ -47,10 +46,6 @@ fn builder<const USES_TIME: bool>(site: &Site, id: u64) -> ReplicaBuilder<Watch<
     site.builder(Watch::default(), id, if id <= 3 { &VOTERS } else { &[] }).timeout(Duration::from_mins(1))
 }
 
-fn refuses_older_libraries(node: &Replica<Watch<true>>) -> bool {
-    node.raft().reports().unwrap().required() == Some(Protocol::Raft11)
-}
-
 /// Submits a command that needs the time until the error names the cause.
 async fn assert_waits(node: &Replica<Watch<true>>, cause: &str) {
     let begin = std::time::Instant::now();
@@ -77,11 +72,9 @@ async fn the_time_waits_for_all_members_and_then_keeps_other_programs_out() {
 
     old.shutdown().await.unwrap();
     assert_waits(&impatient, "node 3 does not answer").await;
-    assert!(!refuses_older_libraries(&new));
 
     let last = builder::<true>(&site, 3).start().await.unwrap();
     assert!(new.submit(Command::New).await.unwrap().is_some());
-    eventually("older peers are refused", async || refuses_older_libraries(&new).then_some(())).await;
     last.ready().await.unwrap();
     last.shutdown().await.unwrap();
     let refusal = builder::<false>(&site, 3).start().await.unwrap_err();

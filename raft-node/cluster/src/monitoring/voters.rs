@@ -61,7 +61,7 @@ pub(super) struct Voters {
 }
 
 impl Voters {
-    /// A peer without a report, such as one of version 0.1.0, is taken to be well, and to agree with this `clock`.
+    /// A peer that has not reported yet is taken to be well, and to agree with this `clock`.
     pub(super) fn new(status: &Status, peers: &BTreeMap<NodeId, Option<Bytes>>, clock: u64) -> Self {
         let voters = status.membership.voters();
         let decode = |report: Option<&Bytes>| {
@@ -216,7 +216,7 @@ mod tests {
             (room / MIB, matches!(used_up, UsedUp::Refuse(_)), problem.unwrap_or_default())
         };
         assert_eq!(room(500, &[Some(WELL), Some(FULL)]), (100, false, String::new()));
-        assert_eq!(room(500, &[None, Some(FULL)]), (500, false, String::new()), "an older version");
+        assert_eq!(room(500, &[None, Some(FULL)]), (500, false, String::new()), "no report yet");
         assert_eq!(room(500, &[]), (500, false, String::new()), "it has no majority at all");
         for (own, others, is_refused, cause) in [
             (500, &[Some(FULL), Some(FULL)][..], true, "nearly full at node 2, 3;"),

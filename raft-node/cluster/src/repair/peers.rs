@@ -14,7 +14,7 @@ use raft_node_runtime::founding;
 use tokio::time::Instant;
 
 use super::plan::{Obstacle, is_settled};
-use crate::{Miss, status};
+use crate::status;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -41,17 +41,12 @@ impl Peers {
             self.addresses.keys().map(|id| status::fetch(&forwarder, *id, end)).collect();
         let mut why = "no majority of the other nodes has a leader";
         while let Some(answer) = asked.next().await {
-            match answer {
-                Ok(status) => {
-                    self.learn(&status, seen);
-                    if is_settled(&status, seen) {
-                        return Ok(status);
-                    } else if status.is_leader() && status.commit_index >= seen {
-                        why = "a change of the membership is under way";
-                    }
-                }
-                Err(Miss::Unsupported(_)) => why = "there is no leader, or it runs version 0.1.0",
-                Err(_) => {}
+            let Ok(status) = answer else { continue };
+            self.learn(&status, seen);
+            if is_settled(&status, seen) {
+                return Ok(status);
+            } else if status.is_leader() && status.commit_index >= seen {
+                why = "a change of the membership is under way";
             }
         }
         Err(Obstacle::Passing(why.to_owned()))

@@ -49,7 +49,7 @@ impl KvService {
     ) -> Result<Done<R::Reply>, Error> {
         let command = &command.into_message();
         let attempts = self.router.begin(Repeat::Never);
-        // No hash goes into a log that older versions may read.
+        // The store would refuse the command, so its hash is kept out of the log.
         if self.wait_until_on(&attempts).await?.upgrade != Phase::On {
             self.state().await?;
             if self.progress().upgrade != Phase::On {

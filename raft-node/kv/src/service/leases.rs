@@ -23,9 +23,9 @@ pub(super) const CONFIRMED_WITHIN: Duration = Duration::from_millis(700);
 /// How long a revocation waits for space on the disks.
 const SPACE_WITHIN: Duration = Duration::from_secs(3);
 
-/// Carries out a [`Command::Renew`]. It gets an entry only if it `must_log`, or if one of the leases needs that. So
-/// renewals go on while the disks pause.
-pub(super) async fn renew(leader: &Leader, ids: &[i64], encoded: Bytes, must_log: bool) -> Result<Response, Response> {
+/// Carries out a [`Command::Renew`]. It gets an entry only if one of the leases needs that. So renewals go on
+/// while the disks pause.
+pub(super) async fn renew(leader: &Leader, ids: &[i64], encoded: Bytes) -> Result<Response, Response> {
     if ids.len() > MAX_RENEWALS {
         return Err(leader.reply::<()>(Err(Failure::TooManyRenewals)));
     }
@@ -34,10 +34,7 @@ pub(super) async fn renew(leader: &Leader, ids: &[i64], encoded: Bytes, must_log
     // A majority confirms that there is no later leader, whose grace might have begun before the client asked. And the
     // end of a lease that an earlier leader has proposed is applied by then, or never will be.
     let confirmation = leader.raft.read(commands::encode(&Query::State), Consistency::Linearizable);
-    if needs_no_entry
-        && !must_log
-        && let Ok(confirmed) = timeout(CONFIRMED_WITHIN, confirmation).await
-    {
+    if needs_no_entry && let Ok(confirmed) = timeout(CONFIRMED_WITHIN, confirmation).await {
         let confirmed =
             commands::decode::<commands::Response<State>>(&confirmed.map_err(|error| leader.failed(&error))?);
         let ttls = leader.store.leases().renew(ids, Instant::now());

@@ -24,7 +24,6 @@ use bytes::Bytes;
 pub use duties::Duties;
 use leader::Leader;
 pub use members::Announcement;
-use peers::Peers;
 pub use peers::Room;
 use raft_core::GroupId;
 use raft_net::TlsIdentity;
@@ -35,7 +34,6 @@ use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat
 use raft_node_runtime::Raft;
 use serde::de::DeserializeOwned;
 pub use space::FreeSpace;
-pub use switch::least_protocol;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -131,7 +129,6 @@ pub struct Done<T> {
 pub struct KvService {
     router: Router,
     leader: Leader,
-    peers: Peers,
     progress: watch::Receiver<Progress>,
     room: Arc<dyn Room>,
     /// Index of the last write that was answered through this node. A follower may not have applied it yet.
@@ -184,7 +181,6 @@ impl KvService {
         let service = Arc::new(KvService {
             router,
             leader: Leader::new(raft, store),
-            peers: Peers::default(),
             progress,
             room,
             answered: AtomicU64::new(0),
@@ -198,7 +194,7 @@ impl KvService {
         tokio::spawn(async move {
             tokio::select! {
                 () = own.router.maintain(tls) => {}
-                () = own.peers.run(&own.leader, &own.room) => {}
+                () = peers::run(&own.leader, &own.room) => {}
                 () = duties.run(&own) => {}
             }
         });
@@ -358,9 +354,7 @@ impl KvService {
         }
         let outcome = match command {
             // Boxed, since puts are more frequent and need less.
-            Some(Command::Renew { leases }) => {
-                Box::pin(leases::renew(&self.leader, &leases, encoded, !self.peers.all_report())).await
-            }
+            Some(Command::Renew { leases }) => Box::pin(leases::renew(&self.leader, &leases, encoded)).await,
             Some(Command::Revoke { lease }) => Box::pin(leases::revoke(&self.leader, lease, encoded)).await,
             Some(command) => self.leader.write(command, encoded).await,
             None => Ok(self.leader.propose(encoded, None).await),

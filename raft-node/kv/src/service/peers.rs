@@ -1,9 +1,6 @@
-//! Exchanges [reports](Report) with the other members. They tell how much space each has, and that it is no build of
-//! version 0.1.0: those send none.
+//! Exchanges [reports](Report) with the other members. They tell how much space each has.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,46 +23,28 @@ pub trait Room: Send + Sync {
     fn measure(&self) -> std::io::Result<FreeSpace>;
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Peers {
-    all_report: AtomicBool,
-}
-
 fn decode(report: Option<&Bytes>) -> Option<Report> {
     postcard::take_from_bytes(report?).ok().map(|(report, _)| report)
 }
 
-impl Peers {
-    /// Whether each member has sent reports when it was last connected.
-    pub(super) fn all_report(&self) -> bool {
-        self.all_report.load(Relaxed)
-    }
-
-    /// Returns when the node has stopped.
-    pub(super) async fn run(&self, leader: &Leader, room: &Arc<dyn Room>) {
-        let reports = leader.raft.reports().map(|reports| reports.on_topic(TOPIC));
-        let mut reporting = BTreeSet::<NodeId>::new();
-        while let Ok(status) = leader.raft.status().await {
-            let (before, measuring) = (leader.store.last_progress(), room.clone());
-            // If the directory is gone, the node is about to notice.
-            if let Ok(Ok(disk)) = tokio::task::spawn_blocking(move || measuring.measure()).await {
-                // Numbers can always be encoded.
-                let own = postcard::to_stdvec(&Report { applied: before.index, disk }).unwrap_or_default().into();
-                let connected = reports.as_ref().map(|reports| reports.exchange(&own)).unwrap_or_default();
-                let report_of = |id: &NodeId| decode(connected.get(id)?.as_ref());
-                reporting.retain(|id| !connected.contains_key(id));
-                reporting.extend(connected.keys().filter(|id| report_of(id).is_some()));
-                let members = status.membership.members();
-                self.all_report.store(members.iter().all(|id| *id == status.id || reporting.contains(id)), Relaxed);
-
-                let voters = status.membership.voters();
-                let others: Vec<_> = voters.iter().filter_map(report_of).collect();
-                let present = voters.iter().filter(|id| **id == status.id || connected.contains_key(id)).count();
-                let expendable = present.saturating_sub(voters.len() / 2 + 1);
-                let is_short = room.is_full() || leader.store.is_short_of_space();
-                leader.space.update(before, disk, &others, expendable, is_short);
-            }
-            tokio::time::sleep(INTERVAL).await;
+/// Returns when the node has stopped.
+pub(super) async fn run(leader: &Leader, room: &Arc<dyn Room>) {
+    let reports = leader.raft.reports().map(|reports| reports.on_topic(TOPIC));
+    while let Ok(status) = leader.raft.status().await {
+        let (before, measuring) = (leader.store.last_progress(), room.clone());
+        // If the directory is gone, the node is about to notice.
+        if let Ok(Ok(disk)) = tokio::task::spawn_blocking(move || measuring.measure()).await {
+            // Numbers can always be encoded.
+            let own = postcard::to_stdvec(&Report { applied: before.index, disk }).unwrap_or_default().into();
+            let connected = reports.as_ref().map(|reports| reports.exchange(&own)).unwrap_or_default();
+            let report_of = |id: &NodeId| decode(connected.get(id)?.as_ref());
+            let voters = status.membership.voters();
+            let others: Vec<_> = voters.iter().filter_map(report_of).collect();
+            let present = voters.iter().filter(|id| **id == status.id || connected.contains_key(id)).count();
+            let expendable = present.saturating_sub(voters.len() / 2 + 1);
+            let is_short = room.is_full() || leader.store.is_short_of_space();
+            leader.space.update(before, disk, &others, expendable, is_short);
         }
+        tokio::time::sleep(INTERVAL).await;
     }
 }

@@ -4,22 +4,12 @@
 //! The leader first waits for the cluster's founding id. That id shows that all members have reached version 0.3.0, which
 //! applies both commands. Version 0.1.0 would pass over them, and diverge in silence.
 
-use raft_net::Protocol;
 use raft_node_api::{Consistency, kv};
 use tokio::time::timeout;
 
 use super::leading::{INTERVAL, Setback, SetbackLog, leading, propose};
 use super::{Duties, KvService};
 use crate::commands::{Command, Phase, Progress, new_cluster_id};
-
-/// The oldest protocol whose builds understand the log of a store that has come so far.
-pub fn least_protocol(progress: &Progress) -> Protocol {
-    match (progress.upgrade, progress.phase) {
-        (Phase::Off, Phase::Off) => Protocol::Raft8,
-        (Phase::Off, _) => Protocol::Raft9,
-        _ => Protocol::Raft10,
-    }
-}
 
 /// An entry of the switch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,12 +35,7 @@ pub(super) async fn run(duties: &Duties, service: &KvService) {
     let is_done = |progress: &Progress| progress.phase == Phase::On && progress.upgrade == Phase::On;
     let mut progress = service.progress.clone();
     let mut log = SetbackLog::default();
-    loop {
-        let present = service.progress();
-        service.raft().reports().inspect(|reports| reports.require(least_protocol(&present)));
-        if is_done(&present) {
-            return;
-        }
+    while !is_done(&service.progress()) {
         log.note(advance(duties, service).await, "the store has not switched to history in its newest format yet");
         let _ = timeout(INTERVAL / 4, progress.wait_for(is_done)).await;
     }

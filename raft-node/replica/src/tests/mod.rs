@@ -111,7 +111,7 @@ async fn leave_behind<const USES_TIME: bool>(cluster: &TestCluster<Alarms<USES_T
     let others = (1..=3).map(NodeId).filter(|other| *other != id).map(|other| cluster.node(other).unwrap());
     let others: Vec<_> = others.collect();
     // A connection that is still open would deliver the command late.
-    while others.iter().any(|other| other.raft().reports().unwrap().upgraded_peers().contains(&id)) {
+    while others.iter().any(|other| other.raft().reports().unwrap().connected_peers().contains(&id)) {
         sleep(POLL_INTERVAL).await;
     }
     others[0].submit(command).await.unwrap();

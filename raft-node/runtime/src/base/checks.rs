@@ -14,7 +14,7 @@ pub struct Checks {
     /// Members that have applied other entries, at this index or before. They stay here, also over a restart, until they
     /// are removed or replaced.
     pub differing: BTreeMap<NodeId, LogIndex>,
-    /// Members that are connected but cannot be compared: those of version 0.1.0, and for a moment those that have got a
+    /// Members that are connected but cannot be compared: those without a digest, and for a moment those that have got a
     /// snapshot.
     pub uncompared: BTreeSet<NodeId>,
     /// Complete passes of the [scrub](crate::Builder::scrub) since the start.

@@ -203,7 +203,7 @@ impl Binding {
         let others = || membership.members().into_iter().filter(|member| *member != core.config().id);
         let known =
             rules::id_to_log(self.own, others().find_map(|member| self.id_of(member)), member::founding(membership));
-        let all_are_connected = others().all(|member| self.transport.takes_part(member));
+        let all_are_connected = others().all(|member| self.transport.stated_by(member).is_some());
         if let Some(id) = known.or_else(|| rules::draws_id(index, all_are_connected).then(FoundingId::random)) {
             let is_restore = rules::begins_from_snapshot(index, core.log_start().index);
             let first = || rules::is_new_cluster(index).then(|| Beginning::now(is_restore));

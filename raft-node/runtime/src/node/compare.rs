@@ -3,7 +3,7 @@
 //!
 //! A report is true whenever it arrives, since it is about committed entries. A lost one only delays the comparison.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -79,7 +79,7 @@ fn run(raft: &Raft, file: &DigestFile, reports: &Reports, timer: &Timer) -> Opti
         raft.note_checks(|checks| note(&own.summary, &peers, &status.membership, &mut differing, checks));
         let is_changed = differing != before;
         *file.differing.lock() = differing;
-        let adopted = to_adopt(&status, &peers, &reports.upgraded_peers());
+        let adopted = to_adopt(&status, &peers);
         let has_adopted = adopted.is_some_and(|peer| file.digest.lock().adopt(peer));
         if is_changed || has_adopted {
             file.save();
@@ -138,7 +138,7 @@ fn note(own: &Summary, peers: &Peers, membership: &Membership, differing: &mut D
 ///
 /// Whoever adopts a digest vouches for it from then on. So a follower trusts only its leader, from which it has its
 /// state. A leader trusts its followers only if all voters are there, and none contradicts another.
-fn to_adopt<'a>(status: &Status, peers: &'a Peers, upgraded: &BTreeSet<NodeId>) -> Option<&'a Summary> {
+fn to_adopt<'a>(status: &Status, peers: &'a Peers) -> Option<&'a Summary> {
     if status.leader != Some(status.id) {
         return report_of(peers, status.leader?).map(|report| &report.summary);
     }
@@ -146,8 +146,8 @@ fn to_adopt<'a>(status: &Status, peers: &'a Peers, upgraded: &BTreeSet<NodeId>) 
     let oldest = all().min_by_key(|summary| summary.origin)?;
     let are_there = status.membership.voters().iter().all(|id| *id == status.id || peers.contains_key(id));
     let agrees = |other: &Summary| other.origin != oldest.origin || matches!(oldest.compare(other), Some((_, true)));
-    // A peer that has only just connected may yet contradict the others. One of version 0.1.0 never reports.
-    let have_reported = !upgraded.iter().any(|id| matches!(peers.get(id), Some(None)));
+    // A peer that has only just connected may yet contradict the others.
+    let have_reported = peers.values().all(Option::is_some);
     (are_there && have_reported && all().all(agrees)).then_some(oldest)
 }
 
@@ -201,13 +201,13 @@ mod tests {
         assert!(!stops(&voters(3), &[same, same]) && !stops(&voters(3), &[other, same]));
         assert!(!stops(&voters(2), &[other]) && !stops(&voters(4), &[other, other]), "half is no majority");
         assert!(!stops(&voters(3), &[other, third]), "three histories");
-        assert!(!stops(&voters(3), &[other, None, other]), "an older version, and a node that is no member");
+        assert!(!stops(&voters(3), &[other, None, other]), "a peer without a digest, and a node that is no member");
         assert!(!stops(&voters(3), &[Some((50, 0)); 2]), "another origin");
         assert!(!stops(&voters(3).with_identity(NodeId(3), 33), &[other, other]), "a former member");
     }
 
     #[test]
-    fn a_peer_differs_until_it_is_replaced_and_an_older_version_never_does() {
+    fn a_peer_differs_until_it_is_replaced_and_one_without_a_digest_never_does() {
         let (mut differing, mut checks, three) = (Differing::new(), Checks::default(), voters(3));
         let mut look = |own: Summary, membership: &Membership, all: &[_]| {
             note(&own, &peers(membership, all), membership, &mut differing, &mut checks);
@@ -237,14 +237,13 @@ mod tests {
         let mut status = core.unwrap().status();
         let mut origin = |leader: Option<u64>, all: &[_]| {
             status.leader = leader.map(NodeId);
-            to_adopt(&status, &peers(&voters(3), all), &[NodeId(2)].into()).map(|summary| summary.origin.0)
+            to_adopt(&status, &peers(&voters(3), all)).map(|summary| summary.origin.0)
         };
         let (old, young) = (Some((0, 0)), Some((50, 0)));
         assert_eq!(
             [None, Some(1), Some(2), Some(3)].map(|it| origin(it, &[old, young])),
             [None, Some(0), Some(0), Some(50)]
         );
-        assert_eq!(origin(Some(1), &[old, None]), Some(0), "node 3 runs an older version");
         assert_eq!(origin(Some(1), &[None, old]), None, "node 2 is still to report");
         assert_eq!((origin(Some(1), &[old]), origin(Some(1), &[old, Some((0, 9))])), (None, None));
     }

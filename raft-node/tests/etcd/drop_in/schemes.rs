@@ -133,30 +133,14 @@ async fn members_with_https_and_only_the_secret_change_to_certificates_by_way_of
 }
 
 #[tokio::test]
-async fn an_upgraded_member_that_listens_at_http_keeps_the_secret_until_its_cluster_has_a_founding_id() {
+async fn a_member_without_its_file_of_schemes_refuses_the_secret_also_at_an_http_listener() {
     let (folder, all @ [one, two]) = (Folder::new(), &members_at("https", [11, 12]));
     certify(&folder, all);
     let _only_secret = one.serve(&folder, "").await;
     join_without_catching_up(&folder, one, two, &joining(&[one, two])).await;
-    // Like a member of version 0.2.0, member 2 lacks this file and the id.
     let file = two.dir(&folder).join("member/peer-schemes");
     fs::remove_file(&file).unwrap();
-    let at_http = format!("{} --listen-peer-urls http://{}", certified(&two.name), two.peer);
-    let upgraded = two.start(&folder, &at_http);
-    upgraded.prints("as in version 0.2.0").await;
-    eventually("it has learnt the id", async || file.exists().then_some(())).await;
-    has_peers(two, 0).await;
-    drop(upgraded);
-
-    // With the id and usable files, a lost file opens nothing.
-    fs::remove_file(&file).unwrap();
-    let judge = two.start(&folder, &at_http);
+    let _judge = two.start(&folder, &format!("{} --listen-peer-urls http://{}", certified(&two.name), two.peer));
+    eventually("the file is back", async || file.exists().then_some(())).await;
     assert_unheard(two, one).await;
-    assert!(!judge.output().contains("as in version 0.2.0"));
-    drop(judge);
-
-    // Files that cannot take over leave the secret in use.
-    fs::remove_file(&file).unwrap();
-    let _unusable = two.serve(&folder, &format!("{at_http} --peer-cert-file m1.pem --peer-key-file m1.key")).await;
-    two.put("a").await;
 }

@@ -8,7 +8,7 @@ use raft_node_api::protocol::NodeStatus;
 
 use super::problems::{self, Problem, Severity};
 use super::recent::{Chart, WINDOW};
-use super::survey::{Survey, Unknown};
+use super::survey::Survey;
 use super::words::{self, counter};
 use crate::monitoring::text::{lacks, one_line as plain, size};
 use crate::status::{app_version, required_version};
@@ -112,23 +112,18 @@ impl Frame<'_> {
         page.into_string()
     }
 
-    fn member(&self, survey: &Survey, id: NodeId, answer: Result<&NodeStatus, &Unknown>, all: &[Problem]) -> Markup {
+    fn member(&self, survey: &Survey, id: NodeId, answer: Result<&NodeStatus, &String>, all: &[Problem]) -> Markup {
         let member = survey.own.members.get(&id);
         let worst = all.iter().find(|problem| problem.node == Some(id)).map(|problem| problem.severity);
         let is_leader = survey.leader() == Some(id);
-        let role = match answer {
-            Ok(status) => &status.role,
-            Err(Unknown::NoAnswer(_)) => "no answer",
-            Err(Unknown::OldVersion) if is_leader => "leader",
-            Err(Unknown::OldVersion) => "runs",
-        };
+        let role = answer.map_or("no answer", |status| &status.role);
         let vote = member.map_or("no member", |member| match &*member.role {
             "incoming" => "becomes a voter",
             "outgoing" => "gives up its vote",
             other => other,
         });
         html! {
-            article #{ "node-" (id) } .(class(worst)) .absent[matches!(answer, Err(Unknown::NoAnswer(_)))] {
+            article #{ "node-" (id) } .(class(worst)) .absent[answer.is_err()] {
                 div .head {
                     h3 { "Node " (id) @if let Some(member) = member { " " span .name { (plain(&member.name)) } } }
                     span .role .leads[is_leader] { (plain(role)) }
@@ -146,8 +141,7 @@ impl Frame<'_> {
                     }
                     @match answer {
                         Ok(status) => (self.details(status)),
-                        Err(Unknown::NoAnswer(why)) => (row("Error", why)),
-                        Err(Unknown::OldVersion) => (row("Version", "0.1.0, which gives its status to clients only")),
+                        Err(why) => (row("Error", why)),
                     }
                 }
             }

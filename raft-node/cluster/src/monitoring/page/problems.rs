@@ -8,7 +8,7 @@ use raft_core::NodeId;
 use raft_node_api::protocol::NodeStatus;
 use raft_node_runtime::StartedAs;
 
-use super::survey::{Survey, Unknown};
+use super::survey::Survey;
 use super::words::{self, counter};
 use crate::monitoring::leaders::separate_leaders;
 use crate::monitoring::text::{lacks, size};
@@ -53,7 +53,7 @@ impl Problem {
 pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
     let mut found: Vec<_> = [separate(survey), no_leader(survey), two_voters(survey)].into_iter().flatten().collect();
     for (id, answer) in survey.nodes() {
-        if let Err(Unknown::NoAnswer(_)) = answer {
+        if answer.is_err() {
             found.push(no_answer(survey, id));
             continue;
         }

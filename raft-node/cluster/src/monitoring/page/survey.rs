@@ -21,15 +21,8 @@ const PATIENCE: Duration = Duration::from_secs(2);
 /// For so long answers are used again. Anybody may ask for the page, and must not keep the members busy with that.
 const FRESH_FOR: Duration = Duration::from_secs(1);
 
-/// Why a member's status is not known.
-#[derive(Clone, Debug)]
-pub(super) enum Unknown {
-    /// It runs version 0.1.0, which tells its status to clients only.
-    OldVersion,
-    NoAnswer(String),
-}
-
-type Answers = BTreeMap<NodeId, Result<NodeStatus, Unknown>>;
+/// The status of each member, or why it has given none.
+type Answers = BTreeMap<NodeId, Result<NodeStatus, String>>;
 
 /// What this node and the members that it knows say of themselves.
 pub(super) struct Survey {
@@ -41,7 +34,7 @@ pub(super) struct Survey {
 
 impl Survey {
     /// All nodes, by id.
-    pub(super) fn nodes(&self) -> BTreeMap<NodeId, Result<&NodeStatus, &Unknown>> {
+    pub(super) fn nodes(&self) -> BTreeMap<NodeId, Result<&NodeStatus, &String>> {
         let others = self.others.iter().map(|(id, answer)| (*id, answer.as_ref()));
         others.chain([(self.own.node, Ok(&self.own))]).collect()
     }
@@ -74,9 +67,7 @@ impl Survey {
     /// How many voters are known to run, and how many there are.
     pub(super) fn voters(&self) -> (usize, usize) {
         let voters: Vec<_> = self.own.members.iter().filter(|(_, member)| !member.is_learner()).collect();
-        let runs = |id: NodeId| {
-            !matches!(self.others.get(&id), Some(Err(Unknown::NoAnswer(_)))) || self.is_heard_by_leader(id)
-        };
+        let runs = |id: NodeId| !matches!(self.others.get(&id), Some(Err(_))) || self.is_heard_by_leader(id);
         (voters.iter().filter(|(id, _)| runs(**id)).count(), voters.len())
     }
 
@@ -121,7 +112,7 @@ impl Surveyor {
 async fn ask_all(tls: &TlsIdentity, addresses: BTreeMap<NodeId, String>) -> Answers {
     let forwarder = match Forwarder::new(tls) {
         Ok(forwarder) => forwarder,
-        Err(error) => return addresses.into_keys().map(|id| (id, Err(Unknown::NoAnswer(error.to_string())))).collect(),
+        Err(error) => return addresses.into_keys().map(|id| (id, Err(error.to_string()))).collect(),
     };
     let answers = join_all(addresses.into_iter().map(|(id, address)| {
         forwarder.locate(id, address);
@@ -133,12 +124,11 @@ async fn ask_all(tls: &TlsIdentity, addresses: BTreeMap<NodeId, String>) -> Answ
     answers
 }
 
-async fn ask(forwarder: &Forwarder, id: NodeId) -> Result<NodeStatus, Unknown> {
+async fn ask(forwarder: &Forwarder, id: NodeId) -> Result<NodeStatus, String> {
     fetch(forwarder, id, Instant::now() + PATIENCE).await.map_err(|miss| match miss {
-        Miss::Unsupported(_) => Unknown::OldVersion,
         // The page shows the reason under the node's name.
-        Miss::Stopping(_) => Unknown::NoAnswer("it is stopping".to_owned()),
-        Miss::NotSent(_, why) => Unknown::NoAnswer(why),
-        other => Unknown::NoAnswer(other.to_string()),
+        Miss::Stopping(_) => "it is stopping".to_owned(),
+        Miss::NotSent(_, why) => why,
+        other => other.to_string(),
     })
 }

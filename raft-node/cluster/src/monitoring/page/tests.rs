@@ -9,7 +9,7 @@ use raft_node_runtime::StartedAs;
 use super::html::Frame;
 use super::problems::{self, Severity};
 use super::recent::{Histogram, Recent, Sample};
-use super::survey::{Survey, Unknown};
+use super::survey::Survey;
 
 const NOW: u64 = 1_800_000_000;
 
@@ -96,11 +96,9 @@ fn a_clock_that_differs_from_the_agreed_time_is_a_problem() {
 }
 
 #[test]
-fn the_leader_tells_a_node_that_is_down_from_one_that_is_old_or_out_of_reach() {
+fn the_leader_tells_a_node_that_is_down_from_one_that_is_out_of_reach() {
     let mut survey = healthy();
-    survey.others.insert(NodeId(3), Err(Unknown::OldVersion));
-    assert!(page(&survey).contains("<h1>Healthy</h1>"));
-    survey.others.insert(NodeId(3), Err(Unknown::NoAnswer(String::new())));
+    survey.others.insert(NodeId(3), Err(String::new()));
     only_problem(&survey, "but the leader hears it");
     node(&mut survey, 2).lags.insert(NodeId(3), Lag { silent_ms: 5000, ..Lag::default() });
     only_problem(&survey, "Node 3 does not answer. If another voter fails, writes stop.");
@@ -143,7 +141,7 @@ fn what_nodes_say_stays_text_and_no_number_is_too_large() {
     let mut survey = healthy();
     survey.own.cluster = text();
     survey.own.members.insert(NodeId(2), Member { role: text(), address: text(), name: text(), identity: 0 });
-    survey.others.insert(NodeId(3), Err(Unknown::NoAnswer(text())));
+    survey.others.insert(NodeId(3), Err(text()));
     let leader = node(&mut survey, 2);
     (leader.role, leader.version, leader.not_ready) = (text(), text(), text());
     leader.unsent_snapshots.insert(NodeId(1), text());
