@@ -37,7 +37,7 @@ pub enum Miss {
     BadRequest(String),
     #[error("{size} bytes are over the limit of {limit}")]
     TooLarge { size: u64, limit: u64 },
-    #[error("node {0} takes no requests from other nodes: it runs version 0.1.0, or was not started as a `Replica`")]
+    #[error("node {0} takes no requests from other nodes: it was not started as a `Replica`, or is too old")]
     Unsupported(NodeId),
     /// This node has stopped.
     #[error("the node has stopped")]

@@ -337,7 +337,7 @@ async fn a_damaged_replica_is_rebuilt_if_its_program_wants_that() {
     }
 }
 
-/// Like 0.1.0, a node from `Raft::builder` does not offer the protocol of forwarding.
+/// A node from `Raft::builder` does not offer the protocol of forwarding.
 #[tokio::test]
 async fn a_leader_that_takes_no_forwarded_requests_is_named() {
     let site = Site::new(2);
@@ -348,7 +348,7 @@ async fn a_leader_that_takes_no_forwarded_requests_is_named() {
     let new = site.builder(Sum::default(), 2, &[1, 2]).tune(never_leads).start().await.unwrap();
     assert_refused(
         new.submit(Command::Add(1)).await,
-        "node 1 takes no requests from other nodes: it runs version 0.1.0",
+        "node 1 takes no requests from other nodes: it was not started as a `Replica`",
     );
     assert_eq!(new.read(|state| state.sum).await, Ok(0));
     new.shutdown().await.unwrap();
