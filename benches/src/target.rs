@@ -178,8 +178,8 @@ impl RaftCluster {
     }
 
     fn client(&self, sessions: bool) -> Result<Client> {
-        let config = ClientConfig::new(self.description.addresses(), self.tls.clone());
-        let config = ClientConfig { sessions, ..config };
+        let mut config = ClientConfig::new(self.description.addresses(), self.tls.clone());
+        config.sessions = sessions;
         if is_over_tcp() { Client::over_tcp(config) } else { Client::new(config) }.context("no client")
     }
 

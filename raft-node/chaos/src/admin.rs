@@ -155,8 +155,10 @@ fn is_connected(status: &NodeStatus) -> bool {
 }
 
 /// Settings of the administrator's client.
-pub(crate) fn client_config(config: ClientConfig) -> ClientConfig {
-    ClientConfig { timeout: PATIENCE, sessions: false, ..config }
+pub(crate) fn client_config(mut config: ClientConfig) -> ClientConfig {
+    config.timeout = PATIENCE;
+    config.sessions = false;
+    config
 }
 
 impl Admin<'_, '_> {

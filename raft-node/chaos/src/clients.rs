@@ -157,8 +157,11 @@ impl Load {
             let timeout = if sessions { shape.patience } else { shape.timeout };
             // Half of either kind read at any node, which is mostly a follower.
             let read_from = config.nodes.keys().copied().filter(|_| number % 4 >= 2).collect();
-            let client =
-                Client::new(ClientConfig { timeout, sessions, read_from, ..config.clone() }).context("no client")?;
+            let mut own_config = config.clone();
+            own_config.timeout = timeout;
+            own_config.sessions = sessions;
+            own_config.read_from = read_from;
+            let client = Client::new(own_config).context("no client")?;
             clients.spawn(Worker::new(number, sessions, Api::Native(client), shared.clone()).run());
         }
         Ok(Load { shared, clients })

@@ -9,8 +9,9 @@ use raft_net::{PeerIdentity, TlsIdentity};
 use crate::Error;
 use crate::link::MAX_RESPONSE_BYTES;
 
-/// Settings of a [`Client`](crate::Client).
+/// Settings of a [`Client`](crate::Client). [`ClientConfig::new`] gives the defaults; change the fields you care about.
 #[derive(Clone, Debug)]
+#[non_exhaustive]
 pub struct ClientConfig {
     /// The nodes, as `host:port`. Not all are needed: others are learned from their answers.
     pub nodes: BTreeMap<NodeId, String>,

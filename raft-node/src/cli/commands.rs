@@ -155,7 +155,8 @@ fn write<F: Future<Output = Result<Done>>>(
     value: &OsStr,
     work: impl FnOnce(Client, Vec<u8>) -> F,
 ) -> Result<Done> {
-    let config = ClientConfig { sessions: !session.no_session, ..client_config(args)? };
+    let mut config = client_config(args)?;
+    config.sessions = !session.no_session;
     let value = if value == "-" { read_value(args)? } else { bytes(value).to_vec() };
     report_interruption(args);
     with_config(args, config, async |client| {
@@ -199,7 +200,9 @@ pub(super) fn with_client<F: Future<Output = Result<Done>>>(
     sessions: bool,
     work: impl FnOnce(Client) -> F,
 ) -> Result<Done> {
-    with_config(args, ClientConfig { sessions, ..client_config(args)? }, work)
+    let mut config = client_config(args)?;
+    config.sessions = sessions;
+    with_config(args, config, work)
 }
 
 /// Runs `work` with a client that has these settings.
@@ -250,7 +253,8 @@ pub(super) fn client_config_of(args: &ClientArgs, file: ClientFile) -> Result<Cl
             file.cluster
         );
     }
-    let mut config = ClientConfig { read_from: file.read_from, ..ClientConfig::new(file.nodes, tls) };
+    let mut config = ClientConfig::new(file.nodes, tls);
+    config.read_from = file.read_from;
     if let Some(timeout) = args.timeout.or(file.timeout) {
         config.timeout = timeout;
         config.attempt_timeout = config.attempt_timeout.min(timeout);

@@ -139,7 +139,9 @@ pub(super) fn run(args: &MemberArgs) -> Result<Done> {
     if !matches!(args.command, MemberCommand::List) {
         commands::report_interruption(&args.client);
     }
-    commands::with_config(&args.client, ClientConfig { sessions: false, ..config.clone() }, async |client| {
+    let mut without_sessions = config.clone();
+    without_sessions.sessions = false;
+    commands::with_config(&args.client, without_sessions, async |client| {
         let operator = Operator { args: &args.client, config, client };
         match &args.command {
             MemberCommand::List => list(&args.client, &operator.client).await,
@@ -246,7 +248,10 @@ impl Operator<'_> {
         let known = newest.members.get(&id);
         // Asks the node at this address, and not one that is known by the same id at another.
         let nodes = [(id, address.clone())].into();
-        let there = commands::connect(self.args, ClientConfig { nodes, read_from: [].into(), ..self.config.clone() })?;
+        let mut only_there = self.config.clone();
+        only_there.nodes = nodes;
+        only_there.read_from = [].into();
+        let there = commands::connect(self.args, only_there)?;
         let answer = there.status(id).await;
         there.close().await;
         if let Some(why) = refusal(id, answer.as_ref().ok(), &newest) {

@@ -155,7 +155,8 @@ impl Cluster {
         let own = self.ca.issue_client("library", "test", DAY).expect("a certificate");
         let tls = TlsIdentity::from_pem(&self.ca.credentials().cert_pem, &own.cert_pem, &own.key_pem);
         let nodes = self.addresses.iter().map(|(&id, address)| (id, address.to_string())).collect();
-        let config = ClientConfig { timeout: PATIENCE, ..ClientConfig::new(nodes, tls.expect("just issued")) };
+        let mut config = ClientConfig::new(nodes, tls.expect("just issued"));
+        config.timeout = PATIENCE;
         Client::new(config).expect("a client")
     }
 

@@ -198,8 +198,9 @@ async fn stale_reads_leave_a_node_that_is_cut_off_when_the_others_are_back() {
 #[tokio::test]
 async fn a_node_without_an_address_is_refused() {
     let cluster = Cluster::prepare(1, "");
-    let config = ClientConfig::new([(NodeId(1), cluster.address(NodeId(1)))].into(), cluster.tls().clone());
-    let refused = Client::new(ClientConfig { read_from: [NodeId(4)].into(), ..config }).err();
+    let mut config = ClientConfig::new([(NodeId(1), cluster.address(NodeId(1)))].into(), cluster.tls().clone());
+    config.read_from = [NodeId(4)].into();
+    let refused = Client::new(config).err();
     assert!(matches!(&refused, Some(Error::Config(why)) if why.contains("node 4")), "{refused:?}");
 }
 

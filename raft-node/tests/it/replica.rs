@@ -490,7 +490,9 @@ async fn only_members_write_and_a_client_needs_a_certificate_of_its_own() {
     let node = site.builder(Sum::default(), 1, &[1]).start().await.unwrap();
     node.ready().await.unwrap();
     let client = |tls| {
-        Client::new(ClientConfig { timeout: Duration::from_secs(30), ..ClientConfig::new(site.addresses.clone(), tls) })
+        let mut config = ClientConfig::new(site.addresses.clone(), tls);
+        config.timeout = Duration::from_secs(30);
+        Client::new(config)
     };
     assert!(matches!(client(site.node_tls(1)), Err(Error::Config(why)) if why.contains("needs a client's")));
     let admin = client(site.client_tls()).unwrap();

@@ -102,7 +102,8 @@ async fn node_with(hints: &'static [u64], machine: Count, limits: ServiceLimits)
     let tls = identity(ca.issue_client("room", "test", DAY).expect("a certificate"));
     let other = identity(ca.issue_client("room", "other", DAY).expect("a certificate"));
     let timeout = Duration::from_mins(1);
-    let config = ClientConfig { timeout, ..ClientConfig::new([(NodeId(1), address.to_string())].into(), tls) };
+    let mut config = ClientConfig::new([(NodeId(1), address.to_string())].into(), tls);
+    config.timeout = timeout;
     Node { raft, asked, config, other, _dir: dir }
 }
 
@@ -163,7 +164,9 @@ async fn a_client_with_as_much_under_way_as_it_may_has_to_wait_and_others_need_n
     let node = node_with(&[], machine, limits).await;
     let client = |config: ClientConfig| Client::new(config).expect("a client");
     let [first, second] = [(); 2].map(|()| client(node.config.clone()));
-    let other = client(ClientConfig { tls: node.other.clone(), ..node.config.clone() });
+    let mut config = node.config.clone();
+    config.tls = node.other.clone();
+    let other = client(config);
     let write = |client: &Client| {
         let client = client.clone();
         tokio::spawn(async move { client.write(Bytes::from_static(b"a")).await })
@@ -177,7 +180,9 @@ async fn a_client_with_as_much_under_way_as_it_may_has_to_wait_and_others_need_n
     node.leads().await;
     let mut writes = vec![write(&first), write(&first), write(&second)];
     received(3).await;
-    let hasty = client(ClientConfig { timeout: Duration::from_secs(2), ..node.config.clone() });
+    let mut config = node.config.clone();
+    config.timeout = Duration::from_secs(2);
+    let hasty = client(config);
     let error =
         hasty.write(Bytes::from_static(b"b")).await.expect_err("there is no room on a third connection, either");
     assert!(matches!(error, Error::Timeout { reason: Missing::Room { .. }, .. }), "{error}");

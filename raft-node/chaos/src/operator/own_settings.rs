@@ -231,7 +231,8 @@ impl Act<'_> {
     /// end meanwhile.
     async fn expect_writes_at(&self, id: u64) -> Result<()> {
         let since = Instant::now();
-        let mut config = ClientConfig { timeout: RECOVERY_WITHIN, ..self.client_config.clone() };
+        let mut config = self.client_config.clone();
+        config.timeout = RECOVERY_WITHIN;
         config.nodes.retain(|node, _| node.0 == id);
         let reader = Client::new(config)?;
         for series in CLIENTS {

@@ -128,7 +128,9 @@ impl<'a> Nodes<'a> {
         loop {
             self.check_processes()?;
             // A new client has no connections to processes that are gone.
-            let client = Client::new(ClientConfig { timeout: STATUS_WITHIN, ..self.client_config.clone() })?;
+            let mut config = self.client_config.clone();
+            config.timeout = STATUS_WITHIN;
+            let client = Client::new(config)?;
             let answers = client.status_of_all().await;
             let leaders: Vec<_> = answers.values().map(|answer| answer.as_ref().ok()?.leader).collect();
             client.close().await;
@@ -170,7 +172,8 @@ impl<'a> Nodes<'a> {
                 }
             }
         }
-        let mut config = ClientConfig { timeout: RECOVERY_WITHIN, ..self.client_config.clone() };
+        let mut config = self.client_config.clone();
+        config.timeout = RECOVERY_WITHIN;
         config.nodes.retain(|node, _| node.0 == id);
         let client = Client::new(config)?;
         client.read_at(NodeId(id), Bytes::new(), Consistency::Linearizable).await?;

@@ -31,9 +31,10 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_hours(1);
 const NO_MEMBER: &str = "it is no member of the cluster";
 
 /// Fetches a backup from whichever node can send one.
-pub(super) fn from_cluster(args: &ClientArgs, config: ClientConfig, stale: bool, target: &Target) -> Result<Saved> {
+pub(super) fn from_cluster(args: &ClientArgs, mut config: ClientConfig, stale: bool, target: &Target) -> Result<Saved> {
     with_runtime(|runtime| {
-        let client = commands::connect(args, ClientConfig { sessions: false, ..config })?;
+        config.sessions = false;
+        let client = commands::connect(args, config)?;
         let saved = runtime
             .block_on(senders(&client))
             .and_then(|nodes| Download::begin(runtime, &client, nodes, stale))

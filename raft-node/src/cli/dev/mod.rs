@@ -83,7 +83,8 @@ fn supervise(folder: &Folder, program: &Path, addresses: &Addresses, etcd: bool,
     addresses.keys().try_for_each(|id| nodes.start(program, *id))?;
     folder.describe(program, addresses, |id| nodes.pid(id))?;
     let file = ClientFile::load(&folder.client_file())?;
-    let config = ClientConfig { timeout: Duration::from_secs(1), ..ClientConfig::new(file.nodes, file.tls.load()?) };
+    let mut config = ClientConfig::new(file.nodes, file.tls.load()?);
+    config.timeout = Duration::from_secs(1);
     commands::with_own_client(
         || Client::new(config),
         async |client| {

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use raft_core::NodeId;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
-use raft_node::client::{Client, ClientConfig, Error};
+use raft_node::client::{Client, Error};
 use raft_node::config::flags::parse_peer_address;
 use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
 
@@ -58,7 +58,10 @@ impl Operator<'_> {
         let address = address.filter(|address| !address.is_empty()).or_else(|| self.config.nodes.get(&id).cloned());
         let address = address.with_context(|| format!("node {id} is no member: say where it is with --address"))?;
         let nodes = [(id, address.clone())].into();
-        let there = commands::connect(self.args, ClientConfig { nodes, read_from: [].into(), ..self.config.clone() })?;
+        let mut only_there = self.config.clone();
+        only_there.nodes = nodes;
+        only_there.read_from = [].into();
+        let there = commands::connect(self.args, only_there)?;
         let removed = self.make_way(id, &address, &cluster, &there).await;
         there.close().await;
         let old = removed?;

@@ -101,8 +101,9 @@ impl Trio {
     }
 
     pub(super) fn client(&self, timeout: Duration) -> Client {
-        let config = ClientConfig::new(self.addresses.clone(), self.client_tls.clone());
-        Client::new(ClientConfig { timeout, ..config }).expect("a client")
+        let mut config = ClientConfig::new(self.addresses.clone(), self.client_tls.clone());
+        config.timeout = timeout;
+        Client::new(config).expect("a client")
     }
 
     /// Opens a group on one of the nodes. All three are its members.
