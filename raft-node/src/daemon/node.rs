@@ -26,7 +26,7 @@ use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
-use super::users::through_history;
+use super::users::{if_still_admitted, through_history};
 use super::{damage, founding, survivor};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
@@ -287,7 +287,10 @@ fn service(admission: Admission, cluster: String, limits: Limits, parts: Parts) 
     let own = raft.clone();
     let service =
         Service::new(raft.clone(), cluster, limits.service).admission(admission).handler(move |name, request| {
-            application.backups.handle(&own, name, request).or_else(|| through_history(&application, name, request))
+            match application.backups.handle(&own, name, request) {
+                Some(piece) => Some(if_still_admitted(&application, name, request, piece)),
+                None => through_history(&application, name, request),
+            }
         });
     monitoring::with_findings(service, &raft, findings)
 }

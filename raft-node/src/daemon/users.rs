@@ -27,6 +27,25 @@ pub(super) fn admit(store: &KvMonitor, name: &str, request: &Request) -> Result<
     }
 }
 
+/// Gives a client the `response` only if the client may still make the request by then. A node that was behind has admitted
+/// the request by the users that it knew, and has caught up since.
+pub(super) fn if_still_admitted(
+    application: &KvApplication,
+    name: &str,
+    request: &Request,
+    response: BoxFuture<'static, Response>,
+) -> BoxFuture<'static, Response> {
+    if ClientConnection::node_named(name).is_some() {
+        return response;
+    }
+    let Some(store) = application.store.get().cloned() else { return Box::pin(std::future::ready(STARTING)) };
+    let (name, request) = (name.to_owned(), request.clone());
+    Box::pin(async move {
+        let response = response.await;
+        admit(&store, &name, &request).err().unwrap_or(response)
+    })
+}
+
 fn refusal(name: &str, failure: AuthFailure) -> Response {
     let name = harmless(name);
     Response::BadRequest(format!(

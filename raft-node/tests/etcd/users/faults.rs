@@ -4,12 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
+use raft_core::NodeId;
+use raft_node::client::protocol::BackupPiece;
 use raft_node_etcd_proto::etcdserverpb::auth_client::AuthClient;
 use raft_node_etcd_proto::etcdserverpb::{AuthenticateRequest, StatusRequest};
 use rustix::process::Signal;
 use serde_json::json;
 use tonic::Code;
 
+use super::routes::native;
 use super::{NO_USER, User, password, secured, serves, with_token};
 use crate::client::{Api, one, put};
 use crate::cluster::{Nodes, STEADY, eventually};
@@ -114,5 +117,10 @@ async fn a_node_that_has_not_heard_of_users_gives_no_backup_once_it_has_caught_u
         let refusal = api.raw("/etcdserverpb.Maintenance/Snapshot", vec![0; 5]).await.expect_err("no backup");
         (refusal.message() == NO_USER).then_some(())
     });
-    tokio::join!(refused, resume);
+    let guest = native(&nodes, "guest");
+    let refused_natively = eventually("it is refused at the native port", async || {
+        let piece = guest.backup_piece(NodeId(behind), BackupPiece::first(1, false), guest.timeout()).await;
+        piece.map(drop).expect_err("no backup").to_string().contains("permission denied").then_some(())
+    });
+    tokio::join!(refused, refused_natively, resume);
 }

@@ -25,7 +25,7 @@ fn routes() -> Vec<(&'static str, Vec<&'static str>)> {
     lines.map(|line| (paths(line).next().unwrap(), paths(line).skip(1).collect())).collect()
 }
 
-fn native(nodes: &Nodes, name: &str) -> Client {
+pub(super) fn native(nodes: &Nodes, name: &str) -> Client {
     nodes.folder.says(&format!("cert client --ca certs --name {name} --out certs"), 0, "");
     let path = nodes.folder.path("client.toml");
     let text = std::fs::read_to_string(&path).unwrap().replace("client-admin", &format!("client-{name}"));
