@@ -41,7 +41,8 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
     let is_alone = survivor.is_alone();
     let shortfall = survivor.shortfall();
     let is_bumped = args.bump.by.is_some_and(|by| by > 0);
-    let is_needed = !is_alone || is_bumped || args.disable_auth || survivor::is_interrupted(&config);
+    let loses_learners = args.force && !lost(&status).is_empty();
+    let is_needed = !is_alone || loses_learners || is_bumped || args.disable_auth || survivor::is_interrupted(&config);
     let mut revision = None;
     if args.force {
         check_recovery(&config, &survivor)?;
@@ -58,9 +59,7 @@ pub(super) fn run(args: &RecoverArgs) -> Result<Done> {
             commands = commands.iter().map(|command| auth::wrap(&Caller::Node, command)).collect();
         }
         // The directory of a lone node may be a copy from earlier, so it gets a new founding id and revision, too.
-        if is_needed || lost(&status).is_empty() {
-            revision = Some(survivor::recover(survivor, &config, &commands, args.bump.raise())?);
-        }
+        revision = Some(survivor::recover(survivor, &config, &commands, args.bump.raise())?);
     }
     let done = if is_needed && !args.force { Done::DryRun } else { Done::Ok };
     if args.node.json {

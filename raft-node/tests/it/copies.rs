@@ -10,6 +10,7 @@ use raft_node::Consistency;
 
 use crate::cluster::Cluster;
 use crate::damage::copy;
+use crate::members::member;
 
 /// The first has the engine RocksDB, and the second a journal.
 const NODES: [NodeId; 2] = [NodeId(1), NodeId(2)];
@@ -165,4 +166,22 @@ async fn a_copy_whose_log_was_compacted_beyond_its_store_is_recovered_from_the_s
         assert!(has(&cluster, id, "before").await && !has(&cluster, id, "after").await);
         assert!(put(&cluster, id, "next").await > given_out + 1_000_000);
     }
+}
+
+#[tokio::test]
+async fn a_copy_of_the_only_voter_gets_a_raised_revision_also_if_it_has_a_learner() {
+    let (id, learner) = (NodeId(1), NodeId(2));
+    let mut cluster = Cluster::prepare_to_grow(1, 2, "");
+    cluster.restart(id).await;
+    cluster.restart(learner).await;
+    put(&cluster, id, "before").await;
+    member(&cluster, &["add", "2", &cluster.address(learner), "--learner"]).await.unwrap();
+    let older = copy_of_running(&mut cluster, id);
+    let known = put(&cluster, id, "lost").await;
+    [id, learner].into_iter().for_each(|id| cluster.kill(id));
+    cluster.wipe(id);
+    fs::rename(older, cluster.file(id, "data")).unwrap();
+    assert_eq!(cluster.run(Some(id), &["recover", "--force"]).0, 0);
+    cluster.restart(id).await;
+    assert!(put(&cluster, id, "after").await > known + 1_000_000_000);
 }
