@@ -101,6 +101,12 @@ impl Source {
     /// All items of this kind; at least one.
     fn all(&self, what: &'static str, kind: &'static str) -> Result<Vec<Vec<u8>>, TlsError> {
         let (text, ..) = encoding_rs::UTF_8.decode(&self.bytes);
+        // Without its zeros, ASCII is the same in UTF-8 and UTF-16.
+        let ascii: Vec<u8> = self.bytes.iter().copied().filter(|byte| *byte != 0).collect();
+        if text.contains(BEGIN) && String::from_utf8_lossy(&ascii).matches(BEGIN).count() > text.matches(BEGIN).count()
+        {
+            return Err(self.unusable(what, "it mixes UTF-8 and UTF-16, as after `>>` in PowerShell: save it as UTF-8"));
+        }
         let mut held: Vec<_> = section_labels(&text).filter_map(|(label, _)| kind_of_label(label)).collect();
         let found = if held.is_empty() {
             let objects = der_objects(&self.bytes);

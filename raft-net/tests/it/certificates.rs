@@ -172,6 +172,11 @@ fn what_cannot_be_used_is_refused_with_its_file_and_the_cause() {
     ] {
         refused([ca, cert, "node.key"].map(file), "the-cert", cause);
     }
+    let text = String::from_utf8(file("ca.pem")).unwrap();
+    let utf16: Vec<u8> = format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for mixed in [[text.as_bytes(), &utf16].concat(), [&utf16, text.as_bytes()].concat()] {
+        refused([mixed, file("node.pem"), file("node.key")], "the-ca", "mixes UTF-8 and UTF-16");
+    }
     refused([without_a_line("ca.pem").into(), file("node.pem"), file("node.key")], "the-ca", "damaged");
     let dir = tempfile::tempdir().unwrap();
     let error = TlsIdentity::load(dir.path(), dir.path(), dir.path()).unwrap_err().to_string();
