@@ -168,7 +168,7 @@ fn a_member_stops_only_for_a_recovered_node_at_an_admitted_address_and_for_good_
 fn a_new_address_counts_once_the_member_has_answered_there() {
     let at = |list: &[(u64, &str)]| list.iter().map(|(id, at)| (NodeId(*id), (*at).to_owned())).collect::<Addresses>();
     let founders = at(&[(1, "a"), (2, "b"), (3, "c")]);
-    let of = |addresses: &Addresses| member::founders(&Vec::from_iter(addresses.keys().copied()), addresses);
+    let of = |addresses: &Addresses| member::founders(&addresses.keys().copied().collect::<Vec<_>>(), addresses);
     assert_eq!(admitted(None, &of(&founders)), founders);
     let changed = of(&at(&[(1, "a"), (2, "moved"), (4, "promoted")]));
     let added = MembershipChange::new().learner(NodeId(5)).info(NodeId(5), MemberInfo::at("added").encode());
