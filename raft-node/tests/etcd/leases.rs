@@ -67,10 +67,7 @@ async fn short_leases_are_renewed_without_entries_and_every_node_tells_their_tim
     nodes.cluster.kill(leader_id).unwrap();
     others.iter().for_each(|id| nodes.serve(*id, STEADY));
     let leader = nodes.api(nodes.leader(others[0]).await);
-    for _ in 0..10 {
-        assert!(renewal_is_logged(&leader, &leader, 1).await, "it may run a released build");
-        sleep(Duration::from_millis(100)).await;
-    }
+    until_renewals_need_no_entry(&leader, &leader, 1).await;
 }
 
 #[tokio::test]
