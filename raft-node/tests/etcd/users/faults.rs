@@ -104,6 +104,11 @@ async fn a_node_that_has_not_heard_of_users_gives_no_backup_once_it_has_caught_u
     let others = [behind % 3 + 1, (behind + 1) % 3 + 1];
     nodes.folder.says("upgrade finish --timeout 60s", 0, "");
     nodes.cluster.kill(behind).unwrap();
+    // So that the node takes a while to catch up, after it has heard of its leader.
+    for number in 0..24 {
+        let (api, value) = (nodes.api(others[0]), "v".repeat(512 << 10));
+        eventually("it is written", async || api.put(&number.to_string(), value.clone()).await.ok()).await;
+    }
     User::secure(nodes.address(others[0])).await;
     others.iter().for_each(|id| nodes.cluster.signal(*id, Signal::STOP).unwrap());
     nodes.serve(behind, STEADY);
