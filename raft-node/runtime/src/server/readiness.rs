@@ -276,7 +276,8 @@ mod tests {
         let refusal = |code| Refusal { code, reason: String::new() };
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongNode));
         let reason = not_ready(&status, &SnapshotStats::default(), &standing, StartedAs::Program).unwrap();
-        assert_eq!(reason, "it belongs to no cluster yet: `raft-node member add 1 ADDRESS`");
+        assert!(reason.starts_with("it belongs to no cluster yet: `raft-node member add 1 ADDRESS`"), "{reason}");
+        assert!(reason.contains("`raft-node new-cluster") && !reason.contains("member remove"), "{reason}");
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongIncarnation));
         let reason = not_ready(&status, &SnapshotStats::default(), &standing, StartedAs::Program).unwrap();
         assert!(reason.ends_with("`raft-node member remove 1`, then `raft-node member add 1 ADDRESS`"), "{reason}");
