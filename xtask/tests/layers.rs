@@ -111,6 +111,22 @@ fn node_imports_point_one_way() {
     check("raft-node", &layers);
 }
 
+/// The commands may name each other. None of them names what lists, reads or runs them all.
+#[test]
+fn commands_do_not_import_the_dispatch() {
+    for (path, (layer, names)) in imports(&sources("raft-node"), Scope::Folder("cli")) {
+        for (name, origin) in names {
+            let is_above = match origin {
+                Origin::Root => true,
+                Origin::Module(module) => ["grammar", "arguments"].contains(&module.as_str()),
+                Origin::OtherCrate => false,
+            };
+            let needs_all = ["grammar", "arguments", "manual"].contains(&layer.as_str());
+            assert!(needs_all || !is_above, "{} imports `{name}`", path.display());
+        }
+    }
+}
+
 #[test]
 fn mvcc_stores_only_through_the_backend() {
     let forbidden = ["buffer", "db", "rocksdb"];

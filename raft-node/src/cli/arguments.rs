@@ -5,17 +5,15 @@ use std::ffi::OsString;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Command, CommandFactory as _, Error, FromArgMatches as _};
-use raft_node::config::flags::{Variables, check_path, is_key_material, is_stream, parse_time};
+use raft_node::config::flags::{Variables, check_path, is_key_material, is_stream};
 use raft_node_cluster::monitoring::text::one_line;
 
 use super::{Cli, ServeArgs, output};
 
-const DAY: u64 = 86_400;
 /// The variables that stand in for flags whose values are checked.
 const VARIABLES: [&str; 10] = [
     "RAFT_CLIENT_CONFIG",
@@ -168,54 +166,83 @@ fn adapted(command: Command) -> Command {
     command.mut_args(adapt).mut_subcommands(adapted)
 }
 
-/// Seconds, or a time with units.
-pub(super) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    let (number, unit) = match text.strip_suffix("ms") {
-        Some(number) => (number, 1e-3),
-        None => (text.strip_suffix('s').unwrap_or(text), 1.0),
-    };
-    let plain = number.trim().parse::<f64>().ok().and_then(|number| Duration::try_from_secs_f64(number * unit).ok());
-    // A day is more than anybody waits.
-    let is_usable = |time: &Duration| (Duration::from_millis(1)..=Duration::from_secs(DAY)).contains(time);
-    plain
-        .or_else(|| parse_time(text))
-        .filter(is_usable)
-        .ok_or("must be a time from 1ms to 24h, like 5 (seconds), 300ms, 1.5s or 1h30m")
-}
-
-/// Days, or a time with units that makes whole days. The quarter day of a year is dropped.
-pub(super) fn parse_days(text: &str) -> Result<u32, &'static str> {
-    let with_unit = || {
-        let seconds = parse_time(text)?.as_secs();
-        (seconds.is_multiple_of(DAY) || seconds > 365 * DAY).then_some(u32::try_from(seconds / DAY).ok()?)
-    };
-    let days = text.trim().parse().ok().or_else(with_unit).filter(|days| (1..=36_500).contains(days));
-    days.ok_or("must be 1 to 36500 whole days, like 90, 90d, 2160h or 1y")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn times_are_read() {
-        let forms = [("5", 5000), ("1.5s", 1500), (".5", 500), ("1e3ms", 1000), ("300 ms", 300), ("1ms", 1)];
-        for (text, millis) in forms.into_iter().chain([("5m", 300_000), ("1h30m", 5_400_000), ("2S\r", 2000)]) {
-            assert_eq!(parse_duration(text), Ok(Duration::from_millis(millis)), "{text}");
-        }
-        let overflow = "18446744073709551615s1000ms";
-        for bad in ["", "0", "-1", "1e300", "nan", "inf", "ms", "5M", "1m30", "25h", "10us", "1,5s", overflow] {
-            assert!(parse_duration(bad).is_err(), "{bad}");
+    fn the_version_names_all_protocols() {
+        let printed = Cli::command().try_get_matches_from(["raft-node", "--version"]).unwrap_err().to_string();
+        let version = env!("CARGO_PKG_VERSION");
+        let expected = format!("raft-node {version} (protocols raft/11, raft-client/2, raft-forward/2)");
+        assert!(printed.starts_with(&expected), "{printed}");
+    }
+
+    fn parsed(line: &str) -> Result<Cli, ErrorKind> {
+        let line: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
+        parse(&line).map_err(|e| e.kind())
+    }
+
+    #[test]
+    fn what_scripts_rely_on_is_understood() {
+        for line in [
+            "raft-node serve --config node.toml",
+            "raft-node serve --config node.toml --listen 127.0.0.1:0 --data-dir d --log-level debug --log-format json",
+            "raft-node cert ca --cluster demo --out certs",
+            "raft-node cert node --ca certs --id 1 --out certs",
+            "raft-node cert client --ca certs --name admin --out certs --days 30 --force",
+            "raft-node put --config c.toml key value",
+            "raft-node put --config c.toml key -",
+            "raft-node put --config c.toml key -5",
+            "raft-node put --config c.toml -5 -V",
+            "raft-node serve --config - --listen :7400 --engine RocksDB --log-format JSON",
+            "raft-node get key --config c.toml --json --timeout 300ms --stale",
+            "raft-node delete --config c.toml key",
+            "raft-node cas --config c.toml key --expect 0 value",
+            "raft-node scan --config c.toml",
+            "raft-node scan --config c.toml a --end b --limit 5",
+            "raft-node scan --config c.toml --prefix a",
+            "raft-node status --json --config c.toml",
+            "raft-node get key --config c.toml --consistency linearizable",
+            "raft-node get key --config c.toml --consistency lease",
+            "raft-node scan --config c.toml --consistency stale",
+            "raft-node transfer --config c.toml",
+            "raft-node transfer --to 2 --json --config c.toml",
+            "raft-node snapshot --config c.toml --node 1 --wait 90s",
+            "raft-node member list --config c.toml",
+            "raft-node member --config c.toml --json list",
+            "raft-node member --config c.toml add 4 four:7400 --timeout 9s",
+            "raft-node member remove 4 --force --config c.toml",
+            "raft-node member remove 4 5 --json --config c.toml",
+            "raft-node member promote 4 --replace 3 --force --config c.toml",
+            "raft-node recover --config node.toml",
+            "raft-node recover --config node.toml --data-dir d --force --json",
+        ] {
+            assert!(parsed(line).is_ok(), "{line}");
         }
     }
 
     #[test]
-    fn days_are_read() {
-        for (text, days) in [("90", 90), ("90d", 90), ("2160h", 90), ("2w", 14), ("1y", 365)] {
-            assert_eq!(parse_days(text), Ok(days), "{text}");
-        }
-        for bad in ["", "0", "36501", "36h", "5m", "-1"] {
-            assert!(parse_days(bad).is_err(), "{bad}");
+    fn wrong_usage_is_refused() {
+        for (line, kind) in [
+            ("raft-node", ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand),
+            ("raft-node serve", ErrorKind::MissingRequiredArgument),
+            ("raft-node cert node --ca d --id 0 --out d", ErrorKind::ValueValidation),
+            ("raft-node cas --config c key value", ErrorKind::MissingRequiredArgument),
+            ("raft-node scan --config c a --prefix b", ErrorKind::ArgumentConflict),
+            ("raft-node scan --config c --limit 0", ErrorKind::ValueValidation),
+            ("raft-node get --config c key --timeout soon", ErrorKind::ValueValidation),
+            ("raft-node get --config c key --consistency lease --stale", ErrorKind::ArgumentConflict),
+            ("raft-node get --config c key --consistency eventual", ErrorKind::InvalidValue),
+            ("raft-node transfer --config c --to 0", ErrorKind::ValueValidation),
+            ("raft-node member list", ErrorKind::MissingRequiredArgument),
+            ("raft-node member --config c", ErrorKind::MissingSubcommand),
+            ("raft-node member --config c remove", ErrorKind::MissingRequiredArgument),
+            ("raft-node member --config c remove 4 0", ErrorKind::ValueValidation),
+            ("raft-node member --config c promote 4 --replace 0", ErrorKind::ValueValidation),
+            ("raft-node frobnicate", ErrorKind::InvalidSubcommand),
+        ] {
+            assert_eq!(parsed(line).err(), Some(kind), "{line}");
         }
     }
 

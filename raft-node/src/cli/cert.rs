@@ -13,8 +13,6 @@ use super::{AuthorityArgs, CertCommand, Done, OutArgs, output};
 
 /// Holds the name of the cluster beside the authority's certificate, so that it need not be given again.
 pub(super) const CLUSTER_FILE: &str = "ca.cluster";
-/// How many days a certificate is valid by default.
-pub(super) const DAYS: u32 = 3650;
 
 pub(super) fn run(command: CertCommand) -> Result<Done> {
     output::text(&make(command)?)?;
@@ -50,21 +48,6 @@ pub(super) fn make(command: CertCommand) -> Result<String> {
             let (authority, _) = load(&authority)?;
             write(&out, "etcd", &authority.issue_server(&hosts, out.validity())?)
         }
-    }
-}
-
-/// A host name, or an IP address without brackets.
-pub(super) fn parse_host(text: &str) -> Result<String, &'static str> {
-    let host = text.trim().trim_start_matches('[').trim_end_matches(']');
-    let is_label = |label: &str| {
-        !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-    };
-    let is_host = host.parse::<std::net::IpAddr>().is_ok()
-        || host.trim_start_matches("*.").trim_end_matches('.').split('.').all(is_label);
-    if is_host {
-        Ok(host.trim_end_matches('.').to_ascii_lowercase())
-    } else {
-        Err("must be a host name or an IP address, without a port")
     }
 }
 

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use raft_node::Consistency;
 use raft_node::client::{self, Client};
 use raft_node_kv::commands::{
-    Command, MAX_OPERATIONS, MAX_TTL, MIN_TTL, Phase, Query, Request, Response, State, encode, is_marked, request,
+    Command, MAX_OPERATIONS, Phase, Query, Request, Response, State, encode, is_marked, request,
 };
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -141,11 +141,4 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(i64, T)> {
 /// Whether a command that waits should try again after this error: the cluster may be back in a moment.
 pub(super) fn may_pass(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(client::Error::Timeout { .. } | client::Error::OutcomeUnknown { .. }))
-}
-
-/// A time to live in whole seconds, rounded up.
-pub(super) fn parse_ttl(text: &str) -> Result<i64, String> {
-    let seconds = super::parse_duration(text)?.as_nanos().div_ceil(1_000_000_000);
-    let ttl = i64::try_from(seconds).ok().filter(|ttl| (MIN_TTL..=MAX_TTL).contains(ttl));
-    ttl.ok_or_else(|| format!("must be at least {MIN_TTL} s"))
 }

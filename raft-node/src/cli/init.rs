@@ -14,7 +14,7 @@ use raft_net::durable;
 use raft_node::config::flags::{is_same_address, parse_listen_address, parse_peer_address};
 
 use super::templates::{CLIENT, Templates};
-use super::{AuthorityArgs, CertCommand, Done, OutArgs, cert, output, parse_days};
+use super::{AuthorityArgs, CertCommand, Done, OutArgs, cert, output, parse_days, values};
 use crate::daemon::founding;
 
 const JOIN: &str = "\
@@ -38,7 +38,7 @@ pub(super) struct InitArgs {
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
     /// How many days the certificates are valid: 90, 90d or 1y
-    #[arg(long, default_value_t = cert::DAYS, value_parser = parse_days)]
+    #[arg(long, default_value_t = values::DAYS, value_parser = parse_days)]
     days: u32,
     /// Serve etcd's v3 API too, with TLS, at this TCP port; further nodes on the same host take the ports after it
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "2379", value_parser = clap::value_parser!(u16).range(1..))]
@@ -149,7 +149,7 @@ fn write(
         let more = if is_tcp_port_free(address, etcd) { [JOIN, TCP].concat() } else { JOIN.to_owned() };
         let mut text = templates.node(id, founding::DATA_DIR, listen(address)?, &more);
         if let Some(address) = etcd.get(&id) {
-            let own = cert::parse_host(host_of(address)).map_err(anyhow::Error::msg)?;
+            let own = values::parse_host(host_of(address)).map_err(anyhow::Error::msg)?;
             let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().filter(|host| *host != own);
             let hosts = [own.clone()].into_iter().chain(local).collect();
             cert::make(CertCommand::Etcd { authority: authority(), hosts, out: out(&dir) })?;

@@ -14,8 +14,8 @@ use raft_node::config::flags::parse_peer_address;
 use raft_node_cluster::members::{Known, Obstacle, Verdict, addition, judge};
 use serde_json::json;
 
+use super::commands::reason;
 use super::progress::{Amount, Progress};
-use super::status::reason;
 use super::{ClientArgs, Done, commands, output, parse_duration};
 
 /// Pause between two attempts to make a change.

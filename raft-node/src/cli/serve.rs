@@ -18,7 +18,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 
 use super::etcd_log::WithEtcdFields;
 use super::settings::Settings;
-use super::{Done, ServeArgs, dev, limits, offline, output};
+use super::{Done, ServeArgs, limits, offline, output, parent};
 use crate::daemon::{self, End, founding, signals};
 
 /// The variable that a process sets when it starts itself again.
@@ -30,7 +30,7 @@ const LAST_WORDS: Duration = Duration::from_millis(200);
 
 pub(super) fn run(args: ServeArgs) -> Result<Done> {
     let ServeArgs { config: file, check, data_dir, listen, join, engine, log_level, log_format, .. } = args;
-    dev::end_with_parent()?;
+    parent::end_with_parent()?;
     let overrides = Overrides { data_dir, listen, join, engine, log_level, log_format };
     let settings = Settings::read(file.as_deref())?;
     let config = settings.config(overrides)?;

@@ -11,6 +11,7 @@ use raft_node_cluster::monitoring::separate_leaders;
 use raft_node_cluster::monitoring::text::{lacks, size};
 use serde_json::{Value, json};
 
+use super::commands::reason;
 use super::{ClientArgs, Done, commands, output, verify};
 
 type Answers = BTreeMap<NodeId, Result<NodeStatus, Error>>;
@@ -152,14 +153,6 @@ fn note(status: &NodeStatus) -> String {
         format!("snapshot {way} node {peer}: {part}")
     });
     not_ready.into_iter().chain(refusals).chain(followers).chain(transfers).collect::<Vec<_>>().join(", ")
-}
-
-/// Why this node has not answered. Of a timeout's message, which is about all nodes, only the part about this one.
-pub(super) fn reason(id: NodeId, error: &Error) -> String {
-    match error {
-        Error::Timeout { nodes, .. } => nodes.0.get(&id).cloned().unwrap_or_else(|| error.to_string()),
-        other => other.to_string(),
-    }
 }
 
 #[cfg(test)]

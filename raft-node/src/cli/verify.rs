@@ -17,8 +17,8 @@ use raft_node_cluster::verify::{Checksums, OLDER_VERSION, against, await_checksu
 use raft_node_kv::Checksum;
 use serde_json::json;
 
-use super::arguments::parse_duration;
-use super::{ClientArgs, Done, commands, output, status};
+use super::values::parse_duration;
+use super::{ClientArgs, Done, commands, output};
 
 const NOT_ASKED: &str = "the nodes cannot be asked for their checksums";
 
@@ -45,9 +45,9 @@ pub(super) fn run(args: &VerifyArgs) -> Result<Done> {
         let newest = answers.values().flatten().max_by_key(|status| (status.term, status.membership_index));
         let members = &newest.context("no node tells who the members are")?.members;
         let asked = members.iter().map(async |(&node, member)| match answers.get(&node) {
-            Some(Err(error)) => (node, Err(status::reason(node, error))),
+            Some(Err(error)) => (node, Err(commands::reason(node, error))),
             _ => {
-                let fetch = || async { client.status(node).await.map_err(|error| status::reason(node, &error)) };
+                let fetch = || async { client.status(node).await.map_err(|error| commands::reason(node, &error)) };
                 (node, await_checksum(fetch, member.identity, id, args.wait).await)
             }
         });

@@ -12,7 +12,7 @@ use raft_net::durable;
 use serde_json::{Value, json};
 
 use crate::cli::templates::{CLIENT, Templates};
-use crate::cli::{AuthorityArgs, CertCommand, OutArgs, cert};
+use crate::cli::{AuthorityArgs, CertCommand, OutArgs, cert, values};
 use crate::daemon::founding;
 
 const CLUSTER: &str = "demo";
@@ -73,7 +73,7 @@ impl Folder {
     /// Makes the certificates that are missing, and writes all configuration files anew.
     pub(super) fn configure(&self, addresses: &Addresses, log_level: &str, etcd: bool) -> Result<()> {
         let certs = self.dir.join("certs");
-        let out = || OutArgs { dir: certs.clone(), days: cert::DAYS, force: true };
+        let out = || OutArgs { dir: certs.clone(), days: values::DAYS, force: true };
         let authority = || AuthorityArgs { dir: certs.clone() };
         // Each time, the file that is written last.
         let is_new = !certs.join(cert::CLUSTER_FILE).exists();

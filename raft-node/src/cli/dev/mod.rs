@@ -20,7 +20,6 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use self::folder::{Addresses, Folder};
 use self::processes::Processes;
-pub(super) use self::processes::end_with_parent;
 use super::{Done, commands, history, output, serve, signals};
 
 const MAX_NODES: u16 = 9;

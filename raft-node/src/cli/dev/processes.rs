@@ -8,13 +8,12 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, getppid, kill_process};
+use anyhow::{Context as _, Result};
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::folder::Folder;
+use crate::cli::parent::PARENT;
 
-/// Tells a node the id of the process that it must not outlive.
-const PARENT: &str = "RAFT_DEV_PARENT";
 /// Beginnings of the variables that would make all nodes one and the same, after `RAFT_NODE_`. Others are passed on.
 const NOT_SHARED: [&str; 10] =
     ["ID", "CLUSTER", "NAME", "DATA_DIR", "LISTEN", "ADVERTISE", "JOIN", "PEERS", "TLS_", "METRICS_LISTEN"];
@@ -22,32 +21,6 @@ const NOT_SHARED: [&str; 10] =
 const GRACE: Duration = Duration::from_secs(5);
 /// Most bytes of a log that a message shows.
 const TAIL: u64 = 2000;
-
-/// In a node that `raft-node dev` has started, sees to it that this process is killed when that one ends.
-pub(in crate::cli) fn end_with_parent() -> Result<()> {
-    let Ok(parent) = std::env::var(PARENT) else { return Ok(()) };
-    die_with_parent().context("cannot tie the node to `raft-node dev`")?;
-    ensure!(Pid::as_raw(getppid()).to_string() == parent, "`raft-node dev`, which has started this node, has ended");
-    Ok(())
-}
-
-#[cfg(target_os = "linux")]
-fn die_with_parent() -> std::io::Result<()> {
-    Ok(rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?)
-}
-
-/// Only Linux sends a signal when the parent ends. Elsewhere a thread notices that the process has got a new parent.
-#[cfg(not(target_os = "linux"))]
-fn die_with_parent() -> std::io::Result<()> {
-    let parent = getppid();
-    let watch = move || {
-        while getppid() == parent {
-            std::thread::sleep(Duration::from_millis(100));
-        }
-        kill_process(rustix::process::getpid(), Signal::KILL)
-    };
-    std::thread::Builder::new().name("parent".to_owned()).spawn(watch).map(drop)
-}
 
 /// The nodes that run, each with the length that its log had at its start. Dropping this stops them.
 pub(super) struct Processes<'a> {

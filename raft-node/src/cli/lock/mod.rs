@@ -25,7 +25,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use self::orders::{Order, Signals};
 use self::running::Running;
-use super::history::{self, PAUSE, parse_ttl};
+use super::history::{self, PAUSE};
+use super::values::parse_ttl;
 use super::{ClientArgs, Done, commands, output};
 
 /// Time between two checks of the command that runs.
