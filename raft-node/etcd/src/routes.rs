@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::header::{CONTENT_TYPE, HeaderValue, ORIGIN};
 use hyper::{HeaderMap, Method, Request, StatusCode, Uri};
@@ -24,6 +23,7 @@ use super::api::{Client, Messages};
 use super::base::errors::Status;
 use super::base::{VERSION, token};
 use super::metrics::grpc::UNARY;
+use super::rpc::body::RequestBody;
 use super::rpc::call::Call;
 use super::rpc::format::{Format, Message, Response, document};
 use super::rpc::reply::{Reply, Unsent};
@@ -35,6 +35,7 @@ use super::services::{auth, cluster, health, kv, lease, lock, maintenance, watch
 const DISCARD_WITHIN: Duration = Duration::from_secs(1);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
+const BOTH_STREAMS: &str = "bidi_stream";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
@@ -59,7 +60,7 @@ struct Route {
     callers: Callers,
     /// Its `grpc_type` in the metrics.
     kind: &'static str,
-    handler: fn(Call, Incoming) -> BoxFuture<'static, Result<Response, Status>>,
+    handler: fn(Call, RequestBody) -> BoxFuture<'static, Result<Response, Status>>,
 }
 
 macro_rules! kind {
@@ -67,7 +68,7 @@ macro_rules! kind {
         "server_stream"
     };
     (both_streams) => {
-        "bidi_stream"
+        BOTH_STREAMS
     };
     ($other:ident) => {
         UNARY
@@ -145,6 +146,20 @@ pub(super) fn methods() -> impl Iterator<Item = (&'static str, &'static str)> {
     ROUTES.iter().map(|route| (route.grpc, route.kind))
 }
 
+/// The part of a path behind the gateway's version.
+fn gateway_path(path: &str) -> Option<&str> {
+    ["/v3/", "/v3beta/"].iter().find_map(|version| path.strip_prefix(version))
+}
+
+/// Whether a call to this path sends a stream of requests.
+pub(super) fn streams_requests(path: &str) -> bool {
+    let mut streams = ROUTES.iter().filter(|route| route.kind == BOTH_STREAMS);
+    match gateway_path(path) {
+        Some(path) => streams.any(|route| route.json.contains(&path)),
+        None => streams.any(|route| route.grpc == path),
+    }
+}
+
 impl Route {
     /// Its label in the metrics.
     fn method(&self) -> &'static str {
@@ -168,7 +183,7 @@ const UNSUPPORTED: [(&str, &str, &str); 2] = [
 
 async fn read<Q: Message, R: Reply, F>(
     call: Call,
-    body: Incoming,
+    body: RequestBody,
     handler: fn(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
 where
@@ -182,7 +197,7 @@ where
 /// If there is no room for the response, the client must not think that nothing was done.
 async fn write<Q: Message, R: Reply, F>(
     call: Call,
-    body: Incoming,
+    body: RequestBody,
     handler: fn(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
 where
@@ -197,7 +212,7 @@ where
 /// For a request with a password. Why that cannot be decoded is not told, since the reason may quote it.
 async fn secret<Q: Message, R: Reply, F>(
     call: Call,
-    body: Incoming,
+    body: RequestBody,
     handler: fn(Arc<Client>, Q) -> F,
 ) -> Result<Response, Status>
 where
@@ -218,7 +233,7 @@ where
 
 async fn stream<Q: Message, R: Message>(
     call: Call,
-    body: Incoming,
+    body: RequestBody,
     handler: fn(Arc<Client>, Q) -> Messages<R>,
 ) -> Result<Response, Status> {
     let messages = handler(call.client.clone(), call.request(body).await?.0);
@@ -227,20 +242,19 @@ async fn stream<Q: Message, R: Message>(
 
 async fn both_streams<Q: Message, R: Message>(
     call: Call,
-    body: Incoming,
+    body: RequestBody,
     handler: fn(Arc<Client>, Messages<Q>) -> Messages<R>,
 ) -> Result<Response, Status> {
     let messages = handler(call.client.clone(), call.requests(body));
     Ok(call.responses(messages))
 }
 
-pub(super) async fn respond(client: Arc<Client>, request: Request<Incoming>) -> Response {
+pub(super) async fn respond(client: Arc<Client>, request: Request<RequestBody>) -> Response {
     let (head, body) = request.into_parts();
     let is_grpc = head.headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let format = if is_grpc { Format::Grpc } else { Format::Json };
     let path = head.uri.path();
-    let in_gateway = ["/v3/", "/v3beta/"].iter().find_map(|version| path.strip_prefix(version));
-    let in_gateway = in_gateway.filter(|_| !is_grpc && client.api.options.serves_gateway);
+    let in_gateway = gateway_path(path).filter(|_| !is_grpc && client.api.options.serves_gateway);
     let is_meant = |route: &Route| {
         in_gateway.map_or(is_grpc && client.has_grpc && route.grpc == path, |path| route.json.contains(&path))
     };
@@ -334,14 +348,14 @@ pub(super) async fn refuse_leader_watch(request: Request<Incoming>) -> Option<Re
     if request.uri().path() != WATCH || !needs_leader(request.headers(), Format::Grpc) {
         return None;
     }
-    discard(request.into_body(), Format::Grpc).await;
+    discard(RequestBody::OnDemand(request.into_body()), Format::Grpc).await;
     Some(Format::Grpc.failure(&Error::NoLeader.into()))
 }
 
 /// Reads a body that is not needed. If it were dropped, HTTP/2 would reset its stream. Then some clients lose the
 /// response, and the frames that are still on their way count as errors, of which a connection may have only so many.
-async fn discard(mut body: Incoming, format: Format) {
-    let read = timeout(DISCARD_WITHIN, async move { while let Some(Ok(_)) = body.frame().await {} });
+async fn discard(body: RequestBody, format: Format) {
+    let read = timeout(DISCARD_WITHIN, body.skip());
     match format {
         // A stream of requests does not end before the response.
         Format::Grpc => drop(tokio::spawn(read)),

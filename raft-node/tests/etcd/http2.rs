@@ -1,4 +1,4 @@
-//! Clients that send many small frames, or a body that the node has no use for.
+//! Clients that send a large request, many small frames, or a body that the node has no use for.
 
 use std::convert::Infallible;
 
@@ -6,13 +6,15 @@ use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt as _};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
+use tokio::io::copy;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::codegen::Service as _;
 use tonic::transport::Endpoint;
 
-use crate::client::Api;
+use crate::client::{Api, Http};
 use crate::cluster::{Nodes, PATIENCE, eventually};
 
 /// Sends each piece in a frame of its own.
@@ -30,6 +32,40 @@ async fn post(
 }
 
 #[tokio::test]
+async fn a_large_request_is_sent_without_waiting_for_the_node() {
+    let nodes = Nodes::start(1).await;
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let distant = Api::new(relay.local_addr().unwrap());
+    let (mute, is_muted) = oneshot::channel();
+    let relaying = async {
+        let (mut client, _) = relay.accept().await.unwrap();
+        let mut node = TcpStream::connect(nodes.address(1)).await.unwrap();
+        let (mut from_client, mut to_client) = client.split();
+        let (mut from_node, mut to_node) = node.split();
+        let replies = async {
+            tokio::select! {
+                _ = copy(&mut from_node, &mut to_client) => {}
+                _ = is_muted => {}
+            }
+        };
+        let _ = tokio::join!(copy(&mut from_client, &mut to_node), replies);
+    };
+    let putting = async {
+        // Two calls, so that the client has seen the node's windows.
+        distant.put("small", "1").await.unwrap();
+        distant.put("small", "2").await.unwrap();
+        mute.send(()).unwrap();
+        distant.put("large", vec![7; 1_500_000]).await
+    };
+    let near = nodes.api(1);
+    tokio::select! {
+        () = relaying => panic!("the connection has ended"),
+        reply = putting => panic!("the relay has passed on {reply:?}"),
+        _ = eventually("the value is stored", async || near.get("large").await) => {}
+    }
+}
+
+#[tokio::test]
 async fn a_burst_of_keep_alives_does_not_end_the_connection() {
     /// The shortest there is: for lease 7.
     const KEEP_ALIVE: Bytes = Bytes::from_static(&[0, 0, 0, 0, 2, 8, 7]);
@@ -37,10 +73,16 @@ async fn a_burst_of_keep_alives_does_not_end_the_connection() {
     let nodes = Nodes::start(1).await;
     // This client has the same limit on small frames as the node.
     let endpoint = Endpoint::from_shared(format!("http://{}", nodes.address(1))).unwrap();
-    let api = Api::at(&endpoint.initial_connection_window_size(1 << 30));
+    let api = Api::at(&endpoint.initial_connection_window_size(1 << 30).initial_stream_window_size(4096));
     api.grant(7, 1000).await;
     let burst = stream::repeat(KEEP_ALIVE).take(COUNT);
     let response = post(&api, "/etcdserverpb.Lease/LeaseKeepAlive", "application/grpc", burst).await;
+    // The client takes no replies yet, so the node cannot answer most of the requests.
+    eventually("the burst is read ahead", async || {
+        let buffered = Http::metric(nodes.address(1), "raft_etcd_buffered_bytes").await?;
+        (buffered as usize >= COUNT * KEEP_ALIVE.len() * 9 / 10).then_some(())
+    })
+    .await;
     let body = timeout(PATIENCE, response.into_body().collect()).await.unwrap().unwrap();
     assert_eq!(body.trailers().unwrap()["grpc-status"], "0");
     let replies = body.to_bytes();
@@ -61,7 +103,7 @@ async fn the_body_of_a_refused_request_is_read_so_that_its_stream_is_not_reset()
                 let _ = sent.send(());
                 Bytes::from_static(b" ")
             });
-            let pieces = stream::repeat(Bytes::from_static(&[b' '; 16 << 10])).take(100).chain(last);
+            let pieces = stream::repeat(Bytes::from_static(&[b' '; 16 << 10])).take(200).chain(last);
             let _response = post(&api, path, kind, pieces).await;
             timeout(PATIENCE, is_sent).await.unwrap().ok()
         })

@@ -5,7 +5,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::rt::Executor as _;
 use hyper::service::service_fn;
+use hyper::{Request, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use raft_net::tcp::{NotAClient, client_name};
@@ -21,16 +25,18 @@ use super::gather::gather;
 use super::sockets::{Accepted, Opened, Stream};
 use super::tls::{Tls, TlsRefusal};
 use crate::api::Client;
+use crate::base::budget::Budget;
 use crate::routes;
+use crate::rpc::body::RequestBody;
 
 /// Most requests and streams in progress.
 const MAX_STREAMS: u32 = 1 << 14;
-/// Bytes that a client may send ahead of what has been read: on one stream, and on all.
-///
-/// The library for HTTP/2 counts each unread frame as up to 256 bytes, and ends the connection if they come to half of
-/// its window. A keep-alive has 7 to 16 bytes. So a stream's window is small enough to hold a client back before that.
-const STREAM_WINDOW: u32 = 128 << 10;
-const CONNECTION_WINDOW: u32 = 128 * STREAM_WINDOW;
+/// Bytes that a client may send ahead of what has been read: on one stream, and on all. A request of the default limit
+/// fits into a stream's window, and the longest that can be allowed takes two round trips.
+const STREAM_WINDOW: u32 = 2 << 20;
+const CONNECTION_WINDOW: u32 = 16 << 20;
+/// Most bytes that are read ahead from the streams of requests of one connection: a keep-alive for each possible lease.
+const READ_AHEAD: usize = 16 << 20;
 /// How long a client may take for its handshake. Servers of gRPC allow as much.
 const HANDSHAKE_WITHIN: Duration = Duration::from_mins(2);
 /// A client that takes none of its large replies for so long is cut off, if others need the memory.
@@ -88,14 +94,27 @@ async fn serve(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Sen
     let _ = flusher.run(executor.run(serve_http(client, stream, executor.clone()))).await;
 }
 
+/// Reads a stream of requests ahead from its first frame on, also while its call waits. With HTTP/1, TCP holds the client back.
+fn with_body(request: Request<Incoming>, read_ahead: &Arc<Budget>, executor: &Executor) -> Request<RequestBody> {
+    if request.version() != Version::HTTP_2 || !routes::streams_requests(request.uri().path()) {
+        return request.map(RequestBody::OnDemand);
+    }
+    request.map(|body| {
+        let (body, reader) = RequestBody::read_ahead(body.into_data_stream(), read_ahead.clone());
+        executor.execute(reader);
+        body
+    })
+}
+
 async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, executor: Executor) {
     let client = Arc::new(client);
     let (api, buffered) = (client.api.clone(), client.buffered.clone());
-    let service = service_fn(move |request| {
-        let response = routes::respond(client.clone(), request);
+    let read_ahead = api.metrics.buffered.part(READ_AHEAD);
+    let service = service_fn(|request| {
+        let response = routes::respond(client.clone(), with_body(request, &read_ahead, &executor));
         async move { Ok::<_, Infallible>(response.await) }
     });
-    let mut http = auto::Builder::new(executor);
+    let mut http = auto::Builder::new(executor.clone());
     http.http2().max_concurrent_streams(api.options.max_streams.map_or(MAX_STREAMS, |most| most.min(MAX_STREAMS)));
     // Clients cancel many calls at once, when they time out together.
     http.http2().max_pending_accept_reset_streams(MAX_STREAMS as usize);
@@ -107,6 +126,9 @@ async fn serve_http(client: Client, stream: impl AsyncRead + AsyncWrite + Unpin 
         _ = &mut connection => return,
         () = buffered.is_stuck(STUCK_AFTER) => {
             return tracing::warn!(bytes = buffered.used(), "closing a connection of the etcd API: its client does not read");
+        }
+        () = Box::pin(read_ahead.is_stuck(STUCK_AFTER)) => {
+            return tracing::warn!(bytes = read_ahead.used(), "closing a connection of the etcd API: its requests pile up");
         }
         () = api.stopping() => connection.as_mut().graceful_shutdown(),
     }

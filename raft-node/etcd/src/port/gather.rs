@@ -2,6 +2,9 @@
 //!
 //! The library for HTTP/2 flushes after each frame of data. Here a flush only takes effect when the connection has nothing
 //! more to do.
+//!
+//! That library also reads as long as there is input, and ends the connection if too many small frames are unread. So a
+//! connection gets only a limited input in each turn, and its calls take their frames in between.
 
 use std::future::poll_fn;
 use std::io;
@@ -17,6 +20,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const MOST: usize = 64 << 10;
 /// Most memory that an idle connection keeps for them.
 const KEPT: usize = 4 << 10;
+/// A connection reads no more in a turn once it has read so many bytes.
+const READ_IN_TURN: usize = 64 << 10;
 
 /// A stream whose writes are sent by its `Flusher`.
 pub struct Gathered<S>(Arc<Mutex<Shared<S>>>);
@@ -28,10 +33,12 @@ struct Shared<S> {
     unsent: BytesMut,
     /// Bytes that were written since the stream was last flushed.
     unflushed: usize,
+    /// Bytes that were read in this turn.
+    read: usize,
 }
 
 pub fn gather<S>(stream: S) -> (Gathered<S>, Flusher<S>) {
-    let shared = Arc::new(Mutex::new(Shared { stream, unsent: BytesMut::new(), unflushed: 0 }));
+    let shared = Arc::new(Mutex::new(Shared { stream, unsent: BytesMut::new(), unflushed: 0, read: 0 }));
     (Gathered(shared.clone()), Flusher(shared))
 }
 
@@ -64,8 +71,10 @@ impl<S: AsyncWrite + Unpin> Flusher<S> {
         let mut connection = pin!(connection);
         poll_fn(|context| {
             let outcome = connection.as_mut().poll(context);
+            let mut shared = self.0.lock();
+            shared.read = 0;
             // A connection that has ended well has shut its stream down, which sends all.
-            match (outcome, self.0.lock().poll_flush(context)) {
+            match (outcome, shared.poll_flush(context)) {
                 (Poll::Pending, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
                 (outcome, _) => outcome.map(Ok),
             }
@@ -76,7 +85,15 @@ impl<S: AsyncWrite + Unpin> Flusher<S> {
 
 impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.lock().stream).poll_read(context, buf)
+        let mut shared = self.0.lock();
+        if shared.read >= READ_IN_TURN {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut shared.stream).poll_read(context, buf))?;
+        shared.read += buf.filled().len() - before;
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -138,6 +155,20 @@ mod tests {
             let mut received = [0; 10];
             assert!(far.read(&mut received).now_or_never().is_none());
             assert_eq!(far.read(&mut received).await.unwrap(), 6);
+        };
+        flusher.run(connection).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_connection_reads_a_limited_input_in_each_turn() {
+        let (near, mut far) = duplex(2 * READ_IN_TURN);
+        far.write_all(&vec![0; 2 * READ_IN_TURN]).await.unwrap();
+        let (mut stream, flusher) = gather(near);
+        let mut received = vec![0; READ_IN_TURN];
+        let connection = async {
+            stream.read_exact(&mut received).await.unwrap();
+            assert!(stream.read(&mut received).now_or_never().is_none());
+            stream.read_exact(&mut received).await.unwrap();
         };
         flusher.run(connection).await.unwrap();
     }

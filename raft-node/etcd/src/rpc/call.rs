@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt as _};
-use http_body_util::BodyExt as _;
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use raft_node_kv::auth::Need;
 use raft_node_kv::service::Error;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 use tonic::Code;
 
+use super::body::RequestBody;
 use super::format::{Format, Message, Response};
 use super::reply;
 use super::reply::{Reply, Unsent};
@@ -48,15 +48,14 @@ pub(crate) struct Call {
 }
 
 /// Hands the next data of a body to the reader. Returns `false` at its end.
-async fn read_more(body: &mut Incoming, reader: &mut Reader) -> Result<bool, Status> {
-    let Some(frame) = body.frame().await else { return Ok(false) };
-    let frame = frame.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?;
-    reader.push(frame.data_ref().map_or(&[], |data| data));
+async fn read_more(body: &mut RequestBody, reader: &mut Reader) -> Result<bool, Status> {
+    let Some(data) = body.next().await else { return Ok(false) };
+    reader.push(&data.map_err(|error| Status::new(Code::Cancelled, error.to_string()))?);
     Ok(true)
 }
 
 struct Requests {
-    body: Incoming,
+    body: RequestBody,
     reader: Reader,
     /// Bytes that were read and decoded since the stream last let other calls run.
     work: usize,
@@ -96,7 +95,7 @@ impl Call {
     }
 
     /// Reads the one request of a call. It counts as buffered from its first byte on, which tonic's reader would not allow.
-    pub(crate) async fn request<T: Message>(&self, mut body: Incoming) -> Result<(T, Option<Charge>), Status> {
+    pub(crate) async fn request<T: Message>(&self, mut body: RequestBody) -> Result<(T, Option<Charge>), Status> {
         let mut reader = Reader::new(self.format, self.compression, self.client.api.max_request_bytes);
         let mut charge = None;
         while timeout(READ_TIMEOUT, read_more(&mut body, &mut reader)).await.map_err(|_| Error::TimedOut)?? {
@@ -123,14 +122,14 @@ impl Call {
     }
 
     /// Reads a refused request to its end. Clients of the gateway lose a response that comes while they still send.
-    async fn skip_rest(&self, mut body: Incoming) {
+    async fn skip_rest(&self, body: RequestBody) {
         if self.format == Format::Json {
-            let _ = timeout(READ_TIMEOUT, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+            let _ = timeout(READ_TIMEOUT, body.skip()).await;
         }
     }
 
     /// Reads a stream of requests.
-    pub(crate) fn requests<T: Message>(&self, body: Incoming) -> Messages<T> {
+    pub(crate) fn requests<T: Message>(&self, body: RequestBody) -> Messages<T> {
         let requests = Requests { body, reader: Reader::new(self.format, self.compression, MAX_STREAMED), work: 0 };
         stream::try_unfold(requests, |mut requests| async move { Ok(requests.next().await?.map(|it| (it, requests))) })
             .boxed()

@@ -1,6 +1,7 @@
 //! One call, as gRPC or as JSON: how its requests are decoded, and how its replies are sent.
 
 // Each module imports only those above it.
+pub(crate) mod body;
 pub(crate) mod format;
 mod json;
 

@@ -1,24 +1,18 @@
 //! The service Lease.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 
-use futures_util::future::{BoxFuture, FutureExt as _};
-use futures_util::stream::{self, StreamExt as _};
+use futures_util::stream::{self, StreamExt as _, TryReadyChunksError, TryStreamExt as _};
 use raft_node_api::Consistency::Linearizable;
 use raft_node_etcd_proto::etcdserverpb as pb;
-use raft_node_kv::commands::{Lease, MAX_LEASES, new_lease_id, request};
+use raft_node_kv::commands::{Lease, new_lease_id, request};
 use raft_node_kv::service::Error;
 
 use crate::api::{Client, Messages};
-use crate::base::budget::Charge;
 use crate::base::errors::Status;
 
 /// Most keep-alives of a stream that go into one request to the leader.
 const RENEWED_AT_ONCE: usize = 1024;
-/// A stream is read on until about so many wait.
-const MAX_WAITING: usize = MAX_LEASES;
 
 pub(crate) async fn grant(
     client: Arc<Client>,
@@ -37,81 +31,24 @@ pub(crate) async fn revoke(
     Ok(pb::LeaseRevokeResponse { header: client.header_of(&done) })
 }
 
-/// A stream of keep-alives. It reads on while it renews: a client may send thousands at once, and HTTP/2 takes that for an
-/// attack if they stay unread.
-struct KeepAlive {
-    client: Arc<Client>,
-    /// `None` after the last one.
-    requests: Option<Messages<pb::LeaseKeepAliveRequest>>,
-    /// Why they have ended. It is told after those before have been answered.
-    failure: Option<Status>,
-    waiting: VecDeque<i64>,
-    /// Counts `waiting` as buffered.
-    charge: Option<Charge>,
-    renewal: Option<BoxFuture<'static, Result<Vec<pb::LeaseKeepAliveResponse>, Error>>>,
-    ready: std::vec::IntoIter<pb::LeaseKeepAliveResponse>,
-}
-
+/// Renews the keep-alives that have arrived together. If the requests fail, those before the failure are answered first.
 pub(crate) fn keep_alive(
     client: Arc<Client>,
     requests: Messages<pb::LeaseKeepAliveRequest>,
 ) -> Messages<pb::LeaseKeepAliveResponse> {
-    let mut stream = KeepAlive {
-        client,
-        requests: Some(requests),
-        failure: None,
-        waiting: VecDeque::new(),
-        charge: None,
-        renewal: None,
-        ready: Vec::new().into_iter(),
+    let batches = requests.map_ok(|request| request.id).try_ready_chunks(RENEWED_AT_ONCE);
+    let answer = move |batch: Result<Vec<i64>, TryReadyChunksError<i64, Status>>| {
+        let client = client.clone();
+        let (leases, failure) = match batch {
+            Ok(leases) => (leases, None),
+            Err(TryReadyChunksError(leases, failure)) => (leases, Some(failure)),
+        };
+        async move {
+            let responses = if leases.is_empty() { Vec::new() } else { renew(client, leases).await? };
+            Ok::<_, Status>(stream::iter(responses.into_iter().map(Ok).chain(failure.map(Err))))
+        }
     };
-    stream::poll_fn(move |context| stream.poll_next(context)).boxed()
-}
-
-impl KeepAlive {
-    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<pb::LeaseKeepAliveResponse, Status>>> {
-        loop {
-            self.read(context);
-            if let Some(response) = self.ready.next() {
-                return Poll::Ready(Some(Ok(response)));
-            }
-            if let Some(renewal) = &mut self.renewal {
-                let renewed = ready!(renewal.poll_unpin(context));
-                self.renewal = None;
-                self.ready = renewed?.into_iter();
-            } else if !self.waiting.is_empty() {
-                let leases = self.waiting.drain(..self.waiting.len().min(RENEWED_AT_ONCE)).collect();
-                self.renewal = Some(renew(self.client.clone(), leases).boxed());
-            } else if self.requests.is_some() {
-                self.waiting.shrink_to_fit();
-                self.charge = None;
-                return Poll::Pending;
-            } else {
-                return Poll::Ready(self.failure.take().map(Err));
-            }
-        }
-    }
-
-    /// Takes the requests that have arrived, as far as there is memory for them.
-    fn read(&mut self, context: &mut Context<'_>) {
-        while let Some(requests) = &mut self.requests {
-            let length = self.waiting.len();
-            if length == self.waiting.capacity() && length >= RENEWED_AT_ONCE {
-                let charge = self.client.buffered.charge(2 * length * size_of::<i64>());
-                let Some(charge) = charge.filter(|_| length < MAX_WAITING) else { return };
-                self.charge = Some(charge);
-                self.waiting.reserve_exact(length);
-            }
-            match requests.poll_next_unpin(context) {
-                Poll::Pending => return,
-                Poll::Ready(Some(Ok(request))) => self.waiting.push_back(request.id),
-                Poll::Ready(end) => {
-                    self.failure = end.and_then(Result::err);
-                    self.requests = None;
-                }
-            }
-        }
-    }
+    batches.then(answer).try_flatten().boxed()
 }
 
 async fn renew(client: Arc<Client>, leases: Vec<i64>) -> Result<Vec<pb::LeaseKeepAliveResponse>, Error> {
