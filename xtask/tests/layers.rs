@@ -32,7 +32,10 @@ fn runtime_imports_point_one_way() {
 
 #[test]
 fn cluster_imports_point_one_way() {
-    check("raft-node/cluster", &["address", "miss", "route", "status", "members", "verify", "repair", "monitoring"]);
+    check(
+        "raft-node/cluster",
+        &["address", "disk", "miss", "route", "status", "members", "verify", "repair", "monitoring"],
+    );
 }
 
 #[test]

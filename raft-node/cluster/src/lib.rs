@@ -8,6 +8,8 @@
 #[doc(hidden)]
 pub mod address;
 #[doc(hidden)]
+pub mod disk;
+#[doc(hidden)]
 mod miss;
 
 #[doc(hidden)]

@@ -1,36 +1,30 @@
 //! What the key-value store adds to the monitoring of its node.
 
-mod backups;
-
+use std::io;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_net::tcp::ServerIdentity;
-use raft_node::kv::KvMonitor;
 use raft_node::{Checks, Raft};
-use raft_node_cluster::monitoring::{Application, UsedUp};
+use raft_node_cluster::disk::{Disk, UsedUp};
+use raft_node_cluster::monitoring::Application;
 use raft_node_kv::commands::{Phase, Progress};
-use raft_node_kv::service::KvService;
+use raft_node_kv::service::{ALARM, KvService};
 use tokio::sync::watch;
 
-use self::backups::Backups;
 use super::checks::StoreComparison;
-use super::space::{Quota, needed_bytes};
-
-/// What clients and probes are told of the alarm.
-pub(super) const ALARM: &str = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it";
 
 /// A counter that a node in place of etcd has while the first peer URLs of all members have https.
 pub(super) const ONLY_HTTPS: &str = "etcd.only_https_peers";
 
-/// What the monitor, the admission of requests and the services share. It exists before the store is open.
+/// What the monitor and the services share. It exists before the store is open.
 #[derive(Default)]
 pub(super) struct KvApplication {
-    pub(super) max_value_bytes: usize,
     /// The certificate of `[etcd]`, if there is one.
     pub(super) port_certificate: Option<watch::Receiver<ServerIdentity>>,
     pub(super) port_metrics: Option<Arc<raft_node_etcd::Metrics>>,
@@ -39,32 +33,31 @@ pub(super) struct KvApplication {
     /// See [`ONLY_HTTPS`].
     pub(super) has_only_https_peers: AtomicBool,
     /// There once the node runs.
-    pub(super) store: OnceLock<KvMonitor>,
-    pub(super) kv_service: OnceLock<Weak<KvService>>,
-    pub(super) backups: Arc<Backups>,
-    pub(super) quota: Quota,
+    pub(super) kv_service: OnceLock<Arc<KvService>>,
     pub(super) comparison: StoreComparison,
 }
 
 impl KvApplication {
     fn progress(&self) -> Option<Progress> {
-        self.store.get().map(|store| *store.progress().borrow())
+        self.kv_service.get().map(|kv_service| kv_service.progress())
     }
 }
 
 impl Application for KvApplication {
-    fn needed_bytes(&self) -> u64 {
-        needed_bytes(self.store.get().map_or(0, KvMonitor::needed_bytes), self.max_value_bytes)
+    fn measure_disk(&self, data_dir: &Path, status: &Status) -> io::Result<(Disk, u64)> {
+        self.kv_service.get().ok_or(io::ErrorKind::NotFound)?.measure_disk(data_dir, status)
     }
 
     fn set_short_of_space(&self, is_short: bool) {
-        if let Some(store) = self.store.get() {
-            store.set_short_of_space(is_short);
+        if let Some(kv_service) = self.kv_service.get() {
+            kv_service.store().set_short_of_space(is_short);
         }
     }
 
     fn limit_writes(&self, bytes: u64, when_used_up: UsedUp) {
-        self.quota.renew(bytes, when_used_up);
+        if let Some(kv_service) = self.kv_service.get() {
+            kv_service.limit_writes(bytes, when_used_up);
+        }
     }
 
     fn advice_when_full(&self) -> &'static str {
@@ -72,8 +65,8 @@ impl Application for KvApplication {
     }
 
     fn observe(&self, raft: &Raft, status: &Status, checks: &Checks) {
-        if let Some(store) = self.store.get() {
-            self.comparison.look(raft, &status.membership, checks, store);
+        if let Some(kv_service) = self.kv_service.get() {
+            self.comparison.look(raft, &status.membership, checks, kv_service.store());
         }
     }
 
@@ -101,8 +94,7 @@ impl Application for KvApplication {
     /// Tools list the members as soon as a node in place of etcd is ready.
     fn lacks(&self) -> Option<String> {
         let is_open = self.port_metrics.as_ref().is_some_and(|port| port.is_open());
-        let is_listed =
-            self.kv_service.get().and_then(Weak::upgrade).is_some_and(|kv_service| kv_service.is_announced());
+        let is_listed = self.kv_service.get().is_some_and(|kv_service| kv_service.is_announced());
         (self.is_ready_only_when_listed && !(is_open && is_listed)).then(|| "it does not serve clients yet".to_owned())
     }
 
@@ -112,11 +104,10 @@ impl Application for KvApplication {
         status: &Status,
         counters: &std::collections::BTreeMap<String, u64>,
     ) {
-        if let Some((port, kv_service)) = self.port_metrics.as_ref().zip(self.kv_service.get().and_then(Weak::upgrade))
-        {
+        if let Some((port, kv_service)) = self.port_metrics.as_ref().zip(self.kv_service.get()) {
             let reserve = counters.get("disk.reserved_bytes").copied().unwrap_or(0);
             let room = counters.get("disk.free_bytes").map(|free| free.saturating_sub(reserve));
-            port.register_as_etcd(registry, &kv_service, status, room);
+            port.register_as_etcd(registry, kv_service, status, room);
         }
     }
 

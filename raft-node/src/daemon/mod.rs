@@ -6,8 +6,6 @@ mod checks;
 mod errors;
 pub(crate) mod founding;
 pub(crate) mod signals;
-mod space;
-mod users;
 
 mod schemes;
 
@@ -18,7 +16,6 @@ pub(crate) mod remedy;
 
 pub(crate) mod stopped;
 
-mod admission;
 mod damage;
 mod drop_in;
 mod recovery;

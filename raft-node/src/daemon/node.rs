@@ -7,26 +7,27 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use raft_net::TlsIdentity;
-use raft_node::client::Service;
-use raft_node::config::{Limits, NodeConfig};
+use raft_node::client::{Service, ServiceLimits};
+use raft_node::config::NodeConfig;
 use raft_node::kv::{KvIdentity, KvStore};
 use raft_node::{Damage, Fatal, Raft};
+use raft_node_client::Forwarder;
+use raft_node_cluster::disk::Disk;
 use raft_node_cluster::monitoring;
-use raft_node_cluster::monitoring::{Disk, Findings, Monitor};
+use raft_node_cluster::monitoring::{Findings, Monitor};
 use raft_node_cluster::repair::Repair;
 use raft_node_kv::commands::Phase;
+use raft_node_kv::service::{Duties, KvService, Rules};
 use raft_node_runtime::{StartedAs, layout};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
-use super::admission::{Admission, Disks};
 use super::application::KvApplication;
 use super::certificates::Certificates;
 use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
-use super::users::{if_still_admitted, through_history};
 use super::{damage, founding, survivor};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
@@ -129,13 +130,17 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
     let starting = async {
         let store = open_store(&config).await?;
         let monitor = Monitor::new(findings.clone(), config.raft.priority);
-        let watched = store.monitor();
-        let parts = Parts { application: application.clone(), findings: findings.clone(), repair: repair.clone() };
-        let raft = start(config, store, tls.clone(), parts).await?;
-        services.start(&raft, watched.clone(), tls, findings, repair.clone())?;
-        anyhow::Ok((raft, watched, monitor))
+        let parts = Parts {
+            application: application.clone(),
+            duties: services.duties.clone(),
+            findings: findings.clone(),
+            repair: repair.clone(),
+        };
+        let kv_service = start(config, store, tls, parts).await?;
+        services.start(kv_service.clone(), findings, repair.clone());
+        anyhow::Ok((kv_service, monitor))
     };
-    let (raft, store, mut monitor) = tokio::select! {
+    let (kv_service, mut monitor) = tokio::select! {
         started = starting => started?,
         // Reading a large log or restoring a snapshot can take minutes. No request has been answered yet, so the node
         // need not be stopped in an orderly way.
@@ -144,6 +149,7 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
             return Ok(());
         }
     };
+    let (raft, store) = (kv_service.raft().clone(), kv_service.store().clone());
     tokio::spawn(repair.clone().run(raft.clone(), certificates.current(), true));
     tokio::spawn(secret_peers);
     services.keep_certificates(certificates, reload);
@@ -161,7 +167,7 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
     };
     monitor.stop();
     services.stop().await;
-    application.backups.stop();
+    kv_service.stop();
     raft.shutdown();
     let stopped = raft.stopped().await;
     // Whichever part has noticed that first. Without a record, a restart would begin anew in an empty directory.
@@ -197,11 +203,17 @@ async fn open_store(config: &NodeConfig) -> Result<KvStore> {
 /// What the client service consults, beside the node itself.
 struct Parts {
     application: Arc<KvApplication>,
+    duties: Duties,
     findings: Arc<Findings>,
     repair: Repair,
 }
 
-async fn start(config: NodeConfig, store: KvStore, tls: watch::Receiver<TlsIdentity>, parts: Parts) -> Result<Raft> {
+async fn start(
+    config: NodeConfig,
+    store: KvStore,
+    tls: watch::Receiver<TlsIdentity>,
+    parts: Parts,
+) -> Result<Arc<KvService>> {
     let net_limits = config.net_limits();
     let NodeConfig { id, cluster, name, data_dir, listen, join, peers, raft: mut settings, limits, access, .. } =
         config;
@@ -218,9 +230,13 @@ async fn start(config: NodeConfig, store: KvStore, tls: watch::Receiver<TlsIdent
     }
     Disk::of(&data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
 
-    let (service_cluster, progress) = (cluster.clone(), store.monitor().progress());
-    let disks = Disks { application: parts.application.clone(), store: store.monitor(), data_dir: data_dir.clone() };
-    if config.etcd.is_some() || progress.borrow().phase != Phase::Off {
+    let Parts { application, duties, findings, repair } = parts;
+    let forwarder = Forwarder::with_congestion_control(&first, config.congestion_control)?;
+    let rules = Rules { access, max_value_bytes: limits.max_value_bytes };
+    let (service_cluster, watched, renewed) = (cluster.clone(), store.monitor(), tls.clone());
+    let runtime = tokio::runtime::Handle::current();
+    let (made, kv_service) = oneshot::channel();
+    if config.etcd.is_some() || watched.progress().borrow().phase != Phase::Off {
         // Watchers at the followers wait for this news.
         settings.commit_notification_delay = Duration::ZERO;
     }
@@ -257,9 +273,13 @@ async fn start(config: NodeConfig, store: KvStore, tls: watch::Receiver<TlsIdent
         .started_as(started_as)
         .accept_forwarding()
         .serve_clients(move |raft, clients| {
-            let (leader, max_value_bytes) = (raft.leader(), limits.max_value_bytes);
-            let admission = Admission { raft, leader, access, max_value_bytes, disks, progress };
-            service(admission, service_cluster, limits, parts).run(clients)
+            // The duties stay off the thread of the node's loop.
+            let _entered = runtime.enter();
+            let kv_service = KvService::start(raft, watched, &forwarder, renewed, rules, duties);
+            application.kv_service.get_or_init(|| kv_service.clone());
+            // Otherwise the start was given up.
+            let _ = made.send(kv_service.clone());
+            service(kv_service, service_cluster, limits.service, findings, &repair).run(clients)
         })
         .start()
         .await?;
@@ -277,20 +297,20 @@ async fn start(config: NodeConfig, store: KvStore, tls: watch::Receiver<TlsIdent
     if raft.status().await.is_ok_and(|status| status.membership.members().is_empty()) {
         tracing::info!("{}", started_as.awaits_cluster(id));
     }
-    Ok(raft)
+    kv_service.await.context("the node has stopped")
 }
 
-fn service(admission: Admission, cluster: String, limits: Limits, parts: Parts) -> Service {
-    let Parts { application, findings, repair } = parts;
-    let raft = admission.raft.clone();
-    let admission = repair.admission(&raft, Arc::new(move |name, request| admission.admit(name, request)));
-    let own = raft.clone();
-    let service =
-        Service::new(raft.clone(), cluster, limits.service).admission(admission).handler(move |name, request| {
-            match application.backups.handle(&own, name, request) {
-                Some(piece) => Some(if_still_admitted(&application, name, request, piece)),
-                None => through_history(&application, name, request),
-            }
-        });
+fn service(
+    kv_service: Arc<KvService>,
+    cluster: String,
+    limits: ServiceLimits,
+    findings: Arc<Findings>,
+    repair: &Repair,
+) -> Service {
+    let (raft, admitting) = (kv_service.raft().clone(), kv_service.clone());
+    let admission = repair.admission(&raft, Arc::new(move |name, request| admitting.admit(name, request)));
+    let service = Service::new(raft.clone(), cluster, limits)
+        .admission(admission)
+        .handler(move |name, request| kv_service.handle(name, request));
     monitoring::with_findings(service, &raft, findings)
 }

@@ -1,8 +1,8 @@
 //! Follows the committed peer URLs of the members, and tells the node's identity who may show the secret.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -30,7 +30,7 @@ type Addresses = BTreeMap<NodeId, String>;
 /// Runs until the node stops. It also runs without a secret or an authority, since the next start may have both.
 pub(super) async fn follow(config: NodeConfig, application: Arc<KvApplication>, identity: watch::Sender<TlsIdentity>) {
     let Some(drop_in) = &config.drop_in else { return };
-    let Some(kv_service) = application.kv_service.get().and_then(Weak::upgrade) else { return };
+    let Some(kv_service) = application.kv_service.get() else { return };
     let mut follower = Follower {
         config: &config,
         drop_in,
@@ -43,7 +43,7 @@ pub(super) async fn follow(config: NodeConfig, application: Arc<KvApplication>, 
     tokio::select! {
         biased;
         _ = kv_service.raft().stopped() => {}
-        Err(error) = follower.run(&kv_service) => {
+        Err(error) = follower.run(kv_service) => {
             // The node could not tell when a member changes to https.
             follower.publish(&PeerSchemes { has_https: true, ..PeerSchemes::default() });
             if error.downcast_ref() != Some(&Error::Stopped) {

@@ -5,28 +5,24 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use raft_net::TlsIdentity;
 use raft_net::tcp::ServerIdentity;
-use raft_node::Raft;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
-use raft_node::kv::KvMonitor;
 use raft_node_cluster::monitoring::Findings;
 use raft_node_cluster::repair::Repair;
 use raft_node_etcd as etcd;
 use raft_node_kv::commands::Failure;
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Announcement, Duties, KvService};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
-use super::admission::Disks;
 use super::application::KvApplication;
 use super::certificates::Certificates;
-use super::errors::told;
 use super::founding;
 
 /// Made before the node starts, so that a port that is taken or a wrong certificate changes nothing.
 pub(super) struct Services {
     config: NodeConfig,
-    duties: Duties,
+    pub(super) duties: Duties,
     pub(super) application: Arc<KvApplication>,
     /// Those of `[etcd]`, until they are [kept](Self::keep_certificates).
     certificates: Option<Certificates<ServerIdentity>>,
@@ -87,14 +83,12 @@ impl Services {
             takes_native_clients: config.drop_in.is_none(),
             announcement: announcement(config),
             election_timeout,
-            congestion_control: config.congestion_control,
         };
         let port =
             config.etcd.as_ref().map(|etcd| etcd::Port::bind(etcd, certificates.as_ref().map(Certificates::current)));
         let port = port.transpose()?;
         let duties = Duties { url: port.as_ref().map(etcd::Port::url), ..duties };
         let application = KvApplication {
-            max_value_bytes: config.limits.max_value_bytes,
             port_certificate: certificates.as_ref().map(Certificates::current),
             port_metrics: port.as_ref().map(etcd::Port::metrics),
             is_ready_only_when_listed: config.drop_in.is_some(),
@@ -119,32 +113,16 @@ impl Services {
         Ok(())
     }
 
-    pub(super) fn start(
-        &mut self,
-        raft: &Raft,
-        store: KvMonitor,
-        tls: watch::Receiver<TlsIdentity>,
-        findings: Arc<Findings>,
-        repair: Repair,
-    ) -> Result<()> {
-        let application = self.application.clone();
-        let mut progress = application.store.get_or_init(|| store.clone()).progress();
-        let disks =
-            Disks { application: application.clone(), store: store.clone(), data_dir: self.config.data_dir.clone() };
-        let health = raft_node_cluster::monitoring::Health::new(raft.clone(), findings.clone());
-        let (raft, room, duties) = (raft.clone(), Arc::new(disks), self.duties.clone());
-        let start = move || {
-            let kv_service =
-                KvService::start(raft, store, tls, room, duties).context("cannot start the duties of history")?;
-            application.kv_service.get_or_init(|| Arc::downgrade(&kv_service));
-            anyhow::Ok(kv_service)
-        };
+    /// Opens the port of etcd's API, if there is one.
+    pub(super) fn start(&mut self, kv_service: Arc<KvService>, findings: Arc<Findings>, repair: Repair) {
         if let Some(port) = self.port.take() {
+            let health = raft_node_cluster::monitoring::Health::new(kv_service.raft().clone(), findings.clone());
+            let progress = kv_service.store().progress();
             let NodeConfig { cluster, data_dir, access, raft, drop_in, .. } = self.config.clone();
             let peer_scheme = drop_in.as_ref().and_then(|own| own.peer_urls.first()?.split_once("://"));
             let lacks_history = move || (progress.borrow().phase != Phase::On).then(|| Failure::Off.to_string());
             self.server = Some(port.serve(etcd::Node {
-                kv_service: start()?,
+                kv_service,
                 cluster,
                 data_dir,
                 access,
@@ -158,21 +136,7 @@ impl Services {
                 exports_snapshots: drop_in.is_some(),
                 setting_names: if drop_in.is_some() { etcd::SettingNames::FLAGS } else { etcd::SettingNames::KEYS },
             }));
-            return Ok(());
         }
-        // A node without history needs no socket for forwarding.
-        let node = self.config.id;
-        tokio::spawn(async move {
-            if progress
-                .wait_for(|progress| progress.phase != Phase::Off || progress.upgrade != Phase::Off)
-                .await
-                .is_ok()
-                && let Err(error) = start()
-            {
-                tracing::error!(%node, error = told(&error), "leases will not expire while this node leads: restart it");
-            }
-        });
-        Ok(())
     }
 
     /// Watches the files of the `node`'s certificate, and those of `[etcd]`. Both are read at once on a `reload`.

@@ -1,29 +1,23 @@
 //! What monitoring asks of the application that runs on a node, and what it tells it.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 use std::time::SystemTime;
 
 use prometheus_client::registry::Registry;
 use raft_core::Status;
 use raft_node_runtime::{Checks, Raft};
 
-/// What becomes of writes beyond the quota.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum UsedUp {
-    /// There will be another quota, or another leader, in a moment.
-    #[default]
-    Wait,
-    /// There is no room, for this reason.
-    Refuse(String),
-}
+use crate::disk::{Disk, UsedUp};
 
 /// The part of monitoring that depends on the state machine. The defaults add nothing.
 ///
 /// Its methods are called on threads that answer probes and clients, so they should return at once.
 pub trait Application: Send + Sync {
-    /// Free bytes that it needs on the disk, beside those for the log.
-    fn needed_bytes(&self) -> u64 {
-        0
+    /// Measures the disk. Also returns the free bytes that the application needs there, beside those for the log.
+    fn measure_disk(&self, data_dir: &Path, _status: &Status) -> io::Result<(Disk, u64)> {
+        Ok((Disk::of(data_dir)?, 0))
     }
 
     /// Tells it whether to free all the space that it can.

@@ -10,7 +10,7 @@ use raft_node_runtime::{Checks, Raft};
 use tokio::sync::watch;
 
 use super::application::Application;
-use super::disk::Disk;
+use crate::disk::Disk;
 use crate::repair::Repair;
 
 /// What is known of a node before it starts.

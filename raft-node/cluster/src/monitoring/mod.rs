@@ -8,7 +8,6 @@
 
 // Each module imports only those above it.
 mod application;
-mod disk;
 mod leaders;
 pub mod text;
 
@@ -27,8 +26,8 @@ mod exporter;
 #[cfg(test)]
 mod tests;
 
-pub use application::{Application, UsedUp};
-pub use disk::Disk;
+pub use crate::disk::Disk;
+pub use application::Application;
 pub use exporter::{DurationHistogram, Exporter, HealthDocument, OPEN_METRICS, metrics, serve};
 pub use findings::{Findings, Node};
 pub use health::{Cause, Health, Unhealthy};

@@ -9,10 +9,9 @@ use raft_core::{LogIndex, NodeId, Status};
 use raft_node_runtime::Raft;
 use tokio::task::JoinHandle;
 
-use super::application::UsedUp;
-use super::disk::Disk;
 use super::findings::{Findings, Problems};
 use super::voters::{Progress, Report, Shortage, Voters};
+use crate::disk::UsedUp;
 
 /// Time between two looks.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -87,8 +86,8 @@ impl Monitor {
         findings.last.lock().checks.clone_from(&checks);
         application.observe(raft, status, &checks);
         // If the directory is gone, the node is about to notice.
-        let Ok(disk) = Disk::of(&findings.node.data_dir) else { return };
-        let reserve = disk.reserve(application.needed_bytes());
+        let Ok((disk, needed)) = application.measure_disk(&findings.node.data_dir, status) else { return };
+        let reserve = disk.reserve(needed);
         let room = disk.free.saturating_sub(reserve);
         self.free_space(raft, status, (room, reserve), now);
 

@@ -8,9 +8,8 @@ use bytes::Bytes;
 use raft_core::{LogIndex, NodeId, Role, Status};
 use serde::{Deserialize, Serialize};
 
-use super::application::UsedUp;
-use super::disk::Disk;
 use super::text::size;
+use crate::disk::{Disk, UsedUp};
 
 /// Difference between clocks, in seconds, from which one is wrong. It judges the dates of clients' certificates.
 const WRONG_CLOCK: u64 = 3600;

@@ -56,7 +56,7 @@ impl KvService {
                 return Err(AuthFailure::NotUpgraded.into());
             }
         }
-        let done = self.submit(attempts, self.wrap(caller, command.encode())).await?;
+        let done = self.submit(attempts, None, self.wrap(caller, command.encode())).await?;
         // It has taken effect, whether this node hears of it or not.
         let _ = self.catch_up().await;
         Ok(done)

@@ -10,7 +10,7 @@ use super::leading::{INTERVAL, Setback, SetbackLog, leading, propose};
 use super::leases::{self, Expiry};
 use super::members::{self, Announcement};
 use super::{Done, KvService, switch, until_answered};
-use crate::commands::{Alarm, Command, Phase, State, request};
+use crate::commands::{Alarm, Command, Phase, Progress, State, request};
 
 /// When revisions beyond a number are compacted for the first time, and from then on how often, as in etcd.
 const FIRST_COMPACTION: Duration = Duration::from_secs(5);
@@ -38,12 +38,14 @@ pub struct Duties {
     pub takes_native_clients: bool,
     pub announcement: Announcement,
     pub election_timeout: Duration,
-    /// For the requests that this node forwards.
-    pub congestion_control: raft_net::CongestionControl,
 }
 
 impl Duties {
     pub(super) async fn run(&self, service: &KvService) {
+        let is_wanted = |now: &Progress| self.url.is_some() || now.phase != Phase::Off || now.upgrade != Phase::Off;
+        if service.progress.clone().wait_for(is_wanted).await.is_err() {
+            return;
+        }
         tokio::join!(switch::run(self, service), self.serve(service));
     }
 
@@ -120,7 +122,7 @@ impl Duties {
 
 /// On the leader, raises the alarm when the disks are full, and clears an automatic alarm when they no longer are.
 async fn update_alarm(service: &KvService, state: &State) -> Result<(), Setback> {
-    let is_full = service.room.is_full();
+    let is_full = service.budget.is_full();
     if (is_full || !state.alarms.is_empty()) && leading(service).await.is_some() {
         let stale = state.alarms.iter().find(|(_, alarm)| **alarm == Alarm::Automatic && !is_full);
         if let Some((&node, _)) = stale {

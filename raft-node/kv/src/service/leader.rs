@@ -9,17 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{Role, Term};
+use raft_node_api::Consistency;
 use raft_node_api::protocol::Response;
-use raft_node_api::{Consistency, kv};
 use raft_node_runtime::{Raft, RequestError};
 use serde::Serialize;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::space::{Purpose, Reservation, Shortage, Space};
-use crate::commands::{
-    Command, Compare, Cost, Failure, Field, KeyRange, MAX_LEASE_BYTES, Op, Progress, Put, Query, Relation, Txn,
-};
+use crate::commands::{Command, Cost, Failure, MAX_LEASE_BYTES, Op, Progress, Query, Txn};
 use crate::{KvMonitor, commands};
 
 /// How long a request waits for its turn, before it is told to try again.
@@ -32,6 +30,8 @@ const UNMEASURED_READS: usize = 2048;
 const SHORT_COPY: u64 = 64 << 10;
 pub(super) const RETRY_AFTER: Duration = Duration::from_millis(50);
 pub(super) const BUSY: Response = Response::Busy { retry_after: RETRY_AFTER };
+
+pub(super) type FutureResponse = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 pub(super) struct Leader {
     pub(super) raft: Raft,
@@ -71,31 +71,6 @@ impl<F: Future<Output: Send> + Send + 'static> Drop for Uncancelled<F> {
             runtime.spawn(future);
         }
     }
-}
-
-/// A command of history, or one that costs as much as this native one. `None`: it changes no key.
-pub(super) fn decode(command: &Bytes) -> Option<Command> {
-    let command = &command.slice_ref(crate::auth::unwrap(command).1);
-    if commands::is_marked(command) {
-        return commands::decode(command).ok();
-    }
-    let native = match kv::Command::decode(command).ok()? {
-        kv::Command::InSession { command, .. } => kv::Command::decode_inner(command).ok()?,
-        native => native,
-    };
-    native.check(kv::MAX_VALUE_BYTES).ok()?;
-    let (key, value) = native.key_and_value()?;
-    let key = command.slice_ref(key);
-    Some(match native {
-        kv::Command::Delete { .. } => {
-            Command::Txn(Txn::of(Op::Delete { keys: KeyRange::one(key), with_previous: false }))
-        }
-        kv::Command::Cas { .. } => Command::Txn(Txn {
-            compare: vec![Compare::new(KeyRange::one(key.clone()), Field::ModRevision, Relation::Equal, 0)],
-            ..Txn::of(Op::Put(Put::new(key, command.slice_ref(value))))
-        }),
-        _ => Command::Put(Put::new(key, command.slice_ref(value))),
-    })
 }
 
 async fn acquire(semaphore: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
@@ -138,8 +113,8 @@ impl Leader {
     }
 
     /// Carries out a command, which comes `encoded`, too. An error is the response to one that was not proposed.
-    pub(super) async fn write(&self, command: Command, encoded: Bytes) -> Result<Response, Response> {
-        let admitted = match self.admit_unmeasured(&command) {
+    pub(super) async fn write(&self, command: &Command, encoded: Bytes) -> Result<Response, Response> {
+        let admitted = match self.admit_unmeasured(command) {
             Some(admitted) => admitted,
             // Boxed, since it is seldom needed.
             None => Box::pin(self.admit(command)).await?,
@@ -166,9 +141,9 @@ impl Leader {
     }
 
     /// Has the store measure a command, and reserves what that costs.
-    async fn admit(&self, command: Command) -> Result<Admitted, Response> {
+    async fn admit(&self, command: &Command) -> Result<Admitted, Response> {
         let purpose = if command.longest_value().is_some() { Purpose::Store } else { Purpose::Delete };
-        let txn = match &command {
+        let txn = match command {
             Command::Txn(txn) => txn.clone(),
             Command::Put(put) => Txn::of(Op::Put(put.clone())),
             _ => Txn::default(),
@@ -180,7 +155,7 @@ impl Leader {
         // A value may grow after it was measured. Then it must be copied by one command, or there must be space for that.
         if command.keeps_a_value()
             && brief.is_ok_and(|cost| cost.written <= SHORT_COPY)
-            && let Some(space) = self.reserve_worst(&command)
+            && let Some(space) = self.reserve_worst(command)
         {
             return Ok(Admitted { _space: space, _permit: None });
         }
@@ -259,19 +234,5 @@ mod tests {
         assert_eq!(proposal.now_or_never(), None);
         applied.send(()).expect("it still waits");
         is_released.await.unwrap();
-    }
-
-    #[test]
-    fn a_native_write_costs_what_it_does_in_history() {
-        let put = kv::Command::Put { key: b"k", value: b"v" }.encode();
-        let in_session = kv::Command::InSession { session: 1, serial: 1, first_unanswered: 1, command: &put }.encode();
-        let swap = kv::Command::Cas { key: b"k", expected: 0, value: b"v" }.encode();
-        assert_eq!(decode(&swap).unwrap().reads(), 1);
-        for command in [put, in_session] {
-            assert_eq!(decode(&command), Some(Command::Put(Put::new("k", "v"))));
-        }
-        let delete = decode(&kv::Command::Delete { key: b"k" }.encode()).unwrap();
-        assert!(delete.longest_value().is_none() && Cost::worst(&delete, 0).unwrap().written > 0);
-        assert_eq!(decode(&kv::Command::Register.encode()), None);
     }
 }

@@ -1,31 +1,38 @@
-//! The store of a running node: [`KvService`] takes [commands and queries](crate::commands) at any node, and runs the
-//! [`Duties`] beside them.
+//! The store of a running node: [`KvService`] takes [commands and queries](crate::commands) at any node, admits and
+//! handles the requests at the native port, and runs the [`Duties`] beside them.
 //!
 //! It serves the program, uses only the node's public handle, and is no part of the library's interface.
 
+mod admission;
 mod auth;
+mod backups;
+mod budget;
+mod decoded;
+mod disks;
 mod duties;
 mod leader;
 mod leading;
 mod leases;
 mod members;
-mod peers;
 pub mod queue;
 mod read_txn;
 mod space;
 mod switch;
+mod users;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+pub use admission::{ALARM, Rules};
+use backups::Backups;
+use budget::Budget;
 use bytes::Bytes;
 pub use duties::Duties;
 use leader::Leader;
 pub use members::Announcement;
-pub use peers::Room;
-use raft_core::GroupId;
+use raft_core::{GroupId, NodeId};
 use raft_net::TlsIdentity;
 use raft_node_api::{Consistency, protocol};
 use raft_node_client::Forwarder;
@@ -33,7 +40,6 @@ use raft_node_cluster::Miss;
 use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
 use raft_node_runtime::Raft;
 use serde::de::DeserializeOwned;
-pub use space::FreeSpace;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -130,7 +136,10 @@ pub struct KvService {
     router: Router,
     leader: Leader,
     progress: watch::Receiver<Progress>,
-    room: Arc<dyn Room>,
+    leaders: watch::Receiver<Option<NodeId>>,
+    rules: Rules,
+    budget: Budget,
+    backups: Arc<Backups>,
     /// Index of the last write that was answered through this node. A follower may not have applied it yet.
     answered: AtomicU64,
     /// Whether this node has been up to date once. After a crash its store begins far behind.
@@ -165,24 +174,28 @@ impl KvService {
     pub fn start(
         raft: Raft,
         store: KvMonitor,
+        forwarder: &Forwarder,
         tls: watch::Receiver<TlsIdentity>,
-        room: Arc<dyn Room>,
+        rules: Rules,
         duties: Duties,
-    ) -> Result<Arc<KvService>, raft_node_client::Error> {
+    ) -> Arc<KvService> {
         let timeout = TIMEOUT + 2 * duties.election_timeout.max(LEAST_ELECTION_TIMEOUT);
         // etcd's clients expect a full disk to fail at once.
         let policy = Policy { timeout, last_answer: LAST_ANSWER, waits_out_refusals: false };
         let identity = tls.borrow().clone();
         let founding = *raft.foundings().own().borrow();
-        let forwarder = Forwarder::with_congestion_control(&identity, duties.congestion_control)?.stating(founding);
+        let forwarder = forwarder.stating(founding);
         let router = Router::new(raft.clone(), policy, forwarder, identity);
         let progress = store.progress();
         let is_switching = watch::Sender::new(duties.url.is_some());
         let service = Arc::new(KvService {
             router,
+            leaders: raft.leader(),
             leader: Leader::new(raft, store),
             progress,
-            room,
+            rules,
+            budget: Budget::default(),
+            backups: Arc::default(),
             answered: AtomicU64::new(0),
             has_caught_up: false.into(),
             is_switching,
@@ -190,15 +203,19 @@ impl KvService {
             proposals: Proposals::default(),
         });
         let own = service.clone();
-        // The first two end with the node.
+        // The first ends with the node.
         tokio::spawn(async move {
             tokio::select! {
                 () = own.router.maintain(tls) => {}
-                () = peers::run(&own.leader, &own.room) => {}
                 () = duties.run(&own) => {}
             }
         });
-        Ok(service)
+        service
+    }
+
+    /// Gives up the backups in progress, for which a node that stops would wait.
+    pub fn stop(&self) {
+        self.backups.stop();
     }
 
     pub fn raft(&self) -> &Raft {
@@ -237,14 +254,21 @@ impl KvService {
         if self.wait_until_on(&attempts).await?.has_alarm && command.longest_value().is_some() {
             return Err(Error::NoSpace);
         }
-        self.submit(attempts, self.wrap(caller, commands::encode(command))).await
+        self.submit(attempts, Some(command), self.wrap(caller, commands::encode(command))).await
     }
 
-    async fn submit<T: DeserializeOwned>(&self, mut attempts: Attempts<'_>, command: Bytes) -> Result<Done<T>, Error> {
-        let request = protocol::Request::Write { group: GroupId::FIRST, command };
+    /// The `encoded` command comes decoded too, unless it is one for users and roles.
+    async fn submit<T: DeserializeOwned>(
+        &self,
+        mut attempts: Attempts<'_>,
+        command: Option<&Command>,
+        encoded: Bytes,
+    ) -> Result<Done<T>, Error> {
+        let request = protocol::Request::Write { group: GroupId::FIRST, command: encoded };
+        let here = OwnWrite { service: self, command };
         self.proposals.pending.fetch_add(1, Relaxed);
         let _pending = Pending(&self.proposals.pending);
-        let reply = attempts.at_leader(&request, self).await.map_err(|given_up| {
+        let reply = attempts.at_leader(&request, &here).await.map_err(|given_up| {
             self.proposals.failed.fetch_add(1, Relaxed);
             Error::of(given_up.miss)
         })?;
@@ -297,7 +321,7 @@ impl KvService {
             consistency,
             query: self.wrap(caller, commands::encode(query)),
         };
-        let answer = attempts.at_leader(&request, self).await.map_err(|given_up| Error::of(given_up.miss))?;
+        let answer = attempts.at_leader(&request, self.raft()).await.map_err(|given_up| Error::of(given_up.miss))?;
         done(commands::decode(&answer)?)
     }
 
@@ -344,30 +368,22 @@ impl KvService {
         }
     }
 
-    /// Carries out a write as the leader. It has been [admitted](Room::admit).
-    pub async fn carry_out(&self, encoded: Bytes) -> protocol::Response {
-        let command = leader::decode(&encoded);
+    /// Carries out a write as the leader, after the budget has counted it. `command` is what the `encoded` write does
+    /// in history, if anything.
+    async fn carry_out(&self, command: Option<&Command>, encoded: Bytes) -> protocol::Response {
         if self.auth().is_enabled()
-            && let Err(refusal) = Box::pin(self.refuse_early(&encoded, command.as_ref())).await
+            && let Err(refusal) = Box::pin(self.refuse_early(&encoded, command)).await
         {
             return refusal;
         }
         let outcome = match command {
             // Boxed, since puts are more frequent and need less.
-            Some(Command::Renew { leases }) => Box::pin(leases::renew(&self.leader, &leases, encoded)).await,
-            Some(Command::Revoke { lease }) => Box::pin(leases::revoke(&self.leader, lease, encoded)).await,
+            Some(Command::Renew { leases }) => Box::pin(leases::renew(&self.leader, leases, encoded)).await,
+            Some(&Command::Revoke { lease }) => Box::pin(leases::revoke(&self.leader, lease, encoded)).await,
             Some(command) => self.leader.write(command, encoded).await,
             None => Ok(self.leader.propose(encoded, None).await),
         };
         outcome.unwrap_or_else(|refusal| refusal)
-    }
-
-    /// Answers an encoded query at this node.
-    pub async fn answer(&self, query: Bytes, consistency: Consistency) -> protocol::Response {
-        self.raft()
-            .read(query, consistency)
-            .await
-            .map_or_else(|error| self.leader.failed(&error), protocol::Response::Done)
     }
 
     /// Has the leader change the membership. Nodes make changes of their own, so one that is under way is waited for.
@@ -375,7 +391,13 @@ impl KvService {
         let request = protocol::Request::Member { group: GroupId::FIRST, change: Box::new(change) };
         let end = Instant::now() + CHANGE_WITHIN;
         loop {
-            match self.router.begin(Repeat::Never).at_leader(&request, self).await.map_err(|given_up| given_up.miss) {
+            match self
+                .router
+                .begin(Repeat::Never)
+                .at_leader(&request, self.raft())
+                .await
+                .map_err(|given_up| given_up.miss)
+            {
                 Ok(_) => return Ok(()),
                 Err(Miss::RefusedForNow(_)) if Instant::now() < end => sleep(LONGEST_PAUSE).await,
                 Err(Miss::RefusedForNow(why)) => return Err(Error::NotYet(why)),
@@ -439,10 +461,17 @@ impl KvService {
     }
 }
 
-impl Proposer for KvService {
-    async fn propose_here(&self, command: Bytes) -> protocol::Response {
-        match self.room.admit(&command) {
-            Ok(()) => self.carry_out(command).await,
+/// A write that has come through this node, in case this node leads.
+struct OwnWrite<'a> {
+    service: &'a KvService,
+    command: Option<&'a Command>,
+}
+
+impl Proposer for OwnWrite<'_> {
+    async fn propose_here(&self, encoded: Bytes) -> protocol::Response {
+        let stores_a_value = || self.command.and_then(Command::longest_value).is_some();
+        match self.service.budget.spend(encoded.len(), stores_a_value) {
+            Ok(()) => self.service.carry_out(self.command, encoded).await,
             Err(refusal) => refusal,
         }
     }

@@ -23,12 +23,12 @@ const LITTLE: u64 = 4 << 20;
 
 /// A node's disk, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FreeSpace {
-    pub free: u64,
+pub(super) struct FreeSpace {
+    pub(super) free: u64,
     /// The part of that which neither the log nor a compaction needs.
-    pub spare: u64,
+    pub(super) spare: u64,
     /// Whether the store has written out nearly all that it had in memory.
-    pub is_flushed: bool,
+    pub(super) is_flushed: bool,
 }
 
 /// What a node tells the others, in postcard. Later versions may append fields.

@@ -77,7 +77,7 @@ pub type Metrics = Arc<dyn Fn() -> BTreeMap<String, u64> + Send + Sync>;
 /// The response to a request that a program carries out by itself.
 type Handled = Pin<Box<dyn Future<Output = Response> + Send>>;
 type Rewrite = Box<dyn Fn(&mut Bytes) -> Result<(), Response> + Send + Sync>;
-type Handler = Box<dyn Fn(&str, &Request) -> Option<Handled> + Send + Sync>;
+type Handler = Box<dyn Fn(&str, &Request) -> Result<Option<Handled>, Response> + Send + Sync>;
 
 /// Serves clients; see [`run`](Self::run).
 pub struct Service {
@@ -113,7 +113,7 @@ impl Service {
             limits,
             admission: Arc::new(|_, _| Ok(())),
             rewrite: Box::new(|_| Ok(())),
-            handler: Box::new(|_, _| None),
+            handler: Box::new(|_, _| Ok(None)),
             checker: None,
             metrics: Arc::new(BTreeMap::new),
             not_ready: Box::new(|| None),
@@ -138,10 +138,13 @@ impl Service {
     }
 
     /// Sets what may carry out a request that was admitted, in the node's place. It is told the client's name.
-    /// Each such request gets a task.
+    /// Each such request gets a task. An error is the client's response.
     #[doc(hidden)]
     #[must_use]
-    pub fn handler(mut self, handler: impl Fn(&str, &Request) -> Option<Handled> + Send + Sync + 'static) -> Self {
+    pub fn handler(
+        mut self,
+        handler: impl Fn(&str, &Request) -> Result<Option<Handled>, Response> + Send + Sync + 'static,
+    ) -> Self {
         self.handler = Box::new(handler);
         self
     }
@@ -298,14 +301,17 @@ impl Service {
                 Request::Write { command, .. } => (self.rewrite)(command),
                 _ => Ok(()),
             });
-            if let Err(response) = admitted {
-                sink.respond(id, &response);
-                answered = true;
-                continue;
-            }
-            if let Some(response) = (self.handler)(client, &request) {
-                tokio::spawn(respond_later(response, id, sink.clone()));
-                continue;
+            match admitted.and_then(|()| (self.handler)(client, &request)) {
+                Ok(None) => {}
+                Ok(Some(response)) => {
+                    tokio::spawn(respond_later(response, id, sink.clone()));
+                    continue;
+                }
+                Err(response) => {
+                    sink.respond(id, &response);
+                    answered = true;
+                    continue;
+                }
             }
             // As a rule all requests are for one group, and of one kind.
             let likely = if orders.is_empty() { room + 1 } else { 0 };

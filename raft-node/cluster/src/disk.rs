@@ -10,6 +10,16 @@ use raft_storage::StoreOptions;
 /// for a while. On a disk of less than 2 GiB, an eighth of its size.
 const FOR_THE_LOG: u64 = 256 << 20;
 
+/// What becomes of writes beyond what the disks were last found to have space for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum UsedUp {
+    /// There will be another measurement, or another leader, in a moment.
+    #[default]
+    Wait,
+    /// There is no space, for this reason.
+    Refuse(String),
+}
+
 /// A file system at one moment, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Disk {

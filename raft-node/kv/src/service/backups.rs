@@ -9,13 +9,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raft_core::GroupId;
-use raft_node::client::protocol::{BackupPiece, Request, Response};
-use raft_node::{Consistency, Raft, SnapshotError};
-use raft_node_runtime::{View, write_backup};
+use raft_node_api::Consistency;
+use raft_node_api::protocol::{BackupPiece, Request, Response};
+use raft_node_runtime::{Raft, SnapshotError, View, write_backup};
 use tokio::sync::{Semaphore, oneshot};
+
+use super::leader::FutureResponse;
 
 /// Bytes of a piece, except for the last.
 const PIECE: usize = 1 << 20;
@@ -32,7 +33,7 @@ const BUSY: Response = Response::Busy { retry_after: Duration::from_millis(100) 
 type Key = (String, u64);
 
 /// The backups in progress.
-pub(crate) struct Backups {
+pub(super) struct Backups {
     /// The way to the thread of each. `None` once the node stops.
     threads: Mutex<Option<BTreeMap<Key, Sender<Ask>>>>,
     requests: Arc<Semaphore>,
@@ -52,12 +53,7 @@ impl Default for Backups {
 
 impl Backups {
     /// Carries out a request for a backup that was admitted. `None` for any other request.
-    pub(crate) fn handle(
-        self: &Arc<Self>,
-        raft: &Raft,
-        client: &str,
-        request: &Request,
-    ) -> Option<BoxFuture<'static, Response>> {
+    pub(super) fn handle(self: &Arc<Self>, raft: &Raft, client: &str, request: &Request) -> Option<FutureResponse> {
         let &Request::Backup { group: GroupId::FIRST, piece } = request else { return None };
         let permit = self.requests.clone().try_acquire_owned();
         let (backups, raft, key) = (self.clone(), raft.clone(), (client.to_owned(), piece.backup));
@@ -68,7 +64,7 @@ impl Backups {
     }
 
     /// Gives up all backups. A node does not stop before their views are dropped.
-    pub(crate) fn stop(&self) {
+    pub(super) fn stop(&self) {
         self.threads.lock().take();
     }
 

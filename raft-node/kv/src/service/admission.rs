@@ -1,0 +1,220 @@
+//! Which requests a node takes at its native port, from clients and from the other members.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_core::GroupId;
+use raft_net::ClientConnection;
+use raft_node_api::kv::Refusal;
+use raft_node_api::protocol::{Request, Response};
+
+use super::decoded::Decoded;
+use super::leader::FutureResponse;
+use super::{KvService, users};
+use crate::auth::Caller;
+use crate::commands::{Command, Failure, Phase, Progress, Query};
+use crate::config::{Access, Right};
+use crate::{auth, commands};
+
+/// What clients and probes are told of the alarm.
+pub const ALARM: &str = "the alarm NOSPACE is raised: `etcdctl alarm disarm` clears it";
+
+/// The response to a request that the service carries out by itself. `None` leaves the request to the node.
+type Handled = Option<FutureResponse>;
+
+/// What the settings allow the clients of the native port.
+#[derive(Clone, Debug)]
+pub struct Rules {
+    pub access: Access,
+    pub max_value_bytes: usize,
+}
+
+fn is_client(name: &str) -> bool {
+    ClientConnection::node_named(name).is_none()
+}
+
+fn bad_request(failure: Failure) -> Response {
+    Response::BadRequest(failure.to_string())
+}
+
+impl KvService {
+    /// Checks whether the caller with this `name` may make such a request. An error is the response that it gets instead.
+    ///
+    /// A node must have been found to be a member before. It has checked the rights of the clients that it speaks for.
+    pub fn admit(&self, name: &str, request: &Request) -> Result<(), Response> {
+        if !is_client(name) {
+            return Ok(());
+        }
+        self.rules.access.admit(name, request)?;
+        users::admit(self.store(), name, request)?;
+        match request {
+            // A wrapper could name any user.
+            Request::Write { command: message, .. } | Request::Read { query: message, .. }
+                if auth::is_marked(message) =>
+            {
+                Err(bad_request(Failure::Malformed))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the content of a request that was [admitted](Self::admit), and carries it out unless the node can do that
+    /// alone. An error is its response.
+    pub fn handle(self: &Arc<Self>, name: &str, request: &Request) -> Result<Handled, Response> {
+        match *request {
+            Request::Write { ref command, .. } => self.handle_write(name, command),
+            Request::Read { group, consistency, ref query } => {
+                self.admit_query(auth::unwrap(query).1)?;
+                let Some(caller) = self.caller(name)?.filter(|_| group == GroupId::FIRST) else { return Ok(None) };
+                let (service, query) = (self.clone(), auth::wrap(&caller, query));
+                Ok(Some(Box::pin(async move {
+                    let answer = service.raft().read(query, consistency).await;
+                    let response = answer.map_or_else(|error| service.leader.failed(&error), Response::Done);
+                    users::explained(Some(&caller), response)
+                })))
+            }
+            _ => {
+                let Some(piece) = self.backups.handle(self.raft(), name, request) else { return Ok(None) };
+                Ok(Some(if is_client(name) {
+                    users::if_still_admitted(self.store(), name, request, piece)
+                } else {
+                    piece
+                }))
+            }
+        }
+    }
+
+    fn handle_write(self: &Arc<Self>, name: &str, encoded: &Bytes) -> Result<Handled, Response> {
+        let is_client = is_client(name);
+        let decoded = match Decoded::of(encoded) {
+            Ok(decoded) => Some(decoded),
+            Err(failure) if is_client => return Err(bad_request(failure)),
+            // Members also forward the commands for users and roles.
+            Err(_) => None,
+        };
+        if let Some(decoded) = decoded.as_ref().filter(|_| is_client) {
+            self.rules.check(name, decoded)?;
+        }
+        let stores_a_value = decoded.as_ref().is_some_and(Decoded::stores_a_value);
+        let Progress { phase, has_alarm, .. } = self.progress();
+        // On full disks, the budget tells the cause.
+        if has_alarm && stores_a_value && !self.budget.is_full() {
+            return Err(Response::Refused { later: true, why: ALARM.to_owned() });
+        }
+        // Other nodes refer the command to the leader.
+        self.budget.spend(encoded.len(), || stores_a_value && self.leads())?;
+        let caller = self.caller(name)?;
+        if phase != Phase::On && caller.is_none() {
+            return Ok(None);
+        }
+        let command = decoded.and_then(|decoded| decoded.in_history(encoded));
+        let (service, encoded) = (self.clone(), self.wrap(caller.as_ref(), encoded.clone()));
+        Ok(Some(Box::pin(async move {
+            let response = service.carry_out(command.as_ref(), encoded).await;
+            if is_client { users::explained(caller.as_ref(), response) } else { response }
+        })))
+    }
+
+    /// Once there are users, the writes and reads of a client are wrapped with its caller. Members have wrapped what
+    /// they forward.
+    fn caller(&self, name: &str) -> Result<Option<Caller>, Response> {
+        if !self.auth().is_used() || !is_client(name) {
+            return Ok(None);
+        }
+        if self.progress().phase != Phase::On {
+            return Err(users::STARTING);
+        }
+        Ok(Some(Caller::Certificate(name.to_owned())))
+    }
+
+    fn admit_query(&self, query: &[u8]) -> Result<(), Response> {
+        let malformed = || Err(bad_request(Failure::Malformed));
+        if auth::is_marked(query) {
+            return malformed();
+        }
+        // The store tells a client that its query is malformed.
+        let Some(Ok(query)) = commands::is_marked(query).then(|| commands::decode(query)) else { return Ok(()) };
+        match query {
+            // Only the node itself asks these.
+            Query::Sweep { .. }
+            | Query::Cost { .. }
+            | Query::TxnSlice(_)
+            | Query::ChangeSlice { .. }
+            | Query::CountBlock
+            | Query::Members => malformed(),
+            // Only the leader hears of all renewals.
+            Query::Lease { .. } if !self.leads() => Err(Response::NotLeader { hint: None }),
+            Query::Lease { .. }
+            | Query::Leases
+            | Query::State
+            | Query::Upgrade
+            | Query::Slice { .. }
+            | Query::Txn(_)
+            | Query::Changes { .. } => Ok(()),
+        }
+    }
+
+    fn leads(&self) -> bool {
+        *self.leaders.borrow() == Some(self.raft().id())
+    }
+}
+
+impl Rules {
+    /// Refuses a client's command before it is replicated, if the store would refuse it or the client may not send it.
+    fn check(&self, name: &str, command: &Decoded<'_>) -> Result<(), Response> {
+        match command {
+            Decoded::History(command) => self.check_for_history(name, command),
+            Decoded::Native(command) => command.check(self.max_value_bytes).map_err(|refusal| match refusal {
+                Refusal::ValueTooLong { size, limit } => Response::TooLarge { size, limit },
+                other => Response::BadRequest(other.to_string()),
+            }),
+        }
+    }
+
+    fn check_for_history(&self, name: &str, command: &Command) -> Result<(), Response> {
+        match command {
+            Command::Enable { .. }
+            | Command::Expire { .. }
+            | Command::Publish { .. }
+            | Command::Alarm { .. }
+            | Command::Upgrade { .. }
+            | Command::Member { .. }
+            | Command::SetClusterId { .. } => Err(Response::BadRequest("only nodes propose this command".to_owned())),
+            Command::Prepare | Command::PrepareUpgrade | Command::Bump { .. } => {
+                self.access.require(name, Right::Administer)
+            }
+            Command::Put(_) | Command::Txn(_) => match command.longest_value() {
+                Some(size) if size > self.max_value_bytes => {
+                    Err(Response::TooLarge { size: size as u64, limit: self.max_value_bytes as u64 })
+                }
+                _ => Ok(()),
+            },
+            Command::Compact { .. } | Command::Grant { .. } | Command::Revoke { .. } | Command::Renew { .. } => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_node_api::kv::Command;
+
+    use super::*;
+
+    fn check(command: &[u8], max_value_bytes: usize) -> Result<(), Response> {
+        let rules = Rules { access: Access::default(), max_value_bytes };
+        rules.check("client", &Decoded::of(command).map_err(bad_request)?)
+    }
+
+    #[test]
+    fn the_edge_refuses_what_the_store_would() {
+        assert_eq!(check(&Command::Put { key: b"k", value: b"12" }.encode(), 2), Ok(()));
+        let too_large = Response::TooLarge { size: 3, limit: 2 };
+        assert_eq!(check(&Command::Put { key: b"k", value: b"123" }.encode(), 2), Err(too_large));
+        let Err(Response::BadRequest(why)) = check(b"garbage", 2) else { panic!("must be refused") };
+        assert_eq!(why, "the request cannot be decoded");
+        let Err(Response::BadRequest(why)) = check(&Command::Delete { key: b"" }.encode(), 2) else {
+            panic!("must be refused")
+        };
+        assert_eq!(why, "the key is empty");
+    }
+}
