@@ -15,13 +15,12 @@ use raft_node_cluster::monitoring;
 use raft_node_cluster::repair::{Cause, Repair};
 use raft_node_cluster::route::Router;
 use raft_node_runtime::server::{Service, ServiceLimits};
-use raft_node_runtime::{
-    Backup, Builder, Raft, SnapshotPolicy, StartError, StartedAs, Survivor, layout, prepare_data_dir,
-};
+use raft_node_runtime::{Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout, prepare_data_dir};
 use raft_storage::StoreOptions;
 use tokio::sync::watch;
 
 use super::admission::{admission, checker};
+use super::advice::ForReplica;
 use super::app::App;
 use super::checksums::Mode;
 use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
@@ -239,7 +238,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
     fn open_repair(&mut self) -> Result<Repair, StartError> {
         let (id, tls) = self.identity()?;
         let dir = self.dir.as_deref().ok_or(StartError::Missing("data_dir"))?;
-        let repair = Repair::open(dir, &tls.name().cluster, id, true)?;
+        let repair = Repair::open(dir, layout::Layout::default(), &tls.name().cluster, id, true)?;
         self.join |= repair.joins();
         Ok(repair)
     }
@@ -312,18 +311,16 @@ impl<A: Replicated> ReplicaBuilder<A> {
         let checker = checker::<A>()?;
         let view = shared.events.clone().start()?;
         let (counted, watched) = (shared.clone(), shared.clone());
-        let node = node.listen(listen).started_as(StartedAs::Replica).accept_forwarding().serve_clients(
-            move |raft, clients| {
-                let stamping = counted.clone();
-                let service = Service::new(raft.clone(), cluster, *limits.borrow())
-                    .admission(rules.admission(&raft, admission(&raft)))
-                    .rewrite(move |command| stamping.clock.restamp(command).map_err(Into::into))
-                    .checker(checker)
-                    .metrics(Arc::new(move || counted.metrics()))
-                    .not_ready(move || watched.reach.lock().problem.clone());
-                complete(service, &raft).run(clients)
-            },
-        );
+        let node = node.listen(listen).advice(&ForReplica).accept_forwarding().serve_clients(move |raft, clients| {
+            let stamping = counted.clone();
+            let service = Service::new(raft.clone(), cluster, *limits.borrow())
+                .admission(rules.admission(&raft, admission(&raft)))
+                .rewrite(move |command| stamping.clock.restamp(command).map_err(Into::into))
+                .checker(checker)
+                .metrics(Arc::new(move || counted.metrics()))
+                .not_ready(move || watched.reach.lock().problem.clone());
+            complete(service, &raft).run(clients)
+        });
         let raft = node.start().await?;
         // Only now is the directory known to be this node's.
         marker.raise(0);

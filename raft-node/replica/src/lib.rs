@@ -6,6 +6,7 @@
 //! The modules are declared in the order of their layers: each imports only those above it.
 #![forbid(unsafe_code)]
 
+mod advice;
 mod disk;
 mod error;
 mod format;

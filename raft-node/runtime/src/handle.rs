@@ -16,7 +16,7 @@ use raft_node_api::sessions::{Route, has_expired};
 use smallvec::smallvec;
 use tokio::sync::{oneshot, watch};
 
-use crate::base::advice::StartedAs;
+use crate::base::advice::Advice;
 use crate::base::checks::Checks;
 use crate::base::error::{Fatal, SnapshotError, TransferFailure};
 use crate::base::metrics::Metrics;
@@ -56,7 +56,7 @@ pub(crate) struct Links {
     pub(crate) lost_entries: Arc<AtomicBool>,
     pub(crate) checks: watch::Sender<Checks>,
     pub(crate) was_reverted: Arc<AtomicBool>,
-    pub(crate) started_as: StartedAs,
+    pub(crate) advice: &'static dyn Advice,
 }
 
 impl Raft {
@@ -303,8 +303,8 @@ impl Raft {
 
     /// Which commands a message about this node has to name.
     #[doc(hidden)]
-    pub fn started_as(&self) -> StartedAs {
-        self.links.started_as
+    pub fn advice(&self) -> &'static dyn Advice {
+        self.links.advice
     }
 
     /// Sets this node's priority as a leader, until it is restarted. A leader hands over to a voter of higher priority
@@ -424,7 +424,7 @@ mod tests {
             lost_entries: Arc::default(),
             checks: watch::Sender::default(),
             was_reverted: Arc::default(),
-            started_as: StartedAs::default(),
+            advice: Default::default(),
         };
         let life = Life { group: GroupId::FIRST, number: 1 };
         Raft::new(NodeId(1), life, None, Metrics::default(), links)

@@ -63,6 +63,6 @@ pub use node::backup::{NewBackup, open_backup, open_newest_snapshot, read_state,
 pub use node::restore::members_in_backup;
 #[doc(hidden)]
 pub use workers::data_dir::move_own;
-// For the key-value store and the configuration file of `raft-node`.
+// For the crates that build on this one.
 #[doc(hidden)]
-pub use base::{advice::StartedAs, defaults::INFLIGHT_BYTES, defaults::suited, layout, reserve::Reserve, small_file};
+pub use base::{advice::Advice, defaults::INFLIGHT_BYTES, defaults::suited, layout, reserve::Reserve, small_file};

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use raft_core::LogIndex;
 use raft_node::config::NodeConfig;
-use raft_node_runtime::layout;
 use serde_json::json;
 
 use super::{Done, OfflineArgs, offline, output};
-use crate::daemon::{founding, refuse_etcd_data, stopped};
+use crate::daemon::{founding, layout, refuse_etcd_data, stopped};
 
 pub(super) fn run(args: &OfflineArgs) -> Result<Done> {
     offline::prepare(args)?;
@@ -17,7 +16,7 @@ pub(super) fn run(args: &OfflineArgs) -> Result<Done> {
         Some(folder) => folder,
         None => checked_config(args)?.data_dir,
     };
-    raft_node::prepare_data_dir(&dir)?;
+    layout::prepare(&dir)?;
     let stated = raft_node_runtime::founding::stored(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
     ensure!(stated.id().is_none(), has_cluster(&dir));
     let file = dir.join(layout::NEW_CLUSTER);

@@ -3,11 +3,10 @@
 use anyhow::Result;
 use raft_node::config::flags::Variables;
 use raft_node::config::{NodeConfig, Overrides};
-use raft_node_runtime::layout;
 use rustix::fs::Mode;
 
 use super::{OfflineArgs, limits};
-use crate::daemon::refuse_replica;
+use crate::daemon::{layout, refuse_replica};
 
 /// For a command that opens the log and the store.
 pub(super) fn prepare(args: &OfflineArgs) -> Result<()> {

@@ -24,12 +24,12 @@ use raft_node_client::Forwarder;
 use raft_node_cluster::monitoring::Application as _;
 use raft_node_cluster::repair::Repair;
 use raft_node_cluster::status;
-use raft_node_runtime::StartedAs;
 use raft_node_runtime::founding::rules;
-use raft_node_runtime::layout::OTHER_CLUSTER;
 use tokio::time::{Instant, sleep};
 
+use super::advice::AS_ETCD;
 use super::application::KvApplication;
+use super::layout::OTHER_CLUSTER;
 
 const INTERVAL: Duration = Duration::from_millis(200);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,7 +60,7 @@ fn has_other_cluster(NodeConfig { id, data_dir, .. }: &NodeConfig, caller: &str)
         "this node has begun a new cluster, but the member at {caller} knows it as one of its own: was its disk lost? To \
          return to that cluster, run `etcdctl member remove` for it there, {}. To keep the new one, stop the former \
          members, and delete {}",
-        StartedAs::Etcd.join(*id),
+        AS_ETCD.join(*id),
         data_dir.join(OTHER_CLUSTER).display()
     )
 }
@@ -142,7 +142,7 @@ impl InPlaceOfEtcd {
                 let others = ask_others_in_doubt(raft, application, &own).await;
                 let stated = *raft.foundings().own().borrow();
                 if rules::is_removed(&own, stated, &others) && !repair.is_running() {
-                    let again = StartedAs::Etcd.join(own.id);
+                    let again = AS_ETCD.join(own.id);
                     tracing::warn!(
                         etcd_msg = REMOVED,
                         "this member has been removed, and ends; to add it again, {again}"
@@ -192,7 +192,7 @@ async fn status_of_leader(
 /// Why this node cannot be a member with the data directory that it has, and what to do.
 fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
     let standing = raft.standing().borrow().clone();
-    let (member, replace) = (own.id.0, StartedAs::Etcd.replace(own.id));
+    let (member, replace) = (own.id.0, AS_ETCD.replace(own.id));
     if rules::is_shut_out(own, &standing) {
         return Some(format!(
             "member {member:x} has already been bootstrapped: the others know it with another data directory (is its \
@@ -201,17 +201,14 @@ fn why_refused(raft: &Raft, own: &Status) -> Option<String> {
     }
     let peer = standing.kept_out_by?;
     if own.membership.members().len() == 1 {
-        return Some(format!(
-            "member {member:x} has already been bootstrapped: {}",
-            StartedAs::Etcd.is_sought(own.id, peer)
-        ));
+        return Some(format!("member {member:x} has already been bootstrapped: {}", AS_ETCD.is_sought(own.id, peer)));
     }
     let address = raft.addresses().borrow().get(&peer)?.clone();
     Some(format!(
         "member {member:x} has no data, and begins no cluster: the cluster at {address} has already been bootstrapped, \
          and does not admit it (is its disk mounted?). To join that cluster, run `etcdctl member remove` if it lists this \
          member, {}",
-        StartedAs::Etcd.join(own.id)
+        AS_ETCD.join(own.id)
     ))
 }
 

@@ -10,8 +10,9 @@ use std::{fs, io};
 use anyhow::{Context as _, Result, bail};
 use raft_net::durable;
 use raft_node::config::NodeConfig;
-use raft_node_runtime::layout::{self, FIRST_START, NEW_CLUSTER};
 use raft_storage::Engine;
+
+use super::layout::{self, FIRST_START, NEW_CLUSTER};
 
 /// The data directory in a folder from `raft-node init`.
 pub(crate) const DATA_DIR: &str = "data";

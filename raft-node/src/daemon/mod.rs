@@ -2,11 +2,13 @@
 //! nothing of the command line.
 
 // Each module imports only those above it.
+mod advice;
 mod checks;
 mod errors;
-pub(crate) mod founding;
+pub(crate) mod layout;
 pub(crate) mod signals;
 
+pub(crate) mod founding;
 mod schemes;
 
 mod certificates;

@@ -18,7 +18,6 @@ use raft_node_cluster::monitoring::{Findings, Monitor};
 use raft_node_cluster::repair::Repair;
 use raft_node_kv::commands::Phase;
 use raft_node_kv::service::{Duties, KvService, Rules};
-use raft_node_runtime::{StartedAs, layout};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
@@ -28,7 +27,7 @@ use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
-use super::{damage, founding, survivor};
+use super::{advice, damage, founding, layout, survivor};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
 
@@ -173,7 +172,7 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
     // Whichever part has noticed that first. Without a record, a restart would begin anew in an empty directory.
     if data_dir.join(layout::LOG).try_exists().is_ok_and(|exists| !exists) {
         let gone = Arc::new(Fatal::LogGone(data_dir.join(layout::LOG)));
-        if raft_node::prepare_data_dir(&data_dir).is_ok() {
+        if layout::prepare(&data_dir).is_ok() {
             Damage::record(&data_dir, &gone.to_string());
         }
         return Err(gone).context("the node has stopped");
@@ -191,7 +190,7 @@ async fn open_store(config: &NodeConfig) -> Result<KvStore> {
     let identity = KvIdentity { cluster: config.cluster.clone(), node: config.id };
     let config = config.clone();
     let open = move || {
-        raft_node::prepare_data_dir(&config.data_dir)?;
+        layout::prepare(&config.data_dir)?;
         survivor::finish_interrupted(&config)?;
         Ok(KvStore::open(config.data_dir.join(layout::KV), &identity, &config.kv)?)
     };
@@ -215,6 +214,7 @@ async fn start(
     parts: Parts,
 ) -> Result<Arc<KvService>> {
     let net_limits = config.net_limits();
+    let advice = advice::of(&config);
     let NodeConfig { id, cluster, name, data_dir, listen, join, peers, raft: mut settings, limits, access, .. } =
         config;
     let (snapshot, timings) = (config.snapshot, config.timings);
@@ -241,7 +241,6 @@ async fn start(
         settings.commit_notification_delay = Duration::ZERO;
     }
     let scrub = store.scrub();
-    let started_as = if config.drop_in.is_some() { StartedAs::Etcd } else { StartedAs::Program };
     let is_unreachable = config.drop_in.as_ref().is_some_and(|drop_in| drop_in.peer_trust.check().is_err());
     let raft = Raft::builder(store)
         .scrub(config.scrub_bytes_per_second, config.scrub_pause)
@@ -270,7 +269,7 @@ async fn start(
             let max_entry_bytes = settings.max_entry_bytes.max(config.max_entry_bytes);
             *config = raft_core::Config { seed, max_entry_bytes, ..settings };
         })
-        .started_as(started_as)
+        .advice(advice)
         .accept_forwarding()
         .serve_clients(move |raft, clients| {
             // The duties stay off the thread of the node's loop.
@@ -295,7 +294,7 @@ async fn start(
     }
     tracing::info!(%address, node = %id, cluster, version = env!("CARGO_PKG_VERSION"), "ready");
     if raft.status().await.is_ok_and(|status| status.membership.members().is_empty()) {
-        tracing::info!("{}", started_as.awaits_cluster(id));
+        tracing::info!("{}", advice.awaits_cluster(id));
     }
     kv_service.await.context("the node has stopped")
 }

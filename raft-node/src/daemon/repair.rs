@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::certificates::Certificates;
 use super::errors::told;
+use super::layout::LAYOUT;
 use super::remedy::{self, NeedsRepair};
 use super::signals::Signals;
 
@@ -27,7 +28,7 @@ pub(super) async fn around(
     serve: impl AsyncFnOnce(NodeConfig, Signals, Repair) -> Result<()>,
 ) -> Result<End> {
     let (id, settings) = (config.id, config.clone());
-    let repair = Repair::open(&config.data_dir, &config.cluster, id, config.repair)?;
+    let repair = Repair::open(&config.data_dir, LAYOUT, &config.cluster, id, config.repair)?;
     config.join |= repair.joins();
     let (end, ends) = oneshot::channel();
     let mut serving = pin!(async {

@@ -8,8 +8,9 @@ use std::{fs, io};
 use anyhow::{Context as _, Result};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::{DropIn, PeerSchemes};
-use raft_node_runtime::layout::PEER_SCHEMES;
 use raft_node_runtime::small_file;
+
+use super::layout::PEER_SCHEMES;
 
 /// See [`small_file::encode`]. The value is the cluster's name, and then the [`PeerSchemes`].
 const FORMAT: u8 = 1;

@@ -9,10 +9,10 @@ use raft_node::config::NodeConfig;
 use raft_node::kv::{KvError, KvIdentity, KvStore};
 use raft_node::{Builder, Raft, StartError};
 use raft_node_cluster::monitoring::Disk;
-use raft_node_runtime::layout;
 use raft_storage::{Engine, StorageError, Store, StoreOptions, roll_back_manifest};
 use rustix::process::{FlockType, fcntl_getlk};
 
+use super::layout;
 use super::remedy;
 
 /// Whether another process has the store in this data directory open.
@@ -24,7 +24,7 @@ pub(crate) fn is_running(data_dir: &Path) -> bool {
 /// Opens the store of a node that is stopped.
 pub(crate) fn store(config: &NodeConfig) -> Result<KvStore> {
     let id = config.id;
-    raft_node::prepare_data_dir(&config.data_dir).map_err(|error| explain(config, error))?;
+    layout::prepare(&config.data_dir).map_err(|error| explain(config, error))?;
     let identity = KvIdentity { cluster: config.cluster.clone(), node: id };
     KvStore::open(config.data_dir.join(layout::KV), &identity, &config.kv).map_err(|error| match error {
         KvError::InUse { .. } => running(id, error.into()),
@@ -38,7 +38,7 @@ pub(crate) fn store(config: &NodeConfig) -> Result<KvStore> {
 /// made after its folder was listed: it then goes back to the files that it has.
 pub(crate) fn roll_back_copy(config: &NodeConfig) -> Result<()> {
     let dir = &config.data_dir;
-    raft_node::prepare_data_dir(dir).map_err(|error| explain(config, error))?;
+    layout::prepare(dir).map_err(|error| explain(config, error))?;
     let rolled_back = Store::roll_back_copy(&dir.join(layout::LOG), &dir.join(layout::MARK))
         .and_then(|_| roll_back_manifest(&dir.join(layout::KV)));
     rolled_back.map(drop).map_err(|error| explain(config, error.into()))

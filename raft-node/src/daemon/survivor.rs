@@ -12,9 +12,9 @@ use bytes::Bytes;
 use raft_net::durable;
 use raft_node::config::NodeConfig;
 use raft_node::{Replies, StateMachine as _, Survivor};
-use raft_node_runtime::{Raise, layout};
+use raft_node_runtime::Raise;
 
-use super::stopped;
+use super::{layout, stopped};
 
 /// The context of an error after which a recovery may or may not have taken effect.
 const UNKNOWN: &str = "it is not known whether that was written: look again";

@@ -5,7 +5,8 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
-use raft_node_runtime::{layout, move_own};
+use raft_node_runtime::layout::{self, Layout};
+use raft_node_runtime::move_own;
 
 use super::cause::Cause;
 
@@ -62,11 +63,11 @@ pub(super) fn is_folder_name(name: &str) -> bool {
 }
 
 /// Durably moves the node's files into `folder`. After a crash it moves the rest.
-pub(super) fn set_aside(dir: &Path, folder: &str) -> io::Result<()> {
+pub(super) fn set_aside(dir: &Path, layout: Layout, folder: &str) -> io::Result<()> {
     let folder = dir.join(folder);
     DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
     File::open(dir)?.sync_all()?;
-    layout::set_aside().try_for_each(|name| move_own(dir, name, &folder))?;
+    layout.set_aside().try_for_each(|name| move_own(dir, name, &folder))?;
     File::open(folder)?.sync_all()?;
     File::open(dir)?.sync_all()
 }
@@ -116,7 +117,7 @@ mod tests {
         let others = ["snapshots/snapshot-2026-01-01.db", "set-aside-by-me", "set-aside-01", "set-aside-1.tar"];
         others.iter().for_each(|name| fs::write(dir.join(name), "theirs").unwrap());
         assert_eq!(check(dir, &damage()), Ok(()));
-        set_aside(dir, "set-aside-1").unwrap();
+        set_aside(dir, Layout::default(), "set-aside-1").unwrap();
         assert_eq!(others.map(|name| dir.join(name).exists()), [true; 4]);
         assert!(dir.join("set-aside-1/snapshots").join(SNAPSHOT).exists());
     }
@@ -133,13 +134,13 @@ mod tests {
             // As after a crash in the middle.
             fs::create_dir(dir.join(&folder)).unwrap();
             fs::rename(dir.join("log"), dir.join(&folder).join("log")).unwrap();
-            set_aside(dir, &folder).unwrap();
+            set_aside(dir, Layout::default(), &folder).unwrap();
             assert_eq!(bytes(dir), repairs * 5 * layout::folders().count() as u64);
         }
         assert!(dir.join("node.toml").exists());
         fill(dir);
         assert!(check(dir, &damage()).unwrap_err().contains("may be bad"));
-        assert!(set_aside(dir, "set-aside-1").unwrap_err().to_string().contains("already"));
+        assert!(set_aside(dir, Layout::default(), "set-aside-1").unwrap_err().to_string().contains("already"));
         fs::remove_dir_all(dir.join("set-aside-1")).unwrap();
         assert_eq!(check(dir, &damage()), Ok(()));
     }
@@ -147,14 +148,14 @@ mod tests {
     #[test]
     fn what_a_node_needs_to_come_back_is_not_set_aside() {
         let dir = tempfile::tempdir().unwrap();
-        let moved = ["log.mark", "log.mark.tmp", "digest", "STALE", "NEW_CLUSTER", "DAMAGED"];
-        let kept = ["member", "quic.keys", "lost+found"];
+        let moved = ["log.mark", "log.mark.tmp", "digest", "STALE", "NEW_CLUSTER", "DAMAGED", "own-state"];
+        let kept = ["member", "quic.keys", "lost+found", "own-name"];
         for name in moved.iter().chain(&kept) {
             fs::write(dir.path().join(name), "").unwrap();
         }
-        set_aside(dir.path(), "set-aside-1").unwrap();
-        assert_eq!(moved.map(|name| dir.path().join("set-aside-1").join(name).exists()), [true; 6]);
-        assert_eq!(kept.map(|name| dir.path().join(name).exists()), [true; 3]);
+        set_aside(dir.path(), Layout { state: &["own-state"], kept: &["own-name"] }, "set-aside-1").unwrap();
+        assert_eq!(moved.map(|name| dir.path().join("set-aside-1").join(name).exists()), [true; 7]);
+        assert_eq!(kept.map(|name| dir.path().join(name).exists()), [true; 4]);
     }
 
     #[test]

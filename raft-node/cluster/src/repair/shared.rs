@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_node_runtime::StartError;
+use raft_node_runtime::layout::Layout;
 use tokio::sync::Notify;
 
 use super::files;
@@ -41,10 +42,10 @@ impl Repair {
     ///
     /// # Errors
     /// The files cannot be moved.
-    pub fn open(dir: &Path, cluster: &str, id: NodeId, on: bool) -> Result<Self, StartError> {
+    pub fn open(dir: &Path, layout: Layout, cluster: &str, id: NodeId, on: bool) -> Result<Self, StartError> {
         let mut record = Record::read(dir, cluster, id);
         if matches!(record.phase, Phase::Moving(..)) {
-            record = begin_anew(dir, cluster, id).map_err(|error| {
+            record = begin_anew(dir, layout, cluster, id).map_err(|error| {
                 StartError::Setting(format!("cannot set the files in {} aside for a repair: {error}", dir.display()))
             })?;
         }
@@ -128,11 +129,11 @@ impl Repair {
     }
 }
 
-fn begin_anew(dir: &Path, cluster: &str, id: NodeId) -> io::Result<Record> {
+fn begin_anew(dir: &Path, layout: Layout, cluster: &str, id: NodeId) -> io::Result<Record> {
     let _lock = files::lock(dir)?;
     let mut record = Record::read(dir, cluster, id);
     if let Phase::Moving(folder, former) = record.phase.clone() {
-        files::set_aside(dir, &folder)?;
+        files::set_aside(dir, layout, &folder)?;
         (record.phase, record.identity, record.is_needed, record.place) = (Phase::Joining(former), None, false, None);
         record.write(dir)?;
         tracing::warn!(folder = %dir.join(folder).display(), "the node begins anew; its former files are set aside");
@@ -157,6 +158,6 @@ mod tests {
         let phase = Phase::Moving("set-aside-1".into(), None);
         Record { phase, ..Record::read(dir, "c", id) }.write(dir).unwrap();
         Repair::forget(dir, "c", id).unwrap();
-        assert!(!Repair::open(dir, "c", id, true).unwrap().joins() && dir.join("log").exists());
+        assert!(!Repair::open(dir, Layout::default(), "c", id, true).unwrap().joins() && dir.join("log").exists());
     }
 }

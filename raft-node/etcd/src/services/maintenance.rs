@@ -10,8 +10,7 @@ use raft_node_etcd_proto::etcdserverpb::{self as pb, AlarmType};
 use raft_node_kv::auth::Need;
 use raft_node_kv::commands::{Alarm, KeyRange, Range, State, request};
 use raft_node_kv::config::Right;
-use raft_node_kv::service::{Done, Error, KvService};
-use raft_node_runtime::StartedAs;
+use raft_node_kv::service::{Done, Error};
 use tonic::Code;
 
 use super::backup;
@@ -132,7 +131,7 @@ pub(crate) async fn move_leader(
 /// Sends a backup: in etcd's format if the node is started as etcd, and otherwise in our own.
 pub(crate) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<pb::SnapshotResponse> {
     let begin = async move {
-        let header = client.header_of(&state_to_back_up(client.kv_service()).await?);
+        let header = client.header_of(&state_to_back_up(&client).await?);
         client.confirm(Need::Root)?;
         let template = pb::SnapshotResponse { header, version: VERSION.to_owned(), ..Default::default() };
         backup::begin(client.api.clone(), template).await
@@ -141,7 +140,8 @@ pub(crate) fn snapshot(client: Arc<Client>, _: pb::SnapshotRequest) -> Messages<
 }
 
 /// Waits until the node has applied every write that has been acknowledged. Without a leader it cannot know of all.
-async fn state_to_back_up(kv_service: &KvService) -> Result<Done<State>, Status> {
+async fn state_to_back_up(client: &Client) -> Result<Done<State>, Status> {
+    let kv_service = client.kv_service();
     let error = match kv_service.state().await {
         Ok(state) => return Ok(state),
         Err(error) => error,
@@ -150,16 +150,16 @@ async fn state_to_back_up(kv_service: &KvService) -> Result<Done<State>, Status>
     if node.leader.is_some() {
         return Err(error.into());
     }
-    let way = kv_service.raft().started_as();
     // A node in place of etcd takes no native clients.
-    let stale_backup = match way {
-        StartedAs::Etcd => "stop it, and run `raft-node backup --stale --data-dir DIR FILE`",
-        _ => "run `raft-node backup --stale --config NODE.toml FILE` on its machine",
+    let stale_backup = if client.api.node.announcement.is_some() {
+        "stop it, and run `raft-node backup --stale --data-dir DIR FILE`"
+    } else {
+        "run `raft-node backup --stale --config NODE.toml FILE` on its machine"
     };
     let why = format!(
         "this member has no majority, so a backup may lack writes that were acknowledged: take another member. To save \
          the data of this one all the same, {stale_backup}. If the majority is lost for good, {} goes on with them",
-        way.recover()
+        kv_service.raft().advice().recover()
     );
     Err(status(Code::FailedPrecondition, why))
 }

@@ -1,126 +1,118 @@
-//! The commands that messages advise. They depend on the way in which the node was started.
+//! The steps that messages advise. The program that starts a node says what its own commands for them are.
+
+use std::fmt::Display;
 
 use raft_core::NodeId;
 
-/// How a node was started, and so how its cluster is managed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum StartedAs {
-    /// By a builder of this crate.
-    #[default]
-    Library,
-    /// As a `Replica`.
-    Replica,
-    /// By `raft-node serve`.
-    Program,
-    /// In place of etcd.
-    Etcd,
-}
+/// The words in which a node's messages tell an operator what to do. The defaults name the calls of this crate.
+///
+/// Commands stand between backticks.
+pub trait Advice: Sync {
+    /// What the operator calls the node `id`.
+    fn name(&self, id: NodeId) -> String {
+        format!("node {id}")
+    }
 
-impl StartedAs {
     /// How to add a node that runs. `id` is its id, or a placeholder.
-    pub fn add_member(self, id: impl std::fmt::Display) -> String {
-        match self {
-            StartedAs::Library => "`Raft::change_membership`".to_owned(),
-            StartedAs::Replica => "`Replica::add_voter`".to_owned(),
-            StartedAs::Program => format!("`raft-node member add {id} ADDRESS`"),
-            StartedAs::Etcd => "`etcdctl member add`".to_owned(),
-        }
+    fn add_member(&self, _id: &dyn Display) -> String {
+        "`Raft::add_voter`".to_owned()
+    }
+
+    /// Whether a node that is removed and added again keeps its id. If so, an empty node that waits to be added need not
+    /// be started anew for that.
+    fn keeps_ids(&self) -> bool {
+        true
     }
 
     /// How a node that is no member becomes one, without what it has on its disk.
     ///
     /// The directory is never to be emptied: it may hold the last copy of some writes.
-    pub fn join(self, id: NodeId) -> String {
-        let start = match self {
-            StartedAs::Library | StartedAs::Replica => "`join(true)`",
-            StartedAs::Program => "--join",
-            StartedAs::Etcd => {
-                return "move its data directory aside, run `etcdctl member add`, and start it with the flags that \
-                        this prints"
-                    .to_owned();
-            }
-        };
-        format!("move its data directory aside, start it with {start}, then {}", self.add_member(id))
+    fn join(&self, id: NodeId) -> String {
+        format!("move its data directory aside, start it with `join(true)`, then {}", self.add_member(&id))
+    }
+
+    /// How to remove a member.
+    fn remove_member(&self, _id: NodeId) -> String {
+        "remove it with `Raft::change_membership`".to_owned()
+    }
+
+    /// How a member gets another data directory.
+    fn replace(&self, id: NodeId) -> String {
+        format!("{}, {}", self.remove_member(id), self.join(id))
+    }
+
+    /// A sentence on what to do if the member `id`, which does not answer, has lost its disk.
+    fn if_disk_is_lost(&self, id: NodeId) -> String {
+        format!("If its disk is lost: {}.", self.replace(id))
     }
 
     /// How the operator asks for a new cluster.
-    pub fn ask_for_cluster(self) -> &'static str {
-        match self {
-            StartedAs::Library | StartedAs::Replica => "put a file NEW_CLUSTER into its data directory",
-            StartedAs::Program => "run `raft-node new-cluster --config FILE`",
-            StartedAs::Etcd => "run `raft-node new-cluster --data-dir DIR`",
-        }
+    fn ask_for_cluster(&self) -> &'static str {
+        "put a file NEW_CLUSTER into its data directory"
     }
 
     /// Why a node that is to join a cluster waits, and how to go on.
-    pub fn awaits_cluster(self, id: NodeId) -> String {
-        let add = format!("it belongs to no cluster yet: {}", self.add_member(id));
-        // Only for `serve` is joining the default.
-        if self != StartedAs::Program {
-            return add;
-        }
-        format!(
-            "{add} adds it to one (or is its disk not mounted?). To begin a new cluster with its `[peers]`, {} for each \
-             of them, and restart them",
-            self.ask_for_cluster()
-        )
+    fn awaits_cluster(&self, id: NodeId) -> String {
+        format!("it belongs to no cluster yet: {}", self.add_member(&id))
     }
 
+    /// How one node goes on without the others.
+    fn recover(&self) -> &'static str {
+        "`Builder::survivor`"
+    }
+
+    /// How the members' data are compared.
+    fn verify(&self) -> &'static str {
+        "`Raft::checks`"
+    }
+
+    /// A sentence on how to renew the certificate of the node `id`.
+    fn renew_certificate(&self, _id: NodeId) -> String {
+        "Have its authority issue a new one, and pass that to `renewed_tls`.".to_owned()
+    }
+
+    /// The same for the certificate of a further port, at which the program serves clients.
+    fn renew_port_certificate(&self, id: NodeId) -> String {
+        self.renew_certificate(id)
+    }
+}
+
+impl dyn Advice + '_ {
     /// Why an empty founder waits for the `missing` founders, and how to go on.
-    pub(crate) fn awaits_founders(self, missing: &[NodeId]) -> String {
-        let name =
-            |id: &NodeId| if self == StartedAs::Etcd { format!("member {:x}", id.0) } else { format!("node {id}") };
+    pub(crate) fn awaits_founders(&self, missing: &[NodeId]) -> String {
         format!(
             "it has no data, and begins no cluster until all founders have answered (is its disk mounted?). It waits for {}. \
              To begin a new cluster without that answer, {}, and restart this node",
-            missing.iter().map(name).collect::<Vec<_>>().join(", "),
+            missing.iter().map(|id| self.name(*id)).collect::<Vec<_>>().join(", "),
             self.ask_for_cluster()
         )
     }
 
     /// Why the lone founder `id` begins no cluster after a call from `peer`, and how to go on.
-    pub fn is_sought(self, id: NodeId, peer: NodeId) -> String {
-        let peer = if self == StartedAs::Etcd { format!("member {:x}", peer.0) } else { format!("node {peer}") };
+    pub fn is_sought(&self, id: NodeId, peer: NodeId) -> String {
         format!(
-            "it has no data, and begins no cluster, because the cluster of {peer} has a member at its address (is its disk \
+            "it has no data, and begins no cluster, because the cluster of {} has a member at its address (is its disk \
              mounted?). To return to that cluster: {}. To begin a new one, stop that cluster and restart this node",
+            self.name(peer),
             self.replace(id)
         )
     }
+}
 
-    /// How to remove a member.
-    pub fn remove_member(self, id: NodeId) -> String {
-        match self {
-            StartedAs::Library => "remove it with `Raft::change_membership`".to_owned(),
-            StartedAs::Replica => "`Replica::remove_member`".to_owned(),
-            StartedAs::Program => format!("`raft-node member remove {id}`"),
-            StartedAs::Etcd => format!("`etcdctl member remove {:x}`", id.0),
-        }
+impl std::fmt::Debug for dyn Advice {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Advice")
     }
+}
 
-    /// How a member gets another data directory.
-    pub fn replace(self, id: NodeId) -> String {
-        format!("{}, {}", self.remove_member(id), self.join(id))
-    }
+/// The advice of a node that a builder of this crate has started.
+struct ForLibrary;
 
-    /// How one node goes on without the others.
-    pub fn recover(self) -> &'static str {
-        match self {
-            StartedAs::Library => "`Builder::survivor`",
-            StartedAs::Replica => "`ReplicaBuilder::survivor`",
-            StartedAs::Program => "`raft-node recover`",
-            StartedAs::Etcd => "`--force-new-cluster`",
-        }
-    }
+impl Advice for ForLibrary {}
 
-    /// How the members' data are compared.
-    pub fn verify(self) -> &'static str {
-        match self {
-            StartedAs::Library => "`Raft::checks`",
-            StartedAs::Replica => "`Replica::verify`",
-            StartedAs::Program => "`raft-node verify`",
-            StartedAs::Etcd => "`etcdctl endpoint hashkv --cluster`",
-        }
+impl Default for &'static dyn Advice {
+    fn default() -> Self {
+        &ForLibrary
     }
 }
 
@@ -129,21 +121,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advice_names_only_the_commands_of_its_own_way_and_never_an_emptied_directory() {
-        let ways = [
-            (StartedAs::Library, "Raft::"),
-            (StartedAs::Replica, "Replica::"),
-            (StartedAs::Program, "raft-node "),
-            (StartedAs::Etcd, "etcdctl "),
-        ];
-        for (way, _) in ways {
-            let all =
-                [way.replace(NodeId(26)), way.add_member(26), way.recover().into(), way.verify().into()].join(" ");
-            for (other, word) in ways {
-                assert_eq!(all.contains(word), other == way, "{all}");
-            }
-            assert!(all.contains("move its data directory aside") && !all.contains("empty"), "{all}");
-        }
-        assert_eq!(StartedAs::Etcd.remove_member(NodeId(26)), "`etcdctl member remove 1a`");
+    fn a_lost_disk_is_replaced_with_one_call_to_remove_and_another_to_add() {
+        assert_eq!(
+            ForLibrary.replace(NodeId(2)),
+            "remove it with `Raft::change_membership`, move its data directory aside, start it with `join(true)`, then \
+             `Raft::add_voter`"
+        );
     }
 }

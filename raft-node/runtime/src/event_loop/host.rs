@@ -247,11 +247,11 @@ impl<T: Transport> Host<T> {
             }
             let Some(group) = self.groups.get_mut(&id) else { continue };
             group.active = false;
-            let way = self.tools.started_as;
+            let advice = self.tools.advice;
             match self.reception.advance(now, &mut group.participation) {
                 Some(Advance::HasAsked) => group.driver.restart_election_timer(now),
-                Some(Advance::WaitsFor(missing)) => tracing::warn!(group = %id, "{}", way.awaits_founders(&missing)),
-                Some(Advance::SoughtBy(peer)) => tracing::error!("{}", way.is_sought(self.tools.id, peer)),
+                Some(Advance::WaitsFor(missing)) => tracing::warn!(group = %id, "{}", advice.awaits_founders(&missing)),
+                Some(Advance::SoughtBy(peer)) => tracing::error!("{}", advice.is_sought(self.tools.id, peer)),
                 None => {}
             }
             self.outlets.spent = Spent::among(groups);

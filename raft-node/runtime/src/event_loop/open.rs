@@ -22,7 +22,7 @@ use super::group::Group;
 use super::handover::Handover;
 use super::held::Held;
 use super::ports::GroupState;
-use crate::base::advice::StartedAs;
+use crate::base::advice::Advice;
 use crate::base::cancel::CallOff;
 use crate::base::clock::Clock;
 use crate::base::error::{GroupError, SnapshotFileError, StartError};
@@ -85,7 +85,7 @@ pub(crate) struct Tools {
     pub(crate) limiter: Arc<RateLimiter>,
     /// Breaks off the restores of groups that are being opened, when the node ends.
     pub(crate) call_off: CallOff,
-    pub(crate) started_as: StartedAs,
+    pub(crate) advice: &'static dyn Advice,
 }
 
 /// Limits of the network for each group, in bytes.
@@ -249,7 +249,7 @@ pub(crate) fn open<M: StateMachine>(
         lost_entries: own.lost_entries.clone(),
         checks: watch::Sender::default(),
         was_reverted: own.was_reverted.clone(),
-        started_as: tools.started_as,
+        advice: tools.advice,
     };
     let group = Group {
         driver: Driver::new(core),

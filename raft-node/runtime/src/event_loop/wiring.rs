@@ -22,7 +22,7 @@ use super::open::{Room, Tools};
 use super::outbox::Outbox;
 use super::ports::Outlets;
 use super::yielding::Courtesy;
-use crate::base::advice::StartedAs;
+use crate::base::advice::Advice;
 use crate::base::cancel::CallOff;
 use crate::base::clock::Clock;
 use crate::base::divergence;
@@ -62,7 +62,7 @@ pub(crate) struct Site {
     pub(crate) applier_threads: usize,
     pub(crate) timings: Option<Arc<Timings>>,
     pub(crate) snapshot_rate: u64,
-    pub(crate) started_as: StartedAs,
+    pub(crate) advice: &'static dyn Advice,
 }
 
 /// What is opened on the node's thread.
@@ -154,7 +154,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     parts: Parts<S, T>,
     begin: impl FnOnce(&mut Host<T>, Ends) -> Result<H, StartError>,
 ) -> Result<WiredNode<T, H>, StartError> {
-    let Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate, started_as } = site;
+    let Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate, advice } = site;
     let Parts { storage, mut transport, network, clients, address, mut metrics, log, .. } = parts;
     let Parts { incarnation, doorkeeper, inbox: (inbox, internal), room, wait, monitor, reports, .. } = parts;
     let reception = Reception::new(wait);
@@ -175,7 +175,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     let limiter = Arc::new(RateLimiter::new(clock, snapshot_rate));
     let orders = Arc::new(writer.orders);
     doorkeeper.write_with(&orders);
-    doorkeeper.advise_for(started_as);
+    doorkeeper.advise_for(advice);
     let tools = Tools {
         id,
         incarnation,
@@ -198,7 +198,7 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
         metrics: metrics.clone(),
         limiter: limiter.clone(),
         call_off: CallOff::default(),
-        started_as,
+        advice,
     };
     let (stopped, stopped_seen) = watch::channel(Stopped::default());
     let (periodic, started) = std::sync::mpsc::channel();

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::launch::{self, ClientService, Prepared, Start, node_settings};
 use super::{compare, scrub};
-use crate::base::advice::StartedAs;
+use crate::base::advice::Advice;
 use crate::base::defaults;
 use crate::base::error::StartError;
 use crate::event_loop::host::Host;
@@ -152,8 +152,8 @@ impl<M: StateMachine> Builder<M> {
 
     /// Which commands the node's messages name.
     #[doc(hidden)]
-    pub fn started_as(mut self, started_as: StartedAs) -> Self {
-        self.start.started_as = started_as;
+    pub fn advice(mut self, advice: &'static dyn Advice) -> Self {
+        self.start.advice = advice;
         self
     }
 

@@ -18,7 +18,7 @@ use raft_storage::{Identity, Storage, StorageError, Store, StoreOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinError;
 
-use crate::base::advice::StartedAs;
+use crate::base::advice::Advice;
 use crate::base::error::StartError;
 use crate::base::metrics::Metrics;
 use crate::base::timings::Timings;
@@ -60,7 +60,7 @@ pub(crate) struct Start {
     pub(crate) congestion_control: CongestionControl,
     pub(crate) tcp: bool,
     pub(crate) tcp_at_once: bool,
-    pub(crate) started_as: StartedAs,
+    pub(crate) advice: &'static dyn Advice,
     /// Whether a node with one group is to join a cluster. `None` for a node with many groups.
     pub(crate) join: Option<bool>,
 }
@@ -110,7 +110,7 @@ macro_rules! node_settings {
             self
         }
 
-        /// Further addresses to listen at, with the meaning that they have to etcd.
+        /// Further addresses to listen at: see [`NetConfig::listen_at_each`](raft_net::NetConfig::listen_at_each).
         #[doc(hidden)]
         pub fn listen_at_each(mut self, addresses: Vec<std::net::SocketAddr>) -> Self {
             self.start.listen_at_each = addresses;
@@ -189,16 +189,7 @@ impl Start {
         let timings = self.timings.then(|| Arc::new(Timings::new()));
         let (data_dir, applier_threads) = (self.data_dir.clone(), self.applier_threads);
         let snapshot_rate = self.limits.snapshot_bytes_per_second;
-        Ok(Site {
-            id,
-            configured,
-            info,
-            data_dir,
-            applier_threads,
-            timings,
-            snapshot_rate,
-            started_as: self.started_as,
-        })
+        Ok(Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate, advice: self.advice })
     }
 
     /// Prepares a node with a log on the disk, and QUIC.

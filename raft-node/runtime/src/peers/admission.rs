@@ -12,7 +12,7 @@ use raft_storage::{Acquaintance, KnownPeers, StorageError};
 use rand::seq::IteratorRandom;
 
 use super::member::{self, identity_of};
-use crate::base::advice::StartedAs;
+use crate::base::advice::Advice;
 use crate::workers::writer::Order;
 
 /// Backoff between two reconnects by which a peer is made to name its groups again: doubles from the first value to the
@@ -89,7 +89,7 @@ struct State {
     /// Newcomers that were made to reconnect: when that may be done again, and the backoff after that.
     greet_again: BTreeMap<NodeId, (Instant, Duration)>,
     /// For the advice in refusals.
-    started_as: StartedAs,
+    advice: &'static dyn Advice,
 }
 
 /// The data directories that were seen first, for ids whose identity is not in a log.
@@ -149,9 +149,9 @@ impl Doorkeeper {
         Doorkeeper { state, ..Doorkeeper::default() }
     }
 
-    /// Makes refusals name the commands of this way to start a node.
-    pub(crate) fn advise_for(&self, started_as: StartedAs) {
-        self.lock().started_as = started_as;
+    /// Makes refusals give this advice.
+    pub(crate) fn advise_for(&self, advice: &'static dyn Advice) {
+        self.lock().advice = advice;
     }
 
     /// Has this `writer` write the records. To be called before a group is opened or a peer is checked.
@@ -385,7 +385,7 @@ impl Doorkeeper {
         }
         Err(Unwelcome::Another(format!(
             "node {peer} is known here with another data directory (is its disk mounted?). If that is lost: {}",
-            state.started_as.replace(peer)
+            state.advice.replace(peer)
         )))
     }
 

@@ -633,7 +633,7 @@ mod tests {
         assert_eq!((transport.ids(), transport.takes_introductions), (vec![1, 2, 4], false));
         roster.follow(group, (LogIndex(1), &of(&[1, 2, 3])), &mut transport);
         assert_eq!(transport.ids(), [1, 2, 3, 4], "its log has not come to that one yet");
-        // After `raft-node recover`, former members may still take themselves for members.
+        // After a recovery, former members may still take themselves for members.
         roster.led_by(group, Term(1_000_000_003), None, &mut transport);
         assert!(!transport.takes_introductions);
         roster.leave(group, &mut transport);

@@ -1,4 +1,4 @@
-//! What an operator wants to know of a node: why it cannot serve, what its followers lack, which snapshots are under way.
+//! What an operator wants to know of a node: why it cannot serve, what its followers lack, which snapshots are under advice.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use raft_core::{LogIndex, NodeId, Role, Status, Term};
 use raft_net::CloseCode;
 use raft_node_api::protocol::{Lag, SnapshotTransfer};
 
-use crate::base::advice::StartedAs;
+use crate::base::advice::Advice;
 use crate::base::metrics::SnapshotStats;
 use crate::base::reply::RequestError;
 use crate::handle::Raft;
@@ -27,7 +27,7 @@ impl Raft {
     pub async fn not_ready(&self) -> Result<Option<String>, RequestError> {
         let status = self.status().await?;
         let snapshots = self.metrics().snapshots.snapshot();
-        Ok(lost_entries(self).or_else(|| not_ready(&status, &snapshots, &standing(self), self.started_as())))
+        Ok(lost_entries(self).or_else(|| not_ready(&status, &snapshots, &standing(self), self.advice())))
     }
 }
 
@@ -51,13 +51,13 @@ pub(super) fn not_ready(
     status: &Status,
     snapshots: &SnapshotStats,
     standing: &Standing,
-    way: StartedAs,
+    advice: &dyn Advice,
 ) -> Option<String> {
-    refused(status, standing, way)
-        .or_else(|| membership(status, way))
+    refused(status, standing, advice)
+        .or_else(|| membership(status, advice))
         .or_else(|| disk(status))
         .or_else(|| snapshot(status, snapshots))
-        .or_else(|| if status.role == Role::Leader { as_leader(status) } else { without_leader(status, way) })
+        .or_else(|| if status.role == Role::Leader { as_leader(status) } else { without_leader(status, advice) })
         .or_else(|| {
             let behind = status.commit_index.0.saturating_sub(status.applied_index.0);
             (behind > BACKLOG).then(|| format!("its state machine is {behind} entries behind"))
@@ -65,16 +65,15 @@ pub(super) fn not_ready(
 }
 
 /// Why other nodes refuse this one, as long as it has no leader: then nothing else will help.
-fn refused(status: &Status, standing: &Standing, way: StartedAs) -> Option<String> {
+fn refused(status: &Status, standing: &Standing, advice: &dyn Advice) -> Option<String> {
     let (id, is_joining) = (status.id, status.membership.members().is_empty());
     let is_blank = status.current_term == Term(0) && status.last_log.index == LogIndex::ZERO;
     let lost = |peer: &NodeId| {
-        // As etcd, a node that was added again gets another id, which its directory does not have.
-        let is_addable = is_joining && way != StartedAs::Etcd;
+        let is_addable = is_joining && advice.keeps_ids();
         let remedy = if is_addable {
-            format!("{}, then {}", way.remove_member(id), way.add_member(id))
+            format!("{}, then {}", advice.remove_member(id), advice.add_member(&id))
         } else {
-            way.replace(id)
+            advice.replace(id)
         };
         format!(
             "node {peer} knows node {id} with another data directory (is its disk mounted?). If that is lost: {remedy}"
@@ -90,12 +89,12 @@ fn refused(status: &Status, standing: &Standing, way: StartedAs) -> Option<Strin
     }
     if let Some(peer) = standing.kept_out_by {
         if !status.membership.contains(peer) || peer == id {
-            return Some(way.is_sought(id, peer));
+            return Some(advice.is_sought(id, peer));
         }
         return Some(format!(
             "it has no data, and begins no cluster, because one that does not admit it runs at the address of node {peer} \
              (is its disk mounted?). To join that cluster, {}. To begin a new one, stop that cluster and restart this node",
-            way.join(id)
+            advice.join(id)
         ));
     }
     if status.leader.is_some() {
@@ -108,31 +107,31 @@ fn refused(status: &Status, standing: &Standing, way: StartedAs) -> Option<Strin
     let is_no_member = |refusal: &Refusal| matches!(refusal.code, CloseCode::WrongNode | CloseCode::Removed);
     let Some(refusal) = refusals.find(|(_, refusal)| !is_joining || !is_no_member(refusal)) else {
         let awaited: Vec<_> = standing.awaited.iter().copied().filter(|id| status.membership.contains(*id)).collect();
-        return (is_blank && !awaited.is_empty()).then(|| way.awaits_founders(&awaited));
+        return (is_blank && !awaited.is_empty()).then(|| advice.awaits_founders(&awaited));
     };
     match refusal {
         (peer, refusal) if is_no_member(refusal) => Some(format!(
             "node {peer} says that node {id} is no member: if it was removed from the cluster, it can be stopped. \
              To bring it back, {}",
-            way.join(id)
+            advice.join(id)
         )),
         (peer, refusal) => Some(format!("node {peer} refuses it: {}", refusal.reason)),
     }
 }
 
-fn membership(status: &Status, way: StartedAs) -> Option<String> {
+fn membership(status: &Status, advice: &dyn Advice) -> Option<String> {
     let (id, membership) = (status.id, &status.membership);
     if membership.members().is_empty() {
-        return Some(way.awaits_cluster(id));
+        return Some(advice.awaits_cluster(id));
     }
     if !membership.contains(id) {
         return Some(format!(
             "it is no member of the cluster any more: it can be stopped, or added again: {}",
-            way.add_member(id)
+            advice.add_member(&id)
         ));
     }
     (membership.identity(id) != status.identity)
-        .then(|| format!("the cluster knows node {id} with another data directory: {}", way.replace(id)))
+        .then(|| format!("the cluster knows node {id} with another data directory: {}", advice.replace(id)))
 }
 
 /// A follower acknowledges nothing while its disk hangs, and what is not on the disk is not applied.
@@ -158,22 +157,23 @@ fn as_leader(status: &Status) -> Option<String> {
         .then(|| format!("it has too much to do: {uncommitted} MiB are not committed yet, {unapplied} MiB not applied"))
 }
 
-fn without_leader(status: &Status, way: StartedAs) -> Option<String> {
+fn without_leader(status: &Status, advice: &dyn Advice) -> Option<String> {
     let term = status.current_term;
     match status.role {
         _ if status.leader.is_some() => None,
         Role::Follower => Some(format!("it knows no leader of term {}", term.0)),
-        Role::PreCandidate => {
-            Some(format!("it hears no leader, and asks whether it could win an election{}", missing_votes(status, way)))
-        }
-        Role::Candidate => Some(format!("it stands for election in term {}{}", term.0, missing_votes(status, way))),
+        Role::PreCandidate => Some(format!(
+            "it hears no leader, and asks whether it could win an election{}",
+            missing_votes(status, advice)
+        )),
+        Role::Candidate => Some(format!("it stands for election in term {}{}", term.0, missing_votes(status, advice))),
         Role::Leader => None,
     }
 }
 
 /// Names the voters that have not answered, if there is no majority without them. While the voters change, it takes a
 /// majority of the old ones and one of the new ones.
-fn missing_votes(status: &Status, way: StartedAs) -> String {
+fn missing_votes(status: &Status, advice: &dyn Advice) -> String {
     let (voters, outgoing) = (status.membership.voters(), status.membership.outgoing());
     let both = [(voters, "voters to be"), (outgoing, "voters until now")];
     let each = if status.membership.is_joint() { &both[..] } else { &[(voters, "voters")] };
@@ -188,7 +188,7 @@ fn missing_votes(status: &Status, way: StartedAs) -> String {
     if missing.is_empty() {
         return String::new();
     }
-    format!("; {}. If their disks are lost for good: {}", missing.join(", and "), way.recover())
+    format!("; {}. If their disks are lost for good: {}", missing.join(", and "), advice.recover())
 }
 
 /// What each follower lacks, when the node leads.
@@ -229,6 +229,23 @@ mod tests {
 
     use super::*;
 
+    /// The advice of a program with commands of its own.
+    struct Commands;
+
+    impl Advice for Commands {
+        fn add_member(&self, id: &dyn std::fmt::Display) -> String {
+            format!("`add {id} ADDRESS`")
+        }
+
+        fn remove_member(&self, id: NodeId) -> String {
+            format!("`remove {id}`")
+        }
+
+        fn recover(&self) -> &'static str {
+            "`recover`"
+        }
+    }
+
     /// The status of one of three nodes, which has not heard from the others.
     fn status() -> Status {
         let membership = Membership::of_voters([1, 2, 3].map(NodeId));
@@ -239,7 +256,7 @@ mod tests {
     }
 
     fn reason(status: &Status) -> String {
-        not_ready(status, &SnapshotStats::default(), &Standing::default(), StartedAs::Program).unwrap_or_default()
+        not_ready(status, &SnapshotStats::default(), &Standing::default(), &Commands).unwrap_or_default()
     }
 
     #[test]
@@ -248,14 +265,14 @@ mod tests {
         let mut standing = Standing::default();
         let refusal = |code| Refusal { code, reason: "so it is".into() };
         let reason = |status: &Status, standing: &Standing| {
-            not_ready(status, &SnapshotStats::default(), standing, StartedAs::Program).unwrap_or_default()
+            not_ready(status, &SnapshotStats::default(), standing, &Commands).unwrap_or_default()
         };
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongCluster));
         assert_eq!(reason(&status, &standing), "node 2 refuses it: so it is");
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongNode));
         assert!(reason(&status, &standing).starts_with("node 2 says that node 1 is no member: if it was removed"));
         standing.refusals.insert(NodeId(3), refusal(CloseCode::WrongIncarnation));
-        let lost = "node 3 knows node 1 with another data directory (is its disk mounted?). If that is lost: `raft-node member remove 1`, move its data directory aside";
+        let lost = "node 3 knows node 1 with another data directory (is its disk mounted?). If that is lost: `remove 1`, move its data directory aside";
         assert!(reason(&status, &standing).starts_with(lost));
         status.leader = Some(NodeId(2));
         assert_eq!(reason(&status, &standing), "", "the others suffice");
@@ -275,12 +292,12 @@ mod tests {
         let mut standing = Standing::default();
         let refusal = |code| Refusal { code, reason: String::new() };
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongNode));
-        let reason = not_ready(&status, &SnapshotStats::default(), &standing, StartedAs::Program).unwrap();
-        assert!(reason.starts_with("it belongs to no cluster yet: `raft-node member add 1 ADDRESS`"), "{reason}");
-        assert!(reason.contains("`raft-node new-cluster") && !reason.contains("member remove"), "{reason}");
+        let reason = not_ready(&status, &SnapshotStats::default(), &standing, &Commands).unwrap();
+        assert!(reason.starts_with("it belongs to no cluster yet: `add 1 ADDRESS`"), "{reason}");
+        assert!(!reason.contains("remove"), "{reason}");
         standing.refusals.insert(NodeId(2), refusal(CloseCode::WrongIncarnation));
-        let reason = not_ready(&status, &SnapshotStats::default(), &standing, StartedAs::Program).unwrap();
-        assert!(reason.ends_with("`raft-node member remove 1`, then `raft-node member add 1 ADDRESS`"), "{reason}");
+        let reason = not_ready(&status, &SnapshotStats::default(), &standing, &Commands).unwrap();
+        assert!(reason.ends_with("`remove 1`, then `add 1 ADDRESS`"), "{reason}");
     }
 
     #[test]
@@ -291,7 +308,7 @@ mod tests {
         assert_eq!(
             reason(&status),
             "it stands for election in term 0; no majority of the voters answers: it waits for 2, 3. \
-             If their disks are lost for good: `raft-node recover`"
+             If their disks are lost for good: `recover`"
         );
         status.votes.insert(NodeId(3), false);
         assert_eq!(reason(&status), "it stands for election in term 0");
@@ -300,7 +317,7 @@ mod tests {
         status.membership = Membership::of_voters([2, 3].map(NodeId)).into();
         assert!(reason(&status).contains("no member"));
         status.membership = Membership::default().into();
-        assert!(reason(&status).contains("raft-node member add 1"));
+        assert!(reason(&status).contains("add 1"));
     }
 
     #[test]
@@ -310,7 +327,7 @@ mod tests {
         assert_eq!(reason(&status), "");
         let incoming = SnapshotStats { incoming: [(NodeId(2), (1, 4))].into(), ..SnapshotStats::default() };
         assert_eq!(
-            not_ready(&status, &incoming, &Standing::default(), StartedAs::Program).unwrap(),
+            not_ready(&status, &incoming, &Standing::default(), &Commands).unwrap(),
             "it gets a snapshot from node 2"
         );
         status.commit_index.0 = status.applied_index.0 + BACKLOG + 5;
@@ -323,7 +340,7 @@ mod tests {
 
     #[test]
     fn while_the_voters_change_it_takes_two_majorities() {
-        const LOST: &str = ". If their disks are lost for good: `raft-node recover`";
+        const LOST: &str = ". If their disks are lost for good: `recover`";
         let mut status = status();
         let change = MembershipChange::new().remove(NodeId(2)).remove(NodeId(3));
         let change = change.voter(NodeId(4)).voter(NodeId(5)).identity(NodeId(4), 4).identity(NodeId(5), 5);

@@ -405,7 +405,7 @@ impl Service {
         metrics.insert(LAST_TERM.to_owned(), status.last_log.term.0);
         let transfers = raft.metrics().snapshots.snapshot();
         let standing = readiness::standing(raft);
-        let not_ready = readiness::not_ready(status, &transfers, &standing, raft.started_as());
+        let not_ready = readiness::not_ready(status, &transfers, &standing, raft.advice());
         let reasons = [(self.not_ready)(), readiness::lost_entries(raft), not_ready];
         let foundings = raft.foundings();
         if let Some(id) = foundings.own().borrow().id() {

@@ -220,8 +220,8 @@ impl FileReader {
         FileReader::read(file, path)
     }
 
-    /// Like [`open`](Self::open), for a backup. One that was fetched through etcd's API is filled up with zeros to a
-    /// multiple of [`BLOCK`] bytes, and ends with a hash for `etcdctl`. Our own checksums cover all that counts.
+    /// Like [`open`](Self::open), for a backup. One that a client has downloaded may be filled up with zeros to a
+    /// multiple of [`BLOCK`] bytes, and end with a hash for that client. Our own checksums cover all that counts.
     pub(crate) fn open_backup(path: &Path) -> Result<Self, SnapshotFileError> {
         // Before it is opened, which waits for the writer of a named pipe.
         if path.metadata().is_ok_and(|file| !file.is_file()) {

@@ -15,7 +15,7 @@ use super::inbox::{Inbox, News};
 use crate::base::damage::Damage;
 use crate::base::divergence::Divergence;
 use crate::base::error::{Fatal, StartError};
-use crate::base::layout::{self, LOG, MARK, SNAPSHOTS};
+use crate::base::layout::{self, LOG, Layout, MARK, SNAPSHOTS};
 use crate::snapshot::names::{kind_of, sync_dir};
 
 /// Time between two checks that the directory is still there.
@@ -31,17 +31,27 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// [`StartError::Damaged`] or [`StartError::Diverged`] if that is on record there, [`StartError::Storage`] if an older
 /// copy was written over newer files, or [`StartError::DataDir`].
 pub fn prepare_data_dir(dir: &Path) -> Result<(), StartError> {
-    Divergence::check(dir)?;
-    Damage::check(dir)?;
-    // Here, because a state machine that opens its own older files deletes the newer ones.
-    Store::check_unmixed(&dir.join(LOG), &dir.join(MARK))?;
-    create(dir).map_err(|source| StartError::DataDir { dir: dir.to_owned(), source })?;
-    let mut names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    if names.all(|name| name.to_str().is_some_and(layout::is_known)) {
-        make_private(dir);
+    Layout::default().prepare(dir)
+}
+
+impl Layout {
+    /// As [`prepare_data_dir`], which takes the files of this layout for files of others.
+    ///
+    /// # Errors
+    /// As for [`prepare_data_dir`].
+    pub fn prepare(self, dir: &Path) -> Result<(), StartError> {
+        Divergence::check(dir)?;
+        Damage::check(dir)?;
+        // Here, because a state machine that opens its own older files deletes the newer ones.
+        Store::check_unmixed(&dir.join(LOG), &dir.join(MARK))?;
+        create(dir).map_err(|source| StartError::DataDir { dir: dir.to_owned(), source })?;
+        let mut names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
+        if names.all(|name| self.names().any(|known| name == known)) {
+            make_private(dir);
+        }
+        layout::folders().for_each(|name| make_private(&dir.join(name)));
+        Ok(())
     }
-    layout::folders().for_each(|name| make_private(&dir.join(name)));
-    Ok(())
 }
 
 /// It holds votes, so it must survive a power failure.
@@ -209,6 +219,8 @@ mod tests {
         }
         assert_eq!([mode(&new), mode(&old), mode(&old.join("kv")), mode(&shared.join("kv"))], [0o700; 4]);
         assert_eq!(mode(&shared), 0o755);
+        Layout { kept: &["notes.txt"], ..Layout::default() }.prepare(&shared).unwrap();
+        assert_eq!(mode(&shared), 0o700);
     }
 
     #[test]
@@ -222,7 +234,7 @@ mod tests {
         let ways: [fn(&Path); 4] = [
             |log| fs::remove_dir_all(log).unwrap(),
             |log| fs::rename(log, log.with_extension("old")).unwrap(),
-            |log| fs::rename(log.join("000004.log"), log.join("etcd.log")).unwrap(),
+            |log| fs::rename(log.join("000004.log"), log.join("other.log")).unwrap(),
             |log| {
                 fs::remove_dir_all(log).and_then(|()| fs::create_dir(log)).unwrap();
                 fs::write(log.join("000004.log"), "a copy").unwrap();

@@ -8,11 +8,10 @@ use raft_core::NodeId;
 use raft_node::client::ClientConfig;
 use raft_node::config::flags::{Variables, read_text};
 use raft_node::config::{ClientFile, ConfigError, NodeConfig, Overrides};
-use raft_node_runtime::layout;
 
 use super::file::Format;
 use crate::cli::{ClientArgs, OfflineArgs, commands};
-use crate::daemon::{refuse_etcd_data, refuse_replica, stopped};
+use crate::daemon::{layout, refuse_etcd_data, refuse_replica, stopped};
 
 const CLIENT_FILE: &str = "RAFT_CLIENT_CONFIG";
 

@@ -12,13 +12,14 @@ use raft_core::{LogIndex, NodeId, SnapshotMeta};
 use raft_node::kv::{KvIdentity, KvOptions, KvStore};
 use raft_node::{Damage, Divergence, Raft, Replies, StateMachine as _};
 use raft_node_cluster::monitoring::Disk;
-use raft_node_runtime::{Reserve, View, layout};
+use raft_node_runtime::{Reserve, View};
 use raft_storage::{Engine, StoreOptions};
 
 use super::file::{Saved, Target, may_be_old};
 use super::origin::Directory;
 use crate::cli::progress::{Amount, Progress, SNAPSHOT};
 use crate::cli::scratch::Scratch;
+use crate::daemon::layout;
 use crate::daemon::stopped::is_running;
 
 /// Saves the state after the node's whole log. That has all acknowledged writes only if the node is the only voter.

@@ -19,11 +19,11 @@ use raft_node_cluster::repair::Repair;
 use raft_node_etcd::files::{DATABASE, Database, Directory, FOLDER, SNAP, V2Keys, WAL};
 use raft_node_etcd::url::{address_of, has_https};
 use raft_node_runtime::Raise;
-use raft_node_runtime::layout::{CONVERTING, IDENTITY, KEPT_FOR_ETCD};
 
 use super::data_dir::{is_mount_point, made_by_conversion, sync};
 use super::identity::{DEFAULT_ADDRESS, Identity};
 use super::placeholder;
+use crate::daemon::layout::{CONVERTING, IDENTITY, KEPT_FOR_ETCD};
 use crate::daemon::{schemes, stopped};
 
 const THROUGH_A_SNAPSHOT: &str = "run `etcdctl snapshot save FILE` against etcd, and stop all members. On each, move the \

@@ -10,12 +10,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 use raft_node_etcd::files::{DATABASE, Directory, FOLDER};
-use raft_node_runtime::layout;
 use raft_storage::Engine;
 
 use super::identity::Identity;
 use super::placeholder;
-use crate::daemon::founding;
+use crate::daemon::{founding, layout};
 
 /// What a start finds in its data directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -107,7 +106,8 @@ pub(super) fn classify(dir: &Path) -> Result<DataDir> {
 
 /// The names that a conversion makes, and deletes if it is undone.
 pub(super) fn made_by_conversion() -> impl Iterator<Item = &'static str> {
-    layout::set_aside()
+    layout::LAYOUT
+        .set_aside()
         .chain([layout::IDENTITY, layout::IDENTITY_UNFINISHED])
         .chain([layout::PEER_SCHEMES, layout::PEER_SCHEMES_UNFINISHED])
 }

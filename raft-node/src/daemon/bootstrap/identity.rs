@@ -13,9 +13,10 @@ use raft_core::NodeId;
 use raft_net::durable;
 use raft_node::config::NodeConfig;
 use raft_node_etcd::url::{hash, member_id};
-use raft_node_runtime::layout::IDENTITY;
 use raft_node_runtime::small_file;
 use serde::{Deserialize, Serialize};
+
+use crate::daemon::layout::IDENTITY;
 
 /// The address in etcd's default peer URL.
 pub(crate) const DEFAULT_ADDRESS: &str = "localhost:2380";

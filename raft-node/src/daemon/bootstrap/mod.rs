@@ -28,7 +28,7 @@ pub(crate) use self::convert::ShowProgress;
 use self::data_dir::DataDir;
 pub(crate) use self::identity::{DEFAULT_ADDRESS, Identity};
 use super::node::check_certificates;
-use super::{founding, schemes, stopped};
+use super::{founding, layout, schemes, stopped};
 
 /// Returns the settings with the node's id, cluster and peers, and with the folder of its files as the data directory.
 /// `is_restart`: the process has started itself again, for a repair, and so `--force-new-cluster` does not apply.
@@ -43,7 +43,7 @@ pub(crate) async fn prepare(
     // A wrong certificate must not leave a cluster founded, or etcd's data converted.
     check_certificates(&config)?;
     if !dir.is_dir() {
-        raft_node::prepare_data_dir(&dir)?;
+        layout::prepare(&dir)?;
     }
     let _lock = lock(&dir)?;
     // Several data directories may have a link to one folder.
@@ -153,7 +153,7 @@ async fn begin(config: &NodeConfig, drop_in: &DropIn) -> Result<Identity> {
     if !others.is_empty() {
         drop_in.peer_trust.check().map_err(anyhow::Error::msg)?;
     }
-    raft_node::prepare_data_dir(dir).map_err(|error| stopped::explain(config, error))?;
+    layout::prepare(dir).map_err(|error| stopped::explain(config, error))?;
     let mut known = drop_in.initial_schemes.clone();
     let identity = if drop_in.joins && !drop_in.forces_new_cluster {
         let join::Found { identity, has_only_https, .. } = join::ask_members(config, drop_in, others).await?;

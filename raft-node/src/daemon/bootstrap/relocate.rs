@@ -14,11 +14,11 @@ use anyhow::{Context as _, Result, ensure};
 use raft_net::durable;
 use raft_node_cluster::repair;
 use raft_node_etcd::files::FOLDER;
-use raft_node_runtime::layout::{self, IDENTITY, MEMBER, MOVING};
 use raft_node_runtime::{founding, move_own};
 
 use super::data_dir::{is_mount_point, sync};
 use super::placeholder;
+use crate::daemon::layout::{self, IDENTITY, MEMBER, MOVING};
 use crate::daemon::stopped;
 
 /// The name of the folder until the file `member` is out of its way.

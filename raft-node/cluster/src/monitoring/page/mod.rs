@@ -13,7 +13,7 @@ use std::time::{Instant, SystemTime};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_node_api::protocol::NodeStatus;
-use raft_node_runtime::{Metrics, StartedAs};
+use raft_node_runtime::{Advice, Metrics};
 
 use self::html::Frame;
 pub(super) use self::recent::RECORD_EVERY;
@@ -55,14 +55,14 @@ impl Page {
     pub(super) async fn render(
         &self,
         own: Result<NodeStatus, String>,
-        started_as: StartedAs,
+        advice: &'static dyn Advice,
         query: Option<&str>,
     ) -> String {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         let frame = Frame { cluster: &self.cluster, id: self.id, now, is_paused: query == Some(html::PAUSED) };
         match own {
             Ok(own) => {
-                let survey = self.surveyor.survey(own, started_as).await;
+                let survey = self.surveyor.survey(own, advice).await;
                 frame.of_cluster(&survey, &self.recent.lock().charts(Instant::now()))
             }
             Err(why) => frame.without_status(&why),

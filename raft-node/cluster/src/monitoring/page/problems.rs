@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 
 use raft_core::NodeId;
 use raft_node_api::protocol::NodeStatus;
-use raft_node_runtime::StartedAs;
+use raft_node_runtime::Advice;
 
 use super::survey::Survey;
 use super::words::{self, counter};
@@ -59,11 +59,16 @@ pub(super) fn find(survey: &Survey, now: u64) -> Vec<Problem> {
         }
         found.extend(behind(survey, id));
         if let Ok(it) = answer {
-            let way = survey.started_as;
-            let own =
-                [differs(it, way), repair(it, way, now), not_ready(survey, it), disk(it), certificate(it, way, now)];
+            let advice = survey.advice;
+            let own = [
+                differs(it, advice),
+                repair(it, advice, now),
+                not_ready(survey, it),
+                disk(it),
+                certificate(it, advice, now),
+            ];
             found.extend(own.into_iter().flatten());
-            found.extend(port_certificate(it, way, now));
+            found.extend(port_certificate(it, advice, now));
             found.extend(clock(it));
         }
     }
@@ -93,7 +98,7 @@ fn no_leader(survey: &Survey) -> Option<Problem> {
             "An election needs {} of the {all} voters, and this node finds {running}. Start the others, or check the \
              network. Only if their disks are lost for good, use {}.",
             all / 2 + 1,
-            survey.started_as.recover()
+            survey.advice.recover()
         )
     };
     Some(Problem::critical(None, "No node that answers knows a leader, so none of them takes writes.".into(), remedy))
@@ -105,7 +110,7 @@ fn two_voters(survey: &Survey) -> Option<Problem> {
         severity: Severity::Warning,
         node: None,
         what: "The cluster has only two voters. If either fails, writes stop.".to_owned(),
-        remedy: format!("Unless a third one is being repaired, add one with {}.", survey.started_as.add_member("ID")),
+        remedy: format!("Unless a third one is being repaired, add one with {}.", survey.advice.add_member(&"ID")),
     })
 }
 
@@ -116,12 +121,7 @@ fn no_answer(survey: &Survey, id: NodeId) -> Problem {
     }
     let (running, all) = survey.voters();
     let margin = if running == all / 2 + 1 && running < all { " If another voter fails, writes stop." } else { "" };
-    let replace = match survey.started_as {
-        StartedAs::Program => {
-            format!(" If its disk is lost, give it a new one and run `raft-node member replace {id}`.")
-        }
-        way => format!(" If its disk is lost: {}.", way.replace(id)),
-    };
+    let replace = format!(" {}", survey.advice.if_disk_is_lost(id));
     let remedy = format!(
         "Start it, or check the network. If it has stopped by itself, the last line of its log says why.{}",
         // That takes a leader.
@@ -146,17 +146,17 @@ fn behind(survey: &Survey, id: NodeId) -> Option<Problem> {
     Some(Problem::warning(id, format!("Node {id} does not keep up with the leader: {}.", lacks(&lag)), remedy))
 }
 
-fn differs(status: &NodeStatus, way: StartedAs) -> Option<Problem> {
+fn differs(status: &NodeStatus, advice: &dyn Advice) -> Option<Problem> {
     let id = status.node;
     let what = format!("Node {id} has applied other entries than {}.", words::differing(status)?);
     let remedy = format!(
         "Delete nothing: each side may have the only copy of acknowledged writes. {} shows the nodes that differ.",
-        way.verify()
+        advice.verify()
     );
     Some(Problem::critical(Some(id), what, remedy))
 }
 
-fn repair(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
+fn repair(status: &NodeStatus, advice: &dyn Advice, now: u64) -> Option<Problem> {
     let (id, finished) = (status.node, counter(status, "repair.finished"));
     if counter(status, "repair.running") > 0 {
         let what = format!("Node {id} has found damage, and is being rebuilt from the others.");
@@ -166,7 +166,7 @@ fn repair(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
     let remedy = format!(
         "Its log says what was damaged. Check its disk, and delete the files that it has set aside once {} shows no \
          difference.",
-        way.verify()
+        advice.verify()
     );
     (finished > 0 && now.saturating_sub(finished) < REPAIRED_LATELY).then(|| Problem::warning(id, what, remedy))
 }
@@ -195,32 +195,17 @@ fn clock(status: &NodeStatus) -> Option<Problem> {
     Some(Problem::warning(id, what, remedy))
 }
 
-fn certificate(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
+fn certificate(status: &NodeStatus, advice: &dyn Advice, now: u64) -> Option<Problem> {
     let id = status.node;
     let what = format!("The certificate of node {id} {}.", words::certificate(status, now)?);
-    let remedy = renewal(way, &format!("raft-node cert node --ca DIR --id {id} --out new"));
+    let remedy = advice.renew_certificate(id);
     (counter(status, "certificate.expires") < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
 }
 
-fn port_certificate(status: &NodeStatus, way: StartedAs, now: u64) -> Option<Problem> {
+fn port_certificate(status: &NodeStatus, advice: &dyn Advice, now: u64) -> Option<Problem> {
     let id = status.node;
     let end = *status.metrics.get("etcd.certificate.expires")?;
     let what = format!("The certificate of the etcd port of node {id} {}.", words::expiry(end, now));
-    let remedy = renewal(way, "raft-node cert etcd --ca DIR --host HOST --out new");
+    let remedy = advice.renew_port_certificate(id);
     (end < now + EXPIRES_SOON).then(|| Problem::warning(id, what, remedy))
-}
-
-/// How to renew a certificate. `command` makes one with the program's own authority.
-fn renewal(way: StartedAs, command: &str) -> String {
-    match way {
-        StartedAs::Program => {
-            format!("Make a new one with `{command}`, and replace its two files. It needs no restart.")
-        }
-        StartedAs::Etcd => {
-            "Have its authority issue a new one, and replace its two files. It needs no restart.".to_owned()
-        }
-        StartedAs::Library | StartedAs::Replica => {
-            "Have its authority issue a new one, and pass that to `renewed_tls`.".to_owned()
-        }
-    }
 }

@@ -9,7 +9,7 @@ use raft_core::NodeId;
 use raft_net::TlsIdentity;
 use raft_node_api::protocol::{Lag, NodeStatus};
 use raft_node_client::Forwarder;
-use raft_node_runtime::StartedAs;
+use raft_node_runtime::Advice;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
@@ -28,8 +28,8 @@ type Answers = BTreeMap<NodeId, Result<NodeStatus, String>>;
 pub(super) struct Survey {
     pub(super) own: NodeStatus,
     pub(super) others: Answers,
-    /// How this node was started. The others are taken to be started in the same way.
-    pub(super) started_as: StartedAs,
+    /// That of this node. The others are taken to be started in the same way.
+    pub(super) advice: &'static dyn Advice,
 }
 
 impl Survey {
@@ -87,7 +87,7 @@ impl Surveyor {
         Surveyor { tls, last: Arc::default() }
     }
 
-    pub(super) async fn survey(&self, own: NodeStatus, started_as: StartedAs) -> Survey {
+    pub(super) async fn survey(&self, own: NodeStatus, advice: &'static dyn Advice) -> Survey {
         let others = own.members.iter().filter(|(id, _)| **id != own.node);
         let addresses: BTreeMap<_, _> = others.map(|(id, member)| (*id, member.address.clone())).collect();
         let tls = self.tls.borrow().clone();
@@ -103,7 +103,7 @@ impl Surveyor {
             answers
         });
         // It fails only when the process ends.
-        Survey { own, others: asking.await.unwrap_or_default(), started_as }
+        Survey { own, others: asking.await.unwrap_or_default(), advice }
     }
 }
 

@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use raft_core::NodeId;
 use raft_node_api::protocol::{Lag, Member, NodeStatus};
-use raft_node_runtime::StartedAs;
 
 use super::html::Frame;
 use super::problems::{self, Severity};
@@ -25,11 +24,7 @@ fn healthy() -> Survey {
         lags: [1, 3].into_iter().filter(|_| id == 2).map(|id| (NodeId(id), Lag::default())).collect(),
         ..NodeStatus::default()
     };
-    Survey {
-        own: status(1),
-        others: [2, 3].map(|id| (NodeId(id), Ok(status(id)))).into(),
-        started_as: StartedAs::Program,
-    }
+    Survey { own: status(1), others: [2, 3].map(|id| (NodeId(id), Ok(status(id)))).into(), advice: Default::default() }
 }
 
 fn node(survey: &mut Survey, id: u64) -> &mut NodeStatus {
@@ -58,9 +53,13 @@ fn counters_are_put_into_words_and_only_bad_ones_are_problems() {
         (&disk(200), "200 MiB of 1024 MiB free", None),
         (&disk(199), "199 MiB of 1024 MiB free", Some("Node 3 is short of space")),
         (&[("certificate.expires", NOW + 15 * 86_400)], "expires in 15 days", None),
-        (&[("certificate.expires", NOW + 13 * 86_400)], "expires in 13 days", Some("--id 3")),
+        (
+            &[("certificate.expires", NOW + 13 * 86_400)],
+            "expires in 13 days",
+            Some("node 3 expires in 13 days. Have its authority"),
+        ),
         (&[("certificate.expires", NOW - 7200)], "expired 2 h ago", Some("node 3 expired 2 h ago")),
-        (&[("etcd.certificate.expires", NOW + 13 * 86_400)], "expires in 13 days", Some("cert etcd")),
+        (&[("etcd.certificate.expires", NOW + 13 * 86_400)], "expires in 13 days", Some("etcd port of node 3")),
         (&[("scrub.bytes", 20 << 20)], "under way, 20 MiB read", None),
         (&[("scrub.finished", NOW - 600)], "finished 10 min ago", None),
         (&[("digest.index", 7), ("digest.uncompared_peers", 1)], "entry 7; not compared with 1 node", None),

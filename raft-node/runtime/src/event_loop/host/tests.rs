@@ -85,7 +85,7 @@ async fn with_host_on<R: Send + 'static>(
         applier_threads: 1,
         timings: None,
         snapshot_rate: 0,
-        started_as: crate::StartedAs::default(),
+        advice: Default::default(),
     };
     let (sender, outcome) = channel();
     let begin = move |host: &mut Host<MemoryTransport>, _: Ends| -> Result<(), StartError> {

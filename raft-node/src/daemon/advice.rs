@@ -1,0 +1,143 @@
+//! The commands that the node's messages advise. They depend on the way in which the program was started.
+
+use std::fmt::Display;
+
+use raft_core::NodeId;
+use raft_node::config::NodeConfig;
+use raft_node_runtime::Advice;
+
+/// For a node that `raft-node serve` has started.
+const NATIVE: &dyn Advice = &Native;
+/// For a node that is started in place of etcd.
+pub(super) const AS_ETCD: &dyn Advice = &AsEtcd;
+
+/// The advice for the node with these settings.
+pub(super) fn of(config: &NodeConfig) -> &'static dyn Advice {
+    if config.drop_in.is_some() { AS_ETCD } else { NATIVE }
+}
+
+struct Native;
+
+impl Advice for Native {
+    fn add_member(&self, id: &dyn Display) -> String {
+        format!("`raft-node member add {id} ADDRESS`")
+    }
+
+    fn join(&self, id: NodeId) -> String {
+        format!("move its data directory aside, start it with --join, then {}", self.add_member(&id))
+    }
+
+    fn remove_member(&self, id: NodeId) -> String {
+        format!("`raft-node member remove {id}`")
+    }
+
+    fn if_disk_is_lost(&self, id: NodeId) -> String {
+        format!("If its disk is lost, give it a new one and run `raft-node member replace {id}`.")
+    }
+
+    fn ask_for_cluster(&self) -> &'static str {
+        "run `raft-node new-cluster --config FILE`"
+    }
+
+    /// Joining is the default here, so the operator may have meant to begin a cluster.
+    fn awaits_cluster(&self, id: NodeId) -> String {
+        format!(
+            "it belongs to no cluster yet: {} adds it to one (or is its disk not mounted?). To begin a new cluster with \
+             its `[peers]`, {} for each of them, and restart them",
+            self.add_member(&id),
+            self.ask_for_cluster()
+        )
+    }
+
+    fn recover(&self) -> &'static str {
+        "`raft-node recover`"
+    }
+
+    fn verify(&self) -> &'static str {
+        "`raft-node verify`"
+    }
+
+    fn renew_certificate(&self, id: NodeId) -> String {
+        renew_with(&format!("raft-node cert node --ca DIR --id {id} --out new"))
+    }
+
+    fn renew_port_certificate(&self, _id: NodeId) -> String {
+        renew_with("raft-node cert etcd --ca DIR --host HOST --out new")
+    }
+}
+
+fn renew_with(command: &str) -> String {
+    format!("Make a new one with `{command}`, and replace its two files. It needs no restart.")
+}
+
+struct AsEtcd;
+
+impl Advice for AsEtcd {
+    fn name(&self, id: NodeId) -> String {
+        format!("member {:x}", id.0)
+    }
+
+    fn add_member(&self, _id: &dyn Display) -> String {
+        "`etcdctl member add`".to_owned()
+    }
+
+    fn keeps_ids(&self) -> bool {
+        false
+    }
+
+    fn join(&self, _id: NodeId) -> String {
+        "move its data directory aside, run `etcdctl member add`, and start it with the flags that this prints"
+            .to_owned()
+    }
+
+    fn remove_member(&self, id: NodeId) -> String {
+        format!("`etcdctl member remove {:x}`", id.0)
+    }
+
+    fn ask_for_cluster(&self) -> &'static str {
+        "run `raft-node new-cluster --data-dir DIR`"
+    }
+
+    fn recover(&self) -> &'static str {
+        "`--force-new-cluster`"
+    }
+
+    fn verify(&self) -> &'static str {
+        "`etcdctl endpoint hashkv --cluster`"
+    }
+
+    fn renew_certificate(&self, _id: NodeId) -> String {
+        "Have its authority issue a new one, and replace its two files. It needs no restart.".to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_names_only_the_commands_of_its_own_start_and_never_an_emptied_directory() {
+        let id = NodeId(26);
+        for (advice, own, other) in [(NATIVE, "raft-node ", "etcdctl "), (AS_ETCD, "etcdctl ", "raft-node ")] {
+            let all = [
+                advice.replace(id),
+                advice.if_disk_is_lost(id),
+                advice.awaits_cluster(id),
+                advice.recover().into(),
+                advice.verify().into(),
+                advice.renew_port_certificate(id),
+            ]
+            .join(" ");
+            assert!(all.contains(own) && !all.contains(other), "{all}");
+            assert!(
+                !["Raft::", "Builder::", "renewed_tls", "join(true)"].iter().any(|call| all.contains(call)),
+                "{all}"
+            );
+            assert!(all.contains("move its data directory aside") && !all.contains("empty"), "{all}");
+        }
+        assert_eq!(AS_ETCD.remove_member(id), "`etcdctl member remove 1a`");
+        assert!(NATIVE.awaits_cluster(id).contains("`raft-node new-cluster"));
+        assert!(NATIVE.renew_certificate(id).contains("--id 26"));
+        assert!(NATIVE.renew_port_certificate(id).contains("cert etcd"));
+    }
+}
