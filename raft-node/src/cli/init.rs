@@ -15,7 +15,7 @@ use raft_node::config::flags::{is_same_address, parse_listen_address, parse_peer
 
 use super::templates::{CLIENT, Templates};
 use super::{AuthorityArgs, CertCommand, Done, OutArgs, cert, output, parse_days, values};
-use crate::daemon::founding;
+use crate::daemon::new_cluster;
 
 const JOIN: &str = "\
 # With an empty data directory the node waits to be added, unless the file NEW_CLUSTER is in there.
@@ -145,9 +145,9 @@ fn write(
         let dir = folder(&format!("node-{id}"))?;
         cert::make(CertCommand::Node { authority: authority(), id, out: out(&dir) })?;
         copy_authority(&dir)?;
-        founding::mark(&folder(&format!("node-{id}/{}", founding::DATA_DIR))?)?;
+        new_cluster::mark(&folder(&format!("node-{id}/{}", new_cluster::DATA_DIR))?)?;
         let more = if is_tcp_port_free(address, etcd) { [JOIN, TCP].concat() } else { JOIN.to_owned() };
-        let mut text = templates.node(id, founding::DATA_DIR, listen(address)?, &more);
+        let mut text = templates.node(id, new_cluster::DATA_DIR, listen(address)?, &more);
         if let Some(address) = etcd.get(&id) {
             let own = values::parse_host(host_of(address)).map_err(anyhow::Error::msg)?;
             let local = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).into_iter().filter(|host| *host != own);

@@ -8,7 +8,7 @@ use raft_node::config::NodeConfig;
 use serde_json::json;
 
 use super::{Done, OfflineArgs, offline, output};
-use crate::daemon::{founding, layout, refuse_etcd_data, stopped};
+use crate::daemon::{layout, new_cluster, refuse_etcd_data, stopped};
 
 pub(super) fn run(args: &OfflineArgs) -> Result<Done> {
     offline::prepare(args)?;
@@ -20,7 +20,7 @@ pub(super) fn run(args: &OfflineArgs) -> Result<Done> {
     let stated = raft_node_runtime::founding::stored(&dir).with_context(|| format!("cannot read {}", dir.display()))?;
     ensure!(stated.id().is_none(), has_cluster(&dir));
     let file = dir.join(layout::NEW_CLUSTER);
-    founding::mark(&dir).with_context(|| format!("cannot write {}", file.display()))?;
+    new_cluster::mark(&dir).with_context(|| format!("cannot write {}", file.display()))?;
     if args.json {
         output::json(&json!({ "file": file.display().to_string() }))?;
         return Ok(Done::Ok);
@@ -48,7 +48,7 @@ fn checked_config(args: &OfflineArgs) -> Result<NodeConfig> {
         "`[peers]` must name every node with which the cluster begins, node {} included",
         config.id
     );
-    if founding::has_log(&config) && !stopped::is_running(&config.data_dir) {
+    if new_cluster::has_log(&config) && !stopped::is_running(&config.data_dir) {
         let survivor = stopped::node(&config, stopped::store(&config)?)?.survivor();
         let survivor = survivor.map_err(|error| stopped::explain(&config, error))?;
         ensure!(survivor.status().last_log.index == LogIndex::ZERO, has_cluster(&config.data_dir));

@@ -19,7 +19,7 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use super::etcd_log::WithEtcdFields;
 use super::settings::Settings;
 use super::{Done, ServeArgs, limits, offline, output, parent};
-use crate::daemon::{self, End, founding, signals};
+use crate::daemon::{self, End, new_cluster, signals};
 
 /// The variable that a process sets when it starts itself again.
 const RESTARTED: &str = "RAFT_REPAIR_RESTART";
@@ -39,7 +39,7 @@ pub(super) fn run(args: ServeArgs) -> Result<Done> {
         format!("{file}RAFT_NODE_LOG_LEVEL, or --log-level")
     })?;
     if let Some(file) = file.as_ref().filter(|_| !join) {
-        founding::check_place(file, &config)?;
+        new_cluster::check_place(file, &config)?;
     }
     if check {
         return report(&config);
@@ -88,7 +88,7 @@ fn report(config: &NodeConfig) -> Result<Done> {
     if data_dir.ancestors().find(|path| path.exists()).is_some_and(|path| !path.is_dir()) {
         bail!("the data directory cannot be {dir}: a file is in the way");
     }
-    let start = if founding::has_log(config) && !data_dir.join(NEW_CLUSTER).exists() {
+    let start = if new_cluster::has_log(config) && !data_dir.join(NEW_CLUSTER).exists() {
         "go on with the data that it has".to_owned()
     } else if config.join {
         "wait to be added to a cluster (`raft-node new-cluster` lets it begin one)".to_owned()

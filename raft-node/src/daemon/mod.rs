@@ -8,7 +8,7 @@ mod errors;
 pub(crate) mod layout;
 pub(crate) mod signals;
 
-pub(crate) mod founding;
+pub(crate) mod new_cluster;
 mod schemes;
 
 mod certificates;

@@ -27,7 +27,7 @@ use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
-use super::{advice, damage, founding, layout, survivor};
+use super::{advice, damage, layout, new_cluster, survivor};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
 
@@ -37,7 +37,7 @@ pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -
     refuse_etcd_data(&config)?;
     config.tcp = listens_on_tcp(&config)?;
     if joins {
-        founding::unmark(&config.data_dir)?;
+        new_cluster::unmark(&config.data_dir)?;
     }
     let serve = async |config, signals, repair| Box::pin(serve(config, signals, repair)).await;
     repair::around(config, signals, serve).await
@@ -286,7 +286,7 @@ async fn start(
     if let Some(told) = told.filter(|told| told.ip() == address.ip() && told.port() != address.port()) {
         tracing::warn!(%told, %address, "the others are told another port than the one where this node listens: see `advertise`, or its own entry in `[peers]`");
     }
-    if let Err(error) = founding::end_first_start(&data_dir) {
+    if let Err(error) = new_cluster::end_first_start(&data_dir) {
         raft.shutdown();
         // If the node has failed by itself, that is the cause.
         raft.stopped().await.context("the node has stopped")?;

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use super::application::KvApplication;
 use super::certificates::Certificates;
-use super::founding;
+use super::new_cluster;
 
 /// Made before the node starts, so that a port that is taken or a wrong certificate changes nothing.
 pub(super) struct Services {
@@ -77,7 +77,7 @@ impl Services {
         let (retention, election_timeout) = (config.history_retention, config.raft.election_timeout);
         let duties = Duties {
             url: None,
-            founded: !config.join && !founding::has_log(config),
+            founded: !config.join && !new_cluster::has_log(config),
             retention,
             kept_revisions: config.drop_in.as_ref().and_then(|drop_in| drop_in.kept_revisions),
             takes_native_clients: config.drop_in.is_none(),

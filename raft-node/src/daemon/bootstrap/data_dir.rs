@@ -14,7 +14,7 @@ use raft_storage::Engine;
 
 use super::identity::Identity;
 use super::placeholder;
-use crate::daemon::{founding, layout};
+use crate::daemon::{layout, new_cluster};
 
 /// What a start finds in its data directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -121,7 +121,7 @@ fn of_node(dir: &Path, files: &Path, has_database: bool) -> Result<DataDir> {
     let has_data = has_data(files);
     let mut kept = [files, dir].into_iter().map(|place| place.join(layout::KEPT_FOR_ETCD));
     Ok(match Identity::read(files)? {
-        Some(identity) if has_data || !founding::is_marked(files) => {
+        Some(identity) if has_data || !new_cluster::is_marked(files) => {
             DataDir::OfMember { identity, lacks_database: has_data && !has_database }
         }
         None if has_data => DataDir::WithoutIdentity,

@@ -28,7 +28,7 @@ pub(crate) use self::convert::ShowProgress;
 use self::data_dir::DataDir;
 pub(crate) use self::identity::{DEFAULT_ADDRESS, Identity};
 use super::node::check_certificates;
-use super::{founding, layout, schemes, stopped};
+use super::{layout, new_cluster, schemes, stopped};
 
 /// Returns the settings with the node's id, cluster and peers, and with the folder of its files as the data directory.
 /// `is_restart`: the process has started itself again, for a repair, and so `--force-new-cluster` does not apply.
@@ -97,7 +97,7 @@ pub(crate) async fn prepare(
         placeholder::write(&folder)?;
     }
     identity.apply(&mut config);
-    config.join = !founding::is_marked(&config.data_dir);
+    config.join = !new_cluster::is_marked(&config.data_dir);
     drop_in.has_begun_alone = identity.has_begun_alone;
     // etcd needs `--initial-advertise-peer-urls` only at the first start.
     if let Some(own) = identity.peers.get(&identity.id).filter(|_| drop_in.address == DEFAULT_ADDRESS) {
@@ -107,7 +107,7 @@ pub(crate) async fn prepare(
         }
     }
     drop_in.peer_urls = own_urls(&config, &drop_in)?;
-    let is_forced = drop_in.forces_new_cluster && founding::has_log(&config) && !is_restart;
+    let is_forced = drop_in.forces_new_cluster && new_cluster::has_log(&config) && !is_restart;
     config.drop_in = Some(drop_in);
     if is_forced {
         let config = config.clone();
@@ -161,10 +161,10 @@ async fn begin(config: &NodeConfig, drop_in: &DropIn) -> Result<Identity> {
             known.http.clear();
             known.has_https = true;
         }
-        founding::unmark(dir)?;
+        new_cluster::unmark(dir)?;
         identity
     } else {
-        founding::mark_first_start(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
+        new_cluster::mark_first_start(dir).with_context(|| format!("cannot write in {}", dir.display()))?;
         let identity = Identity::of_founder(&drop_in.address, others, &format!("token {}", drop_in.token));
         Identity { has_begun_alone: others.is_empty(), ..identity }
     };
