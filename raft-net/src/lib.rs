@@ -109,6 +109,8 @@ pub mod founding {
 }
 
 pub use quic::client::ClientEndpoint;
+#[doc(hidden)]
+pub use quic::config::NetSettings;
 pub use quic::config::{Limits, NetConfig};
 pub use quic::congestion::CongestionControl;
 pub use quic::endpoint::{Certificates, ClientConnection, QuicTransport};

@@ -7,7 +7,7 @@ use quinn::{ClientConfig, Connection};
 use raft_core::NodeId;
 use tokio::runtime::Handle;
 
-use crate::quic::config::Limits;
+use crate::quic::config::{Limits, NetSettings};
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{self, ANY_NODE, Dial};
 use crate::quic::endpoint::dialling;
@@ -54,6 +54,16 @@ impl ClientEndpoint {
         Self::open(tls, limits, ALPN_FORWARD)
     }
 
+    /// Like [`forwarding`](Self::forwarding), with all of a node's settings.
+    ///
+    /// # Errors
+    /// As for `new`.
+    #[doc(hidden)]
+    pub fn of_node(tls: &TlsIdentity, settings: NetSettings) -> Result<Self, NetError> {
+        let NetSettings { limits, congestion_control, tcp_at_once, tcp: _ } = settings;
+        Ok(ClientEndpoint { congestion_control, tcp_at_once, ..Self::forwarding(tls, limits)? })
+    }
+
     fn open(tls: &TlsIdentity, limits: Limits, alpn: &[u8]) -> Result<Self, NetError> {
         limits.check().map_err(|(key, reason)| NetError::Setting { key, reason })?;
         Handle::try_current().map_err(|_| NetError::NoRuntime)?;
@@ -93,6 +103,16 @@ impl ClientEndpoint {
     #[must_use]
     pub fn stating(self, founding: Stated) -> Self {
         ClientEndpoint { founding, ..self }
+    }
+
+    /// The same socket, for a node that forwards with another certificate on new connections.
+    ///
+    /// # Errors
+    /// The certificate is not usable.
+    #[doc(hidden)]
+    pub fn renewed(&self, tls: &TlsIdentity) -> Result<Self, NetError> {
+        let config = dialling(tls, &self.limits, self.congestion_control, ALPN_FORWARD)?;
+        Ok(ClientEndpoint { config, tls: tls.clone(), ..self.clone() })
     }
 
     /// The address of the socket.

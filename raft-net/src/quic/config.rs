@@ -88,6 +88,28 @@ impl NetConfig {
             tcp_at_once: false,
         }
     }
+
+    /// Takes over all of `settings`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_settings(self, settings: NetSettings) -> Self {
+        let NetSettings { limits, congestion_control, tcp, tcp_at_once } = settings;
+        NetConfig { limits, congestion_control, tcp, tcp_at_once, ..self }
+    }
+}
+
+/// The fields of [`NetConfig`] that apply to every connection of a node, also while the node is stopped.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct NetSettings {
+    /// See [`NetConfig::limits`].
+    pub limits: Limits,
+    /// See [`NetConfig::congestion_control`].
+    pub congestion_control: CongestionControl,
+    /// See [`NetConfig::tcp`].
+    pub tcp: bool,
+    /// See [`NetConfig::tcp_at_once`].
+    pub tcp_at_once: bool,
 }
 
 /// Sizes and times. The defaults are based on measurements.

@@ -16,7 +16,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::AbortHandle;
 
-use crate::quic::config::{Limits, NetConfig, with_first_windows};
+use crate::quic::config::{Limits, NetConfig, NetSettings, with_first_windows};
 use crate::quic::congestion::CongestionControl;
 use crate::quic::dial::{Dial, keep_dialling, keep_knocking};
 use crate::quic::endpoints::{Endpoints, Sockets};
@@ -85,6 +85,7 @@ pub(crate) struct Shared {
     accepting: Mutex<ServerConfig>,
     forwarding: bool,
     pub(crate) congestion_control: CongestionControl,
+    tcp: bool,
     tcp_at_once: bool,
     pub(crate) founding: founding::State,
     /// Notified when the addresses of the peers are those of a committed membership.
@@ -110,6 +111,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    pub(crate) fn settings(&self) -> NetSettings {
+        let Shared { congestion_control, tcp, tcp_at_once, .. } = *self;
+        NetSettings { limits: self.limits.clone(), congestion_control, tcp, tcp_at_once }
+    }
+
     /// What is needed to dial `link`'s peer once.
     pub(crate) fn dial(&self, link: &Link) -> Dial {
         let mut addresses: Vec<String> = Vec::new();
@@ -298,6 +304,7 @@ impl QuicTransport {
             tls: watch::Sender::new(tls),
             forwarding,
             congestion_control,
+            tcp,
             tcp_at_once,
             founding: founding::State::default(),
             addresses_committed: watch::Sender::default(),

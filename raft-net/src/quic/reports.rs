@@ -13,12 +13,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::Connection;
 use raft_core::NodeId;
+use tokio::sync::watch;
 
+use crate::quic::config::NetSettings;
 use crate::quic::endpoint::{Shared, speaks};
 use crate::quic::founding::Foundings;
 use crate::quic::link::Link;
 use crate::quic::tcp::is_tunnel;
-use crate::tls::identity::Protocol;
+use crate::tls::identity::{Protocol, TlsIdentity};
 
 /// Bytes of reports that a connection keeps in each direction. The oldest are dropped.
 pub(crate) const BUFFER: usize = 8 << 10;
@@ -38,6 +40,8 @@ pub struct Reports {
     shared: Weak<Shared>,
     topic: u8,
     last: Arc<Mutex<Last>>,
+    settings: Arc<NetSettings>,
+    tls: watch::Receiver<TlsIdentity>,
 }
 
 /// What has passed between this node and one peer, since that became a peer. Snapshots do not count.
@@ -71,6 +75,18 @@ impl Reports {
         links.into_iter().map(|(peer, link)| (peer, traffic(link))).collect()
     }
 
+    /// The transport's settings.
+    #[doc(hidden)]
+    pub fn settings(&self) -> &NetSettings {
+        &self.settings
+    }
+
+    /// The certificate that the transport uses, as it is renewed.
+    #[doc(hidden)]
+    pub fn tls(&self) -> watch::Receiver<TlsIdentity> {
+        self.tls.clone()
+    }
+
     /// The transport's handle for foundings.
     #[doc(hidden)]
     pub fn foundings(&self) -> Foundings {
@@ -87,7 +103,13 @@ impl Reports {
     }
 
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        Reports { shared: Arc::downgrade(shared), topic: DEFAULT_TOPIC, last: Arc::default() }
+        Reports {
+            shared: Arc::downgrade(shared),
+            topic: DEFAULT_TOPIC,
+            last: Arc::default(),
+            settings: Arc::new(shared.settings()),
+            tls: shared.tls.subscribe(),
+        }
     }
 
     /// Reports that neither replace those on other topics nor are taken for them.

@@ -185,6 +185,12 @@ impl fmt::Debug for TlsIdentity {
 }
 
 impl TlsIdentity {
+    /// Whether one is a copy of the other. Files that were loaded twice give two different identities.
+    #[doc(hidden)]
+    pub fn is_copy_of(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.key, &other.key) && Arc::ptr_eq(&self.secret_peers, &other.secret_peers)
+    }
+
     /// Loads the CA's certificates, our certificate (with intermediates, if any) and its key.
     ///
     /// The files are PEM, in any layout and with any text around the sections, or DER. One file may serve as `cert` and

@@ -3,25 +3,82 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use raft_core::{GroupId, NodeId};
 use raft_net::founding::Stated;
-use raft_net::{CongestionControl, TlsIdentity};
+use raft_net::{ClientEndpoint, NetSettings, Reports, TlsIdentity};
 use raft_node_api::protocol::{Request, Response};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::nodes::Nodes;
 use crate::search::Attempt;
 use crate::{Client, Error, Inner};
 
-/// How long connecting may take, and how long a node may be silent. A failover does not wait for this, because the
-/// caller hears of the election.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// How long a node may be silent. A failover does not wait for this, because the caller hears of the election.
+const SILENCE: Duration = Duration::from_secs(2);
+
+/// How a node calls other nodes: its network settings, its certificate and its founding id. Makes every [`Forwarder`].
+#[derive(Clone, Debug)]
+pub struct Dialler {
+    settings: NetSettings,
+    tls: watch::Receiver<TlsIdentity>,
+    founding: watch::Receiver<Stated>,
+}
+
+impl Dialler {
+    /// For a node that does not run, and has the certificate `tls`. It states no founding id.
+    pub fn new(settings: NetSettings, tls: TlsIdentity) -> Self {
+        Dialler { settings, tls: watch::channel(tls).1, founding: watch::channel(Stated::Nothing).1 }
+    }
+
+    /// For the running node whose transport has given these `reports`. It follows the transport's certificate and
+    /// founding id.
+    pub fn of_transport(reports: &Reports) -> Self {
+        Dialler { settings: reports.settings().clone(), tls: reports.tls(), founding: reports.foundings().own() }
+    }
+
+    /// The same, but it always states `founding`. Nodes that are bound to another id refuse it, and no node refuses
+    /// [`Stated::Nothing`].
+    #[must_use]
+    pub fn stating(&self, founding: Stated) -> Self {
+        Dialler { founding: watch::channel(founding).1, ..self.clone() }
+    }
+
+    /// A forwarder with a socket of its own, which knows no node yet. Must be called within a tokio runtime.
+    ///
+    /// # Errors
+    /// [`Error::Config`]: there is no socket to be had.
+    pub fn forwarder(&self) -> Result<Forwarder, Error> {
+        let tls = self.tls.borrow().clone();
+        let mut settings = self.settings.clone();
+        // A request waits for this dial, so it ends sooner than the dial of a peer: by default after 2 s.
+        let dial_timeout = settings.limits.handshake_timeout / 3 * 2;
+        settings.limits.handshake_timeout = dial_timeout;
+        let endpoint = ClientEndpoint::of_node(&tls, settings).map_err(|error| Error::Config(error.to_string()))?;
+        let client = client_of(Nodes::of_node(endpoint, dial_timeout, SILENCE));
+        let dialled = Dialled { client, tls, founding: Stated::Nothing };
+        Ok(Forwarder(Arc::new(Shared { dialler: self.clone(), dialled: Mutex::new(dialled) })))
+    }
+}
+
+fn client_of(nodes: Nodes) -> Client {
+    Client { inner: Arc::new(Inner::new(GroupId::FIRST, Arc::new(nodes), SILENCE, SILENCE, None, [])) }
+}
 
 /// The connections of a client, without its search for the leader: a node knows who leads. Clones share them.
 #[derive(Clone)]
-pub struct Forwarder {
+pub struct Forwarder(Arc<Shared>);
+
+struct Shared {
+    dialler: Dialler,
+    dialled: Mutex<Dialled>,
+}
+
+/// Connections that were all made with one certificate and one founding id.
+struct Dialled {
     client: Client,
-    algorithm: CongestionControl,
+    tls: TlsIdentity,
     founding: Stated,
 }
 
@@ -37,55 +94,28 @@ pub enum NoResponse {
 }
 
 impl Forwarder {
-    /// `tls` is a node's certificate. Must be called within a tokio runtime.
-    ///
-    /// # Errors
-    /// [`Error::Config`]: there is no socket to be had.
-    pub fn new(tls: &TlsIdentity) -> Result<Self, Error> {
-        Self::with_congestion_control(tls, CongestionControl::default())
-    }
-
-    /// Like [`new`](Self::new), with this congestion control for the requests.
-    ///
-    /// # Errors
-    /// As for `new`.
-    pub fn with_congestion_control(tls: &TlsIdentity, algorithm: CongestionControl) -> Result<Self, Error> {
-        let mut nodes = Nodes::new([].into(), tls, PATIENCE, PATIENCE)?;
-        nodes.set_congestion_control(algorithm);
-        Ok(Self::of(nodes, algorithm, Stated::Nothing))
-    }
-
-    fn of(nodes: Nodes, algorithm: CongestionControl, founding: Stated) -> Self {
-        let inner = Inner::new(GroupId::FIRST, Arc::new(nodes), PATIENCE, PATIENCE, None, []);
-        Forwarder { client: Client { inner: Arc::new(inner) }, algorithm, founding }
-    }
-
-    /// A new forwarder with the same settings, and another certificate. It knows no node yet.
-    ///
-    /// # Errors
-    /// As for [`new`](Self::new).
-    pub fn renewed(&self, tls: &TlsIdentity) -> Result<Self, Error> {
-        Ok(Self::with_congestion_control(tls, self.algorithm)?.stating(self.founding))
-    }
-
-    /// A new forwarder at the same port that states its node's `founding`, and so is refused by nodes of another. It knows
-    /// no node yet.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn stating(&self, founding: Stated) -> Self {
-        Self::of(self.client.inner.nodes.stating(founding), self.algorithm, founding)
-    }
-
-    /// What it states of its node's founding.
-    #[doc(hidden)]
-    pub fn founding(&self) -> Stated {
-        self.founding
+    /// The connections to use now. They are made anew when the certificate was renewed, and when the founding id has
+    /// changed, because the present ones may lead to nodes of another founding.
+    fn current(&self) -> Client {
+        let Shared { dialler, dialled } = &*self.0;
+        let mut dialled = dialled.lock();
+        let (tls, founding) = (dialler.tls.borrow(), *dialler.founding.borrow());
+        if founding.id() != dialled.founding.id() || !tls.is_copy_of(&dialled.tls) {
+            let nodes = &dialled.client.inner.nodes;
+            // Does not fail: the transport has accepted the certificate.
+            let endpoint = nodes.endpoint().renewed(&tls).unwrap_or_else(|_| nodes.endpoint().clone());
+            dialled.client = client_of(nodes.through(endpoint.stating(founding)));
+            dialled.tls = tls.clone();
+            dialled.founding = founding;
+        }
+        dialled.client.clone()
     }
 
     /// Says where a node is. A connection to another address is closed, but made again while the node answers only there.
     pub fn locate(&self, node: NodeId, address: String) {
-        self.client.inner.nodes.relocate(node, address);
-        self.client.inner.nodes.doubt(node);
+        let nodes = &self.0.dialled.lock().client.inner.nodes;
+        nodes.relocate(node, address);
+        nodes.doubt(node);
     }
 
     /// Sends a request to `node` once, and waits for the response until `end`.
@@ -93,9 +123,10 @@ impl Forwarder {
     /// # Errors
     /// [`NoResponse`] says whether the request may have arrived.
     pub async fn ask(&self, node: NodeId, request: &Request, end: Instant) -> Result<Response, NoResponse> {
-        match self.client.attempt(node, request, end, end).await {
+        let client = self.current();
+        match client.attempt(node, request, end, end).await {
             Attempt::Response(response) => Ok(response),
-            Attempt::NotSent(_) if self.client.inner.nodes.lacks_protocol(node) => Err(NoResponse::Unsupported),
+            Attempt::NotSent(_) if client.inner.nodes.lacks_protocol(node) => Err(NoResponse::Unsupported),
             Attempt::NotSent(why) => Err(NoResponse::NotSent(why)),
             Attempt::MaybeSent(why) | Attempt::Unusable(why) => Err(NoResponse::MaybeSent(why)),
         }
@@ -104,16 +135,16 @@ impl Forwarder {
     /// A client over the same connections, for requests to one particular node. It gives that node so long to answer.
     #[doc(hidden)]
     pub fn client(&self, timeout: Duration) -> Client {
-        self.client.with_timeout(timeout)
+        self.current().with_timeout(timeout)
     }
 
     /// The port from which requests are sent.
     pub fn port(&self) -> Option<u16> {
-        self.client.inner.nodes.endpoint().local_addr().ok().map(|address| address.port())
+        self.current().inner.nodes.endpoint().local_addr().ok().map(|address| address.port())
     }
 
     /// Closes the connections.
     pub async fn close(&self) {
-        self.client.close().await;
+        self.current().close().await;
     }
 }

@@ -87,7 +87,7 @@ use tokio::time::Instant;
 pub use config::ClientConfig;
 pub use error::{Complaints, Error, Missing};
 #[doc(hidden)]
-pub use forward::{Forwarder, NoResponse};
+pub use forward::{Dialler, Forwarder, NoResponse};
 pub use kv::{CasOutcome, KeyValue, Page, Versioned};
 pub use raft_node_api::{Consistency, MemberInfo, protocol};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use raft_core::NodeId;
-use raft_net::{ClientEndpoint, Limits, PeerIdentity, TlsIdentity};
+use raft_net::{ClientEndpoint, Limits, TlsIdentity};
 use tokio::time::Instant;
 
 use crate::error::Error;
@@ -38,7 +38,7 @@ const HEARD_OF: usize = 256;
 const LONGEST_ADDRESS: usize = 1024;
 
 pub(crate) struct Nodes {
-    dialler: Dialler,
+    connector: Connector,
     slots: Mutex<BTreeMap<NodeId, Arc<Slot>>>,
     /// `None` if a node is the caller: it states its founding id, and the other end compares that.
     founding: Option<Arc<Founding>>,
@@ -46,7 +46,7 @@ pub(crate) struct Nodes {
 
 /// Connects to nodes.
 #[derive(Clone)]
-struct Dialler {
+struct Connector {
     endpoint: ClientEndpoint,
     timeout: Duration,
     silence: Duration,
@@ -71,7 +71,7 @@ struct Slot {
 }
 
 /// The addresses of a node. Both are tried.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Places {
     /// The user's address. It comes first: it may be the only one that works from here.
     configured: Option<String>,
@@ -104,40 +104,41 @@ impl Nodes {
         silence: Duration,
     ) -> Result<Self, Error> {
         let limits = Limits { handshake_timeout: dial_timeout, keep_alive: KEEP_ALIVE, ..Limits::default() };
-        let endpoint = match tls.name().identity {
-            PeerIdentity::Client { .. } => ClientEndpoint::new(tls, limits),
-            PeerIdentity::Node(_) => ClientEndpoint::forwarding(tls, limits),
-        };
-        let endpoint = endpoint.map_err(|e| Error::Config(e.to_string()))?;
-        let slots = addresses.into_iter().map(|(id, address)| (id, Slot::new(id, Some(address)))).collect();
-        Ok(Nodes {
-            dialler: Dialler {
-                endpoint,
-                timeout: dial_timeout,
-                silence,
-                max_response_bytes: MAX_RESPONSE_BYTES,
-                lookups: Lookups::default(),
-            },
-            slots: Mutex::new(slots),
-            founding: matches!(tls.name().identity, PeerIdentity::Client { .. }).then(Arc::default),
-        })
+        let endpoint = ClientEndpoint::new(tls, limits).map_err(|e| Error::Config(e.to_string()))?;
+        let mut nodes = Self::of_node(endpoint, dial_timeout, silence);
+        *nodes.slots.get_mut() =
+            addresses.into_iter().map(|(id, address)| (id, Slot::new(id, Some(address)))).collect();
+        nodes.founding = Some(Arc::default());
+        Ok(nodes)
     }
 
-    pub(crate) fn set_congestion_control(&mut self, algorithm: raft_net::CongestionControl) {
-        self.dialler.endpoint = self.dialler.endpoint.clone().with_congestion_control(algorithm);
+    /// For a caller that is a node. No other node is known yet.
+    pub(crate) fn of_node(endpoint: ClientEndpoint, dial_timeout: Duration, silence: Duration) -> Self {
+        let connector = Connector {
+            endpoint,
+            timeout: dial_timeout,
+            silence,
+            max_response_bytes: MAX_RESPONSE_BYTES,
+            lookups: Lookups::default(),
+        };
+        Nodes { connector, slots: Mutex::default(), founding: None }
     }
 
     pub(crate) fn use_tcp_at_once(&mut self) {
-        self.dialler.endpoint = self.dialler.endpoint.clone().over_tcp();
+        self.connector.endpoint = self.connector.endpoint.clone().over_tcp();
     }
 
-    /// With the same socket and settings, without nodes, and with this `founding` for new connections.
-    pub(crate) fn stating(&self, founding: raft_net::founding::Stated) -> Self {
-        let endpoint = self.dialler.endpoint.clone().stating(founding);
+    /// The same nodes at the same addresses, to be connected anew through `endpoint`.
+    pub(crate) fn through(&self, endpoint: ClientEndpoint) -> Self {
+        let unconnected = |(&node, slot): (&NodeId, &Arc<Slot>)| {
+            let copy = Slot::new(node, None);
+            *copy.places() = slot.places().clone();
+            (node, copy)
+        };
         Nodes {
-            dialler: Dialler { endpoint, lookups: Lookups::default(), ..self.dialler },
-            slots: Mutex::default(),
-            founding: None,
+            connector: Connector { endpoint, lookups: Lookups::default(), ..self.connector },
+            slots: Mutex::new(self.lock().iter().map(unconnected).collect()),
+            founding: self.founding.clone(),
         }
     }
 
@@ -146,11 +147,11 @@ impl Nodes {
     }
 
     pub(crate) fn accept_responses_up_to(&mut self, bytes: usize) {
-        self.dialler.max_response_bytes = bytes;
+        self.connector.max_response_bytes = bytes;
     }
 
     pub(crate) fn endpoint(&self) -> &ClientEndpoint {
-        &self.dialler.endpoint
+        &self.connector.endpoint
     }
 
     pub(crate) fn ids(&self) -> Vec<NodeId> {
@@ -189,7 +190,7 @@ impl Nodes {
         if let Some(slot) = self.lock().get(&node)
             && !slot.is_sought.swap(true, Ordering::Relaxed)
         {
-            tokio::spawn(seek(Arc::downgrade(slot), self.dialler.clone()));
+            tokio::spawn(seek(Arc::downgrade(slot), self.connector.clone()));
         }
     }
 
@@ -223,7 +224,7 @@ impl Nodes {
     pub(crate) fn is_looked_up(&self, node: NodeId) -> bool {
         let Some(slot) = self.lock().get(&node).cloned() else { return false };
         let addresses = slot.places().in_order();
-        addresses.iter().any(|address| self.dialler.lookups.is_under_way(address))
+        addresses.iter().any(|address| self.connector.lookups.is_under_way(address))
     }
 
     /// Whether the node failed lately, and has not been reached since.
@@ -305,7 +306,7 @@ impl Nodes {
                 return Err(miss.why.clone());
             }
             let (begun, outcome) =
-                dialling.run(|| self.dialler.clone().reach(slot.clone(), self.dialler.timeout)).await;
+                dialling.run(|| self.connector.clone().reach(slot.clone(), self.connector.timeout)).await;
             match outcome {
                 Some(Ok(link)) => {
                     // A link from an attempt that began before this request may have been closed since: look again.
@@ -322,7 +323,7 @@ impl Nodes {
     pub(crate) async fn close(&self) {
         self.close_links();
         // Only a courtesy: a node that is not told notices by itself that the client is gone.
-        let _ = tokio::time::timeout(FAREWELL, self.dialler.endpoint.close()).await;
+        let _ = tokio::time::timeout(FAREWELL, self.connector.endpoint.close()).await;
     }
 
     fn close_links(&self) {
@@ -355,7 +356,7 @@ impl Drop for Nodes {
     }
 }
 
-impl Dialler {
+impl Connector {
     /// Makes the slot's link, which ends a suspicion and a row of failures.
     async fn reach(self, slot: Arc<Slot>, timeout: Duration) -> Result<Arc<Link>, Failure> {
         let (begun, places) = (Instant::now(), slot.places().in_order());
@@ -377,7 +378,7 @@ impl Dialler {
     async fn dial(&self, node: NodeId, addresses: Vec<String>, timeout: Duration) -> Result<(String, Arc<Link>), Miss> {
         let name = addresses.join(" or ");
         let dials = addresses.into_iter().map(|address| {
-            let Dialler { endpoint, lookups, .. } = self.clone();
+            let Connector { endpoint, lookups, .. } = self.clone();
             async move {
                 let found = lookups.find(&endpoint, &address).await?;
                 let connection = endpoint.connect_to_any(node, &address, found).await?;
@@ -396,8 +397,8 @@ impl Dialler {
 }
 
 /// Tries to reconnect to a node as long as it is suspect, which it is no longer once that succeeds.
-async fn seek(slot: Weak<Slot>, dialler: Dialler) {
-    let mut patience = FIRST_TRY.min(dialler.timeout);
+async fn seek(slot: Weak<Slot>, connector: Connector) {
+    let mut patience = FIRST_TRY.min(connector.timeout);
     while let Some(slot) = slot.upgrade() {
         if !slot.is_suspect() {
             slot.is_sought.store(false, Ordering::Relaxed);
@@ -413,14 +414,14 @@ async fn seek(slot: Weak<Slot>, dialler: Dialler) {
             && !dialling.is_under_way()
             && slot.refusal().is_none()
         {
-            match dialler.clone().reach(slot.clone(), patience).await {
+            match connector.clone().reach(slot.clone(), patience).await {
                 Ok(_) => {}
                 Err(failure) if failure.miss.is_refusal => slot.failures().add(failure, rand::random()),
                 // Requests have more patience, so this is no answer for them. An address that fails at once is tried no
                 // more often than a silent one.
                 Err(_) => pause = pause.max(patience.saturating_sub(begun.elapsed())),
             }
-            patience = patience.saturating_mul(2).min(dialler.timeout);
+            patience = patience.saturating_mul(2).min(connector.timeout);
         }
         drop(slot);
         tokio::time::sleep(pause).await;

@@ -4,14 +4,12 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use raft_core::{GroupId, NodeId};
-use raft_net::TlsIdentity;
+use raft_core::NodeId;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::Route;
 use raft_node_api::{Consistency, RequestError};
-use raft_node_client::Forwarder;
-use raft_node_runtime::Raft;
+use raft_node_client::{Dialler, Forwarder};
+use raft_node_runtime::{Raft, StartError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -59,7 +57,8 @@ impl Route for Attempts<'_> {
     type Error = Miss;
 
     async fn send(&self, command: Bytes) -> Result<Bytes, Miss> {
-        self.ask_leader(&Request::Write { group: GroupId::FIRST, command }, &self.router.raft).await
+        let raft = &self.router.raft;
+        self.ask_leader(&Request::Write { group: raft.group(), command }, raft).await
     }
 }
 
@@ -89,21 +88,21 @@ impl fmt::Display for GivenUp {
 pub struct Router {
     pub raft: Raft,
     pub policy: Policy,
-    /// Replaced together, when the certificate is renewed.
-    forwarder: Mutex<(Forwarder, TlsIdentity)>,
+    /// For calls to a node that is no member, or to another address than a member has.
+    pub dialler: Dialler,
+    /// For calls to the members.
+    pub forwarder: Forwarder,
 }
 
 impl Router {
-    pub fn new(raft: Raft, policy: Policy, forwarder: Forwarder, tls: TlsIdentity) -> Self {
-        Router { raft, policy, forwarder: Mutex::new((forwarder, tls)) }
-    }
-
-    pub fn forwarder(&self) -> Forwarder {
-        self.forwarder.lock().0.clone()
-    }
-
-    pub fn tls(&self) -> TlsIdentity {
-        self.forwarder.lock().1.clone()
+    /// Must be called within a tokio runtime that lives as long as the node.
+    ///
+    /// # Errors
+    /// The node has a transport of the user's, or there is no socket to be had.
+    pub fn new(raft: Raft, policy: Policy) -> Result<Self, StartError> {
+        let dialler = raft.dialler().ok_or(StartError::NoClients)?;
+        let forwarder = dialler.forwarder().map_err(|error| StartError::Setting(error.to_string()))?;
+        Ok(Router { raft, policy, dialler, forwarder })
     }
 
     /// Begins a request, whose timeout runs from now.
@@ -111,36 +110,15 @@ impl Router {
         Attempts { router: self, end: Instant::now() + self.policy.timeout, repeat, pause: FIRST_PAUSE, doubt: None }
     }
 
-    /// Keeps the forwarder's addresses, certificate and founding id up to date until the node stops, and then closes it.
-    pub async fn maintain(&self, mut renewed: watch::Receiver<TlsIdentity>) {
+    /// Keeps the forwarder's addresses up to date until the node stops, and then closes the forwarder.
+    pub async fn maintain(&self) {
         let mut addresses = self.raft.addresses();
-        let mut founding = self.raft.foundings().own();
         loop {
-            // New connections are made, because the present ones may lead to nodes of another founding.
-            let own = *founding.borrow_and_update();
-            if own.id() != self.forwarder().founding().id() {
-                let forwarder = self.forwarder().stating(own);
-                self.forwarder.lock().0 = forwarder;
-            }
-            let (forwarder, known) = (self.forwarder(), addresses.borrow_and_update().clone());
-            known.into_iter().for_each(|(node, address)| forwarder.locate(node, address));
+            let known = addresses.borrow_and_update().clone();
+            known.into_iter().for_each(|(node, address)| self.forwarder.locate(node, address));
             tokio::select! {
-                _ = self.raft.stopped() => return forwarder.close().await,
+                _ = self.raft.stopped() => return self.forwarder.close().await,
                 Ok(()) = addresses.changed() => {}
-                Ok(()) = founding.changed() => {}
-                Ok(()) = renewed.changed() => self.renew(renewed.borrow_and_update().clone()),
-            }
-        }
-    }
-
-    fn renew(&self, tls: TlsIdentity) {
-        // The node warns of another one's certificate.
-        if tls.name() == self.tls().name() {
-            match self.forwarder().renewed(&tls) {
-                Ok(forwarder) => *self.forwarder.lock() = (forwarder, tls),
-                Err(error) => {
-                    tracing::warn!(%error, "requests are still forwarded with the old certificate");
-                }
             }
         }
     }
@@ -249,8 +227,7 @@ impl Attempts<'_> {
         }
         // Boxed, since it is larger than all the rest.
         Box::pin(async move {
-            let forwarder = self.router.forwarder();
-            let asked = forwarder.ask(leader, request, self.end);
+            let asked = self.router.forwarder.ask(leader, request, self.end);
             match while_it_leads(asked, leaders, self.router.policy.last_answer).await {
                 Some(response) => judge(leader, response),
                 None => Err(Miss::InDoubt(format!("node {leader} has not answered while it led"))),

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use raft_core::{Config, NodeId};
 use raft_net::{CongestionControl, Limits, PeerIdentity, TlsIdentity};
-use raft_node_client::Forwarder;
 #[cfg(feature = "monitoring")]
 use raft_node_cluster::monitoring;
 use raft_node_cluster::repair::{Cause, Repair};
@@ -53,9 +52,9 @@ pub struct ReplicaBuilder<A> {
     state: State<A>,
     pub(super) shared: Arc<Shared>,
     tls: Option<TlsIdentity>,
+    #[cfg(feature = "monitoring")]
     renewed_tls: Option<watch::Receiver<TlsIdentity>>,
     peers: BTreeMap<NodeId, String>,
-    congestion_control: CongestionControl,
     listen: Option<SocketAddr>,
     dir: Option<PathBuf>,
     join: bool,
@@ -102,11 +101,11 @@ impl<A: Replicated> Replica<A> {
     pub async fn start_with_repair(mut builder: impl FnMut() -> ReplicaBuilder<A>) -> Result<Self, StartError> {
         loop {
             let mut builder = builder();
-            let (_, tls) = builder.identity()?;
+            let dialler = builder.node.dialler()?;
             let repair = builder.open_repair()?;
             match builder.start_with(repair.clone()).await {
                 Err(error) if error.is_damage() => {
-                    if let Err(why) = repair.prepare(&tls, &Cause::Damage(error.to_string())).await {
+                    if let Err(why) = repair.prepare(&dialler, &Cause::Damage(error.to_string())).await {
                         tracing::error!("the node does not repair itself: {why}");
                         return Err(error);
                     }
@@ -127,10 +126,10 @@ impl<A: Replicated> ReplicaBuilder<A> {
             state,
             shared,
             tls: None,
+            #[cfg(feature = "monitoring")]
             renewed_tls: None,
             peers: BTreeMap::new(),
             listen: None,
-            congestion_control: CongestionControl::default(),
             dir: None,
             join: false,
             timeout: TIMEOUT,
@@ -141,7 +140,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
 
     /// This node's certificate, which also gives it its id and the name of its cluster.
     pub fn tls(self, tls: TlsIdentity) -> Self {
-        ReplicaBuilder { tls: Some(tls), ..self }
+        ReplicaBuilder { node: self.node.tls(tls.clone()), tls: Some(tls), ..self }
     }
 
     /// Directory for the log and the snapshots. It is created if it does not exist.
@@ -206,12 +205,17 @@ impl<A: Replicated> ReplicaBuilder<A> {
 
     /// See [`Builder::congestion_control`].
     pub fn congestion_control(self, algorithm: CongestionControl) -> Self {
-        ReplicaBuilder { node: self.node.congestion_control(algorithm), congestion_control: algorithm, ..self }
+        ReplicaBuilder { node: self.node.congestion_control(algorithm), ..self }
     }
 
     /// See [`Builder::tcp`].
     pub fn tcp(self, listens: bool) -> Self {
         ReplicaBuilder { node: self.node.tcp(listens), ..self }
+    }
+
+    /// See [`Builder::tcp_at_once`].
+    pub fn tcp_at_once(self, at_once: bool) -> Self {
+        ReplicaBuilder { node: self.node.tcp_at_once(at_once), ..self }
     }
 
     /// See [`Builder::net_limits`].
@@ -221,7 +225,12 @@ impl<A: Replicated> ReplicaBuilder<A> {
 
     /// See [`Builder::renewed_tls`].
     pub fn renewed_tls(self, renewed: watch::Receiver<TlsIdentity>) -> Self {
-        ReplicaBuilder { node: self.node.renewed_tls(renewed.clone()), renewed_tls: Some(renewed), ..self }
+        ReplicaBuilder {
+            node: self.node.renewed_tls(renewed.clone()),
+            #[cfg(feature = "monitoring")]
+            renewed_tls: Some(renewed),
+            ..self
+        }
     }
 
     /// Starts the node on a thread of its own, and returns when it listens. Forwarding and events are tasks of the calling
@@ -294,11 +303,8 @@ impl<A: Replicated> ReplicaBuilder<A> {
             )));
         }
         let listen = self.listen.or_else(|| own?.parse().ok()).ok_or(StartError::Missing("listen"))?;
-        let forwarder = Forwarder::with_congestion_control(&tls, self.congestion_control)
-            .map_err(|error| StartError::Setting(error.to_string()))?;
         let dir = self.dir.clone().ok_or(StartError::Missing("data_dir"))?;
         let (state, shared, timeout) = (self.state.clone(), self.shared.clone(), self.timeout);
-        let renewed = self.certificates(tls.clone());
         let (cluster, rules) = (tls.name().cluster.clone(), repair.clone());
         if let Some(own) = own.and_then(|own| members::checked(id, own).ok()).filter(|_| !tls.names_hosts()) {
             shared.own_address.get_or_init(|| own);
@@ -322,18 +328,25 @@ impl<A: Replicated> ReplicaBuilder<A> {
             complete(service, &raft).run(clients)
         });
         let raft = node.start().await?;
+        let router = match Router::new(raft.clone(), route::policy(timeout)) {
+            Ok(router) => Arc::new(router),
+            Err(error) => {
+                raft.shutdown();
+                let _ = raft.stopped().await;
+                return Err(error);
+            }
+        };
         // Only now is the directory known to be this node's.
         marker.raise(0);
-        tokio::spawn(repair.clone().run(raft.clone(), renewed.clone(), false));
+        tokio::spawn(repair.clone().run(raft.clone(), false));
         tokio::spawn(verify::end_replay(raft.clone(), shared.clone()));
         tokio::spawn(shared.events.clone().follow(raft.clone()));
-        let router = Arc::new(Router::new(raft, route::policy(timeout), forwarder, tls));
         if A::USES_TIME {
             tokio::spawn(timekeeper::run(router.clone(), shared.clone()));
         }
         tokio::spawn(reach::watch(router.clone(), shared.clone()));
         let maintained = router.clone();
-        tokio::spawn(async move { maintained.maintain(renewed).await });
+        tokio::spawn(async move { maintained.maintain().await });
         let node = Node {
             router,
             shared,
@@ -348,6 +361,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
     }
 
     /// This node's certificate as it is renewed, beginning with `first`.
+    #[cfg(feature = "monitoring")]
     fn certificates(&self, first: TlsIdentity) -> watch::Receiver<TlsIdentity> {
         self.renewed_tls.clone().unwrap_or_else(|| watch::channel(first).1)
     }
@@ -419,7 +433,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
         check_time::<A>(marker.requires_time())?;
         check_version::<A>(marker.required_version())?;
         self.node.machine_mut().open((self.open)(&dir)?, Some(marker.clone()))?;
-        Ok((self.node.identity(id, &tls.name().cluster).tls(tls).peers(peers).join(self.join), marker))
+        Ok((self.node.identity(id, &tls.name().cluster).peers(peers).join(self.join), marker))
     }
 }
 

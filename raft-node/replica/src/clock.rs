@@ -10,7 +10,6 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raft_core::GroupId;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::{Route, command_of};
 use raft_node_cluster::Miss;
@@ -220,7 +219,7 @@ impl Route for Stamping<'_> {
             // A follower needs no time: its stamp only tells the leader that the time is on.
             command = stamp::stamped(clock.now().unwrap_or(NO_TIME), &command);
         }
-        attempts.ask_leader(&Request::Write { group: GroupId::FIRST, command }, self).await
+        attempts.ask_leader(&Request::Write { group: attempts.router.raft.group(), command }, self).await
     }
 }
 

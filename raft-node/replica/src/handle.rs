@@ -312,7 +312,7 @@ impl<A: Replicated> Replica<A> {
 
     /// The port from which requests are forwarded.
     pub(crate) fn forwarding_port(&self) -> Option<u16> {
-        self.node.router.forwarder().port()
+        self.node.router.forwarder.port()
     }
 }
 

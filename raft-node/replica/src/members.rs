@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use raft_core::{GroupId, Membership, NodeId, Status};
+use raft_core::{Membership, NodeId, Status};
+use raft_net::founding::Stated;
 use raft_net::harmless;
 use raft_node_api::MemberInfo;
 use raft_node_api::protocol::{MemberChange, NodeStatus, Request};
@@ -165,7 +166,7 @@ async fn relocate(
         return Ok(());
     }
     // The member may be the leader, to which the change has to go.
-    router.forwarder().locate(id, address.to_owned());
+    router.forwarder.locate(id, address.to_owned());
     let moved = MemberInfo { address: address.to_owned(), ..before };
     let update = MemberChange { info: vec![(id, moved)], ..MemberChange::default() };
     change(router, update, |members| info(members, id).address == address).await
@@ -193,7 +194,7 @@ async fn change(
     is_done: impl Fn(&Membership) -> bool,
 ) -> Result<(), ReplicaError> {
     let mut attempts = router.begin(Repeat::Recognised);
-    let request = Request::Member { group: GroupId::FIRST, change: Box::new(change) };
+    let request = Request::Member { group: router.raft.group(), change: Box::new(change) };
     loop {
         let Err(miss) = attempts.ask_leader(&request, &router.raft).await else { return Ok(()) };
         if let Err(given_up) = attempts.after(miss).await {
@@ -230,7 +231,9 @@ struct Newcomer<'a> {
 
 impl<'a> Newcomer<'a> {
     fn new(router: &'a Router, id: NodeId, address: &str) -> Result<Self, ReplicaError> {
-        let forwarder = Forwarder::new(&router.tls()).map_err(|error| ReplicaError::Unavailable(error.to_string()))?;
+        // The node may be of another founding, which the caller is to be told.
+        let forwarder = router.dialler.stating(Stated::Nothing).forwarder();
+        let forwarder = forwarder.map_err(|error| ReplicaError::Unavailable(error.to_string()))?;
         forwarder.locate(id, address.to_owned());
         Ok(Newcomer { router, id, forwarder })
     }

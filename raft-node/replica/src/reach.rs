@@ -42,8 +42,8 @@ async fn rounds(router: &Router, shared: &Shared) -> Infallible {
         sleep(INTERVAL).await;
         let addresses = raft.addresses().borrow().clone();
         let connected = raft.reports().map(Reports::connected_peers).unwrap_or_default();
-        let (forwarder, end) = (router.forwarder(), Instant::now() + TIMEOUT);
-        let ask = async |peer| (peer, status::fetch(&forwarder, peer, end).await);
+        let end = Instant::now() + TIMEOUT;
+        let ask = async |peer| (peer, status::fetch(&router.forwarder, peer, end).await);
         let peers: Vec<NodeId> = connected.into_iter().filter(|peer| addresses.contains_key(peer)).collect();
         let answers: Answers = join_all(peers.into_iter().map(ask)).await.into_iter().collect();
         failures.note(&answers);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raft_core::{GroupId, LogIndex, Membership, NodeId};
+use raft_core::{LogIndex, Membership, NodeId};
 use raft_node_api::protocol::Request;
 use raft_node_api::{Consistency, RequestError};
 use raft_node_cluster::route::{LONGEST_PAUSE, Repeat, Router};
@@ -59,7 +59,7 @@ async fn request(router: &Router, shared: &Shared, members: &Membership, id: u32
     let fetch = |member| status_of(router, shared, members, member);
     let is_ready = async |member| await_replay(|| fetch(member), router.policy.timeout).await;
     join_all(members.members().into_iter().map(is_ready)).await;
-    let request = Request::Write { group: GroupId::FIRST, command: Entry::checksum(id) };
+    let request = Request::Write { group: router.raft.group(), command: Entry::checksum(id) };
     // A copy would have some nodes answer for a later index than others.
     let Err(given_up) = router.begin(Repeat::Never).at_leader(&request, &router.raft).await else { return Ok(()) };
     if given_up.doubt.is_some() {

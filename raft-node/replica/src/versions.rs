@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use raft_core::{GroupId, NodeId};
+use raft_core::NodeId;
 use raft_node_api::protocol::Request;
 use raft_node_cluster::route::Attempts;
 use raft_node_cluster::status::app_version;
@@ -51,7 +51,7 @@ impl Gate {
             none => none.insert((Instant::now(), survey(attempts.aside(), shared).await?)),
         };
         check(versions, version)?;
-        let request = Request::Write { group: GroupId::FIRST, command: Entry::require_version(version) };
+        let request = Request::Write { group: attempts.router.raft.group(), command: Entry::require_version(version) };
         attempts.at_leader(&request, &attempts.router.raft).await?;
         catch_up(&mut attempts).await.map(drop)
     }

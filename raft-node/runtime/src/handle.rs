@@ -13,6 +13,7 @@ use raft_net::founding::Foundings;
 use raft_node_api::Consistency;
 use raft_node_api::backoff::Patience;
 use raft_node_api::sessions::{Route, has_expired};
+use raft_node_client::Dialler;
 use smallvec::smallvec;
 use tokio::sync::{oneshot, watch};
 
@@ -293,6 +294,12 @@ impl Raft {
     /// A way to exchange short reports with the other nodes. `None` with a transport of the user's.
     pub fn reports(&self) -> Option<&Reports> {
         self.links.reports.as_ref()
+    }
+
+    /// How this node calls the others. `None` with a transport of the user's.
+    #[doc(hidden)]
+    pub fn dialler(&self) -> Option<Dialler> {
+        self.reports().map(Dialler::of_transport)
     }
 
     /// The founding ids of this node and its peers. With a transport of the user's there are none.

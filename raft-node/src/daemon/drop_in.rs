@@ -1,7 +1,6 @@
 //! What a node does only in place of etcd: it tells systemd and the log when it serves, and ends when it cannot be a member.
 
 use std::fs;
-use std::net::SocketAddr;
 #[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
@@ -20,7 +19,7 @@ use raft_node::client::protocol::NodeStatus;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node::config::flags::is_same_address;
-use raft_node_client::Forwarder;
+use raft_node_client::Dialler;
 use raft_node_cluster::monitoring::Application as _;
 use raft_node_cluster::repair::Repair;
 use raft_node_cluster::status;
@@ -43,14 +42,14 @@ const REMOVED: &str = "the member has been permanently removed from the cluster"
 
 /// Asks the node that has stated `other` for its status, as node `id` of that cluster.
 pub(crate) async fn status_as_member(
+    config: &NodeConfig,
     drop_in: &DropIn,
     id: NodeId,
-    listen: SocketAddr,
     other: &Statement,
 ) -> Result<NodeStatus, String> {
-    let holder = drop_in.holder(&other.cluster, id, listen);
+    let holder = drop_in.holder(&other.cluster, id, config.listen);
     let tls = drop_in.peer_trust.identity(holder, &drop_in.initial_schemes).map_err(|error| error.to_string())?;
-    let forwarder = Forwarder::new(&tls).map_err(|error| error.to_string())?;
+    let forwarder = Dialler::new(config.net_settings(), tls).forwarder().map_err(|error| error.to_string())?;
     forwarder.locate(other.node, other.address.clone());
     status::fetch(&forwarder, other.node, Instant::now() + ASK_TIMEOUT).await.map_err(|miss| miss.to_string())
 }
@@ -158,9 +157,9 @@ impl InPlaceOfEtcd {
 
     /// Fails if the last caller is from an older cluster, whose leader still has a member at this node's address.
     async fn check_caller(&self, drop_in: &DropIn) -> Result<()> {
-        let NodeConfig { id, listen, data_dir, .. } = &self.config;
+        let NodeConfig { id, data_dir, .. } = &self.config;
         let Some(caller) = self.caller.lock().take() else { return Ok(()) };
-        let leader = status_of_leader(drop_in, *id, *listen, caller.clone()).await;
+        let leader = status_of_leader(&self.config, drop_in, *id, caller.clone()).await;
         let is_own_address = |address: &str| is_same_address(address, &drop_in.address);
         if leader.is_some_and(|leader| rules::stops_lone_founder(&leader, is_own_address)) {
             let line = format!("{}\n", caller.address);
@@ -175,18 +174,18 @@ impl InPlaceOfEtcd {
 
 /// The status of the node that a `member` of another cluster follows, or of that member if it leads.
 async fn status_of_leader(
+    config: &NodeConfig,
     drop_in: &DropIn,
     id: NodeId,
-    listen: SocketAddr,
     mut member: Statement,
 ) -> Option<NodeStatus> {
-    let status = status_as_member(drop_in, id, listen, &member).await.ok()?;
+    let status = status_as_member(config, drop_in, id, &member).await.ok()?;
     if status.is_leader() {
         return Some(status);
     }
     member.node = status.leader?;
     member.address.clone_from(&status.members.get(&member.node)?.address);
-    status_as_member(drop_in, id, listen, &member).await.ok()
+    status_as_member(config, drop_in, id, &member).await.ok()
 }
 
 /// Why this node cannot be a member with the data directory that it has, and what to do.

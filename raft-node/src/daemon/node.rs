@@ -11,7 +11,6 @@ use raft_node::client::{Service, ServiceLimits};
 use raft_node::config::NodeConfig;
 use raft_node::kv::{KvIdentity, KvStore};
 use raft_node::{Damage, Fatal, Raft};
-use raft_node_client::Forwarder;
 use raft_node_cluster::disk::Disk;
 use raft_node_cluster::monitoring;
 use raft_node_cluster::monitoring::{Findings, Monitor};
@@ -149,7 +148,7 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
         }
     };
     let (raft, store) = (kv_service.raft().clone(), kv_service.store().clone());
-    tokio::spawn(repair.clone().run(raft.clone(), certificates.current(), true));
+    tokio::spawn(repair.clone().run(raft.clone(), true));
     tokio::spawn(secret_peers);
     services.keep_certificates(certificates, reload);
     let failure = tokio::select! {
@@ -213,7 +212,7 @@ async fn start(
     tls: watch::Receiver<TlsIdentity>,
     parts: Parts,
 ) -> Result<Arc<KvService>> {
-    let net_limits = config.net_limits();
+    let net_settings = config.net_settings();
     let advice = advice::of(&config);
     let NodeConfig { id, cluster, name, data_dir, listen, join, peers, raft: mut settings, limits, access, .. } =
         config;
@@ -231,9 +230,8 @@ async fn start(
     Disk::of(&data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
 
     let Parts { application, duties, findings, repair } = parts;
-    let forwarder = Forwarder::with_congestion_control(&first, config.congestion_control)?;
     let rules = Rules { access, max_value_bytes: limits.max_value_bytes };
-    let (service_cluster, watched, renewed) = (cluster.clone(), store.monitor(), tls.clone());
+    let (service_cluster, watched) = (cluster.clone(), store.monitor());
     let runtime = tokio::runtime::Handle::current();
     let (made, kv_service) = oneshot::channel();
     if config.etcd.is_some() || watched.progress().borrow().phase != Phase::Off {
@@ -249,10 +247,7 @@ async fn start(
         .data_dir(&data_dir)
         .listen(listen)
         .listen_at_each(config.drop_in.map(|drop_in| drop_in.peer_listeners).unwrap_or_default())
-        .tcp(config.tcp)
-        .tcp_at_once(config.tcp_at_once)
-        .net_limits(net_limits)
-        .congestion_control(config.congestion_control)
+        .net_settings(net_settings)
         .peers(peers)
         .name(name)
         .join(join)
@@ -274,11 +269,18 @@ async fn start(
         .serve_clients(move |raft, clients| {
             // The duties stay off the thread of the node's loop.
             let _entered = runtime.enter();
-            let kv_service = KvService::start(raft, watched, &forwarder, renewed, rules, duties);
-            application.kv_service.get_or_init(|| kv_service.clone());
+            let started = KvService::start(raft, watched, rules, duties);
+            let serving = started.as_ref().ok().map(|kv_service| {
+                application.kv_service.get_or_init(|| kv_service.clone());
+                service(kv_service.clone(), service_cluster, limits.service, findings, &repair).run(clients)
+            });
             // Otherwise the start was given up.
-            let _ = made.send(kv_service.clone());
-            service(kv_service, service_cluster, limits.service, findings, &repair).run(clients)
+            let _ = made.send(started);
+            async {
+                if let Some(serving) = serving {
+                    serving.await;
+                }
+            }
         })
         .start()
         .await?;
@@ -296,7 +298,8 @@ async fn start(
     if raft.status().await.is_ok_and(|status| status.membership.members().is_empty()) {
         tracing::info!("{}", advice.awaits_cluster(id));
     }
-    kv_service.await.context("the node has stopped")
+    let started = kv_service.await.context("the node has stopped")?;
+    Ok(started.inspect_err(|_| raft.shutdown())?)
 }
 
 fn service(

@@ -12,7 +12,7 @@ use raft_node::client::protocol::NodeStatus;
 use raft_node::config::NodeConfig;
 use raft_node::config::flags::is_same_address;
 use raft_node::{MemberInfo, Survivor};
-use raft_node_client::Forwarder;
+use raft_node_client::Dialler;
 use raft_node_cluster::status;
 use raft_node_runtime::founding::rules::{self, Recovery};
 use tokio::time::{Instant, sleep};
@@ -173,7 +173,7 @@ async fn ask_until_decided(
     }
     let tls = Certificates::load(config, None)?.current().borrow().clone();
     // It states no founding id, so a member that has been recovered answers, too.
-    let forwarder = Forwarder::new(&tls)?;
+    let forwarder = Dialler::new(config.net_settings(), tls).forwarder()?;
     // Where the settings have another address than the membership, both are tried.
     config.peers.iter().for_each(|(id, address)| forwarder.locate(*id, address.clone()));
     let end = Instant::now() + ASK_TIMEOUT + config.raft.election_timeout * ELECTIONS;

@@ -4,6 +4,7 @@ use std::pin::pin;
 
 use anyhow::Result;
 use raft_node::config::NodeConfig;
+use raft_node_client::Dialler;
 use raft_node_cluster::repair::Repair;
 use tokio::sync::oneshot;
 
@@ -55,7 +56,7 @@ pub(super) async fn around(
     };
     let prepared = async {
         let tls = Certificates::load(&settings, None).map_err(|error| told(&error))?.current().borrow().clone();
-        repair.prepare(&tls, found.cause()).await
+        repair.prepare(&Dialler::new(settings.net_settings(), tls), found.cause()).await
     };
     let prepared = tokio::select! {
         biased;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raft_core::{GroupId, NodeId};
 use raft_node::{Consistency, TlsIdentity};
 use raft_node_api::protocol::{Request, Response};
-use raft_node_client::Forwarder;
+use raft_node_client::Dialler;
 use raft_node_etcd_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, StatusRequest,
 };
@@ -113,7 +113,9 @@ async fn a_follower_renews_nothing_and_tells_no_time_to_live() {
     api.grant(1, 60).await;
     until_renewals_need_no_entry(&api, &api, 1).await;
     let [ca, cert, key] = nodes.cluster.certificate(&format!("node-{leader}"));
-    let forwarder = Forwarder::new(&TlsIdentity::load(&ca, &cert, &key).unwrap()).unwrap();
+    let forwarder = Dialler::new(raft_net::NetSettings::default(), TlsIdentity::load(&ca, &cert, &key).unwrap())
+        .forwarder()
+        .unwrap();
     forwarder.locate(NodeId(follower), nodes.address(follower).to_string());
     let renewal = Request::Write { group: GroupId::FIRST, command: encode(&Command::Renew { leases: vec![1] }) };
     let query = encode(&Query::Lease { lease: 1, with_keys: false });

@@ -499,7 +499,8 @@ async fn only_members_write_and_a_client_needs_a_certificate_of_its_own() {
     assert_eq!(admin.status(node.id()).await.unwrap().role, "leader");
     assert!(matches!(admin.put(b"key", b"value").await, Err(Error::BadRequest(why)) if why.contains("`Replica`")));
 
-    let stranger = raft_node_client::Forwarder::new(&site.node_tls(7)).unwrap();
+    let stranger =
+        raft_node_client::Dialler::new(raft_net::NetSettings::default(), site.node_tls(7)).forwarder().unwrap();
     stranger.locate(node.id(), site.address(1).to_owned());
     let write = raft_node::client::protocol::Request::Write { group: node.raft().group(), command: "x".into() };
     let response = stranger.ask(node.id(), &write, tokio::time::Instant::now() + Duration::from_secs(30)).await;

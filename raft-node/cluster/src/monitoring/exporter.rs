@@ -251,8 +251,8 @@ async fn respond(request: Request<Incoming>, node: &Node) -> Result<Response<Ful
     };
     let (code, kind, text) = match request.uri().path() {
         "/" => {
-            let advice = running(&node.findings).map(|raft| raft.advice()).unwrap_or_default();
-            (StatusCode::OK, HTML, node.page.render(node.status().await, advice, request.uri().query()).await)
+            let own = node.status().await.and_then(|status| Ok((node.running()?, status)));
+            (StatusCode::OK, HTML, node.page.render(own, request.uri().query()).await)
         }
         "/metrics" => answer(OPEN_METRICS, metrics(&node.findings).await),
         "/health" => match (node.ready(request.uri().query()).await, node.health_document) {

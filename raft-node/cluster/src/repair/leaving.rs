@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raft_net::TlsIdentity;
 use raft_node_api::protocol::{MemberChange, NodeStatus, Response};
+use raft_node_client::Dialler;
 use tokio::time::{Instant, sleep};
 
 use super::cause::Cause;
@@ -23,17 +23,17 @@ impl Repair {
     ///
     /// # Errors
     /// Why a person is needed. The node's files are as they were.
-    pub async fn prepare(&self, tls: &TlsIdentity, cause: &Cause) -> Result<(), String> {
+    pub async fn prepare(&self, dialler: &Dialler, cause: &Cause) -> Result<(), String> {
         if !self.0.is_on {
             return Err("repair is turned off".to_owned());
         }
         files::check(&self.0.dir, cause)?;
         let _lock = files::lock(&self.0.dir).map_err(|error| format!("cannot lock its data directory: {error}"))?;
         self.read_again();
-        self.leave(tls, cause, false).await
+        self.leave(dialler, cause, false).await
     }
 
-    pub(super) async fn leave(&self, tls: &TlsIdentity, cause: &Cause, runs: bool) -> Result<(), String> {
+    pub(super) async fn leave(&self, dialler: &Dialler, cause: &Cause, runs: bool) -> Result<(), String> {
         let record = self.record();
         if record.identity.is_none() && record.former().is_none() {
             return Err("its data directory does not say which member it is".to_owned());
@@ -41,7 +41,7 @@ impl Repair {
             return Err("the other voters are no majority".to_owned());
         }
         tracing::error!(cause = cause.to_string(), "the node is to be repaired, if a majority works without it");
-        let (mut peers, mut end) = (Peers::new(tls, &self.0.dir, record.addresses)?, Instant::now() + PATIENCE);
+        let (mut peers, mut end) = (Peers::new(dialler, &self.0.dir, record.addresses)?, Instant::now() + PATIENCE);
         let mut was_queued = false;
         loop {
             files::check(&self.0.dir, cause)?;

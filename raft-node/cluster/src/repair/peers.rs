@@ -7,9 +7,8 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raft_core::{GroupId, NodeId};
-use raft_net::TlsIdentity;
 use raft_node_api::protocol::{MemberChange, NodeStatus, Request, Response};
-use raft_node_client::Forwarder;
+use raft_node_client::{Dialler, Forwarder};
 use raft_node_runtime::founding;
 use tokio::time::Instant;
 
@@ -25,9 +24,9 @@ pub(super) struct Peers {
 
 impl Peers {
     /// Only nodes of the cluster that the data directory `dir` belongs to will answer.
-    pub(super) fn new(tls: &TlsIdentity, dir: &Path, addresses: BTreeMap<NodeId, String>) -> Result<Self, String> {
+    pub(super) fn new(dialler: &Dialler, dir: &Path, addresses: BTreeMap<NodeId, String>) -> Result<Self, String> {
         let founding = founding::stored(dir).map_err(|error| format!("cannot read its founding id: {error}"))?;
-        let forwarder = Forwarder::new(tls).map_err(|error| error.to_string())?.stating(founding);
+        let forwarder = dialler.stating(founding).forwarder().map_err(|error| error.to_string())?;
         addresses.iter().for_each(|(node, address)| forwarder.locate(*node, address.clone()));
         Ok(Peers { forwarder, addresses })
     }

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_core::{LogIndex, Status, Term};
-use raft_net::{ClientConnection, TlsIdentity};
+use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
+use raft_node_client::Dialler;
 use raft_node_runtime::Raft;
 use raft_node_runtime::server::Admission;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::cause::Cause;
@@ -61,12 +61,13 @@ impl Repair {
 
     /// Runs until the node has stopped. If the caller `restarts` the node [on request](Self::restart_wanted), one whose
     /// disk was reverted or emptied begins anew, too.
-    pub async fn run(self, raft: Raft, tls: watch::Receiver<TlsIdentity>, restarts: bool) {
+    pub async fn run(self, raft: Raft, restarts: bool) {
+        let Some(dialler) = raft.dialler() else { return };
         let first = self.record();
         let own = async {
             if let Phase::Joining(Some(former)) = &first.phase {
-                self.come_back(&raft, &tls, former).await;
-            } else if restarts && self.0.is_on && self.watch(&raft, &tls, &first).await.is_some() {
+                self.come_back(&raft, &dialler, former).await;
+            } else if restarts && self.0.is_on && self.watch(&raft, &dialler, &first).await.is_some() {
                 self.0.restart.notify_one();
             }
             std::future::pending::<()>().await;
@@ -119,15 +120,14 @@ impl Repair {
     }
 
     /// Returns `Some` when the node's next start is to set its files aside.
-    async fn watch(&self, raft: &Raft, tls: &watch::Receiver<TlsIdentity>, first: &Record) -> Option<()> {
+    async fn watch(&self, raft: &Raft, dialler: &Dialler, first: &Record) -> Option<()> {
         loop {
             let status = raft.status().await.ok()?;
             // A new node may be told of the losses of the one that had its id.
             let was_member = first.identity == Some(status.identity);
             if was_member && (raft.was_reverted() || matches!(first.phase, Phase::Leaving(_))) {
-                let tls = tls.borrow().clone();
                 let left = match files::check(&self.0.dir, &Cause::Reverted) {
-                    Ok(()) => self.leave(&tls, &Cause::Reverted, true).await,
+                    Ok(()) => self.leave(dialler, &Cause::Reverted, true).await,
                     refused => refused,
                 };
                 // Its removal may have been asked for, and may yet be committed.
@@ -140,8 +140,7 @@ impl Repair {
             }
             let is_blank = status.current_term == Term(0) && status.last_log.index == LogIndex::ZERO;
             if is_blank && status.identity == 0 && raft.standing().borrow().barred.is_some() {
-                let tls = tls.borrow().clone();
-                return self.await_replacement(raft, &tls).await;
+                return self.await_replacement(raft, dialler).await;
             }
             sleep(PAUSE).await;
         }
@@ -149,9 +148,9 @@ impl Repair {
 
     /// An initial voter with an empty disk can never be added. Once a person has removed its predecessor, it begins anew
     /// as a node that can.
-    async fn await_replacement(&self, raft: &Raft, tls: &TlsIdentity) -> Option<()> {
+    async fn await_replacement(&self, raft: &Raft, dialler: &Dialler) -> Option<()> {
         let addresses = raft.addresses().borrow().clone();
-        let mut peers = Peers::new(tls, &self.0.dir, addresses).ok()?;
+        let mut peers = Peers::new(dialler, &self.0.dir, addresses).ok()?;
         while !peers.leader(1).await.is_ok_and(|leader| !leader.members.contains_key(&self.0.id)) {
             sleep(PAUSE).await;
         }
@@ -161,7 +160,7 @@ impl Repair {
     }
 
     /// The second half of a repair.
-    async fn come_back(&self, raft: &Raft, tls: &watch::Receiver<TlsIdentity>, former: &Former) {
+    async fn come_back(&self, raft: &Raft, dialler: &Dialler, former: &Former) {
         let Ok(Status { identity, .. }) = raft.status().await else { return };
         let (mut peers, mut was_added, mut said) = (None, false, String::new());
         let outcome = loop {
@@ -171,8 +170,9 @@ impl Repair {
                 let record = self.record();
                 let peers = match &mut peers {
                     Some(peers) => peers,
-                    None => peers
-                        .insert(Peers::new(&tls.borrow(), &self.0.dir, record.addresses).map_err(Obstacle::Passing)?),
+                    None => {
+                        peers.insert(Peers::new(dialler, &self.0.dir, record.addresses).map_err(Obstacle::Passing)?)
+                    }
                 };
                 let leader = peers.leader(record.seen).await?;
                 self.update(|record| record.seen = record.seen.max(leader.membership_index))

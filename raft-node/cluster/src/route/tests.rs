@@ -4,8 +4,9 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 
 use bytes::BytesMut;
-use raft_core::{Entries, GroupId, LogIndex};
-use raft_net::pki;
+use parking_lot::Mutex;
+use raft_core::{Entries, LogIndex};
+use raft_net::{TlsIdentity, pki};
 use raft_node_api::{Replies, StateMachine};
 
 use super::*;
@@ -48,12 +49,12 @@ async fn send(policy: Policy, repeat: Repeat, responses: &[Response]) -> Result<
     let tls = TlsIdentity::from_pem(&ca.credentials().cert_pem, &node.cert_pem, &node.key_pem).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let builder = Raft::builder(Idle(LogIndex::ZERO)).identity(NodeId(1), "test").data_dir(dir.path());
-    let raft = builder.listen("127.0.0.1:0".parse().unwrap()).tls(tls.clone()).start().await.unwrap();
+    let raft = builder.listen("127.0.0.1:0".parse().unwrap()).tls(tls).start().await.unwrap();
     raft.leader().wait_for(Option::is_some).await.unwrap();
 
-    let router = Router::new(raft.clone(), policy, Forwarder::new(&tls).unwrap(), tls);
+    let router = Router::new(raft.clone(), policy).unwrap();
     let script = Script(Mutex::new(responses.iter().cloned().collect()));
-    let request = Request::Write { group: GroupId::FIRST, command: "command".into() };
+    let request = Request::Write { group: raft.group(), command: "command".into() };
     let outcome = router.begin(repeat).at_leader(&request, &script).await;
     raft.shutdown();
     raft.stopped().await.unwrap();

@@ -405,6 +405,17 @@ impl NodeConfig {
         Self::validate(&source, source.parse(text)?, overrides, |data_dir| data_dir.join(NEW_CLUSTER).exists())
     }
 
+    /// The settings for all connections of this node.
+    #[doc(hidden)]
+    pub fn net_settings(&self) -> raft_net::NetSettings {
+        let mut settings = raft_net::NetSettings::default();
+        settings.limits = self.net_limits();
+        settings.congestion_control = self.congestion_control;
+        settings.tcp = self.tcp;
+        settings.tcp_at_once = self.tcp_at_once;
+        settings
+    }
+
     /// The limits of the network that follow from these settings.
     pub fn net_limits(&self) -> raft_net::Limits {
         let limits = raft_net::Limits {

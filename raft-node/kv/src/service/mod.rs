@@ -32,13 +32,12 @@ use bytes::Bytes;
 pub use duties::Duties;
 use leader::Leader;
 pub use members::Announcement;
-use raft_core::{GroupId, NodeId};
-use raft_net::TlsIdentity;
+use raft_core::NodeId;
 use raft_node_api::{Consistency, protocol};
 use raft_node_client::Forwarder;
 use raft_node_cluster::Miss;
 use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
-use raft_node_runtime::Raft;
+use raft_node_runtime::{Raft, StartError};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -171,21 +170,11 @@ impl Drop for Pending<'_> {
 
 impl KvService {
     /// Needs a Tokio runtime that lives as long as the node.
-    pub fn start(
-        raft: Raft,
-        store: KvMonitor,
-        forwarder: &Forwarder,
-        tls: watch::Receiver<TlsIdentity>,
-        rules: Rules,
-        duties: Duties,
-    ) -> Arc<KvService> {
+    pub fn start(raft: Raft, store: KvMonitor, rules: Rules, duties: Duties) -> Result<Arc<KvService>, StartError> {
         let timeout = TIMEOUT + 2 * duties.election_timeout.max(LEAST_ELECTION_TIMEOUT);
         // etcd's clients expect a full disk to fail at once.
         let policy = Policy { timeout, last_answer: LAST_ANSWER, waits_out_refusals: false };
-        let identity = tls.borrow().clone();
-        let founding = *raft.foundings().own().borrow();
-        let forwarder = forwarder.stating(founding);
-        let router = Router::new(raft.clone(), policy, forwarder, identity);
+        let router = Router::new(raft.clone(), policy)?;
         let progress = store.progress();
         let is_switching = watch::Sender::new(duties.url.is_some());
         let service = Arc::new(KvService {
@@ -206,11 +195,11 @@ impl KvService {
         // The first ends with the node.
         tokio::spawn(async move {
             tokio::select! {
-                () = own.router.maintain(tls) => {}
+                () = own.router.maintain() => {}
                 () = duties.run(&own) => {}
             }
         });
-        service
+        Ok(service)
     }
 
     /// Gives up the backups in progress, for which a node that stops would wait.
@@ -224,7 +213,7 @@ impl KvService {
 
     /// The connections on which this node asks the others.
     pub fn forwarder(&self) -> Forwarder {
-        self.router.forwarder()
+        self.router.forwarder.clone()
     }
 
     pub fn store(&self) -> &KvMonitor {
@@ -264,7 +253,7 @@ impl KvService {
         command: Option<&Command>,
         encoded: Bytes,
     ) -> Result<Done<T>, Error> {
-        let request = protocol::Request::Write { group: GroupId::FIRST, command: encoded };
+        let request = protocol::Request::Write { group: self.raft().group(), command: encoded };
         let here = OwnWrite { service: self, command };
         self.proposals.pending.fetch_add(1, Relaxed);
         let _pending = Pending(&self.proposals.pending);
@@ -317,7 +306,7 @@ impl KvService {
         };
         let consistency = Consistency::Linearizable;
         let request = protocol::Request::Read {
-            group: GroupId::FIRST,
+            group: self.raft().group(),
             consistency,
             query: self.wrap(caller, commands::encode(query)),
         };
@@ -388,7 +377,7 @@ impl KvService {
 
     /// Has the leader change the membership. Nodes make changes of their own, so one that is under way is waited for.
     pub async fn change_members(&self, change: protocol::MemberChange) -> Result<(), Error> {
-        let request = protocol::Request::Member { group: GroupId::FIRST, change: Box::new(change) };
+        let request = protocol::Request::Member { group: self.raft().group(), change: Box::new(change) };
         let end = Instant::now() + CHANGE_WITHIN;
         loop {
             match self

@@ -11,9 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft_core::{Config, GroupId, LogIndex, NodeId};
 use raft_net::{
-    Certificates, ClientConnection, CongestionControl, Inbound, NetConfig, QuicTransport, TlsIdentity, Transport,
+    Certificates, ClientConnection, Inbound, NetConfig, NetSettings, QuicTransport, TlsIdentity, Transport,
 };
 use raft_node_api::MemberInfo;
+use raft_node_client::Dialler;
 use raft_storage::{Identity, Storage, StorageError, Store, StoreOptions};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinError;
@@ -52,14 +53,11 @@ pub(crate) struct Start {
     pub(crate) peers: BTreeMap<NodeId, String>,
     pub(crate) name: String,
     pub(crate) renewed_tls: Option<watch::Receiver<TlsIdentity>>,
-    pub(crate) limits: raft_net::Limits,
+    pub(crate) net: NetSettings,
     pub(crate) storage: StoreOptions,
     pub(crate) applier_threads: usize,
     pub(crate) timings: bool,
     pub(crate) forwarding: bool,
-    pub(crate) congestion_control: CongestionControl,
-    pub(crate) tcp: bool,
-    pub(crate) tcp_at_once: bool,
     pub(crate) advice: &'static dyn Advice,
     /// Whether a node with one group is to join a cluster. `None` for a node with many groups.
     pub(crate) join: Option<bool>,
@@ -100,13 +98,13 @@ macro_rules! node_settings {
 
         /// Also listens at the TCP port of the same number, for peers and clients whose UDP does not pass. Off by default.
         pub fn tcp(mut self, listens: bool) -> Self {
-            self.start.tcp = listens;
+            self.start.net.tcp = listens;
             self
         }
 
         /// Dials peers over TCP at once, and not only when UDP brings no answer. Off by default.
         pub fn tcp_at_once(mut self, at_once: bool) -> Self {
-            self.start.tcp_at_once = at_once;
+            self.start.net.tcp_at_once = at_once;
             self
         }
 
@@ -134,14 +132,30 @@ macro_rules! node_settings {
         /// Limits and timeouts of the network. They are raised, if necessary, to what a group needs with the settings
         /// known at the start.
         pub fn net_limits(mut self, limits: raft_net::Limits) -> Self {
-            self.start.limits = limits;
+            self.start.net.limits = limits;
             self
         }
 
         /// The congestion control for all that this node sends. Cubic by default.
         pub fn congestion_control(mut self, algorithm: raft_net::CongestionControl) -> Self {
-            self.start.congestion_control = algorithm;
+            self.start.net.congestion_control = algorithm;
             self
+        }
+
+        /// Sets the limits, the congestion control and the use of TCP at once.
+        #[doc(hidden)]
+        pub fn net_settings(mut self, settings: raft_net::NetSettings) -> Self {
+            self.start.net = settings;
+            self
+        }
+
+        /// How the node calls the others while it does not run. It states no founding id.
+        ///
+        /// # Errors
+        /// The builder has no certificate.
+        #[doc(hidden)]
+        pub fn dialler(&self) -> Result<raft_node_client::Dialler, crate::StartError> {
+            self.start.dialler()
         }
 
         /// Measures where the time of writes goes: see [`Timings`](crate::Timings), which are part of the [`Metrics`](crate::Metrics). Off by default.
@@ -170,9 +184,18 @@ pub(crate) type Prepared<S, T> = (Site, Opening<S, T>);
 impl Start {
     /// Makes the network's limits large enough for a group with these settings.
     pub(crate) fn make_room(&mut self, config: &Config) {
-        self.limits.max_append_frame = self.limits.max_append_frame.max(open::frame_bytes(config));
+        let limits = &mut self.net.limits;
+        limits.max_append_frame = limits.max_append_frame.max(open::frame_bytes(config));
         // What the core's window lets through must not be dropped on its way.
-        self.limits.append_queue_bytes = self.limits.append_queue_bytes.max(open::window_bytes(config));
+        limits.append_queue_bytes = limits.append_queue_bytes.max(open::window_bytes(config));
+    }
+
+    /// How the node calls the others while it does not run, with its newest certificate.
+    pub(crate) fn dialler(&self) -> Result<Dialler, StartError> {
+        let first = self.tls.as_ref().ok_or(StartError::Missing("tls"))?;
+        let renewed = self.renewed_tls.as_ref().map(|renewed| renewed.borrow().clone());
+        let tls = renewed.filter(|renewed| renewed.name() == first.name()).unwrap_or_else(|| first.clone());
+        Ok(Dialler::new(self.net.clone(), tls))
     }
 
     fn site(&self) -> Result<Site, StartError> {
@@ -188,7 +211,7 @@ impl Start {
         let info = MemberInfo { address, name: self.name.clone() };
         let timings = self.timings.then(|| Arc::new(Timings::new()));
         let (data_dir, applier_threads) = (self.data_dir.clone(), self.applier_threads);
-        let snapshot_rate = self.limits.snapshot_bytes_per_second;
+        let snapshot_rate = self.net.limits.snapshot_bytes_per_second;
         Ok(Site { id, configured, info, data_dir, applier_threads, timings, snapshot_rate, advice: self.advice })
     }
 
@@ -196,9 +219,8 @@ impl Start {
     pub(crate) fn quic(self) -> Result<Prepared<Store, QuicTransport>, StartError> {
         let site = self.site()?;
         let join = self.join;
-        let Start { listen_at_each, forwarding, congestion_control, tcp, tcp_at_once, .. } = self;
-        let Start { cluster, data_dir, listen, tls, renewed_tls, limits, storage: options, peers: elsewhere, .. } =
-            self;
+        let Start { listen_at_each, forwarding, net: settings, .. } = self;
+        let Start { cluster, data_dir, listen, tls, renewed_tls, storage: options, peers: elsewhere, .. } = self;
         let cluster = cluster.ok_or(StartError::Missing("identity"))?;
         let data_dir = data_dir.ok_or(StartError::Missing("data_dir"))?;
         let listen = listen.ok_or(StartError::Missing("listen"))?;
@@ -219,6 +241,7 @@ impl Start {
             if let Err(error) = open::delete_leftovers(&data_dir, &mut storage) {
                 tracing::warn!(%error, "cannot clear away the snapshots of deleted groups");
             }
+            let limits = &settings.limits;
             // By then a peer that can be reached has connected, whichever of the two dials. At worst its last attempt,
             // or its connection to this node from before a restart, first had to time out.
             let patience = limits.handshake_timeout.max(limits.idle_timeout).saturating_add(limits.dial_backoff_max);
@@ -228,19 +251,15 @@ impl Start {
             let incarnation = storage.incarnation();
             let (inbound, network) = mpsc::channel(INBOUND_QUEUE);
             let (client_sender, clients) = mpsc::channel(CLIENT_QUEUE);
-            let mut net = NetConfig::new(id, cluster, listen, tls);
+            let mut net = NetConfig::new(id, cluster, listen, tls).with_settings(settings);
             (net.incarnation, net.peer_check) = (doorkeeper.incarnation(id, incarnation), doorkeeper.check());
             let monitor = Some(Monitor::start(&data_dir, inbox.0.clone())?);
             net.data_dir = Some(data_dir);
             // The address in the log may be out of date, and the configured one may be newer.
             (net.elsewhere, net.about) = (elsewhere, about);
-            let room = Room { frame: limits.max_append_frame, queue: limits.append_queue_bytes };
-            net.limits = limits;
+            let room = Room { frame: net.limits.max_append_frame, queue: net.limits.append_queue_bytes };
             net.listen_at_each = listen_at_each;
             net.forwarding = forwarding;
-            net.congestion_control = congestion_control;
-            net.tcp = tcp;
-            net.tcp_at_once = tcp_at_once;
             let transport = QuicTransport::bind(net, inbound, client_sender)?;
             if let Some(renewed) = renewed_tls {
                 tokio::spawn(renew(transport.certificates(), renewed));

@@ -14,7 +14,7 @@ use raft_node::Consistency;
 use raft_node::client::protocol::{BackupPiece, NodeStatus};
 use raft_node::client::{self, Client, ClientConfig};
 use raft_node::config::NodeConfig;
-use raft_node_client::Forwarder;
+use raft_node_client::Dialler;
 use raft_node_runtime::{founding, read_state};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -107,7 +107,7 @@ fn sends_backups(status: &NodeStatus) -> bool {
 /// directory's refuses the connection.
 async fn reach(config: &NodeConfig, timeout: Duration) -> Result<(Client, NodeStatus)> {
     let founding = founding::stored(&config.data_dir).context("its founding id cannot be read")?;
-    let forwarder = Forwarder::new(&config.tls.load()?)?.stating(founding);
+    let forwarder = Dialler::new(config.net_settings(), config.tls.load()?).stating(founding).forwarder()?;
     let client = forwarder.client(timeout);
     let listen = on_this_machine(config.listen).to_string();
     forwarder.locate(config.id, listen.clone());

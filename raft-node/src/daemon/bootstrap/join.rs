@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use raft_core::NodeId;
-use raft_net::{ClientEndpoint, Limits, harmless};
+use raft_net::{ClientEndpoint, harmless};
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node::config::flags::is_same_address;
@@ -49,7 +49,7 @@ pub(super) async fn ask_members(config: &NodeConfig, drop_in: &DropIn, members: 
     }
     let holder = drop_in.holder(&config.cluster, asking_id(drop_in), config.listen);
     let tls = drop_in.peer_trust.identity(holder, &drop_in.initial_schemes)?;
-    let endpoint = ClientEndpoint::forwarding(&tls, Limits::default())?;
+    let endpoint = ClientEndpoint::of_node(&tls, config.net_settings())?;
     let (mut not_added_since, mut warned) = (None, None::<Instant>);
     loop {
         let mut asked: FuturesUnordered<_> =
@@ -89,8 +89,7 @@ async fn ask(
 ) -> Result<Found, Obstacle> {
     let mut member = endpoint.ask_statement(address).await.map_err(Obstacle::NoAnswer)?;
     address.clone_into(&mut member.address);
-    let status =
-        status_as_member(drop_in, asking_id(drop_in), config.listen, &member).await.map_err(Obstacle::NoAnswer)?;
+    let status = status_as_member(config, drop_in, asking_id(drop_in), &member).await.map_err(Obstacle::NoAnswer)?;
     if status.members.is_empty() {
         return Err(Obstacle::NoAnswer("it is joining, too".to_owned()));
     }

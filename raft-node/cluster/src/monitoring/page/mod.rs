@@ -13,7 +13,7 @@ use std::time::{Instant, SystemTime};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_node_api::protocol::NodeStatus;
-use raft_node_runtime::{Advice, Metrics};
+use raft_node_runtime::{Metrics, Raft};
 
 use self::html::Frame;
 pub(super) use self::recent::RECORD_EVERY;
@@ -38,12 +38,7 @@ pub(super) struct Page {
 
 impl Page {
     pub(super) fn new(node: &Node) -> Self {
-        Page {
-            cluster: node.cluster.clone(),
-            id: node.id,
-            surveyor: Surveyor::new(node.tls.clone()),
-            recent: Mutex::default(),
-        }
+        Page { cluster: node.cluster.clone(), id: node.id, surveyor: Surveyor::default(), recent: Mutex::default() }
     }
 
     /// Notes the counters for the charts. To be called every [`RECORD_EVERY`].
@@ -51,18 +46,13 @@ impl Page {
         self.recent.lock().add(Sample::of(metrics, Instant::now()));
     }
 
-    /// The page, from this node's status or the reason why there is none. `query` is that of the request.
-    pub(super) async fn render(
-        &self,
-        own: Result<NodeStatus, String>,
-        advice: &'static dyn Advice,
-        query: Option<&str>,
-    ) -> String {
+    /// The page, from this node with its status, or the reason why there is no status. `query` is that of the request.
+    pub(super) async fn render(&self, own: Result<(Raft, NodeStatus), String>, query: Option<&str>) -> String {
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
         let frame = Frame { cluster: &self.cluster, id: self.id, now, is_paused: query == Some(html::PAUSED) };
         match own {
-            Ok(own) => {
-                let survey = self.surveyor.survey(own, advice).await;
+            Ok((raft, own)) => {
+                let survey = self.surveyor.survey(raft, own).await;
                 frame.of_cluster(&survey, &self.recent.lock().charts(Instant::now()))
             }
             Err(why) => frame.without_status(&why),

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raft_core::NodeId;
-use raft_net::TlsIdentity;
+use raft_net::founding::Stated;
 use raft_node_api::protocol::{Lag, NodeStatus};
 use raft_node_client::Forwarder;
-use raft_node_runtime::Advice;
-use tokio::sync::{Mutex, watch};
+use raft_node_runtime::{Advice, Raft};
+use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use crate::Miss;
@@ -76,21 +76,17 @@ impl Survey {
     }
 }
 
+#[derive(Default)]
 pub(super) struct Surveyor {
-    tls: watch::Receiver<TlsIdentity>,
     /// The last answers, and when they were complete. Locked while the members are asked.
     last: Arc<Mutex<Option<(Instant, Answers)>>>,
 }
 
 impl Surveyor {
-    pub(super) fn new(tls: watch::Receiver<TlsIdentity>) -> Self {
-        Surveyor { tls, last: Arc::default() }
-    }
-
-    pub(super) async fn survey(&self, own: NodeStatus, advice: &'static dyn Advice) -> Survey {
+    pub(super) async fn survey(&self, raft: Raft, own: NodeStatus) -> Survey {
+        let advice = raft.advice();
         let others = own.members.iter().filter(|(id, _)| **id != own.node);
         let addresses: BTreeMap<_, _> = others.map(|(id, member)| (*id, member.address.clone())).collect();
-        let tls = self.tls.borrow().clone();
         let mut last = self.last.clone().lock_owned().await;
         // A task of its own goes on when the browser gives up, so the limit holds then, too.
         let asking = tokio::spawn(async move {
@@ -98,7 +94,7 @@ impl Surveyor {
             if let Some((_, answers)) = &*last {
                 return answers.clone();
             }
-            let answers = ask_all(&tls, addresses).await;
+            let answers = ask_all(&raft, addresses).await;
             *last = Some((Instant::now(), answers.clone()));
             answers
         });
@@ -109,8 +105,9 @@ impl Surveyor {
 
 /// Connects anew each time, so that a page which nobody looks at costs nothing. States no founding id, because the page
 /// is to show a node of another cluster, too.
-async fn ask_all(tls: &TlsIdentity, addresses: BTreeMap<NodeId, String>) -> Answers {
-    let forwarder = match Forwarder::new(tls) {
+async fn ask_all(raft: &Raft, addresses: BTreeMap<NodeId, String>) -> Answers {
+    let Some(dialler) = raft.dialler() else { return Answers::new() };
+    let forwarder = match dialler.stating(Stated::Nothing).forwarder() {
         Ok(forwarder) => forwarder,
         Err(error) => return addresses.into_keys().map(|id| (id, Err(error.to_string()))).collect(),
     };
