@@ -5,6 +5,7 @@
 //! has caught up. The store never waits for any of this.
 
 mod by_key;
+mod index;
 mod subscription;
 mod synced;
 mod unsynced;

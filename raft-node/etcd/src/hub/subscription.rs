@@ -44,7 +44,7 @@ struct Watcher {
 
 pub(crate) enum Delivery {
     /// Whole revisions, in order. They count until the charge is dropped.
-    Changes(Token, Vec<Arc<Change>>, Charge),
+    Changes(Token, Arc<[Arc<Change>]>, Charge),
     /// The changes that the watcher needs next are gone, and so is the watcher.
     Compacted(Token),
     /// The watcher is gone, because its changes in this revision are too many for one response.
@@ -165,7 +165,9 @@ impl Subscription {
         self.has_taken_backlog = true;
         let last = match item {
             _ if !self.watchers.contains_key(&token) => return Ok(None),
-            unsynced::Item::Changes(changes, charge) => return Ok(Some(Delivery::Changes(token, changes, charge))),
+            unsynced::Item::Changes(changes, charge) => {
+                return Ok(Some(Delivery::Changes(token, changes.into(), charge)));
+            }
             unsynced::Item::CaughtUp(next) => {
                 self.sync(token, next);
                 return Ok(None);

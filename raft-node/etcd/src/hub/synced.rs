@@ -1,15 +1,15 @@
 //! The watchers that keep up. They get each change when the store has made it.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use raft_node_kv::Detail;
 use raft_node_kv::commands::{Change, Changes, KeyRange};
 use tokio::sync::mpsc;
 
 use super::Token;
 use super::by_key::{ByKey, bytes_of};
+use super::index::Index;
 use crate::base::budget::{Budget, Charge};
 
 /// Bytes of the last changes that are kept. Without them a watcher that catches up under load would always come a moment
@@ -26,9 +26,7 @@ pub(super) struct Synced {
     recent: VecDeque<Arc<Change>>,
     recent_from: i64,
     recent_bytes: usize,
-    /// The watchers of one key, and those of ranges.
-    of_key: HashMap<Bytes, HashMap<Token, Watcher>>,
-    of_range: HashMap<Token, Watcher>,
+    watchers: Index<Watcher>,
     /// The node's watchers that want previous values, synced or not.
     wanting_previous: usize,
 }
@@ -47,7 +45,8 @@ pub(super) struct Queue {
 }
 
 pub(super) enum Item {
-    Changes(Token, Vec<Arc<Change>>, Charge),
+    /// The watchers of the same keys share the changes.
+    Changes(Token, Arc<[Arc<Change>]>, Charge),
     /// The watcher is not synced any more, and lacks the changes from this revision on.
     Behind(Token, i64),
     Mark(Mark),
@@ -62,7 +61,7 @@ pub(crate) struct Mark {
 
 impl Watcher {
     /// Queues changes. Returns `false` if the watcher has fallen behind instead.
-    fn send(&self, token: Token, changes: Vec<Arc<Change>>) -> bool {
+    fn send(&self, token: Token, changes: Arc<[Arc<Change>]>) -> bool {
         let Some(first) = changes.first().map(|change| change.current.mod_revision) else { return true };
         let charge = self.queue.budget.charge(bytes_of(&changes));
         let stays = charge.is_some();
@@ -74,13 +73,9 @@ impl Watcher {
 }
 
 impl Synced {
-    fn is_empty(&self) -> bool {
-        self.of_key.is_empty() && self.of_range.is_empty()
-    }
-
     /// The first revision that the watchers lack, if there are any.
     pub(super) fn next_revision(&self) -> Option<i64> {
-        (!self.is_empty()).then_some(self.revision + 1)
+        (!self.watchers.is_empty()).then_some(self.revision + 1)
     }
 
     /// The same, and what they want to know of a change.
@@ -110,7 +105,7 @@ impl Synced {
 
     /// Adds a watcher. Returns `false` if it is too far behind the store's revision, which is `applied`.
     pub(super) fn add(&mut self, token: Token, watcher: Watcher, applied: i64) -> bool {
-        if self.is_empty() {
+        if self.watchers.is_empty() {
             self.start_over((watcher.from - 1).clamp((applied - REWIND).max(0), applied));
         }
         if watcher.from < self.recent_from {
@@ -121,22 +116,12 @@ impl Synced {
         if !watcher.send(token, missed.cloned().collect()) {
             return true;
         }
-        if watcher.keys.is_one() {
-            self.of_key.entry(watcher.keys.start.clone()).or_default().insert(token, watcher);
-        } else {
-            self.of_range.insert(token, watcher);
-        }
+        self.watchers.insert(&watcher.keys.clone(), token, watcher);
         true
     }
 
     pub(super) fn remove(&mut self, token: Token, keys: &KeyRange) {
-        self.of_range.remove(&token);
-        if let Some(watchers) = self.of_key.get_mut(&keys.start)
-            && watchers.remove(&token).is_some()
-            && watchers.is_empty()
-        {
-            self.of_key.remove(&keys.start);
-        }
+        self.watchers.remove(keys, token);
     }
 
     /// Puts a mark into a queue, behind all that was sent so far.
@@ -147,21 +132,21 @@ impl Synced {
     /// Hands out the changes after `revision`. Returns how many watchers have fallen behind.
     pub(super) fn dispatch(&mut self, Changes { changes, next }: Changes) -> u64 {
         let by_key = ByKey::new(changes);
-        let mut behind = 0;
-        let mut send = |token: &Token, watcher: &mut Watcher| {
-            let stays = watcher.send(*token, by_key.of(&watcher.keys, watcher.from));
-            behind += u64::from(!stays);
-            stays
-        };
-        for key in by_key.keys() {
-            if let Some(watchers) = self.of_key.get_mut(key) {
-                watchers.retain(&mut send);
-                if watchers.is_empty() {
-                    self.of_key.remove(key);
+        let mut behind = Vec::new();
+        for group in self.watchers.concerned(by_key.keys()) {
+            let mut of_group = None;
+            for (&token, watcher) in group {
+                let all = of_group.get_or_insert_with(|| Arc::<[_]>::from(by_key.of(&watcher.keys, 0)));
+                let first = all.partition_point(|change| change.current.mod_revision < watcher.from);
+                let own = if first == 0 { Arc::clone(all) } else { all[first..].into() };
+                if !watcher.send(token, own) {
+                    behind.push((watcher.keys.clone(), token));
                 }
             }
         }
-        self.of_range.retain(send);
+        for (keys, token) in &behind {
+            self.watchers.remove(keys, *token);
+        }
         self.revision = next - 1;
         self.recent_bytes += bytes_of(&by_key.changes);
         self.recent.extend(by_key.changes);
@@ -171,13 +156,12 @@ impl Synced {
             self.recent_bytes -= oldest.bytes();
             self.recent_from = oldest.current.mod_revision + 1;
         }
-        behind
+        behind.len() as u64
     }
 
     /// Lets all watchers fall behind, for changes that cannot be handed out.
     pub(super) fn dismiss_all(&mut self) {
-        let of_key = self.of_key.drain().flat_map(|(_, watchers)| watchers);
-        for (token, watcher) in of_key.chain(self.of_range.drain()) {
+        for (token, watcher) in std::mem::take(&mut self.watchers).into_watchers() {
             let _ = watcher.queue.items.send(Item::Behind(token, watcher.from.max(self.revision + 1)));
         }
     }
