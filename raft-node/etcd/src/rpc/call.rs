@@ -13,6 +13,7 @@ use tonic::Code;
 
 use super::body::RequestBody;
 use super::format::{Format, Message, Response};
+use super::join::joined;
 use super::reply;
 use super::reply::{Reply, Unsent};
 use super::request::{Compression, Reader};
@@ -171,7 +172,11 @@ impl Call {
                 }
             }
         });
-        format.respond(frames)
+        match format {
+            Format::Grpc => format.respond(joined(frames)),
+            // Clients of the gateway take each chunk for one message.
+            Format::Json => format.respond(frames),
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 // Each module imports only those above it.
 pub(crate) mod body;
 pub(crate) mod format;
+mod join;
 mod json;
 
 pub(crate) mod reply;
