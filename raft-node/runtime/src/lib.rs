@@ -40,12 +40,13 @@ pub use base::request::{Proposal, ReadRequest};
 pub use base::timings::{Stage, StageTimes, Timings};
 pub use event_loop::control::GroupStatus;
 pub use handle::Raft;
+pub use node::Node;
 pub use node::backup::{Backup, back_up};
 pub use node::builder::Builder;
 pub use node::group_options::GroupOptions;
+pub use node::node_builder::NodeBuilder;
 pub use node::recover::Survivor;
 pub use node::shortfall::Shortfall;
-pub use node::{Node, NodeBuilder};
 pub use peers::status::{Refusal, Standing};
 pub use raft_node_api::{
     Consistency, Cut, MemberInfo, Replies, RestoreError, Staged, Stager, StateMachine, Work, conformance, sessions,

@@ -140,6 +140,9 @@ pub enum GroupError {
         /// Id of the group.
         group: GroupId,
     },
+    /// The [home group](crate::NodeBuilder::home_group) was to be stopped alone.
+    #[error("the home group ends only with its node")]
+    Home,
     /// The node is stopping, or has stopped.
     #[error("the node is shutting down")]
     ShuttingDown,

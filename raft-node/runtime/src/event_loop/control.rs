@@ -1,5 +1,7 @@
 //! What the handles of groups and of the node ask of the loop. One queue keeps all of it in order.
 
+use std::sync::Weak;
+
 use raft_core::{GroupId, LogIndex, NodeId, Role, Term};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::mpsc::error::SendError;
@@ -10,6 +12,7 @@ use super::open::{Opened, Reservation, Tools};
 use crate::base::error::GroupError;
 use crate::base::request::{Life, Request, RequestQueue, refuse};
 use crate::handle::Raft;
+use crate::snapshot::directory::Directory;
 
 /// A request from a handle to the node's loop.
 pub(crate) enum Asked {
@@ -46,7 +49,20 @@ pub(crate) enum Control {
     List(oneshot::Sender<Vec<GroupStatus>>),
     Stored(oneshot::Sender<Vec<GroupId>>),
     CachedBytes(oneshot::Sender<usize>),
+    Files(oneshot::Sender<Vec<GroupFiles>>),
     Shutdown,
+}
+
+/// What the scrub needs of an open group. It does not keep the group from being stopped or deleted.
+pub(crate) struct GroupFiles {
+    pub(crate) raft: Raft,
+    pub(crate) snapshots: Weak<Directory>,
+}
+
+impl GroupFiles {
+    pub(crate) fn of(group: &Group) -> Self {
+        GroupFiles { raft: group.raft.clone(), snapshots: group.own.snapshots.directory() }
+    }
 }
 
 /// State of an open group on this node. See [`Node::groups`](crate::Node::groups).

@@ -21,6 +21,7 @@ use crate::base::error::{Fatal, SnapshotError};
 use crate::base::reply::Responder;
 use crate::base::request::{Batch, Life, ReadRequest, Request, Stopped, refuse};
 use crate::base::timings::Probe;
+use crate::founding::binding::Binding;
 use crate::handle::Raft;
 use crate::peers::status::Participation;
 use crate::snapshot::event::SnapshotEvent;
@@ -41,6 +42,8 @@ pub(crate) struct Group {
     pub(crate) own: GroupState,
     /// Leadership transfers that somebody waits for.
     pub(crate) handover: Handover,
+    /// The node's [founding id](crate::founding). Only its home group has this.
+    pub(crate) binding: Option<Box<Binding>>,
     pub(crate) held: Held,
     pub(crate) progress: Arc<Progress>,
     /// What `progress` was last told. It lies elsewhere, and with many groups is not in the processor's cache.
@@ -75,6 +78,13 @@ impl Group {
     /// The newest membership in the log.
     pub(crate) fn membership(&self) -> &Membership {
         self.driver.core().membership().1
+    }
+
+    /// Whether this home group has bound the node to a founding id, and has an entry. The id alone may be left from a log
+    /// that is lost.
+    pub(crate) fn is_bound(&self) -> bool {
+        let has_id = self.binding.as_ref().is_some_and(|binding| binding.has_id());
+        has_id && self.driver.core().last_index() > LogIndex::ZERO
     }
 
     /// When the group needs a turn, even if nothing happens.
@@ -141,7 +151,7 @@ impl Group {
     pub(crate) fn request<T: Transport>(&mut self, now: Instant, request: Request, node: &mut Outlets<T>) {
         let appends =
             matches!(request, Request::Propose { .. } | Request::Start { .. } | Request::ChangeMembership { .. });
-        if self.holds_commands(node) {
+        if self.holds_commands() {
             if appends {
                 return self.held.push(request, self.driver.core().config().max_uncommitted_bytes);
             }
@@ -155,8 +165,8 @@ impl Group {
         self.handle(now, request, node);
     }
 
-    fn holds_commands<T>(&self, node: &Outlets<T>) -> bool {
-        node.binding.as_ref().is_some_and(|binding| binding.holds_commands(self.driver.core()))
+    fn holds_commands(&self) -> bool {
+        self.binding.as_ref().is_some_and(|binding| binding.holds_commands(self.driver.core()))
     }
 
     /// Handles the requests that were held, in their order.
@@ -202,7 +212,7 @@ impl Group {
                 let is_silent = |id| status.followers.iter().any(|f| f.id == id && f.silent_for >= patience);
                 // Otherwise what a silent member said of itself before would overwrite the new information.
                 change.info.iter().filter(|(id, _)| is_silent(*id)).for_each(|(id, _)| node.roster.forget_told(*id));
-                if let Some(binding) = &node.binding {
+                if let Some(binding) = &self.binding {
                     binding.complete(core, &mut change);
                 }
                 self.own.origin.complete(core.membership().1, &mut change);
@@ -297,7 +307,7 @@ impl Group {
     }
 
     /// Ends the group soon. A leader hands over first, so that the others need not wait until they miss it.
-    pub(crate) fn leave(&mut self, now: Instant) {
+    fn leave(&mut self, now: Instant) {
         if !self.participation.is_free() {
             self.over = true;
             return;
@@ -330,10 +340,10 @@ impl Group {
             self.driver.step(now, Input::Wake);
         }
         self.hear_progress(now);
-        if let Some(binding) = &mut node.binding {
+        if let Some(binding) = &mut self.binding {
             binding.follow(now, self.driver.core());
         }
-        if !self.held.is_empty() && !self.holds_commands(node) {
+        if !self.held.is_empty() && !self.holds_commands() {
             self.release(now, node);
         }
         let task = self.own.snapshots.task();
@@ -415,7 +425,7 @@ impl Group {
         let core = self.driver.core();
         let info = node.roster.corrections(self.own.life.group, core.membership().1);
         let mut change = MembershipChange { info, ..MembershipChange::default() };
-        if let Some(binding) = &node.binding {
+        if let Some(binding) = &self.binding {
             binding.complete(core, &mut change);
         }
         if change.info.is_empty() {
@@ -423,7 +433,7 @@ impl Group {
             return;
         }
         // The change may be refused now, or another one may come first: check again soon.
-        let is_urgent = self.holds_commands(node) || node.roster.records_only_in_log();
+        let is_urgent = self.holds_commands() || node.roster.records_only_in_log();
         self.own.look_at_members = if is_urgent { now } else { now + core.config().heartbeat_interval };
         // Another change would cut the connection to a member that was removed by the last one, and may not know of
         // that yet.

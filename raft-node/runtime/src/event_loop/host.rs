@@ -19,13 +19,12 @@ use raft_node_api::MemberInfo;
 use tokio::sync::{mpsc as queue, watch};
 
 use super::alarms::Alarms;
-use super::control::{Asked, Control, GroupStatus};
+use super::control::{Asked, Control, GroupFiles, GroupStatus};
 use super::group::Group;
 use super::open::{Opened, Reservation, Tools};
 use super::ports::Outlets;
 use crate::base::error::{Fatal, GroupError};
 use crate::base::request::{Life, Request, Stopped, refuse};
-use crate::founding::binding::Binding;
 use crate::founding::rules::Stop;
 use crate::peers::origin::Verdict;
 use crate::peers::roster::LocalMember;
@@ -72,8 +71,8 @@ pub(crate) struct Ended<T> {
     pub(crate) transport: T,
     /// Once this is dropped, the transport loses each peer that sends a message.
     pub(crate) network: queue::Receiver<Inbound>,
-    /// How the only group has ended, on a node that was started for one group.
-    pub(crate) sole: Option<watch::Receiver<Stopped>>,
+    /// How the home group has ended, if the node has one.
+    pub(crate) home: Option<watch::Receiver<Stopped>>,
 }
 
 /// Open groups, looked up for every message. They have kilobytes: in boxes, they do not spread the table over hundreds of
@@ -88,15 +87,16 @@ pub(crate) struct Host<T> {
     /// Groups in which something has happened, and which get the next turn.
     active: Vec<GroupId>,
     alarms: Alarms,
-    /// Limits of all groups together. A node that was started for one group has none.
+    /// Limits of all groups together, if they [share](Self::share) any.
     budgets: Option<Budgets>,
     inlets: Inlets,
     outlets: Outlets<T>,
     tools: Tools,
     reception: Reception,
-    /// The only group, on a node that was started for one and ends with it. The channel tells how it has ended, when
-    /// all work for it is done.
-    sole: Option<(GroupId, watch::Receiver<Stopped>)>,
+    /// If the node has a home group: tells how that has ended, when all work for it is done. The node ends with it.
+    home: Option<watch::Receiver<Stopped>>,
+    /// Whether the other groups must wait for the home group to [bind](Group::is_bound) the node.
+    awaits_home: bool,
     /// Whether a group has had an entry since the start.
     has_data: bool,
     /// The node was asked to stop.
@@ -126,7 +126,8 @@ impl<T: Transport> Host<T> {
             outlets,
             tools,
             reception,
-            sole: None,
+            home: None,
+            awaits_home: false,
             has_data: false,
             stopping: false,
             ended: None,
@@ -158,11 +159,10 @@ impl<T: Transport> Host<T> {
         while let Some(asked) = self.inlets.requests.recv().await {
             asked.refuse();
         }
-        let sole = self.sole.map(|(_, stopped)| stopped);
-        Ended { result, transport: self.outlets.transport, network: self.inlets.network, sole }
+        Ended { result, transport: self.outlets.transport, network: self.inlets.network, home: self.home }
     }
 
-    /// The loop itself. Returns the result of the node when it is to end: `Ok(Err(..))` if its only group has failed,
+    /// The loop itself. Returns the result of the node when it is to end: `Ok(Err(..))` if its home group has failed,
     /// `Err(..)` if a part has failed that all groups need.
     async fn serve(&mut self) -> Result<Result<(), Arc<Fatal>>, Fatal> {
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
@@ -221,6 +221,9 @@ impl<T: Transport> Host<T> {
         let mut since = now;
         loop {
             self.give_turns(now, &mut since).await;
+            if self.awaits_home && self.groups.get(&GroupId::FIRST).is_some_and(|home| home.is_bound()) {
+                self.end_wait_for_home(now);
+            }
             while let Some(permit) = self.budgets.as_mut().and_then(|budgets| budgets.next_permit(now)) {
                 // It is open, or the budgets would have forgotten it.
                 let Some(group) = self.groups.get_mut(&permit.group()) else { continue };
@@ -231,6 +234,19 @@ impl<T: Transport> Host<T> {
                 return;
             }
             self.outlets.flush();
+        }
+    }
+
+    /// Lets the groups go on that have waited for the node to be bound.
+    fn end_wait_for_home(&mut self, now: Instant) {
+        self.awaits_home = false;
+        self.reception.await_home(false);
+        for group in self.groups.values_mut().filter(|group| group.participation == Participation::AwaitsHome) {
+            group.participation = self.reception.participation(now, group.driver.core());
+            if group.participation.is_free() {
+                group.driver.restart_election_timer(now);
+            }
+            activate(&mut self.active, group);
         }
     }
 
@@ -328,6 +344,7 @@ impl<T: Transport> Host<T> {
             Happened::Network(Inbound::About { peer, about }) => self.tells(peer, &about),
             Happened::Network(Inbound::SocketLost) => return Err(Fatal::Network),
             Happened::Network(_) => tracing::debug!("the network has news of an unknown kind"),
+            Happened::Request(Asked::Group(life, Request::Shutdown)) if self.is_home(life.group) => self.stop(now),
             Happened::Request(Asked::Group(life, request)) => match find(&mut self.groups, life) {
                 Some(group) => {
                     activate(&mut self.active, group);
@@ -434,7 +451,8 @@ impl<T: Transport> Host<T> {
 
     /// Handles the `answer` of the node at `address` to an inquiry.
     fn answered(&mut self, now: Instant, peer: NodeId, address: String, answer: Answer) -> Result<(), Fatal> {
-        if let (Some(binding), Some(group)) = (&mut self.outlets.binding, self.groups.get(&GroupId::FIRST))
+        if let Some(group) = self.groups.get_mut(&GroupId::FIRST)
+            && let Some(binding) = &mut group.binding
             && let Some(stop) = binding.hear(now, group.driver.core(), (peer, &address), answer)
         {
             return Err(Fatal::RecoveredElsewhere { address, is_certain: stop == Stop::ForGood });
@@ -445,9 +463,8 @@ impl<T: Transport> Host<T> {
 
     /// Keeps an empty founder from beginning a cluster beside another one, or lets it go on.
     fn check_kept_out(&mut self, now: Instant) {
-        let (Some(binding), Some(group)) = (&self.outlets.binding, self.groups.get_mut(&GroupId::FIRST)) else {
-            return;
-        };
+        let Some(group) = self.groups.get_mut(&GroupId::FIRST) else { return };
+        let Some(binding) = &group.binding else { return };
         // A lone founder is kept out by calls, whatever the callers answer when it asks them in turn.
         if group.participation.holds_outputs() {
             return;
@@ -468,7 +485,9 @@ impl<T: Transport> Host<T> {
 
     fn accepted(&mut self, now: Instant, peer: NodeId) {
         self.reception.accepted(peer);
-        if let (Some(binding), Some(group)) = (&mut self.outlets.binding, self.groups.get_mut(&GroupId::FIRST)) {
+        if let Some(group) = self.groups.get_mut(&GroupId::FIRST)
+            && let Some(binding) = &mut group.binding
+        {
             binding.accepted_by(peer);
             // A leader may have waited for this peer before it draws the founding id.
             group.own.look_at_members = Instant(0);
@@ -522,13 +541,17 @@ impl<T: Transport> Host<T> {
             // If the writer is gone, the loop will hear of that.
             Control::Stored(list) => drop(self.tools.writer.send(Order::List(list))),
             Control::CachedBytes(bytes) => drop(bytes.send(self.budgets.as_ref().map_or(0, Budgets::cached_bytes))),
-            Control::Shutdown => {
-                self.stopping = true;
-                for group in self.groups.values_mut() {
-                    activate(&mut self.active, group);
-                    group.leave(now);
-                }
-            }
+            Control::Files(files) => drop(files.send(self.groups.values().map(|it| GroupFiles::of(it)).collect())),
+            Control::Shutdown => self.stop(now),
+        }
+    }
+
+    /// Has each group hand over and end. The node ends with the last one.
+    fn stop(&mut self, now: Instant) {
+        self.stopping = true;
+        for group in self.groups.values_mut() {
+            activate(&mut self.active, group);
+            group.request(now, Request::Shutdown, &mut self.outlets);
         }
     }
 
@@ -554,7 +577,13 @@ impl<T: Transport> Host<T> {
         let Opened { mut group, shelf, published, reservation, .. } = opened;
         let id = reservation.keep().group;
         self.taken.remove(&id);
-        group.participation = self.reception.participation(self.tools.now(), group.driver.core());
+        let is_home = self.is_home(id);
+        group.participation = if self.awaits_home && !is_home {
+            self.reception.await_home(true);
+            Participation::AwaitsHome
+        } else {
+            self.reception.participation(self.tools.now(), group.driver.core())
+        };
         if group.participation == Participation::Barred {
             tracing::error!(group = %id, "{BARRED}");
         }
@@ -567,8 +596,8 @@ impl<T: Transport> Host<T> {
             LocalMember { id: core.config().id, identity: core.config().identity, remembers: !depends_on_others(core) };
         let membership = (core.membership_settled(), core.membership().1);
         roster.enter(id, own, membership, published, transport);
-        // A node that was started for one group has nothing but that group's log to go by.
-        if self.budgets.is_some() && core.membership_settled() == core.membership().0 {
+        // The log of the home group always decides who is let in: the node may have no other log to go by.
+        if !is_home && core.membership_settled() == core.membership().0 {
             roster.entered_settled(id, core.membership_settled());
         }
         roster.led_by(id, core.current_term(), None, transport);
@@ -582,19 +611,20 @@ impl<T: Transport> Host<T> {
         self.budgets = Some(budgets);
     }
 
-    /// Gives the node a founding id. For a node with one group, before that is installed.
-    pub(crate) fn bind(&mut self, binding: Binding) {
-        self.outlets.binding = Some(binding);
+    /// Adds the home group to the loop, before any other group.
+    pub(crate) fn install_home(&mut self, opened: Opened) -> Result<(), GroupError> {
+        self.home = Some(opened.group.stopped.subscribe());
+        self.awaits_home = opened.group.binding.is_some();
+        self.install(opened)
     }
 
-    /// Has a lone founder listen for former members. For a node with one group, before that is installed.
+    fn is_home(&self, group: GroupId) -> bool {
+        group == GroupId::FIRST && self.home.is_some()
+    }
+
+    /// Has a lone founder listen for former members. To be called before the home group is installed.
     pub(crate) fn listen_to(&mut self, callers: Foundings) {
         self.reception.listen_to(callers);
-    }
-
-    /// The node ends when this group does.
-    pub(crate) fn end_with(&mut self, group: GroupId) {
-        self.sole = self.groups.get(&group).map(|open| (group, open.stopped.subscribe()));
     }
 
     fn end(&mut self, id: GroupId, result: Result<(), Arc<Fatal>>) {
@@ -604,7 +634,8 @@ impl<T: Transport> Host<T> {
             budgets.forget(id, &mut group.driver);
         }
         self.taken.insert(id);
-        if self.sole.as_ref().is_some_and(|(sole, _)| *sole == id) {
+        // Without a failure the home group ends only when the node stops, and the other groups may still hand over.
+        if self.is_home(id) && result.is_err() {
             self.ended = Some(result.clone());
         } else if !self.stopping {
             // Not when the node stops: this may cut connections on which the last messages have yet to be sent.

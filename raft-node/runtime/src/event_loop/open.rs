@@ -78,8 +78,6 @@ pub(crate) struct Tools {
     pub(crate) doorkeeper: Doorkeeper,
     pub(crate) standing: watch::Receiver<Standing>,
     pub(crate) reports: Option<Reports>,
-    /// The log, if the node has one group in the built-in storage. That group then keeps a digest.
-    pub(crate) sole_log: Option<StoreReader>,
     /// Metrics of the node. Each group has its own metrics of snapshots.
     pub(crate) metrics: Metrics,
     pub(crate) limiter: Arc<RateLimiter>,
@@ -102,6 +100,8 @@ pub(crate) struct Plan {
     pub(crate) config: Config,
     pub(crate) begin: Begin,
     pub(crate) policy: SnapshotPolicy,
+    /// The log, for a home group in the built-in storage. That group keeps a digest, and has the founding id.
+    pub(crate) home_log: Option<StoreReader>,
 }
 
 /// A group that is open, and ready to be given to the node's loop.
@@ -171,7 +171,7 @@ pub(crate) fn open<M: StateMachine>(
     mut machine: M,
     plan: Plan,
 ) -> Result<Opened, StartError> {
-    let Plan { mut config, begin, policy } = plan;
+    let Plan { mut config, begin, policy, home_log } = plan;
     let life = reservation.life;
     check_room(&config, tools.room)?;
     // Checks the settings before `find` stores the founders: the next attempt may name others.
@@ -186,7 +186,7 @@ pub(crate) fn open<M: StateMachine>(
     let wanted = Wanted::at_start(tools.id, &log, &founders);
     let restored = restore(&mut machine, &log, directory.as_deref(), wanted, &tools.call_off)?;
     let state = state_of(machine.applied(), &log, restored.as_ref(), &founders);
-    let digest = open_digest(tools, &log, state.last)?;
+    let digest = open_digest(tools, &log, home_log.as_ref(), state.last)?;
     let durable = machine.durable();
     tidy(directory.as_deref(), &log, machine.applied());
     let ledger = Ledger::new(policy, log.log_start.index, machine.applied(), log.bytes)
@@ -226,7 +226,7 @@ pub(crate) fn open<M: StateMachine>(
         life,
         applier: tools.pool.admit(life.group, Applier::new(start)),
         snapshots: Manager::new(ledger, durable.is_some(), shelf.clone()),
-        origin: Origin::new(tools.id, life.group, pinned, core.membership().1, tools.sole_log.is_some()),
+        origin: Origin::new(tools.id, life.group, pinned, core.membership().1, home_log.is_some()),
         written: None,
         removed: None,
         arrived: Vec::new(),
@@ -255,6 +255,7 @@ pub(crate) fn open<M: StateMachine>(
         driver: Driver::new(core),
         own,
         handover: Handover::default(),
+        binding: None,
         held: Held::default(),
         progress,
         seen: LogIndex::ZERO,
@@ -299,8 +300,13 @@ fn warn_of_unreachable(tools: &Tools, group: GroupId, founders: &[NodeId]) {
     }
 }
 
-fn open_digest(tools: &Tools, log: &RecoveredLog, applied: LogId) -> Result<Option<Arc<DigestFile>>, StorageError> {
-    let (Some(data_dir), Some(reader)) = (&tools.data_dir, &tools.sole_log) else { return Ok(None) };
+fn open_digest(
+    tools: &Tools,
+    log: &RecoveredLog,
+    reader: Option<&StoreReader>,
+    applied: LogId,
+) -> Result<Option<Arc<DigestFile>>, StorageError> {
+    let (Some(data_dir), Some(reader)) = (&tools.data_dir, reader) else { return Ok(None) };
     Ok(Some(Arc::new(DigestFile::open(data_dir, tools.incarnation, (log, reader), applied)?)))
 }
 

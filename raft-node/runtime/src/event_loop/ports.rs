@@ -16,7 +16,6 @@ use crate::base::error::Fatal;
 use crate::base::reply::{Flusher, Outcome, Responder};
 use crate::base::request::{Life, ReadRequest};
 use crate::base::timings::{Pulse, Timings};
-use crate::founding::binding::Binding;
 use crate::peers::origin::Origin;
 use crate::peers::roster::Roster;
 use crate::snapshot::incoming::Incoming;
@@ -30,8 +29,6 @@ use crate::workers::reader::Question;
 pub(crate) struct Outlets<T> {
     pub(crate) transport: T,
     pub(crate) roster: Roster,
-    /// Only on a node that has a [founding id](crate::founding).
-    pub(crate) binding: Option<Binding>,
     pub(crate) outbox: Outbox,
     pub(crate) reader: mpsc::Sender<Question>,
     pub(crate) incoming: Arc<Incoming>,

@@ -194,7 +194,6 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
         doorkeeper: doorkeeper.clone(),
         standing: reception.watch(),
         reports: reports.clone(),
-        sole_log: None,
         metrics: metrics.clone(),
         limiter: limiter.clone(),
         call_off: CallOff::default(),
@@ -219,7 +218,6 @@ pub(crate) fn wire<S: Storage, T: Transport, H>(
     let outlets = Outlets {
         transport,
         roster,
-        binding: None,
         outbox: Outbox::new(writer.scribe),
         reader,
         incoming,
@@ -255,7 +253,7 @@ impl<T: Transport> Wired<T> {
     /// Runs the node to its end, and makes sure that what was handed to its threads is finished.
     pub(crate) async fn run(self) -> End {
         let Wired { host, mut threads, monitor, periodic, reports, stopped } = self;
-        let Ended { mut result, transport, network, sole } = host.run().await;
+        let Ended { mut result, transport, network, home } = host.run().await;
         if let Err(error) = &result {
             tracing::error!(%error, "the node stops");
         }
@@ -278,10 +276,10 @@ impl<T: Transport> Wired<T> {
         if waiting.is_err() || end.await.is_err() {
             tracing::error!("nobody waits for the threads of the node");
         }
-        // Waits for the end of the only group: its state machine may have failed in its last job, and files that had
+        // Waits for the end of the home group: its state machine may have failed in its last job, and files that had
         // arrived for it may still be being removed.
-        if let (Ok(()), Some(mut sole)) = (&result, sole)
-            && let Ok(stopped) = sole.wait_for(|stopped| stopped.0.is_some()).await
+        if let (Ok(()), Some(mut home)) = (&result, home)
+            && let Ok(stopped) = home.wait_for(|stopped| stopped.0.is_some()).await
             && let Some(last) = stopped.0.clone()
         {
             result = last;

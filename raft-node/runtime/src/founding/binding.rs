@@ -94,7 +94,12 @@ impl Binding {
         self.judge.clone()
     }
 
-    /// Takes in the state of the core. Called in each turn, before the core's writes are handed to the writer.
+    pub(crate) fn has_id(&self) -> bool {
+        self.own.id().is_some()
+    }
+
+    /// Takes in the state of the home group's core. Called in each of its turns, before its writes are handed to the
+    /// writer.
     pub(crate) fn follow(&mut self, now: Instant, core: &Core) {
         if core.commit_index() > LogIndex::ZERO {
             self.judge.has_committed.store(true, Ordering::Relaxed);

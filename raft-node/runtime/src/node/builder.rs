@@ -1,51 +1,32 @@
-//! Starting a node that has one group.
+//! Describing a [`Node`] whose home group is its only group.
 
-use std::collections::BTreeSet;
 use std::future::Future;
-use std::sync::Arc;
 use std::time::Duration;
 
-use raft_core::{Config, GroupId, NodeId};
+use raft_core::{Config, NodeId};
 use raft_net::{ClientConnection, Inbound, Transport};
 use raft_node_api::StateMachine;
 use raft_storage::{Pace, Storage};
 use tokio::sync::mpsc;
 
-use super::launch::{self, ClientService, Prepared, Start, node_settings};
-use super::{compare, scrub};
+use super::group_options::GroupOptions;
+use super::launch::{ClientService, Start, node_settings};
+use super::node_builder::NodeBuilder;
+use super::{Node, scrub};
 use crate::base::advice::Advice;
-use crate::base::defaults;
 use crate::base::error::StartError;
-use crate::event_loop::host::Host;
-use crate::event_loop::open::{self, Plan};
-use crate::event_loop::wiring::Ends;
-use crate::founding::binding::{self, Binding};
-use crate::founding::inquiries::Inquiries;
 use crate::handle::Raft;
 use crate::snapshot::policy::SnapshotPolicy;
-use crate::workers::writer::Begin;
 
-/// Changes settings of the protocol.
-pub(crate) type Tune = Box<dyn FnOnce(&mut Config) + Send>;
-
-/// Makes the changes of `first`, then those of `second`.
-pub(crate) fn chain(first: Tune, second: impl FnOnce(&mut Config) + Send + 'static) -> Tune {
-    Box::new(|config| {
-        first(config);
-        second(config);
-    })
-}
-
-/// Collects what a node with one group needs. [`Raft::builder`] makes one. For many groups there is [`Node::builder`](crate::Node::builder).
+/// Collects what a node with one group needs. [`Raft::builder`] makes one. For many groups there is [`Node::builder`].
 #[must_use = "a builder does nothing until it is started"]
 pub struct Builder<M> {
     pub(crate) machine: M,
     pub(crate) start: Start,
     /// No peer can reach this node, whatever its address is.
     is_unreachable: bool,
-    snapshots: SnapshotPolicy,
-    tune: Tune,
-    clients: Option<ClientService<Raft>>,
+    options: GroupOptions,
+    clients: Option<ClientService<Node>>,
     scrub: scrub::Settings,
 }
 
@@ -54,10 +35,9 @@ impl Raft {
     pub fn builder<M: StateMachine>(machine: M) -> Builder<M> {
         Builder {
             machine,
-            start: Start { join: Some(false), ..Start::default() },
+            start: Start::default(),
             is_unreachable: false,
-            snapshots: SnapshotPolicy::default(),
-            tune: Box::new(|_| {}),
+            options: GroupOptions::new(),
             clients: None,
             scrub: scrub::Settings::default(),
         }
@@ -86,7 +66,7 @@ impl<M: StateMachine> Builder<M> {
     /// either. To do without a founder that is down, put a file `NEW_CLUSTER` into the data directory, and start the node
     /// again. The node deletes that file.
     pub fn join(mut self, join: bool) -> Self {
-        self.start.join = Some(join);
+        self.options = self.options.join(join);
         self
     }
 
@@ -99,7 +79,7 @@ impl<M: StateMachine> Builder<M> {
 
     /// When the log is compacted.
     pub fn snapshot_policy(mut self, policy: SnapshotPolicy) -> Self {
-        self.snapshots = policy;
+        self.options = self.options.snapshot_policy(policy);
         self
     }
 
@@ -122,8 +102,18 @@ impl<M: StateMachine> Builder<M> {
 
     /// Changes settings of the protocol, such as timeouts and limits. Several calls add up, in their order.
     pub fn tune(mut self, tune: impl FnOnce(&mut Config) + Send + 'static) -> Self {
-        self.tune = chain(self.tune, tune);
+        self.options = self.options.tune(tune);
         self
+    }
+
+    /// The settings of the protocol, after all calls of [`tune`](Self::tune) so far.
+    ///
+    /// # Errors
+    /// The node has no identity yet.
+    #[doc(hidden)]
+    pub fn config(&mut self) -> Result<Config, StartError> {
+        let id = self.start.id.ok_or(StartError::Missing("identity"))?;
+        Ok(self.options.home_config(id))
     }
 
     /// Runs `service` on the node's thread, with the handle and the clients that connect (authenticated already). Without
@@ -133,7 +123,7 @@ impl<M: StateMachine> Builder<M> {
         F: Future<Output = ()> + Send + 'static,
         S: FnOnce(Raft, mpsc::Receiver<ClientConnection>) -> F + Send + 'static,
     {
-        self.clients = Some(Box::new(|raft, clients| Box::pin(service(raft, clients))));
+        self.clients = Some(Box::new(|node, clients| Box::pin(service(home_of(node), clients))));
         self
     }
 
@@ -165,17 +155,8 @@ impl<M: StateMachine> Builder<M> {
     ///
     /// # Errors
     /// Nothing is left running. The message says what to mend.
-    pub async fn start(mut self) -> Result<Raft, StartError> {
-        let plan = self.plan()?;
-        let is_reachable = !self.is_unreachable && self.start.listen.is_some_and(|listen| listen.port() != 0);
-        let opening = self.start.quic()?;
-        let begin = open_sole(self.machine, plan, self.scrub, is_reachable);
-        let raft = launch::launch(opening, begin, self.clients).await?;
-        let unclaimed = Unclaimed(Some(raft.clone()));
-        // Fails if the node has ended, which the handle reports.
-        let _ = raft.standing().wait_for(|standing| !standing.is_listening).await;
-        unclaimed.claim();
-        Ok(raft)
+    pub async fn start(self) -> Result<Raft, StartError> {
+        self.into_node().start().await.map(home_of)
     }
 
     /// Starts the node with another storage and another transport, which delivers to `network`.
@@ -202,8 +183,7 @@ impl<M: StateMachine> Builder<M> {
         transport: T,
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Raft, StartError> {
-        let (opening, machine, plan) = self.with(storage, transport, network)?;
-        launch::launch(opening, open_sole(machine, plan, scrub::Settings::default(), false), None).await
+        self.into_node().start_with(storage, transport, network).await.map(home_of)
     }
 
     /// As [`start_with`](Self::start_with), but the node runs as a task of the calling runtime, not on its own thread
@@ -224,100 +204,18 @@ impl<M: StateMachine> Builder<M> {
         transport: T,
         network: mpsc::Receiver<Inbound>,
     ) -> Result<Raft, StartError> {
-        let (opening, machine, plan) = self.with(storage, transport, network)?;
-        launch::launch_here(opening, open_sole(machine, plan, scrub::Settings::default(), false)).await
+        self.into_node().start_here(storage, transport, network).await.map(home_of)
     }
 
-    fn with<S: Storage, T: Transport + Send + 'static>(
-        mut self,
-        storage: S,
-        transport: T,
-        network: mpsc::Receiver<Inbound>,
-    ) -> Result<(Prepared<S, T>, M, Plan), StartError> {
-        let plan = self.plan()?;
-        if self.clients.is_some() {
-            return Err(StartError::NoClients);
-        }
-        Ok((self.start.with(storage, transport, network)?, self.machine, plan))
-    }
-
-    /// How the node's group is to be opened. Also raises the network's limits to what the group needs.
-    pub(crate) fn plan(&mut self) -> Result<Plan, StartError> {
-        let id = self.start.id.ok_or(StartError::Missing("identity"))?;
-        let mut config = defaults::config(id, GroupId::FIRST);
-        std::mem::replace(&mut self.tune, Box::new(|_| {}))(&mut config);
-        self.start.make_room(&config);
-        let founders: BTreeSet<NodeId> = self.start.peers.keys().copied().chain([id]).collect();
-        let begin =
-            if self.start.join == Some(true) { Begin::Join } else { Begin::Named(founders.into_iter().collect()) };
-        Ok(Plan { config, begin, policy: self.snapshots.clone() })
+    fn into_node(self) -> NodeBuilder {
+        let Builder { machine, start, is_unreachable, options, clients, scrub } = self;
+        // Named, because a node without peers is meant to found its cluster alone.
+        let options = options.founders(start.peers.keys().copied().chain(start.id));
+        let node = Node::builder().home_group(machine, options);
+        NodeBuilder { start, clients, scrub, is_unreachable, has_other_groups: false, ..node }
     }
 }
 
-/// Stops a node if the caller gives up its start, and so never gets the handle.
-struct Unclaimed(Option<Raft>);
-
-impl Unclaimed {
-    fn claim(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for Unclaimed {
-    fn drop(&mut self) {
-        if let Some(raft) = &self.0 {
-            raft.shutdown();
-        }
-    }
-}
-
-/// Opens the node's only group, with which the node ends. `is_reachable` is whether former members could call the node.
-fn open_sole<M: StateMachine, T: Transport>(
-    machine: M,
-    plan: Plan,
-    scrub: scrub::Settings,
-    is_reachable: bool,
-) -> impl FnOnce(&mut Host<T>, Ends) -> Result<Raft, StartError> + Send {
-    move |host, ends| {
-        let (mut tools, reservation) = host.reserve(GroupId::FIRST).map_err(|_| StartError::Died)?;
-        tools.sole_log = ends.log;
-        let opened = open::open(&tools, reservation, machine, plan)?;
-        let raft = opened.group.raft.clone().ends_with(ends.stopped);
-        let (digest, snapshots) = (opened.digest.clone(), opened.shelf.directory.clone());
-        if let (Some(dir), Some(reports)) = (&tools.data_dir, &tools.reports) {
-            let parts = binding::Parts {
-                dir: dir.clone(),
-                data_dir: tools.incarnation,
-                transport: raft.foundings(),
-                doorkeeper: tools.doorkeeper.clone(),
-                writer: Arc::downgrade(&tools.writer),
-            };
-            let binding = Binding::open(parts, opened.group.driver.core())?;
-            let judge = binding.judge();
-            host.bind(binding);
-            if is_reachable {
-                host.listen_to(raft.foundings());
-            }
-            let inquiries = Inquiries {
-                id: tools.id,
-                data_dir: tools.incarnation,
-                judge,
-                reports: reports.clone(),
-                addresses: raft.addresses(),
-                standing: raft.standing(),
-                inbox: tools.inbox.clone(),
-            };
-            ends.runtime.spawn(inquiries.run());
-        }
-        host.install(opened).map_err(|_| StartError::Died)?;
-        host.end_with(GroupId::FIRST);
-        // Sending does not fail: the caller has the other end.
-        if let (Some(digest), Some(reports)) = (digest, &tools.reports) {
-            let _ = ends.periodic.send(compare::spawn(raft.clone(), digest, reports, tools.inbox.clone())?);
-        }
-        if let (Some(log), Some(snapshots), 1..) = (tools.sole_log, snapshots, scrub.bytes_per_second) {
-            let _ = ends.periodic.send(scrub::spawn(raft.clone(), scrub, log, snapshots, tools.inbox)?);
-        }
-        Ok(raft)
-    }
+fn home_of(node: Node) -> Raft {
+    node.home.expect("`into_node` has given the node a home group")
 }

@@ -1,11 +1,10 @@
 //! The settings with which a [`Node`](crate::Node) opens a group.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use raft_core::{Config, GroupId, NodeId};
 
-use super::builder::{Tune, chain};
 use crate::base::defaults;
 use crate::event_loop::open::Plan;
 use crate::snapshot::policy::SnapshotPolicy;
@@ -17,6 +16,9 @@ use crate::{NodeBuilder, Raft};
 const QUIESCE_AFTER: Duration = Duration::from_secs(1);
 /// Followers hear of commits at multiples of this, in all groups at once, unless an append comes first.
 const COMMITS_ANNOUNCED_EVERY: Duration = Duration::from_millis(10);
+
+/// Changes settings of the protocol.
+type Tune = Box<dyn FnOnce(&mut Config) + Send>;
 
 /// Settings of a group.
 ///
@@ -89,32 +91,61 @@ impl GroupOptions {
 
     /// Changes settings of the protocol, such as timeouts and limits. Several calls add up, in their order.
     pub fn tune(mut self, tune: impl FnOnce(&mut Config) + Send + 'static) -> Self {
-        self.tune = chain(self.tune, tune);
+        let before = self.tune;
+        self.tune = Box::new(|config| {
+            before(config);
+            tune(config);
+        });
         self
     }
 
-    pub(crate) fn plan(self, id: NodeId, group: GroupId, configured: &BTreeMap<NodeId, String>) -> Plan {
-        let mut config = Config {
+    pub(super) fn joins(&self) -> bool {
+        self.join
+    }
+
+    /// The settings of the protocol that a home group gets. The changes so far are made once, and their result is kept.
+    pub(super) fn home_config(&mut self, id: NodeId) -> Config {
+        let mut config = defaults::config(id, GroupId::FIRST);
+        std::mem::replace(&mut self.tune, Box::new(|_| {}))(&mut config);
+        let kept = config.clone();
+        self.tune = Box::new(|config| *config = kept);
+        config
+    }
+
+    /// For a group that is one of many. `peers` are those of the node's configuration.
+    pub(super) fn plan(self, id: NodeId, group: GroupId, peers: &BTreeMap<NodeId, String>) -> Plan {
+        let config = Config {
             align_timers: true,
             commit_notification_delay: COMMITS_ANNOUNCED_EVERY,
             keep_spare_entries: false,
             ..defaults::config(id, group)
         };
+        self.plan_from(config, peers)
+    }
+
+    /// For the home group. It stays awake, because the rules of the founding id count on a lost leader being missed in time.
+    pub(super) fn plan_home(self, id: NodeId, peers: &BTreeMap<NodeId, String>) -> Plan {
+        self.quiesce(false).plan_from(defaults::config(id, GroupId::FIRST), peers)
+    }
+
+    fn plan_from(self, mut config: Config, peers: &BTreeMap<NodeId, String>) -> Plan {
+        let configured = peers.keys().copied().chain([config.id]);
         (self.tune)(&mut config);
         if self.quiesce {
             config.quiesce_after.get_or_insert(QUIESCE_AFTER.max(config.heartbeat_interval.saturating_mul(4)));
         }
         let begin = match self.founders {
             _ if self.join => Begin::Join,
-            Some(mut founders) => {
-                founders.sort_unstable();
-                founders.dedup();
-                Begin::Named(founders)
-            }
-            None => Begin::Configured(configured.keys().copied().collect()),
+            Some(founders) => Begin::Named(in_order(founders)),
+            None => Begin::Configured(in_order(configured)),
         };
-        Plan { config, begin, policy: self.snapshots }
+        Plan { config, begin, policy: self.snapshots, home_log: None }
     }
+}
+
+/// The `ids` in order, each once.
+fn in_order(ids: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {
+    BTreeSet::from_iter(ids).into_iter().collect()
 }
 
 impl std::fmt::Debug for GroupOptions {

@@ -4,7 +4,9 @@ pub(crate) mod backup;
 pub(crate) mod builder;
 mod compare;
 pub(crate) mod group_options;
+mod home;
 pub(crate) mod launch;
+pub(crate) mod node_builder;
 pub(crate) mod recover;
 pub(crate) mod restore;
 mod scrub;
@@ -14,11 +16,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use raft_core::driver::Budgets;
-use raft_core::{Config, GroupId, NodeId};
-use raft_net::{ClientConnection, Inbound, Transport};
+use raft_core::{GroupId, NodeId};
 use raft_node_api::StateMachine;
-use raft_storage::Storage;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -27,12 +26,11 @@ use crate::base::error::{Fatal, GroupError, StartError};
 use crate::base::metrics::Metrics;
 use crate::base::request::{Stopped, wait_for_end};
 use crate::event_loop::control::{Asked, Control, GroupStatus};
-use crate::event_loop::host::Host;
 use crate::event_loop::open::{self, Plan};
-use crate::event_loop::wiring::Ends;
 use crate::handle::Raft;
 use crate::node::group_options::GroupOptions;
-use crate::node::launch::{ClientService, Prepared, Start, node_settings};
+#[cfg(doc)]
+use crate::node::node_builder::NodeBuilder;
 
 /// A running node to which groups can be added. Clones share it; it runs until [`shutdown`](Self::shutdown) is called or something fatal happens,
 /// whether handles are left or not.
@@ -110,6 +108,7 @@ use crate::node::launch::{ClientService, Prepared, Start, node_settings};
 #[derive(Clone, Debug)]
 pub struct Node {
     id: NodeId,
+    home: Option<Raft>,
     requests: UnboundedSender<Asked>,
     address: Option<SocketAddr>,
     metrics: Metrics,
@@ -122,14 +121,15 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns a builder for a node that can have many groups.
-    pub fn builder() -> NodeBuilder {
-        NodeBuilder { start: Start::default(), clients: None, max_cached_bytes: MAX_CACHED_BYTES }
-    }
-
     /// Id of this node.
     pub fn id(&self) -> NodeId {
         self.id
+    }
+
+    /// The node's [home group](NodeBuilder::home_group), if it has one. Its [`shutdown`](Raft::shutdown) and
+    /// [`stopped`](Raft::stopped) are those of the node.
+    pub fn home(&self) -> Option<&Raft> {
+        self.home.as_ref()
     }
 
     /// Where the node listens, if it does.
@@ -225,9 +225,12 @@ impl Node {
     /// groups are not affected.
     ///
     /// # Errors
-    /// [`GroupError::Unknown`], [`GroupError::ShuttingDown`], or [`GroupError::Failed`] if a failure has ended the
-    /// group.
+    /// [`GroupError::Unknown`], [`GroupError::Home`], [`GroupError::ShuttingDown`], or [`GroupError::Failed`] if a
+    /// failure has ended the group.
     pub async fn stop_group(&self, group: GroupId) -> Result<(), GroupError> {
+        if self.home.is_some() && group == GroupId::FIRST {
+            return Err(GroupError::Home);
+        }
         let raft = self.group(group).await?;
         raft.shutdown();
         raft.stopped().await.map_err(GroupError::Failed)
@@ -278,150 +281,5 @@ impl Node {
             asked.refuse();
         }
         answer.await.map_err(|_| GroupError::ShuttingDown)
-    }
-}
-
-/// Most groups that are opened at the same time.
-const OPENED_AT_A_TIME: usize = 32;
-/// Default of [`NodeBuilder::max_cached_bytes`]: as much as two groups may have.
-const MAX_CACHED_BYTES: usize = 64 << 20;
-
-/// Collects what a node needs. [`Node::builder`] makes one.
-#[must_use = "a builder does nothing until it is started"]
-pub struct NodeBuilder {
-    start: Start,
-    clients: Option<ClientService<Node>>,
-    max_cached_bytes: usize,
-}
-
-impl NodeBuilder {
-    node_settings!();
-
-    /// Addresses of nodes (`host:port`); this node may be among them.
-    ///
-    /// The node connects only to members of groups that are open; and, while it waits to [join](GroupOptions::join) a
-    /// group, to all of these nodes.
-    pub fn peers(mut self, peers: impl IntoIterator<Item = (NodeId, String)>) -> Self {
-        self.start.peers.extend(peers);
-        self
-    }
-
-    /// Number of threads for the state machines. Each thread serves a part of the groups. Default: 1.
-    pub fn applier_threads(mut self, threads: usize) -> Self {
-        self.start.applier_threads = threads;
-        self
-    }
-
-    /// Bytes of memory for the newest entries of all groups together, which are kept for followers that lack them.
-    /// Default: 64 MiB.
-    ///
-    /// Each group also has [a limit of its own](Config::max_cached_bytes). Followers get older entries from the disk.
-    /// [`Budgets`] tells how the groups share this memory, and the way to a node that has to catch up.
-    pub fn max_cached_bytes(mut self, bytes: usize) -> Self {
-        self.max_cached_bytes = bytes;
-        self
-    }
-
-    /// Runs `service` on the node's thread, with the handle and the clients that connect (authenticated already). Without
-    /// a service clients are turned away.
-    pub fn serve_clients<F, S>(mut self, service: S) -> Self
-    where
-        F: Future<Output = ()> + Send + 'static,
-        S: FnOnce(Node, mpsc::Receiver<ClientConnection>) -> F + Send + 'static,
-    {
-        self.clients = Some(Box::new(|node, clients| Box::pin(service(node, clients))));
-        self
-    }
-
-    /// Starts the node on a thread of its own, with a log on the disk and QUIC. Returns when it is listening.
-    ///
-    /// The node has no groups yet. RocksDB keeps the log, unless [`storage_options`](Self::storage_options) or the
-    /// files in the directory say otherwise.
-    ///
-    /// # Errors
-    /// Nothing is left running. The message says what to mend.
-    pub async fn start(mut self) -> Result<Node, StartError> {
-        let id = self.make_room()?;
-        let opening = self.start.quic()?;
-        launch::launch(opening, handle(id, self.max_cached_bytes), self.clients).await
-    }
-
-    /// Starts the node with a storage and a transport of the caller. The transport delivers to `network`.
-    ///
-    /// Snapshots are kept in the data directory; without one, logs are never compacted.
-    ///
-    /// The transport authenticates the peers, and passes on their data directories: see
-    /// [`Builder::start_with`](crate::Builder::start_with).
-    ///
-    /// Clients are not served: [`serve_clients`](Self::serve_clients) is refused. [`listen`](Self::listen),
-    /// [`tls`](Self::tls), [`renewed_tls`](Self::renewed_tls), [`net_limits`](Self::net_limits) (except for
-    /// `snapshot_bytes_per_second`) and [`storage_options`](Self::storage_options) have no effect here.
-    ///
-    /// # Errors
-    /// As for [`start`](Self::start).
-    pub async fn start_with<S: Storage, T: Transport + Send + 'static>(
-        self,
-        storage: S,
-        transport: T,
-        network: mpsc::Receiver<Inbound>,
-    ) -> Result<Node, StartError> {
-        let cached = self.max_cached_bytes;
-        let (id, opening) = self.with(storage, transport, network)?;
-        launch::launch(opening, handle(id, cached), None).await
-    }
-
-    /// Like [`start_with`](Self::start_with), but runs the node as a task of the calling runtime.
-    ///
-    /// The node then has no thread and runtime of its own. This saves switches of threads for each command in programs
-    /// that embed several nodes, or that use a node from the same runtime.
-    ///
-    /// - Whatever blocks the runtime's threads delays the node's heartbeats. The runtime needs its timers enabled. If
-    ///   it has a single thread, the node runs only while the program is in `block_on`.
-    /// - [Stop](crate::Node::stopped) the node before you drop the runtime. Otherwise the node's other threads end some
-    ///   time later, and `storage` is dropped only then.
-    ///
-    /// # Errors
-    /// As for [`start`](Self::start).
-    pub async fn start_here<S: Storage, T: Transport + Send + 'static>(
-        self,
-        storage: S,
-        transport: T,
-        network: mpsc::Receiver<Inbound>,
-    ) -> Result<Node, StartError> {
-        let cached = self.max_cached_bytes;
-        let (id, opening) = self.with(storage, transport, network)?;
-        launch::launch_here(opening, handle(id, cached)).await
-    }
-
-    fn with<S: Storage, T: Transport + Send + 'static>(
-        mut self,
-        storage: S,
-        transport: T,
-        network: mpsc::Receiver<Inbound>,
-    ) -> Result<(NodeId, Prepared<S, T>), StartError> {
-        let id = self.make_room()?;
-        if self.clients.is_some() {
-            return Err(StartError::NoClients);
-        }
-        Ok((id, self.start.with(storage, transport, network)?))
-    }
-
-    /// Raises the network's limits to what a group with default settings needs. Returns the node's id.
-    fn make_room(&mut self) -> Result<NodeId, StartError> {
-        let id = self.start.id.ok_or(StartError::Missing("identity"))?;
-        self.start.make_room(&Config::new(id, 0));
-        Ok(id)
-    }
-}
-
-fn handle<T: Transport>(
-    id: NodeId,
-    max_cached_bytes: usize,
-) -> impl FnOnce(&mut Host<T>, Ends) -> Result<Node, StartError> + Send {
-    move |host, ends| {
-        host.share(Budgets::new(max_cached_bytes));
-        let Ends { requests, address, metrics, stopped, runtime, configured, .. } = ends;
-        let opening = Arc::new(Semaphore::new(OPENED_AT_A_TIME));
-        Ok(Node { id, requests, address, metrics, stopped, runtime, configured, opening })
     }
 }

@@ -221,7 +221,7 @@ impl<M: StateMachine> Builder<M> {
         if_gap: IfGap,
         next_term: impl FnOnce(Term) -> Term,
     ) -> Result<Survivor, StartError> {
-        let mut config = self.plan()?.config;
+        let mut config = self.config()?;
         let Builder { mut machine, start, .. } = self;
         let cluster = start.cluster.ok_or(StartError::Missing("identity"))?;
         let data_dir = start.data_dir.ok_or(StartError::Missing("data_dir"))?;

@@ -53,6 +53,8 @@ pub struct Standing {
     pub awaited: BTreeSet<NodeId>,
     /// Whether this node is a lone founder without any data that still listens for members of a former cluster.
     pub is_listening: bool,
+    /// Whether groups wait for the [home group](crate::NodeBuilder::home_group) to give this node its founding id.
+    pub awaits_home: bool,
 }
 
 /// Whether this node takes part in a group.
@@ -73,6 +75,8 @@ pub(crate) enum Participation {
     Barred,
     /// It takes no part for now: see [`Standing::kept_out_by`].
     KeptOut,
+    /// It takes no part until the home group has bound the node. Before that, the peers may be of any cluster.
+    AwaitsHome,
 }
 
 impl Participation {
@@ -82,7 +86,7 @@ impl Participation {
 
     /// Whether the outputs of the core must wait. A lone voter stands for election as soon as its core is made.
     pub(crate) fn holds_outputs(&self) -> bool {
-        matches!(self, Participation::Listens { .. } | Participation::Sought)
+        matches!(self, Participation::Listens { .. } | Participation::Sought | Participation::AwaitsHome)
     }
 
     /// When the group needs a turn of the loop at the latest. `own` is the deadline of its driver.
@@ -91,7 +95,9 @@ impl Participation {
             Participation::Free => own(),
             Participation::Asks { until, .. } => until.unwrap_or(Instant::NEVER),
             Participation::Listens { until } => *until,
-            Participation::Sought | Participation::Barred | Participation::KeptOut => Instant::NEVER,
+            Participation::Sought | Participation::Barred | Participation::KeptOut | Participation::AwaitsHome => {
+                Instant::NEVER
+            }
         }
     }
 }
@@ -159,6 +165,11 @@ impl Reception {
     /// The peers that have let this node in.
     pub(crate) fn accepted_by(&self) -> impl Iterator<Item = NodeId> {
         self.accepted.iter().copied()
+    }
+
+    /// Sets [`Standing::awaits_home`].
+    pub(crate) fn await_home(&mut self, awaits: bool) {
+        self.published.send_if_modified(|standing| std::mem::replace(&mut standing.awaits_home, awaits) != awaits);
     }
 
     /// Sets [`Standing::kept_out_by`]. Returns whether that has changed.

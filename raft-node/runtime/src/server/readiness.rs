@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raft_core::{LogIndex, NodeId, Role, Status, Term};
+use raft_core::{GroupId, LogIndex, NodeId, Role, Status, Term};
 use raft_net::CloseCode;
 use raft_node_api::protocol::{Lag, SnapshotTransfer};
 
@@ -37,11 +37,12 @@ pub(super) fn lost_entries(raft: &Raft) -> Option<String> {
     raft.lost_entries().then(|| why.to_owned())
 }
 
-/// The node's [`Standing`], without the refusals by nodes that are not members of the group.
+/// The node's [`Standing`] as far as it concerns the group: without the refusals by nodes that are not its members.
 pub(super) fn standing(raft: &Raft) -> Standing {
     let mut standing = raft.standing().borrow().clone();
     let addresses = raft.addresses();
     standing.refusals.retain(|id, _| addresses.borrow().contains_key(id));
+    standing.awaits_home &= raft.group() != GroupId::FIRST;
     standing
 }
 
@@ -54,6 +55,7 @@ pub(super) fn not_ready(
     advice: &dyn Advice,
 ) -> Option<String> {
     refused(status, standing, advice)
+        .or_else(|| standing.awaits_home.then(|| "it waits until its home group has found its cluster".to_owned()))
         .or_else(|| membership(status, advice))
         .or_else(|| disk(status))
         .or_else(|| snapshot(status, snapshots))

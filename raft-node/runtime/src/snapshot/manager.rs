@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use raft_core::{FollowerStatus, Instant, LogIndex, NodeId, SendSnapshot, SnapshotId};
@@ -119,6 +119,11 @@ impl Manager {
             ignored: BTreeSet::new(),
             tidying: None,
         }
+    }
+
+    /// The folder of the snapshots, for as long as the group has one.
+    pub(crate) fn directory(&self) -> Weak<Directory> {
+        self.directory.as_ref().map(Arc::downgrade).unwrap_or_default()
     }
 
     /// What the state machine is to do now, if the policy says that the log is to be compacted.

@@ -4,6 +4,7 @@ mod apart;
 mod budgets;
 mod clients;
 mod disk;
+mod home;
 mod lost_disks;
 mod machine;
 mod nodes;

@@ -108,7 +108,7 @@ fn open_as(group: GroupId, host: &mut Host<MemoryTransport>, machine: Leaving) -
     let mut config = defaults::config(NodeId(1), group);
     config.pre_vote = false;
     let begin = Begin::Named(vec![NodeId(1), NodeId(2)]);
-    let plan = Plan { config, begin, policy: SnapshotPolicy::default() };
+    let plan = Plan { config, begin, policy: SnapshotPolicy::default(), home_log: None };
     open::open(&tools, reservation, machine, plan).expect("nothing is wrong with it")
 }
 
@@ -257,8 +257,8 @@ async fn a_snapshot_does_not_pass_for_one_of_the_node_that_was_admitted_since() 
 
 /// Node 2 may have been replaced since. A node with other groups must let its successor in.
 #[tokio::test]
-async fn a_group_that_has_removed_this_node_keeps_peers_out_only_if_it_is_the_only_one() {
-    for has_others in [false, true] {
+async fn a_group_that_has_removed_this_node_keeps_peers_out_only_if_it_is_the_home_group() {
+    for is_home in [false, true] {
         let last = LogId { term: Term(1), index: LogIndex(4) };
         let membership = Membership::of_voters([NodeId(2), NodeId(3)]).with_identity(NodeId(2), 5);
         let write = Write {
@@ -269,18 +269,15 @@ async fn a_group_that_has_removed_this_node_keeps_peers_out_only_if_it_is_the_on
             entries: Entries::default(),
         };
         let mut storage = MemoryStorage::new();
-        storage.pin_founders(GROUP, &[NodeId(1), NodeId(2)]).expect("it is empty");
-        storage.write(&[(GROUP, write)]).expect("it is in memory");
+        storage.pin_founders(GroupId::FIRST, &[NodeId(1), NodeId(2)]).expect("it is empty");
+        storage.write(&[(GroupId::FIRST, write)]).expect("it is in memory");
         let admits = with_host_on(storage, move |host| {
-            if has_others {
-                host.share(Budgets::new(1 << 20));
-            }
-            let opened = open_group(host, Leaving { dropped: channel().0, applied: last.index });
-            host.install(opened).expect("the node runs");
+            let opened = open_as(GroupId::FIRST, host, Leaving { dropped: channel().0, applied: last.index });
+            if is_home { host.install_home(opened) } else { host.install(opened) }.expect("the node runs");
             (host.tools.doorkeeper.check().0)(NodeId(2), &Incarnation::default()).is_ok()
         })
         .await;
-        assert_eq!(admits, has_others);
+        assert_eq!(admits, !is_home);
     }
 }
 
