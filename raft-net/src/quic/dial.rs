@@ -18,7 +18,8 @@ use crate::quic::link::Link;
 use crate::quic::metrics::bump;
 use crate::quic::refusal::Refusal;
 use crate::quic::session::{self, Outcome};
-use crate::quic::{founding, statement};
+use crate::quic::tcp::is_tunnel;
+use crate::quic::{founding, loss, statement};
 use crate::text::harmless;
 use crate::tls::identity::TlsIdentity;
 use crate::tls::names::CertifiedName;
@@ -209,7 +210,7 @@ pub(crate) async fn keep_dialling(shared: Arc<Shared>, link: Arc<Link>) {
         let outcome = match connected {
             Ok(connection) => {
                 silent_since = None;
-                let outcome = serve(&shared, &link, connection).await;
+                let outcome = serve_or_replace(&shared, &link, connection).await;
                 prefers_certificate ^= outcome != Outcome::Served;
                 outcome
             }
@@ -297,6 +298,48 @@ impl Knock {
     }
 }
 
+/// Serves a connection, and one over TCP that takes its place if it loses too many packets. The first stays in use until
+/// the peer has admitted the second.
+async fn serve_or_replace(shared: &Arc<Shared>, link: &Arc<Link>, connection: Connection) -> Outcome {
+    let mut first = pin!(serve(shared, link, connection.clone()));
+    while !is_tunnel(connection.remote_address()) {
+        let replacement = tokio::select! {
+            outcome = &mut first => return outcome,
+            replacement = replacement(shared, link, origin(&connection)) => replacement,
+        };
+        let mut second = pin!(serve(shared, link, replacement));
+        let outcome = tokio::select! {
+            _ = &mut first => return second.await,
+            outcome = &mut second => outcome,
+        };
+        if connection.close_reason().is_some() {
+            first.await;
+            return outcome;
+        }
+    }
+    first.await
+}
+
+/// Connects to `address` over TCP, once either end of the link finds that UDP loses too many of its packets.
+async fn replacement(shared: &Shared, link: &Link, address: SocketAddr) -> Connection {
+    loop {
+        // An earlier knock is from the time without a connection.
+        let asked = async {
+            tokio::time::sleep(loss::LEAST_AGE).await;
+            link.asked_for_tcp().await;
+        };
+        tokio::select! {
+            () = loss::until_lossy(link) => {}
+            () = asked => {}
+        }
+        let dial = Dial { fallback: Fallback::AtOnce, ..shared.dial(link) };
+        match dial.reach(address, shared.limits.handshake_timeout).await {
+            Ok(connection) => return connection,
+            Err(error) => tracing::debug!(peer = %link.peer, error = harmless(&error.to_string()), "staying on UDP"),
+        }
+    }
+}
+
 /// Serves a connection until it ends. Then remembers its address, so that the peer is found again even if name servers
 /// do not answer. Not if another address has become known meanwhile.
 async fn serve(shared: &Arc<Shared>, link: &Arc<Link>, connection: Connection) -> Outcome {
@@ -323,6 +366,19 @@ pub(crate) async fn keep_knocking(shared: Arc<Shared>, link: Arc<Link>) {
             () = link.stopped() => return,
             () = link.moved() => wait = Duration::ZERO,
             () = knock_again_and_again(&shared, &link, wait) => {}
+            () = ask_for_tcp(&shared, &link) => {}
+        }
+    }
+}
+
+/// Knocks over TCP whenever UDP loses too many of this node's packets. The peer cannot see that loss, and only the peer can
+/// replace the connection. Never returns.
+async fn ask_for_tcp(shared: &Shared, link: &Link) {
+    for attempt in 0.. {
+        loss::until_lossy(link).await;
+        let dial = Dial { fallback: Fallback::AtOnce, ..shared.dial(link) };
+        if let Err(error) = knock(shared, link, dial, attempt).await {
+            tracing::debug!(peer = %link.peer, error = harmless(&error.to_string()), "staying on UDP");
         }
     }
 }
@@ -337,24 +393,26 @@ async fn knock_again_and_again(shared: &Shared, link: &Link, mut wait: Duration)
             continue;
         }
         // Not if the peer has connected meanwhile.
-        if let Some(refusal) = knock(shared, link, attempt).await.filter(|_| link.connection().is_none()) {
-            shared.refused(link, refusal).await;
+        match knock(shared, link, shared.dial(link), attempt).await {
+            Ok(Some(refusal)) if link.connection().is_none() => shared.refused(link, refusal).await,
+            Ok(_) => {}
+            Err(error) => warn_if_lasting(link, &error),
         }
     }
 }
 
 /// Dials the peer and waits until it closes the connection. Returns its refusal, if it refuses this node's identity.
-async fn knock(shared: &Shared, link: &Link, attempt: usize) -> Option<Refusal> {
+async fn knock(shared: &Shared, link: &Link, dial: Dial, attempt: usize) -> Result<Option<Refusal>, DialError> {
     let timeout = shared.limits.handshake_timeout;
-    let connected = shared.dial(link).connect(attempt, timeout).await;
-    let connection = connected.inspect_err(|error| warn_if_lasting(link, error)).ok()?;
+    let connection = dial.connect(attempt, timeout).await?;
     let own = *shared.founding.own.borrow();
     founding::state(&connection, own, timeout).await;
-    let refusal = Refusal::of(&tokio::time::timeout(timeout, connection.closed()).await.ok()?);
+    let Ok(reason) = tokio::time::timeout(timeout, connection.closed()).await else { return Ok(None) };
+    let refusal = Refusal::of(&reason);
     if refusal.is_none() {
         link.see_at(origin(&connection));
     }
-    refusal
+    Ok(refusal)
 }
 
 /// Full jitter: anything from zero to the bound, which doubles with each failure. So nodes that lost each other at the

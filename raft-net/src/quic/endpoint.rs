@@ -714,7 +714,7 @@ fn admit(shared: &Shared, connection: &Connection, name: CertifiedName) -> Resul
             }
             Some(link) => {
                 link.see_at(origin(connection));
-                link.knock();
+                link.knock(connection);
                 Err((Reject::WrongNode, CloseCode::WrongDirection, format!("node {id} must be dialled, not dial")))
             }
             None if shared.introductions.load(Ordering::Relaxed) => Ok(Admitted::Stranger(id)),

@@ -15,6 +15,7 @@ use crate::quic::config::Limits;
 use crate::quic::endpoint::Shared;
 use crate::quic::metrics::{NetMetrics, bump};
 use crate::quic::refusal::{Outage, Seldom};
+use crate::quic::tcp::is_tunnel;
 use crate::wire::close::CloseCode;
 use crate::wire::codec::{self, Channel, Preface};
 use crate::wire::founding::Stated;
@@ -35,12 +36,16 @@ pub(crate) struct Link {
     refused: Mutex<Option<CloseCode>>,
     /// Notified when the peer, which this node has to dial, makes contact itself because it was not dialled.
     knocked: Notify,
+    /// Notified when such a peer knocks over TCP although it is connected: its packets are being lost.
+    asks_for_tcp: Notify,
     /// Notified when the configured address has changed.
     moved: Notify,
     /// Permits for snapshot streams to the peer: as many as it accepts at a time, if it has the same limits.
     pub(crate) offers: Semaphore,
     /// Limits how often it is logged that the peer does not accept this node's certificate.
     pub(crate) alerts: Seldom,
+    /// Limits how often it is logged that many packets are lost.
+    pub(crate) losses: Seldom,
     pub(crate) outage: Mutex<Outage>,
     /// Bytes of the messages to the peer and from it, and the messages that could not be queued.
     pub(crate) sent_bytes: AtomicU64,
@@ -59,9 +64,11 @@ impl Link {
             stopped,
             refused: Mutex::new(None),
             knocked: Notify::new(),
+            asks_for_tcp: Notify::new(),
             moved: Notify::new(),
             offers: Semaphore::new(limits.snapshot_streams() as usize),
             alerts: Seldom::default(),
+            losses: Seldom::default(),
             outage: Mutex::default(),
             sent_bytes: 0.into(),
             received_bytes: 0.into(),
@@ -159,11 +166,19 @@ impl Link {
         self.refused.lock().is_some()
     }
 
-    /// Notes that the peer wants to be dialled. Ignored while there is a connection.
-    pub(crate) fn knock(&self) {
+    /// Notes that the peer wants to be dialled: `knock` is the connection that it has made to say so. While the link has a
+    /// connection, only a knock over TCP counts.
+    pub(crate) fn knock(&self, knock: &Connection) {
         if self.connection().is_none() {
             self.knocked.notify_one();
+        } else if is_tunnel(knock.remote_address()) {
+            self.asks_for_tcp.notify_waiters();
         }
+    }
+
+    /// Resolves when the peer next asks to be dialled over TCP, in place of the connection that it has.
+    pub(crate) async fn asked_for_tcp(&self) {
+        self.asks_for_tcp.notified().await;
     }
 
     /// Resolves when the peer wants to be dialled.

@@ -2,8 +2,8 @@
 //!
 //! An [`endpoint`] has a [`link`] for each peer. The node with the lower id [`dial`]s, and a [`session`] serves the
 //! connection, with a [`transfer`] for each snapshot. A [`client`] only dials. Nodes of different [`founding`]s
-//! refuse each other, and learn more of each other by an [`inquiry`]. Where UDP does not pass, the packets travel over
-//! [`tcp`].
+//! refuse each other, and learn more of each other by an [`inquiry`]. Where UDP does not pass, or its [`loss`] is
+//! heavy, the packets travel over [`tcp`].
 
 pub(crate) mod client;
 pub(crate) mod config;
@@ -16,6 +16,7 @@ mod fallback;
 pub(crate) mod founding;
 mod inquiry;
 mod link;
+mod loss;
 pub(crate) mod metrics;
 mod mtu;
 mod refusal;

@@ -1,4 +1,4 @@
-//! A long or narrow path to a node.
+//! A long, narrow or lossy path to a node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -26,8 +26,24 @@ impl Relay {
     }
 
     /// Like [`start`](Self::start), but the `first` packets are lost, as if the node did not run yet.
-    pub(crate) async fn losing(first: usize, node: SocketAddr, one_way: Duration, per_byte: Duration) -> Relay {
-        let socket = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    pub(crate) async fn losing(mut first: usize, node: SocketAddr, one_way: Duration, per_byte: Duration) -> Relay {
+        let is_lost = move |_| {
+            let is_lost = first > 0;
+            first = first.saturating_sub(1);
+            is_lost
+        };
+        Relay::at(UdpSocket::bind("127.0.0.1:0").await.unwrap(), node, one_way, per_byte, is_lost)
+    }
+
+    /// Relays at `socket`. `is_lost` is asked for each packet, and told whether that goes to the node.
+    pub(crate) fn at(
+        socket: UdpSocket,
+        node: SocketAddr,
+        one_way: Duration,
+        per_byte: Duration,
+        mut is_lost: impl FnMut(bool) -> bool + Send + 'static,
+    ) -> Relay {
+        let socket = Arc::new(socket);
         let address = socket.local_addr().unwrap();
         let mut tasks = JoinSet::new();
         let [to_node, from_node] = [(); 2].map(|()| {
@@ -37,10 +53,10 @@ impl Relay {
         });
         tasks.spawn(async move {
             let (mut buffer, mut dialler, mut free_at) = (vec![0; 1 << 16], None, Instant::now());
-            for _ in 0..first {
-                socket.recv_from(&mut buffer).await.unwrap();
-            }
             while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
+                if is_lost(from != node) {
+                    continue;
+                }
                 let bytes = buffer[..length].to_vec();
                 if from != node {
                     dialler = Some(from);

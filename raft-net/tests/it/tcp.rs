@@ -2,16 +2,18 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raft_core::NodeId;
-use raft_net::{ClientEndpoint, Limits, NetConfig, NetError, Transport as _};
+use raft_net::{ClientEndpoint, Inbound, Limits, NetConfig, NetError, Transport as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::bridge::PREFACE;
+use crate::relay::Relay;
 use crate::support::{Node, Pki, append, connect, heartbeat, soon};
 
 const DAY: Duration = Duration::from_hours(24);
@@ -31,17 +33,22 @@ fn uses_tcp(node: &Node, peer: NodeId) -> bool {
     node.transport.reports().traffic()[&peer].is_over_tcp
 }
 
-/// A forwarded port: it passes TCP on to a node, and UDP gets no answer there.
+/// A forwarded port: it passes TCP on to a node, and loses some or all of UDP.
 struct Forwarded {
     address: SocketAddr,
     /// Those that carry the connections.
     carriers: Arc<Mutex<Vec<AbortHandle>>>,
-    _udp: UdpSocket,
+    _udp: Relay,
     _task: JoinSet<()>,
 }
 
 impl Forwarded {
     async fn to(node: &Node) -> Forwarded {
+        Forwarded::losing(node, |_| true).await
+    }
+
+    /// `is_lost` is as for [`Relay::at`].
+    async fn losing(node: &Node, is_lost: impl FnMut(bool) -> bool + Send + 'static) -> Forwarded {
         let (listener, udp) = loop {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             if let Ok(udp) = UdpSocket::bind(listener.local_addr().unwrap()).await {
@@ -56,7 +63,8 @@ impl Forwarded {
                 known.lock().push(tokio::spawn(carry).abort_handle());
             }
         });
-        Forwarded { address: udp.local_addr().unwrap(), carriers, _udp: udp, _task: task }
+        let udp = Relay::at(udp, node, Duration::ZERO, Duration::ZERO, is_lost);
+        Forwarded { address: udp.address, carriers, _udp: udp, _task: task }
     }
 
     /// Connects node 1 to node 2 through a forwarded port. Node 2 cannot reach node 1.
@@ -97,6 +105,91 @@ async fn nodes_fall_back_to_tcp_and_exchange_large_messages() {
     assert!(two.messages(large.len()).await == large);
     two.send(heartbeat(2, 1, 5));
     assert_eq!(one.messages(1).await, [heartbeat(2, 1, 5)]);
+}
+
+/// Connects two nodes over UDP, and then has packets lost as `is_lost` says. Both nodes keep sending until their link
+/// travels over TCP.
+async fn assert_moves_to_tcp(mut one: Node, mut two: Node, mut is_lost: impl FnMut(bool) -> bool + Send + 'static) {
+    let is_lossy = Arc::new(AtomicBool::new(false));
+    let has_begun = is_lossy.clone();
+    let port = Forwarded::losing(&two, move |to_node| has_begun.load(Relaxed) && is_lost(to_node)).await;
+    two.transport.set_peers(&[(one.id, one.address.to_string())].into());
+    one.transport.set_peers(&[(two.id, port.address.to_string())].into());
+    one.link_reset(two.id).await;
+    two.link_reset(one.id).await;
+    assert!(!uses_tcp(&one, two.id));
+    is_lossy.store(true, Relaxed);
+    let moved = async {
+        while !(uses_tcp(&one, two.id) && uses_tcp(&two, one.id)) {
+            one.send(heartbeat(1, 2, 0));
+            two.send(heartbeat(2, 1, 0));
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            while one.inbox.try_recv().is_ok() || two.inbox.try_recv().is_ok() {}
+        }
+    };
+    soon("the move to TCP", moved).await;
+    let large = append(1, 2, 1, 1 << 20);
+    one.send(large.clone());
+    while !matches!(two.next().await, Inbound::Messages { messages, .. } if messages.contains(&large)) {}
+    assert_eq!((one.stats().connects, two.stats().connects), (2, 2));
+}
+
+/// Loses every other packet to node 2, or from it.
+fn half_of(to_node: bool) -> impl FnMut(bool) -> bool {
+    let mut is_lost = false;
+    move |direction| {
+        is_lost ^= direction == to_node;
+        is_lost && direction == to_node
+    }
+}
+
+#[tokio::test]
+async fn a_link_that_loses_half_of_its_datagrams_in_either_direction_moves_to_tcp() {
+    let pki = Pki::new();
+    let node = |id| start_without_timeouts(&pki, id);
+    tokio::join!(
+        assert_moves_to_tcp(node(1), node(2), half_of(true)),
+        assert_moves_to_tcp(node(1), node(2), half_of(false))
+    );
+}
+
+#[tokio::test]
+async fn a_link_that_passes_a_hundred_datagrams_a_second_moves_to_tcp() {
+    let pki = Pki::new();
+    let node = |id| start_without_timeouts(&pki, id);
+    let (mut tokens, mut filled) = (0.0, Instant::now());
+    let is_over_the_limit = move |_| {
+        tokens = f64::min(tokens + filled.elapsed().as_secs_f64() * 100.0, 5.0);
+        filled = Instant::now();
+        let is_lost = tokens < 1.0;
+        tokens -= f64::from(!is_lost);
+        is_lost
+    };
+    assert_moves_to_tcp(node(1), node(2), is_over_the_limit).await;
+}
+
+#[tokio::test]
+async fn a_lossy_link_is_kept_while_tcp_does_not_connect() {
+    let pki = Pki::new();
+    let mut one = start(pki.config_with(1, |config| config.limits.idle_timeout = DAY));
+    // No other test listens at this host, so the forwarded connections end at once.
+    let mut two = Node::start(pki.config_with(2, |config| {
+        config.listen = ([127, 0, 0, 79], 0).into();
+        config.limits = Limits { idle_timeout: DAY, handshake_timeout: DAY, ..Limits::default() };
+    }));
+    let port = Forwarded::losing(&two, half_of(true)).await;
+    two.transport.set_peers(&[(one.id, String::new())].into());
+    one.transport.set_peers(&[(two.id, port.address.to_string())].into());
+    one.link_reset(two.id).await;
+    let tried_again = async {
+        while port.carriers.lock().len() < 2 {
+            one.send(heartbeat(1, 2, 5));
+            two.messages(1).await;
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+    };
+    soon("two attempts over TCP", tried_again).await;
+    assert_eq!((one.stats().disconnects, two.stats().disconnects), (0, 0));
 }
 
 #[tokio::test]
