@@ -9,6 +9,8 @@
 pub mod backoff;
 pub mod conformance;
 mod consistency;
+#[doc(hidden)]
+pub mod joining;
 pub mod kv;
 mod member;
 pub mod protocol;

@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use raft_core::{ChangeError, GroupId, MembershipChange, NodeId};
+use raft_core::{ChangeError, GroupId, Membership, MembershipChange, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::consistency::Consistency;
@@ -323,6 +323,27 @@ pub struct Member {
 }
 
 impl Member {
+    /// All members of a `membership`.
+    #[doc(hidden)]
+    pub fn all_of(membership: &Membership) -> BTreeMap<NodeId, Member> {
+        let role = |id: &NodeId| match (membership.voters().contains(id), membership.outgoing().contains(id)) {
+            (true, false) if membership.is_joint() => "incoming",
+            (true, _) => "voter",
+            (false, true) => "outgoing",
+            (false, false) => "learner",
+        };
+        let member = |id: NodeId| {
+            let MemberInfo { address, name } = MemberInfo::decode(&membership.info(id)).unwrap_or_default();
+            (id, Member { role: role(&id).to_owned(), address, name, identity: membership.identity(id) })
+        };
+        membership.members().into_iter().map(member).collect()
+    }
+
+    /// Its address and its name.
+    pub fn info(&self) -> MemberInfo {
+        MemberInfo { address: self.address.clone(), name: self.name.clone() }
+    }
+
     /// Whether it has a vote, and is neither getting nor losing it.
     pub fn is_voter(&self) -> bool {
         self.role == "voter"
@@ -624,7 +645,8 @@ impl Response {
 }
 
 /// Whether what stands in the way of a change may go away by itself.
-fn may_pass(error: &ChangeError) -> bool {
+#[doc(hidden)]
+pub fn may_pass(error: &ChangeError) -> bool {
     matches!(
         error,
         ChangeError::TooEarly

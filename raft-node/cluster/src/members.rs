@@ -1,10 +1,9 @@
-//! Whether a node may become a member, and with which change. No I/O.
+//! Whether a node may become a member, by what it says of itself. No I/O.
 //!
 //! The leader cannot check these rules: it has never heard from the node.
 
 use raft_core::{NodeId, Term};
-use raft_node_api::MemberInfo;
-use raft_node_api::protocol::{MemberChange, NodeStatus};
+use raft_node_api::protocol::NodeStatus;
 
 use super::status::{app_version, founding_id, required_version, requires_time, uses_time};
 
@@ -41,7 +40,7 @@ impl Known {
 pub enum Verdict {
     /// It is a member already.
     Member,
-    /// It may be [added](addition).
+    /// It may be added.
     New,
     /// The member with its id has another data directory. The node may be added once that member is removed.
     Successor,
@@ -99,16 +98,6 @@ fn takes_part(found: &NodeStatus, known: Known) -> bool {
         (None, _) => found.last_index > 0,
         (Some(own), Some(leader)) => own == leader || found.members.contains_key(&leader),
         (Some(_), None) => true,
-    }
-}
-
-/// Adds a node as a learner. It gets a vote in a later change, which the leader refuses until it has caught up.
-pub fn addition(id: NodeId, identity: u64, info: MemberInfo) -> MemberChange {
-    MemberChange {
-        learners: vec![id],
-        info: vec![(id, info)],
-        identities: vec![(id, identity)],
-        ..MemberChange::default()
     }
 }
 

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use raft_core::{Membership, NodeId, Status};
+use raft_core::{NodeId, Status};
 use raft_net::founding::Stated;
 use raft_net::harmless;
 use raft_node_api::MemberInfo;
-use raft_node_api::protocol::{MemberChange, NodeStatus, Request};
+use raft_node_api::joining::{self, Conflict, Goal, Step};
+use raft_node_api::protocol::{Member, NodeStatus, Request};
 use raft_node_client::Forwarder;
 use raft_node_cluster::address::parse_peer_address;
-use raft_node_cluster::members::{Known, Obstacle, Verdict, addition, judge};
+use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
 use raft_node_cluster::route::{Attempts, Repeat, Router};
 use raft_node_cluster::{Miss, status};
 use tokio::time::Instant;
@@ -39,54 +40,45 @@ pub(super) async fn add(
     address: &str,
     role: Addition,
 ) -> Result<(), ReplicaError> {
-    let old = if let Addition::Voter { in_place_of } = role { in_place_of } else { None };
+    let in_place_of = if let Addition::Voter { in_place_of } = role { in_place_of } else { None };
     let address = checked(id, address).map_err(ReplicaError::Refused)?;
-    if old == Some(id) && id == router.raft.id() {
+    if in_place_of == Some(id) && id == router.raft.id() {
         // Once it is removed, it could not add its successor.
         return Err(ReplicaError::Refused(format!("node {id} cannot replace itself: ask another member")));
     }
     let newcomer = Newcomer::new(router, id, &address)?;
     let found = newcomer.status().await?;
     let own = settled(router.begin(Repeat::Harmless)).await?;
-    let members = &own.membership;
-    if let Some(old) = old.filter(|old| !members.contains(*old) && *old != id && !members.is_voter(id)) {
-        return Err(ReplicaError::Refused(format!("node {old} is no member")));
-    }
-    let known = known(router, shared, &own, id);
-    let identity = known.identity;
-    let verdict = judge(&found, known).map_err(|obstacle| {
+    let verdict = judge(&found, known(router, shared, &own, id)).map_err(|obstacle| {
         ReplicaError::Refused(match obstacle {
             Obstacle::TooOld { .. } | Obstacle::WithoutTime => format!("node {id} {obstacle}"),
             _ => format!("node {id} {obstacle}: move its data directory aside, and start it with `join(true)`"),
         })
     })?;
-    if verdict == Verdict::Successor {
-        if old != Some(id) {
-            return Err(ReplicaError::Refused(format!(
-                "node {id} is a member with another data directory; if that is lost, call `replace_member` with its id twice"
-            )));
-        }
-        let removal = MemberChange { removed: vec![id], ..MemberChange::default() };
-        change(router, removal, |members| !members.contains(id) || Some(members.identity(id)) != identity).await?;
+    let members = Member::all_of(&own.membership);
+    let info = (verdict != Verdict::Member).then(|| MemberInfo::at(&address));
+    let votes = matches!(role, Addition::Voter { .. });
+    let goal = Goal { id, identity: Some(found.identity), info, votes, in_place_of };
+    let mut steps = goal.steps(&members).map_err(|conflict| {
+        ReplicaError::Refused(match conflict {
+            Conflict::OtherIdentity(_) => {
+                format!("{conflict}; if that is lost, call `replace_member` with its id twice")
+            }
+            _ => conflict.to_string(),
+        })
+    })?;
+    if verdict == Verdict::Member && has_moved(router, &members[&id], &found, &address).await {
+        relocate(router, &members[&id], &found, &address).await?;
     }
-    if verdict == Verdict::Member && has_moved(router, members, &found, &address).await {
-        relocate(router, members, &found, &address).await?;
+    let promotion = steps.pop_if(|_| votes);
+    for step in &steps {
+        change(router, step).await?;
     }
-    if verdict != Verdict::Member {
-        let learner = addition(id, found.identity, MemberInfo::at(&address));
-        change(router, learner, |members| members.contains(id) && members.identity(id) == found.identity).await?;
-    }
-    if let Addition::Learner = role {
-        let votes = verdict == Verdict::Member && members.is_voter(id);
-        return if votes { Err(ReplicaError::Refused(format!("node {id} is a voter already"))) } else { Ok(()) };
-    }
-    let removed: Vec<NodeId> = old.filter(|old| *old != id && members.contains(*old)).into_iter().collect();
-    let promotion = MemberChange { voters: vec![id], removed: removed.clone(), ..MemberChange::default() };
-    let is_done = |members: &Membership| members.is_voter(id) && !removed.iter().any(|old| members.contains(*old));
+    let Some(promotion) = promotion else { return Ok(()) };
     // Entries after this index do not count as progress, or a node that never catches up would be waited for for ever.
     let (goal, mut best) = (own.commit_index.0, (0, 0));
     loop {
-        match change(router, promotion.clone(), is_done).await {
+        match change(router, &promotion).await {
             Err(ReplicaError::Unavailable(why)) => {
                 let status = newcomer.status().await;
                 let is_restoring = status.as_ref().is_ok_and(|status| status.metrics.contains_key(RESTORING));
@@ -118,9 +110,8 @@ pub(super) async fn update_address(
 ) -> Result<(), ReplicaError> {
     let address = checked(id, address).map_err(ReplicaError::Refused)?;
     let own = settled(router.begin(Repeat::Harmless)).await?;
-    if !own.membership.contains(id) {
-        return Err(ReplicaError::Refused(format!("node {id} is no member")));
-    }
+    let member = Member::all_of(&own.membership).remove(&id);
+    let member = member.ok_or_else(|| ReplicaError::Refused(Conflict::NoMember(id).to_string()))?;
     let found = Newcomer::new(router, id, &address)?.status().await?;
     // The node is a member already, so the version of its program does not matter here.
     let known = Known { required_version: 0, requires_time: false, ..known(router, shared, &own, id) };
@@ -129,52 +120,40 @@ pub(super) async fn update_address(
             "the node at {address} has another data directory than member {id}; if that is lost, call `replace_member`"
         )));
     }
-    relocate(router, &own.membership, &found, &address).await
-}
-
-fn info(members: &Membership, id: NodeId) -> MemberInfo {
-    MemberInfo::decode(&members.info(id)).unwrap_or_default()
+    relocate(router, &member, &found, &address).await
 }
 
 /// Whether the member that was `found` at `address` has another one in the log, and does not answer there. It may well be
 /// reached at both.
-async fn has_moved(router: &Router, members: &Membership, found: &NodeStatus, address: &str) -> bool {
-    let former = info(members, found.node).address;
-    if former == address {
+async fn has_moved(router: &Router, member: &Member, found: &NodeStatus, address: &str) -> bool {
+    if member.address == address {
         return false;
     }
-    let Ok(there) = Newcomer::new(router, found.node, &former) else { return false };
+    let Ok(there) = Newcomer::new(router, found.node, &member.address) else { return false };
     let answer = status::fetch(&there.forwarder, found.node, Instant::now() + FORMER_ADDRESS_TIMEOUT).await;
     !answer.is_ok_and(|status| status.identity == found.identity)
 }
 
 /// Writes into the log that the member which was `found` is at `address`.
-async fn relocate(
-    router: &Router,
-    members: &Membership,
-    found: &NodeStatus,
-    address: &str,
-) -> Result<(), ReplicaError> {
-    let (id, before) = (found.node, info(members, found.node));
+async fn relocate(router: &Router, member: &Member, found: &NodeStatus, address: &str) -> Result<(), ReplicaError> {
+    let id = found.node;
     if found.metrics.get(OWN_ADDRESS).is_some_and(|own| *own != address_counter(address)) {
         // The leader would write that address into the log again at once.
         return Err(ReplicaError::Refused(format!(
             "node {id} tells the others another address than {address}: change its entry in its own `peers`, and restart it"
         )));
     }
-    if before.address == address {
+    if member.address == address {
         return Ok(());
     }
     // The member may be the leader, to which the change has to go.
     router.forwarder.locate(id, address.to_owned());
-    let moved = MemberInfo { address: address.to_owned(), ..before };
-    let update = MemberChange { info: vec![(id, moved)], ..MemberChange::default() };
-    change(router, update, |members| info(members, id).address == address).await
+    let moved = MemberInfo { address: address.to_owned(), ..member.info() };
+    change(router, &joining::update(id, moved).into()).await
 }
 
 pub(super) async fn remove(router: &Router, id: NodeId) -> Result<(), ReplicaError> {
-    let removal = MemberChange { removed: vec![id], ..MemberChange::default() };
-    change(router, removal, |members| !members.contains(id)).await
+    change(router, &joining::removal(id).into()).await
 }
 
 /// The address, if other nodes can dial it.
@@ -188,23 +167,19 @@ fn progress(status: &NodeStatus, goal: u64) -> (u64, u64) {
 }
 
 /// Makes a change. One that is refused has succeeded if the members are as wanted: an earlier copy has made it.
-async fn change(
-    router: &Router,
-    change: MemberChange,
-    is_done: impl Fn(&Membership) -> bool,
-) -> Result<(), ReplicaError> {
+async fn change(router: &Router, step: &Step) -> Result<(), ReplicaError> {
+    let is_done = |now: &Status| step.is_made(&Member::all_of(&now.membership));
     let mut attempts = router.begin(Repeat::Recognised);
-    let request = Request::Member { group: router.raft.group(), change: Box::new(change) };
+    let request = Request::Member { group: router.raft.group(), change: Box::new(step.change.clone()) };
     loop {
         let Err(miss) = attempts.ask_leader(&request, &router.raft).await else { return Ok(()) };
         if let Err(given_up) = attempts.after(miss).await {
-            let was_made =
-                !given_up.is_out_of_time && settled(attempts.aside()).await.is_ok_and(|now| is_done(&now.membership));
+            let was_made = !given_up.is_out_of_time && settled(attempts.aside()).await.is_ok_and(|now| is_done(&now));
             return if was_made { Ok(()) } else { Err(given_up.into()) };
         }
         // Another caller may have done the same meanwhile, and gone on. To add its voter as a learner would demote it.
         let now = settled(attempts.aside()).await.map_err(|error| fail(attempts.doubt(), error))?;
-        if is_done(&now.membership) {
+        if is_done(&now) {
             return Ok(());
         }
     }

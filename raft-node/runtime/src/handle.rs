@@ -7,12 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_core::{GroupId, LogId, LogIndex, MembershipChange, NodeId, Proposed, Status, Term};
+use raft_core::{ChangeError, GroupId, LogId, LogIndex, MembershipChange, NodeId, Proposed, Status, Term};
 use raft_net::Reports;
 use raft_net::founding::Foundings;
-use raft_node_api::Consistency;
 use raft_node_api::backoff::Patience;
+use raft_node_api::joining::Goal;
+use raft_node_api::protocol::{Member, may_pass};
 use raft_node_api::sessions::{Route, has_expired};
+use raft_node_api::{Consistency, MemberInfo};
 use raft_node_client::Dialler;
 use smallvec::smallvec;
 use tokio::sync::{oneshot, watch};
@@ -31,6 +33,9 @@ use crate::peers::status::Standing;
 /// The allocator keeps blocks of such sizes for the thread that frees them, and the caller is about to need another one. On
 /// the loop's thread each would take the lock of the caller's heap. Larger commands are not kept for that long.
 const FREED_BY_CALLER: usize = 1024;
+
+/// Pause before a change of the membership that was refused for now is tried again.
+const RETRY_CHANGE: Duration = Duration::from_millis(50);
 
 /// A handle to a group that runs on this node. A node that was started by [`Raft::builder`] has one group.
 ///
@@ -207,6 +212,40 @@ impl Raft {
     /// The same as [`change_membership`](Self::change_membership), without waiting: the outcome goes to `responder`.
     pub fn change_membership_with(&self, change: MembershipChange, responder: Responder) {
         self.send(Request::ChangeMembership { change: Box::new(change), responder });
+    }
+
+    /// Makes a node that was started with [`join`](crate::Builder::join) a learner, and gives it a vote once it has caught
+    /// up. This node must lead. `identity` is the new node's [`Status::identity`], and `address` is `host:port`.
+    ///
+    /// Waits for as long as the node takes to catch up, which may be for ever: put a timeout around the call. That needs a
+    /// Tokio runtime with a timer.
+    ///
+    /// # Errors
+    /// As for [`change_membership`](Self::change_membership). The node may have become a learner. Repeating the call at
+    /// the leader is safe, and does what is left.
+    pub async fn add_voter(&self, id: NodeId, identity: u64, address: &str) -> Result<(), RequestError> {
+        let status = self.status().await?;
+        if status.leader != Some(self.id) {
+            return Err(RequestError::NotLeader { hint: status.leader });
+        }
+        let members = Member::all_of(&status.membership);
+        let name = members.get(&id).map(|member| member.name.clone()).unwrap_or_default();
+        let info = Some(MemberInfo { address: address.to_owned(), name });
+        let goal = Goal { id, identity: Some(identity), info, votes: true, in_place_of: None };
+        for step in goal.steps(&members).map_err(|_| ChangeError::OtherIdentity(id))? {
+            loop {
+                match self.change_membership(step.change.clone().into()).await {
+                    Ok(_) | Err(RequestError::Change(ChangeError::NothingChanges)) => break,
+                    Err(RequestError::Change(error)) if may_pass(&error) => tokio::time::sleep(RETRY_CHANGE).await,
+                    Err(error) => return Err(error),
+                }
+                // Another caller may have added the node and given it its vote, which a second addition would take.
+                if step.change.voters.is_empty() && step.is_made(&Member::all_of(&self.status().await?.membership)) {
+                    break;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Proposes many commands at once; outcomes go to their responders. Never waits: what is too much is answered

@@ -11,7 +11,8 @@ use raft_node::MemberInfo;
 use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
 use raft_node::client::{Client, ClientConfig, Complaints, Error, Missing};
 use raft_node::config::flags::parse_peer_address;
-use raft_node_cluster::members::{Known, Obstacle, Verdict, addition, judge};
+use raft_node_api::joining::{self, Conflict, Goal, Step};
+use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
 use serde_json::json;
 
 use super::commands::reason;
@@ -242,68 +243,51 @@ struct Operator<'a> {
 }
 
 impl Operator<'_> {
+    /// A client for the node at this address, and not for one that is known by the same id at another.
+    fn only_at(&self, id: NodeId, address: &str) -> Result<Client, Error> {
+        let mut config = self.config.clone();
+        config.nodes = [(id, address.to_owned())].into();
+        config.read_from.clear();
+        commands::connect(self.args, config)
+    }
+
     async fn add(&self, args: &AddArgs) -> Result<Done> {
         let (id, address) = (NodeId(args.id), &args.address);
         let newest = newest(&self.client).await?;
         let known = newest.members.get(&id);
-        // Asks the node at this address, and not one that is known by the same id at another.
-        let nodes = [(id, address.clone())].into();
-        let mut only_there = self.config.clone();
-        only_there.nodes = nodes;
-        only_there.read_from = [].into();
-        let there = commands::connect(self.args, only_there)?;
+        let there = self.only_at(id, address)?;
         let answer = there.status(id).await;
         there.close().await;
         if let Some(why) = refusal(id, answer.as_ref().ok(), &newest) {
             bail!(why);
         }
         let name = args.name.clone().or_else(|| known.map(|member| member.name.clone())).unwrap_or_default();
-        let info = MemberInfo { address: address.clone(), name: name.clone() };
-        let index = match known {
-            Some(member) if member.is_voter() && args.learner => {
-                bail!("node {id} is a member already, and votes: `raft-node member demote {id}` makes it a learner");
-            }
-            // Nothing to do in this step: the next one gives it its vote, or another address or name. A learner that
-            // remains one has no next step, and gets these in the arm below.
-            Some(member)
-                if member.is_voter() || member.address == *address && (!args.learner || member.name == name) =>
-            {
-                newest.membership_index
-            }
-            _ => {
-                let status = answer.with_context(|| {
-                    format!("node {id} does not answer at {address}: start it first, with `raft-node serve --join`")
-                })?;
-                let change = addition(id, status.identity, info.clone());
-                let is_there = |newest: &NodeStatus| {
-                    let member = newest.members.get(&id);
-                    member.is_some_and(|member| {
-                        let is_called_so = args.name.as_ref().is_none_or(|name| member.name == *name);
-                        member.identity == status.identity && member.address == *address && is_called_so
-                    })
-                };
-                let index = self.change(change, self.client.timeout(), is_there).await?;
-                if args.learner && known.is_some() {
-                    // There is no next step that would notice if the node tells the others another address or name.
-                    self.stays_so(id, is_there).await?;
-                }
-                index
-            }
+        let info = MemberInfo { address: address.clone(), name };
+        let identity = match known {
+            Some(member) if member.address == *address => member.identity,
+            _ => answer.map(|found| found.identity).with_context(|| {
+                format!("node {id} does not answer at {address}: start it first, with `raft-node serve --join`")
+            })?,
         };
-        if args.learner {
-            return self.report(&[args.id], "learner", index);
+        let goal = Goal { id, identity: Some(identity), info: Some(info), votes: !args.learner, in_place_of: None };
+        let mut steps = match goal.steps(&newest.members) {
+            Err(Conflict::Votes(_)) => {
+                bail!("node {id} is a member already, and votes: `raft-node member demote {id}` makes it a learner")
+            }
+            steps => steps?,
+        };
+        let promotion = steps.pop_if(|_| goal.votes);
+        let mut index = newest.membership_index;
+        for step in &steps {
+            index = self.change(step.change.clone()).await?;
         }
-        // A new node may have told its own address and name by now, which must not be overwritten.
-        let info = if known.is_some() { vec![(id, info)] } else { Vec::new() };
-        let change = MemberChange { voters: vec![id], info, ..MemberChange::default() };
-        let votes = |newest: &NodeStatus| {
-            // A new node may have told its address by now, in another form.
-            newest
-                .members
-                .get(&id)
-                .is_some_and(|member| member.is_voter() && (known.is_none() || member.address == *address))
+        let Some(promotion) = promotion else {
+            if let (Some(update), Some(_)) = (steps.first(), known) {
+                self.stays_so(id, update).await?;
+            }
+            return self.report(&[args.id], "learner", index);
         };
-        match self.change_while(change, args.wait, votes, Some(id)).await {
+        match self.change_while(&promotion, args.wait, Some(id)).await {
             Ok(index) => self.report(&[args.id], "voter", index),
             Err(Error::ChangeRefused { why, .. }) => {
                 let now = self::newest(&self.client).await.unwrap_or_default();
@@ -325,17 +309,8 @@ impl Operator<'_> {
 
     async fn promote(&self, args: &PromoteArgs) -> Result<Done> {
         let (voters, removed) = (nodes(&args.ids), nodes(&args.replace));
-        let change = MemberChange {
-            voters: voters.clone(),
-            removed: removed.clone(),
-            forced: args.force,
-            ..MemberChange::default()
-        };
-        let is_so = |newest: &NodeStatus| {
-            let are_gone = !removed.iter().any(|id| newest.members.contains_key(id));
-            are_gone && voters.iter().all(|id| newest.members.get(id).is_some_and(Member::is_voter))
-        };
-        let index = self.change(change, self.client.timeout(), is_so).await?;
+        let index =
+            self.change(MemberChange { voters, removed, forced: args.force, ..MemberChange::default() }).await?;
         if args.replace.is_empty() {
             return self.report(&args.ids, "voter", index);
         }
@@ -360,10 +335,7 @@ impl Operator<'_> {
         }) {
             bail!("node {id} is no member");
         }
-        let change = MemberChange { learners: learners.clone(), forced: args.force, ..MemberChange::default() };
-        let are_so =
-            |newest: &NodeStatus| learners.iter().all(|id| newest.members.get(id).is_some_and(Member::is_learner));
-        let index = self.change(change, self.client.timeout(), are_so).await?;
+        let index = self.change(MemberChange { learners, forced: args.force, ..MemberChange::default() }).await?;
         self.report(&args.ids, "learner", index)
     }
 
@@ -373,10 +345,8 @@ impl Operator<'_> {
         let newest = newest(&self.client).await.unwrap_or_default();
         let is_gone = |id: &NodeId| newest.is_leader() && !newest.members.contains_key(id);
         let members: Vec<NodeId> = removed.iter().copied().filter(|id| !is_gone(id)).collect();
-        let leave = if members.is_empty() { removed.clone() } else { members };
-        let change = MemberChange { removed: leave, forced: args.force, ..MemberChange::default() };
-        let are_gone = |newest: &NodeStatus| !removed.iter().any(|id| newest.members.contains_key(id));
-        let index = self.change(change, self.client.timeout(), are_gone).await?;
+        let removed = if members.is_empty() { removed } else { members };
+        let index = self.change(MemberChange { removed, forced: args.force, ..MemberChange::default() }).await?;
         self.report(&args.ids, "removed", index)
     }
 
@@ -386,13 +356,9 @@ impl Operator<'_> {
         let Some(member) = newest.members.get(&id) else { bail!("node {id} is no member") };
         let address = args.address.as_ref().unwrap_or(&member.address).clone();
         let name = args.name.as_ref().unwrap_or(&member.name).clone();
-        let is_so = |newest: &NodeStatus| {
-            newest.members.get(&id).is_some_and(|member| member.address == address && member.name == name)
-        };
-        let info = vec![(id, MemberInfo { address: address.clone(), name: name.clone() })];
-        let change = MemberChange { info, ..MemberChange::default() };
-        let index = self.change(change, self.client.timeout(), is_so).await?;
-        self.stays_so(id, is_so).await?;
+        let change = joining::update(id, MemberInfo { address: address.clone(), name: name.clone() });
+        let index = self.change(change.clone()).await?;
+        self.stays_so(id, &change.into()).await?;
         let called = if name.is_empty() { String::new() } else { format!(", {name},") };
         let text = format!("node {id}{called} is to be found at {address} (index {index})");
         output::line(self.args, &json!({ "node": id, "name": name, "address": address, "index": index }), &text)?;
@@ -401,12 +367,14 @@ impl Operator<'_> {
 
     /// Checks for a second that the change lasts. A node that runs tells the others its own address and name at once,
     /// and these would replace it.
-    async fn stays_so(&self, id: NodeId, is_so: impl Fn(&NodeStatus) -> bool) -> Result<()> {
+    async fn stays_so(&self, id: NodeId, update: &Step) -> Result<()> {
         for _ in 0..5 {
             tokio::time::sleep(PAUSE).await;
             // The change is made, even if no node can be reached now.
             let Ok(newest) = newest(&self.client).await else { continue };
-            if let Some(Member { address, name, .. }) = newest.members.get(&id).filter(|_| !is_so(&newest)) {
+            if let Some(Member { address, name, .. }) =
+                newest.members.get(&id).filter(|_| !update.is_made(&newest.members))
+            {
                 let called = if name.is_empty() { String::new() } else { format!(", and is called {name}") };
                 bail!(
                     "node {id} runs, and says that it is at {address}{called}: change that in its own file \
@@ -417,33 +385,22 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// Changes the membership. Tries again for as long as `wait` if something prevents it for now.
+    /// Changes the membership. Tries again within the client's timeout if something prevents it for now.
     ///
     /// Returns the index of the entry that made the change. It may be an old one: a change that is refused has
-    /// succeeded if the members are as wanted (`is_so`). When a leader is lost in the middle, the next one either
+    /// succeeded if the members are as wanted. When a leader is lost in the middle, the next one either
     /// finishes the change, and refuses the same request, or has never heard of it, and makes it.
-    async fn change(
-        &self,
-        change: MemberChange,
-        wait: Duration,
-        is_so: impl Fn(&NodeStatus) -> bool,
-    ) -> Result<u64, Error> {
-        self.change_while(change, wait, is_so, None).await
+    async fn change(&self, change: MemberChange) -> Result<u64, Error> {
+        self.change_while(&change.into(), self.client.timeout(), None).await
     }
 
-    /// The same, but `wait` begins anew whenever the node `catching_up` has made progress. It may lack terabytes.
-    async fn change_while(
-        &self,
-        change: MemberChange,
-        wait: Duration,
-        is_so: impl Fn(&NodeStatus) -> bool,
-        catching_up: Option<NodeId>,
-    ) -> Result<u64, Error> {
+    /// The same within the time `wait`, which begins anew whenever the node `catching_up` has made progress. It may lack terabytes.
+    async fn change_while(&self, step: &Step, wait: Duration, catching_up: Option<NodeId>) -> Result<u64, Error> {
         let mut until = Instant::now() + wait;
         let (mut got, progress) = (Got::default(), Progress::new(self.args.json || catching_up.is_none()));
         let (mut said, mut unknown) = (String::new(), None);
         loop {
-            let obstacle = match self.client.change_membership(change.clone()).await {
+            let obstacle = match self.client.change_membership(step.change.clone()).await {
                 Ok(index) => return Ok(index),
                 Err(Error::ChangeRefused { later: true, why }) if Instant::now() < until => why,
                 // An election may be under way, or a node may be down whose vote is needed.
@@ -454,7 +411,7 @@ impl Operator<'_> {
                 Err(refused @ Error::ChangeRefused { later: false, .. }) => match newest(&self.client).await {
                     Ok(newest) => {
                         let is_settled = newest.is_leader() && newest.membership_index <= newest.commit_index;
-                        if is_settled && is_so(&newest) {
+                        if is_settled && step.is_made(&newest.members) {
                             return Ok(newest.membership_index);
                         } else if is_settled || unknown.is_none() {
                             return Err(refused);

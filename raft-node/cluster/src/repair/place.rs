@@ -4,10 +4,10 @@
 //! as a learner. There is one place, so one node is repaired at a time.
 
 use raft_core::{NodeId, Status};
+use raft_node_api::joining::addition;
 use raft_node_api::protocol::MemberChange;
 
 use super::record::Place;
-use crate::members::addition;
 
 /// Seconds for which a place is kept. A repair that was given up holds the next one up for so long.
 const KEPT_FOR: u64 = 3600;
@@ -44,7 +44,8 @@ pub(super) fn grant(kept: Option<Place>, asked: Place, leads: bool, now: u64) ->
 /// Whether `node`, which is no member, may make this change.
 pub(super) fn allows(kept: Option<Place>, node: NodeId, change: &MemberChange, now: u64) -> bool {
     let (Some((_, identity)), Some((_, info))) = (change.identities.first(), change.info.first()) else { return false };
-    kept.is_some_and(|kept| kept.node == node && now < kept.until) && *change == addition(node, *identity, info.clone())
+    kept.is_some_and(|kept| kept.node == node && now < kept.until)
+        && *change == addition(node, Some(*identity), info.clone())
 }
 
 /// Whether the node is back, by a status with a committed membership.
@@ -76,7 +77,7 @@ mod tests {
     #[test]
     fn a_place_lets_its_node_become_a_learner_and_nothing_else() {
         let (kept, own, other) = (Some(place(3, 0)), NodeId(3), NodeId(4));
-        let add = |node| addition(node, 9, MemberInfo::at("a:1"));
+        let add = |node| addition(node, Some(9), MemberInfo::at("a:1"));
         assert!(allows(kept, own, &add(own), 1));
         assert!(!allows(None, own, &add(own), 1) && !allows(kept, own, &add(own), KEPT_FOR));
         assert!(!allows(kept, other, &add(other), 1) && !allows(kept, own, &add(other), 1));

@@ -1,11 +1,10 @@
 //! The next step of a repair, by the node's record and the status of the leader. No I/O.
 
 use raft_core::NodeId;
-use raft_node_api::MemberInfo;
+use raft_node_api::joining::{Conflict, Goal};
 use raft_node_api::protocol::{MemberChange, NodeStatus};
 
 use super::record::{Former, Record};
-use crate::members::addition;
 use crate::status::differing_peers;
 
 /// Why a repair does not go on.
@@ -56,10 +55,9 @@ pub(super) fn leave(record: &Record, leader: &NodeStatus, runs: bool) -> Result<
     if voters().filter(|voter| *voter != id && is_heard(*voter)).count() <= voters().count() / 2 {
         return Err(Obstacle::Passing("the other nodes that answer are no majority".to_owned()));
     }
-    let info = MemberInfo { address: member.address.clone(), name: member.name.clone() };
     // A node that is damaged again before it has its vote back is still to get it.
     let votes = member.is_voter() || record.former().is_some_and(|former| former.votes);
-    Ok(Leave::Ask(Former { info, votes }))
+    Ok(Leave::Ask(Former { info: member.info(), votes }))
 }
 
 /// The change that brings a rebuilt node closer to what it was; `None` if it is there.
@@ -69,22 +67,22 @@ pub(super) fn join(
     leader: &NodeStatus,
     was_added: bool,
 ) -> Result<Option<MemberChange>, Obstacle> {
-    match leader.members.get(&id) {
-        None if was_added => Err(Obstacle::Final("it was removed from the cluster".to_owned())),
-        None => Ok(Some(addition(id, identity, former.info.clone()))),
-        Some(member) if member.identity != identity => {
-            Err(Obstacle::Final(format!("the cluster knows node {id} with another data directory")))
-        }
-        // The leader refuses this until the node has caught up.
-        Some(member) if former.votes && !member.is_voter() => {
-            Ok(Some(MemberChange { voters: vec![id], identities: vec![(id, identity)], ..MemberChange::default() }))
-        }
-        Some(_) => Ok(None),
+    // A member keeps its address: the node tells its own.
+    let is_new = !was_added && !leader.members.contains_key(&id);
+    let info = is_new.then(|| former.info.clone());
+    let goal = Goal { id, identity: Some(identity), info, votes: former.votes, in_place_of: None };
+    match goal.next_change(&leader.members) {
+        // With the identity, no change can concern another node that has got this id.
+        Ok(change) => Ok(change.map(|change| MemberChange { identities: vec![(id, identity)], ..change })),
+        Err(Conflict::Votes(_)) => Ok(None),
+        Err(Conflict::NoMember(_)) => Err(Obstacle::Final("it was removed from the cluster".to_owned())),
+        Err(conflict @ Conflict::OtherIdentity(_)) => Err(Obstacle::Final(conflict.to_string())),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use raft_node_api::MemberInfo;
     use raft_node_api::protocol::{Lag, Member};
 
     use super::super::record::Phase;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use raft_core::{Membership, NodeId};
 use raft_node_api::MemberInfo;
-use raft_node_api::protocol::MemberChange;
+use raft_node_api::joining;
 use raft_node_etcd_proto::etcdserverpb as pb;
 use raft_node_kv::auth::Need;
 use raft_node_kv::commands::{Member, MemberEdit, Members, Phase, State, request};
@@ -161,8 +161,7 @@ pub(crate) async fn add(client: Arc<Client>, request: pb::MemberAddRequest) -> R
     // The record comes first: without its member it means nothing.
     let present = roll.members.iter().map(|member| member.id).collect();
     edit(&client, id.0, MemberEdit::Add { peer_urls: peer_urls.clone(), wants_vote: !is_learner, present }).await?;
-    let info = vec![(id, MemberInfo::at(&addresses[0]))];
-    client.kv_service().change_members(MemberChange { learners: vec![id], info, ..MemberChange::default() }).await?;
+    client.kv_service().change_members(joining::addition(id, None, MemberInfo::at(&addresses[0]))).await?;
     let member = pb::Member { id: id.0, peer_ur_ls: peer_urls, is_learner, ..pb::Member::default() };
     roll.members.push(member.clone());
     roll.members.sort_by_key(|member| member.id);
@@ -183,8 +182,8 @@ pub(crate) async fn update(
     edit(&client, id, MemberEdit::Move { peer_urls: peer_urls.clone() }).await?;
     // This comes last, since this node may be the one that is not heard at its present host afterwards.
     if known.address != addresses[0] {
-        let info = vec![(NodeId(id), MemberInfo { address: addresses[0].clone(), ..known })];
-        let changed = client.kv_service().change_members(MemberChange { info, ..MemberChange::default() }).await;
+        let info = MemberInfo { address: addresses[0].clone(), ..known };
+        let changed = client.kv_service().change_members(joining::update(NodeId(id), info)).await;
         if changed.is_err() && !has_moved(&client, NodeId(id), &addresses[0]).await {
             changed?;
         }
@@ -216,8 +215,7 @@ pub(crate) async fn remove(
 ) -> Result<pb::MemberRemoveResponse, Status> {
     let mut roll = Roll::read_as_root(&client).await?;
     roll.members.remove(roll.position(request.id)?);
-    let change = MemberChange { removed: vec![NodeId(request.id)], ..MemberChange::default() };
-    client.kv_service().change_members(change).await?;
+    client.kv_service().change_members(joining::removal(NodeId(request.id))).await?;
     Ok(pb::MemberRemoveResponse { header: client.header(), members: roll.members })
 }
 
@@ -230,8 +228,7 @@ pub(crate) async fn promote(
     if !std::mem::take(&mut roll.members[at].is_learner) {
         return Err(status(Code::FailedPrecondition, "can only promote a learner member"));
     }
-    let change = MemberChange { voters: vec![NodeId(request.id)], ..MemberChange::default() };
-    client.kv_service().change_members(change).await.map_err(|error| match error {
+    client.kv_service().change_members(joining::promotion(NodeId(request.id))).await.map_err(|error| match error {
         Error::NotYet(why) => {
             tracing::info!(node = request.id, why, "a learner is not promoted yet");
             status(Code::FailedPrecondition, "can only promote a learner member which is in sync with leader")

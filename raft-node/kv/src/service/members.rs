@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use raft_core::{MembershipChange, NodeId};
+use raft_core::NodeId;
+use raft_node_api::joining::Goal;
+use raft_node_api::protocol::Member;
 use tokio::time::sleep;
 
 use super::KvService;
@@ -60,13 +62,14 @@ pub(super) async fn promote(service: &KvService) {
         for (node, _) in records.into_iter().filter(|(_, record)| record.wants_vote) {
             let Some(status) = leading(service).await else { break };
             let (id, membership) = (NodeId(node), &status.membership);
+            let goal = Goal { id, votes: true, ..Goal::default() };
             if membership.is_voter(id) && !membership.is_joint() && status.membership_index <= status.commit_index {
                 if let Err(error) = propose(service, &Command::Member { node, edit: MemberEdit::Promoted }).await {
                     tracing::debug!(node, %error, "a new member votes, but its record does not say so yet");
                 }
-            } else if membership.learners().contains(&id) && membership.identity(id) == 0 {
+            } else if let Ok(Some(change)) = goal.next_change(&Member::all_of(membership)) {
                 // The core refuses until the node has caught up. One with an identity was added in another way.
-                match service.raft().change_membership(MembershipChange::new().voter(id)).await {
+                match service.raft().change_membership(change.into()).await {
                     Ok(_) => tracing::info!(node, "a new member has caught up, and votes now"),
                     Err(error) => tracing::debug!(node, %error, "a new member does not vote yet"),
                 }

@@ -12,7 +12,6 @@ use bytes::Bytes;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use raft_core::{GroupId, NodeId, Status, TransferError};
 use raft_net::ClientConnection;
-use raft_node_api::MemberInfo;
 use raft_node_api::protocol::{
     CLOSE_TOO_MANY, FOUNDING_ID, FRAME_HEADER, Frame, FrameError, FrameReader, LAST_TERM, Member, NodeStatus, Request,
     Response,
@@ -425,7 +424,7 @@ impl Service {
             applied_index: status.applied_index.0,
             last_index: status.last_log.index.0,
             durable_index: status.durable_index.0,
-            members: members(status),
+            members: Member::all_of(&status.membership),
             membership_index: status.membership_index.0,
             identity: status.identity,
             followers: status.followers.iter().map(|f| (f.id, f.match_index.0)).collect(),
@@ -513,22 +512,6 @@ fn snapshot(raft: Arc<Raft>, id: u64, sink: Arc<ConnectionSink>) {
         sink.respond(id, &response);
         sink.flush();
     });
-}
-
-fn members(status: &Status) -> BTreeMap<NodeId, Member> {
-    let membership = &status.membership;
-    let role = |id: &NodeId| match (membership.voters().contains(id), membership.outgoing().contains(id)) {
-        (true, true) => "voter",
-        (true, false) if membership.is_joint() => "incoming",
-        (true, false) => "voter",
-        (false, true) => "outgoing",
-        (false, false) => "learner",
-    };
-    let member = |id: NodeId| {
-        let MemberInfo { address, name } = MemberInfo::decode(&membership.info(id)).unwrap_or_default();
-        (id, Member { role: role(&id).to_owned(), address, name, identity: membership.identity(id) })
-    };
-    membership.members().into_iter().map(member).collect()
 }
 
 /// Why reading from a client ended before the client wanted it to.

@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use raft_core::NodeId;
-use raft_node::client::protocol::{Member, MemberChange, NodeStatus};
+use raft_node::client::protocol::{Member, NodeStatus};
 use raft_node::client::{Client, Error};
 use raft_node::config::flags::parse_peer_address;
+use raft_node_api::joining::removal;
 use raft_node_cluster::members::{Known, Obstacle, Verdict, judge};
 
-use super::{AddArgs, Done, Operator, PAUSE, commands, newest, parse_duration};
+use super::{AddArgs, Done, Operator, PAUSE, newest, parse_duration};
 
 /// How long a node that was started as an initial voter may take to begin anew, once its predecessor is removed.
 const RESTART: Duration = Duration::from_secs(20);
@@ -57,11 +58,7 @@ impl Operator<'_> {
         // The member is gone if an earlier attempt was interrupted.
         let address = address.filter(|address| !address.is_empty()).or_else(|| self.config.nodes.get(&id).cloned());
         let address = address.with_context(|| format!("node {id} is no member: say where it is with --address"))?;
-        let nodes = [(id, address.clone())].into();
-        let mut only_there = self.config.clone();
-        only_there.nodes = nodes;
-        only_there.read_from = [].into();
-        let there = commands::connect(self.args, only_there)?;
+        let there = self.only_at(id, &address)?;
         let removed = self.make_way(id, &address, &cluster, &there).await;
         there.close().await;
         let old = removed?;
@@ -97,8 +94,7 @@ impl Operator<'_> {
             found.last_index == 0,
             "node {id} has a log: if that is to go, stop the node, move its data directory aside, and start it again"
         );
-        let removal = MemberChange { removed: vec![id], ..MemberChange::default() };
-        self.change(removal, self.client.timeout(), |now: &NodeStatus| !now.members.contains_key(&id)).await?;
+        self.change(removal(id)).await?;
         let end = Instant::now() + RESTART;
         while !there.status(id).await.is_ok_and(|found| found.identity != 0) {
             if Instant::now() >= end {

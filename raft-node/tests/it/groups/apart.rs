@@ -1,12 +1,14 @@
 //! A group is founded only if that is meant, and groups that were founded apart under one id stay apart.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use raft_core::{ChangeError, GroupId, MembershipChange, NodeId};
 use raft_net::memory::MemoryNetwork;
 use raft_node::{Consistency, GroupError, GroupOptions, MemberInfo, Node, Raft, RequestError, StartError};
 use raft_storage::MemoryStorage;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use super::IDS;
 use super::machine::Numbers;
@@ -79,11 +81,18 @@ pub(super) async fn change(members: &[Raft], change: MembershipChange) -> Result
     .await
 }
 
-/// Adds a node as the manual says: as a learner with its identity, and then as a voter.
+/// Adds a node as the manual says, and again if the leader changes meanwhile.
 pub(super) async fn add_voter(members: &[Raft], new: &Raft) -> Result<(), ChangeError> {
     let identity = new.status().await.expect("it runs").identity;
-    change(members, MembershipChange::new().learner(new.id()).identity(new.id(), identity)).await?;
-    change(members, MembershipChange::new().voter(new.id())).await
+    eventually("a new voter", async || {
+        let leader = leader_of(members).await;
+        match timeout(Duration::from_secs(5), leader.add_voter(new.id(), identity, "memory:1")).await {
+            Ok(Ok(())) => Some(Ok(())),
+            Ok(Err(RequestError::Change(error))) => Some(Err(error)),
+            Ok(Err(_)) | Err(_) => None,
+        }
+    })
+    .await
 }
 
 pub(super) async fn lead(members: &[Raft], id: NodeId) {
@@ -115,6 +124,13 @@ async fn a_node_without_peers_that_forgets_to_join_is_told_so_and_can_still_join
 
     let joined = node.create_group(GROUP, Numbers::default(), GroupOptions::new().join(true)).await.expect("opened");
     assert_eq!(add_voter(&members, &joined).await, Ok(()));
+    let added = leader_of(&members).await.status().await.expect("it runs").membership;
+    assert!(added.is_voter(FOUR) && !added.is_joint());
+    assert_eq!(add_voter(&members, &joined).await, Ok(()), "once more");
+    let mut elsewhere = Site::default();
+    let another = elsewhere.open(FOUR, GroupOptions::new().join(true)).await;
+    assert_eq!(add_voter(&members, &another).await, Err(ChangeError::OtherIdentity(FOUR)));
+    elsewhere.stop().await;
     has(&joined, &[10]).await;
     node.stop_group(GROUP).await.expect("stopped");
     let again = node.create_group(GROUP, Numbers::default(), GroupOptions::new()).await.expect("it is on the disk");
