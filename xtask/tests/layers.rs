@@ -34,7 +34,7 @@ fn runtime_imports_point_one_way() {
 fn cluster_imports_point_one_way() {
     check(
         "raft-node/cluster",
-        &["address", "disk", "miss", "route", "status", "members", "verify", "repair", "monitoring"],
+        &["address", "disk", "miss", "route", "status", "members", "verify", "repair", "monitoring", "node"],
     );
 }
 
@@ -59,9 +59,9 @@ fn replica_imports_point_one_way() {
         "readers",
         "reads",
         "shared",
-        "exporter",
         "machine",
         "members",
+        "observer",
         "reach",
         "sessions",
         "survey",
@@ -71,6 +71,7 @@ fn replica_imports_point_one_way() {
         "verify",
         "versions",
         "handle",
+        "service",
         "builder",
         "changes",
         "leadership",

@@ -1,5 +1,5 @@
 //! What a node asks of the other members: the way to the leader, their status, and the rules for new ones. On these
-//! build the repair of a damaged node, and its monitoring.
+//! build the repair of a damaged node, and its monitoring. A [`node::ClusterNode`] puts them together.
 //!
 //! This crate serves `raft-node-replica`, `raft-node-kv` and the program. It is not a stable API.
 #![forbid(unsafe_code)]
@@ -28,6 +28,9 @@ pub mod repair;
 #[cfg(feature = "monitoring")]
 #[doc(hidden)]
 pub mod monitoring;
+
+#[doc(hidden)]
+pub mod node;
 
 #[doc(hidden)]
 pub use miss::Miss;

@@ -1,13 +1,11 @@
 //! Who may ask a replica for what.
 
 use std::io;
-use std::sync::Arc;
 
 use raft_net::ClientConnection;
 use raft_node_api::protocol::{Request, Response};
 use raft_node_api::sessions::command_of;
-use raft_node_runtime::Raft;
-use raft_node_runtime::server::{Admission, Checker};
+use raft_node_runtime::server::Checker;
 
 use super::error::caught;
 use super::format::{self, Entry};
@@ -16,22 +14,11 @@ use super::replicated::Application;
 use super::stamp;
 
 /// Members may forward commands and changes of the membership. Clients may administer the cluster, but neither write nor
-/// read. Any certificate of the cluster gets the status, which is how a member finds the identity of a new node.
-pub(super) fn admission(raft: &Raft) -> Admission {
-    let (id, leader, members) = (raft.id(), raft.leader(), raft.addresses());
-    Arc::new(move |name, request| {
-        let why = match (ClientConnection::node_named(name), request) {
-            (None, _) => return admit_client(request),
-            (_, Request::Status { .. }) => return Ok(()),
-            (Some(node), _) if !members.borrow().contains_key(&node) => format!("node {node} is no member"),
-            _ => return Ok(()),
-        };
-        // Only the leader's refusal is final: another node may be behind.
-        Err(if *leader.borrow() == Some(id) { Response::BadRequest(why) } else { Response::NotLeader { hint: None } })
-    })
-}
-
-fn admit_client(request: &Request) -> Result<(), Response> {
+/// read.
+pub(super) fn admit(caller: &str, request: &Request) -> Result<(), Response> {
+    if ClientConnection::node_named(caller).is_some() {
+        return Ok(());
+    }
     let call = match request {
         Request::Write { command, .. } if !matches!(Entry::of(command), Entry::Checksum(_)) => "submit",
         // An empty query only asks whether the node is up to date.

@@ -9,31 +9,29 @@ use std::time::Duration;
 
 use raft_core::{Config, NodeId};
 use raft_net::{CongestionControl, Limits, PeerIdentity, TlsIdentity};
-#[cfg(feature = "monitoring")]
-use raft_node_cluster::monitoring;
+use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
 use raft_node_cluster::repair::{Cause, Repair};
-use raft_node_cluster::route::Router;
-use raft_node_runtime::server::{Service, ServiceLimits};
+use raft_node_runtime::server::ServiceLimits;
 use raft_node_runtime::{Backup, Builder, Raft, SnapshotPolicy, StartError, Survivor, layout, prepare_data_dir};
 use raft_storage::StoreOptions;
 use tokio::sync::watch;
 
-use super::admission::{admission, checker};
 use super::advice::ForReplica;
 use super::app::App;
 use super::checksums::Mode;
 use super::disk::{AppError, DiskApp, FolderLock, OnDisk};
-#[cfg(feature = "monitoring")]
-use super::exporter::{Exporter, Observer};
 use super::handle::{Node, Replica};
 use super::machine::{Failure, Machine, check_time, check_version};
 use super::marker::Marker;
+#[cfg(feature = "monitoring")]
+use super::observer::Observer;
 use super::readers::joined;
 use super::replicated::{Replicated, State};
+use super::service::ReplicaService;
 use super::sessions::Pool;
 use super::shared::Shared;
 use super::versions::Gate;
-use super::{backup, members, reach, route, timekeeper, verify};
+use super::{backup, members, route};
 
 /// Long enough for an election, and for the first start, at which a node waits 5 s for peers that are missing.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -52,7 +50,6 @@ pub struct ReplicaBuilder<A> {
     state: State<A>,
     pub(super) shared: Arc<Shared>,
     tls: Option<TlsIdentity>,
-    #[cfg(feature = "monitoring")]
     renewed_tls: Option<watch::Receiver<TlsIdentity>>,
     peers: BTreeMap<NodeId, String>,
     listen: Option<SocketAddr>,
@@ -100,12 +97,10 @@ impl<A: Replicated> Replica<A> {
     /// As for [`ReplicaBuilder::start`]. If the error is about damage, the log says why there was no repair.
     pub async fn start_with_repair(mut builder: impl FnMut() -> ReplicaBuilder<A>) -> Result<Self, StartError> {
         loop {
-            let mut builder = builder();
-            let dialler = builder.node.dialler()?;
-            let repair = builder.open_repair()?;
-            match builder.start_with(repair.clone()).await {
+            let (builder, node) = builder().open_node()?;
+            match builder.start_on(&node).await {
                 Err(error) if error.is_damage() => {
-                    if let Err(why) = repair.prepare(&dialler, &Cause::Damage(error.to_string())).await {
+                    if let Err(why) = node.prepare_repair(&Cause::Damage(error.to_string())).await {
                         tracing::error!("the node does not repair itself: {why}");
                         return Err(error);
                     }
@@ -126,7 +121,6 @@ impl<A: Replicated> ReplicaBuilder<A> {
             state,
             shared,
             tls: None,
-            #[cfg(feature = "monitoring")]
             renewed_tls: None,
             peers: BTreeMap::new(),
             listen: None,
@@ -225,12 +219,7 @@ impl<A: Replicated> ReplicaBuilder<A> {
 
     /// See [`Builder::renewed_tls`].
     pub fn renewed_tls(self, renewed: watch::Receiver<TlsIdentity>) -> Self {
-        ReplicaBuilder {
-            node: self.node.renewed_tls(renewed.clone()),
-            #[cfg(feature = "monitoring")]
-            renewed_tls: Some(renewed),
-            ..self
-        }
+        ReplicaBuilder { node: self.node.renewed_tls(renewed.clone()), renewed_tls: Some(renewed), ..self }
     }
 
     /// Starts the node on a thread of its own, and returns when it listens. Forwarding and events are tasks of the calling
@@ -238,132 +227,82 @@ impl<A: Replicated> ReplicaBuilder<A> {
     ///
     /// # Errors
     /// Nothing is left running. The message says what to mend.
-    pub async fn start(mut self) -> Result<Replica<A>, StartError> {
-        let repair = self.open_repair()?;
-        self.start_with(repair).await
+    pub async fn start(self) -> Result<Replica<A>, StartError> {
+        let (builder, node) = self.open_node()?;
+        builder.start_on(&node).await
     }
 
-    /// Every node keeps the record that a later repair needs, and goes on with a repair that is under way.
-    fn open_repair(&mut self) -> Result<Repair, StartError> {
+    fn open_node(mut self) -> Result<(Self, Arc<ClusterNode>), StartError> {
         let (id, tls) = self.identity()?;
-        let dir = self.dir.as_deref().ok_or(StartError::Missing("data_dir"))?;
-        let repair = Repair::open(dir, layout::Layout::default(), &tls.name().cluster, id, true)?;
-        self.join |= repair.joins();
-        Ok(repair)
-    }
-
-    #[cfg(not(feature = "monitoring"))]
-    async fn start_with(self, repair: Repair) -> Result<Replica<A>, StartError> {
-        let (node, state) = self.launch(repair, |service, _| service).await?;
-        Ok(Replica::new(node, state))
-    }
-
-    #[cfg(feature = "monitoring")]
-    async fn start_with(self, repair: Repair) -> Result<Replica<A>, StartError> {
-        let Some(address) = self.metrics else {
-            let (node, state) = self.launch(repair, |service, _| service).await?;
-            return Ok(Replica::new(node, state));
-        };
-        let (id, tls) = self.identity()?;
-        let described = monitoring::Node {
+        self.node = self.node.identity(id, &tls.name().cluster);
+        let mut limits = ServiceLimits::default();
+        limits.request_bytes = limits.request_bytes.max(self.node.config()?.max_entry_bytes);
+        let settings = Settings {
             id,
             cluster: tls.name().cluster.clone(),
             data_dir: self.dir.clone().ok_or(StartError::Missing("data_dir"))?,
-            tls: self.certificates(tls),
-            max_connections: ServiceLimits::default().connections,
-            repair: Some(repair.clone()),
-            application: Observer::new(self.shared.clone()),
+            layout: layout::Layout::default(),
+            tls: self.renewed_tls.clone().unwrap_or_else(|| watch::channel(tls).1),
+            dialler: self.node.dialler()?,
+            limits,
+            policy: route::policy(self.timeout),
+            repairs: Repairs::AfterDamage,
         };
-        let exporter = Exporter::start(address, described).await?;
-        let (findings, (tell, priority)) = (exporter.findings.clone(), watch::channel(0));
-        let builder = self.tune(move |config| _ = tell.send_replace(config.priority));
-        match builder.launch(repair, |service, raft| monitoring::with_findings(service, raft, findings)).await {
-            Ok((mut node, state)) => {
-                node.exporter = Some(exporter.attach(node.router.raft.clone(), *priority.borrow()));
-                Ok(Replica::new(node, state))
-            }
-            Err(error) => {
-                exporter.close().await;
-                Err(error)
-            }
-        }
+        Ok((self, Arc::new(ClusterNode::open(settings)?)))
     }
 
-    /// Starts the node and its tasks. `complete` may add to the service for clients and other members.
-    async fn launch(
-        self,
-        repair: Repair,
-        complete: impl FnOnce(Service, &Raft) -> Service + Send + 'static,
-    ) -> Result<(Node, State<A>), StartError> {
+    /// Starts the replica, and closes the `node` when the replica ends or fails to start.
+    async fn start_on(self, node: &Arc<ClusterNode>) -> Result<Replica<A>, StartError> {
+        let started = self.launch(node.clone()).await;
+        match &started {
+            Ok(replica) => {
+                let (raft, node) = (replica.raft().clone(), node.clone());
+                tokio::spawn(async move {
+                    let _ = raft.stopped().await;
+                    node.close().await;
+                });
+            }
+            Err(_) => node.close().await,
+        }
+        started
+    }
+
+    async fn launch(self, host: Arc<ClusterNode>) -> Result<Replica<A>, StartError> {
         let (id, tls) = self.identity()?;
         let own = self.peers.get(&id);
-        if own.is_none() && !self.join {
+        if own.is_none() && !self.join && !host.repair().joins() {
             return Err(StartError::Setting(format!(
                 "node {id} is not among its `peers`: list all initial voters, or set `join(true)` to add it to a cluster"
             )));
         }
         let listen = self.listen.or_else(|| own?.parse().ok()).ok_or(StartError::Missing("listen"))?;
         let dir = self.dir.clone().ok_or(StartError::Missing("data_dir"))?;
-        let (state, shared, timeout) = (self.state.clone(), self.shared.clone(), self.timeout);
-        let (cluster, rules) = (tls.name().cluster.clone(), repair.clone());
+        let (state, shared) = (self.state.clone(), self.shared.clone());
         if let Some(own) = own.and_then(|own| members::checked(id, own).ok()).filter(|_| !tls.names_hosts()) {
             shared.own_address.get_or_init(|| own);
         }
-        let (tell, limits) = watch::channel(ServiceLimits::default());
-        let builder = self.tune(move |config| {
-            tell.send_modify(|limits| limits.request_bytes = limits.request_bytes.max(config.max_entry_bytes));
-        });
-        let (node, marker) = blocking(|| builder.into_node()).await?;
-        let checker = checker::<A>()?;
+        #[cfg(feature = "monitoring")]
+        let metrics_address = monitor(&host, self.metrics, &shared).await?;
+        #[cfg(not(feature = "monitoring"))]
+        let metrics_address = None;
+
+        let (builder, marker) = blocking(|| self.into_node()).await?;
         let view = shared.events.clone().start()?;
-        let (counted, watched) = (shared.clone(), shared.clone());
-        let node = node.listen(listen).advice(&ForReplica).accept_forwarding().serve_clients(move |raft, clients| {
-            let stamping = counted.clone();
-            let service = Service::new(raft.clone(), cluster, *limits.borrow())
-                .admission(rules.admission(&raft, admission(&raft)))
-                .rewrite(move |command| stamping.clock.restamp(command).map_err(Into::into))
-                .checker(checker)
-                .metrics(Arc::new(move || counted.metrics()))
-                .not_ready(move || watched.reach.lock().problem.clone());
-            complete(service, &raft).run(clients)
-        });
-        let raft = node.start().await?;
-        let router = match Router::new(raft.clone(), route::policy(timeout)) {
-            Ok(router) => Arc::new(router),
-            Err(error) => {
-                raft.shutdown();
-                let _ = raft.stopped().await;
-                return Err(error);
-            }
-        };
+        let builder = builder.listen(listen).advice(&ForReplica);
+        let service = host.start(builder, |router| ReplicaService::<A>::new(router, shared.clone())).await?;
         // Only now is the directory known to be this node's.
         marker.raise(0);
-        tokio::spawn(repair.clone().run(raft.clone(), false));
-        tokio::spawn(verify::end_replay(raft.clone(), shared.clone()));
-        tokio::spawn(shared.events.clone().follow(raft.clone()));
-        if A::USES_TIME {
-            tokio::spawn(timekeeper::run(router.clone(), shared.clone()));
-        }
-        tokio::spawn(reach::watch(router.clone(), shared.clone()));
-        let maintained = router.clone();
-        tokio::spawn(async move { maintained.maintain().await });
         let node = Node {
-            router,
+            router: service.router.clone(),
             shared,
             sessions: Pool::new(),
             versions: Gate::default(),
             view,
             dir,
-            repair,
-            exporter: None,
+            host,
+            metrics_address,
         };
-        Ok((node, state))
-    }
-
-    /// This node's certificate as it is renewed, beginning with `first`.
-    #[cfg(feature = "monitoring")]
-    fn certificates(&self, first: TlsIdentity) -> watch::Receiver<TlsIdentity> {
-        self.renewed_tls.clone().unwrap_or_else(|| watch::channel(first).1)
+        Ok(Replica::new(node, state))
     }
 
     /// Prepares an empty directory to begin a cluster from a backup: see [`Builder::restore`].
@@ -435,6 +374,18 @@ impl<A: Replicated> ReplicaBuilder<A> {
         self.node.machine_mut().open((self.open)(&dir)?, Some(marker.clone()))?;
         Ok((self.node.identity(id, &tls.name().cluster).peers(peers).join(self.join), marker))
     }
+}
+
+/// Has the `node` monitored if there is an `address` for its metrics. Returns where they are served.
+#[cfg(feature = "monitoring")]
+async fn monitor(
+    node: &ClusterNode,
+    address: Option<SocketAddr>,
+    shared: &Arc<Shared>,
+) -> Result<Option<SocketAddr>, StartError> {
+    let Some(address) = address else { return Ok(None) };
+    let served = node.serve_metrics(address, node.monitor(Observer::new(shared.clone()))).await;
+    served.map(Some).map_err(|error| StartError::Setting(format!("cannot listen at {address} for `metrics`: {error}")))
 }
 
 /// Opens or restores the application on a thread for blocking work, since that takes long with a large state.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raft_core::{LogIndex, NodeId};
-use raft_node_cluster::repair::Repair;
+use raft_node_cluster::node::ClusterNode;
 use raft_node_cluster::route::{Attempts, Repeat, Router};
 use raft_node_runtime::{Backup, Fatal, Raft, SnapshotError};
 use tokio::sync::watch;
@@ -44,9 +44,8 @@ pub(super) struct Node {
     /// What [`Replica::events`] hands out.
     pub(super) view: watch::Receiver<View>,
     pub(super) dir: PathBuf,
-    pub(super) repair: Repair,
-    /// The address of the port for metrics, and a channel that closes with it.
-    pub(super) exporter: Option<(SocketAddr, watch::Receiver<()>)>,
+    pub(super) host: Arc<ClusterNode>,
+    pub(super) metrics_address: Option<SocketAddr>,
 }
 
 impl<A> Clone for Replica<A> {
@@ -280,9 +279,7 @@ impl<A: Replicated> Replica<A> {
     /// # Errors
     /// As for [`stopped`](Self::stopped).
     pub async fn shutdown(&self) -> Result<(), Arc<Fatal>> {
-        let raft = &self.node.router.raft;
-        self.node.repair.before_stop(raft).await;
-        raft.shutdown();
+        self.node.host.shut_down().await;
         self.stopped().await
     }
 
@@ -292,16 +289,14 @@ impl<A: Replicated> Replica<A> {
     /// The failure that made it stop, if it was not asked to.
     pub async fn stopped(&self) -> Result<(), Arc<Fatal>> {
         let end = self.node.router.raft.stopped().await;
-        if let Some((_, open)) = &self.node.exporter {
-            // So that the next node can have the port.
-            let _ = open.clone().changed().await;
-        }
+        // So that the next node can have the port for metrics.
+        self.node.host.close().await;
         end
     }
 
     /// Where the node serves its metrics, if it does.
     pub fn metrics_address(&self) -> Option<SocketAddr> {
-        self.node.exporter.as_ref().map(|(address, _)| *address)
+        self.node.metrics_address
     }
 
     /// The node below, for its status, metrics, snapshots and transfers of leadership. Bytes that are proposed there do

@@ -30,10 +30,10 @@ mod reads;
 
 mod shared;
 
-#[cfg(feature = "monitoring")]
-mod exporter;
 mod machine;
 mod members;
+#[cfg(feature = "monitoring")]
+mod observer;
 mod reach;
 mod sessions;
 mod survey;
@@ -45,6 +45,7 @@ mod verify;
 mod versions;
 
 mod handle;
+mod service;
 
 mod builder;
 mod changes;

@@ -7,26 +7,22 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use raft_net::TlsIdentity;
-use raft_node::client::{Service, ServiceLimits};
 use raft_node::config::NodeConfig;
 use raft_node::kv::{KvIdentity, KvStore};
-use raft_node::{Damage, Fatal, Raft};
+use raft_node::{Builder, Damage, Fatal, Raft};
+use raft_node_client::Dialler;
 use raft_node_cluster::disk::Disk;
-use raft_node_cluster::monitoring;
-use raft_node_cluster::monitoring::{Findings, Monitor};
-use raft_node_cluster::repair::Repair;
+use raft_node_cluster::node::{ClusterNode, Repairs, Settings};
 use raft_node_kv::commands::Phase;
-use raft_node_kv::service::{Duties, KvService, Rules};
-use tokio::net::TcpListener;
+use raft_node_kv::service::{KvService, Rules};
 use tokio::sync::{oneshot, watch};
 
-use super::application::KvApplication;
 use super::certificates::Certificates;
 use super::drop_in::InPlaceOfEtcd;
 use super::repair::{self, End};
 use super::services::{self, Services};
 use super::signals::Signals;
-use super::{advice, damage, layout, new_cluster, survivor};
+use super::{advice, damage, layout, new_cluster, secret_peers, survivor};
 
 const START_A_REPLICA: &str = "its own program calls `ReplicaBuilder::start`";
 
@@ -38,8 +34,27 @@ pub(crate) async fn run(mut config: NodeConfig, joins: bool, signals: Signals) -
     if joins {
         new_cluster::unmark(&config.data_dir)?;
     }
-    let serve = async |config, signals, repair| Box::pin(serve(config, signals, repair)).await;
-    repair::around(config, signals, serve).await
+    let in_place = InPlaceOfEtcd::new(&config)?;
+    let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
+    let node = ClusterNode::open(settings(&config, certificates.current()))?;
+    config.join |= node.repair().joins();
+    let serve = async |signals| Box::pin(serve(&config, &node, in_place, certificates, signals)).await;
+    repair::around(&config, &node, signals, serve).await
+}
+
+fn settings(config: &NodeConfig, tls: watch::Receiver<TlsIdentity>) -> Settings {
+    let first = tls.borrow().clone();
+    Settings {
+        id: config.id,
+        cluster: config.cluster.clone(),
+        data_dir: config.data_dir.clone(),
+        layout: layout::LAYOUT,
+        tls,
+        dialler: Dialler::new(config.net_settings(), first),
+        limits: config.limits.service,
+        policy: KvService::policy(config.raft.election_timeout),
+        repairs: if config.repair { Repairs::WithRestarts } else { Repairs::Never },
+    }
 }
 
 /// Reads the certificates that a start would read, and returns what it would warn of.
@@ -103,42 +118,25 @@ pub(crate) fn refuse_replica(config: &NodeConfig, advice: &str) -> Result<()> {
     Ok(())
 }
 
-async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair: Repair) -> Result<()> {
-    let in_place = InPlaceOfEtcd::new(&config)?;
-    let certificates = Certificates::load(&config, Some(in_place.other_cluster()))?;
-    let (tls, data_dir) = (certificates.current(), config.data_dir.clone());
-    let mut services = Services::prepare(&config)?;
+async fn serve(
+    config: &NodeConfig,
+    node: &ClusterNode,
+    in_place: InPlaceOfEtcd,
+    certificates: Certificates<TlsIdentity>,
+    Signals { mut stop, reload }: Signals,
+) -> Result<()> {
+    let data_dir = config.data_dir.clone();
+    let mut services = Services::prepare(config)?;
     let application = services.application.clone();
-    let secret_peers = super::secret_peers::follow(config.clone(), application.clone(), certificates.sender());
-    let findings = Findings::new(monitoring::Node {
-        id: config.id,
-        cluster: config.cluster.clone(),
-        data_dir: data_dir.clone(),
-        tls: tls.clone(),
-        max_connections: config.limits.service.connections,
-        repair: Some(repair.clone()),
-        application: application.clone(),
-    });
+    let findings = node.monitor(application.clone());
     if let Some(address) = config.metrics_listen {
-        let listener = TcpListener::bind(address).await;
-        let listener = listener.with_context(|| format!("cannot listen at `metrics.listen`, {address}"))?;
-        tokio::spawn(monitoring::serve(listener, findings.clone()));
+        let served = node.serve_metrics(address, findings.clone()).await;
+        served.with_context(|| format!("cannot listen at `metrics.listen`, {address}"))?;
     }
     services.serve_probes(&findings)?;
-    let starting = async {
-        let store = open_store(&config).await?;
-        let monitor = Monitor::new(findings.clone(), config.raft.priority);
-        let parts = Parts {
-            application: application.clone(),
-            duties: services.duties.clone(),
-            findings: findings.clone(),
-            repair: repair.clone(),
-        };
-        let kv_service = start(config, store, tls, parts).await?;
-        services.start(kv_service.clone(), findings, repair.clone());
-        anyhow::Ok((kv_service, monitor))
-    };
-    let (kv_service, mut monitor) = tokio::select! {
+    let tls = certificates.current().borrow().clone();
+    let starting = start(config, node, tls, &services);
+    let kv_service = tokio::select! {
         started = starting => started?,
         // Reading a large log or restoring a snapshot can take minutes. No request has been answered yet, so the node
         // need not be stopped in an orderly way.
@@ -148,9 +146,9 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
         }
     };
     let (raft, store) = (kv_service.raft().clone(), kv_service.store().clone());
-    tokio::spawn(repair.clone().run(raft.clone(), true));
-    tokio::spawn(secret_peers);
-    services.keep_certificates(certificates, reload);
+    services.start(kv_service.clone(), findings, node.repair().clone());
+    node.spawn(secret_peers::follow(config.clone(), application.clone(), certificates.sender()));
+    services.keep_certificates(node, certificates, reload);
     let failure = tokio::select! {
         biased;
         ended = raft.stopped() => ended.err().map(anyhow::Error::new),
@@ -158,15 +156,14 @@ async fn serve(config: NodeConfig, Signals { mut stop, reload }: Signals, repair
             tracing::error!(error = %failure, "the node stops");
             Some(failure)
         }
-        ended = in_place.watch(&raft, &application, &repair) => ended.err(),
+        ended = in_place.watch(&raft, &application, node.repair()) => ended.err(),
         failure = services.cannot_serve() => Some(failure),
-        never = monitor.run(&raft) => match never {},
         _ = stop => None,
     };
-    monitor.stop();
+    node.report_stopping();
     services.stop().await;
     kv_service.stop();
-    raft.shutdown();
+    node.shut_down().await;
     let stopped = raft.stopped().await;
     // Whichever part has noticed that first. Without a record, a restart would begin anew in an empty directory.
     if data_dir.join(layout::LOG).try_exists().is_ok_and(|exists| !exists) {
@@ -198,121 +195,78 @@ async fn open_store(config: &NodeConfig) -> Result<KvStore> {
     store.await.context("the thread that opens the store is gone")?
 }
 
-/// What the client service consults, beside the node itself.
-struct Parts {
-    application: Arc<KvApplication>,
-    duties: Duties,
-    findings: Arc<Findings>,
-    repair: Repair,
-}
-
 async fn start(
-    config: NodeConfig,
-    store: KvStore,
-    tls: watch::Receiver<TlsIdentity>,
-    parts: Parts,
+    config: &NodeConfig,
+    node: &ClusterNode,
+    tls: TlsIdentity,
+    services: &Services,
 ) -> Result<Arc<KvService>> {
-    let net_settings = config.net_settings();
-    let advice = advice::of(&config);
-    let NodeConfig { id, cluster, name, data_dir, listen, join, peers, raft: mut settings, limits, access, .. } =
-        config;
-    let (snapshot, timings) = (config.snapshot, config.timings);
-    let mut storage = raft_storage::StoreOptions::default();
-    storage.engine = config.engine;
-    storage.journal.direct_io = config.direct_io;
-    let first = tls.borrow().clone();
-    let told = peers.get(&id).and_then(|address| address.parse::<SocketAddr>().ok());
-    if !first.names_own_host() {
+    if !tls.names_own_host() {
         tracing::warn!(
             "the certificate for peers does not name the host of this member's peer URL, so they will refuse it"
         );
     }
-    Disk::of(&data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
+    let store = open_store(config).await?;
+    let watched = store.monitor();
+    let rules = Rules { access: config.access.clone(), max_value_bytes: config.limits.max_value_bytes };
+    let serve = |router| {
+        let kv_service = KvService::new(router, watched, rules, services.duties.clone());
+        services.application.kv_service.get_or_init(|| kv_service).clone()
+    };
+    let kv_service = node.start(builder(config, store)?.tls(tls), serve).await?;
 
-    let Parts { application, duties, findings, repair } = parts;
-    let rules = Rules { access, max_value_bytes: limits.max_value_bytes };
-    let (service_cluster, watched) = (cluster.clone(), store.monitor());
-    let runtime = tokio::runtime::Handle::current();
-    let (made, kv_service) = oneshot::channel();
-    if config.etcd.is_some() || watched.progress().borrow().phase != Phase::Off {
+    let (raft, id) = (kv_service.raft(), config.id);
+    let address = raft.address().unwrap_or(config.listen);
+    let told = config.peers.get(&id).and_then(|address| address.parse::<SocketAddr>().ok());
+    if let Some(told) = told.filter(|told| told.ip() == address.ip() && told.port() != address.port()) {
+        tracing::warn!(%told, %address, "the others are told another port than the one where this node listens: see `advertise`, or its own entry in `[peers]`");
+    }
+    if let Err(error) = new_cluster::end_first_start(&config.data_dir) {
+        raft.shutdown();
+        // If the node has failed by itself, that is the cause.
+        raft.stopped().await.context("the node has stopped")?;
+        return Err(error);
+    }
+    tracing::info!(%address, node = %id, cluster = config.cluster, version = env!("CARGO_PKG_VERSION"), "ready");
+    if raft.status().await.is_ok_and(|status| status.membership.members().is_empty()) {
+        tracing::info!("{}", advice::of(config).awaits_cluster(id));
+    }
+    Ok(kv_service)
+}
+
+/// Describes the Raft around the `store`.
+fn builder(config: &NodeConfig, store: KvStore) -> Result<Builder<KvStore>> {
+    let mut storage = raft_storage::StoreOptions::default();
+    storage.engine = config.engine;
+    storage.journal.direct_io = config.direct_io;
+    Disk::of(&config.data_dir).context("cannot tell the size of the disk")?.fit(&mut storage);
+
+    let mut settings = config.raft.clone();
+    if config.etcd.is_some() || store.monitor().progress().borrow().phase != Phase::Off {
         // Watchers at the followers wait for this news.
         settings.commit_notification_delay = Duration::ZERO;
     }
     let scrub = store.scrub();
-    let is_unreachable = config.drop_in.as_ref().is_some_and(|drop_in| drop_in.peer_trust.check().is_err());
-    let raft = Raft::builder(store)
+    let drop_in = config.drop_in.as_ref();
+    Ok(Raft::builder(store)
         .scrub(config.scrub_bytes_per_second, config.scrub_pause)
         .scrub_also(scrub)
-        .identity(id, cluster.clone())
-        .data_dir(&data_dir)
-        .listen(listen)
-        .listen_at_each(config.drop_in.map(|drop_in| drop_in.peer_listeners).unwrap_or_default())
-        .net_settings(net_settings)
-        .peers(peers)
-        .name(name)
-        .join(join)
-        .unreachable(is_unreachable)
-        .tls(first)
-        .renewed_tls(tls)
-        .snapshot_policy(snapshot)
+        .listen(config.listen)
+        .listen_at_each(drop_in.map(|drop_in| drop_in.peer_listeners.clone()).unwrap_or_default())
+        .net_settings(config.net_settings())
+        .peers(config.peers.clone())
+        .name(config.name.clone())
+        .join(config.join)
+        .unreachable(drop_in.is_some_and(|drop_in| drop_in.peer_trust.check().is_err()))
+        .snapshot_policy(config.snapshot.clone())
         .storage_options(storage)
-        .timings(timings)
+        .timings(config.timings)
+        .advice(advice::of(config))
         .tune(move |config| {
             // The seed of the timeouts stays the one that the builder drew.
             let seed = config.seed;
             // Another node may forward a transaction that is longer than any native command.
             let max_entry_bytes = settings.max_entry_bytes.max(config.max_entry_bytes);
             *config = raft_core::Config { seed, max_entry_bytes, ..settings };
-        })
-        .advice(advice)
-        .accept_forwarding()
-        .serve_clients(move |raft, clients| {
-            // The duties stay off the thread of the node's loop.
-            let _entered = runtime.enter();
-            let started = KvService::start(raft, watched, rules, duties);
-            let serving = started.as_ref().ok().map(|kv_service| {
-                application.kv_service.get_or_init(|| kv_service.clone());
-                service(kv_service.clone(), service_cluster, limits.service, findings, &repair).run(clients)
-            });
-            // Otherwise the start was given up.
-            let _ = made.send(started);
-            async {
-                if let Some(serving) = serving {
-                    serving.await;
-                }
-            }
-        })
-        .start()
-        .await?;
-    let address = raft.address().unwrap_or(listen);
-    if let Some(told) = told.filter(|told| told.ip() == address.ip() && told.port() != address.port()) {
-        tracing::warn!(%told, %address, "the others are told another port than the one where this node listens: see `advertise`, or its own entry in `[peers]`");
-    }
-    if let Err(error) = new_cluster::end_first_start(&data_dir) {
-        raft.shutdown();
-        // If the node has failed by itself, that is the cause.
-        raft.stopped().await.context("the node has stopped")?;
-        return Err(error);
-    }
-    tracing::info!(%address, node = %id, cluster, version = env!("CARGO_PKG_VERSION"), "ready");
-    if raft.status().await.is_ok_and(|status| status.membership.members().is_empty()) {
-        tracing::info!("{}", advice.awaits_cluster(id));
-    }
-    let started = kv_service.await.context("the node has stopped")?;
-    Ok(started.inspect_err(|_| raft.shutdown())?)
-}
-
-fn service(
-    kv_service: Arc<KvService>,
-    cluster: String,
-    limits: ServiceLimits,
-    findings: Arc<Findings>,
-    repair: &Repair,
-) -> Service {
-    let (raft, admitting) = (kv_service.raft().clone(), kv_service.clone());
-    let admission = repair.admission(&raft, Arc::new(move |name, request| admitting.admit(name, request)));
-    let service = Service::new(raft.clone(), cluster, limits)
-        .admission(admission)
-        .handler(move |name, request| kv_service.handle(name, request));
-    monitoring::with_findings(service, &raft, findings)
+        }))
 }

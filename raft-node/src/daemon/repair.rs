@@ -4,13 +4,10 @@ use std::pin::pin;
 
 use anyhow::Result;
 use raft_node::config::NodeConfig;
-use raft_node_client::Dialler;
-use raft_node_cluster::repair::Repair;
+use raft_node_cluster::node::ClusterNode;
 use tokio::sync::oneshot;
 
-use super::certificates::Certificates;
 use super::errors::told;
-use super::layout::LAYOUT;
 use super::remedy::{self, NeedsRepair};
 use super::signals::Signals;
 
@@ -22,19 +19,17 @@ pub(crate) enum End {
     Restart,
 }
 
-/// Runs `serve`.
+/// Has `serve` run the `node`.
 pub(super) async fn around(
-    mut config: NodeConfig,
+    config: &NodeConfig,
+    node: &ClusterNode,
     Signals { mut stop, reload }: Signals,
-    serve: impl AsyncFnOnce(NodeConfig, Signals, Repair) -> Result<()>,
+    serve: impl AsyncFnOnce(Signals) -> Result<()>,
 ) -> Result<End> {
-    let (id, settings) = (config.id, config.clone());
-    let repair = Repair::open(&config.data_dir, LAYOUT, &config.cluster, id, config.repair)?;
-    config.join |= repair.joins();
     let (end, ends) = oneshot::channel();
     let mut serving = pin!(async {
-        let served = serve(config, Signals { stop: ends, reload }, repair.clone()).await;
-        served.map_err(|error| remedy::add(&settings, error))
+        let served = serve(Signals { stop: ends, reload }).await;
+        served.map_err(|error| remedy::add(config, error))
     });
     let found: NeedsRepair = tokio::select! {
         served = &mut serving => match served {
@@ -45,7 +40,7 @@ pub(super) async fn around(
             let _ = end.send(());
             return serving.await.map(|()| End::Stopped);
         }
-        () = repair.restart_wanted() => {
+        () = node.repair().restart_wanted() => {
             let _ = end.send(());
             // The files are set aside however the node ends.
             if let Err(error) = serving.await {
@@ -54,14 +49,10 @@ pub(super) async fn around(
             return Ok(if stop.try_recv().is_ok() { End::Stopped } else { End::Restart });
         }
     };
-    let prepared = async {
-        let tls = Certificates::load(&settings, None).map_err(|error| told(&error))?.current().borrow().clone();
-        repair.prepare(&Dialler::new(settings.net_settings(), tls), found.cause()).await
-    };
     let prepared = tokio::select! {
         biased;
         _ = stop => Err("it was asked to stop".to_owned()),
-        prepared = prepared => prepared,
+        prepared = node.prepare_repair(found.cause()) => prepared,
     };
     prepared.map(|()| End::Restart).map_err(|why| found.not_repaired(&why).into())
 }

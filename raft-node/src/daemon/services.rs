@@ -8,6 +8,7 @@ use raft_net::tcp::ServerIdentity;
 use raft_node::config::NodeConfig;
 use raft_node::config::drop_in::DropIn;
 use raft_node_cluster::monitoring::Findings;
+use raft_node_cluster::node::ClusterNode;
 use raft_node_cluster::repair::Repair;
 use raft_node_etcd as etcd;
 use raft_node_kv::commands::Failure;
@@ -139,14 +140,19 @@ impl Services {
         }
     }
 
-    /// Watches the files of the `node`'s certificate, and those of `[etcd]`. Both are read at once on a `reload`.
-    pub(super) fn keep_certificates(&mut self, node: Certificates<TlsIdentity>, reload: Arc<Notify>) {
+    /// Watches the files of the node's `own` certificate, and those of `[etcd]`. Both are read at once on a `reload`.
+    pub(super) fn keep_certificates(
+        &mut self,
+        node: &ClusterNode,
+        own: Certificates<TlsIdentity>,
+        reload: Arc<Notify>,
+    ) {
         let (for_node, for_port) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-        tokio::spawn(node.keep(for_node.clone()));
+        node.spawn(own.keep(for_node.clone()));
         if let Some(port) = self.certificates.take() {
-            tokio::spawn(port.keep(for_port.clone()));
+            node.spawn(port.keep(for_port.clone()));
         }
-        tokio::spawn(async move {
+        node.spawn(async move {
             loop {
                 reload.notified().await;
                 for_node.notify_one();

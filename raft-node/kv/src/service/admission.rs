@@ -7,9 +7,9 @@ use raft_core::GroupId;
 use raft_net::ClientConnection;
 use raft_node_api::kv::Refusal;
 use raft_node_api::protocol::{Request, Response};
+use raft_node_cluster::node::{FutureResponse, GroupService};
 
 use super::decoded::Decoded;
-use super::leader::FutureResponse;
 use super::{KvService, users};
 use crate::auth::Caller;
 use crate::commands::{Command, Failure, Phase, Progress, Query};
@@ -37,11 +37,9 @@ fn bad_request(failure: Failure) -> Response {
     Response::BadRequest(failure.to_string())
 }
 
-impl KvService {
-    /// Checks whether the caller with this `name` may make such a request. An error is the response that it gets instead.
-    ///
-    /// A node must have been found to be a member before. It has checked the rights of the clients that it speaks for.
-    pub fn admit(&self, name: &str, request: &Request) -> Result<(), Response> {
+impl GroupService for KvService {
+    /// A member has checked the rights of the clients that it speaks for.
+    fn admit(&self, name: &str, request: &Request) -> Result<(), Response> {
         if !is_client(name) {
             return Ok(());
         }
@@ -58,9 +56,8 @@ impl KvService {
         }
     }
 
-    /// Checks the content of a request that was [admitted](Self::admit), and carries it out unless the node can do that
-    /// alone. An error is its response.
-    pub fn handle(self: &Arc<Self>, name: &str, request: &Request) -> Result<Handled, Response> {
+    /// Checks the content of a request that was admitted, and carries it out unless the node can do that alone.
+    fn handle(self: &Arc<Self>, name: &str, request: &Request) -> Result<Handled, Response> {
         match *request {
             Request::Write { ref command, .. } => self.handle_write(name, command),
             Request::Read { group, consistency, ref query } => {
@@ -84,6 +81,12 @@ impl KvService {
         }
     }
 
+    async fn run(self: Arc<Self>) {
+        self.duties.run(&self).await;
+    }
+}
+
+impl KvService {
     fn handle_write(self: &Arc<Self>, name: &str, encoded: &Bytes) -> Result<Handled, Response> {
         let is_client = is_client(name);
         let decoded = match Decoded::of(encoded) {

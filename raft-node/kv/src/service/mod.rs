@@ -37,7 +37,7 @@ use raft_node_api::{Consistency, protocol};
 use raft_node_client::Forwarder;
 use raft_node_cluster::Miss;
 use raft_node_cluster::route::{Attempts, LONGEST_PAUSE, Policy, Proposer, Repeat, Router};
-use raft_node_runtime::{Raft, StartError};
+use raft_node_runtime::Raft;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -132,11 +132,12 @@ pub struct Done<T> {
 
 /// Brings commands to the leader and queries to this node's store, and waits for their replies.
 pub struct KvService {
-    router: Router,
+    router: Arc<Router>,
     leader: Leader,
     progress: watch::Receiver<Progress>,
     leaders: watch::Receiver<Option<NodeId>>,
     rules: Rules,
+    duties: Duties,
     budget: Budget,
     backups: Arc<Backups>,
     /// Index of the last write that was answered through this node. A follower may not have applied it yet.
@@ -169,20 +170,25 @@ impl Drop for Pending<'_> {
 }
 
 impl KvService {
-    /// Needs a Tokio runtime that lives as long as the node.
-    pub fn start(raft: Raft, store: KvMonitor, rules: Rules, duties: Duties) -> Result<Arc<KvService>, StartError> {
-        let timeout = TIMEOUT + 2 * duties.election_timeout.max(LEAST_ELECTION_TIMEOUT);
+    /// How the requests of a node with this election timeout are treated on their way to the leader.
+    pub fn policy(election_timeout: Duration) -> Policy {
+        let timeout = TIMEOUT + 2 * election_timeout.max(LEAST_ELECTION_TIMEOUT);
         // etcd's clients expect a full disk to fail at once.
-        let policy = Policy { timeout, last_answer: LAST_ANSWER, waits_out_refusals: false };
-        let router = Router::new(raft.clone(), policy)?;
+        Policy { timeout, last_answer: LAST_ANSWER, waits_out_refusals: false }
+    }
+
+    /// For [`ClusterNode::start`](raft_node_cluster::node::ClusterNode::start).
+    pub fn new(router: Arc<Router>, store: KvMonitor, rules: Rules, duties: Duties) -> Arc<KvService> {
+        let raft = router.raft.clone();
         let progress = store.progress();
         let is_switching = watch::Sender::new(duties.url.is_some());
-        let service = Arc::new(KvService {
+        Arc::new(KvService {
             router,
             leaders: raft.leader(),
             leader: Leader::new(raft, store),
             progress,
             rules,
+            duties,
             budget: Budget::default(),
             backups: Arc::default(),
             answered: AtomicU64::new(0),
@@ -190,16 +196,7 @@ impl KvService {
             is_switching,
             is_announced: false.into(),
             proposals: Proposals::default(),
-        });
-        let own = service.clone();
-        // The first ends with the node.
-        tokio::spawn(async move {
-            tokio::select! {
-                () = own.router.maintain() => {}
-                () = duties.run(&own) => {}
-            }
-        });
-        Ok(service)
+        })
     }
 
     /// Gives up the backups in progress, for which a node that stops would wait.

@@ -1,0 +1,200 @@
+//! A node of a cluster: the one place where the runtime, the native port, repair and monitoring are put together.
+//!
+//! A [`ClusterNode`] exists before its Raft starts and after that has ended, since probes want an answer during a long
+//! start, and a repair begins when damage has ended the Raft. Its user goes through these steps:
+//!
+//! 1. [`open`](ClusterNode::open), before anything else opens the data directory;
+//! 2. `monitor` and `serve_metrics`, if the node is to be monitored;
+//! 3. [`start`](ClusterNode::start), with a state machine and a [`GroupService`];
+//! 4. [`shut_down`](ClusterNode::shut_down), or [`prepare_repair`](ClusterNode::prepare_repair) after damage.
+
+mod service;
+mod tasks;
+
+#[cfg(feature = "monitoring")]
+mod monitored;
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+
+use raft_core::NodeId;
+use raft_net::TlsIdentity;
+use raft_net::founding::Stated;
+use raft_node_api::StateMachine;
+use raft_node_client::Dialler;
+use raft_node_runtime::layout::Layout;
+use raft_node_runtime::server::{Service, ServiceLimits};
+use raft_node_runtime::{Builder, Raft, StartError};
+pub use service::{FutureResponse, GroupService};
+use tasks::Tasks;
+use tokio::sync::{oneshot, watch};
+
+use crate::repair::{Cause, Repair};
+use crate::route::{Policy, Router};
+
+/// When a node repairs itself. In any case it keeps the record that a repair needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repairs {
+    Never,
+    /// When its user calls [`ClusterNode::prepare_repair`].
+    AfterDamage,
+    /// Also when its disk was reverted or emptied. Its user then restarts it, at [`Repair::restart_wanted`].
+    WithRestarts,
+}
+
+/// What is known of a node before its state machine is open.
+pub struct Settings {
+    pub id: NodeId,
+    pub cluster: String,
+    pub data_dir: PathBuf,
+    /// The application's files in the data directory.
+    pub layout: Layout,
+    /// Its certificate, as that is renewed.
+    pub tls: watch::Receiver<TlsIdentity>,
+    /// How it calls the others until it runs.
+    pub dialler: Dialler,
+    /// Of its native port.
+    pub limits: ServiceLimits,
+    /// For the requests that it sends to the leader.
+    pub policy: Policy,
+    pub repairs: Repairs,
+}
+
+/// A node with everything that runs beside its Raft. Dropping it cancels those tasks, and leaves the Raft running.
+pub struct ClusterNode {
+    settings: Settings,
+    repair: Repair,
+    tasks: Tasks,
+    /// There once the node runs.
+    raft: OnceLock<Raft>,
+    #[cfg(feature = "monitoring")]
+    monitored: OnceLock<monitored::Monitored>,
+}
+
+impl ClusterNode {
+    /// Goes on with a repair that is under way, and so may set the files in the data directory aside.
+    ///
+    /// # Errors
+    /// The files cannot be moved.
+    pub fn open(settings: Settings) -> Result<Self, StartError> {
+        let is_repaired = settings.repairs != Repairs::Never;
+        let repair = Repair::open(&settings.data_dir, settings.layout, &settings.cluster, settings.id, is_repaired)?;
+        Ok(ClusterNode {
+            settings,
+            repair,
+            tasks: Tasks::default(),
+            raft: OnceLock::new(),
+            #[cfg(feature = "monitoring")]
+            monitored: OnceLock::new(),
+        })
+    }
+
+    pub fn repair(&self) -> &Repair {
+        &self.repair
+    }
+
+    /// Runs a task on the calling Tokio runtime, until the node is [closed](Self::close) or dropped.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(task);
+    }
+
+    /// Starts the Raft that `builder` describes, with the service that `serve` makes for it. To be called once, within a
+    /// Tokio runtime that lives as long as the node.
+    ///
+    /// # Errors
+    /// The Raft is not left running.
+    pub async fn start<M: StateMachine, S: GroupService>(
+        &self,
+        builder: Builder<M>,
+        serve: impl FnOnce(Arc<Router>) -> Arc<S>,
+    ) -> Result<Arc<S>, StartError> {
+        let Settings { id, cluster, data_dir, tls, .. } = &self.settings;
+        let mut builder = builder.identity(*id, cluster).data_dir(data_dir).renewed_tls(tls.clone());
+        if self.repair.joins() {
+            builder = builder.join(true);
+        }
+        #[cfg(feature = "monitoring")]
+        let priority = builder.config()?.priority;
+
+        // The port answers before the start returns, for which a lone founder takes seconds. It runs on the thread of
+        // the node's loop, while the service is made here, so that its tasks stay off that thread.
+        let (tell_raft, raft) = oneshot::channel();
+        let (tell_port, port) = oneshot::channel::<Service>();
+        let builder = builder.accept_forwarding().serve_clients(async |raft, clients| {
+            let _ = tell_raft.send(raft);
+            if let Ok(port) = port.await {
+                port.run(clients).await;
+            }
+        });
+        let serving = async {
+            let raft = raft.await.map_err(|_| StartError::Died)?;
+            let (group, port) = self.serve(&raft, serve).inspect_err(|_| raft.shutdown())?;
+            let _ = tell_port.send(port);
+            Ok(group)
+        };
+        let (raft, group) = tokio::join!(builder.start(), serving);
+        let raft = raft?;
+        if group.is_err() {
+            let _ = raft.stopped().await;
+            return group;
+        }
+
+        self.spawn(self.repair.clone().run(raft.clone(), self.settings.repairs == Repairs::WithRestarts));
+        #[cfg(feature = "monitoring")]
+        self.start_monitor(&raft, priority);
+        self.raft.get_or_init(|| raft);
+        group
+    }
+
+    /// Makes the service of a group, starts its work, and puts it behind a native port.
+    fn serve<S: GroupService>(
+        &self,
+        raft: &Raft,
+        serve: impl FnOnce(Arc<Router>) -> Arc<S>,
+    ) -> Result<(Arc<S>, Service), StartError> {
+        let router = Arc::new(Router::new(raft.clone(), self.settings.policy)?);
+        let maintained = router.clone();
+        tokio::spawn(async move { maintained.maintain().await });
+        let group = serve(router);
+        let port = Service::new(raft.clone(), &self.settings.cluster, self.settings.limits);
+        let port = service::attach(port, raft, &self.repair, &group)?;
+        #[cfg(feature = "monitoring")]
+        let port = self.with_findings(port, raft);
+        self.spawn_while_running(raft, group.clone().run());
+        Ok((group, port))
+    }
+
+    fn spawn_while_running(&self, raft: &Raft, task: impl Future<Output = ()> + Send + 'static) {
+        let raft = raft.clone();
+        self.spawn(async move {
+            tokio::select! {
+                _ = raft.stopped() => {}
+                () = task => {}
+            }
+        });
+    }
+
+    /// Asks the Raft to stop, after the record for a repair has been brought up to date.
+    pub async fn shut_down(&self) {
+        if let Some(raft) = self.raft.get() {
+            self.repair.before_stop(raft).await;
+            raft.shutdown();
+        }
+    }
+
+    /// Cancels the node's tasks. Returns when its port for metrics is free.
+    pub async fn close(&self) {
+        self.tasks.end().await;
+    }
+
+    /// Has the cluster remove this node, whose Raft has ended or failed to start. The next [`open`](Self::open) then
+    /// sets its files aside, and the node comes back as a new one.
+    ///
+    /// # Errors
+    /// Why there is no repair.
+    pub async fn prepare_repair(&self, cause: &Cause) -> Result<(), String> {
+        // The dialler of the running node has followed each renewal of the certificate.
+        let renewed = self.raft.get().and_then(Raft::dialler).map(|dialler| dialler.stating(Stated::Nothing));
+        self.repair.prepare(renewed.as_ref().unwrap_or(&self.settings.dialler), cause).await
+    }
+}

@@ -1,0 +1,73 @@
+//! What an application adds to the native port of its node.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_node_api::protocol::{Request, Response};
+use raft_node_runtime::Raft;
+use raft_node_runtime::server::{Checker, Service};
+
+use crate::repair::Repair;
+
+/// The response to a request that a [`GroupService`] carries out by itself.
+pub type FutureResponse = Pin<Box<dyn Future<Output = Response> + Send>>;
+
+/// The application of one group, as its node sees it. A request passes the methods in their order here.
+///
+/// `caller` is the name in the certificate of a client or of another node. An error is the caller's response. All
+/// methods but [`run`](Self::run) are called on the thread of the node's loop, so they must return at once.
+pub trait GroupService: Send + Sync + 'static {
+    /// Decides whether the caller may make such a request. A node that calls has been found to be a member.
+    fn admit(&self, caller: &str, request: &Request) -> Result<(), Response>;
+
+    /// May carry out a request in the node's place. `None` leaves the request to the node.
+    fn handle(self: &Arc<Self>, _caller: &str, _request: &Request) -> Result<Option<FutureResponse>, Response> {
+        Ok(None)
+    }
+
+    /// May change a command that the node is about to propose.
+    fn rewrite(&self, _command: &mut Bytes) -> Result<(), Response> {
+        Ok(())
+    }
+
+    /// Starts the thread that checks each command before the node proposes it, if there is to be one.
+    fn checker(&self) -> io::Result<Option<Checker>> {
+        Ok(None)
+    }
+
+    /// The counters in the status of a node that is not monitored. A monitor collects them itself.
+    fn counters(&self) -> BTreeMap<String, u64> {
+        BTreeMap::new()
+    }
+
+    /// Why clients cannot use a node that is not monitored.
+    fn not_ready(&self) -> Option<String> {
+        None
+    }
+
+    /// Its work in the background. It is cancelled when the node has stopped.
+    fn run(self: Arc<Self>) -> impl Future<Output = ()> + Send;
+}
+
+/// Has the `port` of `raft` pass its requests through the rules of the `repair`, and then through `group`.
+pub(super) fn attach<S: GroupService>(
+    port: Service,
+    raft: &Raft,
+    repair: &Repair,
+    group: &Arc<S>,
+) -> io::Result<Service> {
+    let [admitting, handling, rewriting, counting, asked] = std::array::from_fn(|_| group.clone());
+    let port = port
+        .admission(repair.admission(raft, Arc::new(move |caller, request| admitting.admit(caller, request))))
+        .handler(move |caller, request| handling.handle(caller, request))
+        .rewrite(move |command| rewriting.rewrite(command))
+        .metrics(Arc::new(move || counting.counters()))
+        .not_ready(move || asked.not_ready());
+    Ok(match group.checker()? {
+        Some(checker) => port.checker(checker),
+        None => port,
+    })
+}

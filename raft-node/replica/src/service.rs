@@ -1,0 +1,65 @@
+//! What a replica adds to its node: the rules for requests, and its work in the background.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft_node_api::protocol::{Request, Response};
+use raft_node_cluster::node::GroupService;
+use raft_node_cluster::route::Router;
+use raft_node_runtime::server::Checker;
+
+use super::replicated::Application;
+use super::shared::Shared;
+use super::{admission, reach, timekeeper, verify};
+
+pub(super) struct ReplicaService<A> {
+    pub(super) router: Arc<Router>,
+    shared: Arc<Shared>,
+    application: PhantomData<fn() -> A>,
+}
+
+impl<A> ReplicaService<A> {
+    pub(super) fn new(router: Arc<Router>, shared: Arc<Shared>) -> Arc<Self> {
+        Arc::new(ReplicaService { router, shared, application: PhantomData })
+    }
+}
+
+impl<A: Application> GroupService for ReplicaService<A> {
+    fn admit(&self, caller: &str, request: &Request) -> Result<(), Response> {
+        admission::admit(caller, request)
+    }
+
+    fn rewrite(&self, command: &mut Bytes) -> Result<(), Response> {
+        self.shared.clock.restamp(command).map_err(Into::into)
+    }
+
+    fn checker(&self) -> io::Result<Option<Checker>> {
+        admission::checker::<A>().map(Some)
+    }
+
+    fn counters(&self) -> BTreeMap<String, u64> {
+        self.shared.metrics()
+    }
+
+    fn not_ready(&self) -> Option<String> {
+        self.shared.reach.lock().problem.clone()
+    }
+
+    async fn run(self: Arc<Self>) {
+        let ReplicaService { router, shared, .. } = &*self;
+        let keep_time = async {
+            if A::USES_TIME {
+                timekeeper::run(router.clone(), shared.clone()).await;
+            }
+        };
+        tokio::join!(
+            verify::end_replay(router.raft.clone(), shared.clone()),
+            shared.events.clone().follow(router.raft.clone()),
+            keep_time,
+            reach::watch(router.clone(), shared.clone()),
+        );
+    }
+}
