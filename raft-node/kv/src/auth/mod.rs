@@ -17,7 +17,7 @@ pub use command::{Change, Command, LogIn, PasswordHash, Permission};
 pub use needs::{Access, Need, needs_of_command, needs_of_query};
 use serde::{Deserialize, Serialize};
 pub(crate) use state::Rights;
-pub use state::{Auth, ROOT, Role, User};
+pub use state::{Auth, ByName, ROOT, Role, User};
 pub use tokens::{Login, Tokens};
 
 /// The first byte of a wrapped command or query. The [`Caller`] follows, and then the bytes that are wrapped.

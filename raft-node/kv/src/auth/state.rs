@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use serde::{Deserialize, Serialize};
 
 use super::{Access, Caller, Change, Need, PasswordHash, Permission};
@@ -12,7 +13,7 @@ use crate::{MAX_KEY_BYTES, commands};
 /// The user that must exist while authentication is on, and the role that may do everything.
 pub const ROOT: &str = "root";
 
-/// Most bytes of all users and roles. They are one record, which each change writes anew.
+/// Most bytes of all users and roles. They are one record, which a flush writes anew after any change.
 const MAX_BYTES: usize = 2 << 20;
 const MAX_NAME_BYTES: usize = 256;
 /// Most roles of one user. Each check looks at all of them.
@@ -29,6 +30,9 @@ pub struct User {
 /// Each permission by the start and the end of its range.
 pub type Role = BTreeMap<(Bytes, Bytes), Permission>;
 
+/// Users or roles by their names. A copy shares all entries with the original, and a change copies only a path to one.
+pub type ByName<T> = RedBlackTreeMapSync<String, T>;
+
 /// What is stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
@@ -36,16 +40,20 @@ struct Record {
     changes: u64,
     /// The index of the entry since which authentication is on.
     enabled_at: Option<u64>,
-    users: BTreeMap<String, User>,
-    roles: BTreeMap<String, Role>,
+    users: ByName<User>,
+    roles: ByName<Role>,
 }
 
 /// The users and roles at one entry.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Auth {
     record: Record,
     /// For each role, the keys for each [`Access`].
-    keys: BTreeMap<String, [KeySet; 2]>,
+    keys: ByName<[KeySet; 2]>,
+    /// Each role that is granted, with the user who has it.
+    grants: RedBlackTreeSetSync<(String, String)>,
+    /// Encoded bytes of all users and roles with their names.
+    entry_bytes: usize,
 }
 
 /// What a user without the role `root` may do.
@@ -56,14 +64,15 @@ pub(crate) struct Rights<'a> {
 
 impl Auth {
     fn of(record: Record) -> Auth {
-        let keys_without = |role: &Role, other| {
-            let granted = role.iter().filter(|(_, permission)| **permission != other);
-            let ranges: Vec<_> =
-                granted.map(|((start, end), _)| KeyRange { start: start.clone(), end: end.clone() }).collect();
-            ranges.iter().collect()
-        };
-        let keys = |role| [keys_without(role, Permission::Write), keys_without(role, Permission::Read)];
-        Auth { keys: record.roles.iter().map(|(name, role)| (name.clone(), keys(role))).collect(), record }
+        let Record { changes, enabled_at, users, roles } = record;
+        let mut auth = Auth { record: Record { changes, enabled_at, ..Record::default() }, ..Auth::default() };
+        for (name, user) in &users {
+            auth.put_user(name.clone(), user.clone());
+        }
+        for (name, role) in &roles {
+            auth.put_role(name.clone(), role.clone());
+        }
+        auth
     }
 
     /// The users and roles of an etcd, whose count of changes is at this [`revision`](Self::revision).
@@ -75,12 +84,14 @@ impl Auth {
     ) -> Result<Auth, AuthFailure> {
         let is_used = is_enabled || !users.is_empty() || !roles.is_empty();
         let changes = revision.saturating_sub(1).clamp(is_used.into(), 1 << 60);
-        let record = Record { changes, enabled_at: is_enabled.then_some(0), users, roles };
-        require(
-            postcard::experimental::serialized_size(&record).is_ok_and(|size| size <= MAX_BYTES),
-            AuthFailure::TooLarge,
-        )?;
-        Ok(Auth::of(record))
+        let auth = Auth::of(Record {
+            changes,
+            enabled_at: is_enabled.then_some(0),
+            users: users.into_iter().collect(),
+            roles: roles.into_iter().collect(),
+        });
+        require(auth.bytes() <= MAX_BYTES, AuthFailure::TooLarge)?;
+        Ok(auth)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Auth> {
@@ -112,25 +123,30 @@ impl Auth {
         1 + self.record.changes
     }
 
-    pub fn users(&self) -> &BTreeMap<String, User> {
+    pub fn users(&self) -> &ByName<User> {
         &self.record.users
     }
 
-    pub fn roles(&self) -> &BTreeMap<String, Role> {
+    pub fn roles(&self) -> &ByName<Role> {
         &self.record.roles
     }
 
     /// The state after a change by the entry with this index.
     pub(crate) fn changed(&self, change: Change, index: u64) -> Result<Auth, AuthFailure> {
-        let mut record = self.record.clone();
-        record.apply(change, index)?;
-        let size = |record| postcard::experimental::serialized_size(record).unwrap_or(usize::MAX);
+        let mut changed = self.clone();
+        changed.apply(change, index)?;
         // Beside the limit, there is room to switch authentication on and off, and to take something away.
-        let is_switch = record.enabled_at != self.record.enabled_at;
-        if size(&record) > MAX_BYTES.max(size(&self.record)) && !is_switch {
+        let is_switch = changed.record.enabled_at != self.record.enabled_at;
+        if changed.bytes() > MAX_BYTES.max(self.bytes()) && !is_switch {
             return Err(AuthFailure::TooLarge);
         }
-        Ok(Auth::of(record))
+        Ok(changed)
+    }
+
+    /// The exact length of the encoded record. Every version must refuse the same changes as too large.
+    fn bytes(&self) -> usize {
+        let Record { changes, enabled_at, users, roles } = &self.record;
+        encoded_bytes(&(changes, enabled_at, users.size(), roles.size())) + self.entry_bytes
     }
 
     /// Checks all needs but those that only the store can tell.
@@ -194,79 +210,137 @@ fn require(condition: bool, otherwise: AuthFailure) -> Result<(), AuthFailure> {
     if condition { Ok(()) } else { Err(otherwise) }
 }
 
-impl Record {
-    fn user(&mut self, name: &str) -> Result<&mut User, AuthFailure> {
-        self.users.get_mut(name).ok_or(AuthFailure::UserNotFound)
+fn encoded_bytes(value: &impl Serialize) -> usize {
+    postcard::experimental::serialized_size(value).expect("these types can be serialized")
+}
+
+/// The keys of a role's permissions, except those of this kind.
+fn keys_without(role: &Role, other: Permission) -> KeySet {
+    let mut keys = KeySet::default();
+    for ((start, end), _) in role.iter().filter(|(_, permission)| **permission != other) {
+        keys.insert(&KeyRange { start: start.clone(), end: end.clone() });
+    }
+    keys
+}
+
+/// A user or a role is changed by taking it out and putting it back, which keeps the other fields in step with the record.
+impl Auth {
+    fn take_user(&mut self, name: &str) -> Result<User, AuthFailure> {
+        let user = self.record.users.get(name).ok_or(AuthFailure::UserNotFound)?.clone();
+        self.record.users.remove_mut(name);
+        self.entry_bytes -= encoded_bytes(&(name, &user));
+        for role in &user.roles {
+            self.grants.remove_mut(&(role.clone(), name.to_owned()));
+        }
+        Ok(user)
     }
 
-    fn role(&mut self, name: &str) -> Result<&mut Role, AuthFailure> {
-        self.roles.get_mut(name).ok_or(AuthFailure::RoleNotFound)
+    /// There must be no user of this name.
+    fn put_user(&mut self, name: String, user: User) {
+        self.entry_bytes += encoded_bytes(&(&name, &user));
+        for role in &user.roles {
+            self.grants.insert_mut((role.clone(), name.clone()));
+        }
+        self.record.users.insert_mut(name, user);
     }
 
-    /// Refusals come in etcd's order. After one the record is of no use.
+    fn take_role(&mut self, name: &str) -> Result<Role, AuthFailure> {
+        let role = self.record.roles.get(name).ok_or(AuthFailure::RoleNotFound)?.clone();
+        self.record.roles.remove_mut(name);
+        self.entry_bytes -= encoded_bytes(&(name, &role));
+        self.keys.remove_mut(name);
+        Ok(role)
+    }
+
+    /// There must be no role of this name.
+    fn put_role(&mut self, name: String, role: Role) {
+        self.entry_bytes += encoded_bytes(&(&name, &role));
+        let keys = [keys_without(&role, Permission::Write), keys_without(&role, Permission::Read)];
+        self.keys.insert_mut(name.clone(), keys);
+        self.record.roles.insert_mut(name, role);
+    }
+
+    fn users_with(&self, role: &str) -> Vec<String> {
+        let grants = self.grants.range((role.to_owned(), String::new())..);
+        grants.take_while(|(granted, _)| granted == role).map(|(_, user)| user.clone()).collect()
+    }
+
+    /// Refusals come in etcd's order. After one the state is of no use.
     fn apply(&mut self, change: Change, index: u64) -> Result<(), AuthFailure> {
-        let (is_enabled, next) = (self.enabled_at.is_some(), self.changes + 1);
+        let is_enabled = self.is_enabled();
+        let next = self.record.changes + 1;
         let keep_root = |is_root: bool| require(!(is_enabled && is_root), AuthFailure::InvalidManagement);
         match change {
             Change::Enable => {
-                let root = self.users.get(ROOT).ok_or(AuthFailure::NoRootUser)?;
+                let root = self.record.users.get(ROOT).ok_or(AuthFailure::NoRootUser)?;
                 require(root.roles.contains(ROOT), AuthFailure::NoRootRole)?;
-                self.enabled_at.get_or_insert(index);
+                self.record.enabled_at.get_or_insert(index);
                 // etcd does not count it.
                 return Ok(());
             }
             Change::Disable if !is_enabled => return Ok(()),
-            Change::Disable => self.enabled_at = None,
-            Change::AddUser { user, hash } => {
-                require(!user.is_empty(), AuthFailure::EmptyUser)?;
-                require(user.len() <= MAX_NAME_BYTES, AuthFailure::TooLarge)?;
-                let new = User { hash, generation: next, roles: BTreeSet::new() };
-                require(self.users.insert(user, new).is_none(), AuthFailure::UserExists)?;
+            Change::Disable => self.record.enabled_at = None,
+            Change::AddUser { user: name, hash } => {
+                require(!name.is_empty(), AuthFailure::EmptyUser)?;
+                require(name.len() <= MAX_NAME_BYTES, AuthFailure::TooLarge)?;
+                require(!self.record.users.contains_key(&name), AuthFailure::UserExists)?;
+                self.put_user(name, User { hash, generation: next, roles: BTreeSet::new() });
             }
-            Change::DeleteUser { user } => {
-                keep_root(user == ROOT)?;
-                self.users.remove(&user).ok_or(AuthFailure::UserNotFound)?;
+            Change::DeleteUser { user: name } => {
+                keep_root(name == ROOT)?;
+                self.take_user(&name)?;
             }
-            Change::SetPassword { user, hash } => {
-                let user = self.user(&user)?;
+            Change::SetPassword { user: name, hash } => {
+                let mut user = self.take_user(&name)?;
                 user.hash = user.hash.is_some().then_some(hash);
                 user.generation = next;
+                self.put_user(name, user);
             }
-            Change::GrantRole { user, role } => {
-                self.user(&user)?;
-                require(role == ROOT || self.roles.contains_key(&role), AuthFailure::RoleNotFound)?;
-                let roles = &mut self.user(&user)?.roles;
-                if !roles.insert(role) {
+            Change::GrantRole { user: name, role } => {
+                let mut user = self.take_user(&name)?;
+                require(role == ROOT || self.record.roles.contains_key(&role), AuthFailure::RoleNotFound)?;
+                let is_new = user.roles.insert(role);
+                require(!is_new || user.roles.len() <= MAX_ROLES, AuthFailure::TooLarge)?;
+                self.put_user(name, user);
+                if !is_new {
                     return Ok(());
                 }
-                require(roles.len() <= MAX_ROLES, AuthFailure::TooLarge)?;
             }
-            Change::RevokeRole { user, role } => {
-                keep_root(user == ROOT && role == ROOT)?;
-                require(self.user(&user)?.roles.remove(&role), AuthFailure::RoleNotGranted)?;
+            Change::RevokeRole { user: name, role } => {
+                keep_root(name == ROOT && role == ROOT)?;
+                let mut user = self.take_user(&name)?;
+                require(user.roles.remove(&role), AuthFailure::RoleNotGranted)?;
+                self.put_user(name, user);
             }
-            Change::AddRole { role } => {
-                require(!role.is_empty(), AuthFailure::EmptyRole)?;
-                require(role.len() <= MAX_NAME_BYTES, AuthFailure::TooLarge)?;
-                require(self.roles.insert(role, Role::new()).is_none(), AuthFailure::RoleExists)?;
+            Change::AddRole { role: name } => {
+                require(!name.is_empty(), AuthFailure::EmptyRole)?;
+                require(name.len() <= MAX_NAME_BYTES, AuthFailure::TooLarge)?;
+                require(!self.record.roles.contains_key(&name), AuthFailure::RoleExists)?;
+                self.put_role(name, Role::new());
             }
             Change::DeleteRole { role } => {
                 keep_root(role == ROOT)?;
-                self.roles.remove(&role).ok_or(AuthFailure::RoleNotFound)?;
-                for user in self.users.values_mut() {
+                self.take_role(&role)?;
+                for name in self.users_with(&role) {
+                    let mut user = self.take_user(&name)?;
                     user.roles.remove(&role);
+                    self.put_user(name, user);
                 }
             }
-            Change::GrantPermission { role, keys, permission } => {
+            Change::GrantPermission { role: name, keys, permission } => {
                 require(!keys.start.is_empty() && !keys.is_empty(), AuthFailure::InvalidManagement)?;
                 require(keys.start.len().max(keys.end.len()) <= MAX_KEY_BYTES + 1, AuthFailure::TooLarge)?;
-                self.role(&role)?.insert((keys.start, keys.end), permission);
+                let mut role = self.take_role(&name)?;
+                role.insert((keys.start, keys.end), permission);
+                self.put_role(name, role);
             }
-            Change::RevokePermission { role, keys } => {
-                self.role(&role)?.remove(&(keys.start, keys.end)).ok_or(AuthFailure::PermissionNotGranted)?;
+            Change::RevokePermission { role: name, keys } => {
+                let mut role = self.take_role(&name)?;
+                role.remove(&(keys.start, keys.end)).ok_or(AuthFailure::PermissionNotGranted)?;
+                self.put_role(name, role);
             }
         }
-        self.changes = next;
+        self.record.changes = next;
         Ok(())
     }
 }
@@ -308,6 +382,60 @@ mod tests {
             let expected = all.filter(|key| keys.contains(key)).all(|key| granted.iter().any(|it| it.contains(&key)));
             prop_assert_eq!((may(Access::Read), may(Access::Write)), (expected, false));
         }
+    }
+
+    fn change() -> impl Strategy<Value = Change> {
+        (0..10, "[a-c]", "[x-z]", range()).prop_map(|(kind, user, role, keys)| match kind {
+            0 => Change::AddUser { user, hash: Some(PasswordHash("first".into())) },
+            1 => Change::DeleteUser { user },
+            2 => Change::SetPassword { user, hash: PasswordHash(role) },
+            3 | 4 => Change::GrantRole { user, role },
+            5 => Change::RevokeRole { user, role },
+            6 => Change::AddRole { role },
+            7 => Change::DeleteRole { role },
+            8 => Change::GrantPermission { role, keys, permission: Permission::Read },
+            _ => Change::RevokePermission { role, keys },
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn changes_leave_the_same_state_as_decoding_its_record(changes in prop::collection::vec(change(), 0..60)) {
+            let mut auth = after([]);
+            for change in changes {
+                auth = auth.changed(change, 2).unwrap_or(auth);
+                prop_assert_eq!(1 + auth.bytes(), auth.encode().len());
+                let mut granted = auth.users().values().flat_map(|user| &user.roles);
+                prop_assert!(granted.all(|role| role == ROOT || auth.roles().contains_key(role)));
+            }
+            prop_assert_eq!(described(&auth), described(&Auth::decode(&auth.encode()).unwrap()));
+        }
+    }
+
+    /// All of a state, without the shape of its trees.
+    fn described(auth: &Auth) -> String {
+        format!("{:?} {:?} {:?}", auth.encode(), Vec::from_iter(&auth.keys), Vec::from_iter(&auth.grants))
+    }
+
+    /// Stores and snapshots hold these bytes, and checksums cover them.
+    #[test]
+    fn the_encoding_is_fixed() {
+        let auth = after([
+            Change::AddUser { user: "a".into(), hash: None },
+            Change::AddRole { role: "r".into() },
+            Change::GrantPermission { role: "r".into(), keys: KeyRange::one("k"), permission: Permission::ReadWrite },
+        ]);
+        let users = b"\x02\x01a\x00\x03\x00\x04root\x01\x0bsecret hash\x01\x01\x04root";
+        assert_eq!(auth.encode(), [&b"\x40\x05\x01\x01"[..], users, b"\x01\x01r\x01\x01k\x00\x02"].concat());
+    }
+
+    #[test]
+    fn a_change_copies_no_other_user_or_role() {
+        let before = after(["a", "b"].map(|role| Change::AddRole { role: role.into() }));
+        let changed = before.changed(Change::DeleteRole { role: "a".into() }, 2).unwrap();
+        assert!(std::ptr::eq(&raw const before.users()[ROOT], &raw const changed.users()[ROOT]));
+        assert!(std::ptr::eq(&raw const before.roles()["b"], &raw const changed.roles()["b"]));
+        assert!(std::ptr::eq(&raw const before.keys["b"], &raw const changed.keys["b"]));
     }
 
     #[test]

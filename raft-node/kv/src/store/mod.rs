@@ -140,13 +140,14 @@ impl KvStore {
     /// Begins to write out the active buffer, unless there is nothing to write, or only a part of a batch. No other may
     /// be under way.
     ///
-    /// Every flush begins here, because the sessions, history's state and the applied index must enter one buffer
-    /// together.
+    /// Every flush begins here, because the sessions, the users, history's state and the applied index must enter one
+    /// buffer together.
     fn begin_flush(&mut self) {
         if self.torn || !self.backend.is_dirty() {
             return;
         }
         self.mvcc.save(&mut self.backend);
+        self.save_auth();
         self.backend.begin_flush(self.applied, self.sessions.take_changed());
     }
 

@@ -27,6 +27,8 @@ const MAX_SEARCHES: usize = 1 << 15;
 #[derive(Default)]
 pub(super) struct Users {
     auth: Arc<Auth>,
+    /// Whether a change of `auth` has yet to be put into the backend.
+    is_unsaved: bool,
     /// Who has opened a session. Some of these have ended.
     owners: BTreeMap<u64, String>,
 }
@@ -166,9 +168,17 @@ impl KvStore {
 
     /// The ports learn of it before they can learn of any later change of a key.
     fn set_auth(&mut self, auth: Auth) {
-        self.backend.set_tagged(Tag::Meta, AUTH_KEY, Some(auth.encode().into()));
         self.users.auth = Arc::new(auth);
+        self.users.is_unsaved = true;
         self.backend.monitor().set_auth(self.users.auth.clone());
+    }
+
+    /// Puts the users and roles into the buffer that is about to be flushed. They are one record, so encoding them after
+    /// each change would cost as much as all of them.
+    pub(super) fn save_auth(&mut self) {
+        if std::mem::take(&mut self.users.is_unsaved) {
+            self.backend.set_tagged(Tag::Meta, AUTH_KEY, Some(self.users.auth.encode().into()));
+        }
     }
 
     /// Writes a response of history, also for a native request that is refused.
