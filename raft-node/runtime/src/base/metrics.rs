@@ -29,7 +29,8 @@ pub struct Metrics {
     pub timings: Option<Arc<Timings>>,
     /// How long the log's syncs take.
     pub syncs: Arc<Durations>,
-    /// How long entries take to commit that were proposed on this node. A sample: one entry at a time in each group.
+    /// How long this node takes for an entry as the leader, until it is committed, applied and answered. A sample: one
+    /// entry at a time in each group.
     pub commits: Arc<Durations>,
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod digest;
 pub(crate) mod divergence;
 pub(crate) mod durations;
 pub(crate) mod error;
+pub(crate) mod latency;
 pub mod layout;
 pub(crate) mod liveness;
 pub(crate) mod metrics;

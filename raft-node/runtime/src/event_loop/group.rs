@@ -414,9 +414,7 @@ impl Group {
         while self.driver.turn(now, &mut Desk { node, own: &mut self.own }) {}
         let core = self.driver.core();
         self.probe.look(core, !self.driver.gathers());
-        if let Some(took) = self.commits.look(now, core) {
-            node.commits.add(took);
-        }
+        self.commits.look(core, &self.progress.latency, &node.commits);
     }
 
     /// As the leader: writes into the log what members say of themselves, if their address or name has changed, the

@@ -20,6 +20,7 @@ use super::shutdown::Farewell;
 use crate::base::cancel::CallOff;
 use crate::base::digest::{Checkpoint, Digest};
 use crate::base::error::{Fatal, SnapshotError};
+use crate::base::latency::Latency;
 use crate::base::reply::{Delivery, Flusher, Outcome, RequestError, Responder};
 use crate::base::request::ReadRequest;
 use crate::base::timings::Marker;
@@ -55,6 +56,7 @@ pub(crate) struct Progress {
     applied: AtomicU64,
     is_catching_up: AtomicBool,
     viewers: Mutex<Vec<Viewer>>,
+    pub(crate) latency: Latency,
 }
 
 impl Progress {
@@ -431,6 +433,7 @@ impl<S: StateMachine> Applier<S> {
             mark.applied(timings, last);
         }
         self.answer_waiting(entries, waiting, wakeups);
+        self.progress.latency.answered(last);
         self.applied = LogId::new(term, last);
         if let Some(file) = &self.digest {
             file.digest.lock().add(entries);
