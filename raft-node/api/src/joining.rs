@@ -199,7 +199,7 @@ mod tests {
             (Some(("incoming", 7)), [true, true, false]),
             (Some(("voter", 7)), [true, true, true]),
         ] {
-            assert_eq!(Vec::from_iter(steps.iter().map(|step| step.is_made(&with(member)))), made, "{member:?}");
+            assert_eq!(steps.iter().map(|step| step.is_made(&with(member))).collect::<Vec<_>>(), made, "{member:?}");
         }
     }
 }
